@@ -7,6 +7,7 @@
 //! and looks at one key in the end.
 
 use std::fmt;
+use std::hint::black_box;
 use std::num::NonZeroU64;
 use std::slice;
 
@@ -67,6 +68,7 @@ enum Node<K, V> {
 /// What a node holds: as many items as keys, in the order of the keys. The keys of a branch are bounds: all keys below
 /// a child are at or behind its own, and before the next one's. The first bound may be any key: nobody looks at it.
 #[derive(Clone)]
+#[repr(C)] // what each search reads lies together, behind the count of references
 struct Entries<K, T> {
     /// With so many bytes all keys begin, or more.
     skip: usize,
@@ -99,7 +101,7 @@ impl<K: Headed, V: Clone> Tree<K, V> {
     }
 
     /// The values of several keys. They are looked for together, level by level: memory gives many pieces in not much
-    /// more time than one.
+    /// more time than one, if they are [fetched](fetch) before anything is made of them.
     pub fn get_many<'a, const N: usize>(&'a self, keys: &ArrayVec<K, N>) -> ArrayVec<Option<&'a V>, N> {
         let mut nodes: ArrayVec<&Node<K, V>, N> = keys.iter().map(|_| &self.root).collect();
         while let Some(Node::Branch(_)) = nodes.first() {
@@ -110,12 +112,24 @@ impl<K: Headed, V: Clone> Tree<K, V> {
                     *node = child;
                 }
             }
+            fetch(&nodes, |node| match node {
+                Node::Leaf(leaf) => leaf.sample(),
+                Node::Branch(branch) => branch.sample(),
+            });
         }
-        let value = |(node, key): (&&'a Node<K, V>, &K)| match node {
-            Node::Leaf(leaf) => leaf.items.get(leaf.find(key)?),
-            Node::Branch(_) => None,
-        };
-        nodes.iter().zip(keys).map(value).collect()
+        let mut places: ArrayVec<_, N> = ArrayVec::new();
+        for (node, key) in nodes.iter().zip(keys) {
+            if let Node::Leaf(leaf) = node {
+                places.push((&**leaf, leaf.guess(key)));
+            }
+        }
+        fetch(&places, |(leaf, at)| {
+            leaf.keys.get(*at).map_or(0, |key| key.head(0))
+        });
+        let places = places.iter().zip(keys);
+        places
+            .map(|((leaf, at), key)| leaf.items.get(leaf.find_from(*at, key)?))
+            .collect()
     }
 
     /// The value of a key, to be changed. What copies share is copied first.
@@ -213,6 +227,12 @@ impl<K: Headed, V: Clone> Tree<K, V> {
             }
         }
     }
+}
+
+/// Brings into the processor's caches what `read` reads of each item. A processor looks some two hundred instructions
+/// ahead, so it waits for many places in memory at once only in a loop that does nothing else.
+pub fn fetch<T>(items: &[T], read: impl Fn(&T) -> u64) {
+    black_box(items.iter().fold(0, |all, item| all ^ read(item)));
 }
 
 impl<K: Headed, V: Clone> Node<K, V> {
@@ -321,8 +341,30 @@ impl<K: Headed, T> Entries<K, T> {
 
     /// Where this key is, if it is here; one that begins otherwise than these is seen not to be.
     fn find(&self, key: &K) -> Option<usize> {
-        let at = self.search(0, key, |own| own < key);
-        self.keys.get(at).is_some_and(|own| own == key).then_some(at)
+        self.find_from(self.guess(key), key)
+    }
+
+    /// Where this key is, if it is here and no other one has its head.
+    fn guess(&self, key: &K) -> usize {
+        let head = key.head(self.skip);
+        self.heads.partition_point(|own| *own < head)
+    }
+
+    /// As [`find`](Self::find), where the guess is made.
+    fn find_from(&self, guess: usize, key: &K) -> Option<usize> {
+        if self.keys.get(guess)? == key {
+            return Some(guess);
+        }
+        let at = self.search(guess, key, |own| own < key) + guess;
+        (self.keys.get(at)? == key).then_some(at)
+    }
+
+    /// Something of each cache line that a search reads before it knows its place.
+    fn sample(&self) -> u64 {
+        // No branch goes by how many there are: that is not known before memory has answered.
+        let last = self.heads.len().wrapping_sub(1);
+        let head = |at: usize| self.heads.get(at.min(last)).copied().unwrap_or(0);
+        head(8) ^ head(16) ^ (self.keys.len() ^ self.items.len()) as u64
     }
 
     /// Of a branch: where the child is to which this key belongs.

@@ -59,6 +59,7 @@ fn rank(inline: &Inline) -> (u128, u64) {
 }
 
 impl Headed for Key {
+    #[inline]
     fn head(&self, from: usize) -> u64 {
         match &self.0 {
             Repr::Inline([text @ .., _]) => {
@@ -101,8 +102,12 @@ impl Headed for Key {
 }
 
 impl PartialEq for Key {
+    #[inline]
     fn eq(&self, other: &Key) -> bool {
-        self.as_slice() == other.as_slice()
+        match (&self.0, &other.0) {
+            (Repr::Inline(a), Repr::Inline(b)) => a == b,
+            _ => self.as_slice() == other.as_slice(),
+        }
     }
 }
 

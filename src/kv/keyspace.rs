@@ -7,7 +7,6 @@
 //!   subtraction and one addition and the order of the changes leaves no trace.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hint::black_box;
 use std::num::NonZeroU64;
 
 use arrayvec::ArrayVec;
@@ -17,7 +16,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::TOGETHER;
 use super::feed::Changes;
 use super::key::Key;
-use crate::base::tree::Tree;
+use crate::base::tree::{Tree, fetch};
 
 /// A value shorter than this is copied out of the entry it came in. A slice would keep its whole buffer
 /// alive, which may be a frame of many entries: a store of small values could hold hundreds of times its
@@ -57,6 +56,18 @@ impl Record {
     /// make it so: it may still be renewed.
     pub(super) fn is_expired(&self, time_ms: u64) -> bool {
         self.life.expiry.is_some_and(|at| at.get() <= time_ms)
+    }
+
+    /// Something of each cache line that the record lies in.
+    fn sample(&self) -> u64 {
+        self.value.len() as u64 ^ self.revision ^ self.digest ^ self.life.lease.map_or(0, NonZeroU64::get)
+    }
+
+    /// The same of the first part of its value.
+    fn sample_value(&self) -> u64 {
+        let lines = (0..LINES_MAX).map_while(|line| self.value.get(line * LINE_BYTES));
+        let last = self.value.last().copied().unwrap_or(0);
+        lines.fold(last, |all, byte| all ^ byte).into()
     }
 
     /// What the key adds to the state's hash.
@@ -119,11 +130,8 @@ impl Keyspace {
         let keys: ArrayVec<Key, TOGETHER> = keys.take(TOGETHER).map(|key| Key::new(key)).collect();
         let records = self.map.get_many(&keys);
         if self.map.len() >= COLD_FROM {
-            let found = records.iter().flatten();
-            let weights = found.clone().fold(0, |all, record| all ^ record.weight());
-            let lines = found.flat_map(|record| record.value.chunks(LINE_BYTES).take(LINES_MAX));
-            let ends = lines.flat_map(|line| line.first().into_iter().chain(line.last()));
-            black_box(ends.fold(weights, |all, byte| all ^ u64::from(*byte)));
+            fetch(&records, |record| record.map_or(0, Record::sample));
+            fetch(&records, |record| record.map_or(0, Record::sample_value));
         }
         records
     }
