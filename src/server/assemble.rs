@@ -135,6 +135,7 @@ fn service(node: &Node, config: &Config, client: &TcpListener, tls: Option<Tls>)
         tls,
         ..client_options(config, tcp_port)
     };
+    files::grow_table(client, options.max_connections);
     Service::new(node.clone(), options)
 }
 

@@ -1,5 +1,8 @@
 //! How many files, and so connections, this process may have open.
 
+use std::os::fd::{AsFd, RawFd};
+
+use rustix::io::fcntl_dupfd_cloexec;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// What a node may have open beside its clients: 256 connections of peers, a second descriptor for the few of them that
@@ -7,12 +10,15 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// what the runtime needs as many as are left.
 const OTHERS: u64 = 512;
 
+/// For no more files than this is room made before they are opened: 1 MiB.
+const TABLE_MAX: u64 = 1 << 17;
+
 /// Raises the soft limit, which a shell sets to 1024 mostly, to what so many clients need; how many clients there may
 /// be now. If the hard limit is too low for all of them there are fewer, so that one too many is still told so: it
 /// could not even be accepted otherwise.
 pub(super) fn make_room(clients: usize) -> usize {
     let limit = getrlimit(Resource::Nofile);
-    let needed = (clients as u64).saturating_add(OTHERS);
+    let needed = needed_by(clients);
     if limit.current.is_none_or(|current| current >= needed) {
         return clients;
     }
@@ -37,6 +43,21 @@ pub(super) fn make_room(clients: usize) -> usize {
         );
     }
     room
+}
+
+/// Has the kernel's table of this process's descriptors grow now to what so many clients need, by a copy of `any` with
+/// the greatest number. Else it doubles when the 64th, the 128th, … is opened, and each time the thread that accepts
+/// the client, which is the driver's, stands still for 10 to 30 ms. The table takes 8 bytes for each and never shrinks.
+pub(super) fn grow_table(any: impl AsFd, clients: usize) {
+    let allowed = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let files = needed_by(clients).min(allowed).min(TABLE_MAX);
+    if let Err(error) = fcntl_dupfd_cloexec(any, files as RawFd - 1) {
+        tracing::debug!(%error, files, "the table of open files grows only as clients come");
+    }
+}
+
+fn needed_by(clients: usize) -> u64 {
+    (clients as u64).saturating_add(OTHERS)
 }
 
 /// How many of the clients there may be where so many files may be open. Half of them are the clients' in any case.

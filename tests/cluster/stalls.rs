@@ -1,4 +1,5 @@
-//! A disk that hangs under a real process: strace holds the thread that writes the log in its system call.
+//! What may hold a real process up. For a disk that hangs, strace holds the thread that writes the log in its system
+//! call.
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -74,4 +75,14 @@ fn trap_3_28_a_leader_whose_disk_hangs_is_replaced() {
     );
     cluster.caught_up(leader);
     writers.assert_all_there(&cluster, leader);
+}
+
+/// Each time that the kernel's table of descriptors had to grow, the whole node stood still for 10 to 30 ms.
+#[test]
+fn there_is_room_for_the_descriptors_of_all_clients_before_they_come() {
+    let cluster = Cluster::builder(1).set("limits", "max_connections = 400").start();
+    let status = fs::read_to_string(format!("/proc/{}/status", cluster.pid(cluster.leader()))).unwrap();
+    let room = status.lines().find_map(|line| line.strip_prefix("FDSize:"));
+    let room: u64 = room.unwrap().trim().parse().unwrap();
+    assert!(room > 400, "{room}");
 }
