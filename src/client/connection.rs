@@ -399,7 +399,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         } else {
             0
         };
-        self.input.reserve(read_bytes);
+        self.make_room_to_read(read_bytes);
         self.has_grown |= self.buffers_bytes() > ALLOWANCE_BYTES;
         let may_shrink = self.has_grown && self.slots.is_empty() && self.input.is_empty();
         let is_starved = may_read && read_bytes == 0;
@@ -444,6 +444,15 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             else => return Err(io::Error::other("internal: a connection with nothing to wait for")),
         }
         Ok(())
+    }
+
+    /// Requests under way hold on to the buffer that they came in, so more room would be a new buffer. Most clients send
+    /// nothing until they are answered, and then the same one is whole again.
+    fn make_room_to_read(&mut self, bytes: usize) {
+        let room = self.input.capacity() - self.input.len();
+        if self.slots.is_empty() || room <= bytes / 4 {
+            self.input.reserve(bytes);
+        }
     }
 
     /// What the buffers take. Requests that were split off `input` take their part with them, though it may all be one
