@@ -519,6 +519,31 @@ fn trap_3_34_the_log_goes_on_where_there_is_no_room_for_a_whole_segment() {
     assert_eq!(recovered.snapshot.unwrap().header().last, id(71, 1));
 }
 
+/// To fill a whole one with zeroes kept all writes waiting for half a second.
+#[test]
+fn a_log_without_a_spare_goes_on_in_short_segments_until_there_is_one() {
+    let fs = SimFs::new();
+    let options = Options {
+        segment_size_bytes: 16 << 20,
+        ..options()
+    };
+    let (mut storage, _) = Storage::open(fs.clone(), &options, 1).unwrap();
+    let preparer = storage.take_preparer().unwrap();
+    for index in 1..=7 {
+        if index == 7 {
+            preparer.prepare().unwrap();
+        }
+        storage
+            .persist(&in_term(1, vec![entry(index, 1, 900_000)]))
+            .unwrap();
+    }
+    let size_mib = |id| fs.open(&log_path(id)).unwrap().size_bytes().unwrap() >> 20;
+    assert_eq!([1, 2, 3, 4].map(size_mib), [4, 1, 1, 16]);
+    drop(storage);
+    fs.crash(1);
+    assert_eq!(Storage::open(fs, &options, 1).unwrap().1.entries.len(), 7);
+}
+
 #[test]
 fn the_folder_knows_its_node_and_its_cluster() {
     let fs = SimFs::new();

@@ -157,6 +157,11 @@ impl<F: File> Segment<F> {
         Ok((segment, header))
     }
 
+    /// How much of it is not written yet.
+    pub(super) fn room_bytes(&self) -> u64 {
+        offset(self.sectors.saturating_sub(self.next))
+    }
+
     /// Whether a batch of so many sectors fits, and a seal after it.
     pub(super) fn has_room(&self, sectors: u32) -> bool {
         u64::from(self.next) + u64::from(sectors) < u64::from(self.sectors)

@@ -4,18 +4,30 @@
 //! one file is kept ready: [`SparePreparer`] makes it on a thread of its own. A segment that the log no
 //! longer needs becomes a spare as it is: what it holds carries a smaller segment number and is told from new
 //! data by that, so nothing has to be erased.
+//!
+//! The zeroes share the disk with the log, and all nodes begin their segments at about the same entry. So they are
+//! written at the log's pace: with rests while they are well ahead of it, and in larger steps where it writes much.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use super::error::DiskError;
 use super::fs::{File, Fs};
 use super::segment::{Name, sync_dir, write};
 use super::wal::Place;
 
-/// How much is zeroed before the next sync: an append waits behind no more than this.
-const STEP_BYTES: usize = 256 * 1024;
+/// How much is zeroed before the next sync, which an append may have to wait behind: the least, and the most, beside a
+/// log that takes large steps itself.
+const STEP_BYTES: u64 = 256 * 1024;
+const STEP_MAX_BYTES: u64 = 4 * 1024 * 1024;
+
+/// The rest between two steps where there is no hurry: 64 MiB take 13 s.
+const REST: Duration = Duration::from_millis(50);
+
+/// A spare is to grow so many times as fast as the log uses its segment up.
+const LEAD: u64 = 2;
 
 /// How many files are kept ready.
 const WANTED: usize = 1;
@@ -38,6 +50,10 @@ struct State {
     /// The number of the next spare, larger than that of any spare there is.
     next: u32,
     closed: bool,
+    /// What is left of the log's segment, in bytes; 0 until the log has said it.
+    room_bytes: u64,
+    /// The preparer rests, and is to be woken when no more than this is left.
+    wake_at_room_bytes: Option<u64>,
 }
 
 impl Pool {
@@ -46,7 +62,7 @@ impl Pool {
         let state = State {
             ready,
             next,
-            closed: false,
+            ..State::default()
         };
         Arc::new(Pool {
             state: Mutex::new(state),
@@ -91,6 +107,24 @@ impl Pool {
         let mut state = self.state();
         let kept = WANTED.min(state.ready.len());
         state.ready.split_off(kept)
+    }
+
+    /// The log has written, and has so much room left before it needs a spare.
+    pub(super) fn note_room(&self, room_bytes: u64) {
+        let mut state = self.state();
+        state.room_bytes = room_bytes;
+        if state.wake_at_room_bytes.take_if(|at| room_bytes <= *at).is_some() {
+            self.changed.notify_all();
+        }
+    }
+
+    /// Waits for as long as the log has more than so much room, and no longer than `most`. The room it has then.
+    fn rest(&self, room_bytes: u64, most: Duration) -> u64 {
+        let mut state = self.state();
+        state.wake_at_room_bytes = Some(room_bytes);
+        let has_time = |state: &mut State| !state.closed && state.room_bytes > room_bytes;
+        let waited = self.changed.wait_timeout_while(state, most, has_time);
+        waited.unwrap_or_else(PoisonError::into_inner).0.room_bytes
     }
 
     fn is_closed(&self) -> bool {
@@ -143,7 +177,7 @@ impl<F: Fs> SparePreparer<F> {
                     return Ok(());
                 }
             }
-            match self.prepare() {
+            match self.prepare_resting(REST) {
                 Err(_) if self.pool.is_closed() => return Ok(()),
                 done => done?,
             };
@@ -155,6 +189,10 @@ impl<F: Fs> SparePreparer<F> {
     /// # Errors
     /// As of [`SparePreparer::run`].
     pub fn prepare(&self) -> Result<bool, DiskError> {
+        self.prepare_resting(Duration::ZERO)
+    }
+
+    fn prepare_resting(&self, rest: Duration) -> Result<bool, DiskError> {
         if self.pool.state().ready.len() >= WANTED {
             return Ok(false);
         }
@@ -163,12 +201,17 @@ impl<F: Fs> SparePreparer<F> {
             let full = io::Error::from(io::ErrorKind::StorageFull);
             return Err(DiskError::with("make a spare segment in", &self.dir)(full));
         }
+        let mut room_before = self.pool.state().room_bytes;
+        let next_step = |done_bytes: u64| {
+            let room = self.pool.rest(self.size_bytes - done_bytes / LEAD, rest);
+            step_beside(std::mem::replace(&mut room_before, room).saturating_sub(room))
+        };
         let path = make(
             &self.fs,
             &self.dir,
             self.size_bytes,
             self.fsync,
-            STEP_BYTES,
+            next_step,
             &self.pool,
         )?;
         self.pool.put(path);
@@ -184,8 +227,14 @@ impl<F: Fs> std::fmt::Debug for SparePreparer<F> {
     }
 }
 
+/// The next step, where the log has written so much since the last one began. The disk serves both in turn, so with
+/// smaller steps than the log's a spare would never be ready in time.
+fn step_beside(logged_bytes: u64) -> u64 {
+    (LEAD * logged_bytes / STEP_BYTES * STEP_BYTES).clamp(STEP_BYTES, STEP_MAX_BYTES)
+}
+
 /// Whether so much is free: to begin without it would fill the disk for nothing, and others write to it too.
-pub(super) fn has_room<F: Fs>(fs: &F, dir: &Path, bytes: u64) -> bool {
+fn has_room<F: Fs>(fs: &F, dir: &Path, bytes: u64) -> bool {
     fs.free_space_bytes(dir).is_ok_and(|free| free >= bytes)
 }
 
@@ -198,24 +247,22 @@ pub(super) fn make_now<F: Fs>(
     pool: &Pool,
 ) -> Result<PathBuf, DiskError> {
     // One sync at the end is the fastest; the caller waits for it anyway.
-    let step = usize::try_from(size_bytes)
-        .unwrap_or(STEP_BYTES)
-        .min(4 * 1024 * 1024);
-    make(fs, dir, size_bytes, fsync, step, pool)
+    make(fs, dir, size_bytes, fsync, |_| STEP_MAX_BYTES, pool)
 }
 
+/// `next_step` is told how many bytes are written, and says how many more are to be at once.
 fn make<F: Fs>(
     fs: &F,
     dir: &Path,
     size_bytes: u64,
     fsync: bool,
-    step_bytes: usize,
+    next_step: impl FnMut(u64) -> u64,
     pool: &Pool,
 ) -> Result<PathBuf, DiskError> {
     let path = pool.reserve(dir);
     // Under a name that says it is unfinished: after a crash it is removed.
     let tmp = path.with_extension("tmp");
-    let made = write_zeroes(fs, &tmp, size_bytes, fsync, step_bytes, pool).and_then(|()| {
+    let made = write_zeroes(fs, &tmp, size_bytes, fsync, next_step, pool).and_then(|()| {
         fs.rename(&tmp, &path).map_err(DiskError::with("rename", &tmp))?;
         sync_dir(fs, dir, fsync)
     });
@@ -236,21 +283,20 @@ fn write_zeroes<F: Fs>(
     path: &Path,
     size_bytes: u64,
     fsync: bool,
-    step_bytes: usize,
+    mut next_step: impl FnMut(u64) -> u64,
     pool: &Pool,
 ) -> Result<(), DiskError> {
     let mut file = fs.create(path).map_err(DiskError::with("create", path))?;
-    let zeroes = vec![0; step_bytes];
-    let mut at = 0;
+    let (mut zeroes, mut at) = (Vec::new(), 0);
     while at < size_bytes {
+        let step = next_step(at).min(size_bytes - at);
         if pool.is_closed() {
             let closed = io::Error::other("the storage was closed");
             return Err(DiskError::with("finish", path)(closed));
         }
-        let step = usize::try_from(size_bytes - at).map_or(step_bytes, |rest| rest.min(step_bytes));
-        let bytes = zeroes.get(..step).unwrap_or_default();
-        write(&mut file, bytes, at, fsync).map_err(DiskError::with("write", path))?;
-        at += step as u64;
+        zeroes.resize(step as usize, 0);
+        write(&mut file, &zeroes, at, fsync).map_err(DiskError::with("write", path))?;
+        at += step;
     }
     Ok(())
 }
@@ -289,6 +335,9 @@ fn has_size<F: Fs>(fs: &F, path: &Path, size_bytes: u64) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
+    use std::thread::{self, JoinHandle};
+    use std::time::Instant;
+
     use super::super::fs::SimFs;
     use super::*;
 
@@ -342,12 +391,64 @@ mod tests {
         assert!(preparer.prepare().unwrap());
     }
 
+    /// A preparer whose rests never end by themselves, beside a log that has just begun a segment.
+    fn resting() -> (Arc<Pool>, JoinHandle<Result<bool, DiskError>>) {
+        let preparer = preparer(&SimFs::new());
+        let pool = Arc::clone(&preparer.pool);
+        pool.note_room(1 << 20);
+        (
+            pool,
+            thread::spawn(move || preparer.prepare_resting(Duration::MAX)),
+        )
+    }
+
+    fn wait_until(what: &str, is_so: impl Fn() -> bool) {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while !is_so() {
+            assert!(Instant::now() < deadline, "never: {what}");
+            thread::yield_now();
+        }
+    }
+
+    #[test]
+    fn a_spare_grows_with_the_log_and_is_ready_before_half_of_the_segment_is_used() {
+        let (pool, thread) = resting();
+        for room_bytes in [896 << 10, 768 << 10, 640 << 10] {
+            wait_until("it rests", || pool.state().wake_at_room_bytes == Some(room_bytes));
+            assert!(pool.state().ready.is_empty());
+            pool.note_room(room_bytes);
+        }
+        wait_until("it is done", || thread.is_finished());
+        assert!(pool.take().is_some());
+    }
+
+    #[test]
+    fn a_log_that_takes_large_steps_does_not_outrun_the_spare() {
+        for logged_bytes in [0, 512, 200 << 10, 300 << 10, 1 << 20, STEP_MAX_BYTES - 512] {
+            let step = step_beside(logged_bytes);
+            assert!(
+                logged_bytes < step && step <= STEP_MAX_BYTES,
+                "{logged_bytes}: {step}"
+            );
+        }
+        assert_eq!(step_beside(4096), STEP_BYTES, "short appends wait behind little");
+    }
+
+    #[test]
+    fn a_rest_ends_with_the_storage() {
+        let (pool, thread) = resting();
+        wait_until("it rests", || pool.state().wake_at_room_bytes == Some(896 << 10));
+        pool.close();
+        wait_until("it ends", || thread.is_finished());
+        assert!(thread.join().unwrap().is_err());
+    }
+
     #[test]
     fn the_thread_fills_the_pool_and_ends_with_it() {
         let fs = SimFs::new();
         let preparer = preparer(&fs);
         let pool = Arc::clone(&preparer.pool);
-        let thread = std::thread::spawn(move || preparer.run());
+        let thread = thread::spawn(move || preparer.run());
         for _ in 0..3 {
             let state = pool.state();
             let _ready = pool

@@ -17,7 +17,7 @@ use crate::raft::{Batch, EntryId, HardState, Index};
 
 /// The log's length at first: made while the node starts, so short.
 const FIRST_SEGMENT_MAX_BYTES: u64 = 4 * 1024 * 1024;
-/// Of a segment for which the disk has no room in its usual length.
+/// Of a segment for which no spare is ready.
 const SHORT_BYTES: u64 = 1024 * 1024;
 
 /// What a segment needs to know of the folder it is in.
@@ -233,6 +233,7 @@ impl<F: Fs> Wal<F> {
         );
         self.active.append(&mut self.sectors, self.place.fsync)?;
         self.next_batch += 1;
+        self.pool.note_room(self.active.room_bytes());
         self.give_back_room();
         Ok(())
     }
@@ -263,11 +264,10 @@ impl<F: Fs> Wal<F> {
         // The header, the batch, the seal.
         let needed_bytes = (u64::from(sectors) + 2) * SECTOR_BYTES as u64;
         let usual_bytes = self.place.segment_size_bytes;
-        let usual_bytes = needed_bytes.max(usual_bytes).next_multiple_of(4096);
-        let ready = (usual_bytes == self.place.segment_size_bytes).then(|| self.pool.take());
+        let ready = (needed_bytes <= usual_bytes).then(|| self.pool.take());
         let (spare, size_bytes) = match ready.flatten() {
             Some(path) => (path, usual_bytes),
-            None => self.make_spare(needed_bytes, usual_bytes)?,
+            None => self.make_spare(needed_bytes)?,
         };
         let id = self.active.id.saturating_add(1);
         let header = header(size_bytes, &self.identity, self.next_batch + 1, self.end);
@@ -279,26 +279,14 @@ impl<F: Fs> Wal<F> {
         Ok(())
     }
 
-    /// A file for the next segment, now, and its length. On a disk that has no room for the usual one it is short: that
-    /// may do until a snapshot has freed the log before it.
-    fn make_spare(&self, needed_bytes: u64, usual_bytes: u64) -> Result<(PathBuf, u64), DiskError> {
+    /// A file for the next segment, now, and its length. All writes wait for it, so it is short, unless the batch needs
+    /// more: that does until a spare is ready, or on a full disk until a snapshot has freed the log before it.
+    fn make_spare(&self, needed_bytes: u64) -> Result<(PathBuf, u64), DiskError> {
         let Place { dir, fsync, .. } = &self.place;
-        let short_bytes = needed_bytes
-            .max(SHORT_BYTES)
-            .min(usual_bytes)
-            .next_multiple_of(4096);
-        let make = |size_bytes| {
-            let made = spares::make_now(&self.fs, dir, size_bytes, *fsync, &self.pool);
-            made.map(|path| (path, size_bytes))
-        };
-        if !spares::has_room(&self.fs, dir, usual_bytes) {
-            return make(short_bytes);
-        }
-        match make(usual_bytes) {
-            // Somebody else was faster, or there is a quota.
-            Err(error) if error.is_full() => make(short_bytes),
-            made => made,
-        }
+        let short_bytes = SHORT_BYTES.min(self.place.segment_size_bytes);
+        let size_bytes = needed_bytes.max(short_bytes).next_multiple_of(4096);
+        let path = spares::make_now(&self.fs, dir, size_bytes, *fsync, &self.pool)?;
+        Ok((path, size_bytes))
     }
 
     /// One giant batch must not hold its room for ever.
