@@ -41,15 +41,20 @@ pub fn tails() {
         duration(time)
     );
     let load = Load::start(leader, &arguments);
-    let (snapshot, syncs) = thread::scope(|scope| {
+    let (snapshot, syncs, wake_ups) = thread::scope(|scope| {
         let syncs = scope.spawn(|| floor(cluster.folder(), 4096, WARM_UP + time, Duration::from_millis(20)));
+        let wake_ups = scope.spawn(|| late_wake_ups(WARM_UP + time));
         let_pass(WARM_UP + time / 3);
         let start = Instant::now();
         take_snapshot(&cluster, id);
-        ([start, Instant::now()], syncs.join().unwrap())
+        (
+            [start, Instant::now()],
+            syncs.join().unwrap(),
+            wake_ups.join().unwrap(),
+        )
     });
     let measured = load.end();
-    print_tails(&measured, &syncs);
+    print_tails(&measured, syncs, wake_ups);
     for (what, [from, to]) in [("a snapshot", snapshot), ("expiry", [expiry, expiry])] {
         print_around(what, &measured, from - begin, to - begin);
     }
@@ -67,14 +72,35 @@ fn write_expiring(cluster: &Cluster, id: u64, after: Duration) {
     write_all(&mut cluster.client(id), lines);
 }
 
-fn print_tails(measured: &Measured, syncs: &[Duration]) {
+/// How late a thread is that only sleeps until moments that are fixed beforehand, as those of an open loop are. A host
+/// that stops a virtual machine shows here, and no server on it can have a shorter tail.
+fn late_wake_ups(time: Duration) -> Vec<Duration> {
+    // No divisor of the 100 ms in which hosts measure out processor time.
+    const EVERY: Duration = Duration::from_millis(7);
+    let begin = Instant::now();
+    let moments = (1..).map(|n| EVERY * n).take_while(|due| *due < time);
+    let late = |due: Duration| {
+        let_pass(due.saturating_sub(begin.elapsed()));
+        begin.elapsed().saturating_sub(due)
+    };
+    moments.map(late).collect()
+}
+
+/// p50, p99, p99.9 and the longest, in ms.
+fn tail_ms(mut times: Vec<Duration>) -> [f64; 4] {
+    times.sort();
+    let at = |per_mille: usize| times[(times.len() * per_mille / 1000).min(times.len() - 1)];
+    [500, 990, 999, 1000].map(|per_mille| at(per_mille).as_secs_f64() * 1e3)
+}
+
+fn print_tails(measured: &Measured, syncs: Vec<Duration>, wake_ups: Vec<Duration>) {
     println!(
-        "{:>24} {:>9} {:>9} {:>9} {:>9} {:>11} {:>13}",
+        "{:>25} {:>9} {:>9} {:>9} {:>9} {:>11} {:>13}",
         "ms", "p50", "p99", "p99.9", "max", "p99 ÷ p50", "p99.9 ÷ p50"
     );
     let row = |name: &str, [p50, p99, p999, max]: [f64; 4]| {
         println!(
-            "{name:>24} {p50:>9.2} {p99:>9.2} {p999:>9.2} {max:>9.2} {:>11.1} {:>13.1}",
+            "{name:>25} {p50:>9.2} {p99:>9.2} {p999:>9.2} {max:>9.2} {:>11.1} {:>13.1}",
             p99 / p50,
             p999 / p50
         );
@@ -83,12 +109,8 @@ fn print_tails(measured: &Measured, syncs: &[Duration]) {
         "writes",
         ["p50", "p99", "p99.9", "max"].map(|name| measured.latency_ms(name)),
     );
-    let mut sorted = syncs.to_vec();
-    sorted.sort();
-    let sync_ms = |per_mille: usize| {
-        sorted[(sorted.len() * per_mille / 1000).min(sorted.len() - 1)].as_secs_f64() * 1e3
-    };
-    row("write+fdatasync meanwhile", [500, 990, 999, 1000].map(sync_ms));
+    row("write+fdatasync meanwhile", tail_ms(syncs));
+    row("a sleeper is late by", tail_ms(wake_ups));
     println!("goals: p99 below 5 times p50, p99.9 below 20 times, no write above {STALL_MS} ms");
     println!(
         "{} seconds of {} with a write above {STALL_MS} ms, {} writes failed",
