@@ -446,8 +446,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         Ok(())
     }
 
-    /// Requests under way hold on to the buffer that they came in, so more room would be a new buffer. Most clients send
-    /// nothing until they are answered, and then the same one is whole again.
+    /// Requests under way hold on to the buffer that they came in, so more room would be a new buffer. Most clients
+    /// send nothing until they are answered, and then the same one is whole again.
     fn make_room_to_read(&mut self, bytes: usize) {
         let room = self.input.capacity() - self.input.len();
         if self.slots.is_empty() || room <= bytes / 4 {
