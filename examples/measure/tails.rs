@@ -73,7 +73,7 @@ fn write_expiring(cluster: &Cluster, id: u64, after: Duration) {
 }
 
 /// How late a thread is that only sleeps until moments that are fixed beforehand, as those of an open loop are. A host
-/// that stops a virtual machine shows here, and no server on it can have a shorter tail.
+/// that stops a virtual machine shows here as it does in the writes.
 fn late_wake_ups(time: Duration) -> Vec<Duration> {
     // No divisor of the 100 ms in which hosts measure out processor time.
     const EVERY: Duration = Duration::from_millis(7);
