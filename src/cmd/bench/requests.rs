@@ -63,7 +63,7 @@ impl Requests {
         let key = format!("key:{:012}", self.rng.below(self.workload.keys));
         match self.workload.command {
             _ if is_read => encode_request(&["GET", &key], out),
-            Command::Set => encode_request(&[b"SET", key.as_bytes(), &self.value], out),
+            Command::Set => encode_request(&[b"SET".as_slice(), key.as_bytes(), &self.value], out),
             // A value of SET is no number.
             Command::Incr | Command::Ping => encode_request(&["INCR", &format!("count:{key}")], out),
         }
