@@ -61,6 +61,7 @@ use self::peer::{Dialer, Member};
 use crate::base::counter::Counter;
 use crate::net::{LogLimit, SocketOptions, Tls};
 use crate::raft::{Envelope, Index, NodeId, Term};
+pub use crate::wire::member::{Release, Report};
 pub use crate::wire::peer::ClusterId;
 use crate::wire::peer::{Frame, HANDSHAKE_MAX_BYTES};
 

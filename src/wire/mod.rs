@@ -2,6 +2,7 @@
 
 pub mod disk;
 mod entries;
+pub(crate) mod member;
 pub mod peer;
 
 #[allow(missing_docs, clippy::all)]

@@ -1,0 +1,45 @@
+//! What a member tells its peers about itself: its release in the handshake, and its health in periodic reports.
+
+/// The software that a node runs. Release 0.1.0 does not send this, and supports feature level 1.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Release {
+    /// The release's version, such as `0.1.1`: at most 64 printable ASCII characters, without spaces.
+    pub version: String,
+    /// The highest cluster feature level that the release supports.
+    pub max_level: u32,
+}
+
+impl Release {
+    const VERSION_MAX_BYTES: usize = 64;
+
+    /// Creates a release. The version ends up in logs and in `STATUS`, so it is truncated to 64 characters, and any
+    /// character that is not printable ASCII becomes `?`.
+    pub fn new(version: &str, max_level: u32) -> Release {
+        let printable = version
+            .chars()
+            .map(|c| if c.is_ascii_graphic() { c } else { '?' });
+        Release {
+            version: printable.take(Self::VERSION_MAX_BYTES).collect(),
+            max_level,
+        }
+    }
+}
+
+/// A member's current health, sent one way over connections of protocol version 3 or later.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Report {
+    /// The highest feature level that the member accepts: that of its release, or lower if it is pinned.
+    pub allowed_level: u32,
+    /// The member's wall clock, in milliseconds since the Unix epoch.
+    pub wall_ms: u64,
+    /// The member's estimate of the current log time in milliseconds, if it has one.
+    pub log_time_ms: Option<u64>,
+    /// The member's disk is nearly full.
+    pub low_on_space: bool,
+    /// The member's disk has stopped completing writes.
+    pub disk_stalled: bool,
+    /// The member's state differs from that of the majority.
+    pub diverged: bool,
+}
