@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 
 use super::of_backup;
-use crate::kv::{Store, decode_entry};
+use crate::kv::Store;
 use crate::node::read_snapshot;
 use crate::raft::{Entry, EntryId, Payload};
 use crate::storage::fs::Fs;
@@ -55,8 +55,8 @@ pub(super) fn state_after<F: Fs>(
 }
 
 fn apply(store: &mut Store, id: EntryId, command: bytes::Bytes) -> anyhow::Result<()> {
-    let decoded = decode_entry(command).map_err(|error| anyhow!("{error}"));
-    let (time_ms, command) = decoded.with_context(|| format!("the log entry {id} can't be read"))?;
-    store.apply(id.index.0, time_ms, &command);
+    store
+        .replay(id.index.0, command)
+        .with_context(|| format!("the log entry {id} can't be read"))?;
     Ok(())
 }

@@ -49,6 +49,9 @@ struct Summary {
     /// The state after the last entry, which need not be committed.
     keys: u64,
     state_hash: String,
+    /// The feature level of that state; absent if there is no state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    feature_level: Option<u32>,
     members: Vec<Member>,
     /// What is no damage and worth to be known.
     notes: Vec<String>,
@@ -169,6 +172,7 @@ fn of_interrupted_start() -> Summary {
 
 impl Summary {
     fn set_state(&mut self, store: &Store) {
+        self.feature_level = Some(store.level().0);
         self.keys = store.len() as u64;
         self.state_hash = format!("{:016x}", store.hash());
     }
@@ -228,6 +232,9 @@ impl fmt::Display for Summary {
             HumanCount(self.keys),
             self.state_hash
         )?;
+        if let Some(level) = self.feature_level {
+            write!(f, "\n  features  level {level}")?;
+        }
         for member in &self.members {
             let Member {
                 id,

@@ -427,6 +427,26 @@ impl Command {
         }
     }
 
+    /// Whether the command only deletes data or schedules its deletion. Such writes are admitted on a full disk.
+    pub fn only_removes(&self) -> bool {
+        match self.unwrapped() {
+            Command::Delete { .. }
+            | Command::DeleteIfEqual { .. }
+            | Command::GetDelete { .. }
+            | Command::GetExpire { at: Some(_), .. }
+            | Command::Expire { .. }
+            | Command::FlushAll
+            | Command::RevokeLease { .. }
+            | Command::CloseSession { .. }
+            | Command::ExpireDue { .. } => true,
+            Command::Transaction { steps, .. } => steps.iter().all(|step| match step {
+                Step::Write(command) => command.only_removes(),
+                Step::Read(_) => true,
+            }),
+            _ => false,
+        }
+    }
+
     /// Whether values may be in its answer.
     pub fn answers_values(&self) -> bool {
         let command = self.unwrapped();

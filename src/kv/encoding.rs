@@ -21,10 +21,12 @@ use bytes::Bytes;
 use super::{Command, Condition, ExpireCondition, Moment, SetAnswer, SetExpiry};
 use crate::base::copies::Copies;
 
+pub(super) mod entry;
 pub(super) mod fields;
 mod reply;
 mod step;
 
+pub use entry::{decode_control, decode_time};
 pub use fields::Malformed;
 pub use reply::{decode_reply, encode_reply};
 
@@ -99,8 +101,8 @@ fn put_entry(out: &mut Vec<u8>, time_ms: u64, command: &Command) {
 /// The time and the command of a log entry; keys and values are slices of the input.
 ///
 /// # Errors
-/// For all bytes that [`encode_entry`] does not make. In a committed entry that means a newer version of this
-/// program wrote it: a node must stop there, since to skip it would be to part from the others.
+/// For all bytes that [`encode_entry`] does not make, which includes entries above the base feature level.
+/// [`LogEntry::decode`](super::LogEntry::decode) reads entries of any level.
 pub fn decode_entry(input: Bytes) -> Result<(u64, Command), Malformed> {
     let mut reader = Reader::new(input);
     reader.version(ENTRY_VERSION)?;

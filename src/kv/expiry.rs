@@ -6,14 +6,17 @@ use super::keyspace::Record;
 use super::{Code, ExpireCondition, Moment, Reply, Write, integer, value_or_nil};
 
 impl Write<'_> {
-    /// When a moment is, in milliseconds since 1970-01-01 UTC; 0 for all before that, which has passed in any
-    /// case. `None` beyond 2^63.
+    /// Converts a moment to log time, clamped at 0. Returns `None` if its Unix time exceeds `i64::MAX`.
     pub(super) fn resolve(&self, moment: Moment) -> Option<u64> {
-        let at_ms = match moment {
+        let offset_ms = i128::from(self.clock_offset_ms);
+        let unix_ms = match moment {
             Moment::At(at_ms) => i128::from(at_ms),
-            Moment::In(ms) => i128::from(self.time_ms) + i128::from(ms),
+            Moment::In(ms) => i128::from(self.time_ms) + offset_ms + i128::from(ms),
         };
-        i64::try_from(at_ms.max(0)).ok()?.try_into().ok()
+        if unix_ms > i128::from(i64::MAX) {
+            return None;
+        }
+        (unix_ms - offset_ms).max(0).try_into().ok()
     }
 
     /// That time as an expiry, unless it has passed.
@@ -108,12 +111,12 @@ pub(super) fn time_to_live(record: Option<&Record>, now_ms: u64, milliseconds: b
     in_unit(at.get().saturating_sub(now_ms).max(1), milliseconds)
 }
 
-/// When a key goes.
-pub(super) fn expire_time(record: Option<&Record>, milliseconds: bool) -> Reply {
+/// The Unix time at which a key expires.
+pub(super) fn expire_time(record: Option<&Record>, clock_offset_ms: i64, milliseconds: bool) -> Reply {
     match record.map(|record| record.life.expiry) {
         None => Reply::Integer(-2),
         Some(None) => Reply::Integer(-1),
-        Some(Some(at)) => in_unit(at.get(), milliseconds),
+        Some(Some(at)) => in_unit(at.get().saturating_add_signed(clock_offset_ms), milliseconds),
     }
 }
 

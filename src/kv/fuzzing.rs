@@ -4,9 +4,7 @@ use bytes::Bytes;
 
 use crate::base::fuzzing::parts;
 
-use super::{
-    Restore, Store, decode_command, decode_entry, decode_reply, encode_command, encode_entry, encode_reply,
-};
+use super::{LogEntry, Restore, Store, decode_command, decode_reply, encode_command, encode_reply};
 
 pub use super::snapshot::fuzzing::chunks;
 
@@ -21,13 +19,9 @@ pub fn entries(data: &[u8]) {
         if let Ok(reply) = decode_reply(bytes.clone()) {
             assert_eq!(encode_reply(&reply), bytes, "two encodings of one reply");
         }
-        if let Ok((time_ms, command)) = decode_entry(bytes.clone()) {
-            assert_eq!(
-                encode_entry(time_ms, &command),
-                bytes,
-                "two encodings of one entry"
-            );
-            let reply = store.apply(store.applied() + 1, time_ms, &command);
+        if let Ok((time_ms, entry)) = LogEntry::decode(bytes.clone()) {
+            assert_eq!(entry.encode(time_ms), bytes, "two encodings of one entry");
+            let reply = store.apply_entry(store.applied() + 1, time_ms, &entry);
             assert_eq!(decode_reply(encode_reply(&reply)), Ok(reply));
         }
     }

@@ -2,10 +2,11 @@
 //!
 //! A lease lives for its time from the entry on that granted or last renewed it. When that time has passed it is
 //! due, and still there: only [`Command::ExpireDue`] ends it, and looks at the deadline as it is then, so that a
-//! lease that was renewed meanwhile stays (etcd#15247). A new leader first starts all leases anew with
-//! [`Command::RenewLeases`]: its clock may be ahead of the one before, and nobody could renew while there was no
-//! leader.
+//! lease that was renewed meanwhile stays (etcd#15247). Holders cannot renew while there is no leader, so a new leader
+//! first compensates them with [`Control::ExtendLeases`]. At the base feature level it restarts every TTL with
+//! [`Command::RenewLeases`] instead.
 //!
+//! [`Control::ExtendLeases`]: super::Control::ExtendLeases
 //! [`Command::ExpireDue`]: super::Command::ExpireDue
 //! [`Command::RenewLeases`]: super::Command::RenewLeases
 //!
@@ -39,6 +40,8 @@ pub(super) struct Lease {
     pub(super) ttl_ms: u64,
     /// When it is due: milliseconds since 1970-01-01 UTC.
     pub(super) deadline_ms: u64,
+    /// Whether a grace period has moved the deadline since the last renewal.
+    pub(super) grace_used: bool,
 }
 
 impl Lease {
@@ -46,7 +49,20 @@ impl Lease {
         Lease {
             ttl_ms,
             deadline_ms: time_ms.saturating_add(ttl_ms),
+            grace_used: false,
         }
+    }
+
+    fn extended(&self, now_ms: u64, outage_ms: u64, grace_ms: u64) -> Lease {
+        let latest_ms = now_ms.saturating_add(self.ttl_ms);
+        let grace_end_ms = now_ms.saturating_add(grace_ms).min(latest_ms);
+        let mut lease = self.clone();
+        lease.deadline_ms = self.deadline_ms.saturating_add(outage_ms).min(latest_ms);
+        if !lease.grace_used && lease.deadline_ms < grace_end_ms {
+            lease.deadline_ms = grace_end_ms;
+            lease.grace_used = true;
+        }
+        lease
     }
 }
 
@@ -56,12 +72,12 @@ impl Timed<NonZeroU64> for Lease {
     }
 
     fn weight(&self, id: &NonZeroU64) -> u64 {
-        hash_words([
-            u64::from_le_bytes(*b"lease\0\0\0"),
-            id.get(),
-            self.ttl_ms,
-            self.deadline_ms,
-        ])
+        let tag = if self.grace_used {
+            b"lease\0\0\x01"
+        } else {
+            b"lease\0\0\0"
+        };
+        hash_words([u64::from_le_bytes(*tag), id.get(), self.ttl_ms, self.deadline_ms])
     }
 }
 
@@ -148,6 +164,12 @@ impl Write<'_> {
         }
         Ok(life)
     }
+}
+
+/// Applies [`Control::ExtendLeases`](super::Control::ExtendLeases).
+pub(super) fn extend_all(leases: &mut Leases, now_ms: u64, outage_ms: u64, grace_ms: u64) {
+    let extend = |(id, lease): (&NonZeroU64, &Lease)| (*id, lease.extended(now_ms, outage_ms, grace_ms));
+    *leases = leases.map().iter().map(extend).collect();
 }
 
 /// LEASE INFO at this time of the asked node's clock.

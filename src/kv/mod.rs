@@ -26,15 +26,18 @@
 //! once), `view` (long reads), `feed` (what has changed), `encoding` (the bytes in the log), `snapshot` (a state as
 //! a stream of chunks).
 //!
-//! Missing: a cluster-wide feature level, so that nodes of different versions interpret an entry alike
-//! (until then a change of what a command means needs a new command tag, see `encoding`).
+//! **Feature levels.** The [`FeatureLevel`] is part of the state and is raised by a [`Control`] entry. At the base
+//! level, entries, snapshots and the hash are those of release 0.1.0. All stored times are in log time; commands that
+//! take or return a Unix time convert it with [`Store::clock_offset_ms`].
 
 use std::fmt;
 
 mod answer;
 mod command;
+mod control;
 mod decimal;
 mod encoding;
+mod entry;
 mod expiry;
 mod feed;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -42,6 +45,7 @@ pub mod fuzzing;
 mod key;
 mod keyspace;
 mod lease;
+mod level;
 mod once;
 #[cfg(test)]
 mod scripts;
@@ -58,12 +62,15 @@ pub use answer::{ANSWERS_MAX_BYTES, REMEMBERED_MAX_BYTES, answer_too_long};
 pub use command::{
     Code, Command, Condition, Error, ExpireCondition, Moment, Query, Reply, Scan, SetAnswer, SetExpiry, Step,
 };
+pub use control::Control;
 pub use encoding::{
-    EntryEncoder, Malformed, decode_command, decode_entry, decode_reply, encode_command, encode_entry,
-    encode_reply,
+    EntryEncoder, Malformed, decode_command, decode_control, decode_entry, decode_reply, decode_time,
+    encode_command, encode_entry, encode_reply,
 };
+pub use entry::LogEntry;
 pub use feed::{Cursor, EVENTS_MAX, Event, HISTORY_MAX_BYTES, History};
 pub use lease::{LEASE_KEYS_MAX, LEASES_MAX, LIFE_MAX_MS};
+pub use level::FeatureLevel;
 pub use once::TOKEN_MAX_BYTES;
 pub use session::{SEQ_WINDOW, SESSIONS_MAX};
 pub use snapshot::{CHUNK_MAX_BYTES, Restore, RestoreError};
@@ -76,6 +83,7 @@ use bytes::Bytes;
 use key::Key;
 use xxhash_rust::xxh3::xxh3_64;
 
+use control::Settings;
 use keyspace::{COLD_FROM, Keyspace, Record, hash_words};
 use lease::Leases;
 use once::Tokens;
@@ -102,6 +110,7 @@ pub struct Store {
     leases: Leases,
     sessions: Sessions,
     tokens: Tokens,
+    settings: Settings,
     /// Milliseconds since 1970-01-01 UTC, as stamped by leaders; never goes back; 0 before the first entry.
     time_ms: u64,
     /// `lastApplied` (Raft figure 2): 0 before the first entry.
@@ -147,8 +156,7 @@ impl Store {
     /// applied twice is how replicas part (etcd's 3.5 incident), and ends the process here. `time_ms` is the
     /// time stamped into the entry.
     pub fn apply(&mut self, index: u64, time_ms: u64, command: &Command) -> Reply {
-        self.advance(index);
-        self.time_ms = self.time_ms.max(time_ms);
+        self.begin_entry(index, time_ms);
         if let Some(refusal) = refusal(command) {
             return refusal;
         }
@@ -163,6 +171,11 @@ impl Store {
         }
     }
 
+    fn begin_entry(&mut self, index: u64, time_ms: u64) {
+        self.advance(index);
+        self.time_ms = self.time_ms.max(time_ms);
+    }
+
     /// Does what a command says that is no repeat, or a step of a transaction.
     fn carry_out(&mut self, command: &Command) -> Reply {
         let mut write = Write {
@@ -172,6 +185,7 @@ impl Store {
             tokens: &mut self.tokens,
             index: self.applied,
             time_ms: self.time_ms,
+            clock_offset_ms: self.settings.clock_offset_ms,
         };
         match command {
             Command::Set {
@@ -249,7 +263,9 @@ impl Store {
                 let value = self.get(key).map(|record| record.value.clone());
                 Reply::Value(strings::slice(value.unwrap_or_default(), *start, *end))
             }
-            Query::ExpireTime { key, milliseconds } => expiry::expire_time(self.get(key), *milliseconds),
+            Query::ExpireTime { key, milliseconds } => {
+                expiry::expire_time(self.get(key), self.clock_offset_ms(), *milliseconds)
+            }
             Query::Revision(key) => integer(self.revision(key)),
             Query::Revisions(keys) => {
                 Reply::List(keys.iter().map(|key| integer(self.revision(key))).collect())
@@ -450,7 +466,12 @@ impl Store {
 
     /// What everything but time and cluster id adds to the hash.
     fn sum(&self) -> u64 {
-        let sums = [self.leases.sum(), self.sessions.sum(), self.tokens.sum()];
+        let sums = [
+            self.leases.sum(),
+            self.sessions.sum(),
+            self.tokens.sum(),
+            self.settings.weight(),
+        ];
         sums.into_iter().fold(self.keys.sum(), u64::wrapping_add)
     }
 
@@ -495,6 +516,8 @@ struct Write<'a> {
     index: u64,
     /// The store's time, the entry's taken in.
     time_ms: u64,
+    /// Unix time minus log time.
+    clock_offset_ms: i64,
 }
 
 impl Write<'_> {

@@ -28,6 +28,13 @@ impl Runner {
             ["at", ms] => self.at = number(ms) as u64,
             ["now", ms] => self.now = number(ms) as u64,
             ["noop"] => self.store.advance(index),
+            ["level", level] => return self.control(Control::RaiseLevel(FeatureLevel(number(level) as u32))),
+            ["offset", ms] => return self.control(Control::SetClockOffset(number(ms))),
+            ["extend", outage, grace] => {
+                let (outage_ms, grace_ms) = (number(outage) as u64, number(grace) as u64);
+                return self.control(Control::ExtendLeases { outage_ms, grace_ms });
+            }
+            ["restore"] => self.restore(),
             ["state"] => return self.state(),
             ["scan", from, to, limit] => return self.scan(from, to, limit),
             _ => {
@@ -38,6 +45,22 @@ impl Runner {
             }
         }
         "done".into()
+    }
+
+    fn control(&mut self, control: Control) -> String {
+        show(
+            &self
+                .store
+                .apply_control(self.store.applied() + 1, self.at, &control),
+        )
+    }
+
+    /// Replaces the store with one restored from its snapshot.
+    fn restore(&mut self) {
+        let (view, mut restore) = (self.store.view(), Restore::new());
+        view.chunks().for_each(|chunk| restore.push(chunk).unwrap());
+        self.store = restore.finish().unwrap();
+        assert_eq!(self.store.hash(), view.recompute_hash());
     }
 
     fn state(&self) -> String {

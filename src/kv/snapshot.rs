@@ -18,6 +18,9 @@
 //! [`Store::hash`], which covers everything but the applied index; `check` is a hash of the head's bytes before it,
 //! which covers that one too.
 //!
+//! **Feature levels.** The layout above is that of the base level. From level 2 on, the head starts with
+//! `2 │ 1 │ level │ clock offset` instead of `1 │ 1`, and a lease ends with a flag: whether its grace period is used.
+//!
 //! **Trust.** Chunks come from a disk or from another node. Each is checked as it comes, the whole when it
 //! has come: a [`Restore`] gives the state that the stream was made of, or a reason, and takes memory for what
 //! has arrived and not for what was announced.
@@ -35,16 +38,19 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::answer::Answer;
-use super::encoding::fields::{Malformed, Reader, put_bytes, put_number};
+use super::encoding::entry::level;
+use super::encoding::fields::{Malformed, Reader, put_bytes, put_number, put_signed};
 use super::key::Key;
 use super::keyspace::{Life, Record};
 use super::lease::{LEASES_MAX, Lease};
 use super::once::{TOKEN_MAX_BYTES, Token};
 use super::session::{SESSIONS_MAX, Session};
-use super::{KEY_MAX_BYTES, Store, VALUE_MAX_BYTES, View, decode_reply};
+use super::{FeatureLevel, KEY_MAX_BYTES, Store, VALUE_MAX_BYTES, View, decode_reply};
 use crate::base::mutant::{self, Mutant};
 
 const VERSION: u8 = 1;
+/// The version of a head that states the feature level.
+const VERSION_WITH_LEVEL: u8 = 2;
 const HEAD: u8 = 1;
 const RECORDS: u8 = 2;
 const RECORDS_AND_LEASES: u8 = 3;
@@ -121,6 +127,7 @@ impl View {
         let tables = leases.chain(sessions).chain(answers).chain(tokens);
         Chunks {
             head: Some(head(self)),
+            level: self.level(),
             items: tables.chain(records).peekable(),
             kind,
             value: &[],
@@ -130,7 +137,14 @@ impl View {
 }
 
 fn head(view: &View) -> Bytes {
-    let mut out = vec![VERSION, HEAD];
+    let mut out = Vec::new();
+    if view.level() == FeatureLevel::BASE {
+        out.extend([VERSION, HEAD]);
+    } else {
+        out.extend([VERSION_WITH_LEVEL, HEAD]);
+        put_number(&mut out, view.level().0.into());
+        put_signed(&mut out, view.clock_offset_ms());
+    }
     put_number(&mut out, view.applied());
     put_number(&mut out, view.time_ms());
     match view.cluster_id() {
@@ -171,10 +185,13 @@ impl<'a> Item<'a> {
     }
 
     /// Writes all but the bytes of the value, and gives those.
-    fn put(&self, out: &mut Vec<u8>) -> &'a [u8] {
+    fn put(&self, out: &mut Vec<u8>, level: FeatureLevel) -> &'a [u8] {
         match self {
             Item::Lease(id, lease) => {
                 put_numbers(out, [id.get(), lease.ttl_ms, lease.deadline_ms]);
+                if level >= FeatureLevel::V2 {
+                    out.push(lease.grace_used.into());
+                }
                 &[]
             }
             Item::Session(id, session) => {
@@ -216,6 +233,7 @@ fn put_answer<'a>(out: &mut Vec<u8>, answer: &'a Answer) -> &'a [u8] {
 
 struct Chunks<'a, I: Iterator> {
     head: Option<Bytes>,
+    level: FeatureLevel,
     items: Peekable<I>,
     /// The kind of the last chunk.
     kind: u8,
@@ -248,7 +266,7 @@ impl<'a, I: Iterator<Item = Item<'a>>> Iterator for Chunks<'a, I> {
             let Some(item) = self.items.next_if(|item| item.kind() == self.kind) else {
                 break;
             };
-            self.value = item.put(&mut out);
+            self.value = item.put(&mut out, self.level);
         }
         Some(out.into())
     }
@@ -372,9 +390,10 @@ impl Restore {
 
     fn read(&mut self, chunk: Bytes) -> Result<(), Malformed> {
         let mut reader = Reader::new(chunk.clone());
-        reader.version(VERSION)?;
+        let has_level = chunk.starts_with(&[VERSION_WITH_LEVEL, HEAD]);
+        reader.version(if has_level { VERSION_WITH_LEVEL } else { VERSION })?;
         match (reader.byte()?, &self.head) {
-            (HEAD, None) => self.read_head(&chunk, &mut reader),
+            (HEAD, None) => self.read_head(&chunk, has_level, &mut reader),
             (HEAD, Some(_)) => Err(reader.malformed("a second head")),
             (_, None) => Err(reader.malformed("a chunk before the head")),
             (kind @ RECORDS..=TOKENS, Some(head)) => {
@@ -385,12 +404,19 @@ impl Restore {
         }
     }
 
-    fn read_head(&mut self, chunk: &[u8], reader: &mut Reader) -> Result<(), Malformed> {
+    fn read_head(&mut self, chunk: &[u8], has_level: bool, reader: &mut Reader) -> Result<(), Malformed> {
         let (bytes, check) = chunk
             .split_last_chunk::<8>()
             .ok_or_else(|| reader.malformed("cut short"))?;
         if *check != xxh3_64(bytes).to_le_bytes() {
             return Err(reader.malformed("a head with a wrong checksum"));
+        }
+        if has_level {
+            self.store.settings.level = level(reader)?;
+            if self.store.level() == FeatureLevel::BASE {
+                return Err(reader.malformed("a version 2 head at the base feature level"));
+            }
+            self.store.settings.clock_offset_ms = reader.signed()?;
         }
         self.store.applied = reader.number()?;
         self.store.time_ms = reader.number()?;
@@ -473,6 +499,7 @@ impl Restore {
         let lease = Lease {
             ttl_ms: reader.number()?,
             deadline_ms: reader.number()?,
+            grace_used: self.store.level() >= FeatureLevel::V2 && reader.flag()?,
         };
         self.store.leases.put(id, lease);
         Ok(())
@@ -655,6 +682,14 @@ mod tests {
             restore.push(chunk.clone())?;
         }
         restore.finish()
+    }
+
+    #[test]
+    fn an_unsupported_level_asks_for_an_upgrade() {
+        let mut store = with(&[("k", 1)]);
+        store.settings.level = FeatureLevel(FeatureLevel::LATEST.0 + 1);
+        let error = restore(&chunks(&store)).unwrap_err().to_string();
+        assert!(error.ends_with("upgrade raftline"), "{error}");
     }
 
     fn assert_equal(store: &Store, again: &Store) {

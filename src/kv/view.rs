@@ -5,13 +5,14 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
+use super::control::Settings;
 use super::key::Key;
 use super::keyspace::{Record, digest};
 use super::lease::Lease;
 use super::once::Token;
 use super::session::Session;
 use super::timed::{Timed, weigh};
-use super::{Scan, Store, state_hash};
+use super::{FeatureLevel, Scan, Store, state_hash};
 use crate::base::tree::Tree;
 
 /// An O(1) copy of all keys as they were when one entry had been applied. It holds on to what was overwritten
@@ -22,6 +23,7 @@ pub struct View {
     leases: Tree<NonZeroU64, Lease>,
     sessions: Tree<u64, Session>,
     tokens: Tree<Key, Token>,
+    settings: Settings,
     time_ms: u64,
     applied: u64,
     cluster_id: Option<[u8; 16]>,
@@ -36,6 +38,7 @@ impl View {
             leases: store.leases.map().clone(),
             sessions: store.sessions.map().clone(),
             tokens: store.tokens.map().clone(),
+            settings: store.settings,
             time_ms: store.time_ms,
             applied: store.applied,
             cluster_id: store.cluster_id,
@@ -110,6 +113,16 @@ impl View {
         self.cluster_id
     }
 
+    /// [`Store::level`] when the view was taken.
+    pub fn level(&self) -> FeatureLevel {
+        self.settings.level
+    }
+
+    /// [`Store::clock_offset_ms`] when the view was taken.
+    pub fn clock_offset_ms(&self) -> i64 {
+        self.settings.clock_offset_ms
+    }
+
     /// [`Store::bytes`] when the view was taken.
     pub fn bytes(&self) -> u64 {
         self.bytes
@@ -134,6 +147,7 @@ impl View {
             };
             sum = sum.wrapping_add(counted.weight());
         }
+        sum = sum.wrapping_add(self.settings.weight());
         state_hash(sum, self.time_ms, self.cluster_id)
     }
 

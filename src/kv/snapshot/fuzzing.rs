@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{Head, Restore};
 use crate::base::fuzzing::parts;
 use crate::kv::fuzzing::same_from_snapshot;
-use crate::kv::{Command, decode_entry};
+use crate::kv::{Command, FeatureLevel, LogEntry};
 
 /// Any parts as the chunks of a snapshot. The head, whose hashes guessing does not get past, is made for what came; and
 /// a state that is taken in is one that the store can go on with.
@@ -14,7 +14,14 @@ pub fn chunks(data: &[u8]) {
     if let Some(first) = parts(data).next() {
         restore.push(Bytes::copy_from_slice(first)).ok();
     }
+    for level in FeatureLevel::BASE.0..=FeatureLevel::LATEST.0 {
+        chunks_at(FeatureLevel(level), data);
+    }
+}
+
+fn chunks_at(level: FeatureLevel, data: &[u8]) {
     let mut restore = Restore::new();
+    restore.store.settings.level = level;
     restore.store.applied = 1 << 20;
     restore.head = Some(Head {
         count: u64::MAX,
@@ -24,7 +31,7 @@ pub fn chunks(data: &[u8]) {
     let mut taken = Vec::new();
     for part in parts(data) {
         let chunk = Bytes::copy_from_slice(part);
-        if let Ok(entry) = decode_entry(chunk.clone()) {
+        if let Ok(entry) = LogEntry::decode(chunk.clone()) {
             taken.push(entry);
         } else if restore.push(chunk).is_err() {
             return;
@@ -39,8 +46,8 @@ pub fn chunks(data: &[u8]) {
         return;
     };
     same_from_snapshot(&store);
-    for (time_ms, command) in taken {
-        store.apply(store.applied() + 1, time_ms, &command);
+    for (time_ms, entry) in taken {
+        store.apply_entry(store.applied() + 1, time_ms, &entry);
     }
     store.apply(
         store.applied() + 1,

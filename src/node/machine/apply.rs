@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::{Machine, UnreadableEntry, together};
 use crate::base::mutant::{self, Mutant};
-use crate::kv::{self, Code, Command, Reply, TOGETHER};
+use crate::kv::{self, Code, Command, LogEntry, Reply, TOGETHER};
 use crate::node::host::Host;
 use crate::node::stages::Stage;
 use crate::node::waiters::Origin;
@@ -15,13 +15,13 @@ use crate::raft::{Entry, EntryId, Index, Payload, Term};
 struct Decoded {
     id: EntryId,
     /// With its time; of a no-op and a membership, none.
-    command: Option<Result<(u64, Command), kv::Malformed>>,
+    command: Option<Result<(u64, LogEntry), kv::Malformed>>,
 }
 
 impl From<Entry> for Decoded {
     fn from(entry: Entry) -> Decoded {
         let command = match entry.payload {
-            Payload::Command(bytes) => Some(kv::decode_entry(bytes)),
+            Payload::Command(bytes) => Some(LogEntry::decode(bytes)),
             Payload::Noop | Payload::Membership(_) => None,
         };
         Decoded {
@@ -34,7 +34,8 @@ impl From<Entry> for Decoded {
 impl Decoded {
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let command = self.command.as_ref().and_then(|decoded| decoded.as_ref().ok());
-        command.into_iter().flat_map(|(_, command)| command.keys())
+        let command = command.and_then(|(_, entry)| entry.command());
+        command.into_iter().flat_map(Command::keys)
     }
 }
 
@@ -94,13 +95,13 @@ impl<C> Machine<C> {
         let keys = self.store.len();
         let reply = match entry.command {
             Some(decoded) => {
-                let (time_ms, command) = decoded.map_err(|error| UnreadableEntry {
+                let (time_ms, content) = decoded.map_err(|error| UnreadableEntry {
                     index,
                     reason: error.to_string(),
                 })?;
                 let time_ms = mutant::pick(Mutant::LocalTimeApplied, time_ms, self.now.wall_ms);
-                let reply = self.store.apply(index.0, time_ms, &command);
-                self.applied_own(&command, entry.id.term, index, host);
+                let reply = self.store.apply_entry(index.0, time_ms, &content);
+                self.applied_own(&content, entry.id.term, index, host);
                 self.feeds.record(&mut self.store);
                 if let Some(garbage) = self.store.take_garbage() {
                     host.discard(garbage);
@@ -131,14 +132,14 @@ impl<C> Machine<C> {
     }
 
     /// What follows from the commands that nodes give themselves.
-    fn applied_own(&mut self, command: &Command, term: Term, index: Index, host: &mut impl Host<CallId = C>) {
-        match command {
-            Command::Bootstrap { .. } => {
+    fn applied_own(&mut self, entry: &LogEntry, term: Term, index: Index, host: &mut impl Host<CallId = C>) {
+        match entry {
+            LogEntry::Command(Command::Bootstrap { .. }) => {
                 if let Some(cluster_id) = self.store.cluster_id() {
                     host.adopt_cluster_id(cluster_id);
                 }
             }
-            Command::ExpireDue { .. } => {
+            LogEntry::Command(Command::ExpireDue { .. }) => {
                 self.chores
                     .expiring
                     .take_if(|expiring| *expiring == (term, index));

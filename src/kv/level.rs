@@ -1,0 +1,32 @@
+//! The cluster's feature level.
+
+use std::fmt;
+
+/// Selects the log entries, snapshot format and commands that a cluster may use.
+///
+/// The level is part of the replicated state, so all members switch at the same log index. It never decreases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct FeatureLevel(pub u32);
+
+impl FeatureLevel {
+    /// The formats and behaviour of release 0.1.0. Every cluster starts here.
+    pub const BASE: FeatureLevel = FeatureLevel(1);
+
+    /// Adds the clock offset, lease extension, `DELPREFIX`, and owners of leases, sessions and tokens.
+    pub const V2: FeatureLevel = FeatureLevel(2);
+
+    /// The highest level that this release supports.
+    pub const LATEST: FeatureLevel = FeatureLevel::V2;
+}
+
+impl Default for FeatureLevel {
+    fn default() -> FeatureLevel {
+        FeatureLevel::BASE
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
