@@ -1,122 +1,281 @@
-//! The stream of one connection, cut into frames: the length is checked before anything is kept for it,
-//! and the bytes go to [`crate::wire::peer`].
+//! The peer protocol as a [`Decoder`] and an [`Encoder`]: length prefixes, checksums and reassembly of long frames.
+//!
+//! Memory: the read buffer grows with the bytes that arrive, never with an announced length. It holds at most one
+//! frame of the maximum size and one further read. One more frame may be in reassembly.
 
 use std::io;
 
 use bytes::{Buf, Bytes, BytesMut};
-use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio_util::codec::{Decoder, Encoder};
 
-use crate::wire::peer::LENGTH_BYTES;
+use super::parts::{TooMuch, Whole};
+use crate::wire::checksum::{self, Mismatch};
+use crate::wire::packet::{Framing, Packet, VERSION_3};
+use crate::wire::peer::{BadFrame, Frame, FrameTooLarge, HANDSHAKE_MAX_BYTES, LENGTH_BYTES};
 
-/// How much room a read has at least, once a connection is in use.
+/// The buffer space offered to a read once the handshake is complete.
 const READ_BYTES: usize = 64 * 1024;
 
-/// Cuts a stream into frames.
-///
-/// The buffer grows with what arrives, by doubling, and not with what a length announces; it holds at most
-/// one frame of the limit and what one read brought beyond it.
+/// Why a frame could not be read or written.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CodecError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Corrupt(#[from] Mismatch),
+    #[error("a frame of {len_bytes} bytes is announced, and {max_bytes} is the limit")]
+    TooLong { len_bytes: usize, max_bytes: usize },
+    #[error(transparent)]
+    PartsTooLong(#[from] TooMuch),
+    #[error(transparent)]
+    Malformed(#[from] BadFrame),
+    #[error(transparent)]
+    TooLargeForPeer(#[from] FrameTooLarge),
+}
+
+/// A frame to be written.
 #[derive(Debug)]
-pub(super) struct FrameReader {
-    buffer: BytesMut,
-    max_bytes: usize,
-    read_bytes: usize,
+pub(super) struct Outgoing {
+    pub(super) request_id: u64,
+    pub(super) packet: Packet,
 }
 
-/// A length above the limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a frame of {len_bytes} bytes is announced, and {max_bytes} is the limit")]
-pub(super) struct TooLong {
-    pub(super) len_bytes: usize,
-    max_bytes: usize,
+impl Outgoing {
+    pub(super) fn new(request_id: u64, packet: impl Into<Packet>) -> Outgoing {
+        Outgoing {
+            request_id,
+            packet: packet.into(),
+        }
+    }
 }
 
-impl FrameReader {
-    /// A reader of short frames; for the handshake.
-    pub(super) fn new(max_bytes: usize) -> FrameReader {
-        FrameReader {
-            buffer: BytesMut::new(),
+/// Writes the frames of one connection.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FrameEncoder(Framing);
+
+impl FrameEncoder {
+    /// An encoder for the handshake. It always adds a checksum, which older releases ignore.
+    pub(super) fn for_handshake() -> FrameEncoder {
+        FrameEncoder::new(VERSION_3, HANDSHAKE_MAX_BYTES)
+    }
+
+    /// An encoder for the negotiated version and the peer's frame limit.
+    pub(super) fn new(version: u32, max_bytes: usize) -> FrameEncoder {
+        FrameEncoder(Framing {
             max_bytes,
-            read_bytes: 1024,
+            has_checksum: version >= VERSION_3,
+        })
+    }
+}
+
+impl Encoder<&Outgoing> for FrameEncoder {
+    type Error = CodecError;
+
+    fn encode(&mut self, outgoing: &Outgoing, out: &mut BytesMut) -> Result<(), CodecError> {
+        Ok(outgoing.packet.encode(outgoing.request_id, self.0, out)?)
+    }
+}
+
+/// Reads the frames of one connection, each with its request id. Decoded frames share the read buffer.
+#[derive(Debug)]
+pub(super) struct FrameDecoder {
+    max_bytes: usize,
+    /// If not, a checksum is still verified where a frame has one.
+    requires_checksum: bool,
+    parts: Whole,
+}
+
+impl FrameDecoder {
+    /// A decoder for the handshake, when the peer's version is not yet known.
+    pub(super) fn for_handshake() -> FrameDecoder {
+        FrameDecoder::new(VERSION_3 - 1, HANDSHAKE_MAX_BYTES)
+    }
+
+    /// A decoder for the negotiated version and this node's frame limit.
+    pub(super) fn new(version: u32, max_bytes: usize) -> FrameDecoder {
+        FrameDecoder {
+            max_bytes,
+            requires_checksum: version >= VERSION_3,
+            parts: Whole::default(),
         }
     }
 
-    /// From here on frames may be this long, and reads are large.
-    pub(super) fn set_max_bytes(&mut self, max_bytes: usize) {
-        self.max_bytes = max_bytes;
-        self.read_bytes = READ_BYTES;
+    fn has_checksum(&self, frame: &[u8]) -> bool {
+        self.requires_checksum || checksum::is_present(frame)
     }
 
-    /// The bytes of the next frame, if all of them have been read. They share the reader's buffer.
-    pub(super) fn next(&mut self) -> Result<Option<Bytes>, TooLong> {
-        let Some(length) = self.buffer.first_chunk::<LENGTH_BYTES>() else {
+    /// Removes the next frame from the buffer if all of it has arrived.
+    fn split_frame(&self, buffer: &mut BytesMut) -> Result<Option<Bytes>, CodecError> {
+        let Some((length, received)) = buffer.split_first_chunk::<LENGTH_BYTES>() else {
             return Ok(None);
         };
-        let len_bytes = u32::from_be_bytes(*length) as usize;
-        if len_bytes > self.max_bytes {
-            return Err(TooLong {
-                len_bytes,
-                max_bytes: self.max_bytes,
-            });
+        let (len_bytes, max_bytes) = (u32::from_be_bytes(*length) as usize, self.max_bytes);
+        // Before the version is known, an excessive length more likely means another protocol, such as TLS.
+        if self.requires_checksum || (len_bytes <= max_bytes && checksum::is_present(received)) {
+            checksum::verify_length(len_bytes, received)?;
         }
-        if self.buffer.len() < LENGTH_BYTES + len_bytes {
+        if len_bytes > max_bytes {
+            return Err(CodecError::TooLong { len_bytes, max_bytes });
+        }
+        if received.len() < len_bytes {
             return Ok(None);
         }
-        self.buffer.advance(LENGTH_BYTES);
-        Ok(Some(self.buffer.split_to(len_bytes).freeze()))
+        buffer.advance(LENGTH_BYTES);
+        Ok(Some(buffer.split_to(len_bytes).freeze()))
     }
 
-    /// Reads once. 0 is the end of the stream. Nothing is lost if the future is dropped.
-    pub(super) async fn fill(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> io::Result<usize> {
-        // A buffer with a little room left would be read into in small pieces.
-        if self.buffer.capacity() - self.buffer.len() < self.read_bytes / 4 {
-            self.buffer.reserve(self.read_bytes);
+    fn parse(&self, mut frame: Bytes) -> Result<(u64, Packet), CodecError> {
+        if self.has_checksum(&frame) {
+            checksum::verify(&frame)?;
+            frame.advance(checksum::HEADER_BYTES);
+            return Ok(Packet::decode(frame)?);
         }
-        stream.read_buf(&mut self.buffer).await
+        match Packet::decode(frame)? {
+            decoded @ (_, Packet::Frame(_)) => Ok(decoded),
+            // These are always sent with a checksum, so corruption has made it unrecognizable.
+            (_, Packet::Greeting(..) | Packet::Report(_)) => Err(Mismatch.into()),
+        }
+    }
+}
+
+impl Decoder for FrameDecoder {
+    type Item = (u64, Packet);
+    type Error = CodecError;
+
+    fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Self::Item>, CodecError> {
+        while let Some(frame) = self.split_frame(buffer)? {
+            let decoded = self.parse(frame)?;
+            let (_, Packet::Frame(Frame::Part { data, is_last })) = &decoded else {
+                return Ok(Some(decoded));
+            };
+            // The reassembled frame has its own checksum, which detects missing and reordered parts.
+            if let Some(whole) = self.parts.add(data, *is_last, self.max_bytes)? {
+                return self.parse(whole).map(Some);
+            }
+        }
+        // `FramedRead` reserves only one byte, so a nearly full buffer would be filled by many small reads.
+        let read_bytes = READ_BYTES.min(self.max_bytes);
+        if buffer.capacity() - buffer.len() < read_bytes / 4 {
+            buffer.reserve(read_bytes);
+        }
+        Ok(None)
+    }
+
+    /// A truncated last frame is not an error: the peer's process ended while writing it.
+    fn decode_eof(&mut self, buffer: &mut BytesMut) -> Result<Option<Self::Item>, CodecError> {
+        self.decode(buffer)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::parts::Pieces;
     use super::*;
+    use crate::raft::{Index, NodeId, Term};
+    use crate::wire::member::{Release, Report};
+    use crate::wire::peer::Hello;
 
-    fn run<F: Future>(future: F) -> F::Output {
-        tokio::runtime::Builder::new_current_thread()
-            .build()
-            .unwrap()
-            .block_on(future)
+    fn forward(len: usize) -> Packet {
+        Frame::Forward {
+            term: Term(3),
+            command: (0..len).map(|n| n as u8).collect(),
+        }
+        .into()
+    }
+
+    fn encoded(version: u32, packet: &Packet) -> BytesMut {
+        let mut out = BytesMut::new();
+        FrameEncoder::new(version, usize::MAX)
+            .encode(&Outgoing::new(7, packet.clone()), &mut out)
+            .unwrap();
+        out
+    }
+
+    fn with_each_bit_flipped(bytes: BytesMut) -> impl Iterator<Item = BytesMut> {
+        (0..bytes.len() * 8).map(move |bit| {
+            let mut flipped = bytes.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            flipped
+        })
     }
 
     #[test]
-    fn frames_come_out_whole_however_they_are_cut() {
-        let stream = b"\0\0\0\x03abc\0\0\0\0\0\0\0\x02de\0\0\0\x09tail";
-        for cut in 1..stream.len() {
-            let mut reader = FrameReader::new(100);
-            let mut frames = Vec::new();
-            for mut piece in stream.chunks(cut) {
-                while run(reader.fill(&mut piece)).unwrap() > 0 {}
-                while let Some(frame) = reader.next().unwrap() {
-                    frames.push(frame);
+    fn frames_are_decoded_however_the_stream_is_split() {
+        let packets = [forward(3), Frame::Ping.into(), forward(200)];
+        for version in [2, 3] {
+            let stream = packets.each_ref().map(|packet| encoded(version, packet)).concat();
+            for size in 1..stream.len() {
+                let mut decoder = FrameDecoder::new(version, 4096);
+                let (mut buffer, mut decoded) = (BytesMut::new(), Vec::new());
+                for chunk in stream.chunks(size) {
+                    buffer.extend_from_slice(chunk);
+                    while let Some((7, packet)) = decoder.decode(&mut buffer).unwrap() {
+                        decoded.push(packet);
+                    }
                 }
+                assert_eq!(decoded, packets, "version {version}, chunks of {size}");
             }
-            assert_eq!(frames, [&b"abc"[..], b"", b"de"], "in pieces of {cut}");
         }
     }
 
     #[test]
-    fn trap_3_25_a_length_over_the_limit_is_refused_before_anything_is_kept() {
-        let mut reader = FrameReader::new(100);
-        run(reader.fill(&mut &b"\0\0\0\x65"[..])).unwrap();
+    fn an_announced_length_is_checked_and_allocates_nothing() {
+        let mut buffer = BytesMut::from(&b"\xff\xff\xff\xff...."[..]);
+        let limited = FrameDecoder::new(2, 100).decode(&mut buffer);
+        assert!(matches!(limited, Err(CodecError::TooLong { .. })));
         assert_eq!(
-            reader.next(),
-            Err(TooLong {
-                len_bytes: 101,
-                max_bytes: 100
-            })
+            FrameDecoder::new(2, usize::MAX).decode_eof(&mut buffer).unwrap(),
+            None
         );
-        let mut reader = FrameReader::new(usize::MAX);
-        run(reader.fill(&mut &b"\xff\xff\xff\xff...."[..])).unwrap();
-        assert_eq!(reader.next(), Ok(None));
-        run(reader.fill(&mut &b"...."[..])).unwrap();
-        assert!(reader.buffer.capacity() < 10_000, "it grows with what arrives");
+        assert!(buffer.capacity() < 2 * READ_BYTES);
+    }
+
+    #[test]
+    fn any_flipped_bit_is_detected_without_waiting_for_more_bytes() {
+        for packet in [
+            forward(100),
+            Frame::Ping.into(),
+            Packet::Report(Report::default()),
+        ] {
+            for mut bytes in with_each_bit_flipped(encoded(3, &packet)) {
+                let result = FrameDecoder::new(3, 1 << 26).decode(&mut bytes);
+                assert!(matches!(result, Err(CodecError::Corrupt(_))), "{result:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_corrupt_handshake_does_not_pass_for_that_of_an_older_release() {
+        let hello = Hello {
+            version_min: 1,
+            version_max: 3,
+            cluster_name: "prod".into(),
+            cluster_id: Some([7; 16]),
+            node_id: NodeId(1),
+            incarnation: 5,
+            to_node_id: NodeId(2),
+            frame_max_bytes: 4096,
+            membership_index: Index(9),
+            last_log_term: Term(2),
+        };
+        let hello = Packet::Greeting(Box::new(Frame::Hello(hello)), Release::current());
+        for mut bytes in with_each_bit_flipped(encoded(3, &hello)) {
+            let result = FrameDecoder::for_handshake().decode(&mut bytes);
+            assert!(result.is_err(), "{result:?}");
+        }
+    }
+
+    #[test]
+    fn a_missing_part_is_detected() {
+        let packet = forward(600_000);
+        let mut pieces = Pieces::new(encoded(3, &packet).freeze(), 3);
+        let mut out = BytesMut::new();
+        let mut parts: Vec<_> =
+            std::iter::from_fn(|| pieces.put_next(&mut out).then(|| out.split())).collect();
+        let decode =
+            |parts: &[BytesMut]| FrameDecoder::new(3, 1 << 20).decode(&mut parts.concat()[..].into());
+        assert_eq!(decode(&parts).unwrap(), Some((7, packet)));
+        parts.remove(1);
+        assert!(matches!(decode(&parts), Err(CodecError::Corrupt(_))));
     }
 }

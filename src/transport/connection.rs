@@ -15,23 +15,29 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use futures::StreamExt;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
+use tokio::task::coop::consume_budget;
 use tokio::time::{sleep, sleep_until};
+use tokio_util::codec::{Encoder, FramedRead};
+use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
 
 use super::calls::Failed;
-use super::codec::FrameReader;
-use super::event::{CallError, CallId, Event, Room};
+use super::codec::{CodecError, FrameDecoder, FrameEncoder, Outgoing};
+use super::event::{CallError, CallId, EVENT_BYTES, Event, Notice, Room};
+use super::handshake::PeerInfo;
 use super::lock;
-use super::members::Claim;
-use super::outbox::{GATHER_BYTES, Outbox, Outgoing};
-use super::parts::{Pieces, Whole, is_long};
+use super::outbox::{GATHER_BYTES, Outbox};
+use super::parts::{Pieces, is_long};
 use super::shortcut::BUFFER_KEPT_BYTES;
 use super::{Counters, Shared};
 use crate::net::{Stream, is_closed_by_peer};
 use crate::raft::{Envelope, Message, Term};
-use crate::wire::peer::{BadFrame, ClusterId, Frame, FrameTooLarge, decode, encode};
+use crate::wire::checksum::Mismatch;
+use crate::wire::packet::Packet;
+use crate::wire::peer::Frame;
 
 /// How long what the peer said before it closed may take to be read, once writing has failed.
 const LAST_WORDS: Duration = Duration::from_secs(1);
@@ -43,18 +49,6 @@ pub(super) enum Side {
     Dialed,
     /// The peer did: its requests come in, our answers go out.
     Accepted,
-}
-
-/// What the handshake said of the other side.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct PeerInfo {
-    /// Who it is, and what it knew at the handshake.
-    pub(super) claim: Claim,
-    /// The version of the protocol that is spoken.
-    pub(super) version: u32,
-    pub(super) cluster_id: Option<ClusterId>,
-    /// The largest frame that it accepts.
-    pub(super) frame_max_bytes: u32,
 }
 
 /// A connection as others see it.
@@ -105,8 +99,8 @@ impl Link {
     }
 
     /// Queues a frame; `false` if there is no place for it.
-    pub(super) fn push(&self, request_id: u64, frame: Frame) -> bool {
-        let taken = self.outbox().push(Outgoing { request_id, frame });
+    pub(super) fn push(&self, request_id: u64, packet: impl Into<Packet>) -> bool {
+        let taken = self.outbox().push(Outgoing::new(request_id, packet));
         if taken {
             self.ready.notify_one();
         }
@@ -116,13 +110,13 @@ impl Link {
     /// As [`Link::push`]; where nothing waits before the frame it is written at once.
     pub(super) fn send(&self, request_id: u64, frame: Frame, counters: &Counters) -> bool {
         let mut outbox = self.outbox();
-        let max_bytes = self.peer.frame_max_bytes as usize;
-        let may_go = !is_long(&frame, self.peer.version) && !self.close.is_cancelled();
+        let outgoing = Outgoing::new(request_id, frame);
+        let may_go = !is_long(&outgoing.packet, self.peer.version) && !self.close.is_cancelled();
         let room = outbox.shortcut().filter(|_| may_go);
         // One that is too large takes the long way, on which somebody says so.
-        if room.is_none_or(|room| encode(request_id, &frame, max_bytes, room).is_err()) {
+        if room.is_none_or(|room| self.encoder().encode(&outgoing, room).is_err()) {
             drop(outbox);
-            return self.push(request_id, frame);
+            return self.push(request_id, outgoing.packet);
         }
         let written = outbox.shortcut.write();
         if !outbox.shortcut.is_done() {
@@ -135,7 +129,7 @@ impl Link {
 
     /// Queues a call; `false` if there is no place for it.
     pub(super) fn push_call(&self, request_id: u64, frame: Frame, token: u64, deadline: Instant) -> bool {
-        let outgoing = Outgoing { request_id, frame };
+        let outgoing = Outgoing::new(request_id, frame);
         let Some(earliest) = self.outbox().push_call(outgoing, token, deadline) else {
             return false;
         };
@@ -149,6 +143,10 @@ impl Link {
     /// Forgets a call; `false` if it is not here.
     pub(super) fn cancel(&self, token: u64) -> bool {
         self.outbox().calls.cancel(token)
+    }
+
+    fn encoder(&self) -> FrameEncoder {
+        FrameEncoder::new(self.peer.version, self.peer.frame_max_bytes as usize)
     }
 
     fn outbox(&self) -> MutexGuard<'_, Outbox> {
@@ -171,6 +169,9 @@ pub(super) enum End {
     /// The peer sent what no peer sends.
     #[error("{0}")]
     Malformed(String),
+    /// A frame was altered in transit.
+    #[error("{Mismatch}")]
+    Corrupt,
     /// The socket failed.
     #[error("{0}")]
     Io(io::Error),
@@ -182,6 +183,16 @@ impl From<io::Error> for End {
             End::ByPeer
         } else {
             End::Io(error)
+        }
+    }
+}
+
+impl From<CodecError> for End {
+    fn from(error: CodecError) -> End {
+        match error {
+            CodecError::Io(error) => error.into(),
+            CodecError::Corrupt(_) => End::Corrupt,
+            error => End::Malformed(error.to_string()),
         }
     }
 }
@@ -209,18 +220,18 @@ impl Connection {
     }
 
     /// Serves the connection until it ends, then ends its calls and reports with the `room` kept for that.
-    pub(super) async fn run(self, stream: Stream, mut reader: FrameReader, room: Option<Room>) -> End {
-        reader.set_max_bytes(self.shared.options.frame_max_bytes as usize);
+    /// `unread` is what the handshake read beyond its own frame.
+    pub(super) async fn run(self, stream: Stream, unread: Bytes, room: Option<Room>) -> End {
         let end = match stream {
             Stream::Plain(mut stream) => {
                 // Without a second descriptor the long way is the only one.
                 let _held = self.link.outbox().shortcut.open(&stream);
                 let (mut read, mut write) = stream.split();
-                self.talk(&mut read, &mut write, &mut reader).await
+                self.talk(&mut read, &mut write, &unread).await
             }
             Stream::Tls(stream) => {
                 let (mut read, mut write) = tokio::io::split(stream);
-                self.talk(&mut read, &mut write, &mut reader).await
+                self.talk(&mut read, &mut write, &unread).await
             }
         };
         for failed in self.link.outbox().end() {
@@ -246,7 +257,7 @@ impl Connection {
         &self,
         read: &mut (impl AsyncRead + Unpin),
         write: &mut (impl AsyncWrite + Unpin),
-        reader: &mut FrameReader,
+        unread: &[u8],
     ) -> End {
         // The reader comes last: it uses up the task's budget when it is flooded, and the others would
         // never be polled behind it.
@@ -255,7 +266,7 @@ impl Connection {
             () = self.link.close.cancelled() => End::ByUs,
             end = self.write(write) => end,
             end = self.expire_calls() => end,
-            end = self.read(read, reader) => end,
+            end = self.read(AsyncReadExt::chain(unread, read)) => end,
             end = self.ask_after_silence(), if self.link.side == Side::Dialed => end,
         }
     }
@@ -280,7 +291,7 @@ impl Connection {
                 continue;
             }
             let version = self.link.peer.version;
-            let long = batch.pop_if(|last| is_long(&last.frame, version));
+            let long = batch.pop_if(|last| is_long(&last.packet, version));
             self.encode(&mut batch, &mut buffer);
             self.write_whole(stream, &buffer).await?;
             buffer.clear();
@@ -314,7 +325,7 @@ impl Connection {
     ) -> io::Result<()> {
         let (mut batch, mut buffer) = (vec![long], BytesMut::new());
         self.encode(&mut batch, &mut buffer);
-        let mut pieces = Pieces::new(buffer.split().freeze());
+        let mut pieces = Pieces::new(buffer.split().freeze(), self.link.peer.version);
         while pieces.put_next(&mut buffer) {
             self.write_whole(stream, &buffer).await?;
             buffer.clear();
@@ -340,25 +351,27 @@ impl Connection {
     }
 
     fn encode(&self, batch: &mut Vec<Outgoing>, buffer: &mut BytesMut) {
-        buffer.reserve(GATHER_BYTES.min(batch.iter().map(|outgoing| outgoing.frame.size_bytes()).sum()));
-        let max_bytes = self.link.peer.frame_max_bytes as usize;
-        for Outgoing { request_id, frame } in batch.drain(..) {
-            match encode(request_id, &frame, max_bytes, buffer) {
+        buffer.reserve(GATHER_BYTES.min(batch.iter().map(|outgoing| outgoing.packet.size_bytes()).sum()));
+        let mut encoder = self.link.encoder();
+        for outgoing in batch.drain(..) {
+            match encoder.encode(&outgoing, buffer) {
                 Ok(()) => {
                     self.shared.counters.frames_out.add(1);
                 }
-                Err(error) => self.on_too_large(request_id, &frame, error),
+                Err(error) => self.on_too_large(outgoing, &error),
             }
         }
     }
 
-    fn on_too_large(&self, request_id: u64, frame: &Frame, error: FrameTooLarge) {
+    fn on_too_large(&self, Outgoing { request_id, packet }: Outgoing, error: &CodecError) {
         self.shared.counters.sends_dropped.add(1);
         if let Some(unsaid) = self.shared.log_too_large.allow() {
-            let (peer, frame) = (self.link.peer.claim.node_id, frame.name());
+            let (peer, frame) = (self.link.peer.claim.node_id, packet.name());
             tracing::error!(%peer, frame, %error, unsaid, "not sent; give all nodes the same limits");
         }
-        let call = matches!(frame, Frame::Forward { .. }).then(|| self.link.outbox().calls.take(request_id));
+        let call = packet
+            .is_call()
+            .then(|| self.link.outbox().calls.take(request_id));
         if let Some(token) = call.flatten() {
             self.shared.fail_call(token, CallError::NotSent);
         }
@@ -366,28 +379,24 @@ impl Connection {
 
     // ---- Reading
 
-    async fn read(&self, stream: &mut (impl AsyncRead + Unpin), reader: &mut FrameReader) -> End {
-        let mut whole = Whole::default();
-        loop {
-            loop {
-                match reader.next() {
-                    Ok(None) => break,
-                    Ok(Some(bytes)) => {
-                        if let Err(end) = self.on_bytes(bytes, &mut whole).await {
-                            return end;
-                        }
-                    }
-                    Err(error) => return End::Malformed(error.to_string()),
-                }
-            }
-            // Not every frame waits for something, and others want this thread too.
-            tokio::task::coop::consume_budget().await;
-            match reader.fill(stream).await {
-                Ok(0) => return End::ByPeer,
-                Ok(count) => self.heard(count),
-                Err(error) => return error.into(),
+    async fn read(&self, stream: impl AsyncRead + Unpin) -> End {
+        // Any bytes count as a sign of life, because a long frame may take longer than the ping timeout.
+        let stream = InspectReader::new(stream, |bytes| self.heard(bytes.len()));
+        let decoder = FrameDecoder::new(
+            self.link.peer.version,
+            self.shared.options.frame_max_bytes as usize,
+        );
+        let mut frames = FramedRead::new(stream, decoder);
+        while let Some(frame) = frames.next().await {
+            let handled = match frame {
+                Ok((request_id, packet)) => self.on_packet(request_id, packet).await,
+                Err(error) => Err(error.into()),
+            };
+            if let Err(end) = handled {
+                return end;
             }
         }
+        End::ByPeer
     }
 
     fn heard(&self, count: usize) {
@@ -396,21 +405,20 @@ impl Connection {
             .store(self.started.elapsed().as_millis() as u64, Ordering::Relaxed);
     }
 
-    async fn on_bytes(&self, bytes: Bytes, whole: &mut Whole) -> Result<(), End> {
-        let malformed = |error: BadFrame| End::Malformed(error.to_string());
-        let (mut request_id, mut frame) = decode(bytes).map_err(malformed)?;
-        if let Frame::Part { data, is_last } = &frame {
-            let max_bytes = self.shared.options.frame_max_bytes as usize;
-            let made = whole.add(data, *is_last, max_bytes);
-            let Some(bytes) = made.map_err(|error| End::Malformed(error.to_string()))? else {
-                return Ok(());
-            };
-            (request_id, frame) = decode(bytes).map_err(malformed)?;
-        }
+    async fn on_packet(&self, request_id: u64, packet: Packet) -> Result<(), End> {
         self.shared.counters.frames_in.add(1);
-        match self.link.side {
-            Side::Dialed => self.on_answer(request_id, frame).await,
-            Side::Accepted => self.on_request(request_id, frame).await,
+        match (packet, self.link.side) {
+            (Packet::Frame(frame), Side::Dialed) => self.on_answer(request_id, frame).await,
+            (Packet::Frame(frame), Side::Accepted) => self.on_request(request_id, frame).await,
+            (Packet::Greeting(frame, _), _) => Err(self.out_of_place(&frame)),
+            (Packet::Report(report), _) => {
+                let from = self.link.peer.claim.node_id;
+                let room = self.room(EVENT_BYTES).await?;
+                self.shared
+                    .events
+                    .push(Notice::Report { from, report }, Some(room));
+                Ok(())
+            }
         }
     }
 
@@ -429,6 +437,8 @@ impl Connection {
             Frame::StateHash { index, hash } => Event::StateHash { from, index, hash },
             Frame::Ping => {
                 self.link.push(request_id, Frame::Pong);
+                // Pings do not wait for queue capacity, so a flood of them must yield here.
+                consume_budget().await;
                 return Ok(());
             }
             frame => return Err(self.out_of_place(&frame)),
@@ -445,7 +455,10 @@ impl Connection {
                 self.deliver(self.raft(request_id, term, message)).await
             }
             Frame::ForwardResponse { reply } => self.on_reply(request_id, reply).await,
-            Frame::Pong => Ok(()),
+            Frame::Pong => {
+                consume_budget().await;
+                Ok(())
+            }
             frame => Err(self.out_of_place(&frame)),
         }
     }

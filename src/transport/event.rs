@@ -15,9 +15,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::members::Refusal;
 use crate::raft::{Envelope, Index, Message, NodeId, Term};
+use crate::wire::member::{Release, Report};
 
 /// What an event counts for beside the bytes it carries.
-const EVENT_BYTES: usize = 256;
+pub(super) const EVENT_BYTES: usize = 256;
 
 /// Something that happened on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,6 +74,43 @@ pub enum Event {
         /// The hash.
         hash: u64,
     },
+}
+
+/// An [`Event`], or what a peer says about itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Notice {
+    /// Something happened on a connection.
+    Event(Event),
+    /// The release that a peer runs. Precedes each [`Event::Connected`].
+    Release {
+        /// The node at the other end.
+        peer: NodeId,
+        /// `None` for release 0.1.0, which does not send it.
+        release: Option<Release>,
+    },
+    /// A peer reported its health.
+    Report {
+        /// The sender.
+        from: NodeId,
+        /// Its health.
+        report: Report,
+    },
+}
+
+impl From<Event> for Notice {
+    fn from(event: Event) -> Notice {
+        Notice::Event(event)
+    }
+}
+
+impl Notice {
+    fn into_event(self) -> Option<Event> {
+        match self {
+            Notice::Event(event) => Some(event),
+            Notice::Release { .. } | Notice::Report { .. } => None,
+        }
+    }
 }
 
 /// A peer's call. It belongs to one connection, and its answer goes nowhere else.
@@ -132,7 +170,7 @@ pub(super) struct Room {
 /// The end of the queue that the connections have.
 #[derive(Clone, Debug)]
 pub(super) struct EventSender {
-    queue: mpsc::UnboundedSender<(Event, Option<Room>)>,
+    queue: mpsc::UnboundedSender<(Notice, Option<Room>)>,
     room: Arc<Semaphore>,
     max_bytes: u32,
 }
@@ -140,8 +178,8 @@ pub(super) struct EventSender {
 /// The end of the queue that the driver has. Dropping it ends all connections.
 #[derive(Debug)]
 pub struct EventReceiver {
-    queue: mpsc::UnboundedReceiver<(Event, Option<Room>)>,
-    taken: Vec<(Event, Option<Room>)>,
+    queue: mpsc::UnboundedReceiver<(Notice, Option<Room>)>,
+    taken: Vec<(Notice, Option<Room>)>,
     room: Arc<Semaphore>,
 }
 
@@ -189,8 +227,8 @@ impl EventSender {
     }
 
     /// Puts the event at the end. Without anybody to listen it is dropped.
-    pub(super) fn push(&self, event: Event, room: Option<Room>) {
-        let _ = self.queue.send((event, room));
+    pub(super) fn push(&self, event: impl Into<Notice>, room: Option<Room>) {
+        let _ = self.queue.send((event.into(), room));
     }
 }
 
@@ -198,21 +236,44 @@ impl EventReceiver {
     /// The next event; `None` after shutdown, when all have been taken. Nothing is lost if the future is
     /// dropped.
     pub async fn recv(&mut self) -> Option<Event> {
-        self.queue.recv().await.map(|(event, _room)| event)
+        loop {
+            let (notice, _room) = self.queue.recv().await?;
+            if let Notice::Event(event) = notice {
+                return Some(event);
+            }
+        }
     }
 
     /// Waits until there is at least one event and appends all that are there to `events`, at most `limit`.
     /// Returns how many; 0 after shutdown, when all have been taken. Nothing is lost if the future is
     /// dropped.
     pub async fn recv_many(&mut self, events: &mut Vec<Event>, limit: usize) -> usize {
-        let count = self.queue.recv_many(&mut self.taken, limit).await;
-        events.extend(self.taken.drain(..).map(|(event, _room)| event));
-        count
+        let before = events.len();
+        while events.len() == before && self.queue.recv_many(&mut self.taken, limit).await > 0 {
+            events.extend(
+                self.taken
+                    .drain(..)
+                    .filter_map(|(notice, _room)| notice.into_event()),
+            );
+        }
+        events.len() - before
     }
 
     /// The next event if there is one.
     pub fn try_recv(&mut self) -> Option<Event> {
-        self.queue.try_recv().ok().map(|(event, _room)| event)
+        std::iter::from_fn(|| self.try_recv_notice()).find_map(Notice::into_event)
+    }
+
+    /// Like [`EventReceiver::recv_many`], but includes releases and reports.
+    pub async fn recv_notices(&mut self, notices: &mut Vec<Notice>, limit: usize) -> usize {
+        let count = self.queue.recv_many(&mut self.taken, limit).await;
+        notices.extend(self.taken.drain(..).map(|(notice, _room)| notice));
+        count
+    }
+
+    /// Like [`EventReceiver::try_recv`], but includes releases and reports.
+    pub fn try_recv_notice(&mut self) -> Option<Notice> {
+        self.queue.try_recv().ok().map(|(notice, _room)| notice)
     }
 }
 

@@ -1,12 +1,14 @@
 //! Fuzz target: what comes from other nodes.
 
 use bytes::{Bytes, BytesMut};
-use futures::FutureExt;
+use tokio_util::codec::{Decoder, Encoder};
 
 use crate::base::fuzzing::pieces;
-use crate::wire::peer::{HANDSHAKE_MAX_BYTES, LENGTH_BYTES, decode, encode};
+use crate::wire::checksum;
+use crate::wire::packet::{Packet, VERSION_3};
+use crate::wire::peer::LENGTH_BYTES;
 
-use super::codec::FrameReader;
+use super::codec::{FrameDecoder, FrameEncoder, Outgoing};
 
 /// Small, so that short inputs reach it.
 const FRAME_MAX_BYTES: usize = 64 << 10;
@@ -14,47 +16,43 @@ const FRAME_MAX_BYTES: usize = 64 << 10;
 /// Any bytes as one frame; and, in pieces, as a stream of frames.
 pub fn frames(data: &[u8]) {
     let (pieces, whole) = pieces(data);
-    frame(Bytes::copy_from_slice(whole));
+    if let Ok(frame) = Packet::decode(Bytes::copy_from_slice(whole)) {
+        round_trip(frame);
+    }
     let all = stream(pieces);
     assert_eq!(
         all,
         stream(std::iter::once(whole)),
         "the pieces are not the whole"
     );
-    all.into_iter().for_each(frame);
+    all.into_iter().for_each(round_trip);
 }
 
-/// The frames up to the first one that is too long.
-fn stream<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<Bytes> {
-    let mut reader = FrameReader::new(HANDSHAKE_MAX_BYTES);
-    let mut all = Vec::new();
-    for mut piece in pieces {
-        while !piece.is_empty() {
-            // A slice never makes its reader wait.
-            reader.fill(&mut piece).now_or_never();
-            loop {
-                match reader.next() {
-                    Ok(Some(frame)) => all.push(frame),
-                    Ok(None) => break,
-                    Err(_) => return all,
-                }
-                reader.set_max_bytes(FRAME_MAX_BYTES);
+/// The frames before the first invalid one. Checksums are optional, so that random input gets past them.
+fn stream<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<(u64, Packet)> {
+    let mut decoder = FrameDecoder::new(VERSION_3 - 1, FRAME_MAX_BYTES);
+    let (mut buffer, mut all) = (BytesMut::new(), Vec::new());
+    for piece in pieces {
+        buffer.extend_from_slice(piece);
+        loop {
+            match decoder.decode(&mut buffer) {
+                Ok(Some(frame)) => all.push(frame),
+                Ok(None) => break,
+                Err(_) => return all,
             }
         }
     }
     all
 }
 
-/// What is read of a frame is what its sender could have meant: written and read again it is the same.
-fn frame(bytes: Bytes) {
-    let Ok((request_id, frame)) = decode(bytes) else {
-        return;
-    };
-    let mut out = BytesMut::new();
-    let written = encode(request_id, &frame, usize::MAX, &mut out);
-    assert_eq!(written, Ok(()));
-    let again = decode(out.split_off(LENGTH_BYTES).freeze());
-    assert_eq!(again, Ok((request_id, frame)));
+/// A decoded frame is unchanged after encoding and decoding it again.
+fn round_trip((request_id, packet): (u64, Packet)) {
+    let (outgoing, mut out) = (Outgoing::new(request_id, packet), BytesMut::new());
+    let written = FrameEncoder::new(VERSION_3, usize::MAX).encode(&outgoing, &mut out);
+    assert!(written.is_ok(), "{written:?}");
+    let frame = out.split_off(LENGTH_BYTES).freeze();
+    assert_eq!(checksum::verify(&frame), Ok(()));
+    assert_eq!(Packet::decode(frame), Ok((request_id, outgoing.packet)));
 }
 
 #[cfg(test)]

@@ -10,17 +10,20 @@
 use std::io;
 use std::sync::Arc;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
+use futures::StreamExt;
 use tokio::io::AsyncWriteExt;
+use tokio_util::codec::{Encoder, FramedRead};
 
 use super::Options;
-use super::codec::{FrameReader, TooLong};
+use super::codec::{CodecError, FrameDecoder, FrameEncoder, Outgoing};
 use super::members::{Claim, Members};
 use crate::net::Stream;
 use crate::raft::NodeId;
-use crate::wire::peer::{
-    ClusterId, Frame, HANDSHAKE_MAX_BYTES, Hello, VERSION_MAX, VERSION_MIN, Welcome, decode, encode,
-};
+use crate::wire::checksum::Mismatch;
+use crate::wire::member::Release;
+use crate::wire::packet::{Packet, VERSION_3};
+use crate::wire::peer::{ClusterId, Frame, Hello, VERSION_MAX, VERSION_MIN, Welcome};
 
 /// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
@@ -37,6 +40,9 @@ pub(super) enum HandshakeError {
     /// The other side does not speak as it should.
     #[error("it does not speak the peer protocol: {0}")]
     Malformed(String),
+    /// The other side's frame was altered in transit, so nothing in it is used.
+    #[error("{Mismatch}")]
+    Corrupt,
     /// The other side refuses us.
     #[error("it refuses us: {reason}")]
     RefusedByPeer {
@@ -56,6 +62,44 @@ pub(super) enum HandshakeError {
         /// Why, in words.
         reason: String,
     },
+}
+
+impl From<CodecError> for HandshakeError {
+    fn from(error: CodecError) -> HandshakeError {
+        // A TLS record header looks like the length of a very long frame.
+        const TLS: [usize; 2] = [0x1603, 0x1503];
+        match error {
+            CodecError::Io(error) => HandshakeError::Io(error),
+            CodecError::Corrupt(_) => HandshakeError::Corrupt,
+            CodecError::TooLong { len_bytes, .. } if TLS.contains(&(len_bytes >> 16)) => {
+                HandshakeError::Malformed(
+                    "it speaks TLS, and this node does not: give all nodes the same tls.peer".into(),
+                )
+            }
+            error => HandshakeError::Malformed(error.to_string()),
+        }
+    }
+}
+
+/// What the handshake said about the other side.
+#[derive(Clone, Debug)]
+pub(super) struct PeerInfo {
+    /// Who it is, and what it knew at the handshake.
+    pub(super) claim: Claim,
+    /// The negotiated protocol version.
+    pub(super) version: u32,
+    pub(super) cluster_id: Option<ClusterId>,
+    /// The largest frame that it accepts.
+    pub(super) frame_max_bytes: u32,
+    /// `None` for release 0.1.0.
+    pub(super) release: Option<Release>,
+}
+
+impl PeerInfo {
+    /// The highest feature level that the peer supports.
+    pub(super) fn max_level(&self) -> u32 {
+        self.release.as_ref().map_or(1, |release| release.max_level)
+    }
 }
 
 /// Why we refuse a server.
@@ -99,6 +143,8 @@ pub(super) struct Identity {
     pub(super) incarnation: u64,
     pub(super) frame_max_bytes: u32,
     pub(super) members: Arc<Members>,
+    /// The feature level that a peer must support.
+    pub(super) required_level: u32,
 }
 
 impl Identity {
@@ -111,6 +157,7 @@ impl Identity {
             incarnation: options.incarnation,
             frame_max_bytes: options.frame_max_bytes,
             members,
+            required_level: 1,
         }
     }
 
@@ -169,7 +216,7 @@ impl Identity {
         }
         self.check_member(&hello.claim())?;
         Ok(Welcome {
-            version: agreed_version(hello),
+            version: VERSION_MAX.min(hello.version_max),
             cluster_id: self.cluster_id,
             node_id: own,
             incarnation: self.incarnation,
@@ -197,6 +244,18 @@ impl Identity {
         }
         self.check_cluster_id(welcome.cluster_id, peer)?;
         self.check_member(&welcome.claim())
+    }
+
+    fn check_level(&self, peer: &PeerInfo) -> Result<(), String> {
+        let (id, supported, required) = (peer.claim.node_id, peer.max_level(), self.required_level);
+        if supported >= required {
+            return Ok(());
+        }
+        let version = peer.release.as_ref().map_or("0.1.0", |release| &release.version);
+        Err(format!(
+            "node {id} runs raftline {version}, which supports feature level {supported}, but the cluster is at \
+             feature level {required}: upgrade node {id}"
+        ))
     }
 
     fn check_member(&self, claim: &Claim) -> Result<(), Objection> {
@@ -249,9 +308,13 @@ impl Welcome {
     }
 }
 
-/// The newest version that both speak.
-pub(super) fn agreed_version(hello: &Hello) -> u32 {
-    VERSION_MAX.min(hello.version_max)
+/// The newest version that both sides speak. Version 3 requires a handshake with a release, and thus a checksum.
+fn agreed_version(offered: u32, release: Option<&Release>) -> u32 {
+    offered.min(if release.is_some() {
+        VERSION_MAX
+    } else {
+        VERSION_3 - 1
+    })
 }
 
 /// Whether these cannot be one cluster; a side that does not know its id fits any.
@@ -266,85 +329,92 @@ fn hex(id: Option<ClusterId>) -> String {
     )
 }
 
-/// The dialing side: says who we are and hears who is there.
+/// Runs the dialing side of the handshake. Returns the peer and any bytes read beyond its first frame.
 pub(super) async fn dial(
     us: &Identity,
     peer: NodeId,
     stream: &mut Stream,
-    reader: &mut FrameReader,
-) -> Result<Welcome, HandshakeError> {
-    write_frame(stream, &Frame::Hello(us.hello(peer))).await?;
-    match read_frame(stream, reader).await? {
-        Frame::Welcome(welcome) => {
-            us.check_welcome(&welcome, peer)
-                .map_err(|objection| objection.into_error(peer))?;
-            Ok(welcome)
+) -> Result<(PeerInfo, Bytes), HandshakeError> {
+    write_frame(stream, greeting(Frame::Hello(us.hello(peer)))).await?;
+    let (frame, release, unread) = read_frame(stream).await?;
+    let welcome = match frame {
+        Frame::Welcome(welcome) => welcome,
+        Frame::Refused { reason, is_stranger } => {
+            return Err(HandshakeError::RefusedByPeer { reason, is_stranger });
         }
-        Frame::Refused { reason, is_stranger } => Err(HandshakeError::RefusedByPeer { reason, is_stranger }),
-        other => Err(HandshakeError::Malformed(format!(
-            "{} where Welcome was due",
-            other.name()
-        ))),
-    }
+        other => return Err(unexpected(other.name(), "Welcome")),
+    };
+    us.check_welcome(&welcome, peer)
+        .map_err(|objection| objection.into_error(peer))?;
+    let info = PeerInfo {
+        claim: welcome.claim(),
+        version: agreed_version(welcome.version, release.as_ref()),
+        cluster_id: welcome.cluster_id,
+        frame_max_bytes: welcome.frame_max_bytes,
+        release,
+    };
+    us.check_level(&info).map_err(HandshakeError::Refused)?;
+    Ok((info, unread))
 }
 
-/// The side that was dialed: hears who is there and agrees, or says why not.
-pub(super) async fn accept(
-    us: &Identity,
-    stream: &mut Stream,
-    reader: &mut FrameReader,
-) -> Result<Hello, HandshakeError> {
-    let hello = match read_frame(stream, reader).await? {
-        Frame::Hello(hello) => hello,
-        other => {
-            return Err(HandshakeError::Malformed(format!(
-                "{} where Hello was due",
-                other.name()
-            )));
-        }
+/// Runs the accepting side of the handshake. A rejected peer is told the reason.
+pub(super) async fn accept(us: &Identity, stream: &mut Stream) -> Result<(PeerInfo, Bytes), HandshakeError> {
+    let (frame, release, unread) = read_frame(stream).await?;
+    let Frame::Hello(hello) = frame else {
+        return Err(unexpected(frame.name(), "Hello"));
     };
-    match us.welcome(&hello) {
-        Ok(welcome) => write_frame(stream, &Frame::Welcome(welcome)).await?,
+    let version = agreed_version(hello.version_max, release.as_ref());
+    let info = PeerInfo {
+        claim: hello.claim(),
+        version,
+        cluster_id: hello.cluster_id,
+        frame_max_bytes: hello.frame_max_bytes,
+        release,
+    };
+    let welcome = us.welcome(&hello).and_then(|welcome| {
+        us.check_level(&info)?;
+        Ok(Welcome { version, ..welcome })
+    });
+    match welcome {
+        Ok(welcome) => write_frame(stream, greeting(Frame::Welcome(welcome))).await?,
         Err(objection) => {
             let refused = Frame::Refused {
                 reason: objection.reason.clone(),
                 is_stranger: objection.is_stranger,
             };
-            write_frame(stream, &refused).await?;
+            write_frame(stream, refused.into()).await?;
             stream.shutdown().await?;
             return Err(objection.into_error(hello.node_id));
         }
     }
-    Ok(hello)
+    Ok((info, unread))
 }
 
-async fn write_frame(stream: &mut Stream, frame: &Frame) -> Result<(), HandshakeError> {
+fn greeting(frame: Frame) -> Packet {
+    Packet::Greeting(Box::new(frame), Release::current())
+}
+
+fn unexpected(found: &str, expected: &str) -> HandshakeError {
+    HandshakeError::Malformed(format!("{found} where {expected} was due"))
+}
+
+async fn write_frame(stream: &mut Stream, packet: Packet) -> Result<(), HandshakeError> {
     let mut buffer = BytesMut::new();
-    encode(0, frame, HANDSHAKE_MAX_BYTES, &mut buffer)
-        .map_err(|error| HandshakeError::Malformed(error.to_string()))?;
+    FrameEncoder::for_handshake().encode(&Outgoing::new(0, packet), &mut buffer)?;
     stream.write_all(&buffer).await?;
     Ok(stream.flush().await?)
 }
 
-/// A greeting of TLS looks like a very long frame.
-fn of_length(error: &TooLong) -> String {
-    const TLS: [usize; 2] = [0x1603, 0x1503];
-    if TLS.contains(&(error.len_bytes >> 16)) {
-        return "it speaks TLS, and this node does not: give all nodes the same tls.peer".into();
-    }
-    error.to_string()
-}
-
-async fn read_frame(stream: &mut Stream, reader: &mut FrameReader) -> Result<Frame, HandshakeError> {
-    let malformed = |reason: String| HandshakeError::Malformed(reason);
-    loop {
-        if let Some(bytes) = reader.next().map_err(|error| malformed(of_length(&error)))? {
-            let (_, frame) = decode(bytes).map_err(|error| malformed(error.to_string()))?;
-            return Ok(frame);
-        }
-        if reader.fill(stream).await? == 0 {
-            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
-        }
+/// Returns the peer's first frame, its release, and the bytes read beyond that frame.
+async fn read_frame(stream: &mut Stream) -> Result<(Frame, Option<Release>, Bytes), HandshakeError> {
+    let mut frames = FramedRead::new(stream, FrameDecoder::for_handshake());
+    let first = frames.next().await;
+    let (_, packet) = first.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))??;
+    let unread = Bytes::copy_from_slice(frames.read_buffer());
+    match packet {
+        Packet::Frame(frame) => Ok((frame, None, unread)),
+        Packet::Greeting(frame, release) => Ok((*frame, Some(release), unread)),
+        Packet::Report(_) => Err(unexpected(packet.name(), "a handshake")),
     }
 }
 

@@ -12,19 +12,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::Shared;
-use super::codec::FrameReader;
-use super::connection::{Connection, End, Link, PeerInfo, Side};
+use super::connection::{Connection, Link, Side};
 use super::event::Room;
-use super::handshake::{self, HandshakeError};
+use super::handshake::{self, HandshakeError, PeerInfo};
 use super::members::Refusal;
 use crate::net::{Accepted, Acceptor, Stream};
-use crate::wire::peer::HANDSHAKE_MAX_BYTES;
 
 /// How many connections may be open that were dialed by others.
 const CONNECTIONS_MAX: usize = 256;
@@ -75,6 +74,7 @@ async fn serve(shared: Arc<Shared>, accepted: Accepted, hurry: CancellationToken
         Ok(Some(greeted)) => keep(&shared, from, greeted).await,
         Ok(None) => {}
         Err(HandshakeError::Malformed(reason)) => shared.on_malformed(&from.to_string(), &reason),
+        Err(HandshakeError::Corrupt) => shared.on_corrupt(&from.to_string()),
         Err(error) => {
             shared.on_refused(from, &error.to_string());
             if let HandshakeError::Wiped { peer, .. } = error {
@@ -86,7 +86,7 @@ async fn serve(shared: Arc<Shared>, accepted: Accepted, hurry: CancellationToken
 
 struct Greeted {
     stream: Stream,
-    reader: FrameReader,
+    unread: Bytes,
     info: PeerInfo,
     room: Room,
 }
@@ -97,31 +97,24 @@ async fn greet(shared: &Shared, stream: TcpStream) -> Result<Option<Greeted>, Ha
     let Some(room) = shared.events.room_for_news().await else {
         return Ok(None);
     };
-    let mut reader = FrameReader::new(HANDSHAKE_MAX_BYTES);
     let handshake = async {
         let mut stream = match &shared.options.tls {
             Some(tls) => tls.accept(stream).await?,
             None => Stream::Plain(stream),
         };
-        let hello = handshake::accept(&shared.identity(), &mut stream, &mut reader).await?;
-        Ok::<_, HandshakeError>((stream, hello))
+        let (info, unread) = handshake::accept(&shared.identity(), &mut stream).await?;
+        Ok::<_, HandshakeError>((stream, info, unread))
     };
     let handshake = timeout(shared.options.handshake_timeout, handshake).await;
-    let (stream, hello) = handshake.map_err(|_| HandshakeError::TimedOut)??;
+    let (stream, info, unread) = handshake.map_err(|_| HandshakeError::TimedOut)??;
     // While this process stood still its peers have dialed again and again. What they gave up must not take the place
     // of the connection that they have now, nor look like two processes that fight for one.
     if has_hung_up(stream.socket()) {
         return Err(HandshakeError::GivenUp);
     }
-    let info = PeerInfo {
-        claim: hello.claim(),
-        version: handshake::agreed_version(&hello),
-        cluster_id: hello.cluster_id,
-        frame_max_bytes: hello.frame_max_bytes,
-    };
     Ok(Some(Greeted {
         stream,
-        reader,
+        unread,
         info,
         room,
     }))
@@ -136,7 +129,7 @@ fn has_hung_up(stream: &TcpStream) -> bool {
 async fn keep(shared: &Arc<Shared>, from: SocketAddr, greeted: Greeted) {
     let Greeted {
         stream,
-        reader,
+        unread,
         info,
         room,
     } = greeted;
@@ -159,12 +152,10 @@ async fn keep(shared: &Arc<Shared>, from: SocketAddr, greeted: Greeted) {
     shared.counters.connections_opened.add(1);
     tracing::debug!(%peer, %from, "dialed by the peer");
     let end = Connection::new(shared, &link)
-        .run(stream, reader, Some(room))
+        .run(stream, unread, Some(room))
         .await;
     shared.state().drop_inbound(&link);
-    if let End::Malformed(reason) = &end {
-        shared.on_malformed(&format!("node {peer} at {from}"), reason);
-    }
+    shared.on_end(&format!("node {peer} at {from}"), &end);
     tracing::debug!(%peer, %from, reason = %end, "the peer's connection has ended");
 }
 

@@ -16,7 +16,8 @@
 //!
 //! A peer that floods, stalls, lies about lengths or speaks another protocol costs its own connection: its
 //! frames wait for room in the driver's queue in turn with everybody else's (`event`), its lengths are
-//! checked before anything is kept for them (`codec`), and a frame that is not one ends the connection.
+//! checked before anything is kept for them (`codec`), and a frame that is not one ends the connection. So does
+//! a frame whose checksum does not match.
 //!
 //! In which order to read: `event`, `connection`, `outbox`, `shortcut`, `parts`, `calls`, `members`, `handshake`,
 //! `peer`, `inbound`.
@@ -51,9 +52,9 @@ use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use self::connection::Link;
+use self::connection::{End, Link};
 use self::event::EventSender;
-pub use self::event::{CallError, CallId, Event, EventReceiver};
+pub use self::event::{CallError, CallId, Event, EventReceiver, Notice};
 use self::handshake::{Identity, cluster_ids_differ};
 use self::inbound::STRANGERS_MAX;
 pub use self::members::{Claim, Members, Refusal};
@@ -61,7 +62,9 @@ use self::peer::{Dialer, Member};
 use crate::base::counter::Counter;
 use crate::net::{LogLimit, SocketOptions, Tls};
 use crate::raft::{Envelope, Index, NodeId, Term};
+use crate::wire::checksum::Mismatch;
 pub use crate::wire::member::{Release, Report};
+use crate::wire::packet::{Packet, VERSION_3};
 pub use crate::wire::peer::ClusterId;
 use crate::wire::peer::{Frame, HANDSHAKE_MAX_BYTES};
 
@@ -215,6 +218,7 @@ struct Shared {
     options: Options,
     seed: u64,
     counters: Counters,
+    corrupt_frames: Counter,
     events: EventSender,
     log_refused: LogLimit,
     log_rivals: LogLimit,
@@ -233,6 +237,8 @@ struct Shared {
 #[derive(Debug)]
 struct State {
     cluster_id: Option<ClusterId>,
+    /// The feature level that a peer must support.
+    required_level: u32,
     /// Who is let in.
     membership: Arc<Members>,
     /// Who is dialed.
@@ -258,6 +264,7 @@ impl Transport {
         let kill = CancellationToken::new();
         let state = State {
             cluster_id: options.cluster_id,
+            required_level: 1,
             membership: Arc::default(),
             members: BTreeMap::new(),
             inbound: BTreeMap::new(),
@@ -267,6 +274,7 @@ impl Transport {
             options,
             seed,
             counters: Counters::default(),
+            corrupt_frames: Counter::default(),
             events,
             log_refused: LogLimit::default(),
             log_rivals: LogLimit::default(),
@@ -339,6 +347,26 @@ impl Transport {
         links.iter().for_each(|link| self.shared.close_if_unfit(link));
     }
 
+    /// From now on, rejects peers that do not support this feature level, and closes existing connections to them.
+    pub fn require_level(&self, level: u32) {
+        let links = {
+            let mut state = self.shared.state();
+            state.required_level = level;
+            state.links()
+        };
+        links.iter().for_each(|link| self.shared.close_if_unfit(link));
+    }
+
+    /// Sends this node's health to a peer, on the dialed connection or else on the inbound one. Returns `false` if
+    /// there is no connection of version 3 or later, or if its queue is full.
+    pub fn report(&self, to: NodeId, report: Report) -> bool {
+        let link = {
+            let state = self.shared.state();
+            state.dialed(to).or_else(|| state.inbound.get(&to).cloned())
+        };
+        link.is_some_and(|link| link.peer.version >= VERSION_3 && link.push(0, Packet::Report(report)))
+    }
+
     /// Sends a message of the core, without waiting. A request goes out on the connection that we dialed,
     /// with a new `request_id` in place of the envelope's; an answer goes back on the newest connection that
     /// the receiver dialed. `false`: dropped, for there is no connection or its queue is full.
@@ -409,6 +437,11 @@ impl Transport {
         &self.shared.counters
     }
 
+    /// The number of frames that failed their checksum. They also count in [`Counters::malformed_frames`].
+    pub fn corrupt_frames(&self) -> u64 {
+        self.shared.corrupt_frames.load()
+    }
+
     /// Stops dialing and accepting, writes what is queued for at most half a second, and closes all. Calls
     /// end as when a connection breaks. Returns when the last task has ended.
     pub async fn shutdown(&self) {
@@ -431,11 +464,11 @@ impl Shared {
     }
 
     fn identity(&self) -> Identity {
-        let (cluster_id, membership) = {
-            let state = self.state();
-            (state.cluster_id, Arc::clone(&state.membership))
-        };
-        Identity::new(&self.options, cluster_id, membership)
+        let state = self.state();
+        Identity {
+            required_level: state.required_level,
+            ..Identity::new(&self.options, state.cluster_id, Arc::clone(&state.membership))
+        }
     }
 
     /// Tells the driver why there is no connection with a member, unless it knows. Where there is one, somebody else
@@ -483,13 +516,27 @@ impl Shared {
     /// For a connection whose handshake one side made before it knew what it knows now.
     fn close_if_unfit(&self, link: &Link) {
         let membership = Arc::clone(&self.state().membership);
-        if membership.refuses_wiped(&link.peer.claim) {
+        if membership.refuses_wiped(&link.peer.claim) || link.peer.max_level() < self.state().required_level {
             link.close.cancel();
         }
         if cluster_ids_differ(self.cluster_id(), link.peer.cluster_id) {
             tracing::warn!(peer = %link.peer.claim.node_id, "a node of another cluster of this name; closing");
             link.close.cancel();
         }
+    }
+
+    /// Counts and logs the end of a connection if a bad frame caused it.
+    fn on_end(&self, from: &str, end: &End) {
+        match end {
+            End::Corrupt => self.on_corrupt(from),
+            End::Malformed(reason) => self.on_malformed(from, reason),
+            End::ByPeer | End::ByUs | End::Silent | End::Io(_) => {}
+        }
+    }
+
+    fn on_corrupt(&self, from: &str) {
+        self.corrupt_frames.add(1);
+        self.on_malformed(from, &Mismatch.to_string());
     }
 
     /// Counts and logs what no peer sends.

@@ -17,8 +17,10 @@ use bytes::BytesMut;
 
 use super::Options;
 use super::calls::{Calls, Failed};
+use super::codec::Outgoing;
 use super::shortcut::Shortcut;
 use crate::raft::Message;
+use crate::wire::packet::Packet;
 use crate::wire::peer::Frame;
 
 /// About how many bytes one write gathers.
@@ -29,13 +31,6 @@ const GATHER_URGENT_BYTES: usize = GATHER_BYTES / 2;
 
 /// The longest reply of a forwarded command that counts as small.
 const SMALL_REPLY_BYTES: usize = 4096;
-
-/// A frame to be written.
-#[derive(Debug)]
-pub(super) struct Outgoing {
-    pub(super) request_id: u64,
-    pub(super) frame: Frame,
-}
 
 /// The lanes and the calls.
 #[derive(Debug)]
@@ -67,12 +62,12 @@ impl Lane {
     }
 
     fn push(&mut self, outgoing: Outgoing) -> bool {
-        let bytes = self.bytes + outgoing.frame.size_bytes();
+        let bytes = self.bytes + outgoing.packet.size_bytes();
         // Nobody sends a reply again, and they are bounded by the calls of the peer, whose clients wait for them.
         // And no small write may pass a large one that was refused, so the last one may be of any size.
-        let max_bytes = match outgoing.frame {
-            Frame::ForwardResponse { .. } => self.max_bytes.saturating_mul(REPLIES_TIMES),
-            Frame::Forward { .. } if self.bytes < self.max_bytes => usize::MAX,
+        let max_bytes = match outgoing.packet {
+            Packet::Frame(Frame::ForwardResponse { .. }) => self.max_bytes.saturating_mul(REPLIES_TIMES),
+            Packet::Frame(Frame::Forward { .. }) if self.bytes < self.max_bytes => usize::MAX,
             _ => self.max_bytes,
         };
         // A frame larger than the whole lane still goes when nothing else is there.
@@ -86,7 +81,7 @@ impl Lane {
 
     fn pop(&mut self) -> Option<Outgoing> {
         let outgoing = self.frames.pop_front()?;
-        self.bytes -= outgoing.frame.size_bytes();
+        self.bytes -= outgoing.packet.size_bytes();
         Some(outgoing)
     }
 }
@@ -109,7 +104,7 @@ impl Outbox {
 
     /// Queues the frame; `false` if its lane is full or the connection has ended.
     pub(super) fn push(&mut self, outgoing: Outgoing) -> bool {
-        let lane = if is_bulk(&outgoing.frame) {
+        let lane = if is_bulk(&outgoing.packet) {
             &mut self.bulk
         } else {
             &mut self.urgent
@@ -161,11 +156,10 @@ impl Outbox {
         while bytes < GATHER_BYTES
             && let Some(outgoing) = self.bulk.pop()
         {
-            if matches!(outgoing.frame, Frame::Forward { .. }) && !self.calls.begin_write(outgoing.request_id)
-            {
+            if outgoing.packet.is_call() && !self.calls.begin_write(outgoing.request_id) {
                 continue;
             }
-            bytes += outgoing.frame.size_bytes();
+            bytes += outgoing.packet.size_bytes();
             batch.push(outgoing);
         }
     }
@@ -180,7 +174,7 @@ impl Outbox {
         while bytes < enough_bytes
             && let Some(outgoing) = self.urgent.pop()
         {
-            bytes += outgoing.frame.size_bytes();
+            bytes += outgoing.packet.size_bytes();
             batch.push(outgoing);
         }
         bytes
@@ -199,7 +193,10 @@ impl Outbox {
     }
 }
 
-fn is_bulk(frame: &Frame) -> bool {
+fn is_bulk(packet: &Packet) -> bool {
+    let Packet::Frame(frame) = packet else {
+        return false;
+    };
     match frame {
         Frame::Raft {
             message: Message::AppendEntries(_) | Message::InstallSnapshot(_),
@@ -232,19 +229,19 @@ mod tests {
     fn forward(request_id: u64, len: usize) -> Outgoing {
         Outgoing {
             request_id,
-            frame: Frame::Forward {
+            packet: Packet::Frame(Frame::Forward {
                 term: Term(1),
                 command: Bytes::from(vec![7; len]),
-            },
+            }),
         }
     }
 
     fn reply(request_id: u64, len: usize) -> Outgoing {
         Outgoing {
             request_id,
-            frame: Frame::ForwardResponse {
+            packet: Packet::Frame(Frame::ForwardResponse {
                 reply: Bytes::from(vec![7; len]),
-            },
+            }),
         }
     }
 
@@ -257,7 +254,7 @@ mod tests {
     fn ping() -> Outgoing {
         Outgoing {
             request_id: 0,
-            frame: Frame::Ping,
+            packet: Packet::Frame(Frame::Ping),
         }
     }
 

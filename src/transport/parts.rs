@@ -5,9 +5,12 @@
 //! is urgent. Nothing else comes between them, so the receiver has at most one such frame under way.
 
 use bytes::{Bytes, BytesMut};
+use tokio_util::codec::Encoder;
 
+use super::codec::{FrameEncoder, Outgoing};
 use super::outbox::GATHER_BYTES;
-use crate::wire::peer::{Frame, LENGTH_BYTES, encode};
+use crate::wire::packet::Packet;
+use crate::wire::peer::{Frame, LENGTH_BYTES};
 
 /// So much of a frame is written at once.
 const PART_BYTES: usize = GATHER_BYTES;
@@ -19,20 +22,23 @@ const SINCE_VERSION: u32 = 2;
 const LONG_BYTES: usize = PART_BYTES + PART_BYTES / 8;
 
 /// Whether the frame is to be cut for a peer that speaks this version.
-pub(super) fn is_long(frame: &Frame, version: u32) -> bool {
-    frame.size_bytes() > LONG_BYTES && version >= SINCE_VERSION
+pub(super) fn is_long(packet: &Packet, version: u32) -> bool {
+    packet.size_bytes() > LONG_BYTES && version >= SINCE_VERSION
 }
 
 /// The pieces of an encoded frame.
 #[derive(Debug)]
 pub(super) struct Pieces {
     rest: Bytes,
+    encoder: FrameEncoder,
 }
 
 impl Pieces {
-    pub(super) fn new(encoded: Bytes) -> Pieces {
+    pub(super) fn new(encoded: Bytes, version: u32) -> Pieces {
         Pieces {
             rest: encoded.slice(LENGTH_BYTES.min(encoded.len())..),
+            // A peer that accepts the whole frame accepts a part of it.
+            encoder: FrameEncoder::new(version, usize::MAX),
         }
     }
 
@@ -46,8 +52,7 @@ impl Pieces {
             data,
             is_last: self.rest.is_empty(),
         };
-        // Whoever accepts the whole frame accepts a part of it.
-        encode(0, &part, usize::MAX, out).is_ok()
+        self.encoder.encode(&Outgoing::new(0, part), out).is_ok()
     }
 }
 
@@ -84,7 +89,7 @@ impl Whole {
 mod tests {
     use super::*;
     use crate::raft::Term;
-    use crate::wire::peer::decode;
+    use crate::wire::peer::{decode, encode};
 
     #[test]
     fn the_pieces_make_the_frame_again() {
@@ -95,7 +100,7 @@ mod tests {
             };
             let mut encoded = BytesMut::new();
             encode(7, &frame, usize::MAX, &mut encoded).unwrap();
-            let (mut pieces, mut whole) = (Pieces::new(encoded.freeze()), Whole::default());
+            let (mut pieces, mut whole) = (Pieces::new(encoded.freeze(), 2), Whole::default());
             let (mut out, mut made, mut count) = (BytesMut::new(), None, 0);
             while pieces.put_next(&mut out) {
                 assert_eq!(made, None, "nothing follows the last piece");
@@ -121,8 +126,10 @@ mod tests {
 
     #[test]
     fn only_long_frames_are_cut_and_for_those_who_know_pieces() {
-        let frame = |length| Frame::ForwardResponse {
-            reply: vec![0; length].into(),
+        let frame = |length| {
+            Packet::Frame(Frame::ForwardResponse {
+                reply: vec![0; length].into(),
+            })
         };
         assert!(!is_long(&frame(PART_BYTES), 2) && is_long(&frame(LONG_BYTES), 2));
         assert!(!is_long(&frame(100 * PART_BYTES), 1));

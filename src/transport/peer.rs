@@ -11,21 +11,20 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::codec::FrameReader;
-use super::connection::{Connection, End, Link, PeerInfo, Side};
-use super::event::{Event, Room};
-use super::handshake::{self, HandshakeError};
+use super::connection::{Connection, Link, Side};
+use super::event::{Event, Notice, Room};
+use super::handshake::{self, HandshakeError, PeerInfo};
 use super::members::Refusal;
 use super::{Shared, lock};
 use crate::base::rng::Rng;
 use crate::net::{LogLimit, Stream};
 use crate::raft::NodeId;
-use crate::wire::peer::HANDSHAKE_MAX_BYTES;
 
 /// How long the same complaint about a member is not repeated.
 const SAY_AGAIN_AFTER: Duration = Duration::from_secs(60);
@@ -113,33 +112,26 @@ impl Dialer {
             return Ok(None);
         };
         let attempt = timeout(self.shared.options.handshake_timeout, self.dial());
-        let (stream, reader, info) = attempt.await.map_err(|_| HandshakeError::TimedOut)??;
+        let (stream, unread, info) = attempt.await.map_err(|_| HandshakeError::TimedOut)??;
         Ok(Some(Connected {
             stream,
-            reader,
+            unread,
             info,
             come,
             go,
         }))
     }
 
-    async fn dial(&self) -> Result<(Stream, FrameReader, PeerInfo), HandshakeError> {
+    async fn dial(&self) -> Result<(Stream, Bytes, PeerInfo), HandshakeError> {
         let stream = self.reach().await?;
         self.shared.options.socket().apply(&stream)?;
         let mut stream = match &self.shared.options.tls {
             Some(tls) => tls.connect(stream, &self.member.address).await?,
             None => Stream::Plain(stream),
         };
-        let mut reader = FrameReader::new(HANDSHAKE_MAX_BYTES);
         let us = self.shared.identity();
-        let welcome = handshake::dial(&us, self.peer, &mut stream, &mut reader).await?;
-        let info = PeerInfo {
-            claim: welcome.claim(),
-            version: welcome.version,
-            cluster_id: welcome.cluster_id,
-            frame_max_bytes: welcome.frame_max_bytes,
-        };
-        Ok((stream, reader, info))
+        let (info, unread) = handshake::dial(&us, self.peer, &mut stream).await?;
+        Ok((stream, unread, info))
     }
 
     /// Connects to the first address of the name that answers. Each has its part of the time: one may be a hole.
@@ -163,7 +155,7 @@ impl Dialer {
     async fn serve(&mut self, connected: Connected) {
         let Connected {
             stream,
-            reader,
+            unread,
             info,
             come,
             go,
@@ -178,16 +170,16 @@ impl Dialer {
         self.shared.counters.connections_opened.add(1);
         self.said = None;
         self.report("connected");
+        let release = link.peer.release.clone();
+        self.shared.events.push(Notice::Release { peer, release }, None);
         self.shared
             .events
             .push(Event::Connected { peer, incarnation }, Some(come));
         let end = Connection::new(&self.shared, &link)
-            .run(stream, reader, Some(go))
+            .run(stream, unread, Some(go))
             .await;
         *lock(&self.member.link) = None;
-        if let End::Malformed(reason) = &end {
-            self.shared.on_malformed(&format!("node {}", self.peer), reason);
-        }
+        self.shared.on_end(&format!("node {peer}"), &end);
         self.report(&format!("disconnected: {end}"));
         // A connection that never lasts is dialed less and less often, though each handshake is good.
         self.flaps = started.elapsed() < self.shared.options.backoff_max;
@@ -222,6 +214,9 @@ impl Dialer {
     }
 
     async fn on_error(&mut self, error: &HandshakeError) {
+        if matches!(error, HandshakeError::Corrupt) {
+            self.shared.on_corrupt(&format!("node {}", self.peer));
+        }
         self.complain(&error.to_string());
         let refusal = match error {
             HandshakeError::RefusedByPeer { reason, is_stranger } => Some(Refusal::ByPeer {
@@ -262,7 +257,7 @@ fn outlives_silence(refusal: &Refusal) -> bool {
 /// A connection through its handshake, with the room for the news that it has come and gone.
 struct Connected {
     stream: Stream,
-    reader: FrameReader,
+    unread: Bytes,
     info: PeerInfo,
     come: Room,
     go: Room,

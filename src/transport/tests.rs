@@ -1,6 +1,8 @@
 //! Transports over real sockets, with each other and with peers that do not behave. Every wait is for a
 //! state and has a deadline.
 
+mod versions;
+
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -8,7 +10,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-use super::codec::FrameReader;
 use super::*;
 use crate::raft::{
     Addresses, AppendEntries, Entry, EntryId, Heartbeat, HeartbeatResponse, Membership, Message, Payload,
@@ -170,7 +171,6 @@ async fn pair(one: Options, two: Options) -> (Node, Node) {
 /// A peer made by hand, that does what the test wants.
 struct Fake {
     stream: TcpStream,
-    reader: FrameReader,
 }
 
 fn hello(from: u64, to: u64) -> Hello {
@@ -190,10 +190,7 @@ fn hello(from: u64, to: u64) -> Hello {
 
 impl Fake {
     fn new(stream: TcpStream) -> Fake {
-        Fake {
-            stream,
-            reader: FrameReader::new(10_000_000),
-        }
+        Fake { stream }
     }
 
     /// Dials and says hello.
@@ -244,17 +241,12 @@ impl Fake {
 
     /// The next frame; `None` at the end of the connection.
     async fn recv(&mut self) -> Option<(u64, Frame)> {
-        loop {
-            if let Some(bytes) = self.reader.next().unwrap() {
-                return Some(decode(bytes).unwrap());
-            }
-            let read = timeout(LONG, self.reader.fill(&mut self.stream))
-                .await
-                .expect("no frame");
-            if read.unwrap_or(0) == 0 {
-                return None;
-            }
-        }
+        let read = async {
+            let mut bytes = vec![0; self.stream.read_u32().await.ok()? as usize];
+            self.stream.read_exact(&mut bytes).await.ok()?;
+            Some(decode(bytes.into()).unwrap())
+        };
+        timeout(LONG, read).await.expect("no frame")
     }
 
     /// A frame that is no ping.

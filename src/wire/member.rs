@@ -1,5 +1,8 @@
 //! What a member tells its peers about itself: its release in the handshake, and its health in periodic reports.
 
+use super::proto::peer as proto;
+use crate::kv::FeatureLevel;
+
 /// The software that a node runs. Release 0.1.0 does not send this, and supports feature level 1.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -24,6 +27,18 @@ impl Release {
             max_level,
         }
     }
+
+    /// The release of this program.
+    pub fn current() -> Release {
+        Release::new(env!("CARGO_PKG_VERSION"), FeatureLevel::LATEST.0)
+    }
+
+    pub(super) fn to_proto(&self) -> proto::Release {
+        proto::Release {
+            version: self.version.clone(),
+            max_level: self.max_level,
+        }
+    }
 }
 
 /// A member's current health, sent one way over connections of protocol version 3 or later.
@@ -42,4 +57,32 @@ pub struct Report {
     pub disk_stalled: bool,
     /// The member's state differs from that of the majority.
     pub diverged: bool,
+    /// The member is the leader and admits only writes that free space.
+    pub read_only: bool,
+}
+
+impl Report {
+    pub(super) fn to_proto(self) -> proto::Report {
+        proto::Report {
+            allowed_level: self.allowed_level,
+            wall_ms: self.wall_ms,
+            log_time_ms: self.log_time_ms,
+            low_on_space: self.low_on_space,
+            disk_stalled: self.disk_stalled,
+            diverged: self.diverged,
+            read_only: self.read_only,
+        }
+    }
+
+    pub(super) fn from_proto(report: proto::Report) -> Report {
+        Report {
+            allowed_level: report.allowed_level,
+            wall_ms: report.wall_ms,
+            log_time_ms: report.log_time_ms,
+            low_on_space: report.low_on_space,
+            disk_stalled: report.disk_stalled,
+            diverged: report.diverged,
+            read_only: report.read_only,
+        }
+    }
 }

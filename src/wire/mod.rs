@@ -1,8 +1,10 @@
 //! The one place that knows the generated protobuf types; above it there are only our own.
 
+pub(crate) mod checksum;
 pub mod disk;
 mod entries;
 pub(crate) mod member;
+pub(crate) mod packet;
 pub mod peer;
 
 #[allow(missing_docs, clippy::all)]

@@ -2,7 +2,9 @@
 //!
 //! A frame on the wire is a 4-byte big-endian length and that many bytes of a protobuf `Frame`
 //! (`proto/peer.proto`). [`encode`] writes both at the end of a buffer, [`decode`] takes the bytes after
-//! the length; cutting the stream into frames and bounding the length is the transport's.
+//! the length; cutting the stream into frames and bounding the length is the transport's. Both functions
+//! cover versions 1 and 2, and a node speaks at most version 2 to a peer whose handshake [`encode`] wrote. The
+//! additions of version 3 are in `packet` and `checksum`.
 //!
 //! What [`decode`] lets through has been checked as far as one frame can be checked by itself: every
 //! oneof is set, no node has id 0, an entry's name is whole (index 0 goes with term 0), entries follow one
@@ -17,8 +19,10 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
 
+use super::checksum;
 use super::disk::{entry_from_proto, entry_to_proto, snapshot_header_from_proto, snapshot_header_to_proto};
 use super::entries::{count_entries, entry_len, field_len, number_len, put_entry, put_field, put_number};
+use super::packet::Framing;
 use super::proto::peer as proto;
 use super::proto::peer::frame::Kind;
 use super::proto::peer::raft::Message as Raft;
@@ -32,7 +36,7 @@ use crate::raft::{Entry, EntryId, Index, NodeId, Term};
 pub const VERSION_MIN: u32 = 1;
 
 /// The newest version of the protocol that this program speaks.
-pub const VERSION_MAX: u32 = 2;
+pub const VERSION_MAX: u32 = 3;
 
 /// The bytes of the length in front of every frame.
 pub const LENGTH_BYTES: usize = 4;
@@ -208,18 +212,42 @@ pub fn encode(
     max_bytes: usize,
     out: &mut BytesMut,
 ) -> Result<(), FrameTooLarge> {
+    let framing = Framing {
+        max_bytes,
+        has_checksum: false,
+    };
+    encode_frame(request_id, frame, framing, out)
+}
+
+/// Like [`encode`], but leaves space for a checksum if `framing` has one.
+pub(super) fn encode_frame(
+    request_id: u64,
+    frame: &Frame,
+    framing: Framing,
+    out: &mut BytesMut,
+) -> Result<(), FrameTooLarge> {
     if let Frame::Raft {
         term,
         message: Message::AppendEntries(append),
     } = frame
     {
-        return encode_append_entries(request_id, *term, append, max_bytes, out);
+        return encode_append_entries(request_id, *term, append, framing, out);
     }
+    encode_kind(request_id, kind_to_proto(frame), framing, out)
+}
+
+pub(super) fn encode_kind(
+    request_id: u64,
+    kind: Kind,
+    framing: Framing,
+    out: &mut BytesMut,
+) -> Result<(), FrameTooLarge> {
     let frame = proto::Frame {
         request_id,
-        kind: Some(kind_to_proto(frame)),
+        kind: Some(kind),
+        checksum: Bytes::new(),
     };
-    begin_frame(frame.encoded_len(), max_bytes, out)?;
+    begin_frame(frame.encoded_len(), framing, out)?;
     frame.encode_raw(out);
     Ok(())
 }
@@ -229,7 +257,7 @@ fn encode_append_entries(
     request_id: u64,
     term: Term,
     append: &AppendEntries,
-    max_bytes: usize,
+    framing: Framing,
     out: &mut BytesMut,
 ) -> Result<(), FrameTooLarge> {
     // Numbers of fields, as in `proto/peer.proto`.
@@ -246,7 +274,7 @@ fn encode_append_entries(
         .sum();
     let append_len = head.encoded_len() + entries_len;
     let raft_len = number_len(term.0) + field_len(append_len);
-    begin_frame(number_len(request_id) + field_len(raft_len), max_bytes, out)?;
+    begin_frame(number_len(request_id) + field_len(raft_len), framing, out)?;
     put_number(REQUEST_ID, request_id, out);
     put_field(RAFT, raft_len, out);
     put_number(TERM, term.0, out);
@@ -259,12 +287,20 @@ fn encode_append_entries(
     Ok(())
 }
 
-/// Makes room for a frame of this length, and appends the length.
-fn begin_frame(len_bytes: usize, max_bytes: usize, out: &mut BytesMut) -> Result<(), FrameTooLarge> {
+/// Reserves space for a frame whose fields have this length, and appends the length prefix and a blank checksum.
+fn begin_frame(fields_bytes: usize, framing: Framing, out: &mut BytesMut) -> Result<(), FrameTooLarge> {
+    let Framing {
+        max_bytes,
+        has_checksum,
+    } = framing;
+    let len_bytes = fields_bytes + if has_checksum { checksum::HEADER_BYTES } else { 0 };
     let length = u32::try_from(len_bytes).ok().filter(|_| len_bytes <= max_bytes);
     let length = length.ok_or(FrameTooLarge { len_bytes, max_bytes })?;
     out.reserve(LENGTH_BYTES + len_bytes);
     out.put_u32(length);
+    if has_checksum {
+        out.put_slice(&[0; checksum::HEADER_BYTES]);
+    }
     Ok(())
 }
 
@@ -273,12 +309,23 @@ const ENTRIES_MAX: usize = 16_384;
 
 /// The request id and the frame of these bytes, the length in front already taken off.
 pub fn decode(bytes: Bytes) -> Result<(u64, Frame), BadFrame> {
+    let (request_id, kind) = decode_kind(bytes)?;
+    Ok((request_id, frame_from_proto(request_id, kind)?))
+}
+
+#[inline]
+pub(super) fn decode_kind(bytes: Bytes) -> Result<(u64, Kind), BadFrame> {
     if bytes.len() > 2 * ENTRIES_MAX && count_entries(&bytes) > ENTRIES_MAX {
         return Err(bad(format!("more than {ENTRIES_MAX} entries in one message")));
     }
-    let proto::Frame { request_id, kind } =
+    let proto::Frame { request_id, kind, .. } =
         proto::Frame::decode(bytes).map_err(|error| bad(format!("not protobuf of ours: {error}")))?;
     let kind = kind.ok_or_else(|| bad("a frame of no kind that this version knows"))?;
+    Ok((request_id, kind))
+}
+
+#[inline]
+pub(super) fn frame_from_proto(request_id: u64, kind: Kind) -> Result<Frame, BadFrame> {
     let frame = match kind {
         Kind::Hello(hello) => Frame::Hello(hello_from_proto(hello)?),
         Kind::Welcome(welcome) => Frame::Welcome(welcome_from_proto(welcome)?),
@@ -304,11 +351,12 @@ pub fn decode(bytes: Bytes) -> Result<(u64, Frame), BadFrame> {
             data: part.data,
             is_last: part.last,
         },
+        Kind::Report(_) => return Err(bad("a Report, which requires protocol version 3")),
     };
     if request_id == 0 && matches!(frame, Frame::Forward { .. } | Frame::ForwardResponse { .. }) {
         return Err(bad(format!("{} without a request id", frame.name())));
     }
-    Ok((request_id, frame))
+    Ok(frame)
 }
 
 fn bad(reason: impl Into<String>) -> BadFrame {
@@ -317,7 +365,7 @@ fn bad(reason: impl Into<String>) -> BadFrame {
 
 // ---- Encoding
 
-fn kind_to_proto(frame: &Frame) -> Kind {
+pub(super) fn kind_to_proto(frame: &Frame) -> Kind {
     match frame {
         Frame::Hello(hello) => Kind::Hello(proto::Hello {
             version_min: hello.version_min,
@@ -330,6 +378,7 @@ fn kind_to_proto(frame: &Frame) -> Kind {
             frame_max_bytes: hello.frame_max_bytes,
             membership_index: hello.membership_index.0,
             last_log_term: hello.last_log_term.0,
+            release: None,
         }),
         Frame::Welcome(welcome) => Kind::Welcome(proto::Welcome {
             version: welcome.version,
@@ -339,6 +388,7 @@ fn kind_to_proto(frame: &Frame) -> Kind {
             frame_max_bytes: welcome.frame_max_bytes,
             membership_index: welcome.membership_index.0,
             last_log_term: welcome.last_log_term.0,
+            release: None,
         }),
         Frame::Refused { reason, is_stranger } => Kind::Refused(proto::Refused {
             is_stranger: *is_stranger,
@@ -1003,7 +1053,7 @@ mod tests {
         /// Entries are written without them.
         #[test]
         fn the_generated_types_say_the_same(request_id in any::<u64>(), frame in frame()) {
-            let generated = proto::Frame { request_id, kind: Some(kind_to_proto(&frame)) };
+            let generated = proto::Frame { request_id, kind: Some(kind_to_proto(&frame)), ..Default::default() };
             let bytes = encoded(request_id, &frame);
             prop_assert_eq!(bytes.len(), generated.encoded_len());
             prop_assert_eq!(proto::Frame::decode(bytes).unwrap(), generated);
@@ -1095,6 +1145,7 @@ mod tests {
         let empty = bytes(proto::Frame {
             request_id: 7,
             kind: None,
+            ..Default::default()
         });
         assert!(decode(empty).unwrap_err().to_string().contains("no kind"));
         let raft = Kind::Raft(proto::Raft {
@@ -1104,6 +1155,7 @@ mod tests {
         let raft = bytes(proto::Frame {
             request_id: 7,
             kind: Some(raft),
+            ..Default::default()
         });
         assert!(decode(raft).unwrap_err().to_string().contains("no kind"));
         let entries = vec![crate::wire::proto::disk::Entry {
@@ -1116,7 +1168,14 @@ mod tests {
             ..Default::default()
         }));
         let kind = Some(Kind::Raft(proto::Raft { term: 1, message }));
-        assert!(decode(bytes(proto::Frame { request_id: 7, kind })).is_err());
+        assert!(
+            decode(bytes(proto::Frame {
+                request_id: 7,
+                kind,
+                ..Default::default()
+            }))
+            .is_err()
+        );
     }
 
     #[test]
@@ -1192,6 +1251,7 @@ mod tests {
         let frame = proto::Frame {
             request_id: 0,
             kind: Some(Kind::Hello(short)),
+            ..Default::default()
         };
         let reason = decode(frame.encode_to_vec().into()).unwrap_err().to_string();
         assert!(reason.contains("a cluster id of 5 bytes"), "{reason}");

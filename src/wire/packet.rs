@@ -1,0 +1,113 @@
+//! The contents of a peer frame in any protocol version: [`Frame`], which is a closed public enum, plus the additions
+//! of version 3.
+
+use bytes::{Bytes, BytesMut};
+
+use super::checksum;
+use super::member::{Release, Report};
+use super::peer::{self, BadFrame, Frame, FrameTooLarge, LENGTH_BYTES};
+use super::proto::peer::frame::Kind;
+
+/// The protocol version that added checksums, releases and reports.
+pub(crate) const VERSION_3: u32 = 3;
+
+/// The contents of a frame.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Packet {
+    /// A frame that version 2 also has.
+    Frame(Frame),
+    /// A `Hello` or `Welcome` of a node that speaks version 3.
+    Greeting(Box<Frame>, Release),
+    /// The sender's health.
+    Report(Report),
+}
+
+/// How frames are written on a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Framing {
+    /// The longest frame that the receiver accepts, including the checksum.
+    pub(crate) max_bytes: usize,
+    pub(crate) has_checksum: bool,
+}
+
+impl From<Frame> for Packet {
+    fn from(frame: Frame) -> Packet {
+        Packet::Frame(frame)
+    }
+}
+
+impl Packet {
+    /// The name used in logs.
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            Packet::Frame(frame) => frame.name(),
+            Packet::Greeting(frame, _) => frame.name(),
+            Packet::Report(_) => "Report",
+        }
+    }
+
+    /// The size that counts against queue bounds.
+    pub(crate) fn size_bytes(&self) -> usize {
+        match self {
+            Packet::Frame(frame) => frame.size_bytes(),
+            Packet::Greeting(..) | Packet::Report(_) => size_of::<Packet>(),
+        }
+    }
+
+    /// Whether this is a request whose caller waits for a reply.
+    pub(crate) fn is_call(&self) -> bool {
+        matches!(self, Packet::Frame(Frame::Forward { .. }))
+    }
+
+    /// Appends the frame with its length prefix. Leaves `out` unchanged if the frame is too large.
+    pub(crate) fn encode(
+        &self,
+        request_id: u64,
+        framing: Framing,
+        out: &mut BytesMut,
+    ) -> Result<(), FrameTooLarge> {
+        let start = out.len() + LENGTH_BYTES;
+        match self {
+            Packet::Frame(frame) => peer::encode_frame(request_id, frame, framing, out),
+            Packet::Greeting(frame, release) => {
+                let mut kind = peer::kind_to_proto(frame);
+                if let Some(field) = release_field(&mut kind) {
+                    *field = Some(release.to_proto());
+                }
+                peer::encode_kind(request_id, kind, framing, out)
+            }
+            Packet::Report(report) => {
+                peer::encode_kind(request_id, Kind::Report(report.to_proto()), framing, out)
+            }
+        }?;
+        if framing.has_checksum {
+            checksum::fill(out.get_mut(start..).unwrap_or_default());
+        }
+        Ok(())
+    }
+
+    /// Decodes the bytes after the length prefix. The caller verifies the checksum first.
+    pub(crate) fn decode(bytes: Bytes) -> Result<(u64, Packet), BadFrame> {
+        let (request_id, mut kind) = peer::decode_kind(bytes)?;
+        if let Kind::Report(report) = kind {
+            return Ok((request_id, Packet::Report(Report::from_proto(report))));
+        }
+        let release = release_field(&mut kind).and_then(Option::take);
+        let frame = peer::frame_from_proto(request_id, kind)?;
+        let packet = match release {
+            Some(release) => {
+                Packet::Greeting(Box::new(frame), Release::new(&release.version, release.max_level))
+            }
+            None => Packet::Frame(frame),
+        };
+        Ok((request_id, packet))
+    }
+}
+
+fn release_field(kind: &mut Kind) -> Option<&mut Option<super::proto::peer::Release>> {
+    match kind {
+        Kind::Hello(hello) => Some(&mut hello.release),
+        Kind::Welcome(welcome) => Some(&mut welcome.release),
+        _ => None,
+    }
+}
