@@ -1,13 +1,30 @@
-//! Bytes to requests: the first byte of each picks its dialect, and both give words.
+//! The client codec: decodes requests and encodes replies. The first byte of each request selects its protocol.
 //!
-//! The decoder never looks twice at a byte, however slowly a request arrives, and checks the limits before
-//! it waits for, or keeps, what would break them. The words are slices of the read buffer.
+//! Decoding resumes where it stopped, however slowly a request arrives, and limits are checked before the rest of a
+//! request is buffered. Arguments are slices of the read buffer.
+//!
+//! The connection calls the codec on its own buffers instead of using `Framed`, because it sizes each read by the
+//! shared memory budget and streams large replies in chunks.
+
+mod editor;
+mod telnet;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use memchr::memchr;
+use tokio_util::codec::{Decoder, Encoder};
 
+use super::reply::{Encoding, Response};
 use super::words::Words;
 use super::{line, resp};
+use editor::{Event, LineEditor};
+use telnet::Decline;
+
+/// The largest argument table that is kept for the next request.
+const RECYCLED_ARGUMENTS_MAX: usize = 64;
 
 /// What a request may measure.
 #[derive(Clone, Copy, Debug)]
@@ -29,151 +46,186 @@ pub(crate) enum Dialect {
     Resp,
 }
 
-/// What the decoder found.
+/// One unit of client input.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Decoded<W> {
-    /// A request of one word or more.
-    Request(Dialect, W),
-    /// Something that is no request: the sentence to answer with; the connection goes on.
-    Refused(Dialect, String),
-    /// As `Refused`, but what follows cannot be understood either: answer and close.
-    Fatal(Dialect, String),
+pub(crate) enum Frame {
+    /// A command and its arguments; never empty.
+    Request(Dialect, Words),
+    /// A malformed line, with the error message. Decoding continues at the next line.
+    Invalid(String),
+    /// A telnet option request, with the reply to send.
+    Negotiation(Decline),
+    /// The user pressed Ctrl-D on an empty line.
+    EndOfInput,
 }
 
-impl<W> Decoded<W> {
-    /// The same with something else for the words.
-    pub(crate) fn map<V>(self, words: impl FnOnce(W) -> V) -> Decoded<V> {
-        match self {
-            Decoded::Request(dialect, old) => Decoded::Request(dialect, words(old)),
-            Decoded::Refused(dialect, text) => Decoded::Refused(dialect, text),
-            Decoded::Fatal(dialect, text) => Decoded::Fatal(dialect, text),
+/// Input after which the start of the next request is unknown, so the connection must close.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct ProtocolError {
+    /// The protocol in which to report the error.
+    pub(crate) dialect: Dialect,
+    pub(crate) message: String,
+}
+
+impl ProtocolError {
+    fn line(message: impl Into<String>) -> ProtocolError {
+        ProtocolError {
+            dialect: Dialect::Line,
+            message: message.into(),
         }
     }
 }
 
-/// The state between two pieces of input of one connection.
+impl From<io::Error> for ProtocolError {
+    fn from(error: io::Error) -> ProtocolError {
+        ProtocolError::line(error.to_string())
+    }
+}
+
+/// The codec of one client connection.
 #[derive(Debug)]
-pub(crate) struct Decoder {
+pub(crate) struct Codec {
     limits: Limits,
-    /// How much of the buffer is known to hold no LF, while a line arrives.
-    searched: usize,
+    /// The line that is arriving.
+    editor: LineEditor,
     /// The RESP request that is arriving.
     partial: resp::Partial,
-    /// The words of the last request, or of that which is arriving.
-    words: Words,
+    /// The positions of its arguments so far. Empty between requests.
+    places: Vec<Range<usize>>,
 }
 
-impl Decoder {
-    /// A decoder at the start of a connection.
-    pub(crate) fn new(limits: Limits) -> Decoder {
-        Decoder {
+impl Codec {
+    /// Creates the codec for a new connection.
+    pub(crate) fn new(limits: Limits) -> Codec {
+        Codec {
             limits,
-            searched: 0,
+            editor: LineEditor::default(),
             partial: resp::Partial::default(),
-            words: Words::default(),
+            places: Vec::new(),
         }
     }
 
-    /// From the next request on it is these.
+    /// Changes the limits, starting with the next request.
     pub(crate) fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
     }
 
-    /// The words of the last request are of no more use.
-    pub(crate) fn forget_words(&mut self) {
-        self.words.clear();
-    }
-
-    /// Takes the next request off the buffer; `None` if it is not complete. After `Fatal` there is no next.
-    pub(crate) fn decode(&mut self, buffer: &mut BytesMut) -> Option<Decoded<&mut Words>> {
-        loop {
-            if !self.partial.is_begun() {
-                self.words.clear();
-            }
-            let first = *buffer.first()?;
-            let decoded = match first {
-                b'*' => self.decode_resp(buffer)?,
-                // A binary protocol, which may never send the end of a line.
-                0x00 | TLS => Decoded::Fatal(Dialect::Line, foreign(first)),
-                _ => self.decode_line(buffer)?,
-            };
-            // An empty line or an empty array asks for nothing.
-            if !matches!(decoded, Decoded::Request(..)) || !self.words.is_empty() {
-                return Some(decoded.map(|()| &mut self.words));
-            }
+    /// Takes back a request's allocation, so that decoding the next one needs none. Returns the request's text.
+    #[inline]
+    pub(crate) fn recycle(&mut self, mut words: Words) -> Bytes {
+        if self.places.capacity() == 0 && words.places.capacity() <= RECYCLED_ARGUMENTS_MAX {
+            words.places.clear();
+            self.places = words.places;
         }
-    }
-
-    fn decode_resp(&mut self, buffer: &mut BytesMut) -> Option<Decoded<()>> {
-        match self.partial.decode(buffer, &self.limits, &mut self.words.places) {
-            Ok(len) => {
-                self.words.text = buffer.split_to(len).freeze();
-                Some(Decoded::Request(Dialect::Resp, ()))
-            }
-            Err(resp::Halt::Incomplete) => None,
-            Err(resp::Halt::Wrong(error)) => {
-                let text = format!("Protocol error: {error}");
-                Some(Decoded::Fatal(Dialect::Resp, text))
-            }
-        }
-    }
-
-    fn decode_line(&mut self, buffer: &mut BytesMut) -> Option<Decoded<()>> {
-        let max = self.limits.request_max_bytes;
-        let unsearched = buffer.get(self.searched..).unwrap_or_default();
-        let Some(found) = memchr(b'\n', unsearched) else {
-            self.searched = buffer.len();
-            // The last byte may be the CR before an LF that is still to come.
-            return (buffer.len() > max + 1).then(|| too_long(&self.limits));
-        };
-        let end = self.searched + found;
-        self.searched = 0;
-        let mut line = buffer.split_to(end + 1);
-        line.truncate(end);
-        if line.last() == Some(&b'\r') {
-            line.truncate(end - 1);
-        }
-        if line.len() > max {
-            return Some(too_long(&self.limits));
-        }
-        if line::is_http(&line) {
-            return Some(Decoded::Fatal(Dialect::Line, HTTP_HINT.into()));
-        }
-        Some(
-            match line::split(line.freeze(), self.limits.words_max, &mut self.words.places) {
-                Ok(text) => {
-                    self.words.text = text;
-                    Decoded::Request(Dialect::Line, ())
-                }
-                Err(error) => Decoded::Refused(Dialect::Line, error.to_string()),
-            },
-        )
+        words.text
     }
 }
 
-/// The words of a request that was decoded before, from its text.
+impl Decoder for Codec {
+    type Item = Frame;
+    type Error = ProtocolError;
+
+    fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, ProtocolError> {
+        while let Some(&first) = buffer.first() {
+            let (dialect, text) = match first {
+                b'*' => match self.partial.decode(buffer, &self.limits, &mut self.places) {
+                    Ok(len) => (Dialect::Resp, buffer.split_to(len).freeze()),
+                    Err(resp::Halt::Incomplete) => break,
+                    Err(resp::Halt::Wrong(error)) => {
+                        let message = format!("Protocol error: {error}");
+                        return Err(ProtocolError {
+                            dialect: Dialect::Resp,
+                            message,
+                        });
+                    }
+                },
+                // A binary protocol, which may never send a line terminator.
+                0x00 | TLS => return Err(ProtocolError::line(foreign(first))),
+                _ => {
+                    let mut text = match self.editor.read(buffer, self.limits.request_max_bytes) {
+                        Event::Line(text) if line::is_http(&text) => {
+                            return Err(ProtocolError::line(HTTP_HINT));
+                        }
+                        Event::Line(text) => text.freeze(),
+                        Event::CursorKey(column) => return Ok(Some(cursor_key(column))),
+                        Event::Negotiation(decline) => return Ok(Some(Frame::Negotiation(decline))),
+                        Event::EndOfInput => return Ok(Some(Frame::EndOfInput)),
+                        Event::TooLong => return Err(too_long(&self.limits)),
+                        Event::Empty => continue,
+                        Event::Incomplete => break,
+                    };
+                    if let Err(error) = line::split(&mut text, self.limits.words_max, &mut self.places) {
+                        self.places = Vec::new();
+                        return Ok(Some(Frame::Invalid(error.explain(&text))));
+                    }
+                    (Dialect::Line, text)
+                }
+            };
+            // Empty lines and empty arrays are skipped.
+            if !self.places.is_empty() {
+                let places = std::mem::take(&mut self.places);
+                return Ok(Some(Frame::Request(dialect, Words { text, places })));
+            }
+        }
+        Ok(None)
+    }
+
+    /// An unterminated request may have been truncated anywhere, so it is never executed.
+    fn decode_eof(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, ProtocolError> {
+        if let Some(frame) = self.decode(buffer)? {
+            return Ok(Some(frame));
+        }
+        *self = Codec::new(self.limits);
+        let rest = std::mem::take(buffer);
+        let is_line = !rest.starts_with(b"*") && !rest.trim_ascii().is_empty();
+        let message = "the last line does not end with a line feed; it was not executed";
+        Ok(is_line.then(|| Frame::Invalid(message.into())))
+    }
+}
+
+impl Encoder<(Encoding, &Response)> for Codec {
+    type Error = io::Error;
+
+    #[inline]
+    fn encode(&mut self, (encoding, response): (Encoding, &Response), out: &mut BytesMut) -> io::Result<()> {
+        encoding.put_response(response, out);
+        Ok(())
+    }
+}
+
+/// Recovers the arguments of a decoded request from its text.
 pub(crate) fn words_again(text: &[u8]) -> Vec<Bytes> {
+    if !text.starts_with(b"*") {
+        // The line must not pass through the editor twice. Its unescaped arguments follow an LF.
+        let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        return line::words(&Bytes::copy_from_slice(line), line.len()).unwrap_or_default();
+    }
     let limits = Limits {
         request_max_bytes: text.len(),
         set_by: "",
         words_max: text.len(),
     };
-    // A line has lost its end.
-    let mut text = BytesMut::from(text);
-    text.extend_from_slice(b"\n");
-    match Decoder::new(limits).decode(&mut text) {
-        Some(Decoded::Request(_, words)) => words.iter().collect(),
+    match Codec::new(limits).decode(&mut BytesMut::from(text)) {
+        Ok(Some(Frame::Request(_, words))) => words.iter().collect(),
         _ => Vec::new(),
     }
+}
+
+fn cursor_key(column: usize) -> Frame {
+    Frame::Invalid(format!(
+        "cursor key at column {column}; the line was not executed. Retype it, or use raftline cli for line editing. \
+         To send ESC as data, write \\x1b inside double quotes"
+    ))
 }
 
 const HTTP_HINT: &str = "this port does not speak HTTP: it takes one command a line (try PING, or HELP), or RESP; \
                          HTTP is on the admin port (listen.admin)";
 
-fn too_long(limits: &Limits) -> Decoded<()> {
+fn too_long(limits: &Limits) -> ProtocolError {
     let (max, set_by) = (limits.request_max_bytes, limits.set_by);
     let text = format!("the line is longer than {max} bytes ({set_by})");
-    Decoded::Fatal(Dialect::Line, text)
+    ProtocolError::line(text)
 }
 
 /// The first byte of a TLS handshake.
@@ -184,154 +236,5 @@ fn foreign(first: u8) -> String {
     match first {
         TLS => "this looks like TLS, which is not switched on for this port".into(),
         byte => format!("a request starts with a command or with '*' (RESP), not with byte 0x{byte:02x}"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    const LIMITS: Limits = Limits {
-        request_max_bytes: 64,
-        set_by: "",
-        words_max: 8,
-    };
-
-    /// Everything that comes out when the input arrives in pieces of these sizes.
-    fn decode_pieces(input: &[u8], mut sizes: impl Iterator<Item = usize>) -> Vec<Decoded<Vec<Bytes>>> {
-        let mut decoder = Decoder::new(LIMITS);
-        let mut buffer = BytesMut::new();
-        let mut rest = input;
-        let mut all = Vec::new();
-        while !rest.is_empty() {
-            let (piece, later) = rest.split_at(sizes.next().unwrap_or(rest.len()).clamp(1, rest.len()));
-            buffer.extend_from_slice(piece);
-            rest = later;
-            while let Some(decoded) = decoder.decode(&mut buffer) {
-                let end = matches!(decoded, Decoded::Fatal(..));
-                all.push(decoded.map(|words| words.iter().collect()));
-                if end {
-                    return all;
-                }
-            }
-        }
-        all
-    }
-
-    fn decode(input: &[u8]) -> Vec<Decoded<Vec<Bytes>>> {
-        decode_pieces(input, std::iter::empty())
-    }
-
-    fn request(dialect: Dialect, words: &[&'static str]) -> Decoded<Vec<Bytes>> {
-        Decoded::Request(
-            dialect,
-            words.iter().map(|w| Bytes::from_static(w.as_bytes())).collect(),
-        )
-    }
-
-    #[test]
-    fn dialects_mix_and_empty_requests_are_skipped() {
-        assert_eq!(
-            decode(b"\r\n\nGET a\r\n*1\r\n$4\r\nPING\r\n*0\r\n  \nGET b\nGET c"),
-            [
-                request(Dialect::Line, &["GET", "a"]),
-                request(Dialect::Resp, &["PING"]),
-                request(Dialect::Line, &["GET", "b"]),
-            ]
-        );
-    }
-
-    #[test]
-    fn a_bad_line_is_refused_and_the_next_one_counts() {
-        let all = decode(b"GET \"a\nGET b\n");
-        assert!(matches!(&all[0], Decoded::Refused(Dialect::Line, text) if text.contains("column 5")));
-        assert_eq!(all[1], request(Dialect::Line, &["GET", "b"]));
-    }
-
-    #[test]
-    fn other_protocols_get_a_hint_and_the_door() {
-        for input in [
-            &b"GET / HTTP/1.1\r\n"[..],
-            b"POST x\n",
-            b"host: a\r\n",
-            b"\x16\x03\x01",
-            b"\0\0\0\x10",
-        ] {
-            assert!(matches!(&decode(input)[..], [Decoded::Fatal(..)]), "{input:?}");
-        }
-        assert!(
-            matches!(&decode(b"*1\r\nx")[..], [Decoded::Fatal(Dialect::Resp, text)]
-            if text.starts_with("Protocol error: expected '$'"))
-        );
-    }
-
-    #[test]
-    fn a_line_may_be_as_long_as_the_limit_and_no_longer() {
-        let line = |len: usize, end: &str| format!("{}{end}", "x".repeat(len));
-        for end in ["\n", "\r\n"] {
-            assert!(matches!(
-                &decode(line(64, end).as_bytes())[..],
-                [Decoded::Request(..)]
-            ));
-            assert!(matches!(
-                &decode(line(65, end).as_bytes())[..],
-                [Decoded::Fatal(..)]
-            ));
-        }
-        assert!(decode(line(65, "").as_bytes()).is_empty());
-        assert!(
-            matches!(&decode(line(66, "").as_bytes())[..], [Decoded::Fatal(_, text)] if text.contains("64 bytes"))
-        );
-    }
-
-    #[test]
-    fn the_words_of_a_text_are_the_same_again() {
-        for input in [
-            "SET a 'b c'\r\n",
-            "SET \"a\\n\" it\"\\x41\"\n",
-            "*2\r\n$3\r\nGET\r\n$1\r\na\r\n",
-        ] {
-            let mut decoder = Decoder::new(LIMITS);
-            let Some(Decoded::Request(_, words)) = decoder.decode(&mut BytesMut::from(input)) else {
-                panic!("{input}")
-            };
-            assert_eq!(words_again(&words.text), words.iter().collect::<Vec<_>>());
-        }
-    }
-
-    #[test]
-    fn a_resp_request_counts_with_its_framing() {
-        assert!(matches!(
-            &decode(b"*1\r\n$65\r\n")[..],
-            [Decoded::Fatal(Dialect::Resp, _)]
-        ));
-        assert!(matches!(&decode(b"*1\r\n$50\r\n")[..], []));
-    }
-
-    /// Input that looks enough like requests to get somewhere.
-    fn input() -> impl Strategy<Value = Vec<u8>> {
-        let piece = prop_oneof![
-            Just(b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n".to_vec()),
-            Just(b"*1\r\n$4\r\nPING\r\n".to_vec()),
-            Just(b"GET \"a b\"\r\n".to_vec()),
-            Just(b"SET a 'x\n".to_vec()),
-            "[*$0-9a\r\n\"' ]{0,12}".prop_map(String::into_bytes),
-            prop::collection::vec(any::<u8>(), 0..8),
-        ];
-        prop::collection::vec(piece, 0..12).prop_map(|pieces| pieces.concat())
-    }
-
-    proptest! {
-        #[test]
-        fn pieces_give_the_same_as_the_whole(input in input(), sizes in prop::collection::vec(1usize..9, 0..80)) {
-            prop_assert_eq!(decode_pieces(&input, sizes.into_iter()), decode(&input));
-        }
-
-        #[test]
-        fn one_byte_at_a_time_too(input in input()) {
-            prop_assert_eq!(decode_pieces(&input, std::iter::repeat(1)), decode(&input));
-        }
     }
 }

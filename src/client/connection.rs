@@ -22,6 +22,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
+use tokio_util::codec::Decoder;
 use tokio_util::sync::CancellationToken;
 
 use crate::kv::{Code, Command, Error, Query, Reply, TRANSACTION_MAX_BYTES};
@@ -32,7 +33,7 @@ use crate::node::{
 use super::ahead::Ahead;
 use super::auth::Access;
 use super::budget::{ALLOWANCE_BYTES, Share};
-use super::codec::{Decoded, Decoder, Dialect, Limits, words_again};
+use super::codec::{Codec, Dialect, Frame, Limits, words_again};
 use super::info::info_while_loading;
 use super::reply::{Encoding, Response};
 use super::session::Session;
@@ -109,7 +110,7 @@ struct Connection<'a, S> {
     stream: Ahead<'a, S>,
     session: Session,
     transaction: Transaction,
-    decoder: Decoder,
+    codec: Codec,
     input: BytesMut,
     /// How much to read at once.
     read_bytes: usize,
@@ -306,7 +307,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             stream,
             session,
             transaction: Transaction::new(service.options.max_request_bytes.max(TRANSACTION_MAX_BYTES)),
-            decoder: Decoder::new(limits),
+            codec: Codec::new(limits),
             input: BytesMut::new(),
             read_bytes: READ_MIN_BYTES,
             output: BytesMut::new(),
@@ -555,7 +556,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     fn on_access(&mut self) {
         self.transaction.spoil();
         let limits = limits(&self.service.options, self.session.access());
-        self.decoder.set_limits(limits);
+        self.codec.set_limits(limits);
         self.stream.allow(!self.session.access().is_stranger());
     }
 
@@ -582,31 +583,41 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             return None;
         }
         let (before, mut words_len) = (self.input.len(), 0);
-        let Some(decoded) = self.decoder.decode(&mut self.input) else {
-            return self.unfinished();
-        };
-        let (dialect, action, trace) = match decoded {
-            Decoded::Request(dialect, words) => {
-                words_len = words.places.len();
-                if self.transaction.is_open() {
-                    // It stays for long, and a slice would keep the whole buffer alive.
-                    words.text = Bytes::copy_from_slice(&words.text);
+        let (dialect, action, trace) = loop {
+            let decoded = match self.phase {
+                Phase::HalfClosed => self.codec.decode_eof(&mut self.input),
+                _ => self.codec.decode(&mut self.input),
+            };
+            break match decoded.transpose()? {
+                Ok(Frame::Request(dialect, mut words)) => {
+                    words_len = words.places.len();
+                    if self.transaction.is_open() {
+                        // It stays for long, and a slice would keep the whole buffer alive.
+                        words.text = Bytes::copy_from_slice(&words.text);
+                    }
+                    let place = table::place_of(&words);
+                    let action = self.session.access().parse(place, &words);
+                    let text = self.codec.recycle(words);
+                    let begun = self.now;
+                    (dialect, action, Trace { place, text, begun })
                 }
-                let place = table::place_of(words);
-                let action = self.session.access().parse(place, words);
-                let text = std::mem::take(&mut words.text);
-                let begun = self.now;
-                (dialect, action, Trace { place, text, begun })
-            }
-            Decoded::Refused(dialect, text) => (dialect, Err(err(text)), Trace::none(self.now)),
-            Decoded::Fatal(dialect, text) => {
-                self.service.counters.on_protocol_error();
-                self.phase = Phase::Closing;
-                (dialect, Err(err(text)), Trace::none(self.now))
-            }
+                Ok(Frame::Invalid(text)) => (Dialect::Line, Err(err(text)), Trace::none(self.now)),
+                Ok(Frame::Negotiation(decline)) => {
+                    // This is not a request: it takes no slot and does not affect an open transaction.
+                    self.output.extend_from_slice(&decline.to_bytes());
+                    continue;
+                }
+                Ok(Frame::EndOfInput) => {
+                    self.phase = Phase::Closing;
+                    return None;
+                }
+                Err(error) => {
+                    self.service.counters.on_protocol_error();
+                    self.phase = Phase::Closing;
+                    (error.dialect, Err(err(error.message)), Trace::none(self.now))
+                }
+            };
         };
-        // Its words may have been many, and the next request may be long in coming.
-        self.decoder.forget_words();
         self.unnoted += 1;
         self.last_command = trace.place.or(self.last_command);
         let bytes = before - self.input.len();
@@ -620,26 +631,6 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             words: words_len,
             action,
             trace,
-        })
-    }
-
-    /// A line that the client did not end before it closed may be cut off anywhere: it is not done, and
-    /// whoever sent it is told.
-    fn unfinished(&mut self) -> Option<Parsed> {
-        if self.phase != Phase::HalfClosed || self.input.is_empty() {
-            return None;
-        }
-        let is_line = self.input.first() != Some(&b'*') && !self.input.trim_ascii().is_empty();
-        // Nothing more is read, though a feed may go on.
-        self.input = BytesMut::new();
-        is_line.then(|| Parsed {
-            dialect: Dialect::Line,
-            bytes: 0,
-            words: 0,
-            action: Err(err(
-                "the last line does not end with a line feed; it was not executed",
-            )),
-            trace: Trace::none(self.now),
         })
     }
 

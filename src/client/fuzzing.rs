@@ -1,11 +1,12 @@
 //! Fuzz targets: what clients send, and what they get.
 
 use bytes::{Bytes, BytesMut};
+use tokio_util::codec::Decoder;
 
 use crate::base::fuzzing::pieces;
 use crate::kv::{Error, Reply, decode_command, decode_reply, encode_command};
 
-use super::codec::{Decoded, Decoder, Limits};
+use super::codec::{Codec, Frame, Limits, ProtocolError};
 use super::reply::{Encoding, Response};
 use super::table::{self, Action};
 use super::words::Words;
@@ -22,29 +23,34 @@ const ENCODINGS: [Encoding; 3] = [Encoding::Line, Encoding::Resp2, Encoding::Res
 /// Requests in both dialects, up to what they ask for and how they are refused.
 pub fn requests(data: &[u8]) {
     let (pieces, whole) = pieces(data);
-    let all = decode(pieces);
+    let all = decode_chunks(LIMITS, pieces);
     assert_eq!(
         all,
-        decode(std::iter::once(whole)),
+        decode_chunks(LIMITS, [whole]),
         "the pieces are not the whole"
     );
     for one in all {
         match one {
-            Decoded::Request(_, words) => request(&words.into_iter().collect()),
-            Decoded::Refused(_, text) | Decoded::Fatal(_, text) => refusal(&table::err(text)),
+            Ok(Frame::Request(_, words)) => request(&words),
+            Ok(Frame::Invalid(message)) | Err(ProtocolError { message, .. }) => refusal(&table::err(message)),
+            Ok(Frame::Negotiation(_) | Frame::EndOfInput) => {}
         }
     }
 }
 
-fn decode<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<Decoded<Vec<Bytes>>> {
-    let mut decoder = Decoder::new(LIMITS);
+/// Decodes input that arrives in these chunks, up to the first protocol error.
+pub(super) fn decode_chunks<'a>(
+    limits: Limits,
+    chunks: impl IntoIterator<Item = &'a [u8]>,
+) -> Vec<Result<Frame, ProtocolError>> {
+    let mut codec = Codec::new(limits);
     let mut buffer = BytesMut::new();
     let mut all = Vec::new();
-    for piece in pieces {
-        buffer.extend_from_slice(piece);
-        while let Some(decoded) = decoder.decode(&mut buffer) {
-            let is_fatal = matches!(decoded, Decoded::Fatal(..));
-            all.push(decoded.map(|words| words.iter().collect()));
+    for chunk in chunks {
+        buffer.extend_from_slice(chunk);
+        while let Some(decoded) = codec.decode(&mut buffer).transpose() {
+            let is_fatal = decoded.is_err();
+            all.push(decoded);
             if is_fatal {
                 return all;
             }

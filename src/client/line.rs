@@ -10,6 +10,8 @@
 //!
 //! A reply is one line too, ended by CR LF, which makes it a valid RESP3 frame.
 
+mod hint;
+
 use std::fmt;
 use std::ops::Range;
 
@@ -18,6 +20,9 @@ use memchr::memchr2;
 
 use crate::base::escape;
 use crate::kv::Reply;
+
+/// U+FEFF in UTF-8, which some editors write at the start of a file.
+pub(crate) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// What is wrong with a line.
 #[derive(Debug, PartialEq, Eq)]
@@ -30,6 +35,19 @@ pub(crate) enum LineError {
     BadEscape(usize),
     /// More words than are allowed.
     TooManyWords(usize),
+}
+
+impl LineError {
+    /// The error message for `line`, including the correct quoting where it can be inferred.
+    pub(crate) fn explain(&self, line: &[u8]) -> String {
+        let hint = match self {
+            LineError::Unbalanced(column) | LineError::TextAfterQuote(column) => {
+                hint::for_quote_at(line, column - 1)
+            }
+            LineError::BadEscape(_) | LineError::TooManyWords(_) => None,
+        };
+        hint.map_or_else(|| self.to_string(), |hint| format!("{self}; {hint}"))
+    }
 }
 
 impl fmt::Display for LineError {
@@ -55,13 +73,13 @@ impl fmt::Display for LineError {
     }
 }
 
-/// Finds the words of a line without its end, and gives the text that they are in: the line, and if a word has escapes,
-/// behind an LF what it stands for.
+/// Finds the arguments of a line that has no terminator. Arguments with escapes are unescaped and appended to `line`,
+/// after an LF.
 pub(crate) fn split(
-    line: Bytes,
+    line: &mut Bytes,
     words_max: usize,
     places: &mut Vec<Range<usize>>,
-) -> Result<Bytes, LineError> {
+) -> Result<(), LineError> {
     let mut behind = Vec::new();
     let mut at = 0;
     loop {
@@ -72,20 +90,21 @@ pub(crate) fn split(
         if places.len() == words_max {
             return Err(LineError::TooManyWords(words_max));
         }
-        let (place, end) = word(&line, at, &mut behind)?;
+        let (place, end) = word(line, at, &mut behind)?;
         places.push(place);
         at = end;
     }
-    if behind.is_empty() {
-        return Ok(line);
+    if !behind.is_empty() {
+        *line = [line.as_ref(), &behind].concat().into();
     }
-    Ok([line.as_ref(), &behind].concat().into())
+    Ok(())
 }
 
 /// The words of a line without its end.
 pub(crate) fn words(line: &Bytes, words_max: usize) -> Result<Vec<Bytes>, LineError> {
     let mut places = Vec::new();
-    let text = split(line.clone(), words_max, &mut places)?;
+    let mut text = line.clone();
+    split(&mut text, words_max, &mut places)?;
     Ok(places.into_iter().map(|place| text.slice(place)).collect())
 }
 
@@ -145,7 +164,7 @@ fn encode_text(text: &[u8], out: &mut BytesMut) {
     escape::escape(text, out);
 }
 
-fn is_blank(byte: u8) -> bool {
+pub(super) fn is_blank(byte: u8) -> bool {
     byte == b' ' || byte == b'\t'
 }
 
@@ -165,8 +184,14 @@ fn word(line: &[u8], start: usize, behind: &mut Vec<u8>) -> Result<(Range<usize>
 
 /// How many bytes there are before the first blank or quote.
 fn plain(bytes: &[u8]) -> usize {
-    let is_end = |byte: u8| (byte == b' ') | (byte == b'\t') | (byte == b'"') | (byte == b'\'');
-    // Sixteen at a time, for which the processor has instructions.
+    len_before(bytes, |byte| {
+        (byte == b' ') | (byte == b'\t') | (byte == b'"') | (byte == b'\'')
+    })
+}
+
+/// The number of bytes before the first that matches. If `is_end` is branch-free, this tests 16 bytes at a time.
+#[inline]
+pub(super) fn len_before(bytes: &[u8], is_end: impl Fn(u8) -> bool) -> usize {
     let (chunks, _) = bytes.as_chunks::<16>();
     let has_end = |chunk: &[u8; 16]| chunk.iter().fold(false, |has, byte| has | is_end(*byte));
     let skipped = 16 * chunks.iter().take_while(|chunk| !has_end(chunk)).count();

@@ -1,17 +1,18 @@
 //! What benches measure of this layer: bytes to requests, replies to bytes.
 
 use bytes::BytesMut;
+use tokio_util::codec::Decoder;
 
 use crate::kv::Reply;
 
-use super::codec::{Decoded, Decoder, Limits};
+use super::codec::{Codec, Frame, Limits};
 use super::reply::Encoding;
 use super::table;
 
 /// What a connection reads.
 #[derive(Debug)]
 pub struct Requests {
-    decoder: Decoder,
+    codec: Codec,
     input: BytesMut,
 }
 
@@ -24,7 +25,7 @@ impl Default for Requests {
             words_max: 1 << 20,
         };
         Requests {
-            decoder: Decoder::new(limits),
+            codec: Codec::new(limits),
             input: BytesMut::new(),
         }
     }
@@ -35,11 +36,10 @@ impl Requests {
     pub fn read(&mut self, bytes: &[u8]) -> usize {
         self.input.extend_from_slice(bytes);
         let mut understood = 0;
-        while let Some(decoded) = self.decoder.decode(&mut self.input) {
-            if let Decoded::Request(_, words) = decoded
-                && table::parse(words).is_ok()
-            {
-                understood += 1;
+        while let Ok(Some(frame)) = self.codec.decode(&mut self.input) {
+            if let Frame::Request(_, words) = frame {
+                understood += usize::from(table::parse(&words).is_ok());
+                self.codec.recycle(words);
             }
         }
         understood

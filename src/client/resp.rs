@@ -41,11 +41,6 @@ pub(crate) struct Partial {
 }
 
 impl Partial {
-    /// Whether there is one.
-    pub(crate) fn is_begun(&self) -> bool {
-        self.at > 0
-    }
-
     /// Reads on, from where it stopped in the same bytes: where the request ends. An empty array is no words. The
     /// sender's number of words is believed only as far as they arrive.
     pub(crate) fn decode(

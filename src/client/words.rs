@@ -4,12 +4,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-/// So many places are kept for the next request; a longer one gives back what it needed.
-const PLACES_KEPT: usize = 64;
-
 /// The words of a request, as places in the bytes that it came in: a word is no allocation and no reference count of
 /// its own until somebody keeps it.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Words {
     pub(super) text: Bytes,
     /// All of them are within `text`, once it is there.
@@ -17,21 +14,9 @@ pub(crate) struct Words {
 }
 
 impl Words {
-    /// Forgets them.
-    pub(super) fn clear(&mut self) {
-        self.text = Bytes::new();
-        self.places.clear();
-        self.places.shrink_to(PLACES_KEPT);
-    }
-
     /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.places.len()
-    }
-
-    /// Whether there is none.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.places.is_empty()
     }
 
     /// The word at this place, if there is one.
