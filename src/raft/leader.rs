@@ -155,15 +155,22 @@ impl Raft {
         }
     }
 
-    /// A leader whose disk finishes nothing goes: it could commit without itself and never learn that its disk is gone
-    /// (Diss. 10.2.1, trap 3.28). Who has all of its log may begin at once.
+    /// A leader with a stalled disk steps down: it could keep committing without itself and never learn that its disk
+    /// has failed (Diss. 10.2.1). It first lets a successor catch up, which spares the cluster an election timeout.
     fn check_disk(&mut self) {
-        if !matches!(self.role, Role::Leader(_)) || !self.is_disk_stalled() {
+        if !self.is_leader() || !self.is_disk_stalled() {
+            return;
+        }
+        if !self.is_transferring() && self.transfer(None).is_err() {
+            // No other voter could lead, and this one can still serve reads.
+            return;
+        }
+        let is_catching_up = |transfer: Transfer| !transfer.is_sent && self.now < transfer.deadline;
+        if matches!(&self.role, Role::Leader(leader) if leader.transfer.is_some_and(is_catching_up)) {
             return;
         }
         let timeout_ms = self.options.disk_stall_timeout_ms;
         tracing::error!(term = %self.hard_state.term, timeout_ms, "the disk finishes nothing; stepping down");
-        let _ = self.transfer(None);
         self.become_follower(self.hard_state.term, None);
     }
 
@@ -417,7 +424,7 @@ impl Raft {
         matches!(&self.role, Role::Leader(leader) if self.commit_index >= leader.term_start)
     }
 
-    /// Hands leadership to this voter, or to the one whose log is longest. Done when another leader is heard;
+    /// Hands leadership to this voter, or to the one best suited to lead. Done when another leader is heard;
     /// given up after an election timeout. Nothing is written meanwhile, so asking again, for the same or for
     /// another voter, gives it no more time.
     ///
@@ -426,22 +433,14 @@ impl Raft {
     pub fn transfer(&mut self, target: Option<NodeId>) -> Result<(), TransferError> {
         let id = self.options.id;
         let voters = self.memberships.latest().voters.clone();
+        let best = self.successor();
         let deadline = self.now.after(self.options.election_timeout_ms);
         let Role::Leader(leader) = &mut self.role else {
             return Err(TransferError::NotLeader);
         };
         let deadline = leader.transfer.as_ref().map_or(deadline, |begun| begun.deadline);
-        // In an idle cluster a dead voter's log is as long as any: one that answers comes first.
-        let (now, patience_ms) = (self.now, 3 * self.options.heartbeat_interval_ms);
-        let answers = |progress: &Progress| now.since(progress.last_answer) <= patience_ms;
         let recovering = &leader.reconfiguration.recovering;
         let may_lead = |peer: &NodeId| voters.contains(peer) && !recovering.contains(peer);
-        let best = leader
-            .progress
-            .iter()
-            .filter(|(peer, _)| may_lead(peer))
-            .max_by_key(|(_, progress)| (answers(progress), progress.match_index, progress.last_answer))
-            .map(|(peer, _)| *peer);
         let target = target
             .or(best)
             .filter(may_lead)
@@ -503,7 +502,7 @@ impl Leader {
         self.progress.get(&peer).filter(|_| !is_recovering)
     }
 
-    fn last_answer(&self, peer: NodeId) -> Ticks {
+    pub(super) fn last_answer(&self, peer: NodeId) -> Ticks {
         self.counting(peer)
             .map_or(Ticks(0), |progress| progress.last_answer)
     }

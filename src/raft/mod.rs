@@ -29,6 +29,7 @@
 mod catch_up;
 mod election;
 mod follower;
+mod health;
 pub mod invariants;
 mod leader;
 mod lease;
@@ -50,6 +51,7 @@ mod types;
 mod tests;
 
 pub use catch_up::CatchUpStatus;
+pub(crate) use health::Health;
 pub use log::{CommittedConflict, Log};
 pub use message::{
     AppendEntries, AppendEntriesResponse, Conflict, Envelope, Heartbeat, HeartbeatResponse, InstallSnapshot,

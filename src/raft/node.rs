@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::catch_up::CatchUpStatus;
 use super::election::{Candidate, Phase};
 use super::follower::Follower;
+use super::health::Health;
 use super::leader::Leader;
 use super::lease::Promise;
 use super::log::Log;
@@ -163,6 +164,10 @@ pub struct Raft {
     pub(super) promise: Promise,
     /// Since when the disk works on the batch that it was given.
     pub(super) disk_busy_since: Option<Ticks>,
+    /// See [`Raft::set_peer_health`].
+    pub(super) peer_health: BTreeMap<NodeId, Health>,
+    /// See [`Raft::pause_appends`].
+    pub(super) appends_paused: bool,
     /// Elections, sessions and questions are numbered; no number is used twice, also over restarts.
     pub(super) numbers: u64,
 }
@@ -220,6 +225,8 @@ impl Raft {
                 ),
             },
             disk_busy_since: None,
+            peer_health: BTreeMap::new(),
+            appends_paused: false,
             options,
         };
         raft.become_follower(raft.hard_state.term, None);
@@ -258,6 +265,9 @@ impl Raft {
         let role = match &self.role {
             Role::Follower(follower) => follower.election_deadline,
             Role::Candidate(candidate) => candidate.deadline,
+            Role::Leader(leader) if self.is_disk_stalled() => {
+                leader.deadline(self.now, self.log.last().index)
+            }
             Role::Leader(leader) => leader
                 .deadline(self.now, self.log.last().index)
                 .min(self.disk_stall_at()),

@@ -78,6 +78,11 @@ impl Raft {
         self.log.end(self.commit_index) - begin > self.options.max_log_bytes as u64
     }
 
+    /// Whether the log after the newest snapshot, committed or not, has reached seven eighths of its bound.
+    pub(crate) fn log_is_nearly_full(&self) -> bool {
+        self.log.end(self.log.last().index) - self.snapshot_end > self.options.max_log_bytes as u64 / 8 * 7
+    }
+
     /// The last index at which the log after it, as far as committed, is at least `bytes` long; for
     /// [`Raft::drop_log`].
     pub fn index_before_last_bytes(&self, bytes: usize) -> Index {

@@ -268,3 +268,28 @@ fn trap_3_28_a_server_with_a_stalled_disk_is_no_candidate_and_no_voter() {
     world.pass(4 * ELECTION_TIMEOUT_MS);
     assert!(world.raft(2).is_leader() || world.raft(3).is_leader());
 }
+
+#[test]
+fn a_leader_with_a_stalled_disk_lets_its_successor_catch_up_before_it_steps_down() {
+    let mut world = World::with_leader(3);
+    world.server(1).disk.is_held = true;
+    world.propose(1, "x").unwrap();
+    world.pass(1900);
+    let in_flight = world.propose(1, "y").unwrap();
+    world.tick(100);
+    assert!(world.raft(1).is_transferring());
+    world.settle();
+    assert!(!world.raft(1).is_leader());
+    let leader = world.leader().expect("no election timeout is needed");
+    assert!(world.raft(leader).log().holds(in_flight));
+}
+
+#[test]
+fn a_sole_voter_with_a_stalled_disk_keeps_serving_reads() {
+    let mut world = World::with_leader(1);
+    world.server(1).disk.is_held = true;
+    world.propose(1, "x").unwrap();
+    world.pass(3000);
+    world.read(1, 1);
+    assert_eq!((world.reads.len(), world.commit_index(1)), (1, 1));
+}

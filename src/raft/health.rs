@@ -1,0 +1,92 @@
+//! The health of servers, as the host reports it, and how it guides the choice of a successor (Diss. 3.10).
+//!
+//! Health is advisory. Wrong or outdated information can cost availability, never safety.
+
+use std::collections::BTreeMap;
+
+use super::node::{Raft, Role};
+use super::quorum::majority_value;
+use super::types::{NodeId, Ticks};
+
+/// Whether a server could stay leader if it were elected. Ordered from worst to best.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Health {
+    Unhealthy,
+    #[default]
+    Unknown,
+    Healthy,
+}
+
+impl Raft {
+    /// Replaces what is known about the health of the other servers.
+    pub(crate) fn set_peer_health(&mut self, health: BTreeMap<NodeId, Health>) {
+        self.peer_health = health;
+    }
+
+    pub(crate) fn peer_health(&self, peer: NodeId) -> Health {
+        self.peer_health.get(&peer).copied().unwrap_or_default()
+    }
+
+    /// While appends are paused, a follower does not extend its log. It still votes and responds to heartbeats.
+    pub(crate) fn pause_appends(&mut self, paused: bool) {
+        self.appends_paused = paused;
+    }
+
+    pub(crate) fn appends_paused(&self) -> bool {
+        self.appends_paused
+    }
+
+    pub(crate) fn election_timeout_ms(&self) -> u64 {
+        self.options.election_timeout_ms
+    }
+
+    /// On the leader, the voter best suited to take over. Responsiveness comes first, because in an idle cluster a dead
+    /// voter's log is as long as any. Health comes second, and the length of the log third.
+    pub(crate) fn successor(&self) -> Option<NodeId> {
+        let Role::Leader(leader) = &self.role else {
+            return None;
+        };
+        let patience_ms = 3 * self.options.heartbeat_interval_ms;
+        let voters = self.memberships.latest().voters.iter();
+        voters
+            .filter_map(|id| Some((*id, leader.counting(*id)?)))
+            .max_by_key(|(id, progress)| {
+                let responds = self.now.since(progress.last_answer) <= patience_ms;
+                (
+                    responds,
+                    self.peer_health(*id),
+                    progress.match_index,
+                    progress.last_answer,
+                )
+            })
+            .map(|(id, _)| id)
+    }
+
+    /// On the leader, whether this follower counts toward a quorum and has responded within an election timeout.
+    pub(crate) fn is_active(&self, peer: NodeId) -> bool {
+        let Role::Leader(leader) = &self.role else {
+            return false;
+        };
+        let silence_ms = leader
+            .counting(peer)
+            .map(|progress| self.now.since(progress.last_answer));
+        silence_ms.is_some_and(|ms| ms < self.options.election_timeout_ms)
+    }
+
+    /// When a follower last heard its leader, or a leader its quorum.
+    pub(crate) fn last_contact(&self) -> Option<Ticks> {
+        match &self.role {
+            Role::Follower(follower) => follower.leader.map(|_| follower.last_heard),
+            Role::Candidate(_) => None,
+            Role::Leader(leader) => self.quorum_value(|id| match id == self.options.id {
+                true => self.now,
+                false => leader.last_answer(id),
+            }),
+        }
+    }
+
+    /// The greatest value that a quorum of the voters has reached; `None` without voters.
+    pub(crate) fn quorum_value<T: Ord + Copy>(&self, value: impl Fn(NodeId) -> T) -> Option<T> {
+        majority_value(self.memberships.latest(), value)
+    }
+}
