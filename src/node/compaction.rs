@@ -11,8 +11,8 @@ use super::machine::Machine;
 use super::transfer::Received;
 use super::waiters::Local;
 use crate::base::mutant::{self, Mutant};
-use crate::kv::{Code, Reply};
-use crate::raft::{EntryId, Index, SnapshotHeader, Ticks};
+use crate::kv::{Code, Reply, Store};
+use crate::raft::{EntryId, Index, NodeId, SnapshotHeader, Ticks};
 use crate::storage::Committed;
 
 /// How long after a failure the next snapshot is tried unasked.
@@ -23,6 +23,12 @@ const DROP_RETRY_MS: u64 = 1000;
 
 /// So many entries leave the memory in one turn of the driver: less than a millisecond's work.
 const DROP_MAX: u64 = 4096;
+
+/// A node that is low on space takes no snapshot just to free less than this.
+const OBSOLETE_MIN_BYTES: u64 = 64 << 10;
+
+/// Storage keeps enough space back to write a snapshot of this size on a full disk.
+const SMALL_STATE_BYTES: u64 = 256 << 10;
 
 /// The snapshots of a node.
 #[derive(Debug, Default)]
@@ -36,6 +42,13 @@ pub(super) struct Compaction {
     not_before: Ticks,
     /// How much was free on the disk when the last one was begun that failed: with little more the next one would.
     was_too_little_bytes: u64,
+    /// The size of the state that the last snapshot failed to write; 0 after a success.
+    failed_state_bytes: u64,
+    /// The size of the state in the newest snapshot.
+    state_bytes: u64,
+    /// The log is to be dropped past this index, so that the follower whose log ends there gets the next snapshot.
+    skip_past: Option<Index>,
+    skip_not_before: Ticks,
     /// Who waits for a snapshot.
     waiting: Vec<Waiting>,
     /// When the newest snapshot was written here; of one that was found at the start, the time of its last entry.
@@ -51,6 +64,8 @@ struct UnderWay {
     is_written: bool,
     /// What was free on the disk, where that was little; 0 otherwise.
     scarce_bytes: u64,
+    /// The size of the state.
+    state_bytes: u64,
 }
 
 /// The head of the log in memory, which is to go.
@@ -71,10 +86,11 @@ struct Waiting {
 }
 
 impl Compaction {
-    /// There is a snapshot from this time, or none (0).
-    pub fn new(written_ms: u64) -> Compaction {
+    /// `store` is the state of the newest snapshot, or empty without one.
+    pub fn new(store: &Store) -> Compaction {
         Compaction {
-            written_ms,
+            written_ms: store.time_ms().saturating_add_signed(store.clock_offset_ms()),
+            state_bytes: store.bytes(),
             ..Compaction::default()
         }
     }
@@ -103,6 +119,7 @@ impl Compaction {
     fn there_is(&mut self, last: Index) {
         self.failure = None;
         self.was_too_little_bytes = 0;
+        self.failed_state_bytes = 0;
         for waiting in self.waiting.extract_if(.., |waiting| waiting.upto <= last) {
             waiting.local.answer(Reply::Ok);
         }
@@ -160,19 +177,62 @@ impl<C> Machine<C> {
             // A state that is known to be wrong is not to outlive its log, unless that is soon full: then this node
             // would acknowledge nothing any more, and the others may need it.
             Some(_) => log_bytes > limit.saturating_mul(3),
-            // The log is what this node can free. On the disk short entries take several times their length.
-            None if self.lacks_space() && self.may_have_room() => {
-                self.raft.wants_snapshot() || log_bytes > limit / 16
+            None if self.lacks_space() => {
+                // On the disk short entries take several times their length.
+                let frees_space = log_bytes > limit / 16 || self.has_obsolete_data(log_bytes);
+                self.may_have_room() && (frees_space || self.raft.wants_snapshot())
             }
-            None => (self.raft.wants_snapshot() && !self.lacks_space()) || log_bytes > limit,
+            None => self.raft.wants_snapshot() || log_bytes > limit || self.compaction.skip_past.is_some(),
         }
     }
 
-    /// Whether there is more room than there was for the last snapshot that failed, or room for all that there is. It
-    /// may have failed for another reason.
+    /// A follower that is low on space may have none for the entries that precede a large delete. The leader sends it a
+    /// new snapshot instead, if that is much smaller.
+    pub(super) fn shortcut_backlogs(&mut self) {
+        let is_low = |id: NodeId| self.peers.report(id).is_some_and(|report| report.low_on_space);
+        if self.now.ticks < self.compaction.skip_not_before
+            || !self.member_reports().any(|(id, _)| is_low(id))
+        {
+            return;
+        }
+        let (log, applied) = (self.raft.log(), Index(self.store.applied()));
+        let backlog_bytes = |held: Index| match held < log.base().index {
+            true => self.compaction.state_bytes + self.raft.log_bytes_after_snapshot() as u64,
+            false => log.size_bytes(held.min(applied), applied) as u64,
+        };
+        let followers = self.raft.status().followers.into_iter();
+        let held = followers
+            .filter(|follower| is_low(follower.id))
+            .map(|follower| match follower.snapshot {
+                Some(_) => Index(0),
+                None => follower.next_index.prev(),
+            });
+        if let Some(index) = held
+            .filter(|held| backlog_bytes(*held) > 2 * self.store.bytes() + SMALL_STATE_BYTES)
+            .max()
+        {
+            self.compaction.skip_past = Some(index);
+            self.compaction.skip_not_before = self.now.ticks.after(RETRY_MS);
+        }
+    }
+
+    /// Whether the last snapshot and the log after it are much larger than the state, as they are after deletes.
+    fn has_obsolete_data(&self, log_bytes: u64) -> bool {
+        let live_bytes = self.store.bytes();
+        let obsolete_bytes = (self.compaction.state_bytes + log_bytes).saturating_sub(live_bytes);
+        obsolete_bytes > OBSOLETE_MIN_BYTES.max(live_bytes / 8)
+    }
+
+    /// Whether the whole state fits on the disk, or the chances are better than for the last snapshot that failed.
     fn may_have_room(&self) -> bool {
         let too_little = self.compaction.was_too_little_bytes;
-        self.space.free_bytes > self.store.bytes().min(too_little + too_little / 8)
+        self.store.bytes() < self.space.free_bytes.max(SMALL_STATE_BYTES)
+            || self.space.free_bytes > too_little + too_little / 8
+            || self.has_shrunk_since_failure()
+    }
+
+    fn has_shrunk_since_failure(&self) -> bool {
+        self.store.bytes() < self.compaction.failed_state_bytes / 4 * 3
     }
 
     /// When there is something to do about snapshots, if nothing else happens.
@@ -189,7 +249,7 @@ impl<C> Machine<C> {
     pub(super) fn compact(&mut self, host: &mut impl Host<CallId = C>) -> bool {
         self.compaction.give_up_overdue(self.now.ticks);
         let compaction = &self.compaction;
-        let may_begin = compaction.not_before <= self.now.ticks;
+        let may_begin = compaction.not_before <= self.now.ticks || self.has_shrunk_since_failure();
         let is_wanted = !compaction.waiting.is_empty() || (may_begin && self.snapshot_is_due());
         if compaction.under_way.is_none() && is_wanted {
             self.begin_snapshot(host);
@@ -214,12 +274,14 @@ impl<C> Machine<C> {
         let index = self
             .raft
             .index_before_last_bytes(kept_bytes)
+            .max(self.compaction.skip_past.take().map_or(Index(0), Index::next))
             .min(header.last.index);
         let term = self.raft.log().term_at(index).unwrap_or_default();
         self.compaction.under_way = Some(UnderWay {
             header: header.clone(),
             keep_after: EntryId { term, index },
             is_written: false,
+            state_bytes: self.store.bytes(),
             scarce_bytes: if self.lacks_space() {
                 self.space.free_bytes
             } else {
@@ -342,6 +404,8 @@ impl<C> Machine<C> {
                 // Perhaps for want of room.
                 host.release_spares();
                 let under_way = self.compaction.under_way.take();
+                self.compaction.failed_state_bytes =
+                    under_way.as_ref().map_or(0, |under_way| under_way.state_bytes);
                 self.compaction.was_too_little_bytes =
                     under_way.map_or(0, |under_way| under_way.scarce_bytes);
                 self.compaction.not_before = self.now.ticks.after(RETRY_MS);
@@ -357,6 +421,7 @@ impl<C> Machine<C> {
         let is_ours = |under_way: &mut UnderWay| under_way.is_written && under_way.header.last == last;
         if let Some(under_way) = self.compaction.under_way.take_if(is_ours) {
             self.raft.snapshot_taken(under_way.header);
+            self.compaction.state_bytes = under_way.state_bytes;
             self.compaction.dropping = Some(Dropping {
                 upto: under_way.keep_after.index,
                 not_before: self.now.ticks,
@@ -398,6 +463,7 @@ impl<C> Machine<C> {
             self.finish(origin, Reply::error(Code::UnknownResult, text), host);
         }
         self.compaction.dropping = None;
+        self.compaction.state_bytes = self.store.bytes();
         self.compaction.written_ms = self.now.wall_ms;
         self.compaction.there_is(last.index);
         if let Some(cluster_id) = self.store.cluster_id() {

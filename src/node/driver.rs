@@ -4,6 +4,7 @@
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -16,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::Queue;
 use super::clock::Clock;
 use super::host::{Host, SnapshotEvent};
-use super::machine::{self, Machine, UnreadableEntry};
+use super::machine::{self, Machine, Settings, UnreadableEntry};
 use super::persist::{Disk, Done, Job};
 use super::pressure::Turns;
 use super::request::{Answer, Outcome, Submission};
@@ -30,7 +31,7 @@ use crate::raft::{
 };
 use crate::storage::fs::{Fs, RealFs};
 use crate::storage::{self, Committed, Storage};
-use crate::transport::{self, CallId, Event, EventReceiver, Members, Transport};
+use crate::transport::{self, CallId, Event, EventReceiver, Members, Notice, Report, Transport};
 
 /// Everything a node is made of.
 #[derive(Debug)]
@@ -102,7 +103,22 @@ pub enum NodeError {
 /// # Errors
 /// Why it can't go on.
 pub async fn run(
+    options: Options,
+    listener: TcpListener,
+    queue: Queue,
+    stop: CancellationToken,
+    counters: impl FnOnce(Arc<Transport>),
+) -> Result<(), NodeError> {
+    run_with(options, Settings::default(), listener, queue, stop, counters).await
+}
+
+/// Like [`run`], with further settings.
+///
+/// # Errors
+/// The reason why the node had to stop.
+pub async fn run_with(
     mut options: Options,
+    settings: Settings,
     listener: TcpListener,
     mut queue: Queue,
     stop: CancellationToken,
@@ -132,6 +148,7 @@ pub async fn run(
     disk.give(Job::MeasureFreeSpace);
     let mut driver = Driver {
         machine: Machine::new(options.machine, raft, store, clock.now())
+            .with_settings(settings)
             .measured_in(Arc::clone(&queue.stages)),
         links: Links {
             clock,
@@ -410,6 +427,14 @@ impl Host for Links {
         self.transport.tell_state_hash(index, hash);
     }
 
+    fn report(&mut self, to: NodeId, report: Report) {
+        self.transport.report(to, report);
+    }
+
+    fn require_level(&mut self, level: u32) {
+        self.transport.require_level(level);
+    }
+
     fn adopt_members(&mut self, members: Members) {
         self.transport.set_members(members);
     }
@@ -501,7 +526,7 @@ impl Driver {
             () = stop.cancelled() => {}
             Some(done) = self.done.recv() => inputs.done.push(done),
             Some(event) = self.snapshot_events.recv() => inputs.snapshots.push(event),
-            _ = self.events.recv_many(&mut inputs.events, TURN_MAX) => {}
+            _ = self.events.recv_notices(&mut inputs.events, TURN_MAX) => {}
             _ = self.queue.submissions.recv_many(&mut inputs.submissions, TURN_MAX) => {}
             () = self.alarm.as_mut() => {}
         }
@@ -531,7 +556,7 @@ impl Driver {
             inputs.snapshots.push(event);
         }
         while inputs.events.len() < TURN_MAX
-            && let Some(event) = self.events.try_recv()
+            && let Some(event) = self.events.try_recv_notice()
         {
             inputs.events.push(event);
         }
@@ -561,10 +586,14 @@ impl Driver {
         for event in inputs.snapshots.drain(..) {
             self.machine.on_snapshot(event, &mut self.links);
         }
-        let is_call = |event: &&Event| matches!(event, Event::Call { .. });
+        let is_call = |notice: &&Notice| matches!(notice, Notice::Event(Event::Call { .. }));
         let mut asked = inputs.events.iter().filter(is_call).count();
-        for event in inputs.events.drain(..) {
-            self.on_event(event);
+        for notice in inputs.events.drain(..) {
+            match notice {
+                Notice::Event(event) => self.on_event(event),
+                Notice::Release { peer, release } => self.machine.on_release(peer, release),
+                Notice::Report { from, report } => self.machine.on_report(from, report),
+            }
         }
         for submission in inputs.submissions.drain(..) {
             asked += submission.requests.len();
@@ -574,6 +603,8 @@ impl Driver {
         let more = self.machine.work(&mut self.links)?;
         self.turns
             .end(asked, self.machine.pending(), self.machine.options.max_pending);
+        let clock_error_ms = self.machine.wall_clock_error_ms();
+        self.queue.clock_error_ms.store(clock_error_ms, Ordering::Relaxed);
         self.beat();
         Ok(more)
     }
@@ -611,7 +642,7 @@ impl Driver {
 struct Inputs {
     done: Vec<Done>,
     snapshots: Vec<SnapshotEvent>,
-    events: Vec<Event>,
+    events: Vec<Notice>,
     submissions: Vec<Submission>,
 }
 

@@ -9,7 +9,7 @@ use crate::raft::{
     Batch, EntryId, Envelope, Index, InstallSnapshotResponse, NodeId, SnapshotHeader, Term, Ticks,
 };
 use crate::storage::Committed;
-use crate::transport::Members;
+use crate::transport::{Members, Report};
 
 /// The effects of a [`Machine`](super::machine::Machine), none of which waits.
 pub trait Host {
@@ -61,6 +61,13 @@ pub trait Host {
 
     /// Tells every other node the state's hash at an index.
     fn tell_state_hash(&mut self, index: Index, hash: u64);
+
+    /// Sends this node's report to a peer whose release understands reports. It may be lost. Without reports a cluster
+    /// of several nodes stays at the lowest feature level.
+    fn report(&mut self, _to: NodeId, _report: Report) {}
+
+    /// Rejects peers whose highest feature level is below this one.
+    fn require_level(&mut self, _level: u32) {}
 
     /// The latest membership of the log: connections are kept with every server in its `addresses`, which may name
     /// former members that are still spoken with. It may be taken back for an earlier one.

@@ -13,24 +13,28 @@ use bytes::Bytes;
 
 use super::changes::Changes;
 use super::compaction::Compaction;
+use super::control::LogEnd;
+use super::expiry::Expiry;
 use super::feeds::Feeds;
 use super::forward::{Order, is_write};
 use super::hashes::{Hashes, Verdict};
+use super::health::HealthTimers;
 use super::host::{Host, Now};
-use super::log_time::LogTime;
 use super::members::Roster;
+use super::peers::Peers;
 use super::reads::{Read, ReadQueue, Wanted};
 use super::rebuild::Rebuilds;
 use super::request::{Operation, Outcome, ReadMode, Request, Submission};
 use super::space::Space;
 use super::stages::{Stage, Stages, Stamp, UnderWay};
+use super::time::Timekeeper;
 use super::verify::Verifications;
 use super::views::Views;
 use super::waiters::{Local, Origin, Overdue, Waiters};
 use super::writes::Growing;
 use crate::base::copies::Copies;
 use crate::base::mutant::{self, Mutant};
-use crate::kv::{Code, Command, EntryEncoder, Error, Reply, Store, TOGETHER};
+use crate::kv::{Code, Command, EntryEncoder, Error, FeatureLevel, Reply, Store, TOGETHER};
 use crate::raft::{
     Addresses, Entry, Envelope, Index, Message, NodeId, Payload, Raft, ReadReady, Ready, Term, Ticks,
 };
@@ -64,6 +68,14 @@ pub struct Options {
     pub apply_written_bytes: u64,
 }
 
+/// Further settings of a node. Unlike [`Options`], this type can gain fields.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Settings {
+    /// `cluster.max_feature_level`: while this node is a member, the leader does not raise the level above it.
+    pub max_feature_level: Option<u32>,
+}
+
 /// What is applied in one turn as a rule: some milliseconds of work.
 pub const APPLY_WRITTEN_BYTES: u64 = 8 << 20;
 
@@ -94,7 +106,15 @@ pub struct UnreadableEntry {
 pub struct Machine<C> {
     pub(super) options: Options,
     pub(super) now: Now,
-    log_time: LogTime,
+    pub(super) settings: Settings,
+    pub(super) time: Timekeeper,
+    pub(super) expiry: Expiry,
+    pub(super) peers: Peers,
+    pub(super) health: HealthTimers,
+    /// Set when this node is elected.
+    pub(super) log_end: Option<LogEnd>,
+    /// The level that the host requires of peers.
+    pub(super) enforced_level: FeatureLevel,
     pub(super) entries: EntryEncoder,
     /// Commands from other nodes that the log keeps.
     arrived: Copies,
@@ -138,19 +158,11 @@ pub struct Machine<C> {
 /// What a leader does unasked.
 #[derive(Debug, Default)]
 struct Chores {
-    /// The removal of expired keys is proposed and not applied yet.
-    expiring: Option<(Term, Index)>,
-    /// When the next removal may be proposed.
-    expire_not_before: Ticks,
     /// The term in which it was seen to that the log names cluster and members.
     founded_in: Option<Term>,
     /// The term of the last entry applied.
     applied_in: Term,
-    /// The term in which it was seen to that all leases start anew.
-    renewed_in: Option<Term>,
     next_hash_at: Ticks,
-    /// By how much the wall clock was ahead of the monotonic one, in ms.
-    clock_offset_ms: u64,
 }
 
 /// A hand-over of leadership that somebody waits for.
@@ -163,16 +175,6 @@ pub(super) struct PendingTransfer<C> {
     pub is_second: bool,
 }
 
-/// Keys removed by one entry, and the least time between two such entries: all nodes work on them at the same moment,
-/// so many that expire at once go little by little, and no write waits for long. For readers they are gone anyway;
-/// those of a lease are not, and come last.
-const EXPIRE_LIMIT: u64 = 500;
-const EXPIRE_INTERVAL_MS: u64 = 5;
-/// So many more for each millisecond that the first one has been due, or they might become more and more; up to some
-/// 10 ms of work.
-const EXPIRE_MORE_PER_MS: u64 = 5;
-const EXPIRE_LIMIT_MAX: u64 = 16_000;
-const EXPIRE_RETRY_MS: u64 = 20;
 const HASH_INTERVAL_MS: u64 = 1000;
 
 impl<C> Machine<C> {
@@ -183,13 +185,19 @@ impl<C> Machine<C> {
             hashes.jumped_to(Index(store.applied()), store.hash());
         }
         Machine {
-            compaction: Compaction::new(store.time_ms()),
+            compaction: Compaction::new(&store),
             roster: Roster::new(raft.id(), raft.membership(), now.ticks),
             options,
             now,
             entries: EntryEncoder::default(),
             arrived: Copies::default(),
-            log_time: LogTime::new(now, store.time_ms()),
+            settings: Settings::default(),
+            time: Timekeeper::new(now, store.time_ms()),
+            expiry: Expiry::default(),
+            peers: Peers::default(),
+            health: HealthTimers::default(),
+            log_end: None,
+            enforced_level: FeatureLevel::BASE,
             raft,
             feeds: Feeds::new(store.applied()),
             views: Views::default(),
@@ -223,11 +231,16 @@ impl<C> Machine<C> {
         Machine { stages, ..self }
     }
 
+    /// Replaces the default settings.
+    pub fn with_settings(self, settings: Settings) -> Machine<C> {
+        Machine { settings, ..self }
+    }
+
     /// Time has passed. To be called before anything else in each turn of the driver. Timers run out in `work`, after
     /// what has arrived was heard.
     pub fn tick(&mut self, now: Now) {
         self.now = now;
-        self.log_time.advance(now, self.store.time_ms());
+        self.time.advance(now.ticks, self.store.time_ms());
         self.raft.advance(now.ticks);
         if self.raft.leader().is_some() {
             self.leader_seen = now.ticks;
@@ -250,19 +263,9 @@ impl<C> Machine<C> {
             snapshots,
             transfers,
             Some(self.space_deadline()),
+            Some(self.health.deadline()),
         ];
         others.into_iter().flatten().fold(self.raft.deadline(), Ord::min)
-    }
-
-    fn next_expiry_at(&self) -> Option<Ticks> {
-        let may_expire =
-            self.raft.has_committed_in_term() && self.chores.renewed_in == Some(self.raft.term());
-        if !may_expire || self.chores.expiring.is_some() {
-            return None;
-        }
-        let expiry = self.store.next_expiry()?;
-        let at = self.now.ticks.after(expiry.saturating_sub(self.time_ms()));
-        Some(at.max(self.chores.expire_not_before))
     }
 
     /// Requests of one connection.
@@ -425,6 +428,7 @@ impl<C> Machine<C> {
             _ => {}
         }
         self.raft.step(envelope);
+        self.notice_election();
     }
 
     /// A connection with this peer has ended; `by_peer` if the peer's own kernel ended it.
@@ -481,6 +485,7 @@ impl<C> Machine<C> {
     /// The batch that the host was given is durable.
     pub fn on_persisted(&mut self) {
         self.raft.persisted();
+        self.notice_election();
     }
 
     /// To be called before [`on_persisted`](Self::on_persisted), where anybody measures: from when to when the disk has
@@ -507,6 +512,7 @@ impl<C> Machine<C> {
         self.follow_membership(host);
         self.notice_removal();
         self.do_chores(host);
+        self.drive_expiry();
         self.watch_space(host);
         self.compare_states(host);
         let more_to_drop = self.compact(host);
@@ -519,6 +525,7 @@ impl<C> Machine<C> {
             self.raft.step(envelope);
         }
         self.raft.tick(self.now.ticks);
+        self.watch_health(host);
         self.hasten_forwarded();
         self.give_up_overdue(host);
         self.retry_parked(host);
@@ -569,11 +576,6 @@ impl<C> Machine<C> {
         }
     }
 
-    /// What an entry would be stamped with.
-    pub(super) fn time_ms(&self) -> u64 {
-        self.log_time.now_ms().max(self.store.time_ms())
-    }
-
     pub(super) fn request_deadline(&self) -> Ticks {
         self.now.ticks.after(self.options.request_timeout_ms)
     }
@@ -594,16 +596,12 @@ impl<C> Machine<C> {
     /// What a leader does unasked, once it knows what is committed.
     fn do_chores(&mut self, host: &mut impl Host<CallId = C>) {
         if !self.raft.has_committed_in_term() {
-            self.chores.expiring = None;
             return;
         }
         self.found_cluster(host);
         if self.chores.founded_in == Some(self.raft.term()) {
             self.bind_members();
         }
-        self.notice_clock_jump();
-        self.renew_leases();
-        self.expire_due();
         self.have_states_compared();
     }
 
@@ -622,53 +620,9 @@ impl<C> Machine<C> {
         }
     }
 
-    /// A clock that was set forward would end leases that are being kept alive: they start anew.
-    fn notice_clock_jump(&mut self) {
-        const JUMP_MS: u64 = 1000;
-        let offset_ms = self.now.wall_ms.saturating_sub(self.now.ticks.0);
-        if offset_ms > self.chores.clock_offset_ms + JUMP_MS {
-            self.chores.renewed_in = None;
-        }
-        self.chores.clock_offset_ms = offset_ms;
-    }
-
     /// Whether this leader's state has all that earlier ones have committed.
     pub(super) fn has_applied_in_term(&self) -> bool {
         self.chores.applied_in == self.raft.term()
-    }
-
-    /// A new leader starts all leases anew before it lets any end: nobody could renew one while there was no leader,
-    /// and this clock may be ahead of the one before. That is decided once an entry of its own is applied, behind all
-    /// that earlier leaders have granted.
-    fn renew_leases(&mut self) {
-        let term = self.raft.term();
-        if self.chores.renewed_in == Some(term) || !self.has_applied_in_term() {
-            return;
-        }
-        // One may be on its way.
-        let has_none = self.store.leases_len() == 0 && self.raft.log().last().index.0 == self.store.applied();
-        if has_none || self.propose(&Command::RenewLeases).is_ok() {
-            self.chores.renewed_in = Some(term);
-        }
-    }
-
-    /// Removes what has expired: expiry is an entry of the log (trap 3.48).
-    fn expire_due(&mut self) {
-        if self.next_expiry_at().is_none_or(|at| at > self.now.ticks) {
-            return;
-        }
-        let due_since = self.store.next_expiry().unwrap_or(u64::MAX);
-        let more = EXPIRE_MORE_PER_MS.saturating_mul(self.time_ms().saturating_sub(due_since));
-        let limit = more.saturating_add(EXPIRE_LIMIT).min(EXPIRE_LIMIT_MAX);
-        let command = Command::ExpireDue { limit: limit as u32 };
-        let pause_ms = match self.propose(&command) {
-            Ok(id) => {
-                self.chores.expiring = Some((id.term, id.index));
-                EXPIRE_INTERVAL_MS
-            }
-            Err(_) => EXPIRE_RETRY_MS,
-        };
-        self.chores.expire_not_before = self.now.ticks.after(pause_ms);
     }
 
     /// Names an index at which all states are compared. Also where nothing has changed: a node that has just started

@@ -72,6 +72,10 @@ impl Roster {
         }
     }
 
+    pub(super) fn is_connected(&self, peer: NodeId) -> bool {
+        self.connected.contains(&peer)
+    }
+
     /// Whether this member was turned away because it had lost its data folder.
     pub(super) fn is_wiped(&self, id: NodeId) -> bool {
         self.refusals.get(&id) == Some(&Refusal::Wiped)
@@ -101,6 +105,8 @@ impl<C> Machine<C> {
     /// A new connection to this peer is open; its data folder has this number.
     pub fn on_connected(&mut self, peer: NodeId, incarnation: u64) {
         self.roster.connected(peer);
+        self.peers.connected(peer);
+        self.health.report_now();
         self.raft.set_refused(self.is_refused());
         self.raft.peer_connected(peer, incarnation);
         self.retry_parked_at = self.now.ticks;
@@ -109,6 +115,8 @@ impl<C> Machine<C> {
     /// There is no connection any more on which this node could ask the peer something.
     pub fn on_unreachable(&mut self, peer: NodeId) {
         self.roster.unreachable(peer, self.now.ticks);
+        self.peers.forget_report(peer);
+        self.health.review_now();
     }
 
     /// There is no connection with this member, and why.

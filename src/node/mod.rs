@@ -10,23 +10,30 @@
 //!
 //! `space` is the room on the disk, and `pressure` what keeps a node at work under more load than it can bear.
 //!
+//! `health` exchanges the reports that `peers` keeps; `level`, `time` and `space` act on them. `control` and `expiry`
+//! hold what a leader proposes on its own initiative.
+//!
 //! `feeds` is what has changed lately, for those who follow it.
 //!
 //! `members` is whom this node knows and how they stand, `changes` what somebody wants changed there, `verify` the
 //! comparison of all states with `hashes`, and `rebuild` what follows where one differs. `stages` is where the time of
-//! a write goes, `log_time` what time entries are stamped with, `picture` what STATUS and its like are made of.
+//! a write goes, `time` what time entries are stamped with, `picture` what STATUS and its like are made of.
 
 mod changes;
 mod clock;
 mod compaction;
+mod control;
 mod driver;
+mod expiry;
 mod feeds;
 mod forward;
 mod hashes;
+mod health;
 mod host;
-mod log_time;
+mod level;
 mod machine;
 mod members;
+mod peers;
 mod persist;
 mod picture;
 mod pressure;
@@ -39,6 +46,7 @@ mod stages;
 mod status;
 #[cfg(test)]
 mod tests;
+mod time;
 mod transfer;
 mod verify;
 mod views;
@@ -46,6 +54,8 @@ mod waiters;
 mod writes;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
@@ -54,12 +64,13 @@ use pressure::Pressure;
 
 #[cfg(test)]
 pub(crate) use driver::answer_loading;
-pub use driver::{Loaded, NodeError, Options, Pulse, open, run, stopping};
+pub use driver::{Loaded, NodeError, Options, Pulse, open, run, run_with, stopping};
 pub use feeds::Feed;
 #[cfg(test)]
 pub(crate) use feeds::Feeds;
 pub use host::{Host, Now, SnapshotEvent};
-pub use machine::{APPLY_WRITTEN_BYTES, Machine, Options as MachineOptions, UnreadableEntry};
+pub use level::Versions;
+pub use machine::{APPLY_WRITTEN_BYTES, Machine, Options as MachineOptions, Settings, UnreadableEntry};
 pub use persist::persist_batch;
 pub use request::{Answer, Answers, MembershipChange, Operation, Outcome, ReadMode, Request, Submission};
 pub use snapshots::yield_to_requests;
@@ -78,6 +89,8 @@ pub struct Node {
     submissions: mpsc::Sender<Submission>,
     pressure: Arc<Pressure>,
     stages: Arc<Stages>,
+    /// Cluster time minus the wall clock, if they disagree.
+    clock_error_ms: Arc<AtomicI64>,
 }
 
 /// The end of the queue that the driver reads.
@@ -86,6 +99,7 @@ pub struct Queue {
     submissions: mpsc::Receiver<Submission>,
     pressure: Arc<Pressure>,
     stages: Arc<Stages>,
+    clock_error_ms: Arc<AtomicI64>,
 }
 
 impl Queue {
@@ -107,11 +121,13 @@ impl Node {
             submissions: sender,
             pressure: Arc::clone(&pressure),
             stages: Arc::clone(&stages),
+            clock_error_ms: Arc::default(),
         };
         let queue = Queue {
             submissions: receiver,
             pressure,
             stages,
+            clock_error_ms: Arc::clone(&node.clock_error_ms),
         };
         (node, queue)
     }
@@ -161,6 +177,18 @@ impl Node {
     /// How long the stages of this node's writes take.
     pub fn stages(&self) -> &Arc<Stages> {
         &self.stages
+    }
+
+    /// Unix time by the wall clock, or cluster time if the two disagree: absolute expiry times refer to the latter.
+    pub(crate) fn unix_time(&self) -> Duration {
+        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let error_ms = self.clock_error_ms.load(Ordering::Relaxed);
+        let error = Duration::from_millis(error_ms.unsigned_abs());
+        if error_ms < 0 {
+            wall.saturating_sub(error)
+        } else {
+            wall.saturating_add(error)
+        }
     }
 
     /// Whether the driver has ended.

@@ -2,7 +2,6 @@
 
 use super::machine::Machine;
 use super::members::REMOVED;
-use super::space::GONE;
 use super::status::{Member, MemberProgress, Role, Status};
 use crate::kv::ANSWERS_MAX_BYTES;
 use crate::raft::{Index, RoleName};
@@ -112,14 +111,7 @@ impl<C> Machine<C> {
                     .into(),
             );
         }
-        if self.space.is_gone {
-            problems.push(GONE.into());
-        } else if self.lacks_space() {
-            problems.push(format!(
-                "{} bytes are free on the disk, less than storage.min_free_space ({}): writes are refused; make room",
-                self.space.free_bytes, self.options.min_free_space_bytes
-            ));
-        }
+        self.space_problems(problems);
     }
 
     fn problems(&self, raft: &crate::raft::Status<'_>) -> Vec<String> {
@@ -163,6 +155,9 @@ impl<C> Machine<C> {
             ));
         }
         self.member_problems(raft, &mut problems);
+        self.health_problems(&mut problems);
+        self.clock_problems(&mut problems);
+        problems.extend(self.level_problem());
         problems
     }
 }

@@ -1,75 +1,105 @@
-//! The room on the disk: measured again and again while there is little, so that this node knows when there is more;
-//! writes are refused until then (trap 3.34).
+//! Free disk space, and what the cluster does when it runs low.
+//!
+//! A node is low on space below `storage.min_free_space`; what remains is its reserve. While the leader and a quorum
+//! have space, writes continue, and a follower that is low stops appending when it has used half of its reserve.
+//! Otherwise the cluster is read-only: the leader admits only deletes and lease renewals, and all nodes write those to
+//! their reserves.
 
 use super::host::Host;
 use super::machine::Machine;
+use super::members::list;
 use crate::kv::{Code, Command, Reply, Step};
-use crate::raft::Ticks;
+use crate::raft::{NodeId, Ticks};
 
-/// How often a disk that is too full is looked at again.
+/// The time between two measurements while space is low.
 const MEASURE_INTERVAL_MS: u64 = 1000;
 
-/// How often any other is, where nothing is written: others may fill it.
+/// The time between two measurements on an idle node: another process may fill the disk.
 const IDLE_INTERVAL_MS: u64 = 30_000;
 
-/// How often a leader without room lets another one lead. Where the others have none either, leadership would go round.
-const HAND_OVER_INTERVAL_MS: u64 = 60_000;
-
-/// What a node says whose data folder was removed.
-pub(super) const GONE: &str = "the data folder of this node was removed, so it acknowledges nothing more; where the \
+/// What a node says whose data directory was removed.
+const GONE: &str = "the data folder of this node was removed, so it acknowledges nothing more; where the \
                                others are a majority, restart it and let it in again with RAFT ADD; where they are \
                                not, it may have the last copy of the keys, and still answers after READ stale";
 
-/// What is known of the room on the disk.
+/// What is known about free space.
 #[derive(Debug)]
 pub(super) struct Space {
-    /// What was free when it was last measured.
+    /// The latest measurement.
     pub(super) free_bytes: u64,
-    /// The data folder was removed.
+    /// The data directory was removed.
     pub(super) is_gone: bool,
     measured: Ticks,
-    /// Not before this time is leadership handed over (again).
-    stays_until: Ticks,
+    /// The most that was free since space became low; 0 while it is not.
+    reserve_bytes: u64,
+    /// On the leader of a read-only cluster, the voters that are low on space. Empty otherwise.
+    blocking: Vec<NodeId>,
 }
 
 impl Space {
-    /// As if there was room: it is measured before anything is written.
+    /// Assumes that there is space: the host measures it before anything is written.
     pub(super) fn new(now: Ticks) -> Space {
         Space {
             free_bytes: u64::MAX,
             is_gone: false,
             measured: now,
-            stays_until: now,
+            reserve_bytes: 0,
+            blocking: Vec::new(),
         }
+    }
+
+    fn has_used_half_of_reserve(&self) -> bool {
+        self.free_bytes < self.reserve_bytes / 2
     }
 }
 
 impl<C> Machine<C> {
-    /// Whether the disk has less room than it should have.
+    /// Whether this node is low on space.
     pub(super) fn lacks_space(&self) -> bool {
         self.space.is_gone || self.space.free_bytes < self.options.min_free_space_bytes
     }
 
-    /// The data folder is not there any more. The process goes on: it may have the last copy of the state.
+    /// Whether this node leads and rejects writes for lack of space.
+    pub(super) fn is_read_only(&self) -> bool {
+        !self.space.blocking.is_empty() && self.raft.is_leader()
+    }
+
+    /// The data directory was removed. The process keeps running, because it may hold the last copy of the state.
     pub fn on_folder_gone(&mut self) {
         if !std::mem::replace(&mut self.space.is_gone, true) {
             tracing::error!("{GONE}");
         }
     }
 
-    /// So much is free on the disk.
+    /// Records a measurement of free space.
     pub fn on_free_space(&mut self, bytes: u64, host: &mut impl Host<CallId = C>) {
         let lacked_space = self.lacks_space();
         self.space.free_bytes = bytes;
         match (lacked_space, self.lacks_space()) {
-            (false, true) => host.release_spares(),
-            // If one is still due, the next attempt says whether there is enough.
-            (true, false) if !self.snapshot_is_due() => self.compaction.has_room_again(),
-            _ => {}
+            (false, false) => return,
+            (false, true) => {
+                tracing::warn!(
+                    free_bytes = bytes,
+                    "free disk space is below storage.min_free_space"
+                );
+                self.space.reserve_bytes = bytes;
+                host.release_spares();
+            }
+            (true, true) => self.space.reserve_bytes = self.space.reserve_bytes.max(bytes),
+            (true, false) => {
+                tracing::info!(free_bytes = bytes, "free disk space is sufficient again");
+                self.space.reserve_bytes = 0;
+                // If a snapshot is still due, the next attempt shows whether it fits.
+                if !self.snapshot_is_due() {
+                    self.compaction.has_room_again();
+                }
+            }
         }
+        self.health.review_now();
+        self.watch_health(host);
     }
 
-    /// When the disk is to be looked at again, if nothing else happens.
+    /// When free space is measured next, unless a write measures it earlier.
     pub(super) fn space_deadline(&self) -> Ticks {
         let interval_ms = match self.lacks_space() {
             true => MEASURE_INTERVAL_MS,
@@ -78,50 +108,106 @@ impl<C> Machine<C> {
         self.space.measured.after(interval_ms)
     }
 
-    /// Looks at a disk without room again; and a leader that can't take writes lets another one lead that may.
     pub(super) fn watch_space(&mut self, host: &mut impl Host<CallId = C>) {
-        let now = self.now.ticks;
-        if self.space_deadline() > now {
-            return;
-        }
-        self.space.measured = now;
-        host.measure_free_space();
-        if !self.lacks_space() {
-            return;
-        }
-        if self.raft.has_committed_in_term() && self.space.stays_until <= now {
-            self.space.stays_until = now.after(HAND_OVER_INTERVAL_MS);
-            let handed_over = self.raft.transfer(None);
-            tracing::warn!(
-                ?handed_over,
-                "the disk of this leader has no room for writes: another one is to lead"
-            );
+        if self.space_deadline() <= self.now.ticks {
+            self.space.measured = self.now.ticks;
+            host.measure_free_space();
         }
     }
 
-    /// Why there is no room for a write, where there is none.
-    pub(super) fn no_room_for(&self, command: &Command) -> Option<Reply> {
-        let (free, least) = (self.space.free_bytes, self.options.min_free_space_bytes);
-        let may_go_on = match command.unwrapped() {
-            // Who holds a lock must be able to keep it: that writes no key, and takes a few bytes.
-            Command::RenewLease { .. } => true,
-            // A transaction that only reads takes as many as it has.
-            Command::Transaction { steps, .. } => {
-                free > least / 2 && steps.iter().all(|step| matches!(step, Step::Read(_)))
+    /// Decides whether the leader admits writes, and whether a follower appends.
+    pub(super) fn review_space(&mut self) {
+        self.space.blocking = self.blocking_voters();
+        let pauses =
+            self.space.has_used_half_of_reserve() && !self.raft.is_leader() && !self.leader_is_read_only();
+        self.raft.pause_appends(pauses);
+        self.shortcut_backlogs();
+    }
+
+    fn leader_is_read_only(&self) -> bool {
+        let report = self.raft.leader().and_then(|leader| self.peers.report(leader));
+        report.is_some_and(|report| report.read_only)
+    }
+
+    fn blocking_voters(&self) -> Vec<NodeId> {
+        let own = self.raft.id();
+        let report = |id: NodeId| self.peers.report(id).copied().unwrap_or_default();
+        let is_low = |id: NodeId| {
+            if id == own {
+                self.lacks_space()
+            } else {
+                report(id).low_on_space
             }
-            _ => false,
         };
-        if !self.lacks_space() || may_go_on {
+        let can_append =
+            |id: NodeId| id == own || (self.raft.is_active(id) && !is_low(id) && !report(id).disk_stalled);
+        if !self.raft.is_leader() || (!is_low(own) && self.raft.quorum_value(can_append) == Some(true)) {
+            return Vec::new();
+        }
+        let membership = self.raft.membership();
+        membership
+            .voters
+            .union(&membership.outgoing)
+            .copied()
+            .filter(|id| is_low(*id))
+            .collect()
+    }
+
+    /// The error for a write that there is no space for. A follower leaves that decision to the leader, and a leader
+    /// that is transferring leadership leaves it to its successor.
+    pub(super) fn no_room_for(&self, command: &Command) -> Option<Reply> {
+        let is_read_only = self.is_read_only() && !self.raft.is_transferring();
+        // The end of the log is a reserve too: after enough deletes a snapshot fits again.
+        let is_log_full =
+            self.compaction.failure().is_some() && self.raft.is_leader() && self.raft.log_is_nearly_full();
+        if !(self.space.is_gone || is_read_only || is_log_full) {
+            return None;
+        }
+        let is_admitted = match command.unwrapped() {
+            // The holder of a lock must be able to keep it.
+            Command::RenewLease { .. } => true,
+            // It is logged like a write, and must leave space for deletes.
+            Command::Transaction { steps, .. } if steps.iter().all(|step| matches!(step, Step::Read(_))) => {
+                !self.space.has_used_half_of_reserve()
+            }
+            _ => !self.space.is_gone && command.only_removes(),
+        };
+        if is_admitted {
             return None;
         }
         if self.space.is_gone {
             return Some(Reply::error(Code::ReadOnly, GONE));
         }
+        if !is_read_only {
+            let text = "the leader's log is full and it cannot write a snapshot; nothing was written; see its STATUS";
+            return Some(Reply::error(Code::Busy, text));
+        }
         let text = format!(
-            "{free} bytes are free on the disk of node {}, less than storage.min_free_space ({least}); nothing was \
-             written",
-            self.raft.id()
+            "free disk space on {} is less than storage.min_free_space; nothing was written; delete keys or add space",
+            list(self.space.blocking.iter())
         );
         Some(Reply::error(Code::ReadOnly, text))
+    }
+
+    pub(super) fn space_problems(&self, problems: &mut Vec<String>) {
+        if self.space.is_gone {
+            problems.push(GONE.into());
+        } else if self.lacks_space() {
+            let remedy = match self.raft.appends_paused() {
+                true => "this node has stopped appending and is falling behind; add disk space",
+                false => "add disk space, or delete keys until a snapshot of the rest fits in the free space",
+            };
+            problems.push(format!(
+                "{} bytes are free on the disk, less than storage.min_free_space ({}): {remedy}",
+                self.space.free_bytes, self.options.min_free_space_bytes
+            ));
+        }
+        if self.is_read_only() || self.leader_is_read_only() {
+            problems.push(
+                "the cluster is read-only because too few voters have disk space: reads, deletes and lease renewals \
+                 continue; delete keys or add space"
+                    .into(),
+            );
+        }
     }
 }

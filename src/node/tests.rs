@@ -1,8 +1,11 @@
 //! Machines on a network that works when a test says so, with disks that write at once.
 
+mod clocks;
 mod leases;
+mod levels;
 mod once;
 mod snapshots;
+mod space;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -11,7 +14,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::host::{Host, Now, SnapshotEvent};
-use super::machine::{APPLY_WRITTEN_BYTES, Machine, Options};
+use super::machine::{APPLY_WRITTEN_BYTES, Machine, Options, Settings};
 use super::persist::persist_batch;
 use super::request::{Answer, MembershipChange, Operation, Outcome, ReadMode, Request, Submission};
 use super::stages::Stamp;
@@ -25,7 +28,7 @@ use crate::raft::{
 };
 use crate::storage::fs::SimFs;
 use crate::storage::{self, Committed, Recovered, Storage};
-use crate::transport::{CallError, Claim, Members, Refusal};
+use crate::transport::{CallError, Claim, Members, Refusal, Release, Report};
 
 /// A node's disk, and what the threads beside it would do.
 struct Disk {
@@ -75,6 +78,8 @@ struct Effects {
     hashes: Vec<(Index, u64)>,
     /// How many there were.
     told: usize,
+    reports: Vec<(NodeId, Report)>,
+    required_level: u32,
     /// Of the last heartbeat to each.
     sessions: BTreeMap<NodeId, u64>,
     cluster_id: Option<[u8; 16]>,
@@ -106,6 +111,8 @@ impl Effects {
             answers: Vec::new(),
             hashes: Vec::new(),
             told: 0,
+            reports: Vec::new(),
+            required_level: 1,
             sessions: BTreeMap::new(),
             cluster_id: None,
             members: Members::default(),
@@ -126,6 +133,7 @@ impl Effects {
             || !self.calls.is_empty()
             || !self.answers.is_empty()
             || !self.hashes.is_empty()
+            || !self.reports.is_empty()
             || self.news
     }
 }
@@ -198,6 +206,12 @@ impl Host for Effects {
         self.told += 1;
         self.hashes.push((index, hash));
     }
+    fn report(&mut self, to: NodeId, report: Report) {
+        self.reports.push((to, report));
+    }
+    fn require_level(&mut self, level: u32) {
+        self.required_level = level;
+    }
     fn adopt_members(&mut self, members: Members) {
         self.members = members;
         self.news = true;
@@ -223,13 +237,19 @@ struct World {
     cut: Vec<u64>,
     /// For the next start of a node: how many bytes of entries may be under way to a follower.
     window_bytes: usize,
+    /// How far each node's wall clock is ahead of `now`.
+    skews: BTreeMap<u64, i64>,
+    /// Nodes that start with `cluster.max_feature_level = 1`.
+    pinned: Vec<u64>,
+    /// Nodes that name no release and exchange no reports, like 0.1.0.
+    legacy: Vec<u64>,
 }
 
 impl World {
     fn new(n: u64, change: impl Fn(&mut Options) + 'static) -> World {
         let now = Now {
             ticks: Ticks(0),
-            wall_ms: 1_000_000,
+            wall_ms: 1_700_000_000_000,
             at: Stamp::default(),
         };
         let voters = (1..=n).map(NodeId).collect();
@@ -246,6 +266,9 @@ impl World {
             nodes: BTreeMap::new(),
             cut: Vec::new(),
             window_bytes: 1 << 22,
+            skews: BTreeMap::new(),
+            pinned: Vec::new(),
+            legacy: Vec::new(),
         };
         (1..=n).for_each(|id| world.start(id, &SimFs::new()));
         world
@@ -280,9 +303,31 @@ impl World {
         let mut raft_options = raft_options(id);
         raft_options.window.max_bytes = self.window_bytes;
         let raft = Raft::new(raft_options, recovered, self.now.ticks);
-        let machine = Machine::new(options, raft, store, self.now);
+        let max_feature_level = self.pinned.contains(&id).then_some(1);
+        let machine =
+            Machine::new(options, raft, store, self.now_at(id)).with_settings(Settings { max_feature_level });
         self.nodes
             .insert(id, (machine, Effects::new(id, incarnation, disk)));
+    }
+
+    fn now_at(&self, id: u64) -> Now {
+        let wall_ms = self
+            .now
+            .wall_ms
+            .saturating_add_signed(self.skews.get(&id).copied().unwrap_or(0));
+        Now { wall_ms, ..self.now }
+    }
+
+    fn transfer_to(&mut self, id: u64) {
+        assert_eq!(self.reply(id, Operation::Transfer(Some(NodeId(id)))), Reply::Ok);
+    }
+
+    fn has_problem(&mut self, id: u64, text: &str) -> bool {
+        self.machine(id)
+            .status()
+            .problems
+            .iter()
+            .any(|problem| problem.contains(text))
     }
 
     /// A node's process is killed, and starts again.
@@ -353,8 +398,9 @@ impl World {
         let ids: Vec<u64> = self.nodes.keys().copied().collect();
         let mut moved = false;
         for id in ids {
+            let now = self.now_at(id);
             let (machine, effects) = self.nodes.get_mut(&id).unwrap();
-            machine.tick(self.now);
+            machine.tick(now);
             while machine.work(effects).unwrap() {}
             moved |= effects.has_any();
             if std::mem::take(&mut effects.persisting) {
@@ -394,6 +440,8 @@ impl World {
             if members.refuses(&claim) && !effects.connected.contains(&peer.0) {
                 machine.on_refused(peer, Refusal::Wiped);
             } else if effects.connected.insert(peer.0) {
+                let is_legacy = self.legacy.contains(&id) || self.legacy.contains(&peer.0);
+                machine.on_release(peer, (!is_legacy).then(|| Release::new("9.9.9", 2)));
                 machine.on_connected(peer, incarnation);
             }
         }
@@ -421,9 +469,16 @@ impl World {
             std::mem::take(&mut effects.answers),
             std::mem::take(&mut effects.hashes),
         );
+        let reports = std::mem::take(&mut effects.reports);
         let cut = self.cut.clone();
         let reaches = move |to: u64| connected.contains(&to) && !cut.contains(&id) && !cut.contains(&to);
         let news = news || !(sent.is_empty() && calls.is_empty() && answers.is_empty() && hashes.is_empty());
+        for (to, report) in reports {
+            let is_legacy = self.legacy.contains(&id) || self.legacy.contains(&to.0);
+            if let Some((machine, _)) = self.nodes.get_mut(&to.0).filter(|_| reaches(to.0) && !is_legacy) {
+                machine.on_report(NodeId(id), report);
+            }
+        }
         for envelope in sent.into_iter().filter(|envelope| reaches(envelope.to.0)) {
             if let Some((machine, _)) = self.nodes.get_mut(&envelope.to.0) {
                 machine.on_message(envelope);
@@ -487,11 +542,11 @@ impl World {
                 store.advance(index);
                 continue;
             };
-            let (time_ms, mut command) = kv::decode_entry(bytes.clone()).unwrap();
-            if matches!(command, Command::Set { .. }) {
-                command = set("k", "wrong");
-            }
-            store.apply(index, time_ms, &command);
+            let (time_ms, entry) = kv::LogEntry::decode(bytes.clone()).unwrap();
+            match entry.command() {
+                Some(Command::Set { .. }) => store.apply(index, time_ms, &set("k", "wrong")),
+                _ => store.apply_entry(index, time_ms, &entry),
+            };
         }
         machine.store = store;
     }
@@ -837,13 +892,18 @@ fn bounds_are_kept_and_named() {
         options.max_pending = 2;
         options.max_memory_bytes = 5;
     });
-    world.free_space(leader, 10);
+    for id in [1 + leader % 3, 1 + (leader + 1) % 3, leader] {
+        world.free_space(id, 10);
+        world.settle();
+    }
     let mut full = world.write(leader, set("k", "v"));
     assert_eq!(code(answer(&mut full)), Some(Code::ReadOnly));
     world.pass(1000);
     world.write(leader, set("k", "v"));
     assert!(world.nodes[&leader].1.measured > 0, "the disk is looked at again");
     world.free_space(leader, 10_000);
+    world.free_space(1 + leader % 3, 10_000);
+    world.settle();
     assert_eq!(
         code(Some(world.reply(leader, Operation::Write(set("key", "value"))))),
         Some(Code::Oom)
@@ -966,13 +1026,15 @@ fn trap_3_35_the_state_that_most_nodes_have_is_the_right_one() {
         let leader = world.wait_for_leader();
         assert_ne!(leader, wrong);
         let to_wrong = Operation::Transfer(Some(NodeId(wrong)));
-        assert_eq!(world.reply(leader, to_wrong), Reply::Ok);
+        assert_refused(&world.reply(leader, to_wrong), "has diverged");
+        world.machine(leader).raft.transfer(Some(NodeId(wrong))).unwrap();
         world.pass(3000);
         let leader = world.wait_for_leader();
         assert_ne!(leader, wrong);
         for id in (1..=3).filter(|id| *id != wrong) {
             assert_eq!(world.reply(id, get("k")), value("v"));
-            assert_eq!(world.machine(id).status().problems, [""; 0]);
+            let named = format!("node {wrong} has diverged from the other members: see STATUS on that node");
+            assert_eq!(world.machine(id).status().problems, [named]);
         }
         assert_eq!(world.reply(leader, Operation::Write(set("a", "2"))), Reply::Ok);
     }
@@ -1009,7 +1071,8 @@ fn a_wrong_state_stays_wrong_while_it_leads() {
     world.cut = vec![away];
     world.pass(3000);
     let to_wrong = Operation::Transfer(Some(NodeId(wrong)));
-    assert_eq!(world.reply(leader, to_wrong), Reply::Ok);
+    assert_refused(&world.reply(leader, to_wrong), "has diverged");
+    world.machine(leader).raft.transfer(Some(NodeId(wrong))).unwrap();
     for _ in 0..50 {
         assert_eq!(code(Some(world.reply(wrong, get("k")))), Some(Code::ClusterDown));
     }
@@ -1543,10 +1606,7 @@ fn trap_3_34_a_leader_without_room_on_its_disk_lets_another_one_lead() {
     });
     let next = world.wait_for_leader();
     assert_eq!(world.reply(next, Operation::Write(set("k", "v"))), Reply::Ok);
-    assert_eq!(
-        code(Some(world.reply(leader, Operation::Write(set("k", "v"))))),
-        Some(Code::ReadOnly)
-    );
+    assert_eq!(world.reply(leader, Operation::Write(set("k", "v"))), Reply::Ok);
     let measured = world.nodes[&leader].1.measured;
     world.pass(3000);
     assert!(

@@ -428,6 +428,9 @@ impl<C> Machine<C> {
         origin: Origin<C>,
         host: &mut impl Host<CallId = C>,
     ) {
+        if let Some(error) = target.and_then(|target| self.unfit_successor(target)) {
+            return self.finish(origin, error, host);
+        }
         match self.raft.transfer(target) {
             Ok(()) if target == Some(self.raft.id()) => self.finish(origin, Reply::Ok, host),
             Ok(()) => self.transfers.push(PendingTransfer {

@@ -231,7 +231,7 @@ fn falsify(cluster: &Cluster, id: u64) {
         let Payload::Command(bytes) = &mut entry.payload else {
             return None;
         };
-        let (time_ms, command) = decode_entry(bytes.clone()).unwrap();
+        let (time_ms, command) = decode_entry(bytes.clone()).ok()?;
         let Command::Set { .. } = command else {
             return None;
         };

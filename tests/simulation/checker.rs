@@ -393,7 +393,8 @@ fn value_of(entry: &Entry) -> Option<(u64, bool)> {
     let Payload::Command(bytes) = &entry.payload else {
         return None;
     };
-    let (_, command) = kv::decode_entry(bytes.clone()).expect("an entry that can be read");
+    let (_, entry) = kv::LogEntry::decode(bytes.clone()).expect("an entry that can be read");
+    let command = entry.command()?;
     let is_once = matches!(command, Command::Once { .. } | Command::Seq { .. });
     let command = match command.unwrapped() {
         // It sets all its keys to the same.

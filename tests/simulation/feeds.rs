@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use raftline::base::rng::Rng;
-use raftline::kv::{self, Code, Cursor, Event, History, Reply, Store};
+use raftline::kv::{Code, Cursor, Event, History, Reply, Store};
 use raftline::node::{Feed, Operation, Outcome, ReadMode, Request, Stamp, Submission};
 use raftline::raft::{Index, Payload};
 use tokio::sync::mpsc;
@@ -74,8 +74,7 @@ impl Readers {
                 .expect("it holds it");
             match &entry.payload {
                 Payload::Command(bytes) => {
-                    let (time_ms, command) = kv::decode_entry(bytes.clone()).expect("a command");
-                    self.store.apply(index, time_ms, &command);
+                    self.store.replay(index, bytes.clone()).expect("a valid entry");
                 }
                 Payload::Noop | Payload::Membership(_) => self.store.advance(index),
             }

@@ -91,7 +91,10 @@ impl<C> Machine<C> {
 
     fn apply(&mut self, entry: Decoded, host: &mut impl Host<CallId = C>) -> Result<(), UnreadableEntry> {
         let index = entry.id.index;
-        self.chores.applied_in = entry.id.term;
+        if self.chores.applied_in != entry.id.term {
+            self.chores.applied_in = entry.id.term;
+            self.expiry.served_at(self.store.time_ms());
+        }
         let keys = self.store.len();
         let reply = match entry.command {
             Some(decoded) => {
@@ -140,9 +143,7 @@ impl<C> Machine<C> {
                 }
             }
             LogEntry::Command(Command::ExpireDue { .. }) => {
-                self.chores
-                    .expiring
-                    .take_if(|expiring| *expiring == (term, index));
+                self.expiry.applied(EntryId { term, index });
             }
             _ => {}
         }

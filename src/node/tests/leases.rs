@@ -43,17 +43,16 @@ fn keys_go_with_their_lease_unless_it_is_kept_alive() {
     }
 }
 
-/// The leader is cut off, its clock and all others jump, it believes the lease to be due; so does the next leader, as
-/// soon as it leads. Neither ends it before its whole life has passed with nobody to renew it.
+/// The lease comes due on a leader that is partitioned and does not know it yet.
 #[test]
 fn trap_3_48_a_new_leader_starts_leases_anew_and_the_old_one_ends_none() {
     let (mut world, old) = World::with_leader(3, |_| {});
     let id = grant(&mut world, old, 800);
     assert_eq!(world.reply(old, on_lease("k", id)), Reply::Ok);
+    world.pass(600);
     let last_before = world.machine(old).status().last_index;
     world.cut = vec![old];
-    world.now.wall_ms += 10_000;
-    world.pass(20);
+    world.pass(200);
     assert!(
         world.machine(old).status().last_index > last_before,
         "the old leader proposes to end the lease"
@@ -69,6 +68,54 @@ fn trap_3_48_a_new_leader_starts_leases_anew_and_the_old_one_ends_none() {
     for node in 1..=3 {
         assert_eq!(world.machine(node).status().keys, 0, "node {node}");
     }
+}
+
+#[test]
+fn an_unrenewed_lease_expires_while_leadership_keeps_moving() {
+    for interval_ms in [200, 2000] {
+        let (mut world, mut leader) = World::with_leader(3, |_| {});
+        let granted = world.now.ticks;
+        let id = grant(&mut world, leader, 5000);
+        assert_eq!(world.reply(leader, on_lease("k", id)), Reply::Ok);
+        while world.reply(leader, get("k")) != Reply::Nil {
+            assert!(world.now.ticks.since(granted) < 8000, "every {interval_ms} ms");
+            leader = 1 + leader % 3;
+            world.transfer_to(leader);
+            world.pass(interval_ms);
+        }
+        assert!(world.now.ticks.since(granted) >= 5000);
+    }
+}
+
+#[test]
+fn an_unrenewed_lease_expires_while_an_idle_cluster_keeps_restarting() {
+    for n in [1, 3] {
+        let (mut world, mut leader) = World::with_leader(n, |_| {});
+        let id = grant(&mut world, leader, 5000);
+        assert_eq!(world.reply(leader, on_lease("k", id)), Reply::Ok);
+        for _ in 0..10 {
+            (1..=n).for_each(|node| world.restart(node));
+            leader = world.wait_for_leader();
+            world.pass(1500);
+        }
+        assert_eq!(world.reply(leader, get("k")), Reply::Nil, "{n} nodes");
+    }
+}
+
+#[test]
+fn a_lease_gains_the_time_without_a_leader_and_no_more() {
+    let (mut world, leader) = World::with_leader(3, |_| {});
+    let id = grant(&mut world, leader, 20_000);
+    assert_eq!(world.reply(leader, on_lease("k", id)), Reply::Ok);
+    world.pass(10_000);
+    world.cut = vec![1, 2, 3];
+    world.pass(30_000);
+    world.cut.clear();
+    let leader = world.wait_for_leader();
+    world.pass(9500);
+    assert_eq!(world.reply(leader, get("k")), value("v"));
+    world.pass(1000);
+    assert_eq!(world.reply(leader, get("k")), Reply::Nil);
 }
 
 /// The leader's clock is set forward, by NTP or by hand.
