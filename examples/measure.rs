@@ -1,4 +1,4 @@
-//! The numbers that the README speaks of, each on three real `raftline serve` processes with default timers:
+//! The measurements in `docs/performance.md`, each on three real `raftline serve` processes with default timers:
 //!
 //! ```sh
 //! cargo run --release --example measure -- failover     # the longest gap between two acknowledged writes
@@ -395,7 +395,7 @@ async fn write_one(stream: &mut TcpStream, request: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Nobody is connected, nothing is written. Ends with an error when a node breaks the promise of the README.
+/// Nobody is connected, nothing is written. Fails if a node uses more CPU time than the manual states.
 fn idle() {
     const WINDOW: Duration = Duration::from_secs(30);
     const PROMISED_PERCENT: f64 = 1.0;
@@ -417,7 +417,7 @@ fn idle() {
         );
         assert!(
             percent < PROMISED_PERCENT,
-            "under {PROMISED_PERCENT} % is what the README promises"
+            "under {PROMISED_PERCENT} % is the documented limit"
         );
     }
 }

@@ -1,7 +1,7 @@
 //! Puts one known bug after the other into the nodes, and lets simulated worlds run until one of them shows it:
 //!
 //! ```sh
-//! cargo run --release --features mutants --example mutants            # writes docs/mutation-table.md
+//! cargo run --release --features mutants --example mutants    # writes docs/internals/mutation-table.md
 //! cargo run --release --features mutants --example mutants -- --only ReadWithoutQuorum
 //! cargo run --release --features mutants --example mutants -- --resume --seconds 60
 //! ```
@@ -70,7 +70,7 @@ const SOUND_WORLDS: u64 = 300;
 /// The rows of the table, by bug.
 type Rows = BTreeMap<String, String>;
 
-const TABLE: &str = "docs/mutation-table.md";
+const TABLE: &str = "docs/internals/mutation-table.md";
 
 thread_local! {
     /// What the last panic said.

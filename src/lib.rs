@@ -1,6 +1,6 @@
 //! raftline: a Raft-replicated key-value store.
 //!
-//! The modules are layers, lowest first; each uses only those before it. `docs/architecture.md` says what
+//! The modules are layers, lowest first; each uses only those before it. `docs/internals/architecture.md` says what
 //! each one must not know, follows a write through them, and gives the order in which to read them.
 
 pub mod base;

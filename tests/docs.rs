@@ -1,19 +1,20 @@
-//! The examples of the documentation, run against a real node: each page with a node of its own, from its first
-//! example to its last one.
+//! Checks the manual: runs its examples, follows its links, and compares its reference tables with the code.
 //!
-//! | a block of | is |
+//! Each page's examples run in order against a node of their own.
+//!
+//! | Code block | How it is tested |
 //! | --- | --- |
-//! | `transcript` | a conversation as in `tests/transcripts`, on a connection of its own |
-//! | `transcript with users` | the same, with a node that has the page's `[auth]` |
-//! | `console`, with `$ nc …` or `$ telnet …` alone | a conversation through it: a reply is told by its first byte |
-//! | `console` | commands of bash, and what each prints; `…` stands for anything |
-//! | `bash` | a file; its second line begins with its name |
-//! | `sh` | for operators: builds, installs, changes the membership. Other tests do that |
+//! | `transcript` | Played on a new connection, in the format of `tests/transcripts` |
+//! | `transcript with users` | The same, on a node configured with the page's `[[auth.users]]` |
+//! | `console` with only `$ nc …` or `$ telnet …` | Typed into that program |
+//! | other `console` | Run by bash and compared with the output shown; `…` matches anything |
+//! | `bash` | Saved as a script, under the name that starts its second line |
+//! | `toml` starting with `[node]` | Parsed as a complete configuration |
+//! | `sh`, `text`, other `toml` | Not run |
 //!
-//! The pages are written for readers, so: the node's port is 7238 and its address any of 10.0.0.x; a number of four
-//! digits that begins with 47 is one that the node chooses, from where it first comes in a reply.
+//! Port 7238 is replaced by the test node's port. A reply of the form `:47xx` stands for a number chosen by the node.
 //!
-//! A program that is not installed is said to be missing; with `RAFTLINE_REQUIRE_CLIENTS` it must be there.
+//! Examples that need a missing program are skipped, unless `RAFTLINE_REQUIRE_CLIENTS` is set.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -21,121 +22,63 @@
     clippy::indexing_slicing
 )]
 
+#[path = "docs/links.rs"]
+mod links;
 #[path = "common/nodes.rs"]
 mod nodes;
 #[path = "docs/page.rs"]
 mod page;
 #[path = "docs/programs.rs"]
 mod programs;
+#[path = "docs/reference.rs"]
+mod reference;
 #[path = "transcripts/runner.rs"]
 mod runner;
 #[path = "common/waiting.rs"]
 mod waiting;
 
-use std::collections::BTreeSet;
+use std::cell::LazyCell;
 use std::net::TcpStream;
 
-use nodes::{Cluster, ask_all};
-use page::{Block, blocks};
+use nodes::Cluster;
+use page::{Block, blocks, pages};
 use programs::Shell;
-
-const PROTOCOL: &str = "docs/protocol.md";
-const WITH_USERS: &str = "transcript with users";
+use raftline::config::Config;
 
 #[test]
-fn readme() {
-    play("README.md");
+fn examples_work() {
+    let played: usize = pages().iter().map(|page| play(&blocks(page))).sum();
+    assert!(played > 0, "no examples found");
 }
 
-#[test]
-fn protocol() {
-    play(PROTOCOL);
-}
-
-#[test]
-fn shell() {
-    play("docs/shell.md");
-}
-
-fn play(page: &str) {
-    let cluster = Cluster::start(1);
-    let node = cluster.clients[0];
-    let shell = Shell::new(node);
+/// Runs the examples of one page and returns their number.
+fn play(blocks: &[Block]) -> usize {
+    let cluster = LazyCell::new(|| Cluster::start(1));
+    let with_users = LazyCell::new(|| {
+        let users = blocks.iter().find(|block| block.lines[0] == "[[auth.users]]");
+        let users = users.expect("the page defines no users");
+        Cluster::start_with(1, &users.lines.join("\n"), "AUTH ops root")
+    });
+    let shell = LazyCell::new(|| Shell::new(cluster.clients[0]));
     let mut played = 0;
-    for block in blocks(page) {
+    for block in blocks {
         match block.kind.as_str() {
-            "transcript" => runner::play(page, &block.conversation(), || TcpStream::connect(node).unwrap()),
-            "console" => shell.play(&block),
-            "bash" => shell.keep(&block),
-            // Figures and files.
-            "sh" | "text" | "toml" | WITH_USERS => continue,
-            kind => panic!("{page}:{}: who runs blocks of '{kind}'?", block.line),
+            "transcript" => play_transcript(block, &cluster),
+            "transcript with users" => play_transcript(block, &with_users),
+            "console" => shell.play(block),
+            "bash" => shell.keep(block),
+            "toml" if block.lines[0] == "[node]" => {
+                Config::parse(&block.place(), &block.lines.join("\n"), []).unwrap();
+            }
+            "sh" | "text" | "toml" => continue,
+            kind => panic!("{}: unknown kind of code block '{kind}'", block.place()),
         }
         played += 1;
     }
-    assert!(played > 0, "{page} has no examples");
+    played
 }
 
-#[test]
-fn users() {
-    let blocks = blocks(PROTOCOL);
-    let section = |block: &&Block| block.kind == "toml" && block.lines[0] == "[auth]";
-    let section = blocks.iter().find(section).expect("an example of [auth]");
-    let cluster = Cluster::start_with(1, &section.lines.join("\n"), "AUTH root");
-    for block in blocks.iter().filter(|block| block.kind == WITH_USERS) {
-        runner::play(PROTOCOL, &block.conversation(), || {
-            TcpStream::connect(cluster.clients[0]).unwrap()
-        });
-    }
-}
-
-/// Every row of the command table, and every command under one.
-#[test]
-fn every_command_has_an_example() {
-    let cluster = Cluster::start(1);
-    let node = cluster.clients[0];
-    let shown = commands_shown(blocks(PROTOCOL));
-    let mut missing = Vec::new();
-    for name in ask_all(node, "COMMAND LIST") {
-        for help in ask_all(node, &format!("HELP {name}")) {
-            let mut words = help.split(' ').take_while(|word| *word != "-");
-            let under = words.next().map(|_| words.next().unwrap_or_default());
-            let name = name.to_uppercase();
-            // The line of the row itself, or one for each command under it.
-            let is_under =
-                |word: &&str| word.len() > 1 && word.chars().all(|c| c.is_ascii_uppercase() || c == '-');
-            let example = match under.filter(is_under) {
-                Some(under) => format!("{name} {under}"),
-                None => name,
-            };
-            // Each family has its own HELP, all alike.
-            if !shown.contains(&example) && !example.ends_with(" HELP") {
-                missing.push(example);
-            }
-        }
-    }
-    assert!(missing.is_empty(), "{PROTOCOL} has no example of {missing:?}");
-}
-
-/// The names of the commands that the blocks send, alone and with the word behind them.
-fn commands_shown(blocks: Vec<Block>) -> BTreeSet<String> {
-    let mut shown = BTreeSet::new();
-    for line in blocks
-        .iter()
-        .filter(|block| block.kind == "transcript")
-        .flat_map(|block| &block.lines)
-    {
-        let Some(request) = line.strip_prefix("> ") else {
-            continue;
-        };
-        let words: Vec<String> = request.split_whitespace().map(str::to_uppercase).collect();
-        for at in 0..words.len() {
-            // A command in another one has an example too.
-            if at == 0 || (words[0] == "ONCE" && at == 2) || (words[0] == "SEQ" && at == 3) {
-                shown.insert(words[at].clone());
-                shown.insert(words[at..words.len().min(at + 2)].join(" "));
-            }
-        }
-    }
-    shown
+fn play_transcript(block: &Block, cluster: &Cluster) {
+    let connect = || TcpStream::connect(cluster.clients[0]).unwrap();
+    runner::play(&block.page, &block.conversation(), connect);
 }

@@ -1,5 +1,5 @@
 //! The same random conversations with a node and with a real Redis: the commands that both have are answered alike, but
-//! for what `docs/protocol.md` lists. A difference is shown with the shortest conversation that was found to make it.
+//! for what `docs/commands.md` lists. A difference is shown with the shortest conversation that was found to make it.
 //!
 //! `SEED=7 cargo test --test redis` replays a run; `CONVERSATIONS=100000` makes it longer.
 //!

@@ -10,7 +10,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The layers of `docs/architecture.md`. A module uses only modules of a smaller number.
+/// The layers of `docs/internals/architecture.md`. A module uses only modules of a smaller number.
 const LAYERS: [(&str, u32); 16] = [
     ("base", 1),
     ("raft", 2),

@@ -3,7 +3,7 @@
 //! Each is a condition `mutant::is(Mutant::…)` at the place where the mistake would be made. Without the feature
 //! `mutants` that is the constant `false`, and nothing is left of it in the program; with it a thread may say which
 //! bug it wants. `examples/mutants.rs` runs simulated worlds with each of them until one fails, and writes
-//! `docs/mutation-table.md`. The binary refuses to be built with the feature.
+//! `docs/internals/mutation-table.md`. The binary refuses to be built with the feature.
 
 macro_rules! mutants {
     ($($name:ident $area:literal $what:literal,)*) => {

@@ -4,7 +4,7 @@
 //! A server first asks whether it would win (`PreVote`), which changes nothing anywhere. A voter that hears a
 //! leader grants neither pre-vote nor vote (stickiness), unless the leader itself asked for the election.
 //!
-//! One addition to the paper, see `docs/divergence.md`: when the leader's own kernel closes its connection, the
+//! Beyond the paper (`docs/internals/divergence.md`): when the leader's own kernel closes its connection, the
 //! process is gone, so its followers forget it at once and one of them asks after a short random wait instead
 //! of a whole election timeout. A voter that still has its connection keeps refusing.
 

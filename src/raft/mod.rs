@@ -24,7 +24,7 @@
 //! - **Recovery** (`recovering`). A server that lost its log counts for nothing until it has fetched it anew.
 //! - **Effects** (`ready`). What a message says about the disk is said when it is true.
 //!
-//! Where this differs from the paper, `docs/divergence.md` says why.
+//! Where this differs from the paper, `docs/internals/divergence.md` says why.
 
 mod catch_up;
 mod election;

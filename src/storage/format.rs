@@ -1,4 +1,4 @@
-//! Bytes of the log: sectors, batches, records and the header of a segment. `docs/disk-format.md` says why.
+//! Bytes of the log: sectors, batches, records and the header of a segment. `docs/internals/disk-format.md` says why.
 //!
 //! ```text
 //! segment   | sector 0: header | batch | batch | ... | seal | never written, or left over |

@@ -19,6 +19,9 @@ pub struct Cluster {
     processes: Vec<Child>,
     /// Where its nodes listen for clients.
     pub clients: Vec<SocketAddr>,
+    /// Where its nodes serve HTTP.
+    #[allow(dead_code)] // Not every test that includes this file uses it.
+    pub admins: Vec<SocketAddr>,
     _folder: TempDir,
 }
 
@@ -32,12 +35,13 @@ impl Cluster {
     pub fn start_with(nodes: usize, section: &str, login: &str) -> Cluster {
         let folder = TempDir::with_prefix("raftline-nodes-").unwrap();
         // Held at the same time, so that they differ.
-        let free: Vec<TcpListener> = (0..2 * nodes)
+        let free: Vec<TcpListener> = (0..3 * nodes)
             .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
             .collect();
         let addresses: Vec<SocketAddr> = free.iter().map(|free| free.local_addr().unwrap()).collect();
         drop(free);
-        let (clients, peers) = addresses.split_at(nodes);
+        let (clients, rest) = addresses.split_at(nodes);
+        let (peers, admins) = rest.split_at(nodes);
         let members: Vec<String> = (0..nodes)
             .map(|at| {
                 let (id, peer, client) = (at + 1, peers[at], clients[at]);
@@ -46,11 +50,12 @@ impl Cluster {
             .collect();
         let start = |at: usize| {
             let (id, peer, client) = (at + 1, peers[at], clients[at]);
+            let admin = admins[at];
             let config = folder.path().join(format!("{id}.toml"));
             let data = folder.path().join(format!("{id}"));
             let text = format!(
                 "[node]\nid = {id}\ndata_dir = {data:?}\n\
-                 [listen]\nclient = \"{client}\"\npeer = \"{peer}\"\n\
+                 [listen]\nclient = \"{client}\"\npeer = \"{peer}\"\nadmin = \"{admin}\"\n\
                  [cluster]\nname = \"prod\"\nmembers = [{}]\n{section}\n",
                 members.join(", ")
             );
@@ -64,6 +69,7 @@ impl Cluster {
         let cluster = Cluster {
             processes: (0..nodes).map(start).collect(),
             clients: clients.to_vec(),
+            admins: admins.to_vec(),
             _folder: folder,
         };
         wait_for("a cluster that serves", START_MAX, || {

@@ -1,9 +1,73 @@
-//! The fenced blocks of a page.
+//! Reads the pages of the manual: their code blocks, prose and tables.
 
 use std::fs;
 use std::path::Path;
 
-/// One block.
+/// The root of the repository. All paths here are relative to it.
+pub fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+/// The contents of a file.
+pub fn read(path: &str) -> String {
+    fs::read_to_string(root().join(path)).expect(path)
+}
+
+/// The files under a directory whose names end in `suffix`, sorted.
+pub fn files(directory: &str, suffix: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(root().join(directory)).unwrap() {
+        let path = format!("{directory}/{}", entry.unwrap().file_name().display());
+        if root().join(&path).is_dir() {
+            found.extend(files(&path, suffix));
+        } else if path.ends_with(suffix) {
+            found.push(path);
+        }
+    }
+    found.sort();
+    found
+}
+
+/// Every page of the manual.
+pub fn pages() -> Vec<String> {
+    let top = ["README.md", "CONTRIBUTING.md", "SECURITY.md"].map(String::from);
+    top.into_iter().chain(files("docs", ".md")).collect()
+}
+
+/// A page without its code blocks.
+pub fn prose(page: &str) -> String {
+    read(page).split("\n```").step_by(2).collect()
+}
+
+/// The contents of the `code spans` in a text.
+pub fn code_spans(text: &str) -> impl Iterator<Item = &str> {
+    text.split('`').skip(1).step_by(2)
+}
+
+/// The cells of each row, from all of a page's tables whose first column has this heading.
+pub fn rows(page: &str, heading: &str) -> Vec<Vec<String>> {
+    let text = prose(page);
+    let start = format!("| {heading} |");
+    let tables = text.split("\n\n").filter(|table| table.starts_with(&start));
+    let cells = |line: &str| {
+        let cells = line[1..].split_terminator(" |");
+        cells.map(|cell| cell.trim().replace("\\|", "|")).collect()
+    };
+    let rows: Vec<_> = tables
+        .flat_map(|table| table.lines().skip(2))
+        .map(cells)
+        .collect();
+    assert!(!rows.is_empty(), "{page} has no table headed '{heading}'");
+    rows
+}
+
+/// Fails with all problems at once.
+#[track_caller]
+pub fn report(problems: &[String]) {
+    assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
+}
+
+/// A fenced code block.
 pub struct Block {
     /// The page.
     pub page: String,
@@ -17,8 +81,7 @@ pub struct Block {
 
 /// The blocks of a page, in order.
 pub fn blocks(page: &str) -> Vec<Block> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
-    let text = fs::read_to_string(&path).unwrap();
+    let text = read(page);
     let mut blocks: Vec<Block> = Vec::new();
     let mut is_open = false;
     for (number, line) in (1..).zip(text.lines()) {
@@ -77,7 +140,7 @@ fn conversation(block: &Block, lines: impl Iterator<Item = String>) -> String {
     let mut text = "\n".repeat(block.line - 1);
     let mut known: Vec<String> = Vec::new();
     for line in lines {
-        // A node dials whom it is told to add: not one on somebody's network.
+        // Examples must stay on loopback.
         let mut line = line.replace("10.0.0.", "127.0.0.");
         for number in &known {
             line = line.replace(number.as_str(), &format!("{{{number}}}"));

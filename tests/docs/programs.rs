@@ -4,7 +4,7 @@ use std::env;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 use std::thread;
@@ -38,8 +38,6 @@ impl Shell {
     /// Talks to this node.
     pub fn new(node: SocketAddr) -> Shell {
         let folder = TempDir::with_prefix("raftline-docs-").unwrap();
-        let unit = Path::new(env!("CARGO_MANIFEST_DIR")).join("systemd/raftline.service");
-        fs::copy(unit, folder.path().join("raftline.service")).unwrap();
         Shell { node, folder }
     }
 
@@ -143,7 +141,13 @@ impl Shell {
         }
         let printed = self.bash(&self.here(&script), &block.place());
         let marks = format!("\n{MARK}\n");
-        let printed = printed.split(&marks).skip(1);
+        let printed: Vec<&str> = printed.split(&marks).skip(1).collect();
+        assert_eq!(
+            printed.len(),
+            expected.len(),
+            "{}: bash exited early",
+            block.place()
+        );
         for ((command, expected), printed) in expected.iter().zip(printed) {
             let printed: Vec<&str> = printed.lines().map(str::trim_end).collect();
             let expected: Vec<String> = expected.iter().map(|line| self.here(line)).collect();

@@ -1,0 +1,183 @@
+//! Compares the reference tables with the server's commands, error codes, configuration, metrics and problems.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use raftline::config::{Config, ConfigError};
+
+use crate::nodes::{Cluster, ask_all};
+use crate::page::{code_spans, files, read, report, rows};
+
+const CONFIGURATION: &str = "docs/configuration.md";
+
+/// The code spans in the first column of the tables with this heading.
+fn documented(page: &str, heading: &str) -> BTreeSet<String> {
+    let rows = rows(page, heading);
+    rows.iter()
+        .flat_map(|row| code_spans(&row[0]))
+        .map(String::from)
+        .collect()
+}
+
+#[track_caller]
+fn assert_same(documented: &BTreeSet<String>, actual: &BTreeSet<String>) {
+    let missing = actual
+        .difference(documented)
+        .map(|item| format!("not in the manual: {item}"));
+    let stale = documented
+        .difference(actual)
+        .map(|item| format!("not in the code: {item}"));
+    report(&missing.chain(stale).collect::<Vec<_>>());
+}
+
+/// Reduces a command's syntax to its keywords: `SET key value [NX|XX]` becomes `SET NX XX`.
+fn keywords(syntax: &str) -> String {
+    let words = syntax.split([' ', '[', ']', '|']);
+    let keywords = words.filter(|word| word.starts_with(|c: char| c.is_ascii_uppercase()));
+    keywords.collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn commands_and_their_options_match_help() {
+    let cluster = Cluster::start(1);
+    let node = cluster.clients[0];
+    let mut actual = BTreeSet::new();
+    for name in ask_all(node, "COMMAND LIST") {
+        let help = ask_all(node, &format!("HELP {name}"));
+        let forms = help
+            .iter()
+            .map(|line| keywords(line.split(" - ").next().unwrap()));
+        let mut forms: Vec<String> = forms.collect();
+        let summary = forms.remove(0);
+        forms.retain(|subcommand| !subcommand.ends_with(" HELP"));
+        if forms.is_empty() {
+            forms.push(summary);
+        }
+        actual.extend(forms);
+    }
+    let documented = documented("docs/commands.md", "Command");
+    assert_same(
+        &documented.iter().map(|syntax| keywords(syntax)).collect(),
+        &actual,
+    );
+}
+
+#[test]
+fn error_codes_match_the_enum() {
+    let source: String = files("src/kv", ".rs").iter().map(|file| read(file)).collect();
+    let (_, rest) = source.split_once("pub enum Code {").unwrap();
+    let lines = rest.lines().take_while(|line| *line != "}").map(str::trim);
+    let variants = lines
+        .filter(|line| !line.starts_with("//"))
+        .filter_map(|line| line.strip_suffix(','));
+    assert_same(
+        &documented("docs/protocol.md", "Code"),
+        &variants.map(str::to_uppercase).collect(),
+    );
+}
+
+/// Parses a minimal configuration with these keys set to these TOML values.
+fn parse(settings: &[(&str, &str)]) -> Result<Config, ConfigError> {
+    let members = r#"[{ id = 1, peer = "127.0.0.1:7239", client = "127.0.0.1:7238" }]"#;
+    let mut keys = BTreeMap::from([("node.id", "1"), ("cluster.members", members)]);
+    keys.extend(settings.iter().copied());
+    let lines: Vec<String> = keys
+        .iter()
+        .map(|(key, value)| format!("{key} = {value}"))
+        .collect();
+    Config::parse("example.toml", &lines.join("\n"), [])
+}
+
+/// The names that the parser offers in place of an unknown section or key.
+fn alternatives(unknown: &str) -> Vec<String> {
+    let error = parse(&[(unknown, "1")]).unwrap_err();
+    let list = error
+        .problems()
+        .iter()
+        .find_map(|problem| problem.split_once("one of "));
+    let (_, list) = list.unwrap_or_else(|| panic!("no list of names in: {error}"));
+    list.split(", ").map(String::from).collect()
+}
+
+#[test]
+fn configuration_keys_match_the_parser() {
+    let mut actual = BTreeSet::new();
+    for section in alternatives("unknown.key") {
+        let keys = alternatives(&format!("{section}.unknown"));
+        actual.extend(keys.iter().map(|key| format!("{section}.{key}")));
+    }
+    assert_same(&documented(CONFIGURATION, "Key"), &actual);
+}
+
+#[test]
+fn configuration_defaults_and_ranges_match_the_parser() {
+    let defaults = parse(&[]).unwrap();
+    let mut problems = Vec::new();
+    for row in rows(CONFIGURATION, "Key") {
+        let key = row[0].trim_matches('`');
+        if let Some(default) = code_spans(&row[1]).next()
+            && parse(&[(key, default)]).as_ref() != Ok(&defaults)
+        {
+            problems.push(format!("{key}: the default is not {default}"));
+        }
+        if let [_, default, range, _] = row.as_slice()
+            && !range.is_empty()
+        {
+            let too_large = match default.trim_matches(['`', '"']).chars().last() {
+                _ if !default.contains('"') => "9999999999",
+                Some('s' | 'm' | 'h') => "\"9999d\"",
+                _ => "\"9999TiB\"",
+            };
+            let error = parse(&[(key, too_large)]).unwrap_err().to_string();
+            if !format!("{} ", error.replace([',', ';'], " ")).contains(&format!(" {range} ")) {
+                problems.push(format!("{key}: the range is not {range}: {error}"));
+            }
+        }
+    }
+    report(&problems);
+}
+
+#[test]
+fn metrics_and_their_types_match_the_endpoint() {
+    let cluster = Cluster::start(1);
+    let mut stream = TcpStream::connect(cluster.admins[0]).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    let actual = response.lines().filter_map(|line| line.strip_prefix("# TYPE "));
+    let rows = rows("docs/metrics.md", "Metric");
+    let documented = rows
+        .iter()
+        .map(|row| format!("{} {}", row[0].trim_matches('`'), row[1]));
+    assert_same(&documented.collect(), &actual.map(String::from).collect());
+}
+
+/// Catches a reworded message that an operator could no longer find in the runbook.
+#[test]
+fn runbook_phrases_occur_in_the_source() {
+    let mut source = String::new();
+    for file in files("src/node", ".rs")
+        .iter()
+        .filter(|file| !file.contains("tests"))
+    {
+        let text = read(file);
+        let code = text
+            .lines()
+            .take_while(|line| *line != "mod tests {")
+            .map(str::trim_start);
+        // Joins string literals that continue on the next line.
+        source.extend(
+            code.filter(|line| !line.starts_with("//"))
+                .map(|line| line.trim_end_matches('\\')),
+        );
+    }
+    let mut stale = documented("docs/runbook.md", "Message contains");
+    stale.retain(|phrase| !source.contains(phrase));
+    assert!(
+        stale.is_empty(),
+        "no message contains {stale:?}; update docs/runbook.md"
+    );
+}
