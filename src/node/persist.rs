@@ -1,14 +1,16 @@
 //! The disk thread: makes one batch durable at a time. What the driver gathers meanwhile is the next batch,
 //! which is all there is to group commit.
 
-use std::collections::VecDeque;
-use std::error::Error;
-use std::sync::mpsc::{self, TryRecvError};
+mod mark_schedule;
+mod worker;
+
+use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::mpsc as async_mpsc;
 
+use self::worker::Worker;
 use super::stages::Stamp;
 use crate::raft::{Batch, EntryId};
 use crate::storage::fs::Fs;
@@ -33,7 +35,7 @@ pub enum Done {
     },
     /// The snapshot is known, and the log before it dropped.
     Adopted(EntryId),
-    /// So many bytes are free on the disk.
+    /// So many bytes are free on the disk; 0 while a write is waiting for space.
     FreeSpace(u64),
     /// There is no data folder any more: no batch is persisted from now on.
     FolderGone,
@@ -53,7 +55,7 @@ pub enum Job {
     Adopt(Committed, EntryId),
     /// Write the cluster's identity down.
     SetClusterId([u8; 16]),
-    /// Remove the files that are kept for the log's next segments.
+    /// Remove the files that are kept for the log's next segments and, if space is tight, all other redundant ones.
     ReleaseSpares,
     /// Look how much is free; [`Done::FreeSpace`] follows.
     MeasureFreeSpace,
@@ -63,7 +65,6 @@ pub enum Job {
     ClearRecovering,
 }
 
-const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 const PREPARE_RETRY: Duration = Duration::from_secs(10);
 
 impl Disk {
@@ -82,10 +83,10 @@ impl Disk {
                 .spawn(move || prepare(&preparer))?;
         }
         let (jobs, queue) = mpsc::channel();
-        // Bounded by the jobs, which are: one batch, one snapshot, and a measurement a second.
+        // Bounded by the jobs, which are: one batch, one snapshot, and a few measurements.
         let (done, results) = async_mpsc::unbounded_channel();
         let thread = thread::Builder::new().name("disk".into()).spawn(move || {
-            if let Err(error) = work(&mut storage, &queue, &done, &remove) {
+            if let Err(error) = Worker::new(storage, done.clone(), remove).run(&queue) {
                 let _ = done.send(Done::Failed(error.to_string()));
             }
         })?;
@@ -107,93 +108,10 @@ impl Disk {
     }
 }
 
-fn work<F: Fs>(
-    storage: &mut Storage<F>,
-    queue: &mpsc::Receiver<Job>,
-    done: &async_mpsc::UnboundedSender<Done>,
-    remove: &impl Fn(Superfluous<F>),
-) -> Result<(), Box<dyn Error>> {
-    let (mut measured, mut is_gone): (Option<Instant>, bool) = (None, false);
-    // At most two: a snapshot of this node's own state, and one that a leader sent and the log was faster than.
-    let mut dropping: VecDeque<Dropping> = VecDeque::new();
-    loop {
-        let job = if dropping.is_empty() {
-            queue.recv().map_err(TryRecvError::from)
-        } else {
-            queue.try_recv()
-        };
-        let mut measure = false;
-        match job {
-            Err(TryRecvError::Disconnected) => return Ok(()),
-            Err(TryRecvError::Empty) => {}
-            // Nobody could read it again, so it is not durable, and never will be.
-            Ok(Job::Persist(_)) if is_gone => {}
-            Ok(Job::Persist(batch)) => {
-                let began = Stamp::now();
-                let superfluous = persist_batch(storage, &batch)?;
-                let ended = Stamp::now();
-                let _ = done.send(Done::Persisted { began, ended });
-                superfluous.into_iter().for_each(remove);
-                measure = measured.is_none_or(|at| at.elapsed() >= MEASURE_INTERVAL);
-            }
-            Ok(Job::Adopt(committed, upto)) => {
-                storage.adopt_snapshot(committed);
-                let snapshot = committed.last;
-                dropping.push_back(Dropping { snapshot, upto });
-            }
-            Ok(Job::SetClusterId(cluster_id)) => storage.set_cluster_id(cluster_id)?,
-            Ok(Job::ReleaseSpares) => {
-                remove(storage.release_spares());
-                measure = true;
-            }
-            Ok(Job::MeasureFreeSpace) => measure = true,
-            Ok(Job::MarkRebuild) => {
-                storage.mark_recovering()?;
-                let _ = done.send(Done::MarkedRebuild);
-            }
-            Ok(Job::ClearRecovering) => storage.clear_recovering()?,
-        }
-        if let Some(Dropping { snapshot, upto }) = dropping.front().copied()
-            // One segment in each round, so that no batch has to wait for all of them.
-            && !storage.drop_segment(upto)?
-        {
-            // In this order: the next snapshot may have the name of one that goes.
-            remove(storage.drop_head(upto)?);
-            let _ = done.send(Done::Adopted(snapshot));
-            dropping.pop_front();
-            measure = true;
-        }
-        if measure {
-            measured = Some(Instant::now());
-            is_gone |= !tell_free_space(storage, done);
-        }
-    }
-}
-
-/// A snapshot was adopted, and up to here the log is dropped for it.
-#[derive(Clone, Copy)]
-struct Dropping {
-    snapshot: EntryId,
-    upto: EntryId,
-}
-
-/// Whether there still is a data folder.
-fn tell_free_space<F: Fs>(storage: &Storage<F>, done: &async_mpsc::UnboundedSender<Done>) -> bool {
-    match storage.free_space_bytes() {
-        Ok(bytes) => drop(done.send(Done::FreeSpace(bytes))),
-        Err(error) if error.is_missing() => {
-            let _ = done.send(Done::FolderGone);
-            return false;
-        }
-        Err(error) => tracing::warn!(%error, "free space on the disk is not known"),
-    }
-    true
-}
-
 /// Makes a batch durable, a leader's snapshot before the rest of it. Gives back the files that nothing needs any more.
 ///
 /// # Errors
-/// The process must end.
+/// The process must end, unless [`PersistError::is_retryable`].
 pub fn persist_batch<F: Fs>(
     storage: &mut Storage<F>,
     batch: &Batch,
@@ -230,14 +148,14 @@ mod tests {
     }
 
     /// A log of many segments, and two snapshots of which it holds the last entries.
-    fn with_snapshots() -> (Storage<SimFs>, [Committed; 2]) {
+    fn with_snapshots(fs: &SimFs) -> (Storage<SimFs>, [Committed; 2]) {
         let options = Options {
             dir: "data".into(),
             node_id: NodeId(1),
             segment_size_bytes: 8192,
             fsync: true,
         };
-        let (mut storage, _) = Storage::open(SimFs::new(), &options, 1).unwrap();
+        let (mut storage, _) = Storage::open(fs.clone(), &options, 1).unwrap();
         (1..=20).for_each(|index| storage.persist(&batch(index)).unwrap());
         let committed = [20, 10].map(|index| {
             let header = SnapshotHeader {
@@ -249,14 +167,58 @@ mod tests {
         (storage, committed)
     }
 
+    fn next_result(results: &mut async_mpsc::UnboundedReceiver<Done>) -> Option<Done> {
+        std::iter::from_fn(|| results.blocking_recv()).find(|done| !matches!(done, Done::FreeSpace(_)))
+    }
+
+    #[test]
+    fn a_batch_waits_for_space_and_later_writes_wait_behind_it() {
+        for freed_by_snapshot in [false, true] {
+            let fs = SimFs::new();
+            let (storage, [committed, _]) = with_snapshots(&fs);
+            fs.set_free_space_bytes(Some(1000));
+            let (disk, mut results) = Disk::start(storage, drop).unwrap();
+            disk.give(Job::Persist(batch(21)));
+            disk.give(Job::MarkRebuild);
+            for _ in 0..3 {
+                assert_eq!(results.blocking_recv(), Some(Done::FreeSpace(0)));
+            }
+            if freed_by_snapshot {
+                disk.give(Job::Adopt(committed, EntryId::default()));
+            } else {
+                fs.set_free_space_bytes(None);
+            }
+            let mut writes = std::iter::from_fn(|| next_result(&mut results))
+                .filter(|done| !matches!(done, Done::Adopted(_)));
+            assert!(matches!(writes.next(), Some(Done::Persisted { .. })));
+            assert_eq!(writes.next(), Some(Done::MarkedRebuild));
+            disk.stop();
+        }
+    }
+
+    #[test]
+    fn a_failed_sync_of_the_log_is_fatal() {
+        let fs = SimFs::new();
+        let (mut storage, _) = with_snapshots(&fs);
+        drop(storage.take_preparer());
+        // The first sync is the end mark's.
+        fs.sync_fails_at(2);
+        let (disk, mut results) = Disk::start(storage, drop).unwrap();
+        disk.give(Job::Persist(Batch {
+            entries: Vec::new(),
+            ..batch(21)
+        }));
+        assert!(matches!(next_result(&mut results), Some(Done::Failed(_))));
+    }
+
     #[test]
     fn each_snapshot_is_adopted_though_another_comes_while_the_head_is_dropped() {
-        let (mut storage, [newer, older]) = with_snapshots();
+        let (storage, [newer, older]) = with_snapshots(&SimFs::new());
         let (jobs, queue) = mpsc::channel();
         let (done, mut results) = async_mpsc::unbounded_channel();
         jobs.send(Job::Adopt(newer, newer.last)).unwrap();
         jobs.send(Job::Adopt(older, EntryId::default())).unwrap();
-        let thread = thread::spawn(move || work(&mut storage, &queue, &done, &|_| ()).unwrap());
+        let thread = thread::spawn(move || Worker::new(storage, done, drop).run(&queue).unwrap());
         let results = std::iter::from_fn(|| results.blocking_recv());
         let mut adopted = results.filter(|done| matches!(done, Done::Adopted(_)));
         assert_eq!(adopted.next(), Some(Done::Adopted(newer.last)));
@@ -267,14 +229,14 @@ mod tests {
 
     #[test]
     fn a_batch_does_not_wait_until_the_whole_head_is_dropped() {
-        let (mut storage, [committed, _]) = with_snapshots();
+        let (storage, [committed, _]) = with_snapshots(&SimFs::new());
         let last = committed.last;
         let (jobs, queue) = mpsc::channel();
         let (done, mut results) = async_mpsc::unbounded_channel();
         jobs.send(Job::Adopt(committed, last)).unwrap();
         jobs.send(Job::Persist(batch(21))).unwrap();
-        let thread = thread::spawn(move || work(&mut storage, &queue, &done, &|_| ()).unwrap());
-        let persisted = results.blocking_recv();
+        let thread = thread::spawn(move || Worker::new(storage, done, drop).run(&queue).unwrap());
+        let persisted = next_result(&mut results);
         assert!(matches!(persisted, Some(Done::Persisted { .. })), "{persisted:?}");
         while !matches!(results.blocking_recv().unwrap(), Done::Adopted(adopted) if adopted == last) {}
         drop(jobs);

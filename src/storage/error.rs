@@ -17,6 +17,9 @@ pub struct DiskError {
     pub error: io::Error,
 }
 
+/// The action of an error that left the data directory unchanged and goes away when space is freed.
+const ALLOCATE: &str = "allocate space for";
+
 impl DiskError {
     /// Whether the disk, or the share of it that this user may have, is full.
     pub fn is_full(&self) -> bool {
@@ -29,6 +32,16 @@ impl DiskError {
     /// Whether there is no such file.
     pub fn is_missing(&self) -> bool {
         self.error.kind() == io::ErrorKind::NotFound
+    }
+
+    /// Marks a full disk as retryable. Only for errors on a temporary file that the next attempt writes from scratch.
+    pub(super) fn retryable_if_full(self) -> DiskError {
+        let action = if self.is_full() { ALLOCATE } else { self.action };
+        DiskError { action, ..self }
+    }
+
+    pub(super) fn is_retryable(&self) -> bool {
+        self.action == ALLOCATE
     }
 
     /// For `map_err`: names what was tried, and with what.
@@ -110,7 +123,7 @@ pub enum OpenError {
          Where a majority runs without this node nothing is lost: raftline serve fetches everything from the others by \
          itself, and if it says this instead, start it with an empty data folder and give RAFT ADD with its id and \
          addresses to another node. Where none does, keep the folders of all nodes, and ask for help before changing \
-         any"
+         any. To recover a single node, restore a backup into an empty directory with raftline restore"
     )]
     Damage(Damage),
 }
@@ -145,7 +158,8 @@ impl Damage {
 }
 
 /// Why a batch is not durable. After [`PersistError::Disk`] and [`PersistError::Poisoned`] the process has
-/// to end: what the disk holds is known again only when it is read at the next start (trap 3.29).
+/// to end: what the disk holds is known again only when it is read at the next start. The exception is
+/// [`PersistError::is_retryable`].
 #[derive(Debug, thiserror::Error)]
 pub enum PersistError {
     /// A write or a sync failed just now. Some of the batch may be on disk.
@@ -159,4 +173,11 @@ pub enum PersistError {
     /// The batch breaks the order of the log, or a bound; nothing was written. A mistake of the caller.
     #[error("a batch that must not be written: {0}")]
     Refused(String),
+}
+
+impl PersistError {
+    /// Whether there was no space for a new file. The storage is intact, and the same call may be repeated.
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, PersistError::Disk(error) if error.is_retryable())
+    }
 }

@@ -21,10 +21,10 @@ use std::fmt::Write;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::LOCK_NAME;
 use super::error::{Damage, DiskError, OpenError};
 use super::format::{VERSION, VERSION_MIN};
 use super::fs::{File, FrozenFs, Fs, UNREADABLE};
+use super::{LOCK_NAME, ballast};
 use crate::raft::{HardState, NodeId, Term};
 
 const NAME: &str = "raftline.identity";
@@ -153,15 +153,22 @@ pub(super) fn read<F: Fs>(fs: &F, dir: &Path) -> Result<Option<(Identity, u32)>,
 pub(super) fn write<F: Fs>(fs: &F, dir: &Path, identity: &Identity) -> Result<(), DiskError> {
     let path = path(dir);
     let tmp = path.with_extension("tmp");
-    match fs.remove(&tmp) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(DiskError::with("remove", &tmp)(e)),
-        _ => {}
-    }
-    let mut file = fs.create(&tmp).map_err(DiskError::with("create", &tmp))?;
-    file.write_at(format(identity, VERSION).as_bytes(), 0)
-        .map_err(DiskError::with("write", &tmp))?;
+    let text = format(identity, VERSION);
+    let written = ballast::spend_on(fs, dir, || write_new(fs, &tmp, &text));
+    let mut file = written.map_err(DiskError::retryable_if_full)?;
     file.sync_data().map_err(DiskError::with("sync", &tmp))?;
     super::fs::durable_rename(fs, &tmp, &path).map_err(DiskError::with("rename into place", &tmp))
+}
+
+fn write_new<F: Fs>(fs: &F, path: &Path, text: &str) -> Result<F::File, DiskError> {
+    match fs.remove(path) {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(DiskError::with("remove", path)(e)),
+        _ => {}
+    }
+    let mut file = fs.create(path).map_err(DiskError::with("create", path))?;
+    file.write_at(text.as_bytes(), 0)
+        .map_err(DiskError::with("write", path))?;
+    Ok(file)
 }
 
 pub(super) fn format(identity: &Identity, version: u32) -> String {

@@ -17,11 +17,14 @@
 //!
 //! In the order of reading: `format` (bytes), `segment` (one file), `wal` (the sequence), `snapshot`,
 //! `recovery` (what a crash may leave, told apart from damage), `opening`, `set_aside`, `salvage`, `spares`,
-//! `terms`, `identity`, `backup`. `docs/disk-format.md` has the whole story.
+//! `end_mark`, `space`, `ballast`, `terms`, `identity`, `backup`.
+//! `docs/disk-format.md` has the whole story.
 
 pub mod fs;
 
 mod backup;
+mod ballast;
+mod end_mark;
 mod error;
 mod format;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -33,6 +36,7 @@ mod salvage;
 mod segment;
 mod set_aside;
 mod snapshot;
+mod space;
 mod spares;
 mod terms;
 mod wal;
@@ -42,7 +46,11 @@ mod crash_tests;
 #[cfg(test)]
 mod damage_tests;
 #[cfg(test)]
+mod end_mark_tests;
+#[cfg(test)]
 mod snapshot_tests;
+#[cfg(test)]
+mod space_tests;
 
 use std::io;
 use std::path::PathBuf;
@@ -118,6 +126,8 @@ pub struct Storage<F: Fs = RealFs> {
     known: Vec<EntryId>,
     /// Those.
     damaged: Vec<EntryId>,
+    /// The free space below which the node rejects writes.
+    reserve_bytes: u64,
     /// Why nothing more is accepted.
     poisoned: Option<String>,
     _lock: Arc<F::Lock>,
@@ -162,7 +172,7 @@ impl<F: Fs> Storage<F> {
     /// must have been committed.
     ///
     /// # Errors
-    /// See [`PersistError`]. After any error from the disk every later call fails.
+    /// See [`PersistError`]. After a disk error every later call fails, unless [`PersistError::is_retryable`].
     pub fn persist(&mut self, batch: &Batch) -> Result<(), PersistError> {
         self.refuse_if_poisoned()?;
         if let Some(last) = batch.install {
@@ -181,6 +191,19 @@ impl<F: Fs> Storage<F> {
         }
         let done = self.wal.append(batch);
         self.remember_failure(done)
+    }
+
+    /// Records the current end of the log, so that a later start reports a shorter log as corrupt. Call it periodically
+    /// and before a clean stop. The mark survives a process crash, and with `sync` a power failure. Does nothing
+    /// without [`Options::fsync`], since the log is then not known to be durable.
+    ///
+    /// # Errors
+    /// The mark could not be written. The log is unaffected and remains usable.
+    pub fn mark_end(&mut self, sync: bool) -> Result<(), DiskError> {
+        if !self.options.fsync || self.poisoned.is_some() {
+            return Ok(());
+        }
+        self.wal.mark_end(sync)
     }
 
     /// Notes durably that log and snapshots are to be set aside at the next start, and fetched from the others again
@@ -391,7 +414,9 @@ impl<F: Fs> Storage<F> {
     }
 
     fn failed(&mut self, error: PersistError) -> PersistError {
-        if let PersistError::Disk(error) = &error {
+        if let PersistError::Disk(error) = &error
+            && !error.is_retryable()
+        {
             self.poisoned = Some(error.to_string());
         }
         error

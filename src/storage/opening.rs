@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::backup;
+use super::end_mark::EndMark;
 use super::error::{Damage, DiskError, OpenError, PersistError};
 use super::format;
 use super::fs::{File, FrozenFs, Fs};
@@ -134,6 +135,9 @@ impl<'a, F: Fs> Folder<'a, F> {
     fn salvage(&self, identity: &Identity) -> Result<Salvaged, DiskError> {
         let mut salvaged = salvage::read(&self.fs, &self.place.dir, &self.snapshots_dir(), identity)?;
         salvaged.know(identity.known);
+        if let Some(mark) = EndMark::read(&self.fs, &self.place.dir, identity.incarnation)? {
+            salvaged.know(mark.hard_state);
+        }
         // The vote of that term may have been in what is damaged: it counts as given, to nobody else.
         salvaged.know(HardState {
             term: salvaged.known.term,
@@ -206,6 +210,7 @@ impl<'a, F: Fs> Folder<'a, F> {
             newest,
             known: found.known,
             damaged: found.damaged,
+            reserve_bytes: 0,
             poisoned: None,
             _lock: Arc::clone(lock),
         };
@@ -227,7 +232,7 @@ impl<'a, F: Fs> Folder<'a, F> {
         if identity.fsync_was_off {
             snapshot::sync_all(fs, snapshots_dir, names, fsync)?;
             // A power failure may have left in spares what was written to the segments that they had become.
-            set_aside::remove_useless(fs, &self.place.dir)?;
+            set_aside::remove_spares(fs, &self.place.dir)?;
         }
         Ok(())
     }

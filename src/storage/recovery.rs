@@ -6,6 +6,8 @@
 //! could drop what was acknowledged (trap 3.31, "Protocol-Aware Recovery", FAST '18). Whether the node then starts
 //! without its log, or not at all, is for `opening` to decide.
 //!
+//! A log that ends before its end mark is corrupt too, even if what remains looks like the result of a crash.
+//!
 //! The log's head may be gone, if a snapshot covers it: then the first segment's header says what the log
 //! was before it.
 
@@ -14,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Bytes, BytesMut};
 
+use super::end_mark::EndMark;
 use super::error::{Damage, DiskError, OpenError};
 use super::format::{self, Header, Record, SECTOR_BYTES, Sector};
 use super::fs::{File, Fs};
@@ -292,6 +295,7 @@ pub(super) fn recover<F: Fs>(
             check_header(&segment, &header, identity, replay, 1)?;
             check_interrupted(&before, &tail, &mut segment, left, replay.next_batch)?;
             check_covered(dir, replay, covered)?;
+            check_end(fs, dir, identity, &before, replay)?;
             replay.parts.push(Part::new(id, &header));
             return finish_interrupted(before, segment, begun, fsync);
         }
@@ -303,6 +307,7 @@ pub(super) fn recover<F: Fs>(
     match (previous, begun) {
         (Some((mut active, Tail::Open { torn, until })), Some(replay)) => {
             check_covered(dir, &replay, covered)?;
+            check_end(fs, dir, identity, &active, &replay)?;
             if torn.is_some() && !mutant::is(Mutant::TornBatchStays) {
                 neutralise(&mut active, until, fsync)?;
             }
@@ -318,6 +323,20 @@ pub(super) fn recover<F: Fs>(
         }
         _ => Err(no_segment(dir).into()),
     }
+}
+
+/// The log, which ends in `last`, must reach its end mark. Checked before anything is repaired.
+fn check_end<F: Fs>(
+    fs: &F,
+    dir: &Path,
+    identity: &Identity,
+    last: &Segment<F::File>,
+    replay: &Replay,
+) -> Result<(), OpenError> {
+    if let Some(mark) = EndMark::read(fs, dir, identity.incarnation)? {
+        mark.check(last, replay.next_batch, replay.end().last.index)?;
+    }
+    Ok(())
 }
 
 fn no_segment(dir: &Path) -> Damage {

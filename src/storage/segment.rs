@@ -4,6 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::end_mark;
 use super::error::{Damage, DiskError, OpenError};
 use super::format::{Header, HeaderError, PAGE_SECTORS, SECTOR_BYTES, VERSION};
 use super::fs::{File, Fs};
@@ -16,6 +17,8 @@ pub(super) enum Name {
     Segment(u32),
     /// A file ready to become one.
     Spare(u32),
+    /// The record of how far the log is durable.
+    EndMark,
     /// Unfinished; of no use after a crash.
     Temporary,
 }
@@ -27,6 +30,7 @@ impl Name {
         match kind {
             "log" => Some(Name::Segment(number?)),
             "spare" => Some(Name::Spare(number?)),
+            _ if name == end_mark::NAME => Some(Name::EndMark),
             "tmp" => Some(Name::Temporary),
             _ => None,
         }

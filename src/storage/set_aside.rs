@@ -7,6 +7,7 @@
 
 use std::path::{Path, PathBuf};
 
+use super::ballast;
 use super::error::DiskError;
 use super::fs::Fs;
 use super::identity::{self, Identity, LogState};
@@ -29,8 +30,10 @@ pub(super) fn begin<F: Fs>(
     known: HardState,
 ) -> Result<(), DiskError> {
     let (fs, aside) = (&folder.fs, dir(folder));
-    fs.create_dir_all(&aside)
-        .map_err(DiskError::with("create", &aside))?;
+    ballast::spend_on(fs, &folder.options.dir, || {
+        fs.create_dir_all(&aside)
+            .map_err(DiskError::with("create", &aside))
+    })?;
     remove(fs, &aside, is_data)?;
     identity.log = LogState::Leaving;
     identity.known = known;
@@ -80,12 +83,20 @@ pub(super) fn discard<F: Fs>(
     identity::write(&folder.fs, &folder.options.dir, identity)
 }
 
-/// Removes spares and unfinished files. Spares first of all: they hold what segments with larger numbers than those
-/// of a new log left in them.
+/// Removes what must not outlive a log: unfinished files, its end mark, and its spares, which hold sectors with larger
+/// segment numbers than those of a new log.
 pub(super) fn remove_useless<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError> {
     remove(fs, dir, |name| {
-        matches!(Name::parse(name), Some(Name::Spare(_) | Name::Temporary))
+        matches!(
+            Name::parse(name),
+            Some(Name::Spare(_) | Name::Temporary | Name::EndMark)
+        )
     })
+}
+
+/// Removes the spares of a log that stays.
+pub(super) fn remove_spares<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError> {
+    remove(fs, dir, |name| matches!(Name::parse(name), Some(Name::Spare(_))))
 }
 
 fn is_data(name: &str) -> bool {

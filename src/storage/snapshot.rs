@@ -21,8 +21,9 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::ballast;
 use super::error::{Damage, DiskError, OpenError};
-use super::fs::{File, Fs, RealFs};
+use super::fs::{File, Fs, RealFs, parent_of};
 use super::segment::{sync, sync_dir};
 use crate::raft::{EntryId, Index, SnapshotHeader, Term};
 use crate::wire::disk::{decode_snapshot_header, encode_snapshot_header};
@@ -54,6 +55,8 @@ pub struct Snapshots<F: Fs = RealFs> {
     fs: F,
     pub(super) dir: PathBuf,
     fsync: bool,
+    /// The free space that a snapshot must leave to the log; `None` outside a running node.
+    log_share_bytes: Option<u64>,
     /// The data folder, if it is in one, stays locked until nothing writes to it any more.
     _lock: Option<Arc<F::Lock>>,
 }
@@ -64,6 +67,7 @@ impl<F: Fs> Clone for Snapshots<F> {
             fs: self.fs.clone(),
             dir: self.dir.clone(),
             fsync: self.fsync,
+            log_share_bytes: self.log_share_bytes,
             _lock: self._lock.clone(),
         }
     }
@@ -75,7 +79,37 @@ impl<F: Fs> Snapshots<F> {
             fs,
             dir,
             fsync,
+            log_share_bytes: None,
             _lock: lock,
+        }
+    }
+
+    /// Makes snapshots fail rather than leave less than `bytes` free. One that fits into a single write is exempt.
+    pub(super) fn leave_free(&mut self, bytes: u64) {
+        self.log_share_bytes = Some(bytes);
+    }
+
+    /// Fails if writing `bytes` more would take space that is kept for the log.
+    fn check_space(&self, bytes: u64) -> io::Result<()> {
+        let Some(kept) = self.log_share_bytes else {
+            return Ok(());
+        };
+        if self
+            .fs
+            .free_space_bytes(&self.dir)
+            .is_ok_and(|free| free < kept + bytes)
+        {
+            let text = format!("No space left on device (the last {kept} bytes are reserved for the log)");
+            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+        }
+        Ok(())
+    }
+
+    /// Runs `write`, in a running node at the cost of the ballast if the disk is full.
+    fn with_ballast<T>(&self, mut write: impl FnMut() -> Result<T, DiskError>) -> Result<T, DiskError> {
+        match self.log_share_bytes {
+            Some(_) => ballast::spend_on(&self.fs, parent_of(&self.dir), write),
+            None => write(),
         }
     }
 
@@ -85,7 +119,7 @@ impl<F: Fs> Snapshots<F> {
     /// The operating system's. Nothing is left of the file then, nor has the log been harmed: the node may
     /// go on and try again later.
     pub fn begin(&self, header: &SnapshotHeader) -> Result<SnapshotWriter<F>, DiskError> {
-        let (file, path) = self.create(header.last)?;
+        let (file, path) = self.with_ballast(|| self.create(header.last))?;
         Ok(self.begin_in(file, path, header))
     }
 
@@ -191,6 +225,8 @@ impl<F: Fs> SnapshotWriter<F> {
         self.chunks += 1;
         self.raw_bytes += chunk.len() as u64;
         if self.buffer.len() >= WRITE_BYTES {
+            let space = self.snapshots.check_space(self.buffer.len() as u64);
+            space.map_err(DiskError::with("write", &self.path))?;
             self.flush()?;
         }
         Ok(())
@@ -246,8 +282,10 @@ impl<F: Fs> SnapshotWriter<F> {
     }
 
     fn flush(&mut self) -> Result<(), DiskError> {
-        let written = self.file.write_at(&self.buffer, self.written);
-        written.map_err(DiskError::with("write", &self.path))?;
+        self.snapshots.with_ballast(|| {
+            let written = self.file.write_at(&self.buffer, self.written);
+            written.map_err(DiskError::with("write", &self.path))
+        })?;
         let length = self.buffer.len() as u64;
         self.buffer.clear();
         self.written += length;

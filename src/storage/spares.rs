@@ -143,6 +143,8 @@ pub struct SparePreparer<F: Fs> {
     fs: F,
     dir: PathBuf,
     size_bytes: u64,
+    /// The free space that a new spare must leave.
+    reserve_bytes: u64,
     fsync: bool,
     pool: Arc<Pool>,
     /// The folder stays locked until nothing writes to it any more.
@@ -155,10 +157,16 @@ impl<F: Fs> SparePreparer<F> {
             fs,
             dir: place.dir.clone(),
             size_bytes: place.segment_size_bytes,
+            reserve_bytes: 0,
             fsync: place.fsync,
             pool,
             _lock: lock,
         }
+    }
+
+    /// Makes no spare that would leave less than `bytes` free.
+    pub(super) fn leave_free(&mut self, bytes: u64) {
+        self.reserve_bytes = bytes;
     }
 
     /// Makes spares whenever one is missing, until the storage is dropped. Blocks: for a thread of its own,
@@ -197,7 +205,8 @@ impl<F: Fs> SparePreparer<F> {
             return Ok(false);
         }
         // The last room is for the log itself, and for a snapshot that frees some.
-        if !has_room(&self.fs, &self.dir, self.size_bytes.saturating_mul(2)) {
+        let left_bytes = self.size_bytes.max(self.reserve_bytes);
+        if !has_room(&self.fs, &self.dir, self.size_bytes.saturating_add(left_bytes)) {
             let full = io::Error::from(io::ErrorKind::StorageFull);
             return Err(DiskError::with("make a spare segment in", &self.dir)(full));
         }
@@ -262,10 +271,10 @@ fn make<F: Fs>(
     let path = pool.reserve(dir);
     // Under a name that says it is unfinished: after a crash it is removed.
     let tmp = path.with_extension("tmp");
-    let made = write_zeroes(fs, &tmp, size_bytes, fsync, next_step, pool).and_then(|()| {
-        fs.rename(&tmp, &path).map_err(DiskError::with("rename", &tmp))?;
-        sync_dir(fs, dir, fsync)
-    });
+    let made = write_zeroes(fs, &tmp, size_bytes, fsync, next_step, pool)
+        .and_then(|()| fs.rename(&tmp, &path).map_err(DiskError::with("rename", &tmp)))
+        .map_err(DiskError::retryable_if_full)
+        .and_then(|()| sync_dir(fs, dir, fsync));
     if let Err(error) = made {
         // Gives the space back on a full disk. If that fails too, the next start removes it.
         for name in [&tmp, &path] {

@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 
+use super::ballast;
+use super::end_mark::{EndMark, MarkWriter};
 use super::error::{DiskError, PersistError};
 use super::format::{self, BATCH_MAX_BYTES, Header, SECTOR_BYTES};
-use super::fs::{File, Fs};
+use super::fs::{File, Fs, parent_of};
 use super::identity::Identity;
 use super::recovery::{End, Part, Replay, restart_parts, seal};
 use super::segment::{self, Name, Segment};
@@ -19,6 +21,10 @@ use crate::raft::{Batch, EntryId, HardState, Index};
 const FIRST_SEGMENT_MAX_BYTES: u64 = 4 * 1024 * 1024;
 /// Of a segment for which no spare is ready.
 const SHORT_BYTES: u64 = 1024 * 1024;
+/// The length of the first segment on a full disk.
+const FIRST_SEGMENT_MIN_BYTES: u64 = 128 * 1024;
+/// The upper bound of [`Place::headroom_sectors`].
+const HEADROOM_MAX_BYTES: u64 = 64 * 1024;
 
 /// What a segment needs to know of the folder it is in.
 #[derive(Clone, Debug)]
@@ -30,6 +36,14 @@ pub(super) struct Place {
     pub(super) fsync: bool,
 }
 
+impl Place {
+    /// The end of a segment is used only if the next one cannot be allocated. On a full disk it takes the votes and the
+    /// new leader's entry that reads depend on, and the deletes that free space.
+    fn headroom_sectors(&self) -> u32 {
+        segment::sectors_in((self.segment_size_bytes / 32).min(HEADROOM_MAX_BYTES))
+    }
+}
+
 /// The log, open for writing.
 pub(super) struct Wal<F: Fs> {
     fs: F,
@@ -39,6 +53,7 @@ pub(super) struct Wal<F: Fs> {
     /// The number of the next batch.
     next_batch: u64,
     end: End,
+    mark: MarkWriter<F>,
     terms: Terms,
     /// The segments, the active one last.
     parts: Vec<Part>,
@@ -53,12 +68,28 @@ pub(super) struct Wal<F: Fs> {
 
 /// Makes the first segment of a new log. A crash leaves none, or an empty one.
 pub(super) fn create<F: Fs>(fs: &F, place: &Place, identity: &Identity) -> Result<(), DiskError> {
-    let size_bytes = place.segment_size_bytes.min(FIRST_SEGMENT_MAX_BYTES);
     let pool = Pool::new(Vec::new(), 1);
-    let spare = spares::make_now(fs, &place.dir, size_bytes, place.fsync, &pool)?;
+    let sizes =
+        [FIRST_SEGMENT_MAX_BYTES, FIRST_SEGMENT_MIN_BYTES].map(|size| size.min(place.segment_size_bytes));
+    let (spare, size_bytes) =
+        ballast::spend_on(fs, parent_of(&place.dir), || allocate(fs, place, &pool, sizes))?;
     let header = header(size_bytes, identity, 1, End::default());
     Segment::begin(fs, &spare, &place.dir, 1, &header, place.fsync)?;
     Ok(())
+}
+
+/// Makes a file for a segment, of the preferred length or on a full disk of the minimal one. Returns it and its length.
+fn allocate<F: Fs>(
+    fs: &F,
+    place: &Place,
+    pool: &Pool,
+    [preferred, minimal]: [u64; 2],
+) -> Result<(PathBuf, u64), DiskError> {
+    let make = |size| spares::make_now(fs, &place.dir, size, place.fsync, pool).map(|path| (path, size));
+    match make(preferred) {
+        Err(error) if error.is_retryable() && minimal < preferred => make(minimal),
+        made => made,
+    }
 }
 
 /// Whether this is a first segment into which nothing was ever written.
@@ -99,6 +130,7 @@ impl<F: Fs> Wal<F> {
         pool: Arc<Pool>,
     ) -> Wal<F> {
         Wal {
+            mark: MarkWriter::new(&place.dir),
             fs,
             place,
             identity,
@@ -216,12 +248,47 @@ impl<F: Fs> Wal<F> {
         self.end.hard_state
     }
 
+    pub(super) fn active_id(&self) -> u32 {
+        self.active.id
+    }
+
+    /// The total length of the segments.
+    pub(super) fn size_bytes(&self) -> u64 {
+        self.parts.iter().map(|part| part.size_bytes).sum()
+    }
+
+    /// Writes the end mark. Every batch so far must be durable.
+    pub(super) fn mark_end(&mut self, sync: bool) -> Result<(), DiskError> {
+        let mark = EndMark {
+            incarnation: self.identity.incarnation,
+            next_batch: self.next_batch,
+            last_index: self.end.last.index,
+            hard_state: self.end.hard_state,
+        };
+        self.mark.write(&self.fs, &mark, sync)
+    }
+
+    /// Starts a new segment if the active one holds more than a short segment would, and no entry after `upto`. Returns
+    /// whether it did.
+    pub(super) fn retire_active(&mut self, upto: Index) -> Result<bool, DiskError> {
+        let is_covered = self.parts.iter().all(|part| part.max <= upto);
+        if !is_covered || segment::offset(self.active.next) <= SHORT_BYTES {
+            return Ok(false);
+        }
+        self.begin_segment(self.place.headroom_sectors())?;
+        Ok(true)
+    }
+
     /// Writes the encoded batch.
     fn write(&mut self) -> Result<(), DiskError> {
         let count = format::sectors_for(self.records.len());
         // A batch never spans segments, so that a torn one is looked for in one file only.
-        if !self.active.has_room(count) {
-            self.begin_segment(count)?;
+        let wanted = count.saturating_add(self.place.headroom_sectors());
+        if !self.active.has_room(wanted) {
+            match self.begin_segment(wanted) {
+                Err(error) if error.is_retryable() && self.active.has_room(count) => {}
+                begun => begun?,
+            }
         }
         self.sectors.clear();
         format::write_sectors(
@@ -282,11 +349,12 @@ impl<F: Fs> Wal<F> {
     /// A file for the next segment, now, and its length. All writes wait for it, so it is short, unless the batch needs
     /// more: that does until a spare is ready, or on a full disk until a snapshot has freed the log before it.
     fn make_spare(&self, needed_bytes: u64) -> Result<(PathBuf, u64), DiskError> {
-        let Place { dir, fsync, .. } = &self.place;
         let short_bytes = SHORT_BYTES.min(self.place.segment_size_bytes);
-        let size_bytes = needed_bytes.max(short_bytes).next_multiple_of(4096);
-        let path = spares::make_now(&self.fs, dir, size_bytes, *fsync, &self.pool)?;
-        Ok((path, size_bytes))
+        // Twice the headroom, or every further batch would start a segment of its own.
+        let minimal_bytes = needed_bytes + segment::offset(self.place.headroom_sectors());
+        let sizes = [needed_bytes.max(short_bytes), minimal_bytes]
+            .map(|size| size.max(format::SEGMENT_MIN_BYTES).next_multiple_of(4096));
+        allocate(&self.fs, &self.place, &self.pool, sizes)
     }
 
     /// One giant batch must not hold its room for ever.

@@ -553,6 +553,7 @@ impl Disk {
     fn work(&mut self, job: Job, now: u64, rng: &mut Rng, done: &mut Vec<Done>) -> Option<Job> {
         let result = match job {
             Job::Persist(batch) => self.persist(&batch).inspect(|_| {
+                self.maybe_mark_end(rng);
                 done.push(Done::Persisted);
                 done.extend(self.free_space_bytes().map(Done::FreeSpace));
             }),
@@ -616,6 +617,14 @@ impl Disk {
             self.may_have(batch);
         }
         result.map_err(|error| error.to_string())
+    }
+
+    /// Writes the end mark now and then. As in production, the node carries on if that fails.
+    fn maybe_mark_end(&mut self, rng: &mut Rng) {
+        if rng.one_in(4) {
+            let storage = &mut self.running.as_mut().expect("a process").storage;
+            let _ = storage.mark_end(rng.one_in(2));
+        }
     }
 
     /// A folder that was put back may hold again what it had held.

@@ -1,0 +1,248 @@
+//! The disk thread's loop. Writes complete in order. One that finds the disk full waits and is retried, while the jobs
+//! that measure or free space overtake it.
+
+use std::collections::VecDeque;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use tokio::sync::mpsc::UnboundedSender;
+
+use super::mark_schedule::MarkSchedule;
+use super::{Done, Job, Stamp, persist_batch};
+use crate::raft::{Batch, EntryId};
+use crate::storage::fs::Fs;
+use crate::storage::{PersistError, Storage, Superfluous};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A job that needs disk space.
+enum Write {
+    Batch(Batch),
+    ClusterId([u8; 16]),
+    MarkRebuild,
+    ClearRecovering,
+}
+
+/// An adopted snapshot, and the entry up to which the log is being dropped for it.
+#[derive(Clone, Copy)]
+struct Dropping {
+    snapshot: EntryId,
+    upto: EntryId,
+}
+
+pub(super) struct Worker<F: Fs, R> {
+    storage: Storage<F>,
+    done: UnboundedSender<Done>,
+    /// Removes files on another thread.
+    remove: R,
+    /// At most one batch and a few changes to the identity.
+    writes: VecDeque<Write>,
+    /// Set while the first of `writes` is waiting for space.
+    retry_at: Option<Instant>,
+    /// At most two: a snapshot of this node's own state, and one from a leader that the log overtook.
+    dropping: VecDeque<Dropping>,
+    mark: MarkSchedule,
+    /// The data directory was removed.
+    is_gone: bool,
+}
+
+impl<F: Fs, R: Fn(Superfluous<F>)> Worker<F, R> {
+    pub(super) fn new(storage: Storage<F>, done: UnboundedSender<Done>, remove: R) -> Self {
+        Worker {
+            storage,
+            done,
+            remove,
+            writes: VecDeque::new(),
+            retry_at: None,
+            dropping: VecDeque::new(),
+            mark: MarkSchedule::default(),
+            is_gone: false,
+        }
+    }
+
+    /// Works until the queue is closed. A write still waiting for space then was never acknowledged, and is dropped.
+    pub(super) fn run(mut self, queue: &Receiver<Job>) -> Result<(), PersistError> {
+        self.mark.flush(&mut self.storage);
+        loop {
+            match self.next_job(queue) {
+                Ok(job) => self.accept(job)?,
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
+            self.write_pending()?;
+            self.drop_one_segment()?;
+            if self.mark.write_if_due(&mut self.storage) {
+                self.report_free_space();
+            }
+        }
+        self.mark.flush(&mut self.storage);
+        Ok(())
+    }
+
+    fn next_job(&self, queue: &Receiver<Job>) -> Result<Job, RecvTimeoutError> {
+        match self.mark.deadline().into_iter().chain(self.retry_at).min() {
+            _ if !self.dropping.is_empty() => queue.recv_timeout(Duration::ZERO),
+            Some(deadline) => queue.recv_timeout(deadline.saturating_duration_since(Instant::now())),
+            None => Ok(queue.recv()?),
+        }
+    }
+
+    fn accept(&mut self, job: Job) -> Result<(), PersistError> {
+        match job {
+            Job::Persist(batch) => self.writes.push_back(Write::Batch(batch)),
+            Job::SetClusterId(id) => self.writes.push_back(Write::ClusterId(id)),
+            Job::MarkRebuild => self.writes.push_back(Write::MarkRebuild),
+            Job::ClearRecovering => self.writes.push_back(Write::ClearRecovering),
+            Job::Adopt(committed, upto) => {
+                self.storage.adopt_snapshot(committed);
+                let snapshot = committed.last;
+                let upto = if self.storage.is_space_tight() {
+                    snapshot
+                } else {
+                    upto
+                };
+                self.dropping.push_back(Dropping { snapshot, upto });
+            }
+            Job::ReleaseSpares => {
+                let spares = self.storage.release_spares();
+                self.reclaim(spares)?;
+            }
+            Job::MeasureFreeSpace => {
+                self.restore_ballast();
+                self.report_free_space();
+            }
+        }
+        Ok(())
+    }
+
+    fn write_pending(&mut self) -> Result<(), PersistError> {
+        while self.retry_at.is_none_or(|at| at <= Instant::now())
+            && let Some(mut write) = self.writes.pop_front()
+        {
+            match self.write(&mut write) {
+                Ok(()) if self.retry_at.is_some() => {
+                    tracing::info!("disk space is available again; the pending write has completed");
+                    self.retry_at = None;
+                    self.report_free_space();
+                }
+                Err(error) if error.is_retryable() => {
+                    if self.retry_at.replace(Instant::now() + RETRY_INTERVAL).is_none() {
+                        tracing::error!(%error, "the disk is full; a write is waiting until space is freed");
+                    }
+                    self.writes.push_front(write);
+                    let spares = self.storage.release_spares();
+                    return self.reclaim(spares);
+                }
+                written => written?,
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, write: &mut Write) -> Result<(), PersistError> {
+        match write {
+            // It could never be read back, so it must not be reported as durable.
+            Write::Batch(_) if self.is_gone => Ok(()),
+            Write::Batch(batch) => self.persist(batch),
+            Write::ClusterId(id) => self.storage.set_cluster_id(*id),
+            Write::MarkRebuild => self
+                .storage
+                .mark_recovering()
+                .map(|()| self.report(Done::MarkedRebuild)),
+            Write::ClearRecovering => self.storage.clear_recovering(),
+        }
+    }
+
+    fn persist(&mut self, batch: &mut Batch) -> Result<(), PersistError> {
+        let (began, segment) = (Stamp::now(), self.storage.active_segment());
+        if batch.install.is_some() {
+            // A step of its own: it frees space for the entries, and must not be repeated if they have to wait.
+            let install = Batch {
+                install: batch.install,
+                ..Batch::default()
+            };
+            if let Some(obsolete) = persist_batch(&mut self.storage, &install)? {
+                self.reclaim(obsolete)?;
+            }
+            batch.install = None;
+        }
+        self.storage.persist(batch)?;
+        let ended = Stamp::now();
+        // Before the node admits the next batch: a new segment takes space, and so may others while the log is idle.
+        if segment != self.storage.active_segment() || self.mark.deadline().is_none() {
+            self.report_free_space();
+        }
+        if !self.is_gone {
+            self.report(Done::Persisted { began, ended });
+        }
+        self.mark.on_append();
+        Ok(())
+    }
+
+    /// One segment per iteration, so that no batch has to wait for all of them.
+    fn drop_one_segment(&mut self) -> Result<(), PersistError> {
+        if let Some(Dropping { snapshot, upto }) = self.dropping.front().copied()
+            && !self.storage.drop_segment(upto)?
+        {
+            // In this order: the next snapshot may have the name of one that is being removed.
+            let obsolete = self.storage.drop_head(upto)?;
+            self.reclaim(obsolete)?;
+            self.report(Done::Adopted(snapshot));
+            self.dropping.pop_front();
+        }
+        Ok(())
+    }
+
+    /// Removes these files and, if space is tight, all redundant ones. Then reports the free space.
+    fn reclaim(&mut self, obsolete: Superfluous<F>) -> Result<(), PersistError> {
+        let is_urgent = self.retry_at.is_some() || self.storage.is_in_reserve();
+        let is_tight = is_urgent || self.storage.is_space_tight();
+        self.discard(obsolete, is_urgent);
+        if is_tight {
+            let redundant = self.storage.release_redundant()?;
+            self.discard(redundant, is_urgent);
+        }
+        if is_urgent && self.storage.retire_covered_segment()? {
+            let redundant = self.storage.release_redundant()?;
+            self.discard(redundant, is_urgent);
+        }
+        self.restore_ballast();
+        self.report_free_space();
+        Ok(())
+    }
+
+    /// Removing a large file would delay the next batch, so this thread only does it when writes depend on the space.
+    fn discard(&self, files: Superfluous<F>, is_urgent: bool) {
+        if !is_urgent {
+            (self.remove)(files);
+        } else if let Err(error) = files.remove() {
+            tracing::warn!(%error, "failed to remove obsolete file");
+        }
+    }
+
+    fn restore_ballast(&self) {
+        if self.retry_at.is_none()
+            && let Err(error) = self.storage.ensure_ballast()
+        {
+            tracing::debug!(%error, "failed to create the ballast file");
+        }
+    }
+
+    fn report_free_space(&mut self) {
+        match self.storage.free_space_bytes() {
+            // A quota, or a lack of inodes, does not show in the measurement.
+            Ok(_) if self.retry_at.is_some() => self.report(Done::FreeSpace(0)),
+            Ok(bytes) => self.report(Done::FreeSpace(bytes)),
+            Err(error) if error.is_missing() => {
+                self.is_gone = true;
+                self.report(Done::FolderGone);
+            }
+            Err(error) => tracing::warn!(%error, "free space on the disk is not known"),
+        }
+    }
+
+    fn report(&self, done: Done) {
+        // The driver stops listening only when the node shuts down.
+        let _ = self.done.send(done);
+    }
+}
