@@ -1,5 +1,6 @@
 //! Taking connections in.
 
+use std::io::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +25,10 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// How long a client that is refused may take to hear why.
 const REFUSE_MAX: Duration = Duration::from_millis(100);
 
-/// How many clients may be hearing it at a time: each has a file open, and some must be left for the log. One more is
-/// closed without a word.
+/// The default for how many rejected connections may stay open for that long.
 const REFUSED_MAX: usize = 64;
+
+const TOO_MANY_CLIENTS: &str = "max number of clients reached";
 
 /// After how much silence the kernel asks whether a client is still there; Redis's 300 s would keep the
 /// place of a dead one for long.
@@ -39,6 +41,16 @@ const UNSENT_MAX_BYTES: u32 = 256 << 10;
 /// Serves every client that connects, until `shutdown`; then answers what is under way and returns when the
 /// last connection is closed.
 pub async fn serve(listener: TcpListener, service: Arc<Service>, shutdown: CancellationToken) {
+    serve_bounded(listener, service, REFUSED_MAX, shutdown).await;
+}
+
+/// Like [`serve`], with at most `max_connections + rejected_max + 1` connections open, TLS handshakes included.
+pub(crate) async fn serve_bounded(
+    listener: TcpListener,
+    service: Arc<Service>,
+    rejected_max: usize,
+    shutdown: CancellationToken,
+) {
     let acceptor = Acceptor::new(listener, service.options().max_connections);
     let (connections, refused) = (TaskTracker::new(), TaskTracker::new());
     let mut threads = Threads::start(service.options().threads);
@@ -51,9 +63,14 @@ pub async fn serve(listener: TcpListener, service: Arc<Service>, shutdown: Cance
         let slot = slot.filter(|_| acceptor.open() <= service.settings.max_connections());
         let Some(slot) = slot else {
             service.counters().on_rejected();
-            if service.options().tls.is_none() && refused.len() < REFUSED_MAX {
-                let refusal = refuse(stream, "max number of clients reached");
-                connections.spawn(refused.track_future(refusal));
+            if service.options().tls.is_some() {
+                continue;
+            }
+            if refused.len() < rejected_max {
+                connections.spawn(refused.track_future(refuse(stream, TOO_MANY_CLIENTS)));
+            } else if let Ok(mut stream) = stream.into_std() {
+                // Does not block. A client that has already sent a request may see a reset instead.
+                let _ = stream.write(format!("-ERR {TOO_MANY_CLIENTS}\r\n").as_bytes());
             }
             continue;
         };
@@ -185,7 +202,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn of_many_that_are_refused_at_once_some_are_told_so() {
+    async fn every_client_of_a_rejected_burst_gets_the_error() {
         let (fake, listener, address) = service(0).await;
         // All of them wait to be accepted before the first one is.
         let mut clients = Vec::new();
@@ -197,6 +214,6 @@ mod tests {
         for client in &mut clients {
             told += usize::from(!line(client).await.is_empty());
         }
-        assert_eq!(told, REFUSED_MAX);
+        assert_eq!(told, clients.len());
     }
 }

@@ -73,6 +73,7 @@ use crate::net::Tls;
 use crate::node::{Node, ReadMode};
 
 pub use accept::serve;
+pub(crate) use accept::serve_bounded;
 pub use auth::{PasswordHash, User};
 pub use connection::{Ends, serve_connection};
 pub use counters::Counters;

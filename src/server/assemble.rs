@@ -54,6 +54,9 @@ const INFLIGHT_MAX_BYTES: usize = 8 * 1024 * 1024;
 const GATHER_BYTES: usize = 64 * 1024;
 /// Committed entries applied in one turn of the driver, in bytes: about a millisecond's work.
 const APPLY_MAX_BYTES: usize = 256 * 1024;
+/// A lower `storage.min_free_space` counts as this. Without a reserve, the deletes that could free a full disk would
+/// queue behind a write that is waiting for space.
+const RESERVE_MIN_BYTES: u64 = 2 * 1024 * 1024;
 
 /// Makes the parts and connects them. The listeners are bound; nothing has been accepted yet. Everything that is
 /// spawned here ends when `parts.stop` is cancelled.
@@ -65,15 +68,24 @@ pub(super) fn assemble(parts: Parts) -> Running {
         stop,
         watchdog,
         tls,
+        budget,
     } = parts;
     let (node, queue) = Node::channel(SUBMISSIONS_MAX);
-    let service = service(&node, &config, &client, tls.client);
+    let service = service(&node, &config, &client, budget.clients, tls.client);
     let transport = Arc::new(OnceLock::new());
     let metrics = metrics(&node, &service, &transport);
 
     let (stop_clients, stop_node) = (CancellationToken::new(), CancellationToken::new());
-    let clients = tokio::spawn(client::serve(client, Arc::clone(&service), stop_clients.clone()));
-    let started = move |made| drop(transport.set(made));
+    let clients = tokio::spawn(client::serve_bounded(
+        client,
+        Arc::clone(&service),
+        budget.rejected,
+        stop_clients.clone(),
+    ));
+    let started = move |made: Arc<Transport>| {
+        made.limit_descriptors(budget.peers);
+        drop(transport.set(made));
+    };
     // A task of its own: the future that the runtime blocks on costs a write to an eventfd and a round of epoll each
     // time it is woken, even by its own thread.
     let run = tokio::spawn(node::run(
@@ -128,10 +140,16 @@ async fn until_ended(
 }
 
 /// What answers on the client port, for as many clients as the system lets it.
-fn service(node: &Node, config: &Config, client: &TcpListener, tls: Option<Tls>) -> Arc<Service> {
+fn service(
+    node: &Node,
+    config: &Config,
+    client: &TcpListener,
+    max_connections: usize,
+    tls: Option<Tls>,
+) -> Arc<Service> {
     let tcp_port = client.local_addr().map_or(0, |address| address.port());
     let options = client::Options {
-        max_connections: files::make_room(config.limits.max_connections),
+        max_connections,
         tls,
         ..client_options(config, tcp_port)
     };
@@ -191,7 +209,7 @@ fn node_options(config: &Config, mut watchdog: Watchdog, tls: Option<Tls>) -> no
             snapshot_timeout_ms: SNAPSHOT_TIMEOUT_MS.max(to_ms(config.limits.request_timeout)),
             max_pending: config.limits.max_pending,
             max_memory_bytes: config.limits.max_memory.unwrap_or(0),
-            min_free_space_bytes: config.storage.min_free_space,
+            min_free_space_bytes: config.storage.min_free_space.max(RESERVE_MIN_BYTES),
             fsync: config.storage.fsync,
             snapshot_log_bytes: config.storage.snapshot_log_bytes,
             apply_written_bytes: node::APPLY_WRITTEN_BYTES,

@@ -27,6 +27,7 @@ use crate::node::{Node, NodeError};
 use crate::systemd::{Systemd, Watchdog};
 
 use self::assemble::assemble;
+use self::files::Budget;
 use self::signals::{Asked, Signals};
 
 /// The longest graceful stop; with what comes before and after it, a stop takes less than 5 s.
@@ -35,7 +36,7 @@ const STOP_MAX: Duration = Duration::from_millis(4500);
 /// Why a server ended, other than by being asked to.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// The runtime or the signal handlers could not be made.
+    /// The runtime or the signal handlers could not be made, or the open file limit is too low.
     #[error("cannot start: {0}")]
     Start(io::Error),
     /// A listener could not be made.
@@ -70,6 +71,7 @@ struct Parts {
     /// To be pinged by the driver.
     watchdog: Watchdog,
     tls: Ports,
+    budget: Budget,
 }
 
 /// What the two ports go by that may speak TLS.
@@ -137,6 +139,7 @@ async fn serve(config_file: &Path, config: Config, logging: &Logging) -> Result<
     for warning in config.warnings() {
         tracing::warn!("{warning}");
     }
+    let budget = Budget::acquire(&config).map_err(ServerError::Start)?;
     let tls = Ports::load(&config.tls)?;
     let config = Arc::new(config);
     let started_with = Arc::clone(&config);
@@ -151,12 +154,13 @@ async fn serve(config_file: &Path, config: Config, logging: &Logging) -> Result<
         stop: stop.clone(),
         watchdog: Watchdog::from_environment(),
         tls: tls.clone(),
+        budget,
     };
     let running = assemble(parts);
     let announcer = Arc::clone(&systemd);
     let (node, service) = (running.node.clone(), Arc::clone(&running.service));
     tokio::spawn(async move { announcer.announce(&node).await });
-    let mut ended = start_admin(running, admin, stop.clone());
+    let mut ended = start_admin(running, admin, budget.admin, stop.clone());
     let reason = loop {
         tokio::select! {
             ended = ended.as_mut() => return ended,
@@ -202,6 +206,7 @@ async fn stopped(
 fn start_admin(
     running: Running,
     listener: Option<TcpListener>,
+    connections_max: usize,
     stop: CancellationToken,
 ) -> Pin<Box<dyn Future<Output = Result<(), ServerError>>>> {
     let Running {
@@ -212,7 +217,10 @@ fn start_admin(
             listener,
             node,
             metrics,
-            admin::Options::default(),
+            admin::Options {
+                connections_max,
+                ..admin::Options::default()
+            },
             stop,
         ))
     });

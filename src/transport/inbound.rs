@@ -1,10 +1,8 @@
 //! Those who dial us: accept, shake hands, keep the newest connection of each node.
 //!
-//! Whoever can reach the port can open connections, so each kind has its bound: [`HANDSHAKES_MAX`] in their
-//! handshake, of which the oldest makes place for a new one (an honest node is through in a moment, and
-//! one that dawdles cannot keep it out); one for each member; [`STRANGERS_MAX`] for nodes that are not
-//! members as far as we know, because a node that joins is dialed by a leader of whom it has never heard;
-//! [`CONNECTIONS_MAX`] in all.
+//! Anyone who can reach the port can open connections, so each kind has a bound (see `limits`). The oldest handshake
+//! makes way for a new one, so that slow callers cannot keep a member out. Each member has one connection. Some
+//! non-members are admitted too, because a joining node is dialed by a leader that it has never heard of.
 //!
 //! Missing: without TLS a stranger that knows the cluster's name can speak as any member.
 
@@ -25,18 +23,10 @@ use super::handshake::{self, HandshakeError, PeerInfo};
 use super::members::Refusal;
 use crate::net::{Accepted, Acceptor, Stream};
 
-/// How many connections may be open that were dialed by others.
-const CONNECTIONS_MAX: usize = 256;
-
-/// How many of them may be in their handshake.
-const HANDSHAKES_MAX: usize = 64;
-
-/// How many of them may come from nodes that are not members.
-pub(super) const STRANGERS_MAX: usize = 64;
-
 /// Accepts until shutdown.
 pub(super) async fn accept(shared: Arc<Shared>, listener: TcpListener) {
-    let acceptor = Acceptor::new(listener, CONNECTIONS_MAX);
+    // The acceptor only counts: the limit changes with the membership.
+    let acceptor = Acceptor::new(listener, usize::MAX);
     let drain = shared.drain.clone();
     loop {
         let accepted = tokio::select! {
@@ -44,11 +34,12 @@ pub(super) async fn accept(shared: Arc<Shared>, listener: TcpListener) {
             () = drain.cancelled() => return,
             accepted = acceptor.accept() => accepted,
         };
-        if accepted.slot.is_none() {
+        let limits = shared.state().inbound_limits();
+        if acceptor.open() > limits.connections {
             shared.on_refused(accepted.from, "too many connections");
             continue;
         }
-        let hurry = shared.state().begin_handshake(HANDSHAKES_MAX);
+        let hurry = shared.state().begin_handshake(limits.handshakes);
         shared.tasks.spawn(serve(Arc::clone(&shared), accepted, hurry));
     }
 }

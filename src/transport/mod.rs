@@ -34,6 +34,7 @@ mod event;
 pub mod fuzzing;
 mod handshake;
 mod inbound;
+mod limits;
 mod members;
 mod outbox;
 mod parts;
@@ -56,7 +57,7 @@ use self::connection::{End, Link};
 use self::event::EventSender;
 pub use self::event::{CallError, CallId, Event, EventReceiver, Notice};
 use self::handshake::{Identity, cluster_ids_differ};
-use self::inbound::STRANGERS_MAX;
+use self::limits::InboundLimits;
 pub use self::members::{Claim, Members, Refusal};
 use self::peer::{Dialer, Member};
 use crate::base::counter::Counter;
@@ -247,6 +248,8 @@ struct State {
     inbound: BTreeMap<NodeId, Arc<Link>>,
     /// Those being shaken hands with, oldest first; cancelled when they are through, or must make place.
     handshakes: VecDeque<CancellationToken>,
+    /// The file descriptor budget, if there is one.
+    descriptors_max: Option<usize>,
 }
 
 impl Transport {
@@ -263,6 +266,7 @@ impl Transport {
         let (events, receiver) = event::queue(options.events_max_bytes);
         let kill = CancellationToken::new();
         let state = State {
+            descriptors_max: None,
             cluster_id: options.cluster_id,
             required_level: 1,
             membership: Arc::default(),
@@ -294,6 +298,11 @@ impl Transport {
         };
         transport.set_members(members);
         (transport, receiver)
+    }
+
+    /// Accepts only as many connections as keep the transport within this number of file descriptors.
+    pub(crate) fn limit_descriptors(&self, max: usize) {
+        self.shared.state().descriptors_max = Some(max);
     }
 
     /// Dials these from now on, and no others; and handshakes are held against them. A connection to a node that is
@@ -549,6 +558,10 @@ impl Shared {
 }
 
 impl State {
+    fn inbound_limits(&self) -> InboundLimits {
+        InboundLimits::new(self.descriptors_max.unwrap_or(usize::MAX), self.members.len())
+    }
+
     /// Every connection that is through its handshake, in both directions.
     fn links(&self) -> Vec<Arc<Link>> {
         let inbound = self.inbound.values().cloned();
@@ -589,7 +602,10 @@ impl State {
             .keys()
             .filter(|id| !self.members.contains_key(id))
             .count();
-        if member.is_none() && strangers >= STRANGERS_MAX && !self.inbound.contains_key(&peer) {
+        if member.is_none()
+            && strangers >= self.inbound_limits().strangers
+            && !self.inbound.contains_key(&peer)
+        {
             return false;
         }
         if let Some(member) = member {

@@ -41,14 +41,36 @@ pub fn let_pass(time: Duration) {
     thread::sleep(time);
 }
 
+/// Reports that the current test is skipped, or fails it if the environment variable `required_by` is set.
+pub fn skip(required_by: &str, reason: &str) {
+    assert!(
+        std::env::var_os(required_by).is_none(),
+        "{required_by} is set, but: {reason}"
+    );
+    // Unlike eprintln!, this is not captured by the test runner.
+    let _ = writeln!(
+        std::io::stderr(),
+        "SKIPPED {}: {reason}",
+        thread::current().name().unwrap_or("test")
+    );
+}
+
 /// What a cluster should be like; `start` makes it.
 #[derive(Clone)]
 pub struct Builder {
     nodes: u64,
     proxied: bool,
     alone: bool,
-    files: Option<u64>,
+    files: Option<FileLimit>,
+    program: PathBuf,
     settings: BTreeMap<&'static str, Vec<String>>,
+}
+
+/// A limit on open files. A node can raise a soft one.
+#[derive(Clone, Copy)]
+enum FileLimit {
+    Soft(u64),
+    Hard(u64),
 }
 
 /// A running cluster; its processes end with this value.
@@ -66,6 +88,7 @@ struct Node {
     client: SocketAddr,
     peer: SocketAddr,
     admin: SocketAddr,
+    program: PathBuf,
     config: PathBuf,
     log: PathBuf,
     process: Option<Child>,
@@ -114,7 +137,13 @@ impl Builder {
 
     /// The soft limit of open files that the nodes start with, as a shell has one.
     pub fn soft_file_limit(mut self, files: u64) -> Builder {
-        self.files = Some(files);
+        self.files = Some(FileLimit::Soft(files));
+        self
+    }
+
+    /// Starts the first nodes from another binary.
+    pub fn program(mut self, program: &Path) -> Builder {
+        self.program = program.into();
         self
     }
 
@@ -143,6 +172,7 @@ impl Builder {
         }
         for node in &mut nodes {
             fs::write(&node.config, self.config(node, &members)).unwrap();
+            node.program.clone_from(&self.program);
             node.spawn(self.files);
         }
         let cluster = Cluster {
@@ -200,6 +230,7 @@ impl Cluster {
             proxied: false,
             alone: false,
             files: None,
+            program: crate::raftline(),
             settings: BTreeMap::new(),
         }
     }
@@ -237,6 +268,11 @@ impl Cluster {
     /// Where node `id` listens for other nodes, behind any proxy.
     pub fn peer_address(&self, id: u64) -> SocketAddr {
         self.node(id).peer
+    }
+
+    /// The admin port of node `id`.
+    pub fn admin_address(&self, id: u64) -> SocketAddr {
+        self.node(id).admin
     }
 
     /// The proxy of a proxied cluster.
@@ -326,6 +362,14 @@ impl Cluster {
         (statuses.iter().filter(follows).count() >= self.majority()).then_some(leader.node)
     }
 
+    /// Transfers leadership to node `id`.
+    pub fn make_leader(&self, id: u64) {
+        wait_until("a leadership transfer", SOON, || match self.leader() {
+            leader if leader == id => Ok(()),
+            leader => Err(self.call(leader, &format!("RAFT TRANSFER {id}"))),
+        });
+    }
+
     /// A node that does not lead at the moment.
     pub fn follower(&self) -> u64 {
         let leader = self.leader();
@@ -398,6 +442,17 @@ impl Cluster {
     pub fn restart(&mut self, id: u64) {
         let files = self.builder.files;
         self.node_mut(id).spawn(files);
+    }
+
+    /// Starts a node that has ended from another binary, which later restarts use too.
+    pub fn restart_as(&mut self, id: u64, program: &Path) {
+        self.node_mut(id).program = program.into();
+        self.restart(id);
+    }
+
+    /// Starts a node that has ended with a hard limit on open files.
+    pub fn restart_with_file_limit(&mut self, id: u64, files: u64) {
+        self.node_mut(id).spawn(Some(FileLimit::Hard(files)));
     }
 
     /// Changes the configuration of node `id`, which its next start reads.
@@ -547,6 +602,7 @@ impl Node {
             client: host.address(id * 4 + 1),
             peer: host.address(id * 4 + 2),
             admin: host.address(id * 4 + 3),
+            program: crate::raftline(),
             config: folder.join(format!("node{id}.toml")),
             log: folder.join(format!("node{id}.log")),
             process: None,
@@ -568,7 +624,7 @@ impl Node {
         }
     }
 
-    fn spawn(&mut self, files: Option<u64>) {
+    fn spawn(&mut self, files: Option<FileLimit>) {
         assert!(self.process.is_none(), "node {} runs already", self.id);
         let log: File = OpenOptions::new()
             .create(true)
@@ -576,8 +632,8 @@ impl Node {
             .open(&self.log)
             .unwrap();
         let mut command = match files {
-            None => Command::new(crate::raftline()),
-            Some(files) => limited(crate::raftline(), files),
+            None => Command::new(&self.program),
+            Some(files) => limited(&self.program, files),
         };
         command
             .arg("serve")
@@ -597,11 +653,15 @@ impl Node {
     }
 }
 
-/// A program with a soft limit of open files, which only a shell can set for it.
-fn limited(program: PathBuf, files: u64) -> Command {
+/// A program with a limit of open files, which only a shell can set for it.
+fn limited(program: &Path, limit: FileLimit) -> Command {
+    let options = match limit {
+        FileLimit::Soft(files) => format!("-S -n {files}"),
+        FileLimit::Hard(files) => format!("-n {files}"),
+    };
     let mut shell = Command::new("sh");
     shell
-        .args(["-c", &format!("ulimit -S -n {files}; exec \"$0\" \"$@\"")])
+        .args(["-c", &format!("ulimit {options}; exec \"$0\" \"$@\"")])
         .arg(program);
     shell
 }
