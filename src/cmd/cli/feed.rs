@@ -79,6 +79,7 @@ pub(super) async fn run(caller: &mut Caller, words: &[Bytes], style: Style, out:
                         .any(|code| text.starts_with(code)) =>
                 {
                     caller.abandon();
+                    position.note_end(&text);
                     break io::Error::other(String::from_utf8_lossy(&text).into_owned());
                 }
                 Err(Reply::Error(text)) => return Ended::Refused(Reply::Error(text)),
@@ -173,6 +174,15 @@ impl Position {
         self.shown = Some((event.revision, place));
         self.again
             .is_none_or(|(revision, count)| event.revision != revision || place > count)
+    }
+
+    /// Takes the resume revision from the error that ended the feed, which may come before any event or mark.
+    fn note_end(&mut self, error: &[u8]) {
+        let error = String::from_utf8_lossy(error);
+        let revision = error
+            .rsplit_once(", FROM ")
+            .and_then(|(_, number)| number.parse().ok());
+        self.complete = self.complete.max(revision);
     }
 
     /// The request that goes on after the connection was lost.
