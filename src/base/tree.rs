@@ -6,6 +6,8 @@
 //! eight bytes of each, behind those with which all of them begin. A search goes through the heads, which lie together,
 //! and looks at one key in the end.
 
+mod diff;
+
 use std::fmt;
 use std::hint::black_box;
 use std::num::NonZeroU64;

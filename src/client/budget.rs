@@ -6,7 +6,7 @@
 //! connections within their allowance are served as ever, and the others are refused with BUSY, or not read from,
 //! until there is room.
 //!
-//! Values on their way to a client are not counted: they are the store's own bytes, not a copy.
+//! Values on their way to a client are shared with the store, not copied. `pins` bounds those.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -6,6 +6,7 @@
 
 mod feed;
 mod output;
+mod pinning;
 #[cfg(test)]
 mod tests;
 
@@ -36,12 +37,14 @@ use super::budget::{ALLOWANCE_BYTES, Share};
 use super::codec::{Codec, Dialect, Frame, Limits, words_again};
 use super::info::info_while_loading;
 use super::reply::{Encoding, Response};
+use super::scan::Cursor;
 use super::session::Session;
 use super::stats::Ending;
 use super::table::{self, Action, ConnectionAction, Kind, Page, Repeat, ScanStep, Walk, err};
 use super::transaction::{Begun, Local, Transaction, with_locals};
 use super::{Options, Service, pages, slowlog};
 use feed::Following;
+use pinning::Pinning;
 
 /// How many requests of one connection may be under way.
 const REQUESTS_MAX: usize = 1024;
@@ -92,13 +95,17 @@ where
     let session = Session::new(Arc::clone(registered.client()), access, mode);
     let mut connection = Connection::new(&service, stream, session);
     let ended = Abortable::new(connection.run(&shutdown), killable).await;
-    let ended = ended.unwrap_or_else(|Aborted| {
-        service.counters.on_killed();
-        Err(io::Error::new(
-            io::ErrorKind::ConnectionAborted,
-            "killed by CLIENT KILL",
-        ))
-    });
+    let ended = match ended {
+        Ok(ended) => ended,
+        Err(Aborted) if registered.client().is_evicted() => connection.close_evicted().await,
+        Err(Aborted) => {
+            service.counters.on_killed();
+            Err(io::Error::new(
+                io::ErrorKind::ConnectionAborted,
+                "killed by CLIENT KILL",
+            ))
+        }
+    };
     if let Err(error) = ended {
         tracing::debug!(client = registered.client().id, %error, "connection ended");
     }
@@ -132,6 +139,7 @@ struct Connection<'a, S> {
     slots_bytes: usize,
     /// What all of this counts for among all connections.
     share: Share<'a>,
+    pinning: Pinning,
     /// Since when nothing is read for want of room among all connections.
     starved_since: Option<Instant>,
     /// Requests that the node has not answered yet, of each kind. At most one of the two is not 0.
@@ -222,16 +230,24 @@ enum State {
     Waiting(Then),
     /// Answered.
     Ready(Response),
+    /// The reply to GETRANGE.
+    Slice(Box<Slice>),
     /// A feed begins when its turn comes.
     Feed(Feed, Box<Access>),
     /// A view is there, to be walked when its turn comes.
     Walk(HeldView, Box<Walk>),
     /// The same for SCAN.
-    Scan(HeldView, Box<(Bytes, ScanStep)>),
+    Scan(HeldView, Box<(Option<Cursor>, ScanStep)>),
     /// The same for RANDOMKEY.
     Draw(HeldView),
     /// The same for RAFT BACKUP.
     Backup(HeldView),
+}
+
+/// A substring with the value that it keeps alive, which is what counts as pinned.
+struct Slice {
+    part: Bytes,
+    value: Bytes,
 }
 
 /// Makes a reply of a key and its value.
@@ -249,13 +265,14 @@ enum Then {
     Watched(Vec<Bytes>),
     /// Pass it on, of a read.
     Read,
+    /// Reply with the substring between these offsets.
+    Slice(i64, i64),
     /// Make something of the value of this key.
     OfValue(Box<(Bytes, Derive)>),
     /// For whoever may have it.
     Feed(Box<Access>),
     Walk(Box<Walk>),
-    /// With the key where the step begins.
-    Scan(Box<(Bytes, ScanStep)>),
+    Scan(Box<(Option<Cursor>, ScanStep)>),
     Draw,
     Backup,
     Page(Page),
@@ -319,6 +336,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             first_ticket: 0,
             slots_bytes: 0,
             share: service.budget.share(),
+            pinning: Pinning::default(),
             starved_since: None,
             writes: 0,
             reads: 0,
@@ -808,6 +826,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 (self.write(repeat, command), then)
             }
             Action::Operate(operation) => (operation, Then::Written),
+            Action::Query(Query::Slice { key, start, end }) => {
+                (Operation::Query(Query::Get(key), mode), Then::Slice(start, end))
+            }
             Action::Query(query) => (Operation::Query(query, mode), Then::Read),
             Action::OfValue(query, key, derive) => (
                 Operation::Query(query, mode),
@@ -815,8 +836,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             ),
             Action::Walk(walk) => (Operation::View(mode), Then::Walk(Box::new(walk))),
             Action::Scan(step) => {
-                let from = self.service.cursors().resolve(step.cursor)?;
-                (Operation::View(mode), Then::Scan(Box::new((from, step))))
+                let cursor = Cursor::parse(step.cursor)?;
+                (Operation::View(mode), Then::Scan(Box::new((cursor, step))))
             }
             Action::RandomKey => (Operation::View(mode), Then::Draw),
             Action::Backup => (Operation::View(linearizable(mode)), Then::Backup),
@@ -936,6 +957,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             (Then::Watched(keys), Outcome::Reply(reply)) => {
                 State::Ready(self.transaction.on_watched(keys, reply))
             }
+            (Then::Slice(start, end), Outcome::Reply(reply)) => sliced(self.service, reply, start, end),
             (Then::Read, Outcome::Reply(reply)) => {
                 count_lookups(self.service, &reply);
                 State::Ready(reply.into())
@@ -1013,6 +1035,19 @@ impl Trace {
             let words = || slowlog::words_to_keep(words_again(&self.text));
             service.slowlog().keep(words, micros, session.client());
         }
+    }
+}
+
+/// Turns the reply to a GET into that of GETRANGE.
+fn sliced(service: &Service, reply: Reply, start: i64, end: i64) -> State {
+    count_lookups(service, &reply);
+    match reply {
+        Reply::Value(value) => {
+            let part = crate::kv::slice(value.clone(), start, end);
+            State::Slice(Box::new(Slice { part, value }))
+        }
+        Reply::Nil => State::Ready(Reply::Value(Bytes::new()).into()),
+        error => State::Ready(error.into()),
     }
 }
 

@@ -106,7 +106,7 @@ fn outcome(store: &mut Store, feeds: &Feeds, operation: Operation) -> Outcome {
         }
         Operation::Query(query, _) => Outcome::Reply(store.query(&query, NOW_MS)),
         Operation::View(ReadMode::Quorum | ReadMode::Lease | ReadMode::Stale) => {
-            Outcome::View(Views::default().take(store))
+            Outcome::View(Views::default().take(store, feeds))
         }
         Operation::Feed { prefix, from, .. } => match feeds.start(prefix, from) {
             Ok(feed) => Outcome::Feed(feed),

@@ -51,9 +51,11 @@ pub(crate) mod line;
 pub mod measuring;
 mod pages;
 mod permissions;
+mod pins;
 mod registry;
 mod reply;
 pub(crate) mod resp;
+mod scan;
 mod session;
 mod settings;
 mod slowlog;
@@ -109,6 +111,7 @@ pub struct Options {
     /// `storage.fsync`.
     pub fsync: bool,
     /// What all connections together may hold of requests and replies, beyond a small allowance for each.
+    /// Slow readers may also pin half as much old data, plus one copy of the data set.
     pub buffered_max_bytes: usize,
     /// `[auth]`: who may do what; `None`: everybody may do everything.
     pub users: Option<Vec<User>>,
@@ -152,7 +155,8 @@ pub struct Service {
     snapshots: administration::Snapshots,
     budget: budget::Budget,
     users: Arc<auth::Users>,
-    cursors: Mutex<walk::Cursors>,
+    cursors: Mutex<scan::Cursors>,
+    pins: Arc<pins::Pins>,
     started: Instant,
 }
 
@@ -161,6 +165,7 @@ impl Service {
     pub fn new(node: Node, mut options: Options) -> Arc<Service> {
         Arc::new(Service {
             users: Arc::new(auth::Users::new(options.users.take())),
+            pins: pins::Pins::new(node.clone(), options.buffered_max_bytes / 2),
             node,
             settings: settings::Settings::new(&options),
             budget: budget::Budget::new(options.buffered_max_bytes),
@@ -170,7 +175,7 @@ impl Service {
             clients: Arc::default(),
             slowlog: Mutex::new(slowlog::Slowlog::new()),
             snapshots: administration::Snapshots::default(),
-            cursors: Mutex::new(walk::Cursors::new()),
+            cursors: Mutex::default(),
             started: Instant::now(),
         })
     }
@@ -186,8 +191,19 @@ impl Service {
     }
 
     /// What all connections together hold of requests and replies, beyond a small allowance for each, in bytes.
+    /// Includes the memory that unread replies pin.
     pub fn buffered_bytes(&self) -> u64 {
-        self.budget.used() as u64
+        self.budget.used() as u64 + self.pinned_bytes()
+    }
+
+    /// The bytes of old views and shared values that unread replies keep alive.
+    pub(crate) fn pinned_bytes(&self) -> u64 {
+        self.pins.bytes() as u64
+    }
+
+    /// The number of connections that were closed to release pinned memory.
+    pub(crate) fn evicted_readers(&self) -> u64 {
+        self.pins.evictions()
     }
 
     /// `[auth]` was read again: these are the users from now on, also for the connections that are there.
@@ -197,10 +213,6 @@ impl Service {
 
     fn uptime(&self) -> Duration {
         self.started.elapsed()
-    }
-
-    fn cursors(&self) -> MutexGuard<'_, walk::Cursors> {
-        lock(&self.cursors)
     }
 
     fn slowlog(&self) -> MutexGuard<'_, slowlog::Slowlog> {

@@ -36,6 +36,7 @@ pub(crate) struct Client {
     /// For another client's CLIENT KILL.
     killer: AbortHandle,
     leaving: AtomicBool,
+    evicted: AtomicBool,
     details: Mutex<Details>,
 }
 
@@ -96,6 +97,7 @@ impl Registry {
             since: now,
             killer,
             leaving: AtomicBool::new(false),
+            evicted: AtomicBool::new(false),
             details: Mutex::new(Details {
                 name: String::new(),
                 user: String::new(),
@@ -158,6 +160,16 @@ impl Client {
     /// Whether it has killed itself: it is to get its answers first.
     pub(crate) fn is_leaving(&self) -> bool {
         self.leaving.load(Ordering::Relaxed)
+    }
+
+    /// Ends the connection because its unread replies pin too much memory.
+    pub(crate) fn evict(&self) {
+        self.evicted.store(true, Ordering::SeqCst);
+        self.killer.abort();
+    }
+
+    pub(crate) fn is_evicted(&self) -> bool {
+        self.evicted.load(Ordering::SeqCst)
     }
 
     /// Ends the connection, on behalf of the client `by`.

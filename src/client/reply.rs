@@ -79,17 +79,25 @@ impl Encoding {
 
     /// Appends an event of a change feed: revision, kind, key, value.
     pub(crate) fn put_event(self, event: &Event, out: &mut BytesMut) {
+        self.put_event_head(event, out);
+        self.put_optional(event.value().map(AsRef::as_ref), out);
+    }
+
+    /// Appends an event without its value, which must follow.
+    pub(crate) fn put_event_head(self, event: &Event, out: &mut BytesMut) {
         // RESP2 knows no messages beside the replies.
         let head = if self == Encoding::Resp2 { b'*' } else { b'>' };
         resp::head(head, 4, out);
         let revision = i64::try_from(event.revision()).unwrap_or(i64::MAX);
         self.put(&Reply::Integer(revision), out);
         self.put(&Reply::Text(event.kind().into()), out);
-        for bytes in [event.key(), event.value().map(AsRef::as_ref)] {
-            match bytes {
-                Some(bytes) => self.put_value(bytes, out),
-                None => self.put(&Reply::Nil, out),
-            }
+        self.put_optional(event.key(), out);
+    }
+
+    fn put_optional(self, bytes: Option<&[u8]>, out: &mut BytesMut) {
+        match bytes {
+            Some(bytes) => self.put_value(bytes, out),
+            None => self.put(&Reply::Nil, out),
         }
     }
 

@@ -54,7 +54,7 @@ impl Session {
     }
 
     /// The client.
-    pub(crate) fn client(&self) -> &Client {
+    pub(crate) fn client(&self) -> &Arc<Client> {
         &self.client
     }
 

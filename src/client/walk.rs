@@ -4,21 +4,20 @@
 //! A list begins with its length. A short walk is encoded while it is counted; a long one is walked twice,
 //! which gives the same keys both times, because a view does not change.
 
-use std::collections::VecDeque;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 
 use crate::base::glob::Glob;
-use crate::kv::{Error, Scan};
+use crate::kv::Scan;
 use crate::node::HeldView;
 
-use super::reply::Encoding;
-use super::table::{ScanStep, Walk, err};
+use super::reply::{Encoding, PIECE_BYTES};
+use super::table::Walk;
 
 /// How many keys are looked at in one piece: some 50 µs.
-const PIECE_KEYS: usize = 512;
+pub(super) const PIECE_KEYS: usize = 512;
 
 /// A piece ends after this time: a long pattern may take longer for a long key than a piece should.
 const PIECE_TIME: Duration = Duration::from_millis(1);
@@ -35,6 +34,8 @@ pub(crate) struct Walker {
     values: bool,
     /// What is left of the pass that is under way.
     rest: Option<Scan>,
+    /// A value that ended the last piece and is too large to be encoded at once.
+    large_value: Option<Bytes>,
 }
 
 impl Walker {
@@ -46,6 +47,7 @@ impl Walker {
             glob: walk.pattern.as_deref().map(Glob::new),
             values: walk.values,
             rest: None,
+            large_value: None,
         }
     }
 
@@ -53,19 +55,18 @@ impl Walker {
     /// on, then walk again.
     pub(crate) fn first(&mut self, encoding: Encoding, out: &mut BytesMut) -> u64 {
         self.restart();
-        let mut count = 0;
-        self.encode(encoding, SHORT_BYTES, &mut count, out);
-        count
+        self.piece(encoding, SHORT_BYTES, out).unwrap_or(0)
     }
 
     /// Whether the pass has come to the last key.
     pub(crate) fn is_done(&self) -> bool {
-        self.rest.is_none()
+        self.rest.is_none() && self.large_value.is_none()
     }
 
     /// Begins a pass over all keys.
     pub(crate) fn restart(&mut self) {
         self.rest = Some(self.scan.clone());
+        self.large_value = None;
     }
 
     /// Counts the replies of one piece; `None` after the last one.
@@ -80,102 +81,37 @@ impl Walker {
         Some(count)
     }
 
-    /// Encodes one piece, or less when `out` has `max_bytes`; whether there was one.
-    pub(crate) fn piece(&mut self, encoding: Encoding, max_bytes: usize, out: &mut BytesMut) -> bool {
-        self.encode(encoding, max_bytes, &mut 0, out)
+    /// The last element of the last piece, if the caller has to stream it.
+    pub(crate) fn take_large_value(&mut self) -> Option<Bytes> {
+        self.large_value.take()
     }
 
-    fn encode(&mut self, encoding: Encoding, max_bytes: usize, count: &mut u64, out: &mut BytesMut) -> bool {
-        let Some(scan) = self.rest.take() else {
-            return false;
-        };
+    /// Encodes one piece, or less when `out` has `max_bytes`. Returns the number of its replies, including that of
+    /// [`Walker::take_large_value`]; `None` after the last piece.
+    pub(crate) fn piece(&mut self, encoding: Encoding, max_bytes: usize, out: &mut BytesMut) -> Option<u64> {
+        let scan = self.rest.take()?;
+        let mut count = 0;
         let (glob, per_key, values) = (self.glob.as_ref(), self.per_key(), self.values);
         let until = Instant::now() + PIECE_TIME;
         self.rest = self.view.visit(&scan, PIECE_KEYS, |key, value| {
             if is_match(glob, key) {
-                *count += per_key;
+                count += per_key;
                 encoding.put_value(key, out);
+                if values && value.len() > PIECE_BYTES {
+                    self.large_value = Some(value.clone());
+                    return false;
+                }
                 if values {
                     encoding.put_value(value, out);
                 }
             }
             out.len() < max_bytes && (glob.is_none() || Instant::now() < until)
         });
-        true
+        Some(count)
     }
 
     fn per_key(&self) -> u64 {
         if self.values { 2 } else { 1 }
-    }
-}
-
-/// The walk of one step of SCAN, and the key where the next step begins, if there is one.
-#[derive(Debug)]
-pub(crate) struct ScanWalk {
-    view: HeldView,
-    left: u64,
-    rest: Option<Scan>,
-    from: Bytes,
-    step: ScanStep,
-    /// Where the next step begins.
-    next: Option<Bytes>,
-}
-
-impl ScanWalk {
-    /// The step that begins at `from`.
-    pub(crate) fn new(view: HeldView, from: Bytes, step: ScanStep) -> ScanWalk {
-        let rest = (!step.nothing).then(|| Scan {
-            from: from.clone(),
-            to: None,
-            limit: None,
-        });
-        ScanWalk {
-            view,
-            left: step.count,
-            rest,
-            from,
-            step,
-            next: None,
-        }
-    }
-
-    /// Walks one piece to find the end of the step; `false` when it is found.
-    pub(crate) fn seek(&mut self) -> bool {
-        let Some(scan) = self.rest.take() else {
-            return false;
-        };
-        let (left, next) = (&mut self.left, &mut self.next);
-        let rest = self.view.visit(&scan, PIECE_KEYS, |key, _| {
-            if *left == 0 {
-                *next = Some(Bytes::copy_from_slice(key));
-                return false;
-            }
-            *left -= 1;
-            true
-        });
-        self.rest = rest.filter(|_| self.next.is_none());
-        self.rest.is_some()
-    }
-
-    /// The key where the next step begins, and the walk over the keys of this one.
-    pub(crate) fn finish(self) -> (Option<Bytes>, Walker) {
-        // A step over nothing ends where it begins, and the scan with it.
-        let to = if self.step.nothing {
-            Some(self.from.clone())
-        } else {
-            self.next.clone()
-        };
-        let scan = Scan {
-            from: self.from,
-            to,
-            limit: None,
-        };
-        let walk = Walk {
-            scan,
-            pattern: self.step.pattern,
-            values: false,
-        };
-        (self.next, Walker::new(self.view, &walk))
     }
 }
 
@@ -255,67 +191,14 @@ fn is_match(glob: Option<&Glob>, key: &[u8]) -> bool {
     glob.is_none_or(|glob| glob.matches(key))
 }
 
-/// The cursors that SCAN has handed out, shared by all connections of a node: each stands for the key where
-/// the next step begins, and so stays right while keys come and go. The oldest are forgotten first.
-#[derive(Debug)]
-pub(crate) struct Cursors {
-    /// The number of the oldest one in `keys`.
-    first: u64,
-    keys: VecDeque<Bytes>,
-    bytes: usize,
-}
-
-/// How many cursors are remembered, and how many bytes of keys they may hold.
-const CURSORS_MAX: usize = 65536;
-const CURSORS_MAX_BYTES: usize = 8 << 20;
-
-impl Cursors {
-    /// None yet. The numbers begin at a random place, so that another node's, or those of the time before a
-    /// restart, are not taken for own ones; they stay below 2^53, which every client can hold.
-    pub(crate) fn new() -> Cursors {
-        Cursors {
-            first: (random() >> 12) + 1,
-            keys: VecDeque::new(),
-            bytes: 0,
-        }
-    }
-
-    /// The cursor for the step that begins at this key.
-    pub(crate) fn remember(&mut self, key: Bytes) -> u64 {
-        self.bytes += key.len();
-        self.keys.push_back(key);
-        while self.keys.len() > CURSORS_MAX || self.bytes > CURSORS_MAX_BYTES {
-            let Some(oldest) = self.keys.pop_front() else {
-                break;
-            };
-            self.bytes -= oldest.len();
-            self.first += 1;
-        }
-        self.first + self.keys.len() as u64 - 1
-    }
-
-    /// Where the step of this cursor begins.
-    pub(crate) fn resolve(&self, cursor: u64) -> Result<Bytes, Error> {
-        if cursor == 0 {
-            return Ok(Bytes::new());
-        }
-        let place = cursor
-            .checked_sub(self.first)
-            .and_then(|place| usize::try_from(place).ok());
-        place
-            .and_then(|place| self.keys.get(place).cloned())
-            .ok_or_else(|| err("this node does not know that cursor (any more); start again from 0"))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::kv::{Command, Condition, Moment, SetAnswer, SetExpiry, Store};
-    use crate::node::Views;
+    use crate::node::{Feeds, Views};
 
     fn drawn(store: &Store, random: u64) -> Option<Bytes> {
-        let mut draw = Draw::new(Views::default().take(store), random);
+        let mut draw = Draw::new(Views::default().take(store, &Feeds::new(0)), random);
         while draw.walk() {}
         draw.key()
     }
@@ -345,31 +228,5 @@ mod tests {
             keys.iter()
                 .all(|key| std::str::from_utf8(key).unwrap().parse::<u64>().unwrap() % 3 == 0)
         );
-    }
-
-    #[test]
-    fn cursors_are_forgotten_oldest_first() {
-        let mut cursors = Cursors::new();
-        let first = cursors.remember(Bytes::from_static(b"a"));
-        let second = cursors.remember(Bytes::from_static(b"b"));
-        assert_eq!(cursors.resolve(0).unwrap(), "");
-        assert_eq!(cursors.resolve(first).unwrap(), "a");
-        assert_eq!(cursors.resolve(second).unwrap(), "b");
-        assert!(cursors.resolve(second + 1).is_err());
-        assert!(cursors.resolve(1).is_err());
-        for _ in 0..CURSORS_MAX {
-            cursors.remember(Bytes::from_static(b"c"));
-        }
-        assert!(cursors.resolve(second).is_err());
-    }
-
-    #[test]
-    fn cursors_of_long_keys_are_bounded_by_their_bytes() {
-        let mut cursors = Cursors::new();
-        for _ in 0..3000 {
-            cursors.remember(Bytes::from(vec![b'k'; 4096]));
-        }
-        assert!(cursors.bytes <= CURSORS_MAX_BYTES);
-        assert_eq!(cursors.keys.len(), CURSORS_MAX_BYTES / 4096);
     }
 }

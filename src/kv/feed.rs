@@ -14,6 +14,7 @@
 //! alive. A FLUSHALL of more keys than fit is not kept: the history begins anew behind it.
 
 mod pages;
+mod saved;
 
 use std::fmt;
 
@@ -192,8 +193,8 @@ impl fmt::Debug for Event {
     }
 }
 
-/// The last changes of a state: all of the revisions above `oldest` up to `newest`.
-#[derive(Debug)]
+/// The last changes of a state: all of the revisions above `oldest` up to `newest`. A clone shares the events.
+#[derive(Clone, Debug)]
 pub struct History {
     events: Pages,
     oldest: u64,

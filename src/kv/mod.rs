@@ -74,6 +74,7 @@ pub use level::FeatureLevel;
 pub use once::TOKEN_MAX_BYTES;
 pub use session::{SEQ_WINDOW, SESSIONS_MAX};
 pub use snapshot::{CHUNK_MAX_BYTES, Restore, RestoreError};
+pub(crate) use strings::slice;
 pub use strings::{is_float, parse_integer};
 pub use transaction::{REPLY_MAX_BYTES, STEPS_MAX, TRANSACTION_MAX_BYTES};
 pub use view::{View, prefix_end};

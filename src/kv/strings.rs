@@ -209,7 +209,7 @@ fn sum_of_floats(old: Option<&Record>, by: &[u8]) -> Result<Decimal, NoDecimal> 
 }
 
 /// Redis's GETRANGE: both ends are part of the piece, and are moved into the value where they lie outside.
-pub(super) fn slice(value: Bytes, start: i64, end: i64) -> Bytes {
+pub(crate) fn slice(value: Bytes, start: i64, end: i64) -> Bytes {
     let length = value.len() as i64;
     let from_start = |at: i64| {
         if at < 0 {

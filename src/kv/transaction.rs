@@ -98,7 +98,13 @@ impl Store {
             Step::Read(query) => {
                 let reply = self.query(query, self.time_ms);
                 if room.take(0, length(&reply)) || room.take_for_read(length(&reply)) {
-                    return reply;
+                    return match (query, reply) {
+                        // A substring would keep the whole value alive until the client reads it.
+                        (Query::Slice { .. }, Reply::Value(part)) => {
+                            Reply::Value(Bytes::copy_from_slice(&part))
+                        }
+                        (_, reply) => reply,
+                    };
                 }
             }
         }

@@ -1,5 +1,7 @@
 //! Reads of many keys, on a copy, so that writes go on meanwhile.
 
+mod pinned;
+
 use std::fmt;
 use std::num::NonZeroU64;
 
@@ -86,6 +88,11 @@ impl View {
             left = left.map(|left| left - 1);
         }
         None
+    }
+
+    /// The keys in the range of a scan, including expired ones that have not been removed yet. Ignores the limit.
+    pub(crate) fn stored_keys<'a>(&'a self, scan: &Scan) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.records(scan).map(|(key, _)| key.as_slice())
     }
 
     /// How many keys there are, expired ones that were not removed included.

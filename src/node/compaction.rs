@@ -288,7 +288,8 @@ impl<C> Machine<C> {
                 0
             },
         });
-        host.take_snapshot(header, self.store.view());
+        let history = self.feeds.with_history(Clone::clone);
+        host.take_snapshot_with_history(header, self.store.view(), history);
     }
 
     /// How long the log in memory may become before the next snapshot. A follower that lacks more gets a snapshot, so a

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Queue;
 use super::clock::Clock;
+use super::feeds::Archive;
 use super::host::{Host, SnapshotEvent};
 use super::machine::{self, Machine, Settings, UnreadableEntry};
 use super::persist::{Disk, Done, Job};
@@ -25,7 +26,7 @@ use super::snapshots::SnapshotThreads;
 use super::stages::Stamp;
 use super::transfer::{SnapshotError, read_snapshot};
 use super::views::discard;
-use crate::kv::{self, Code, Error, Garbage, Reply, Store, View};
+use crate::kv::{self, Code, Error, Garbage, History, Reply, Store, View};
 use crate::raft::{
     self, Batch, EntryId, Envelope, Index, Membership, NodeId, Raft, SnapshotHeader, Term, Ticks,
 };
@@ -124,30 +125,29 @@ pub async fn run_with(
     stop: CancellationToken,
     counters: impl FnOnce(Arc<Transport>),
 ) -> Result<(), NodeError> {
-    let Loaded {
-        storage,
-        identity,
-        recovered,
-        store,
-    } = tokio::select! {
-        loaded = load(options.storage, options.membership, &mut queue) => loaded?,
+    let archive = Archive::new(RealFs, &options.storage, options.machine.min_free_space_bytes);
+    let (loaded, history) = tokio::select! {
+        loaded = load(options.storage, options.membership, archive.clone(), &mut queue) => loaded?,
         () = stop.cancelled() => return Ok(()),
     };
+    let (storage, identity) = (loaded.storage, loaded.identity);
     (options.machine.cluster_id, options.machine.incarnation) = (identity.cluster_id, identity.incarnation);
     options.raft.seed = random_u64()?;
     options.transport.cluster_id = identity.cluster_id;
     options.transport.incarnation = identity.incarnation;
     let clock = Clock::start();
-    let raft = Raft::new(options.raft, recovered, clock.now().ticks);
+    let raft = Raft::new(options.raft, loaded.recovered, clock.now().ticks);
     let members = Members::of(&raft, raft.membership().clone());
     let (transport, events) = Transport::start(options.transport, listener, members, random_u64()?);
     let transport = Arc::new(transport);
     counters(Arc::clone(&transport));
-    let (snapshots, snapshot_events) = SnapshotThreads::start(storage.snapshots()).map_err(no_thread)?;
+    let (snapshots, snapshot_events) =
+        SnapshotThreads::start(storage.snapshots(), archive).map_err(no_thread)?;
     let (disk, done) = Disk::start(storage, snapshots.remover()).map_err(no_thread)?;
     disk.give(Job::MeasureFreeSpace);
     let mut driver = Driver {
-        machine: Machine::new(options.machine, raft, store, clock.now())
+        machine: Machine::new(options.machine, raft, loaded.store, clock.now())
+            .with_history(history)
             .with_settings(settings)
             .measured_in(Arc::clone(&queue.stages)),
         links: Links {
@@ -216,10 +216,15 @@ fn bind_own(first: &mut Membership, own: NodeId, incarnation: u64) {
 async fn load(
     storage: storage::Options,
     membership: Membership,
+    archive: Archive,
     queue: &mut Queue,
-) -> Result<Loaded, NodeError> {
+) -> Result<(Loaded, History), NodeError> {
     let incarnation = random_u64()?;
-    let open = move || open(RealFs, &storage, incarnation, membership);
+    let open = move || {
+        let loaded = open(RealFs, &storage, incarnation, membership)?;
+        let history = archive.load(&loaded.store);
+        Ok((loaded, history))
+    };
     let mut opening = tokio::task::spawn_blocking(open);
     loop {
         tokio::select! {
@@ -384,7 +389,12 @@ impl Host for Links {
     }
 
     fn take_snapshot(&mut self, header: SnapshotHeader, view: View) {
-        self.snapshots.take(header, view);
+        let history = History::new(view.applied());
+        self.snapshots.take(header, view, history);
+    }
+
+    fn take_snapshot_with_history(&mut self, header: SnapshotHeader, view: View, history: History) {
+        self.snapshots.take(header, view, history);
     }
 
     fn adopt_snapshot(&mut self, committed: Committed, drop_upto: EntryId) {
@@ -393,6 +403,7 @@ impl Host for Links {
 
     fn release_spares(&mut self) {
         self.disk.give(Job::ReleaseSpares);
+        self.snapshots.remove_history();
     }
 
     fn measure_free_space(&mut self) {

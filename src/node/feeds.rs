@@ -8,6 +8,9 @@
 //! A lock is held for a piece of the history at most. Bounds: the history's own; one entry in two tables for each
 //! feed, of which a connection has at most one.
 
+mod archive;
+mod freshness;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound;
@@ -18,6 +21,8 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use crate::kv::{Cursor, Error, Event, History, Store};
+pub(super) use archive::Archive;
+pub(super) use freshness::Freshness;
 
 /// What one piece for one reader takes of the node's thread, about: to wake it and to write, and for each byte.
 const PIECE_NS: u64 = 20_000;
@@ -30,8 +35,8 @@ const SHARE: u64 = 8;
 /// No feed waits longer for that reason.
 const PACE_MAX: Duration = Duration::from_secs(10);
 
-/// The feeds of a node.
-#[derive(Debug)]
+/// The feeds of a node. Clones are handles to the same feeds.
+#[derive(Clone, Debug)]
 pub(crate) struct Feeds {
     shared: Arc<Mutex<Shared>>,
 }
@@ -60,7 +65,11 @@ struct Reader {
 impl Feeds {
     /// No readers, of a state that has applied this index.
     pub fn new(applied: u64) -> Feeds {
-        let history = History::new(applied);
+        Feeds::from_history(History::new(applied))
+    }
+
+    /// No readers, and a history that leads to the current state.
+    pub fn from_history(history: History) -> Feeds {
         Feeds {
             shared: Arc::new(Mutex::new(Shared {
                 untold: history.end(),
@@ -70,6 +79,11 @@ impl Feeds {
                 numbers: 0,
             })),
         }
+    }
+
+    /// Calls `read` with the history locked. It must return quickly, because applying entries needs the lock.
+    pub fn with_history<T>(&self, read: impl FnOnce(&History) -> T) -> T {
+        read(&lock(&self.shared).history)
     }
 
     /// Records what the last entry has changed.

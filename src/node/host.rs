@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::stages::Stamp;
 use super::transfer::Received;
-use crate::kv::{Garbage, View};
+use crate::kv::{Garbage, History, View};
 use crate::raft::{
     Batch, EntryId, Envelope, Index, InstallSnapshotResponse, NodeId, SnapshotHeader, Term, Ticks,
 };
@@ -33,6 +33,11 @@ pub trait Host {
     /// Writes a snapshot of this state: see [`write_snapshot`](super::write_snapshot). [`SnapshotEvent::Written`]
     /// follows. One at a time.
     fn take_snapshot(&mut self, header: SnapshotHeader, view: View);
+
+    /// Like [`Host::take_snapshot`], and also saves the feed history for the next start. The default does not save it.
+    fn take_snapshot_with_history(&mut self, header: SnapshotHeader, view: View, _history: History) {
+        self.take_snapshot(header, view);
+    }
 
     /// Tells the log's disk of a snapshot, and to drop the log up to an entry, in turn with the batches.
     /// [`SnapshotEvent::Adopted`] follows.

@@ -15,7 +15,7 @@ use super::changes::Changes;
 use super::compaction::Compaction;
 use super::control::LogEnd;
 use super::expiry::Expiry;
-use super::feeds::Feeds;
+use super::feeds::{Feeds, Freshness};
 use super::forward::{Order, is_write};
 use super::hashes::{Hashes, Verdict};
 use super::health::HealthTimers;
@@ -34,7 +34,7 @@ use super::waiters::{Local, Origin, Overdue, Waiters};
 use super::writes::Growing;
 use crate::base::copies::Copies;
 use crate::base::mutant::{self, Mutant};
-use crate::kv::{Code, Command, EntryEncoder, Error, FeatureLevel, Reply, Store, TOGETHER};
+use crate::kv::{Code, Command, EntryEncoder, Error, FeatureLevel, History, Reply, Store, TOGETHER};
 use crate::raft::{
     Addresses, Entry, Envelope, Index, Message, NodeId, Payload, Raft, ReadReady, Ready, Term, Ticks,
 };
@@ -130,6 +130,7 @@ pub struct Machine<C> {
     pub(super) hashes: Hashes,
     pub(super) growing: Growing,
     pub(super) feeds: Feeds,
+    freshness: Freshness,
     pub(super) views: Views,
     /// Since when the state here is known to differ from that of the others.
     pub(super) diverged_at: Option<Index>,
@@ -186,6 +187,7 @@ impl<C> Machine<C> {
         }
         Machine {
             compaction: Compaction::new(&store),
+            freshness: Freshness::new(options.request_timeout_ms, raft.election_timeout_ms()),
             roster: Roster::new(raft.id(), raft.membership(), now.ticks),
             options,
             now,
@@ -236,6 +238,12 @@ impl<C> Machine<C> {
         Machine { settings, ..self }
     }
 
+    /// Starts with a saved feed history, which must lead to the current state.
+    pub(super) fn with_history(self, history: History) -> Machine<C> {
+        let feeds = Feeds::from_history(history);
+        Machine { feeds, ..self }
+    }
+
     /// Time has passed. To be called before anything else in each turn of the driver. Timers run out in `work`, after
     /// what has arrived was heard.
     pub fn tick(&mut self, now: Now) {
@@ -256,6 +264,7 @@ impl<C> Machine<C> {
         let others = [
             self.waiters.deadline(),
             self.reads.deadline(),
+            self.freshness.deadline(),
             self.changes.deadline(),
             self.verifications.deadline(),
             expiry,
@@ -384,7 +393,7 @@ impl<C> Machine<C> {
             Wanted::Query(query) => read.local.answer(self.store.query(&query, self.time_ms())),
             Wanted::View => read
                 .local
-                .answer_with(Outcome::View(self.views.take(&self.store))),
+                .answer_with(Outcome::View(self.views.take(&self.store, &self.feeds))),
             Wanted::Feed(prefix, from) => self.start_feed(prefix, from, read.local),
         }
     }
@@ -402,6 +411,17 @@ impl<C> Machine<C> {
         match self.feeds.start(prefix, from) {
             Ok(feed) => local.answer_with(Outcome::Feed(feed)),
             Err(error) => local.answer(Reply::Error(error)),
+        }
+    }
+
+    /// Runs before Raft's output is collected, so that a new probe is sent in the same iteration.
+    fn end_stale_feeds(&mut self) {
+        let (applied, has_feeds) = (Index(self.store.applied()), self.feeds.len() > 0);
+        if let Some(reason) = self
+            .freshness
+            .check(&mut self.raft, self.now.ticks, applied, has_feeds)
+        {
+            self.end_feeds(Code::ClusterDown, reason);
         }
     }
 
@@ -499,10 +519,12 @@ impl<C> Machine<C> {
     /// # Errors
     /// If a committed entry can't be read. The node must stop.
     pub fn work(&mut self, host: &mut impl Host<CallId = C>) -> Result<bool, UnreadableEntry> {
+        self.end_stale_feeds();
         let (committed, reads) = self.hand_out(host);
         self.apply_all(committed, host)?;
         self.feeds.tell();
         for ready in reads {
+            self.freshness.confirmed(ready);
             self.reads.confirmed(ready);
         }
         self.answer_reads();

@@ -13,9 +13,10 @@ use std::time::{Duration, Instant};
 use rustix::process::setpriority_process;
 use tokio::sync::mpsc as async_mpsc;
 
+use super::feeds::Archive;
 use super::host::SnapshotEvent;
 use super::transfer::{Filled, Incoming, Outgoing, Stored, write_snapshot};
-use crate::kv::View;
+use crate::kv::{History, View};
 use crate::raft::{EntryId, Envelope, Message, SnapshotHeader};
 use crate::storage::{Snapshots, Superfluous};
 
@@ -48,7 +49,8 @@ enum ChunkJob {
 
 #[derive(Debug)]
 enum FileJob {
-    Take(SnapshotHeader, Box<View>),
+    Take(SnapshotHeader, Box<View>, Box<History>),
+    RemoveHistory,
     Remove(Superfluous),
 }
 
@@ -57,8 +59,9 @@ impl SnapshotThreads {
     ///
     /// # Errors
     /// If the operating system gives no thread.
-    pub fn start(
+    pub(super) fn start(
         snapshots: Snapshots,
+        archive: Archive,
     ) -> std::io::Result<(SnapshotThreads, async_mpsc::UnboundedReceiver<SnapshotEvent>)> {
         let (chunks, chunk_jobs) = mpsc::sync_channel(CHUNKS_MAX);
         let (files, file_jobs) = mpsc::channel();
@@ -80,7 +83,7 @@ impl SnapshotThreads {
         let stop = Arc::clone(&stopping);
         let keep_files = move || {
             yield_to_requests();
-            keep_files(&snapshots, &file_jobs, &events, &stop);
+            keep_files(&snapshots, &archive, &file_jobs, &events, &stop);
         };
         let threads = vec![
             thread::Builder::new().name("chunks".into()).spawn(move_chunks)?,
@@ -108,8 +111,15 @@ impl SnapshotThreads {
     }
 
     /// Writes a snapshot; `SnapshotEvent::Written` follows.
-    pub fn take(&self, header: SnapshotHeader, view: View) {
-        let _ = self.files.send(FileJob::Take(header, Box::new(view)));
+    pub fn take(&self, header: SnapshotHeader, view: View, history: History) {
+        let _ = self
+            .files
+            .send(FileJob::Take(header, Box::new(view), Box::new(history)));
+    }
+
+    /// Removes the saved feed history to free disk space.
+    pub fn remove_history(&self) {
+        let _ = self.files.send(FileJob::RemoveHistory);
     }
 
     /// Removes files, some time.
@@ -243,17 +253,23 @@ impl Mover {
 
 fn keep_files(
     snapshots: &Snapshots,
+    archive: &Archive,
     jobs: &mpsc::Receiver<FileJob>,
     events: &async_mpsc::UnboundedSender<SnapshotEvent>,
     stopping: &AtomicBool,
 ) {
     while let Ok(job) = jobs.recv() {
         match job {
-            FileJob::Take(header, view) => {
+            FileJob::RemoveHistory => archive.remove_except(None),
+            FileJob::Take(header, view, history) => {
+                archive.save(&header, &view, *history);
                 let go_on = || !stopping.load(Ordering::Relaxed);
                 let written = write_snapshot(snapshots, &header, &view, go_on);
                 // Whoever hears of the end may count on the view being gone, and with it what was overwritten.
                 drop(view);
+                if written.is_ok() {
+                    archive.remove_except(Some(header.last.index));
+                }
                 let result = written.map_err(|error| error.to_string());
                 let _ = events.send(SnapshotEvent::Written { header, result });
             }

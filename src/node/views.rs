@@ -5,13 +5,15 @@
 //! FLUSHALL, a snapshot from the leader, or many writes. Dropping those takes a good part of a second. That is for a
 //! thread of its own, and not for the one that all requests share.
 
+use std::fmt;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, LazyLock};
 use std::thread;
 
-use crate::kv::{Store, View};
+use super::feeds::Feeds;
+use crate::kv::{History, Store, View};
 
 /// After so many changes a view may hold enough of its own for another thread to be woken. Each may have replaced some
 /// dozens of records that lie side by side.
@@ -26,9 +28,10 @@ pub(crate) struct Views {
 
 impl Views {
     /// The state as it is now.
-    pub fn take(&self, store: &Store) -> HeldView {
+    pub fn take(&self, store: &Store, feeds: &Feeds) -> HeldView {
         HeldView {
             view: Box::new(store.view()),
+            feeds: feeds.clone(),
             age: Arc::clone(&self.age),
             taken_at: self.age.load(Ordering::Relaxed),
         }
@@ -46,18 +49,41 @@ impl Views {
 }
 
 /// A view that may be held for as long as one likes, and be dropped anywhere.
-#[derive(Debug)]
 pub struct HeldView {
     view: Box<View>,
+    feeds: Feeds,
     /// See [`Views`].
     age: Arc<AtomicUsize>,
     taken_at: usize,
 }
 
 impl HeldView {
+    /// Another handle to the same state, in O(1).
+    pub(crate) fn share(&self) -> HeldView {
+        HeldView {
+            view: self.view.clone(),
+            feeds: self.feeds.clone(),
+            age: Arc::clone(&self.age),
+            taken_at: self.taken_at,
+        }
+    }
+
+    /// Reads the node's feed history, which may be ahead of the view. See [`Feeds::with_history`].
+    pub(crate) fn with_history<T>(&self, read: impl FnOnce(&History) -> T) -> T {
+        self.feeds.with_history(read)
+    }
+
     /// Whether it may be the last that knows of many keys.
     pub(super) fn is_old(&self) -> bool {
         self.age.load(Ordering::Relaxed) - self.taken_at >= OLD_CHANGES
+    }
+}
+
+impl fmt::Debug for HeldView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HeldView")
+            .field("view", &self.view)
+            .finish_non_exhaustive()
     }
 }
 
@@ -129,7 +155,7 @@ mod tests {
         };
         store.apply(1, 0, &set);
         drop(set);
-        let view = views.take(&store);
+        let view = views.take(&store, &Feeds::new(0));
         store = Store::new();
         views.on_replaced();
         assert_eq!((view.len(), store.len()), (1, 0));

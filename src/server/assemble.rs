@@ -317,6 +317,12 @@ fn metrics(node: &Node, service: &Arc<Service>, transport: &Arc<OnceLock<Arc<Tra
     let help =
         "What all connections together hold of requests and replies, beyond a small allowance for each";
     metrics.gauge("client_buffered_bytes", help, move || clients.buffered_bytes());
+    let clients = Arc::clone(service);
+    let help = "Old views and shared values that unread replies keep alive; part of client_buffered_bytes";
+    metrics.gauge("client_pinned_bytes", help, move || clients.pinned_bytes());
+    let clients = Arc::clone(service);
+    let help = "Connections closed because unread replies pinned too much memory";
+    metrics.counter("client_evicted", help, move || clients.evicted_readers());
     for (name, help, read) in PEER_COUNTERS {
         let transport = Arc::clone(transport);
         metrics.counter(name, help, move || {

@@ -29,6 +29,7 @@ mod error;
 mod format;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod history;
 mod identity;
 mod opening;
 mod recovery;
@@ -63,6 +64,7 @@ use crate::raft::{Batch, Entry, EntryId, HardState, Membership, NodeId};
 
 pub use self::backup::{BackupWriter, open_backup, seed, seed_header, seed_in};
 pub use self::error::{Damage, DiskError, OpenError, PersistError};
+pub(crate) use self::history::HistoryFiles;
 pub use self::identity::{Identity, LogState, is_in_use, is_inhabited, owner};
 pub use self::opening::{Examined, examine};
 pub use self::recovery::Torn;

@@ -454,8 +454,37 @@ fn a_feed_outlives_its_node() {
     assert!(run.err.contains("the feed goes on"), "{}", run.err);
 }
 
-/// A node that has started again from a snapshot keeps no change from before it. And after RESET the tool speaks RESP3
-/// again, or it would not know an event when it sees one.
+/// The feed ends before its first event or mark, so only the error says where to resume.
+#[test]
+fn a_feed_leaves_an_isolated_node_and_misses_nothing() {
+    let cluster = Cluster::builder(3)
+        .proxied()
+        .set("limits", "request_timeout = \"2s\"")
+        .start();
+    let (leader, node) = (cluster.leader(), cluster.follower());
+    cluster.whole();
+    cluster.proxy().set_cut(node, cluster.ids_without(node), true);
+    assert_eq!(cluster.call(leader, "SET missed 1"), Reply::ok());
+    let both = [node, leader].map(|id| cluster.client_address(id).to_string());
+    let mut child = command(&both.join(","), &[]).spawn().unwrap();
+    child
+        .stdin
+        .take()
+        .unwrap()
+        .write_all(b"READ stale\nFEED\n")
+        .unwrap();
+    let out = BufReader::new(child.stdout.take().unwrap());
+    let (sender, receiver) = std::sync::mpsc::channel();
+    thread::spawn(move || sender.send(out.lines().nth(1)));
+    let event = receiver.recv_timeout(SOON);
+    child.kill().unwrap();
+    let run = ended(child);
+    assert!(run.err.contains("CLUSTERDOWN"), "{}", run.err);
+    assert!(event.unwrap().unwrap().unwrap().ends_with("\tset\tmissed\t1"));
+}
+
+/// A node that restarts without its history file keeps no change from before its snapshot. After RESET the CLI returns
+/// to RESP3, which it needs to recognize events.
 #[test]
 fn a_feed_begins_on_a_node_that_still_has_the_changes() {
     let mut cluster = Cluster::start(3);
@@ -465,7 +494,9 @@ fn a_feed_begins_on_a_node_that_still_has_the_changes() {
     assert_eq!(cluster.call(other, "SET f/1 a"), Reply::ok());
     cluster.caught_up(forgetful);
     assert_eq!(cluster.call(forgetful, "RAFT SNAPSHOT"), Reply::ok());
+    let history = format!("feed-{:020}.history", cluster.answering(forgetful).snapshot_index);
     cluster.terminate(forgetful);
+    std::fs::remove_file(cluster.data_folder(forgetful).join(history)).unwrap();
     cluster.restart(forgetful);
     cluster.caught_up(forgetful);
     let both = [forgetful, other].map(|id| cluster.client_address(id).to_string());

@@ -95,6 +95,96 @@ fn a_feed_goes_on_while_the_leader_is_killed_and_resumes_on_any_node(nodes: u64)
     }
 }
 
+/// Reads until the feed ends with CLUSTERDOWN. Returns the message.
+fn cluster_down(reader: &mut Client) -> String {
+    wait_for("the end of the feed", SOON, || match reader.receive().unwrap() {
+        Reply::Event(_) => None,
+        Reply::Error { code, message } if code == "CLUSTERDOWN" => Some(message),
+        other => panic!("{other:?}"),
+    })
+}
+
+#[test]
+fn a_feed_on_an_isolated_node_ends_with_its_resume_revision() {
+    let cluster = Cluster::builder(3)
+        .proxied()
+        .set("limits", "request_timeout = \"2s\"")
+        .start();
+    for choose in [Cluster::follower, Cluster::leader] {
+        cluster.whole();
+        let node = choose(&cluster);
+        let others = cluster.ids_without(node);
+        let mut reader = feed(&cluster, node, "FEED");
+        cluster.proxy().set_cut(node, others.clone(), true);
+        write(&cluster, &others, "SET missed 1");
+        let message = cluster_down(&mut reader);
+        assert!(reader.receive().is_err(), "the connection is closed");
+        let resume = format!("FEED FROM {}", message.rsplit_once(", FROM ").unwrap().1);
+        assert_eq!(cluster_down(&mut feed(&cluster, node, &resume)), message);
+        assert_eq!(
+            events_until(&mut feed(&cluster, others[0], &resume), "missed").len(),
+            1
+        );
+        cluster.proxy().mend_all();
+        cluster.caught_up(node);
+        assert_eq!(
+            events_until(&mut feed(&cluster, node, &resume), "missed").len(),
+            1
+        );
+    }
+}
+
+#[test]
+fn a_feed_ends_on_a_node_that_hears_the_leader_but_cannot_store_entries() {
+    let cluster = Cluster::builder(3)
+        .set("limits", "request_timeout = \"2s\"")
+        .set(
+            "storage",
+            "segment_size = \"1MiB\"\nsnapshot_log_bytes = \"1MiB\"",
+        )
+        .start();
+    let (leader, node) = (cluster.leader(), cluster.follower());
+    let mut reader = feed(&cluster, node, "FEED PREFIX quiet");
+    // Without snapshots, the node's log fills up.
+    let snapshots = cluster.data_folder(node).join("snapshots");
+    std::fs::remove_dir_all(&snapshots).unwrap();
+    std::fs::write(&snapshots, "").unwrap();
+    let set = format!("SET large {}", "v".repeat(500_000));
+    wait_for("the node to fall behind", SOON, || {
+        write(&cluster, &[leader], &set);
+        (cluster.answering(node).applied + 20 < cluster.answering(leader).applied).then_some(())
+    });
+    let message = cluster_down(&mut reader);
+    assert!(message.contains("fallen behind"), "{message}");
+}
+
+#[test]
+fn the_history_survives_snapshots_and_rolling_restarts() {
+    let mut cluster = Cluster::start(3);
+    for round in 0..2 {
+        let last = format!("last{round}");
+        for command in ["MSET a 1 b 2", "DEL a", &format!("SET {last} 3")] {
+            write(&cluster, &cluster.ids(), command);
+        }
+        let expected = events_until(&mut feed(&cluster, 1, "FEED FROM 0"), &last);
+        for node in cluster.ids() {
+            cluster.caught_up(node);
+            assert_eq!(cluster.call(node, "RAFT SNAPSHOT"), Reply::ok());
+            if round == 0 {
+                cluster.kill_9(node);
+            } else {
+                cluster.terminate(node);
+            }
+            cluster.restart(node);
+            cluster.caught_up(node);
+            assert_eq!(
+                events_until(&mut feed(&cluster, node, "FEED FROM 0"), &last),
+                expected
+            );
+        }
+    }
+}
+
 #[test]
 fn a_slow_reader_is_cut_and_nobody_else_is_harmed() {
     let cluster = Cluster::start(3);

@@ -34,6 +34,7 @@ mod overload;
 mod partitions;
 mod reads;
 mod repeats;
+mod slow_readers;
 mod snapshots;
 mod stalls;
 mod strangers;

@@ -50,6 +50,40 @@ fn a_million_keys_are_streamed_while_another_client_writes() {
     }
 }
 
+#[test]
+fn a_scan_continues_on_any_node_and_after_a_restart() {
+    let mut cluster = Cluster::start(3);
+    for n in 0..30 {
+        assert_eq!(cluster.call(1, &format!("SET {} v", key(n))), Reply::ok());
+    }
+    let mut cursor = "0".to_string();
+    for step in 0..10 {
+        let node = step as u64 % 3 + 1;
+        if step == 5 {
+            for id in cluster.ids() {
+                cluster.caught_up(id);
+                assert_eq!(cluster.call(id, "RAFT SNAPSHOT"), Reply::ok());
+                cluster.terminate(id);
+                cluster.restart(id);
+                cluster.whole();
+            }
+        }
+        let Reply::List(reply) = cluster.call(node, &format!("SCAN {cursor} COUNT 2")) else {
+            panic!("a list")
+        };
+        let [Reply::Text(next), Reply::List(keys)] = &reply[..] else {
+            panic!("a cursor and keys: {reply:?}")
+        };
+        assert_eq!(*keys, [0, 1].map(|n| Reply::Text(key(3 * step + n))));
+        cursor.clone_from(next);
+        // Deletes the keys on both sides of the cursor.
+        let delete = format!("DEL {} {}", key(3 * step + 1), key(3 * step + 2));
+        assert_eq!(cluster.call(node, &delete), Reply::Integer(2));
+    }
+    let end = Reply::List(vec![Reply::text("0"), Reply::List(vec![])]);
+    assert_eq!(cluster.call(2, &format!("SCAN {cursor}")), end);
+}
+
 fn key(n: usize) -> String {
     format!("key:{n:06}")
 }

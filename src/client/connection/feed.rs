@@ -7,12 +7,14 @@
 use std::io;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
 use crate::client::auth::Access;
-use crate::client::reply::Encoding;
+use crate::client::pins::Held;
+use crate::client::reply::{Encoding, PIECE_BYTES};
 use crate::kv::{Code, Error, Event, Reply};
 use crate::node::Feed;
 
@@ -96,11 +98,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         following.mark_at = now + self.service.options.mark_interval;
         let encoding = following.encoding.at_version(self.session.resp3());
         let mut bytes = 0;
+        let _pin = events
+            .iter()
+            .find_map(large_value)
+            .map(|value| self.pin(Held::values([value])));
         for event in &events {
-            let before = self.output.len();
-            encoding.put_event(event, &mut self.output);
-            bytes += self.output.len() - before;
-            // One piece may hold large values.
+            if let Some(value) = large_value(event) {
+                encoding.put_event_head(event, &mut self.output);
+                self.put_value(encoding, value).await?;
+                bytes += value.len();
+            } else {
+                let before = self.output.len();
+                encoding.put_event(event, &mut self.output);
+                bytes += self.output.len() - before;
+            }
             self.flush_if_full().await?;
         }
         if let Some(following) = &mut self.feed {
@@ -138,6 +149,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         }
         self.flush().await
     }
+}
+
+/// The event's value, if it must be streamed. Such a value ends its batch, so a batch has at most one.
+fn large_value(event: &Event) -> Option<&Bytes> {
+    event.value().filter(|value| value.len() > PIECE_BYTES)
 }
 
 /// Whether the keys are still all within what the user may read is for a new request to find out.

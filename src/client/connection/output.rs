@@ -9,13 +9,15 @@ use bytes::{Buf, BytesMut};
 use futures::poll;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::yield_now;
-use tokio::time::error::Elapsed;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::codec::Encoder;
 
 use crate::client::auth::Access;
+use crate::client::pins::Held;
 use crate::client::reply::{Encoding, PIECE_BYTES, Response};
-use crate::client::table::err;
-use crate::client::walk::{Draw, ScanWalk, Walker, random};
+use crate::client::scan::{self, Cursor};
+use crate::client::table::{ScanStep, err};
+use crate::client::walk::{Draw, Walker, random};
 use crate::kv::Reply;
 use crate::node::{Feed, HeldView, Stage, Stamp};
 
@@ -37,18 +39,13 @@ const LINGER_MAX_BYTES: usize = 16 << 20;
 /// The same when the node shuts down and the client has done nothing wrong.
 const LINGER_DRAINED: Duration = Duration::from_millis(100);
 
-/// As `timeout`, which looks at the clock even where there is nothing to wait for.
-async fn in_time<F: Future>(limit: Duration, future: F) -> Result<F::Output, Elapsed> {
-    let mut future = pin!(future);
-    match poll!(&mut future) {
-        Poll::Ready(output) => Ok(output),
-        Poll::Pending => timeout(limit, future).await,
-    }
-}
-
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Writes the replies of the oldest requests as far as they are there; how many it was.
     pub(super) async fn write_ready(&mut self) -> io::Result<usize> {
+        if !self.output.is_empty() {
+            // Telnet negotiation. Replies can become ready during a flush, and the caller must not wait for those.
+            self.flush().await?;
+        }
         let mut answered = 0;
         while self
             .slots
@@ -74,15 +71,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 }
                 _ if slot.is_silent => {}
                 State::Ready(response) => self.put(slot.encoding, &response).await?,
-                State::Walk(view, walk) => self.put_walk(slot.encoding, Walker::new(view, &walk)).await?,
-                State::Scan(view, step) => {
-                    let (from, step) = *step;
-                    self.put_scan(slot.encoding, ScanWalk::new(view, from, step))
-                        .await?;
+                State::Slice(slice) => {
+                    let _pin =
+                        (slice.value.len() > PIECE_BYTES).then(|| self.pin(Held::values([&slice.value])));
+                    self.put_value(slot.encoding, &slice.part).await?;
                 }
-                State::Draw(view) => self.put_draw(slot.encoding, Draw::new(view, random())).await?,
+                State::Walk(view, walk) => {
+                    let _pin = self.pin_view(&view);
+                    self.put_walk(slot.encoding, Walker::new(view, &walk)).await?;
+                }
+                State::Scan(view, step) => self.put_scan(slot.encoding, view, step.0, step.1).await?,
+                State::Draw(view) => self.put_draw(slot.encoding, view).await?,
                 State::Backup(view) => self.put_backup(slot.encoding, view).await?,
             }
+            self.pinning.release(self.first_ticket - 1);
         }
         self.flush().await?;
         Ok(answered)
@@ -130,9 +132,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     }
 
     async fn put(&mut self, encoding: Encoding, response: &Response) -> io::Result<()> {
+        let _pin;
         match response {
             // A long list of large values is never in memory as a whole.
             Response::Reply(Reply::List(replies)) => {
+                _pin = self.pin_list(replies);
                 encoding.put_list_head(replies.len() as u64, &mut self.output);
                 for reply in replies {
                     match reply {
@@ -143,15 +147,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 }
             }
             Response::Reply(Reply::Value(value)) if value.len() > PIECE_BYTES => {
+                _pin = Some(self.pin(Held::values([value])));
                 self.put_value(encoding, value).await?;
             }
-            other => encoding.put_response(other, &mut self.output),
+            other => self.codec.encode((encoding, other), &mut self.output)?,
         }
         self.flush_if_full().await
     }
 
     /// A large value is never copied as a whole.
-    async fn put_value(&mut self, encoding: Encoding, value: &[u8]) -> io::Result<()> {
+    pub(super) async fn put_value(&mut self, encoding: Encoding, value: &[u8]) -> io::Result<()> {
         let mut from = Some(0);
         while let Some(at) = from {
             self.flush_if_full().await?;
@@ -177,25 +182,36 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         }
         encoding.put_list_head(count, &mut self.output);
         walker.restart();
-        while walker.piece(encoding, WRITE_BYTES, &mut self.output) {
+        while let Some(encoded) = walker.piece(encoding, WRITE_BYTES, &mut self.output) {
+            if let Some(value) = walker.take_large_value() {
+                self.pinning.set_missing_elements(encoding, 0);
+                self.put_value(encoding, &value).await?;
+            }
+            count = count.saturating_sub(encoded);
+            self.pinning.set_missing_elements(encoding, count);
             self.flush_if_full().await?;
             yield_now().await;
         }
         Ok(())
     }
 
-    async fn put_scan(&mut self, encoding: Encoding, mut scan: ScanWalk) -> io::Result<()> {
-        while scan.seek() {
-            yield_now().await;
-        }
-        let (next, walker) = scan.finish();
-        let cursor = next.map_or(0, |key| self.service.cursors().remember(key));
+    async fn put_scan(
+        &mut self,
+        encoding: Encoding,
+        view: HeldView,
+        cursor: Option<Cursor>,
+        step: ScanStep,
+    ) -> io::Result<()> {
+        let _pin = self.pin_view(&view);
+        let (cursor, walk) = scan::plan(&self.service.cursors, &view, cursor, step).await;
         encoding.put_list_head(2, &mut self.output);
         encoding.put_value(cursor.to_string().as_bytes(), &mut self.output);
-        self.put_walk(encoding, walker).await
+        self.put_walk(encoding, Walker::new(view, &walk)).await
     }
 
-    async fn put_draw(&mut self, encoding: Encoding, mut draw: Draw) -> io::Result<()> {
+    async fn put_draw(&mut self, encoding: Encoding, view: HeldView) -> io::Result<()> {
+        let _pin = self.pin_view(&view);
+        let mut draw = Draw::new(view, random());
         while draw.walk() {
             yield_now().await;
         }
@@ -205,6 +221,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 
     /// The state in chunks. A list begins with its length, so they are made twice.
     async fn put_backup(&mut self, encoding: Encoding, view: HeldView) -> io::Result<()> {
+        let _pin = self.pin_view(&view);
         let mut count = 2;
         for _ in view.chunks() {
             count += 1;
@@ -215,6 +232,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             encoding.put(&Reply::Integer(number as i64), &mut self.output);
         }
         for chunk in view.chunks() {
+            let _pin = self.pin(Held::values([&chunk]));
             self.put_value(encoding, &chunk).await?;
             yield_now().await;
         }
@@ -239,28 +257,59 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             return Ok(());
         }
         self.settle();
-        let mut rest = self.output.as_ref();
-        while !rest.is_empty() {
-            let written = in_time(self.service.options.stall_timeout, self.stream.write(rest)).await;
-            let written = written.map_err(|_| {
-                self.service.counters.on_stalled();
-                timed_out("the client does not read its replies")
-            })??;
+        let is_oversized = self.output.capacity() > 2 * WRITE_BYTES;
+        // `output` holds exactly what is unsent, because an eviction can cancel this at any await.
+        loop {
+            let written = match poll!(pin!(self.stream.write(&self.output))) {
+                Poll::Ready(written) => written?,
+                Poll::Pending => self.write_stalled().await?,
+            };
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
             self.service.counters.on_written(written);
             self.session.client().on_written(written);
-            rest.advance(written);
+            if written == self.output.len() {
+                break;
+            }
+            self.output.advance(written);
         }
         self.measure_replies();
         self.output.clear();
-        if self.output.capacity() > 2 * WRITE_BYTES {
+        if is_oversized {
             self.output = BytesMut::new();
         }
         // TLS has kept some of it.
-        let flushed = in_time(self.service.options.stall_timeout, self.stream.flush()).await;
-        flushed.unwrap_or_else(|_| Err(timed_out("the client does not read its replies")))
+        match poll!(pin!(self.stream.flush())) {
+            Poll::Ready(flushed) => flushed,
+            Poll::Pending => self.write_stalled().await.map(drop),
+        }
+    }
+
+    /// Waits until the stream accepts some of the output, or until it is flushed if there is none. Accounts for the
+    /// replies that queue up meanwhile.
+    async fn write_stalled(&mut self) -> io::Result<usize> {
+        let deadline = Instant::now() + self.service.options.stall_timeout;
+        loop {
+            self.pin_queued();
+            let write = async {
+                if self.output.is_empty() {
+                    self.stream.flush().await.map(|()| 0)
+                } else {
+                    self.stream.write(&self.output).await
+                }
+            };
+            let answer = tokio::select! {
+                Some(answer) = self.inbox.recv() => answer,
+                written = timeout_at(deadline, write) => match written {
+                    Ok(written) => return written,
+                    Err(_) => break,
+                },
+            };
+            self.on_answer(answer);
+        }
+        self.service.counters.on_stalled();
+        Err(timed_out("the client does not read its replies"))
     }
 
     /// Ends the connection so that the client gets the last reply: closing a socket with unread input would

@@ -33,7 +33,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: scan,
         syntax: "cursor [MATCH pattern] [COUNT n] [TYPE type]",
-        summary: "the next cursor and some keys; begin with 0, the end is 0; each node has its own cursors",
+        summary: "the next cursor and some keys; begin with 0, the end is 0; a cursor works on any node",
     },
     Row {
         name: "KEYS",

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use triomphe::Arc;
 
 /// A page is full with so many bytes; one revision may be larger.
 const PAGE_BYTES: usize = 64 << 10;
@@ -39,6 +40,11 @@ impl Kind<'_> {
 }
 
 impl Recorded<'_> {
+    /// Whether the key was deleted or has expired.
+    pub(crate) fn is_removal(&self) -> bool {
+        matches!(self.kind, Kind::Delete | Kind::Expire)
+    }
+
     /// What it takes.
     pub(super) fn bytes(&self) -> usize {
         self.key.len() + self.kind.value_len() + size_of::<Place>()
@@ -65,7 +71,7 @@ enum What {
     Expire,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Page {
     /// The number of its first event.
     first: u64,
@@ -143,10 +149,10 @@ impl Page {
     }
 }
 
-/// Events with numbers that follow one another. No page is empty.
-#[derive(Debug, Default)]
+/// Events with numbers that follow one another. No page is empty. Clones share their pages.
+#[derive(Clone, Debug, Default)]
 pub(super) struct Pages {
-    pages: VecDeque<Page>,
+    pages: VecDeque<Arc<Page>>,
     /// The next page.
     spare: Page,
     /// The number of the next event.
@@ -166,21 +172,20 @@ impl Pages {
     }
 
     /// What all events take, and the values that they share.
-    #[cfg(test)]
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Appends an event: to the last page while there is room, or if it has others of this revision.
     pub(super) fn push(&mut self, event: Recorded<'_>) {
-        let takes = |page: &Page| page.bytes < PAGE_BYTES || page.last_revision() == event.revision;
+        let takes = |page: &Arc<Page>| page.bytes < PAGE_BYTES || page.last_revision() == event.revision;
         if !self.pages.back().is_some_and(takes) {
             let mut page = std::mem::take(&mut self.spare);
             page.first = self.end;
-            self.pages.push_back(page);
+            self.pages.push_back(Arc::new(page));
         }
         if let Some(page) = self.pages.back_mut() {
-            page.push(event);
+            Arc::make_mut(page).push(event);
             self.bytes += event.bytes();
             self.end += 1;
         }
@@ -195,7 +200,7 @@ impl Pages {
         let gone = self.pages.pop_front()?;
         let last = gone.last_revision();
         self.bytes -= gone.bytes;
-        self.spare = gone.recycled();
+        self.spare = Arc::try_unwrap(gone).map(Page::recycled).unwrap_or_default();
         Some(last)
     }
 

@@ -1,0 +1,231 @@
+//! Registers the memory that a connection's unsent replies pin, and closes the connection if it is evicted.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::timeout;
+
+use super::{Connection, Slot, State};
+use crate::client::pins::{Held, PinGuard};
+use crate::client::reply::{Encoding, PIECE_BYTES, Response};
+use crate::kv::{COPIED_MAX_BYTES, Code, Reply};
+use crate::node::{HeldView, Stamp};
+
+/// The registrations of queued replies. They are made only when the reply ahead of them takes a while.
+#[derive(Default)]
+pub(super) struct Pinning {
+    /// By ticket, oldest first.
+    queued: VecDeque<(u64, PinGuard)>,
+    /// The first ticket that has not been considered yet.
+    next_ticket: u64,
+    /// Set while an error may be appended to the output.
+    error_encoding: Option<Encoding>,
+}
+
+impl Pinning {
+    /// Ends the registration of a reply that has been encoded.
+    pub(super) fn release(&mut self, ticket: u64) {
+        if self.queued.front().is_some_and(|(first, _)| *first == ticket) {
+            self.queued.pop_front();
+        }
+    }
+
+    /// Records that the output ends between two elements of a list that lacks `missing` more; 0 means anywhere else. An
+    /// error fits only if the list stays incomplete, so that no client takes it for data or for the next reply.
+    pub(super) fn set_missing_elements(&mut self, encoding: Encoding, missing: u64) {
+        self.error_encoding = (missing > 1).then_some(encoding);
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
+    pub(super) fn pin(&self, held: Held) -> PinGuard {
+        self.service
+            .pins
+            .register(Arc::clone(self.session.client()), held)
+    }
+
+    /// Registers a view that is about to be read, and the replies that wait for it.
+    pub(super) fn pin_view(&mut self, view: &HeldView) -> PinGuard {
+        let guard = self.pin(Held::View(view.share()));
+        self.pin_queued();
+        guard
+    }
+
+    /// Registers the values of a list that is about to be written, unless it is small.
+    pub(super) fn pin_list(&self, replies: &[Reply]) -> Option<PinGuard> {
+        let bytes: usize = values(replies).map(Bytes::len).sum();
+        (bytes > PIECE_BYTES).then(|| self.pin(Held::values(values(replies))))
+    }
+
+    /// Accounts for all replies that have arrived from the node.
+    pub(super) fn pin_queued(&mut self) {
+        while let Ok(answer) = self.inbox.try_recv() {
+            self.on_answer(answer);
+        }
+        self.settle();
+        let mut ticket = self.pinning.next_ticket.max(self.first_ticket);
+        while let Some(slot) = self.slots.get((ticket - self.first_ticket) as usize)
+            && !matches!(slot.state, State::Waiting(_))
+        {
+            if let Some(held) = held_by(slot) {
+                let guard = self.pin(held);
+                self.pinning.queued.push_back((ticket, guard));
+            }
+            ticket += 1;
+        }
+        self.pinning.next_ticket = ticket;
+    }
+
+    /// Releases all replies at once. Then sends the reason, where the protocol has a place for it.
+    pub(super) async fn close_evicted(&mut self) -> io::Result<()> {
+        const REASON: &str = "slow readers pin too much memory on this node and this is the oldest one; the reply is \
+                              incomplete and the connection closes: read faster or request fewer keys";
+        self.slots.clear();
+        (self.slots_bytes, self.feed) = (0, None);
+        self.inbox.close();
+        self.pin_queued();
+        self.pinning.queued.clear();
+        if let Some(encoding) = self.pinning.error_encoding {
+            encoding.put(&Reply::error(Code::Busy, REASON), &mut self.output);
+            timeout(self.service.options.stall_timeout, self.flush()).await??;
+            self.close().await?;
+        }
+        Err(io::Error::new(io::ErrorKind::ConnectionAborted, REASON))
+    }
+}
+
+fn held_by(slot: &Slot) -> Option<Held> {
+    match &slot.state {
+        State::Walk(view, _) | State::Scan(view, _) | State::Draw(view) | State::Backup(view) => {
+            Some(Held::View(view.share()))
+        }
+        State::Slice(slice) => Some(Held::values([&slice.value])),
+        // The budget counts the reply to a write in full.
+        State::Ready(_) if slot.done_at != Stamp::default() => None,
+        State::Ready(Response::Reply(Reply::Value(value))) if value.len() > COPIED_MAX_BYTES => {
+            Some(Held::values([value]))
+        }
+        State::Ready(Response::Reply(Reply::List(replies))) => Some(Held::values(values(replies))),
+        State::Ready(_) | State::Waiting(_) | State::Feed(..) => None,
+    }
+}
+
+fn values(replies: &[Reply]) -> impl Iterator<Item = &Bytes> {
+    replies.iter().filter_map(|reply| match reply {
+        Reply::Value(value) => Some(value),
+        _ => None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+
+    use crate::client::Options;
+    use crate::client::fake::Fake;
+
+    const KEYS: usize = 10;
+    const VALUE_BYTES: usize = 100_000;
+    const DATA_BYTES: u64 = (KEYS * VALUE_BYTES) as u64;
+
+    /// Readers may pin three and a half copies of the data.
+    async fn node() -> Fake {
+        let options = Options {
+            buffered_max_bytes: 5 * DATA_BYTES as usize,
+            ..Options::default()
+        };
+        let fake = Fake::start(options, Duration::ZERO);
+        overwrite(&fake).await;
+        fake
+    }
+
+    fn for_each_key(template: &str) -> String {
+        (0..KEYS).map(|n| template.replace('#', &n.to_string())).collect()
+    }
+
+    async fn overwrite(fake: &Fake) {
+        fake.talk(for_each_key(&format!("SETRANGE k# {} x\n", VALUE_BYTES - 1)))
+            .await;
+    }
+
+    async fn until(what: &str, condition: impl Fn() -> bool) {
+        let wait = async {
+            while !condition() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(20), wait)
+            .await
+            .expect(what);
+    }
+
+    async fn stalled_reader(fake: &Fake, request: &str) -> DuplexStream {
+        let mut reader = fake.connect_with(1024);
+        reader.write_all(request.as_bytes()).await.unwrap();
+        reader.shutdown().await.unwrap();
+        reader.read_u8().await.unwrap();
+        reader
+    }
+
+    async fn rest(mut reader: DuplexStream) -> Vec<u8> {
+        let mut output = Vec::new();
+        reader.read_to_end(&mut output).await.unwrap();
+        output
+    }
+
+    #[tokio::test]
+    async fn every_kind_of_reader_is_counted_and_the_oldest_is_evicted() {
+        let queued = [
+            "KEYS *\n",
+            "SCAN 0\n",
+            "RANDOMKEY\n",
+            &for_each_key("GETRANGE k# 5 5\n"),
+        ];
+        let requests = [
+            "PREFIX k\n".into(),
+            "RAFT BACKUP\n".into(),
+            for_each_key("GET k#\n"),
+            format!("MGET{}\n", for_each_key(" k#")),
+        ];
+        for request in requests
+            .into_iter()
+            .chain(queued.map(|queued| format!("GET k0\n{queued}")))
+        {
+            let (fake, mut readers) = (node().await, Vec::new());
+            for _ in 0..5 {
+                readers.push(stalled_reader(&fake, &request).await);
+                overwrite(&fake).await;
+            }
+            let is_bounded = || (2 * DATA_BYTES..4 * DATA_BYTES).contains(&fake.service.pinned_bytes());
+            until(&request, || fake.service.evicted_readers() > 0 && is_bounded()).await;
+            assert!((1..=3).contains(&fake.service.evicted_readers()), "{request}");
+            let (newest, oldest) = (readers.remove(4), readers.remove(0));
+            assert!(rest(oldest).await.len() < rest(newest).await.len(), "{request}");
+            drop(readers);
+            until(&request, || fake.service.buffered_bytes() == 0).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn readers_of_one_version_count_once_however_much_is_written() {
+        let (fake, mut readers) = (node().await, Vec::new());
+        let expected = fake.talk("PREFIX k\n").await;
+        for _ in 0..6 {
+            readers.push(stalled_reader(&fake, "PREFIX k\n").await);
+            fake.talk("INCR other\n").await;
+        }
+        for _ in 0..10 {
+            overwrite(&fake).await;
+        }
+        until("an audit", || fake.service.pinned_bytes() >= DATA_BYTES).await;
+        assert!(fake.service.pinned_bytes() < DATA_BYTES * 11 / 10);
+        for reader in readers {
+            assert!(rest(reader).await == expected.as_bytes()[1..]);
+        }
+    }
+}

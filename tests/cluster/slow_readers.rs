@@ -1,0 +1,75 @@
+//! Clients that do not read their replies cannot exhaust a node's memory.
+
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
+use crate::client::{Client, Reply};
+use crate::harness::{Cluster, SOON, wait_for};
+
+const KEYS: usize = 400;
+const VALUE_BYTES: usize = 60_000;
+const MIB: u64 = 1 << 20;
+
+/// Each reader pins its own 23 MiB version of the data. Together they would exceed the cap.
+const READERS: usize = 60;
+const MEMORY_CAP: u64 = 1200 * MIB;
+
+fn metric(cluster: &Cluster, name: &str) -> u64 {
+    let (page, name) = (cluster.http(1, "/metrics"), format!("raftline_client_{name} "));
+    let value = page.lines().find_map(|line| line.strip_prefix(&name));
+    value.unwrap().parse().unwrap()
+}
+
+fn overwrite_all(writer: &mut Client) {
+    let requests: Vec<_> = (0..KEYS).map(|n| format!("SETRANGE app/{n} 0 x")).collect();
+    writer.send(&requests.join("\n")).unwrap();
+    for _ in requests {
+        assert_eq!(writer.receive().unwrap(), Reply::Integer(VALUE_BYTES as i64));
+    }
+}
+
+#[test]
+fn the_oldest_readers_are_disconnected_and_the_node_stays_within_a_memory_cap() {
+    let cluster = Cluster::builder(1)
+        .set("limits", "max_memory = \"64MiB\"")
+        .start();
+    let cap = Rlimit {
+        current: Some(MEMORY_CAP),
+        maximum: Some(MEMORY_CAP),
+    };
+    prlimit(Pid::from_raw(cluster.pid(1) as i32), Resource::Data, cap).unwrap();
+    let (mut writer, value) = (cluster.client(1), "v".repeat(VALUE_BYTES));
+    for n in 0..KEYS {
+        assert_eq!(writer.call(&format!("SET app/{n} {value}")).unwrap(), Reply::ok());
+    }
+    let mget = (0..KEYS).fold("MGET".to_string(), |request, n| format!("{request} app/{n}"));
+    let mut readers = Vec::new();
+    for (n, request) in ["PREFIX app/", &mget, "RANGE a b"]
+        .iter()
+        .cycle()
+        .take(READERS)
+        .enumerate()
+    {
+        let mut reader = cluster.client(1);
+        reader.send(request).unwrap();
+        assert!(reader.receive_count().unwrap() >= KEYS);
+        readers.push(reader);
+        overwrite_all(&mut writer);
+        assert!(metric(&cluster, "buffered_bytes") < 256 * MIB);
+        if n == 8 {
+            cluster.told(1, &["disconnecting the oldest slow reader"]);
+            wait_for("the metric to show the pinned memory", SOON, || {
+                (metric(&cluster, "buffered_bytes") > 100 * MIB).then_some(())
+            });
+            let last = std::iter::from_fn(|| readers[0].receive().ok()).last().unwrap();
+            assert_eq!(last.code(), Some("BUSY"));
+        }
+    }
+    assert!(metric(&cluster, "evicted_total") > 0);
+    for _ in 0..2 * KEYS {
+        assert!(matches!(readers[READERS - 1].receive().unwrap(), Reply::Text(_)));
+    }
+    drop(readers);
+    wait_for("the memory to be released", SOON, || {
+        (metric(&cluster, "pinned_bytes") == 0).then_some(())
+    });
+}
