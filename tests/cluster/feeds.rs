@@ -134,6 +134,16 @@ fn a_feed_on_an_isolated_node_ends_with_its_resume_revision() {
     }
 }
 
+/// An idle feed sends its first mark after 5 s, later than a failed probe would end it.
+#[test]
+fn an_election_does_not_end_an_idle_feed() {
+    let mut cluster = Cluster::start(3);
+    let mut reader = feed(&cluster, cluster.follower(), "FEED");
+    cluster.stop(cluster.leader());
+    let mark = reader.receive().unwrap();
+    assert!(matches!(mark, Reply::Event(_)), "{mark:?}");
+}
+
 #[test]
 fn a_feed_ends_on_a_node_that_hears_the_leader_but_cannot_store_entries() {
     let cluster = Cluster::builder(3)
