@@ -248,7 +248,8 @@ impl World {
                 self.pause(id, pause);
             }
             Fault::Jump => {
-                let most = [200, 20_000, 200_000_000][self.rng.below(3) as usize];
+                let sizes = if self.uneven.wrong_clock.is_some() { 2 } else { 3 };
+                let most = [200, 20_000, 200_000_000][self.rng.below(sizes) as usize];
                 self.node(id).wall_offset_ms += self.rng_between(most);
             }
             Fault::Drift => {

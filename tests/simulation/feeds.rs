@@ -62,6 +62,11 @@ impl Readers {
         }
     }
 
+    /// The state that the committed log produces.
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
     /// These indexes are committed for the first time, and this node knows it.
     pub fn on_committed(&mut self, indexes: RangeInclusive<Index>, node: &Node) {
         let Some(process) = &node.process else { return };

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use raftline::base::rng::Rng;
 use raftline::raft::{Envelope, Index, Term};
-use raftline::transport::Claim;
+use raftline::transport::{Claim, Report};
 
 /// What travels.
 #[derive(Clone)]
@@ -41,6 +41,7 @@ pub enum Body {
         reply: Bytes,
     },
     StateHash(Index, u64),
+    Report(Report),
     /// Of [`Network::next_in_order`].
     Next,
 }

@@ -8,13 +8,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use raftline::base::rng::Rng;
 use raftline::kv::{Garbage, View};
-use raftline::node::{APPLY_WRITTEN_BYTES, Host, Loaded, Machine, MachineOptions, Now, Stamp, Submission};
+use raftline::node::{
+    APPLY_WRITTEN_BYTES, Host, Loaded, Machine, MachineOptions, Now, Settings, Stamp, Submission,
+};
 use raftline::raft::{
     self, Addresses, Batch, EntryId, Envelope, Index, Membership, NodeId, Raft, SnapshotHeader, Term, Ticks,
     Window,
 };
 use raftline::storage::Committed;
-use raftline::transport::{CallError, Claim, Members, Refusal};
+use raftline::transport::{CallError, Claim, Members, Refusal, Release, Report};
 
 use crate::disk::{Disk, Done, Job, Taking};
 use crate::world::Theme;
@@ -43,6 +45,18 @@ pub struct Setup {
     pub drift_max_ppm: u64,
     pub leases: Leases,
 }
+
+/// What a node runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Version {
+    /// Stands for 0.1.0: it stays at level 1, names no release and exchanges no reports.
+    Old,
+    /// With `cluster.max_feature_level = 1`.
+    Pinned,
+    Current,
+}
+
+pub const MIN_FREE_BYTES: u64 = 16 << 10;
 
 /// Who promises leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,12 +148,16 @@ pub enum Effect {
     Answer(CallId, Bytes),
     StateHash(Index, u64),
     AdoptMembers(Members),
+    Report(u64, Report),
+    RequireLevel(u32),
 }
 
 /// What happens to a process.
 pub enum Input {
     /// With whom, and the number of its data folder.
     Connected(u64, u64),
+    Release(u64, Option<Release>),
+    Report(u64, Report),
     Disconnected {
         peer: u64,
         by_peer: bool,
@@ -212,6 +230,12 @@ impl Host for Effects {
     }
     fn adopt_members(&mut self, members: Members) {
         self.list.push(Effect::AdoptMembers(members));
+    }
+    fn report(&mut self, to: NodeId, report: Report) {
+        self.list.push(Effect::Report(to.0, report));
+    }
+    fn require_level(&mut self, level: u32) {
+        self.list.push(Effect::RequireLevel(level));
     }
     fn mark_rebuild(&mut self) {
         self.list.push(Effect::Disk(Job::MarkRebuild));
@@ -293,6 +317,11 @@ pub struct Node {
     /// No turn before this time, and for how long there was none in all.
     pub paused_until: u64,
     pub paused_us: u64,
+    pub version: Version,
+    /// The feature level that its process requires of peers.
+    pub required_level: u32,
+    /// Measurements of free space show no more than this.
+    pub free_bytes_max: u64,
 }
 
 /// How long that may take on the slowest clock.
@@ -301,7 +330,7 @@ pub fn slowest_us(us: u64, drift_max_ppm: u64) -> u64 {
 }
 
 /// The wall clock's time when a world begins.
-const EPOCH_MS: u64 = 1_700_000_000_000;
+pub const EPOCH_MS: u64 = 1_700_000_000_000;
 
 impl Node {
     pub fn new(id: u64, setup: &Setup, bootstrap: Membership, rng: &mut Rng) -> Node {
@@ -337,6 +366,9 @@ impl Node {
             wall_offset_ms: rng.below(2000) as i64 - 1000,
             paused_until: 0,
             paused_us: 0,
+            version: Version::Current,
+            required_level: 1,
+            free_bytes_max: u64::MAX,
         }
     }
 
@@ -379,7 +411,7 @@ impl Node {
             snapshot_timeout_ms: setup.request_timeout_ms,
             max_pending: setup.max_pending,
             max_memory_bytes: 0,
-            min_free_space_bytes: 16 << 10,
+            min_free_space_bytes: MIN_FREE_BYTES,
             fsync: true,
             snapshot_log_bytes: self.snapshot_log_bytes,
             apply_written_bytes: setup.apply_written_bytes,
@@ -388,10 +420,13 @@ impl Node {
             list: Vec::new(),
             cluster_id: u128::from(rng.next_u64()).to_be_bytes(),
         };
+        let mut settings = Settings::default();
+        settings.max_feature_level = (self.version != Version::Current).then_some(1);
+        self.required_level = 1;
         self.process = Some(Process {
-            machine: Machine::new(options, raft, store, now),
+            machine: Machine::new(options, raft, store, now).with_settings(settings),
             effects,
-            done: Vec::new(),
+            done: vec![Done::FreeSpace(self.free_bytes_max)],
             inputs: Vec::new(),
             submissions: Vec::new(),
             turn_at: u64::MAX,
@@ -407,6 +442,13 @@ impl Node {
         self.members = members;
         let is_gone = |(id, address): &(u64, String)| self.peers.get(id) != Some(address);
         before.into_iter().filter(is_gone).map(|(id, _)| id).collect()
+    }
+
+    pub fn limit_free_space(&mut self, bytes: u64) {
+        self.free_bytes_max = bytes;
+        if let Some(process) = &mut self.process {
+            process.done.push(Done::FreeSpace(bytes));
+        }
     }
 
     /// What it says of itself when it connects.
@@ -468,7 +510,7 @@ impl Node {
             match done {
                 Done::Persisted => machine.on_persisted(),
                 Done::Snapshot(event) => machine.on_snapshot(event, effects),
-                Done::FreeSpace(bytes) => machine.on_free_space(bytes, effects),
+                Done::FreeSpace(bytes) => machine.on_free_space(bytes.min(self.free_bytes_max), effects),
                 Done::MarkedRebuild => {
                     machine.on_rebuild_marked();
                     return Err("it is to be rebuilt".into());
@@ -480,6 +522,8 @@ impl Node {
         for input in process.inputs.drain(..) {
             match input {
                 Input::Connected(peer, incarnation) => machine.on_connected(NodeId(peer), incarnation),
+                Input::Release(peer, release) => machine.on_release(NodeId(peer), release),
+                Input::Report(from, report) => machine.on_report(NodeId(from), report),
                 Input::Unreachable(peer) => machine.on_unreachable(NodeId(peer)),
                 Input::Refused(peer, refusal) => machine.on_refused(NodeId(peer), refusal),
                 Input::Disconnected { peer, by_peer } => machine.on_disconnected(NodeId(peer), by_peer),

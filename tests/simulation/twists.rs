@@ -7,6 +7,7 @@ use raftline::raft::NodeId;
 
 use super::{Event, MS, Mark, World};
 use crate::disk::End;
+use crate::node::Version;
 
 /// How often is looked whether a data folder may be put back.
 const FOLDERS_US: u64 = 10 * MS;
@@ -236,8 +237,9 @@ impl World {
                 let (node, rng) = (self.nodes.get_mut(&id).expect("a node"), &mut self.twists.rng);
                 node.disk.fill(rng);
                 self.settle();
-                // A leader without room hands over once in a minute, and may have done so just before.
-                self.serve_without(&[id], self.revival_us() + 60_000 * MS);
+                // A leader without space transfers to an old member only once a minute.
+                let has_old = self.nodes.values().any(|node| node.version == Version::Old);
+                self.serve_without(&[id], self.revival_us() + u64::from(has_old) * 60_000 * MS);
                 self.node(id).disk.mend();
                 self.twists.full = None;
             }

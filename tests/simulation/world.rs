@@ -12,7 +12,7 @@ use std::collections::btree_map::OccupiedEntry;
 use raftline::base::rng::Rng;
 use raftline::node::{SnapshotEvent, Submission};
 use raftline::raft::{Envelope, Message, NodeId, RoleName, Term};
-use raftline::transport::{CallError, Members, Refusal};
+use raftline::transport::{CallError, Members, Refusal, Release};
 
 use crate::checker::{self, Checker};
 use crate::clients::Clients;
@@ -20,7 +20,7 @@ use crate::disk::{Done, End, Job, Lane};
 use crate::elections::Elections;
 use crate::linearizable::Outcome;
 use crate::network::{Body, Closed, Network, Packet};
-use crate::node::{self, CallId, Effect, Input, Node, Setup};
+use crate::node::{self, CallId, Effect, Input, Node, Setup, Version};
 
 #[path = "faults.rs"]
 mod faults;
@@ -34,11 +34,15 @@ mod operator;
 #[path = "twists.rs"]
 mod twists;
 
+#[path = "uneven.rs"]
+mod uneven;
+
 use faults::Fault;
 pub use faults::Theme;
 use feeds::Readers;
 use operator::Operator;
 use twists::Twists;
+use uneven::Uneven;
 
 const MS: u64 = 1000;
 /// How often is looked for what should have happened and did not.
@@ -94,6 +98,8 @@ enum Event {
     Folders,
     /// Somebody asks for what the cluster may not bear.
     Meddle,
+    /// A member's clock, free space or release changes.
+    Uneven,
     /// Links that were cut for a while carry again.
     Heal,
     Start(u64),
@@ -148,6 +154,7 @@ pub struct World {
     clients: Clients,
     operator: Operator,
     twists: Twists,
+    uneven: Uneven,
     checker: Checker,
     readers: Readers,
     /// What can go wrong here.
@@ -214,6 +221,7 @@ impl World {
             operator: Operator::new(&mut rng),
             fault_pause_us: fault_pause_us * twists.quieter,
             twists,
+            uneven: Uneven::new(seed, nodes),
             checker: Checker::new(node::first_membership(nodes), elections),
             readers: Readers::new(seed),
             faults,
@@ -251,6 +259,7 @@ impl World {
         self.at(500 * MS, Event::Operate);
         self.at(SWEEP_US, Event::Sweep);
         self.begin_twists();
+        self.begin_uneven();
     }
 
     /// A line of the log, if somebody reads it.
@@ -381,6 +390,7 @@ impl World {
             Event::Operate => self.on_operate(),
             Event::Folders => self.on_folders(),
             Event::Meddle => self.on_meddle(),
+            Event::Uneven => self.on_uneven(),
             Event::Heal => self.on_heal(),
             Event::Start(id) => self.on_start(id),
             Event::Sweep => self.on_sweep(),
@@ -517,6 +527,18 @@ impl World {
                         }
                     }
                 }
+                Effect::Report(to, report) => {
+                    let connection = self.network.dialed(id, to).or(self.network.dialed(to, id));
+                    if let Some(connection) = connection.filter(|_| self.exchange_reports(id, to)) {
+                        self.dispatch(id, to, connection, Body::Report(report));
+                    }
+                }
+                Effect::RequireLevel(level) => {
+                    self.node(id).required_level = level;
+                    for ((from, to), _) in self.network.partners(id) {
+                        self.upgrade_rejected(from, to);
+                    }
+                }
                 Effect::AdoptMembers(members) => self.adopt_members(id, members),
             }
         }
@@ -603,6 +625,7 @@ impl World {
             return;
         };
         self.say_sent(&envelope);
+        self.check_readable(&envelope);
         let (boot, lives) = (self.nodes[&to].boot, self.lives(from, to));
         for time in self.network.arrivals(self.now, from, to, &mut self.rng) {
             let packet = Packet {
@@ -739,12 +762,18 @@ impl World {
                 Input::Answer(sequence, Ok(reply))
             }
             Body::StateHash(index, hash) => Input::StateHash { from, index, hash },
+            Body::Report(report) => Input::Report(from, report),
             Body::Next => unreachable!("it was taken out"),
         };
         self.input(to, input);
     }
 
+    fn exchange_reports(&self, a: u64, b: u64) -> bool {
+        [a, b].iter().all(|id| self.nodes[id].version != Version::Old)
+    }
+
     fn on_dial(&mut self, from: u64, boot: u64, to: u64) {
+        self.upgrade_rejected(from, to);
         if !self.is_running(from, boot) {
             return;
         }
@@ -769,6 +798,10 @@ impl World {
         let (own, theirs) = (self.nodes[&from].claim(), self.nodes[&to].claim());
         self.network.connect(from, to, (boot, other), (own, theirs));
         self.say(Mark::Network, |_| format!("node {from} has connected to {to}"));
+        self.input(
+            from,
+            Input::Release(to, self.exchange_reports(from, to).then(Release::current)),
+        );
         self.input(from, Input::Connected(to, theirs.incarnation));
     }
 
@@ -1049,6 +1082,7 @@ impl World {
     fn on_sweep(&mut self) {
         self.at(self.now + SWEEP_US, Event::Sweep);
         self.readers.read(&mut self.nodes);
+        self.check_time_and_level();
         let stale = self.network.stale(|id| self.boot(id));
         for (from, to) in stale {
             if self.rng.one_in(6) {
@@ -1094,6 +1128,7 @@ impl World {
             let node = self.node(id);
             node.set_drift(now, 0);
             node.disk.mend();
+            node.limit_free_space(u64::MAX);
             node.paused_until = now;
             let dues = node.disk.hurry(now);
             self.expect_disk(id, dues);

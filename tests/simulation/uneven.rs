@@ -1,0 +1,168 @@
+//! Members that differ from the others: by a wall clock that is far off, by free disk space, or by release.
+
+use raftline::base::rng::Rng;
+use raftline::kv::{self, FeatureLevel, Store};
+use raftline::raft::{Envelope, Message, NodeId, Payload};
+
+use super::{Event, MS, Mark, World};
+use crate::disk::End;
+use crate::node::{EPOCH_MS, MIN_FREE_BYTES, Version};
+
+const HOUR_MS: i64 = 3_600_000;
+
+/// Far more than drift and small jumps add up to in one run, and less than any large jump.
+const TIME_ERROR_MAX_MS: u64 = 30 * 60_000;
+
+pub struct Uneven {
+    rng: Rng,
+    /// The only node whose wall clock makes large jumps. Where it is `None`, any clock may.
+    pub wrong_clock: Option<u64>,
+    has_space_faults: bool,
+    has_old_members: bool,
+}
+
+impl Uneven {
+    pub fn new(seed: u64, nodes: u64) -> Uneven {
+        let mut rng = Rng::new(Rng::new(seed.rotate_left(32) ^ 1).next_u64() ^ nodes);
+        let has_old_members = rng.one_in(5);
+        Uneven {
+            // An old leader trusts its own clock.
+            wrong_clock: (!has_old_members && rng.one_in(3)).then(|| 1 + rng.below(nodes)),
+            has_space_faults: rng.one_in(6),
+            has_old_members,
+            rng,
+        }
+    }
+
+    fn pick<T: Copy>(&mut self, of: &[T]) -> T {
+        of[self.rng.below(of.len() as u64) as usize]
+    }
+}
+
+impl World {
+    pub(super) fn begin_uneven(&mut self) {
+        if self.uneven.has_old_members {
+            for node in self.nodes.values_mut() {
+                node.version = self
+                    .uneven
+                    .pick(&[Version::Old, Version::Pinned, Version::Current]);
+            }
+        }
+        self.at(500 * MS, Event::Uneven);
+    }
+
+    pub(super) fn on_uneven(&mut self) {
+        if self.is_calm {
+            return;
+        }
+        let next = self.now + self.uneven.rng.below(2000 * MS);
+        self.at(next, Event::Uneven);
+        let id = self.uneven.pick(&self.ids());
+        if let Some(wrong) = self
+            .uneven
+            .wrong_clock
+            .filter(|_| self.readers.store().time_ms() > 0)
+        {
+            let hours = self.uneven.pick(&[0, 2, -2, 8760, -8760]);
+            self.say(Mark::Fault, |_| {
+                format!("the clock of node {wrong} is off by {hours} h")
+            });
+            self.node(wrong).wall_offset_ms = hours * HOUR_MS;
+        }
+        if self.uneven.has_space_faults {
+            let bytes = match self.nodes[&id].free_bytes_max {
+                u64::MAX => MIN_FREE_BYTES - 1,
+                low => self.uneven.pick(&[low / 4, u64::MAX]),
+            };
+            self.say(Mark::Fault, |_| {
+                format!("node {id} has at most {bytes} bytes free")
+            });
+            self.node(id).limit_free_space(bytes);
+            self.wake_soon(id);
+        }
+        match self.nodes[&id].version {
+            Version::Current => {}
+            _ if !self.uneven.rng.one_in(3) => self.install(id, Version::Current),
+            Version::Old => self.install(id, Version::Pinned),
+            // Outside the membership a pin holds nothing back.
+            Version::Pinned if self.has_always_been_member(id) => {
+                self.install(id, Version::Old);
+            }
+            Version::Pinned => {}
+        }
+    }
+
+    fn install(&mut self, id: u64, version: Version) {
+        self.say(Mark::Fault, |_| format!("node {id} restarts as {version:?}"));
+        if self.boot(id).is_some() {
+            self.end(id, End::Killed);
+        }
+        self.node(id).version = version;
+    }
+
+    /// The transport rejects an old node once the level has risen, and the operator then upgrades it.
+    pub(super) fn upgrade_rejected(&mut self, a: u64, b: u64) {
+        for (old, other) in [(a, b), (b, a)] {
+            let is_old = self
+                .nodes
+                .get(&old)
+                .is_some_and(|node| node.version == Version::Old);
+            if is_old && self.nodes.get(&other).is_some_and(|node| node.required_level > 1) {
+                self.install(old, Version::Current);
+            }
+        }
+    }
+
+    /// An old node is sent no entry that it cannot decode.
+    pub(super) fn check_readable(&self, envelope: &Envelope) {
+        let Message::AppendEntries(append) = &envelope.message else {
+            return;
+        };
+        if self.nodes[&envelope.to.0].version != Version::Old {
+            return;
+        }
+        for entry in &append.entries {
+            assert!(
+                !matches!(&entry.payload, Payload::Command(bytes) if kv::decode_entry(bytes.clone()).is_err()),
+                "feature level: node {} sends entry {} to node {}, which cannot read it",
+                envelope.from,
+                entry.id,
+                envelope.to
+            );
+        }
+    }
+
+    /// Checks the committed state against true time and against the members' versions.
+    pub(super) fn check_time_and_level(&self) {
+        let store: &Store = self.readers.store();
+        if self.uneven.wrong_clock.is_some() && store.time_ms() > 0 {
+            let error_ms = store.time_ms().abs_diff(EPOCH_MS + self.now / MS);
+            assert!(
+                error_ms.max(store.clock_offset_ms().unsigned_abs()) < TIME_ERROR_MAX_MS,
+                "one clock does not move time: log time is off by {error_ms} ms, with an offset of {} ms",
+                store.clock_offset_ms()
+            );
+        }
+        if self.uneven.has_old_members && store.level() > FeatureLevel::BASE {
+            for node in self
+                .nodes
+                .values()
+                .filter(|node| node.version != Version::Current)
+            {
+                assert!(
+                    !self.has_always_been_member(node.id),
+                    "feature level: it has risen although node {} is {:?}",
+                    node.id,
+                    node.version
+                );
+            }
+        }
+    }
+
+    fn has_always_been_member(&self, id: u64) -> bool {
+        self.checker
+            .memberships
+            .iter()
+            .all(|membership| membership.contains(NodeId(id)))
+    }
+}
