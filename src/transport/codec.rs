@@ -1,11 +1,14 @@
 //! The peer protocol as a [`Decoder`] and an [`Encoder`]: length prefixes, checksums and reassembly of long frames.
 //!
 //! Memory: the read buffer grows with the bytes that arrive, never with an announced length. It holds at most one
-//! frame of the maximum size and one further read. One more frame may be in reassembly.
+//! frame of the maximum size and one further read. One more frame may be in reassembly. A frame that is mostly
+//! padding is rejected, so a decoded frame keeps alive little more than it counts for.
 
 use std::io;
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::codec::{Decoder, Encoder};
 
 use super::parts::{TooMuch, Whole};
@@ -16,6 +19,12 @@ use crate::wire::peer::{BadFrame, Frame, FrameTooLarge, HANDSHAKE_MAX_BYTES, LEN
 /// The buffer space offered to a read once the handshake is complete.
 const READ_BYTES: usize = 64 * 1024;
 
+/// How much of a frame a non-member may have buffered without a permit: enough for a batch or a snapshot chunk.
+const SHORT_FRAME_BYTES: usize = 512 * 1024;
+
+/// The number of such permits. A joining node needs one for its leader, which it does not yet know as a member.
+pub(super) const LONG_FRAME_PERMITS: usize = 2;
+
 /// Why a frame could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CodecError {
@@ -25,6 +34,10 @@ pub(super) enum CodecError {
     Corrupt(#[from] Mismatch),
     #[error("a frame of {len_bytes} bytes is announced, and {max_bytes} is the limit")]
     TooLong { len_bytes: usize, max_bytes: usize },
+    #[error("a frame of {0} bytes consists mostly of unknown or duplicate fields")]
+    Padded(usize),
+    #[error("too many nodes that are not members are sending frames longer than {SHORT_FRAME_BYTES} bytes")]
+    NoPermit,
     #[error(transparent)]
     PartsTooLong(#[from] TooMuch),
     #[error(transparent)]
@@ -83,6 +96,11 @@ pub(super) struct FrameDecoder {
     /// If not, a checksum is still verified where a frame has one.
     requires_checksum: bool,
     parts: Whole,
+    /// Set while this connection needs a permit for long frames and has none.
+    permits: Option<Arc<Semaphore>>,
+    /// Held until the connection ends, because the read buffer keeps its capacity.
+    permit: Option<OwnedSemaphorePermit>,
+    consumed_bytes: usize,
 }
 
 impl FrameDecoder {
@@ -97,7 +115,20 @@ impl FrameDecoder {
             max_bytes,
             requires_checksum: version >= VERSION_3,
             parts: Whole::default(),
+            permits: None,
+            permit: None,
+            consumed_bytes: 0,
         }
+    }
+
+    /// Makes long frames depend on one of these permits.
+    pub(super) fn limit_long_frames(&mut self, permits: Arc<Semaphore>) {
+        self.permits = Some(permits);
+    }
+
+    /// Returns the size of the frames decoded since the last call.
+    pub(super) fn take_consumed_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.consumed_bytes)
     }
 
     fn has_checksum(&self, frame: &[u8]) -> bool {
@@ -125,16 +156,20 @@ impl FrameDecoder {
     }
 
     fn parse(&self, mut frame: Bytes) -> Result<(u64, Packet), CodecError> {
-        if self.has_checksum(&frame) {
+        let (len_bytes, has_checksum) = (frame.len(), self.has_checksum(&frame));
+        if has_checksum {
             checksum::verify(&frame)?;
             frame.advance(checksum::HEADER_BYTES);
-            return Ok(Packet::decode(frame)?);
         }
-        match Packet::decode(frame)? {
-            decoded @ (_, Packet::Frame(_)) => Ok(decoded),
-            // These are always sent with a checksum, so corruption has made it unrecognizable.
-            (_, Packet::Greeting(..) | Packet::Report(_)) => Err(Mismatch.into()),
+        let (request_id, packet) = Packet::decode(frame)?;
+        // The additions of version 3 are always sent with a checksum, so corruption has made it unrecognizable.
+        if !has_checksum && !matches!(packet, Packet::Frame(_)) {
+            return Err(Mismatch.into());
         }
+        if len_bytes > READ_BYTES && len_bytes / 2 > packet.size_bytes() {
+            return Err(CodecError::Padded(len_bytes));
+        }
+        Ok((request_id, packet))
     }
 }
 
@@ -144,6 +179,7 @@ impl Decoder for FrameDecoder {
 
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Self::Item>, CodecError> {
         while let Some(frame) = self.split_frame(buffer)? {
+            self.consumed_bytes += LENGTH_BYTES + frame.len();
             let decoded = self.parse(frame)?;
             let (_, Packet::Frame(Frame::Part { data, is_last })) = &decoded else {
                 return Ok(Some(decoded));
@@ -152,6 +188,11 @@ impl Decoder for FrameDecoder {
             if let Some(whole) = self.parts.add(data, *is_last, self.max_bytes)? {
                 return self.parse(whole).map(Some);
             }
+        }
+        if buffer.len() + self.parts.len() > SHORT_FRAME_BYTES
+            && let Some(permits) = self.permits.take()
+        {
+            self.permit = Some(permits.try_acquire_owned().map_err(|_| CodecError::NoPermit)?);
         }
         // `FramedRead` reserves only one byte, so a nearly full buffer would be filled by many small reads.
         let read_bytes = READ_BYTES.min(self.max_bytes);
@@ -263,6 +304,35 @@ mod tests {
             let result = FrameDecoder::for_handshake().decode(&mut bytes);
             assert!(result.is_err(), "{result:?}");
         }
+    }
+
+    #[test]
+    fn a_short_command_cannot_keep_a_long_frame_alive() {
+        // In protobuf, the last occurrence of a field wins.
+        let fields = [100_000, 1]
+            .map(|len| encoded(2, &forward(len)).split_off(LENGTH_BYTES))
+            .concat();
+        let frame = [&(fields.len() as u32).to_be_bytes()[..], &fields].concat();
+        let result = FrameDecoder::new(2, 1 << 20).decode(&mut frame[..].into());
+        assert!(matches!(result, Err(CodecError::Padded(_))), "{result:?}");
+    }
+
+    #[test]
+    fn long_frames_of_non_members_share_the_permits() {
+        let (permits, frame) = (Arc::new(Semaphore::new(1)), encoded(3, &forward(600_000)));
+        let receive = |len: usize| {
+            let mut decoder = FrameDecoder::new(3, 1 << 20);
+            decoder.limit_long_frames(Arc::clone(&permits));
+            decoder.decode(&mut frame[..len].into()).map(|_| decoder)
+        };
+        let first = receive(SHORT_FRAME_BYTES + 1).unwrap();
+        assert!(matches!(
+            receive(SHORT_FRAME_BYTES + 1),
+            Err(CodecError::NoPermit)
+        ));
+        assert!(receive(SHORT_FRAME_BYTES).is_ok());
+        drop(first);
+        assert!(receive(SHORT_FRAME_BYTES + 1).is_ok());
     }
 
     #[test]

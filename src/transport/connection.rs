@@ -10,7 +10,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -206,6 +206,8 @@ pub(super) struct Connection {
     heard_ms: AtomicU64,
     /// The reader waits for the driver, so silence is no news.
     held_up: AtomicBool,
+    /// Bytes decoded since the last event. The next event may keep their buffer alive, so it counts for them.
+    uncounted_bytes: AtomicUsize,
 }
 
 impl Connection {
@@ -216,6 +218,7 @@ impl Connection {
             started: Instant::now(),
             heard_ms: AtomicU64::new(0),
             held_up: AtomicBool::new(false),
+            uncounted_bytes: AtomicUsize::new(0),
         }
     }
 
@@ -382,12 +385,22 @@ impl Connection {
     async fn read(&self, stream: impl AsyncRead + Unpin) -> End {
         // Any bytes count as a sign of life, because a long frame may take longer than the ping timeout.
         let stream = InspectReader::new(stream, |bytes| self.heard(bytes.len()));
-        let decoder = FrameDecoder::new(
+        let mut decoder = FrameDecoder::new(
             self.link.peer.version,
             self.shared.options.frame_max_bytes as usize,
         );
+        if !self
+            .shared
+            .state()
+            .members
+            .contains_key(&self.link.peer.claim.node_id)
+        {
+            decoder.limit_long_frames(Arc::clone(&self.shared.long_frames));
+        }
         let mut frames = FramedRead::new(stream, decoder);
         while let Some(frame) = frames.next().await {
+            let consumed = frames.decoder_mut().take_consumed_bytes();
+            self.uncounted_bytes.fetch_add(consumed, Ordering::Relaxed);
             let handled = match frame {
                 Ok((request_id, packet)) => self.on_packet(request_id, packet).await,
                 Err(error) => Err(error.into()),
@@ -512,6 +525,7 @@ impl Connection {
     }
 
     async fn room(&self, size_bytes: usize) -> Result<Room, End> {
+        let size_bytes = size_bytes.max(self.uncounted_bytes.swap(0, Ordering::Relaxed));
         self.held_up.store(true, Ordering::Relaxed);
         let room = self.shared.events.room(size_bytes).await;
         self.held_up.store(false, Ordering::Relaxed);

@@ -6,7 +6,8 @@
 //! What is our own (the end of a call, the end of a connection) never waits: a connection reserves the room
 //! for the news of its end when it begins, and a call ends once.
 //!
-//! Memory: `events_max_bytes`, and one small event for each call that has ended without a reply.
+//! Memory: `events_max_bytes`, and one small event for each call that has ended without a reply. An event counts
+//! with its decoded size, but for at most half of the queue: the queue holds one larger event at a time.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::members::Refusal;
-use crate::raft::{Envelope, Index, Message, NodeId, Term};
+use crate::raft::{Entry, Envelope, Index, Membership, Message, NodeId, Payload, Term};
 use crate::wire::member::{Release, Report};
 
 /// What an event counts for beside the bytes it carries.
@@ -146,11 +147,11 @@ impl Event {
             Event::Raft(Envelope {
                 message: Message::AppendEntries(append),
                 ..
-            }) => append.entries.iter().map(|entry| entry.size_bytes()).sum(),
+            }) => append.entries.iter().map(entry_bytes).sum(),
             Event::Raft(Envelope {
                 message: Message::InstallSnapshot(install),
                 ..
-            }) => install.size_bytes(),
+            }) => install.data.len() + membership_bytes(&install.header.membership),
             Event::Call { command: bytes, .. }
             | Event::Answer {
                 result: Ok(bytes), ..
@@ -159,6 +160,29 @@ impl Event {
         };
         EVENT_BYTES + carried
     }
+}
+
+/// The memory that a decoded entry occupies.
+fn entry_bytes(entry: &Entry) -> usize {
+    size_of::<Entry>()
+        + match &entry.payload {
+            Payload::Noop => 0,
+            Payload::Command(command) => command.len(),
+            Payload::Membership(membership) => membership_bytes(membership),
+        }
+}
+
+/// An upper estimate: each of the five B-trees allocates a whole root node, and other nodes may be half empty.
+fn membership_bytes(membership: &Membership) -> usize {
+    const ROOTS_BYTES: usize = 1536;
+    const ID_BYTES: usize = 24;
+    const SERVER_BYTES: usize = 192;
+    let ids = membership.voters.len() + membership.outgoing.len() + membership.learners.len();
+    let servers = membership
+        .addresses
+        .values()
+        .map(|at| SERVER_BYTES + at.peer.len() + at.client.len());
+    ROOTS_BYTES + ids * ID_BYTES + servers.sum::<usize>()
 }
 
 /// Room for an event; given back when the event is taken out of the queue.

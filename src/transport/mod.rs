@@ -24,7 +24,8 @@
 //!
 //! Memory: `events_max_bytes` for what the driver has not taken; for each connection two lanes of
 //! `queue_max_bytes` (replies: four times as much), `calls_max` calls, and buffers of about four frames of the
-//! limit and 320 KiB; as many connections as `inbound` and the membership allow.
+//! limit and 320 KiB; as many connections as `inbound` and the membership allow. Only two connections of
+//! non-members may receive frames longer than 512 KiB. `wire::limits` bounds what decoding a frame allocates.
 
 mod calls;
 mod codec;
@@ -48,7 +49,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::net::TcpListener;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -220,6 +221,8 @@ struct Shared {
     seed: u64,
     counters: Counters,
     corrupt_frames: Counter,
+    /// Permits for non-members to send long frames.
+    long_frames: Arc<Semaphore>,
     events: EventSender,
     log_refused: LogLimit,
     log_rivals: LogLimit,
@@ -279,6 +282,7 @@ impl Transport {
             seed,
             counters: Counters::default(),
             corrupt_frames: Counter::default(),
+            long_frames: Arc::new(Semaphore::new(codec::LONG_FRAME_PERMITS)),
             events,
             log_refused: LogLimit::default(),
             log_rivals: LogLimit::default(),

@@ -70,6 +70,11 @@ pub(super) struct TooMuch {
 }
 
 impl Whole {
+    /// The number of bytes received so far.
+    pub(super) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Another piece; the frame, where that was the last one.
     pub(super) fn add(
         &mut self,

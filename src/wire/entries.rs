@@ -3,9 +3,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
-use prost::encoding::{
-    DecodeContext, WireType, decode_key, decode_varint, encode_varint, encoded_len_varint, skip_field,
-};
+use prost::encoding::{encode_varint, encoded_len_varint};
 
 use super::disk::entry_to_proto;
 use crate::raft::{Entry, Payload};
@@ -14,40 +12,6 @@ use crate::raft::{Entry, Payload};
 const TERM: u8 = 1;
 const INDEX: u8 = 2;
 const COMMAND: u8 = 4;
-
-/// How many entries an AppendEntries in this frame has, before anything is made of them.
-pub(super) fn count_entries(frame: &[u8]) -> usize {
-    // As in `proto/peer.proto`: Frame.raft, Raft.append_entries, AppendEntries.entries.
-    let (raft, append_entries, entries) = (5, 6, 5);
-    let mut count = 0;
-    each_field(frame, raft, &mut |message| {
-        each_field(message, append_entries, &mut |append| {
-            each_field(append, entries, &mut |_| count += 1);
-        });
-    });
-    count
-}
-
-/// Shows each field of this number that has a length. Ends where the bytes are no protobuf, which is for the decoder to
-/// say.
-fn each_field(mut bytes: &[u8], number: u32, show: &mut dyn FnMut(&[u8])) {
-    while let Ok((found, wire_type)) = decode_key(&mut bytes) {
-        if found != number || wire_type != WireType::LengthDelimited {
-            if skip_field(wire_type, found, &mut bytes, DecodeContext::default()).is_err() {
-                return;
-            }
-            continue;
-        }
-        let length = decode_varint(&mut bytes)
-            .ok()
-            .and_then(|length| usize::try_from(length).ok());
-        let Some((field, rest)) = length.and_then(|length| bytes.split_at_checked(length)) else {
-            return;
-        };
-        show(field);
-        bytes = rest;
-    }
-}
 
 /// The length of a field that holds so many bytes. All numbers of fields here are below 16, and so take one byte.
 pub(super) fn field_len(len_bytes: usize) -> usize {

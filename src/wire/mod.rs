@@ -3,6 +3,7 @@
 pub(crate) mod checksum;
 pub mod disk;
 mod entries;
+mod limits;
 pub(crate) mod member;
 pub(crate) mod packet;
 pub mod peer;

@@ -49,6 +49,7 @@ impl Packet {
     /// The size that counts against queue bounds.
     pub(crate) fn size_bytes(&self) -> usize {
         match self {
+            Packet::Frame(Frame::Part { data, .. }) => data.len(),
             Packet::Frame(frame) => frame.size_bytes(),
             Packet::Greeting(..) | Packet::Report(_) => size_of::<Packet>(),
         }

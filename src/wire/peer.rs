@@ -11,21 +11,19 @@
 //! another from `prev_log.index + 1` on, their terms never fall and never exceed the message's. What needs
 //! a second look at the receiver's state (is this my leader? do I hold `prev_log`?) is the core's.
 //!
-//! Memory: a decoded frame shares the buffer it came in, and keeps all of it. What is beside that buffer is
-//! bounded by the frame's length: no entry on the wire is shorter than 8 bytes, and each becomes an
-//! [`Entry`] of 56. A frame of more than `ENTRIES_MAX` entries, which may be as short as 2 bytes, is refused
-//! before that.
+//! Memory: a decoded frame shares the buffer it came in, and keeps all of it. `limits` bounds what decoding
+//! allocates in addition.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
 
-use super::checksum;
 use super::disk::{entry_from_proto, entry_to_proto, snapshot_header_from_proto, snapshot_header_to_proto};
-use super::entries::{count_entries, entry_len, field_len, number_len, put_entry, put_field, put_number};
+use super::entries::{entry_len, field_len, number_len, put_entry, put_field, put_number};
 use super::packet::Framing;
 use super::proto::peer as proto;
 use super::proto::peer::frame::Kind;
 use super::proto::peer::raft::Message as Raft;
+use super::{checksum, limits};
 use crate::raft::{
     AppendEntries, AppendEntriesResponse, Conflict, Heartbeat, HeartbeatResponse, InstallSnapshot,
     InstallSnapshotResponse, Message, ReadIndex, ReadIndexResponse, RequestVote, TimeoutNow, VoteResponse,
@@ -304,9 +302,6 @@ fn begin_frame(fields_bytes: usize, framing: Framing, out: &mut BytesMut) -> Res
     Ok(())
 }
 
-/// More entries than a leader sends at once: it sends at most 256 KiB, or one entry, and counts 32 bytes for each.
-const ENTRIES_MAX: usize = 16_384;
-
 /// The request id and the frame of these bytes, the length in front already taken off.
 pub fn decode(bytes: Bytes) -> Result<(u64, Frame), BadFrame> {
     let (request_id, kind) = decode_kind(bytes)?;
@@ -315,9 +310,7 @@ pub fn decode(bytes: Bytes) -> Result<(u64, Frame), BadFrame> {
 
 #[inline]
 pub(super) fn decode_kind(bytes: Bytes) -> Result<(u64, Kind), BadFrame> {
-    if bytes.len() > 2 * ENTRIES_MAX && count_entries(&bytes) > ENTRIES_MAX {
-        return Err(bad(format!("more than {ENTRIES_MAX} entries in one message")));
-    }
+    limits::check(&bytes).map_err(|violation| bad(violation.to_string()))?;
     let proto::Frame { request_id, kind, .. } =
         proto::Frame::decode(bytes).map_err(|error| bad(format!("not protobuf of ours: {error}")))?;
     let kind = kind.ok_or_else(|| bad("a frame of no kind that this version knows"))?;
@@ -1135,7 +1128,6 @@ mod tests {
         let entries: Vec<(u64, u64)> = (1..=17_000).map(|index| (1, index)).collect();
         assert!(refusal(&append((0, 0), &entries, 1)).contains("more than 16384 entries"));
         let frame = encoded(1, &append((0, 0), &entries[..16_000], 1));
-        assert_eq!(count_entries(&frame), 16_000);
         assert!(decode(frame).is_ok());
     }
 

@@ -51,6 +51,8 @@ struct State {
     /// How many connections each pair ever had, by dialer and dialed.
     dialed: HashMap<Direction, u64>,
     rng: Rng,
+    /// A bit is flipped in the next occurrence of these bytes.
+    to_corrupt: Option<Vec<u8>>,
 }
 
 struct Connection {
@@ -83,6 +85,7 @@ impl Proxy {
             connections: vec![],
             dialed: HashMap::new(),
             rng: Rng::new(7),
+            to_corrupt: None,
         };
         let shared = Arc::new(Shared {
             state: Mutex::new(state),
@@ -112,6 +115,11 @@ impl Proxy {
             self.change(a, b, |link| link.cut = cut);
             self.change(b, a, |link| link.cut = cut);
         }
+    }
+
+    /// Flips one bit in the next occurrence of this text on any link.
+    pub fn corrupt_once(&self, text: &str) {
+        self.shared.lock().to_corrupt = Some(text.into());
     }
 
     /// Makes every link as good as new.
@@ -279,7 +287,8 @@ impl Shared {
     /// Ends when the source has ended and everything was given, or when the sink takes nothing any more.
     fn give(&self, connection: &Connection, way: Way, queue: &Receiver<Chunk>) -> io::Result<()> {
         let link = connection.link(way);
-        for (due, bytes) in queue {
+        for (due, mut bytes) in queue {
+            self.corrupt(&mut bytes);
             thread::sleep(due.saturating_duration_since(Instant::now()));
             self.wait_for_cable(link)?;
             connection.sink(way).write_all(&bytes)?;
@@ -289,6 +298,18 @@ impl Shared {
         }
         // That the source has ended is news that travels over the cable too.
         self.wait_for_cable(link)
+    }
+
+    fn corrupt(&self, bytes: &mut [u8]) {
+        let mut state = self.lock();
+        if let Some(at) = state
+            .to_corrupt
+            .as_ref()
+            .and_then(|text| memchr::memmem::find(bytes, text))
+        {
+            bytes[at] ^= 8;
+            state.to_corrupt = None;
+        }
     }
 
     /// Closes both halves of a connection, unless it is left to dangle: then the list keeps it open.

@@ -31,16 +31,39 @@ pub(in crate::kv) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
+/// The maximum number of items in a list that another node forwards: as many as a request may have arguments.
+const LIST_MAX_ITEMS: u64 = 1 << 20;
+
+/// The maximum decoded size of all lists in a forwarded command or reply, where one byte can become a whole item.
+/// The largest transaction that a client can send fits: 4 Mi watched keys take 160 MiB.
+const LISTS_MAX_BYTES: usize = 192 << 20;
+
 /// Takes fields off the front; byte strings are slices of the input.
 pub(in crate::kv) struct Reader {
     input: Bytes,
     /// What was taken ends here. A place and not a shorter `Bytes`, for cutting one counts references.
     at: usize,
+    /// How much memory further lists may take, if that is limited.
+    list_budget_bytes: Option<usize>,
 }
 
 impl Reader {
     pub(in crate::kv) fn new(input: Bytes) -> Reader {
-        Reader { input, at: 0 }
+        Reader {
+            input,
+            at: 0,
+            list_budget_bytes: None,
+        }
+    }
+
+    /// A reader with limits on lists, for forwarded commands and replies. Log entries have none, because a committed
+    /// entry must be applied.
+    pub(in crate::kv) fn bounded(input: Bytes) -> Reader {
+        Reader {
+            input,
+            at: 0,
+            list_budget_bytes: Some(LISTS_MAX_BYTES),
+        }
     }
 
     pub(in crate::kv) fn malformed(&self, reason: &'static str) -> Malformed {
@@ -144,11 +167,27 @@ impl Reader {
     /// least one byte.
     pub(in crate::kv) fn list<T>(
         &mut self,
+        item: impl FnMut(&mut Reader) -> Result<T, Malformed>,
+    ) -> Result<Vec<T>, Malformed> {
+        self.list_up_to(LIST_MAX_ITEMS, item)
+    }
+
+    /// Like [`Reader::list`], with another limit on the count in a bounded reader.
+    pub(in crate::kv) fn list_up_to<T>(
+        &mut self,
+        max_items: u64,
         mut item: impl FnMut(&mut Reader) -> Result<T, Malformed>,
     ) -> Result<Vec<T>, Malformed> {
         let count = self.number()?;
         if count > self.rest().len() as u64 {
             return Err(self.malformed("cut short"));
+        }
+        if let Some(budget) = self.list_budget_bytes {
+            let bytes = (count as usize).saturating_mul(size_of::<T>());
+            if count > max_items || bytes > budget {
+                return Err(self.malformed("too many list items"));
+            }
+            self.list_budget_bytes = Some(budget - bytes);
         }
         (0..count).map(|_| item(self)).collect()
     }
@@ -174,6 +213,14 @@ impl Reader {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nested_lists_share_one_budget() {
+        let mut reader = Reader::bounded(Bytes::from_static(&[2, 2, 0, 0, 2, 0, 0]));
+        reader.list_budget_bytes = Some(2 * size_of::<Vec<Bytes>>() + 3 * size_of::<Bytes>());
+        let error = reader.list(|reader| reader.list(Reader::bytes)).unwrap_err();
+        assert_eq!((error.offset, error.reason), (5, "too many list items"));
+    }
 
     #[test]
     fn numbers_come_back() {

@@ -28,9 +28,9 @@ pub fn encode_reply(reply: &Reply) -> Bytes {
 /// The reply in these bytes, whose values are slices of them.
 ///
 /// # Errors
-/// For all bytes that [`encode_reply`] does not make.
+/// For all bytes that [`encode_reply`] does not make, and for more list items than any command returns.
 pub fn decode_reply(input: Bytes) -> Result<Reply, Malformed> {
-    let mut reader = Reader::new(input);
+    let mut reader = Reader::bounded(input);
     reader.version(VERSION)?;
     let reply = reply(&mut reader, 0)?;
     reader.end()?;
@@ -171,6 +171,13 @@ mod tests {
             assert_eq!(decode_reply(encode_reply(&reply)), Ok(reply));
         }
         assert_eq!(Code::ALL[UNKNOWN_RESULT_NUMBER], Code::UnknownResult);
+    }
+
+    #[test]
+    fn the_length_of_lists_is_bounded() {
+        let nils = |count| encode_reply(&Reply::List(vec![Reply::Nil; count]));
+        assert!(decode_reply(nils(1 << 20)).is_ok());
+        assert!(decode_reply(nils((1 << 20) + 1)).is_err());
     }
 
     #[test]

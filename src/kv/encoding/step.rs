@@ -57,7 +57,8 @@ pub(super) fn put_transaction(out: &mut Vec<u8>, watched: &[(Bytes, u64)], steps
 
 pub(super) fn transaction(reader: &mut Reader) -> Result<Command, Malformed> {
     Ok(Command::Transaction {
-        watched: reader.list(|reader| Ok((reader.bytes()?, reader.number()?)))?,
+        // Watched keys accumulate over many requests.
+        watched: reader.list_up_to(u64::MAX, |reader| Ok((reader.bytes()?, reader.number()?)))?,
         steps: reader.list(step)?,
     })
 }
