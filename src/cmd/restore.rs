@@ -17,8 +17,8 @@ use crate::storage::{seed, seed_header};
 It makes the data folder of one node of a new cluster. Do the same with the same file for each of its nodes, before the
 first one is started. Who the members are says `cluster.members` in the configuration, as for every new cluster.
 
-Where a cluster has begun with this file before, give the next one `--generation 2`, and the one after that 3. Else
-clients would see its revisions twice, and a forgotten node of the first cluster could join the second.
+Each restore creates a new cluster, which rejects the nodes of earlier restores. If clients have used a cluster restored
+from this file before, pass `--generation 2` (then 3, and so on), so that they do not see the same revisions twice.
 
 Where a majority of the nodes is lost for good, take the data folder of one that is left, stopped, in the place of a
 backup: the one that ends, as `raftline inspect` shows it, with the greatest term, and of several the greatest entry.
@@ -50,6 +50,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
 /// How many keys there are.
 fn restore(arguments: &Arguments) -> anyhow::Result<u64> {
     let store = state_of(&arguments.file)?.for_new_cluster(arguments.generation);
+    // The first leader generates the id, so that two restores of one backup are different clusters.
+    let store = store.without_cluster_id();
     let header = seed_header(Index(store.applied()));
     let written = write_snapshot(&seed(&arguments.data_dir)?, &header, &store.view(), || true);
     let _ = written.map_err(of_backup)?;

@@ -459,6 +459,14 @@ impl Store {
         }
     }
 
+    /// The same state, ready to take its id from the next [`Command::Bootstrap`].
+    pub(crate) fn without_cluster_id(self) -> Store {
+        Store {
+            cluster_id: None,
+            ..self
+        }
+    }
+
     /// What the last entry left to be dropped. Taken right after [`Store::apply`] it can be dropped where
     /// nobody waits; if nobody takes it, the next entry drops it.
     pub fn take_garbage(&mut self) -> Option<Garbage> {

@@ -260,7 +260,8 @@ impl<C> Machine<C> {
     fn begin_snapshot(&mut self, host: &mut impl Host<CallId = C>) {
         let applied = Index(self.store.applied());
         let upto = mutant::pick(Mutant::SnapshotAhead, applied, self.raft.commit_index());
-        let Some(header) = self.raft.snapshot_header(upto) else {
+        let header = self.raft.snapshot_header(upto);
+        let Some(header) = header.filter(|_| self.founding.allows_snapshots()) else {
             self.compaction.not_before = self.now.ticks.after(RETRY_MS);
             let text = "no snapshot can be taken at the moment; try again later";
             return self.compaction.answer_all(&Reply::error(Code::TryAgain, text));
@@ -467,6 +468,7 @@ impl<C> Machine<C> {
         self.compaction.state_bytes = self.store.bytes();
         self.compaction.written_ms = self.now.wall_ms;
         self.compaction.there_is(last.index);
+        self.founding.on_snapshot_installed(&self.store);
         if let Some(cluster_id) = self.store.cluster_id() {
             host.adopt_cluster_id(cluster_id);
         }

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::Queue;
 use super::clock::Clock;
 use super::feeds::Archive;
+use super::founding::Founding;
 use super::host::{Host, SnapshotEvent};
 use super::machine::{self, Machine, Settings, UnreadableEntry};
 use super::persist::{Disk, Done, Job};
@@ -137,7 +138,8 @@ pub async fn run_with(
     options.transport.incarnation = identity.incarnation;
     let clock = Clock::start();
     let raft = Raft::new(options.raft, loaded.recovered, clock.now().ticks);
-    let members = Members::of(&raft, raft.membership().clone());
+    let restored = Founding::new(identity.cluster_id, &loaded.store).restored(&raft);
+    let members = Members::of(&raft, raft.membership().clone()).with_restored(restored);
     let (transport, events) = Transport::start(options.transport, listener, members, random_u64()?);
     let transport = Arc::new(transport);
     counters(Arc::clone(&transport));
@@ -276,7 +278,7 @@ pub fn open<F: Fs>(
         tracing::info!(last = %header.last, keys = store.len(), "snapshot read");
     }
     if let Some(cluster_id) = store.cluster_id() {
-        // A restored node knows it before it hears of anybody.
+        // The snapshot may have it first: after a crash, or in a directory that release 0.1.0 restored.
         let known = storage.set_cluster_id(cluster_id);
         known.map_err(|error| NodeError::Disk(error.to_string()))?;
     }

@@ -17,6 +17,7 @@ use super::control::LogEnd;
 use super::expiry::Expiry;
 use super::feeds::{Feeds, Freshness};
 use super::forward::{Order, is_write};
+use super::founding::Founding;
 use super::hashes::{Hashes, Verdict};
 use super::health::HealthTimers;
 use super::host::{Host, Now};
@@ -147,6 +148,7 @@ pub struct Machine<C> {
     /// The data folder is to be marked, and then the process ends: nothing is said any more until the next start.
     is_ending: bool,
     chores: Chores,
+    pub(super) founding: Founding,
     pub(super) roster: Roster,
     /// When this node last knew a leader.
     pub(super) leader_seen: Ticks,
@@ -188,6 +190,7 @@ impl<C> Machine<C> {
         Machine {
             compaction: Compaction::new(&store),
             freshness: Freshness::new(options.request_timeout_ms, raft.election_timeout_ms()),
+            founding: Founding::new(options.cluster_id, &store),
             roster: Roster::new(raft.id(), raft.membership(), now.ticks),
             options,
             now,
@@ -634,7 +637,7 @@ impl<C> Machine<C> {
             return;
         }
         let named = self.store.cluster_id().is_some() || {
-            let cluster_id = host.mint_cluster_id();
+            let cluster_id = self.founding.new_id(term, host.mint_cluster_id());
             self.propose(&Command::Bootstrap { cluster_id }).is_ok()
         };
         if named && self.raft.record_membership().is_ok() {

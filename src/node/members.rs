@@ -7,7 +7,7 @@ use super::host::Host;
 use super::machine::Machine;
 use crate::kv::Code;
 use crate::raft::{Addresses, Change, FollowerStatus, Membership, NodeId, Status, Term, Ticks};
-use crate::transport::{Members, Refusal};
+use crate::transport::{Members, Refusal, Restored};
 
 /// A member that cannot be asked, or does not answer, for so long is reported.
 const SILENT_MS: u64 = 2000;
@@ -27,9 +27,9 @@ pub(super) const REMOVED: &str = "this node was removed from its cluster and ser
 /// What is known of the other members. Bounded by the membership.
 #[derive(Debug, Default)]
 pub(super) struct Roster {
-    /// What the host was told last: the membership's version, the term of the last entry, and whether this node needs
-    /// no connection any more.
-    told: Option<(u64, Term, bool)>,
+    /// What the host was told last: the membership's version, the term of the last entry, whether this node needs no
+    /// connection any more, and what it was restored from.
+    told: Option<(u64, Term, bool, Option<Restored>)>,
     /// Where the members of that membership are found.
     addresses: BTreeMap<NodeId, Addresses>,
     /// Former members that are still spoken with, and where: the leader tells one that it is removed (trap 3.5), and
@@ -146,7 +146,8 @@ impl<C> Machine<C> {
             (false, Some(_)) => self.roster.changing = None,
             _ => {}
         }
-        let told = Some((version, self.raft.log().last().term, retired));
+        let restored = self.founding.restored(&self.raft);
+        let told = Some((version, self.raft.log().last().term, retired, restored));
         let news = self.roster.told != told;
         if !news && self.roster.parting.is_empty() {
             return;
@@ -172,7 +173,7 @@ impl<C> Machine<C> {
             membership.addresses.extend(self.roster.parting.clone());
         }
         self.roster.told = told;
-        host.adopt_members(Members::of(&self.raft, membership));
+        host.adopt_members(Members::of(&self.raft, membership).with_restored(restored));
     }
 
     /// Says once that this node was removed.

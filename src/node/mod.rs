@@ -27,6 +27,7 @@ mod driver;
 mod expiry;
 mod feeds;
 mod forward;
+mod founding;
 mod hashes;
 mod health;
 mod host;

@@ -64,7 +64,8 @@ impl<C> Machine<C> {
         }
         // What came before goes first, so that one connection's writes keep their order.
         let deadline = self.request_deadline();
-        if self.raft.is_leader() && !self.waiters.has_parked() && !self.awaits_former_leader() {
+        let may_lead = self.raft.is_leader() && self.founding.is_done();
+        if may_lead && !self.waiters.has_parked() && !self.awaits_former_leader() {
             self.lead_write(command, deadline, origin, host);
         } else {
             self.pass_on(Order::Write(command).encode(), deadline, origin, host);
@@ -168,10 +169,15 @@ impl<C> Machine<C> {
         }
     }
 
+    /// Whether a leader parks requests: while it transfers leadership, and until the cluster has an id.
+    fn holds_requests(&self) -> bool {
+        self.raft.is_transferring() || !self.founding.is_done()
+    }
+
     fn try_parked(&mut self, parked: Parked<C>, host: &mut impl Host<CallId = C>) {
-        let (term, transferring) = (self.raft.term(), self.raft.is_transferring());
+        let (term, is_held) = (self.raft.term(), self.holds_requests());
         match (self.raft.leader(), parked) {
-            (Some(leader), parked) if leader == self.raft.id() && !transferring => {
+            (Some(leader), parked) if leader == self.raft.id() && !is_held => {
                 self.lead_order(&parked.order, parked.deadline, parked.origin, host);
             }
             (
@@ -278,7 +284,7 @@ impl<C> Machine<C> {
         } else {
             Order::decode(order).map_or(self.now.ticks, |order| self.change_deadline(&order))
         };
-        if self.waiters.has_parked() || self.raft.is_transferring() {
+        if self.waiters.has_parked() || self.holds_requests() {
             self.pass_on(order.clone(), deadline, origin, host);
         } else {
             self.lead_order(order, deadline, origin, host);

@@ -329,6 +329,11 @@ fn metrics(node: &Node, service: &Arc<Service>, transport: &Arc<OnceLock<Arc<Tra
             transport.get().map_or(0, |transport| read(transport.counters()))
         });
     }
+    let transport = Arc::clone(transport);
+    let help = "Frames from other nodes that failed their checksum";
+    metrics.counter("peer_corrupt_frames", help, move || {
+        transport.get().map_or(0, |transport| transport.corrupt_frames())
+    });
     metrics.stages(Arc::clone(node.stages()));
     metrics
 }

@@ -214,6 +214,7 @@ mod tests {
     use super::*;
     use crate::raft::{Index, NodeId, Term};
     use crate::wire::member::{Release, Report};
+    use crate::wire::packet::Introduction;
     use crate::wire::peer::Hello;
 
     fn forward(len: usize) -> Packet {
@@ -299,7 +300,13 @@ mod tests {
             membership_index: Index(9),
             last_log_term: Term(2),
         };
-        let hello = Packet::Greeting(Box::new(Frame::Hello(hello)), Release::current());
+        let hello = Packet::Greeting(
+            Box::new(Frame::Hello(hello)),
+            Introduction {
+                release: Release::current(),
+                origin: Some(7),
+            },
+        );
         for mut bytes in with_each_bit_flipped(encoded(3, &hello)) {
             let result = FrameDecoder::for_handshake().decode(&mut bytes);
             assert!(result.is_err(), "{result:?}");

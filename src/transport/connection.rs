@@ -11,7 +11,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -36,8 +36,8 @@ use super::{Counters, Shared};
 use crate::net::{Stream, is_closed_by_peer};
 use crate::raft::{Envelope, Message, Term};
 use crate::wire::checksum::Mismatch;
-use crate::wire::packet::Packet;
-use crate::wire::peer::Frame;
+use crate::wire::packet::{Packet, VERSION_3};
+use crate::wire::peer::{ClusterId, Frame};
 
 /// How long what the peer said before it closed may take to be read, once writing has failed.
 const LAST_WORDS: Duration = Duration::from_secs(1);
@@ -58,6 +58,8 @@ pub(super) struct Link {
     pub(super) number: u64,
     pub(super) side: Side,
     pub(super) peer: PeerInfo,
+    /// The peer's cluster id, if it arrived after the handshake.
+    announced_id: OnceLock<ClusterId>,
     /// Request ids below it belong to earlier connections.
     first_request_id: u64,
     began: Instant,
@@ -77,6 +79,7 @@ impl Link {
         Arc::new(Link {
             number: shared.next_connection.fetch_add(1, Ordering::Relaxed),
             side,
+            announced_id: OnceLock::new(),
             peer,
             first_request_id: shared.next_request_id.load(Ordering::Relaxed),
             began: Instant::now(),
@@ -143,6 +146,17 @@ impl Link {
     /// Forgets a call; `false` if it is not here.
     pub(super) fn cancel(&self, token: u64) -> bool {
         self.outbox().calls.cancel(token)
+    }
+
+    pub(super) fn peer_cluster_id(&self) -> Option<ClusterId> {
+        self.peer.cluster_id.or(self.announced_id.get().copied())
+    }
+
+    /// Tells the peer our cluster's id unless the handshake did. If the queue is full, a new handshake has to.
+    pub(super) fn announce(&self, id: ClusterId) {
+        if !self.peer.has_our_id && self.peer.version >= VERSION_3 && !self.push(0, Packet::Founded(id)) {
+            self.close.cancel();
+        }
     }
 
     fn encoder(&self) -> FrameEncoder {
@@ -225,6 +239,9 @@ impl Connection {
     /// Serves the connection until it ends, then ends its calls and reports with the `room` kept for that.
     /// `unread` is what the handshake read beyond its own frame.
     pub(super) async fn run(self, stream: Stream, unread: Bytes, room: Option<Room>) -> End {
+        if let Some(id) = self.shared.cluster_id() {
+            self.link.announce(id);
+        }
         let end = match stream {
             Stream::Plain(mut stream) => {
                 // Without a second descriptor the long way is the only one.
@@ -424,6 +441,16 @@ impl Connection {
             (Packet::Frame(frame), Side::Dialed) => self.on_answer(request_id, frame).await,
             (Packet::Frame(frame), Side::Accepted) => self.on_request(request_id, frame).await,
             (Packet::Greeting(frame, _), _) => Err(self.out_of_place(&frame)),
+            (Packet::Founded(id), _) => {
+                self.link.announced_id.get_or_init(|| id);
+                self.shared.close_if_unfit(&self.link);
+                consume_budget().await;
+                if self.link.close.is_cancelled() {
+                    Err(End::ByUs)
+                } else {
+                    Ok(())
+                }
+            }
             (Packet::Report(report), _) => {
                 let from = self.link.peer.claim.node_id;
                 let room = self.room(EVENT_BYTES).await?;

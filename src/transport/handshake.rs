@@ -3,7 +3,8 @@
 //!
 //! Nothing else is read or written before both sides have agreed, so no message of another cluster, or
 //! meant for another node, reaches the core (traps 3.39, 3.45). While one side does not know the cluster's
-//! id, the name decides alone. Who is let in, and with which data folder, is in `members`.
+//! id, the name decides alone, except on a restored node (`restored`). Who is let in, and with which data folder, is
+//! in `members`.
 //!
 //! Missing: without TLS a node id is believed.
 
@@ -18,11 +19,12 @@ use tokio_util::codec::{Encoder, FramedRead};
 use super::Options;
 use super::codec::{CodecError, FrameDecoder, FrameEncoder, Outgoing};
 use super::members::{Claim, Members};
+use super::restored::Restored;
 use crate::net::Stream;
 use crate::raft::NodeId;
 use crate::wire::checksum::Mismatch;
 use crate::wire::member::Release;
-use crate::wire::packet::{Packet, VERSION_3};
+use crate::wire::packet::{Introduction, Packet, VERSION_3};
 use crate::wire::peer::{ClusterId, Frame, Hello, VERSION_MAX, VERSION_MIN, Welcome};
 
 /// Why there is no connection.
@@ -93,6 +95,10 @@ pub(super) struct PeerInfo {
     pub(super) frame_max_bytes: u32,
     /// `None` for release 0.1.0.
     pub(super) release: Option<Release>,
+    /// See [`Introduction::origin`].
+    pub(super) origin: Option<u64>,
+    /// Whether our side of the handshake included the cluster's id.
+    pub(super) has_our_id: bool,
 }
 
 impl PeerInfo {
@@ -246,6 +252,37 @@ impl Identity {
         self.check_member(&welcome.claim())
     }
 
+    fn restored(&self) -> Option<Restored> {
+        self.members.restored().filter(|_| self.cluster_id.is_none())
+    }
+
+    fn greeting(&self, frame: Frame) -> Packet {
+        let (release, origin) = (Release::current(), self.restored().map(Restored::origin));
+        Packet::Greeting(Box::new(frame), Introduction { release, origin })
+    }
+
+    /// Checks everything that can make a peer unfit after the handshake. `cluster_id` is its latest known id.
+    pub(super) fn check_peer(&self, peer: &PeerInfo, cluster_id: Option<ClusterId>) -> Result<(), String> {
+        self.check_cluster_id(cluster_id, peer.claim.node_id)?;
+        self.check_restored(None, peer.origin, peer.claim.node_id)?;
+        self.check_level(peer)
+    }
+
+    fn check_restored(&self, id: Option<ClusterId>, origin: Option<u64>, peer: NodeId) -> Result<(), String> {
+        let (own, last_term) = (self.node_id, self.members.last_log_term());
+        let Some(conflict) = self
+            .restored()
+            .and_then(|restored| restored.conflict(last_term, id, origin))
+        else {
+            return Ok(());
+        };
+        Err(format!(
+            "node {own} and node {peer} belong to two clusters that are both named {:?}: {conflict}. Stop the node \
+             whose data you do not want, move its data directory aside, and restore it again or start it empty",
+            self.cluster_name
+        ))
+    }
+
     fn check_level(&self, peer: &PeerInfo) -> Result<(), String> {
         let (id, supported, required) = (peer.claim.node_id, peer.max_level(), self.required_level);
         if supported >= required {
@@ -272,7 +309,7 @@ impl Identity {
 
     fn check_cluster_id(&self, theirs: Option<ClusterId>, peer: NodeId) -> Result<(), String> {
         if !cluster_ids_differ(self.cluster_id, theirs) {
-            return Ok(());
+            return self.check_restored(theirs, None, peer);
         }
         Err(format!(
             "node {} and node {peer} are of two clusters that are both named {:?} (ids {} and {}): check \
@@ -318,7 +355,7 @@ fn agreed_version(offered: u32, release: Option<&Release>) -> u32 {
 }
 
 /// Whether these cannot be one cluster; a side that does not know its id fits any.
-pub(super) fn cluster_ids_differ(ours: Option<ClusterId>, theirs: Option<ClusterId>) -> bool {
+fn cluster_ids_differ(ours: Option<ClusterId>, theirs: Option<ClusterId>) -> bool {
     matches!((ours, theirs), (Some(ours), Some(theirs)) if ours != theirs)
 }
 
@@ -335,8 +372,9 @@ pub(super) async fn dial(
     peer: NodeId,
     stream: &mut Stream,
 ) -> Result<(PeerInfo, Bytes), HandshakeError> {
-    write_frame(stream, greeting(Frame::Hello(us.hello(peer)))).await?;
-    let (frame, release, unread) = read_frame(stream).await?;
+    write_frame(stream, us.greeting(Frame::Hello(us.hello(peer)))).await?;
+    let (frame, introduction, unread) = read_frame(stream).await?;
+    let (release, origin) = introduction.map_or((None, None), |it| (Some(it.release), it.origin));
     let welcome = match frame {
         Frame::Welcome(welcome) => welcome,
         Frame::Refused { reason, is_stranger } => {
@@ -352,14 +390,18 @@ pub(super) async fn dial(
         cluster_id: welcome.cluster_id,
         frame_max_bytes: welcome.frame_max_bytes,
         release,
+        origin,
+        has_our_id: us.cluster_id.is_some(),
     };
-    us.check_level(&info).map_err(HandshakeError::Refused)?;
+    us.check_peer(&info, info.cluster_id)
+        .map_err(HandshakeError::Refused)?;
     Ok((info, unread))
 }
 
 /// Runs the accepting side of the handshake. A rejected peer is told the reason.
 pub(super) async fn accept(us: &Identity, stream: &mut Stream) -> Result<(PeerInfo, Bytes), HandshakeError> {
-    let (frame, release, unread) = read_frame(stream).await?;
+    let (frame, introduction, unread) = read_frame(stream).await?;
+    let (release, origin) = introduction.map_or((None, None), |it| (Some(it.release), it.origin));
     let Frame::Hello(hello) = frame else {
         return Err(unexpected(frame.name(), "Hello"));
     };
@@ -370,13 +412,15 @@ pub(super) async fn accept(us: &Identity, stream: &mut Stream) -> Result<(PeerIn
         cluster_id: hello.cluster_id,
         frame_max_bytes: hello.frame_max_bytes,
         release,
+        origin,
+        has_our_id: us.cluster_id.is_some(),
     };
     let welcome = us.welcome(&hello).and_then(|welcome| {
-        us.check_level(&info)?;
+        us.check_peer(&info, info.cluster_id)?;
         Ok(Welcome { version, ..welcome })
     });
     match welcome {
-        Ok(welcome) => write_frame(stream, greeting(Frame::Welcome(welcome))).await?,
+        Ok(welcome) => write_frame(stream, us.greeting(Frame::Welcome(welcome))).await?,
         Err(objection) => {
             let refused = Frame::Refused {
                 reason: objection.reason.clone(),
@@ -390,10 +434,6 @@ pub(super) async fn accept(us: &Identity, stream: &mut Stream) -> Result<(PeerIn
     Ok((info, unread))
 }
 
-fn greeting(frame: Frame) -> Packet {
-    Packet::Greeting(Box::new(frame), Release::current())
-}
-
 fn unexpected(found: &str, expected: &str) -> HandshakeError {
     HandshakeError::Malformed(format!("{found} where {expected} was due"))
 }
@@ -405,16 +445,16 @@ async fn write_frame(stream: &mut Stream, packet: Packet) -> Result<(), Handshak
     Ok(stream.flush().await?)
 }
 
-/// Returns the peer's first frame, its release, and the bytes read beyond that frame.
-async fn read_frame(stream: &mut Stream) -> Result<(Frame, Option<Release>, Bytes), HandshakeError> {
+/// Returns the peer's first frame, its introduction, and the bytes read beyond that frame.
+async fn read_frame(stream: &mut Stream) -> Result<(Frame, Option<Introduction>, Bytes), HandshakeError> {
     let mut frames = FramedRead::new(stream, FrameDecoder::for_handshake());
     let first = frames.next().await;
     let (_, packet) = first.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))??;
     let unread = Bytes::copy_from_slice(frames.read_buffer());
     match packet {
         Packet::Frame(frame) => Ok((frame, None, unread)),
-        Packet::Greeting(frame, release) => Ok((*frame, Some(release), unread)),
-        Packet::Report(_) => Err(unexpected(packet.name(), "a handshake")),
+        Packet::Greeting(frame, introduction) => Ok((*frame, Some(introduction), unread)),
+        Packet::Report(_) | Packet::Founded(_) => Err(unexpected(packet.name(), "a handshake")),
     }
 }
 

@@ -9,6 +9,7 @@
 //! membership, which waits to be added, lets everybody in. And as with votes (Raft 5.4.1) the terms come first: what a
 //! former leader has appended and nobody else, however much it is, says nothing about those who go on without it.
 
+use super::restored::Restored;
 use crate::base::mutant::{self, Mutant};
 use crate::raft::{Addresses, EntryId, Index, Membership, NodeId, Raft, Term};
 
@@ -20,6 +21,8 @@ pub struct Members {
     /// The term of the log's last entry.
     last_log_term: Term,
     membership: Membership,
+    /// Kept here so that it always describes the same log as `last_log_term`.
+    restored: Option<Restored>,
 }
 
 /// What a node says of itself when it connects.
@@ -76,12 +79,22 @@ impl Members {
             entry,
             last_log_term,
             membership,
+            restored: None,
         }
     }
 
     /// The membership in force of this server, or the same with others in it that are still spoken with.
     pub fn of(raft: &Raft, membership: Membership) -> Members {
         Members::new(raft.membership_entry(), raft.log().last().term, membership)
+    }
+
+    /// Adds what a restored node checks its peers against until it knows its cluster's id.
+    pub(crate) fn with_restored(self, restored: Option<Restored>) -> Members {
+        Members { restored, ..self }
+    }
+
+    pub(super) fn restored(&self) -> Option<Restored> {
+        self.restored
     }
 
     /// Where in the log this membership stands.

@@ -40,6 +40,7 @@ mod members;
 mod outbox;
 mod parts;
 mod peer;
+mod restored;
 mod shortcut;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -57,10 +58,11 @@ use tokio_util::task::TaskTracker;
 use self::connection::{End, Link};
 use self::event::EventSender;
 pub use self::event::{CallError, CallId, Event, EventReceiver, Notice};
-use self::handshake::{Identity, cluster_ids_differ};
+use self::handshake::Identity;
 use self::limits::InboundLimits;
 pub use self::members::{Claim, Members, Refusal};
 use self::peer::{Dialer, Member};
+pub(crate) use self::restored::Restored;
 use crate::base::counter::Counter;
 use crate::net::{LogLimit, SocketOptions, Tls};
 use crate::raft::{Envelope, Index, NodeId, Term};
@@ -319,10 +321,6 @@ impl Transport {
         let peers: BTreeMap<NodeId, String> = others.map(|(id, peer)| (id, peer.to_owned())).collect();
         let mut state = self.shared.state();
         state.membership = Arc::clone(&members);
-        let links = state.links().into_iter();
-        links
-            .filter(|link| members.refuses_wiped(&link.peer.claim))
-            .for_each(|link| link.close.cancel());
         state.members.retain(|id, member| {
             let stays = peers.get(id) == Some(&member.address);
             if !stays {
@@ -347,27 +345,23 @@ impl Transport {
                 member
             });
         }
+        drop(state);
+        self.shared.close_unfit();
     }
 
     /// This node has learned its cluster's id: from now on handshakes carry it, and connections with nodes
     /// of another cluster are closed.
     pub fn set_cluster_id(&self, id: ClusterId) {
-        let links: Vec<_> = {
-            let mut state = self.shared.state();
-            state.cluster_id = Some(id);
-            state.links()
-        };
-        links.iter().for_each(|link| self.shared.close_if_unfit(link));
+        self.shared.state().cluster_id = Some(id);
+        self.shared.close_unfit();
+        let links = self.shared.state().links();
+        links.iter().for_each(|link| link.announce(id));
     }
 
     /// From now on, rejects peers that do not support this feature level, and closes existing connections to them.
     pub fn require_level(&self, level: u32) {
-        let links = {
-            let mut state = self.shared.state();
-            state.required_level = level;
-            state.links()
-        };
-        links.iter().for_each(|link| self.shared.close_if_unfit(link));
+        self.shared.state().required_level = level;
+        self.shared.close_unfit();
     }
 
     /// Sends this node's health to a peer, on the dialed connection or else on the inbound one. Returns `false` if
@@ -528,14 +522,18 @@ impl Shared {
 
     /// For a connection whose handshake one side made before it knew what it knows now.
     fn close_if_unfit(&self, link: &Link) {
-        let membership = Arc::clone(&self.state().membership);
-        if membership.refuses_wiped(&link.peer.claim) || link.peer.max_level() < self.state().required_level {
+        let us = self.identity();
+        if let Err(reason) = us.check_peer(&link.peer, link.peer_cluster_id()) {
+            tracing::warn!(peer = %link.peer.claim.node_id, reason, "closing the connection");
+            link.close.cancel();
+        } else if us.members.refuses_wiped(&link.peer.claim) {
             link.close.cancel();
         }
-        if cluster_ids_differ(self.cluster_id(), link.peer.cluster_id) {
-            tracing::warn!(peer = %link.peer.claim.node_id, "a node of another cluster of this name; closing");
-            link.close.cancel();
-        }
+    }
+
+    fn close_unfit(&self) {
+        let links = self.state().links();
+        links.iter().for_each(|link| self.close_if_unfit(link));
     }
 
     /// Counts and logs the end of a connection if a bad frame caused it.

@@ -5,7 +5,8 @@ use bytes::{Bytes, BytesMut};
 
 use super::checksum;
 use super::member::{Release, Report};
-use super::peer::{self, BadFrame, Frame, FrameTooLarge, LENGTH_BYTES};
+use super::peer::{self, BadFrame, ClusterId, Frame, FrameTooLarge, LENGTH_BYTES};
+use super::proto::peer as proto;
 use super::proto::peer::frame::Kind;
 
 /// The protocol version that added checksums, releases and reports.
@@ -17,9 +18,19 @@ pub(crate) enum Packet {
     /// A frame that version 2 also has.
     Frame(Frame),
     /// A `Hello` or `Welcome` of a node that speaks version 3.
-    Greeting(Box<Frame>, Release),
+    Greeting(Box<Frame>, Introduction),
+    /// The sender has learned its cluster's id since the handshake.
+    Founded(ClusterId),
     /// The sender's health.
     Report(Report),
+}
+
+/// What version 3 adds to the handshake.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Introduction {
+    pub(crate) release: Release,
+    /// Identifies the state that the sender was restored from, until it knows its cluster's id.
+    pub(crate) origin: Option<u64>,
 }
 
 /// How frames are written on a connection.
@@ -43,6 +54,7 @@ impl Packet {
             Packet::Frame(frame) => frame.name(),
             Packet::Greeting(frame, _) => frame.name(),
             Packet::Report(_) => "Report",
+            Packet::Founded(_) => "Founded",
         }
     }
 
@@ -51,7 +63,7 @@ impl Packet {
         match self {
             Packet::Frame(Frame::Part { data, .. }) => data.len(),
             Packet::Frame(frame) => frame.size_bytes(),
-            Packet::Greeting(..) | Packet::Report(_) => size_of::<Packet>(),
+            Packet::Greeting(..) | Packet::Founded(_) | Packet::Report(_) => size_of::<Packet>(),
         }
     }
 
@@ -70,10 +82,20 @@ impl Packet {
         let start = out.len() + LENGTH_BYTES;
         match self {
             Packet::Frame(frame) => peer::encode_frame(request_id, frame, framing, out),
-            Packet::Greeting(frame, release) => {
+            Packet::Founded(id) => {
+                let cluster_id = Bytes::copy_from_slice(id);
+                peer::encode_kind(
+                    request_id,
+                    Kind::Founded(proto::Founded { cluster_id }),
+                    framing,
+                    out,
+                )
+            }
+            Packet::Greeting(frame, introduction) => {
                 let mut kind = peer::kind_to_proto(frame);
-                if let Some(field) = release_field(&mut kind) {
-                    *field = Some(release.to_proto());
+                if let Some((release, origin)) = introduction_fields(&mut kind) {
+                    *release = Some(introduction.release.to_proto());
+                    *origin = introduction.origin;
                 }
                 peer::encode_kind(request_id, kind, framing, out)
             }
@@ -90,25 +112,35 @@ impl Packet {
     /// Decodes the bytes after the length prefix. The caller verifies the checksum first.
     pub(crate) fn decode(bytes: Bytes) -> Result<(u64, Packet), BadFrame> {
         let (request_id, mut kind) = peer::decode_kind(bytes)?;
-        if let Kind::Report(report) = kind {
-            return Ok((request_id, Packet::Report(Report::from_proto(report))));
-        }
-        let release = release_field(&mut kind).and_then(Option::take);
-        let frame = peer::frame_from_proto(request_id, kind)?;
-        let packet = match release {
-            Some(release) => {
-                Packet::Greeting(Box::new(frame), Release::new(&release.version, release.max_level))
+        let introduction = introduction_fields(&mut kind).and_then(|(release, origin)| {
+            let release = release.take()?;
+            Some(Introduction {
+                release: Release::new(&release.version, release.max_level),
+                origin: *origin,
+            })
+        });
+        let packet = match kind {
+            Kind::Report(report) => Packet::Report(Report::from_proto(report)),
+            Kind::Founded(founded) => {
+                let id = founded.cluster_id.as_ref().try_into();
+                Packet::Founded(id.map_err(|_| peer::bad("a cluster id that is not 16 bytes long"))?)
             }
-            None => Packet::Frame(frame),
+            kind => {
+                let frame = peer::frame_from_proto(request_id, kind)?;
+                match introduction {
+                    Some(introduction) => Packet::Greeting(Box::new(frame), introduction),
+                    None => Packet::Frame(frame),
+                }
+            }
         };
         Ok((request_id, packet))
     }
 }
 
-fn release_field(kind: &mut Kind) -> Option<&mut Option<super::proto::peer::Release>> {
+fn introduction_fields(kind: &mut Kind) -> Option<(&mut Option<proto::Release>, &mut Option<u64>)> {
     match kind {
-        Kind::Hello(hello) => Some(&mut hello.release),
-        Kind::Welcome(welcome) => Some(&mut welcome.release),
+        Kind::Hello(hello) => Some((&mut hello.release, &mut hello.origin)),
+        Kind::Welcome(welcome) => Some((&mut welcome.release, &mut welcome.origin)),
         _ => None,
     }
 }

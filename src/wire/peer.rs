@@ -344,7 +344,7 @@ pub(super) fn frame_from_proto(request_id: u64, kind: Kind) -> Result<Frame, Bad
             data: part.data,
             is_last: part.last,
         },
-        Kind::Report(_) => return Err(bad("a Report, which requires protocol version 3")),
+        Kind::Report(_) | Kind::Founded(_) => return Err(bad("a frame that requires protocol version 3")),
     };
     if request_id == 0 && matches!(frame, Frame::Forward { .. } | Frame::ForwardResponse { .. }) {
         return Err(bad(format!("{} without a request id", frame.name())));
@@ -352,7 +352,7 @@ pub(super) fn frame_from_proto(request_id: u64, kind: Kind) -> Result<Frame, Bad
     Ok(frame)
 }
 
-fn bad(reason: impl Into<String>) -> BadFrame {
+pub(super) fn bad(reason: impl Into<String>) -> BadFrame {
     BadFrame(reason.into())
 }
 
@@ -372,6 +372,7 @@ pub(super) fn kind_to_proto(frame: &Frame) -> Kind {
             membership_index: hello.membership_index.0,
             last_log_term: hello.last_log_term.0,
             release: None,
+            origin: None,
         }),
         Frame::Welcome(welcome) => Kind::Welcome(proto::Welcome {
             version: welcome.version,
@@ -382,6 +383,7 @@ pub(super) fn kind_to_proto(frame: &Frame) -> Kind {
             membership_index: welcome.membership_index.0,
             last_log_term: welcome.last_log_term.0,
             release: None,
+            origin: None,
         }),
         Frame::Refused { reason, is_stranger } => Kind::Refused(proto::Refused {
             is_stranger: *is_stranger,

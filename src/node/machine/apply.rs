@@ -6,6 +6,7 @@ use bytes::Bytes;
 use super::{Machine, UnreadableEntry, together};
 use crate::base::mutant::{self, Mutant};
 use crate::kv::{self, Code, Command, LogEntry, Reply, TOGETHER};
+use crate::node::founding::Founding;
 use crate::node::host::Host;
 use crate::node::stages::Stage;
 use crate::node::waiters::Origin;
@@ -140,6 +141,8 @@ impl<C> Machine<C> {
             LogEntry::Command(Command::Bootstrap { .. }) => {
                 if let Some(cluster_id) = self.store.cluster_id() {
                     host.adopt_cluster_id(cluster_id);
+                    self.founding = Founding::Done;
+                    self.retry_parked_at = self.now.ticks;
                 }
             }
             LogEntry::Command(Command::ExpireDue { .. }) => {

@@ -87,3 +87,17 @@ fn a_hello_without_a_release_gets_version_2_and_a_frame_sent_with_it_is_read() {
         assert_eq!(fake.recv().await, Some((9, Frame::Pong)));
     });
 }
+
+#[test]
+fn nodes_that_learn_different_ids_after_the_handshake_disconnect() {
+    run(async {
+        let (mut a, mut b) = pair(options(1), options(2)).await;
+        a.transport.set_cluster_id([1; 16]);
+        exchange(&mut a, &mut b, 1).await;
+        b.transport.set_cluster_id([2; 16]);
+        let refusal = a
+            .until(|event| matches!(event, Event::Refused { .. }).then(|| format!("{event:?}")))
+            .await;
+        assert!(refusal.contains("two clusters"), "{refusal}");
+    });
+}

@@ -1,0 +1,162 @@
+//! Cluster identity: which data directories may form a cluster after a restore, and when the id is durable.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::backup::tool;
+use crate::client::Reply;
+use crate::harness::{Cluster, SOON, wait_for};
+use crate::membership::wait_for_page;
+use crate::snapshots::put;
+
+const OTHER_CLUSTER: &str = "two clusters";
+
+fn run(arguments: &[&str], path: &Path) -> String {
+    let (code, output) = tool(&[arguments, &[path.to_str().unwrap()]].concat());
+    assert_eq!(code, Some(0), "{output}");
+    output
+}
+
+/// Takes a backup in which `k` has this value.
+fn backup(cluster: &Cluster, value: &str) -> PathBuf {
+    let (leader, file) = (cluster.leader(), cluster.folder().join(value));
+    put(&mut cluster.client(leader), &format!("SET k {value}"));
+    run(
+        &["backup", "--addr", &cluster.client_address(leader).to_string()],
+        &file,
+    );
+    file
+}
+
+fn stop_all(cluster: &mut Cluster) {
+    cluster.ids().into_iter().for_each(|id| cluster.kill_9(id));
+}
+
+fn restore_and_start(cluster: &mut Cluster, ids: &[u64], file: &Path) {
+    for &id in ids {
+        cluster.wipe(id);
+        run(
+            &["restore", file.to_str().unwrap(), "--data-dir"],
+            &cluster.data_folder(id),
+        );
+        cluster.restart(id);
+    }
+}
+
+/// Leaves the data directory as if the node had crashed before it recorded its cluster's id.
+fn forget_cluster_id(directory: &Path) {
+    let path = directory.join("identity");
+    let mut text = String::new();
+    for line in fs::read_to_string(&path).unwrap().lines() {
+        text += &match line.split(' ').next() {
+            Some("cluster_id") => "cluster_id = unknown\n".to_owned(),
+            Some("checksum") => format!("checksum = {:08x}\n", crc32c::crc32c(text.as_bytes())),
+            _ => format!("{line}\n"),
+        };
+    }
+    fs::write(path, text).unwrap();
+}
+
+/// A stopped cluster that was restored from the returned backup and then set `k` to `first`.
+fn after_first_attempt() -> (Cluster, PathBuf) {
+    let mut cluster = Cluster::start(3);
+    let file = backup(&cluster, "saved");
+    stop_all(&mut cluster);
+    restore_and_start(&mut cluster, &[1, 2, 3], &file);
+    // Each round lets the leader record another member's data directory.
+    for _ in 0..5 {
+        put(&mut cluster.client(cluster.leader()), "SET k first");
+        cluster.whole();
+    }
+    stop_all(&mut cluster);
+    (cluster, file)
+}
+
+fn second_attempt(cluster: &mut Cluster, file: &Path) {
+    restore_and_start(cluster, &[1, 2], file);
+    let mut client = cluster.client(cluster.leader_among(&[1, 2]));
+    assert_eq!(client.call("GET k").unwrap(), Reply::text("saved"));
+    (0..20).for_each(|_| put(&mut client, "SET k second"));
+    put(&mut client, "RAFT TRANSFER");
+}
+
+#[test]
+fn a_node_of_an_earlier_restore_is_rejected_until_it_is_restored_again() {
+    let (mut cluster, file) = after_first_attempt();
+    second_attempt(&mut cluster, &file);
+    cluster.restart(3);
+    wait_for_page(&cluster, 3, OTHER_CLUSTER);
+    assert_eq!(cluster.call(3, "GET k").code(), Some("CLUSTERDOWN"));
+    cluster.kill_9(3);
+    restore_and_start(&mut cluster, &[3], &file);
+    cluster.whole();
+    assert_eq!(cluster.call(3, "GET k"), Reply::text("second"));
+}
+
+#[test]
+fn a_node_of_an_earlier_restore_is_rejected_if_it_starts_first() {
+    let (mut cluster, file) = after_first_attempt();
+    cluster.restart(3);
+    cluster.answering(3);
+    second_attempt(&mut cluster, &file);
+    wait_for_page(&cluster, 1, OTHER_CLUSTER);
+    assert_eq!(cluster.call(1, "GET k"), Reply::text("second"));
+}
+
+#[test]
+fn a_node_that_never_learned_the_earlier_id_does_not_mix_the_histories() {
+    let (mut cluster, file) = after_first_attempt();
+    forget_cluster_id(&cluster.data_folder(3));
+    second_attempt(&mut cluster, &file);
+    cluster.restart(3);
+    cluster.answering(3);
+    // If the second attempt needed more elections than the first, the old entries are overwritten instead.
+    wait_for("node 3 to be rejected or overwritten", SOON, || {
+        let reply = cluster.call(3, "GET k");
+        assert_ne!(reply, Reply::text("first"));
+        (reply == Reply::text("second") || cluster.page(3).contains("separate restores")).then_some(())
+    });
+    // A node of the second attempt finds the id in its log.
+    cluster.kill_9(2);
+    forget_cluster_id(&cluster.data_folder(2));
+    cluster.restart(2);
+    wait_for("node 2 to rejoin", SOON, || {
+        (cluster.call(2, "GET k") == Reply::text("second")).then_some(())
+    });
+}
+
+#[test]
+fn a_node_of_another_backup_is_rejected_and_an_empty_one_catches_up() {
+    let mut cluster = Cluster::start(3);
+    let [monday, tuesday] = ["monday", "tuesday"].map(|value| backup(&cluster, value));
+    stop_all(&mut cluster);
+    restore_and_start(&mut cluster, &[1], &monday);
+    restore_and_start(&mut cluster, &[3], &tuesday);
+    wait_for_page(&cluster, 1, "not restored from the same backup");
+    cluster.wipe(2);
+    cluster.kill_9(3);
+    cluster.restart(2);
+    cluster.leader_among(&[1, 2]);
+    put(&mut cluster.client(2), "SET later 1");
+    assert_eq!(cluster.call(2, "GET k"), Reply::text("monday"));
+    cluster.restart(3);
+    wait_for_page(&cluster, 3, "not restored from the same backup");
+}
+
+#[test]
+fn a_single_node_has_a_durable_id_by_its_first_acknowledged_write() {
+    let mut cluster = Cluster::start(1);
+    cluster.kill_9(1);
+    for _ in 0..5 {
+        cluster.wipe(1);
+        cluster.restart(1);
+        let mut client = cluster.client(1);
+        wait_for("a write", SOON, || {
+            (client.call("SET k v").unwrap() == Reply::ok()).then_some(())
+        });
+        cluster.kill_9(1);
+        let found = run(&["inspect", "--json"], &cluster.data_folder(1));
+        let found: serde_json::Value = serde_json::from_str(&found).unwrap();
+        assert!(found["node"]["cluster_id"].is_string(), "{found}");
+    }
+}
