@@ -192,14 +192,17 @@ fn property(said: &str) -> String {
 }
 
 fn table(rows: &Rows, seeds: u64) -> String {
+    let version = env!("CARGO_PKG_VERSION");
     let mut text = format!(
         "# Mutation table\n\n\
-         Known bugs, each put into the nodes by a switch of `base::mutant`, and what the simulation makes of them:\n\
-         which property was found not to hold, and how many worlds had to run until then, of 3, 5 and 7 nodes in\n\
-         turn; {seeds} at most. Written by\n\n\
-         ```sh\ncargo run --release --features mutants --example mutants\n```\n\n\
-         `--resume --seconds 60` goes on with those that are missing, for a minute each.\n\n\
-         | bug | where | what is wrong | found by | worlds |\n| --- | --- | --- | --- | --- |\n"
+         Each row is a deliberate bug from `src/base/mutant.rs`, the check that caught it, and the number of\n\
+         simulation runs needed (at most {seeds}, with 3, 5 and 7 nodes in turn). Generated on {version} by:\n\n\
+         ```sh\n\
+         cargo run --release --features mutants --example mutants\n\
+         ```\n\n\
+         `--resume --seconds 60` searches only for the missing bugs, for a minute each.\n\n\
+         | Bug | Module | Description | Failed check | Runs |\n\
+         | --- | --- | --- | --- | --- |\n"
     );
     for row in Mutant::ALL
         .iter()
