@@ -45,7 +45,7 @@ fn restore_and_start(cluster: &mut Cluster, ids: &[u64], file: &Path) {
 
 /// Leaves the data directory as if the node had crashed before it recorded its cluster's id.
 fn forget_cluster_id(directory: &Path) {
-    let path = directory.join("identity");
+    let path = directory.join("raftline.identity");
     let mut text = String::new();
     for line in fs::read_to_string(&path).unwrap().lines() {
         text += &match line.split(' ').next() {
