@@ -114,7 +114,7 @@ impl Systemd {
 
     fn notify(&self, states: &[NotifyState<'_>]) {
         if let Err(error) = send(states) {
-            tracing::warn!(%error, "the service manager cannot be told");
+            tracing::warn!(%error, "failed to notify the service manager");
         }
     }
 }
@@ -144,7 +144,7 @@ impl Watchdog {
         if is_due {
             self.pinged = Some(now);
             if let Err(error) = send(&[NotifyState::Watchdog]) {
-                tracing::warn!(%error, "the watchdog cannot be fed");
+                tracing::warn!(%error, "failed to notify the systemd watchdog");
             }
         }
     }

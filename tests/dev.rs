@@ -188,7 +188,7 @@ fn a_node_that_is_rebuilt_is_told_of_and_the_line_that_starts_it_again_works() {
         dev.pids[usize::from(rebuilt)]
     );
     assert!(dev.said.contains(&ended), "{}", dev.said);
-    assert!(dev.said.contains("as RAFT REBUILD asks"), "{}", dev.said);
+    assert!(dev.said.contains("because of RAFT REBUILD"), "{}", dev.said);
     let line = dev.said.split("to start it again: ").nth(1).unwrap();
     let line = format!("exec {}", line.lines().next().unwrap());
     let mut again = Command::new("sh")

@@ -157,7 +157,7 @@ fn a_unit_that_is_rebuilt_comes_back_by_itself() {
     assert_eq!(machine.show("NRestarts"), "1");
     assert_eq!(machine.talk("RAFT VERIFY\nQUIT\n"), "+OK\n+OK\n");
     let journal = machine.journal();
-    for part in ["as RAFT REBUILD asks", "fetches everything from the others"] {
+    for part in ["because of RAFT REBUILD", "resync from the other nodes"] {
         assert!(journal.contains(part), "no {part:?} in the journal:\n{journal}");
     }
     for mut node in others {

@@ -235,7 +235,7 @@ fn install_once(cluster: &mut Cluster, behind: u64, keys: usize) -> (Duration, D
     load(&mut cluster.client(leader), keys);
     take_snapshot(cluster, leader);
     wait_for_log_after(cluster, leader, before);
-    let told = cluster.log_lines(behind, &["the leader sends a snapshot"]);
+    let told = cluster.log_lines(behind, &["receiving a snapshot from the leader"]);
     cluster.cont(behind);
     let commit = cluster.status(leader).unwrap().commit;
     let start = Instant::now();
@@ -244,7 +244,7 @@ fn install_once(cluster: &mut Cluster, behind: u64, keys: usize) -> (Duration, D
             cluster.status(behind).filter(|status| status.applied >= commit)
         });
     });
-    assert!(cluster.log_lines(behind, &["the leader sends a snapshot"]) > told);
+    assert!(cluster.log_lines(behind, &["receiving a snapshot from the leader"]) > told);
     (longest, start.elapsed())
 }
 
@@ -307,7 +307,7 @@ const CUT_OFF_WRITES: u64 = 1_000_000;
 /// What the writers keep of their rate while a node catches up that was cut off.
 fn catch_up_once(cluster: &mut Cluster, behind: u64, count: &AtomicU64) -> f64 {
     let leader = cluster.leader();
-    let snapshots = |cluster: &Cluster| cluster.log_lines(behind, &["the leader sends a snapshot"]);
+    let snapshots = |cluster: &Cluster| cluster.log_lines(behind, &["receiving a snapshot from the leader"]);
     let (at, snapshots_before) = (cluster.status(behind).unwrap().applied, snapshots(cluster));
     cluster.stop(behind);
     let began = count.load(Ordering::Relaxed);

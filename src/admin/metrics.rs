@@ -162,7 +162,7 @@ const STAGE_POWERS: RangeInclusive<u32> = 10..=34;
 
 impl Collector for OfStages {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
-        let (name, help) = ("write_stage", "How long the stages of a write took");
+        let (name, help) = ("write_stage", "Duration of each stage of a write");
         let unit = Some(&Unit::Seconds);
         let mut family = encoder.encode_descriptor(name, help, unit, MetricType::Histogram)?;
         for (stage, distribution) in self.0.read() {
@@ -208,7 +208,7 @@ fn of_status(status: &Status) -> Registry {
         ("node", status.node.to_string()),
         ("version", env!("CARGO_PKG_VERSION").to_string()),
     ];
-    registry.register("node", "Which node this is", Info::new(info));
+    registry.register("node", "The identity of this node", Info::new(info));
     for (name, help, value) in numbers(status) {
         registry.register(name, help, ConstGauge::new(value));
     }
@@ -222,12 +222,12 @@ fn numbers(status: &Status) -> [(&'static str, &'static str, u64); 18] {
         ("term", "The current term", status.term.0),
         (
             "is_leader",
-            "1 while this node leads, else 0",
+            "1 if this node is the leader, otherwise 0",
             u64::from(status.role == Role::Leader),
         ),
         (
             "has_leader",
-            "1 while this node knows a leader, else 0",
+            "1 if this node knows a leader, otherwise 0",
             u64::from(status.leader.is_some()),
         ),
         (
@@ -259,18 +259,14 @@ fn numbers(status: &Status) -> [(&'static str, &'static str, u64); 18] {
             status.bytes,
         ),
         ("expiring_keys", "Keys that have an expiry", status.expiring_keys),
-        (
-            "leases",
-            "Leases that were granted and have not ended",
-            status.leases,
-        ),
-        ("sessions", "Open sessions of SEQ", status.sessions),
-        ("once_tokens", "Tokens of ONCE that are remembered", status.tokens),
-        ("pending", "Requests waiting for their answer", status.pending),
-        ("feeds", "Change feeds that are read from this node", status.feeds),
+        ("leases", "Active leases", status.leases),
+        ("sessions", "Open SEQ sessions", status.sessions),
+        ("once_tokens", "ONCE tokens with a cached reply", status.tokens),
+        ("pending", "Requests waiting for a reply", status.pending),
+        ("feeds", "Change feeds open on this node", status.feeds),
         (
             "problems",
-            "What is wrong with this node or its cluster, see STATUS",
+            "Number of current problems on this node or its cluster; see STATUS",
             status.problems.len() as u64,
         ),
     ]
@@ -310,7 +306,7 @@ fn of_members(registry: &mut Registry, status: &Status) {
         ),
         (
             "member_inflight",
-            "AppendEntries sent to the member and not answered (leader only)",
+            "AppendEntries requests in flight to the member (leader only)",
             inflight,
         ),
     ];

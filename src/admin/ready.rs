@@ -11,7 +11,7 @@ use crate::node::{Node, Operation, Outcome, ReadMode};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotReady {
     /// The read was refused.
-    #[error("a quorum read was refused: {0}")]
+    #[error("a quorum read was rejected: {0}")]
     Refused(kv::Error),
     /// The read was not answered in time.
     #[error("a quorum read took longer than {} ms", .0.as_millis())]

@@ -219,8 +219,8 @@ fn cursor_key(column: usize) -> Frame {
     ))
 }
 
-const HTTP_HINT: &str = "this port does not speak HTTP: it takes one command a line (try PING, or HELP), or RESP; \
-                         HTTP is on the admin port (listen.admin)";
+const HTTP_HINT: &str = "this port does not speak HTTP: it takes one command per line (try PING, or HELP), or \
+     RESP; HTTP is on the admin port (listen.admin)";
 
 fn too_long(limits: &Limits) -> ProtocolError {
     let (max, set_by) = (limits.request_max_bytes, limits.set_by);
@@ -234,7 +234,7 @@ pub(super) const TLS: u8 = 0x16;
 /// What to tell whoever opens with a byte that starts no line.
 fn foreign(first: u8) -> String {
     match first {
-        TLS => "this looks like TLS, which is not switched on for this port".into(),
-        byte => format!("a request starts with a command or with '*' (RESP), not with byte 0x{byte:02x}"),
+        TLS => "this looks like TLS, which is not enabled on this port".into(),
+        byte => format!("a request must start with a command or with '*' (RESP), not with byte 0x{byte:02x}"),
     }
 }

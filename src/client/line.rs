@@ -61,14 +61,15 @@ impl fmt::Display for LineError {
             }
             LineError::TextAfterQuote(column) => write!(
                 f,
-                "unbalanced quotes in request: text right after a closing quote at column {column}, \
-                 where a blank is needed"
+                "unbalanced quotes in request: text right after a closing quote at column {column}, where a \
+                 space is required"
             ),
             LineError::BadEscape(column) => write!(
                 f,
-                "unknown escape in request at column {column}: inside \"…\" there are \\n \\r \\t \\\" \\\\ \\xHH"
+                "unknown escape in request at column {column}: inside \"…\" the valid escapes are \\n \\r \\t \
+                 \\\" \\\\ \\xHH"
             ),
-            LineError::TooManyWords(max) => write!(f, "a request has at most {max} words"),
+            LineError::TooManyWords(max) => write!(f, "a request can have at most {max} arguments"),
         }
     }
 }

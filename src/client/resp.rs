@@ -116,7 +116,7 @@ fn checked_count(count: i64, limits: &Limits) -> Result<usize, Halt> {
     let count = usize::try_from(count.max(0)).unwrap_or(usize::MAX);
     if count > limits.words_max {
         return Err(Halt::Wrong(format!(
-            "invalid multibulk length: {count} words, at most {} are allowed",
+            "invalid multibulk length: {count} arguments, at most {} are allowed",
             limits.words_max
         )));
     }

@@ -27,7 +27,7 @@ impl Threads {
             let started = start_one(end.clone());
             started
                 .inspect_err(
-                    |error| tracing::error!(%error, running, "limits.client_threads: no more threads"),
+                    |error| tracing::error!(%error, running, "failed to start all limits.client_threads threads"),
                 )
                 .ok()
         });

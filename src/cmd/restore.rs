@@ -14,26 +14,26 @@ use crate::storage::{seed, seed_header};
 /// Arguments of `raftline restore`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-It makes the data folder of one node of a new cluster. Do the same with the same file for each of its nodes, before the
-first one is started. Who the members are says `cluster.members` in the configuration, as for every new cluster.
+Creates the data directory for one node of a new cluster. Restore the same file on every node before starting any of
+them. As for any new cluster, `cluster.members` in the configuration defines the members.
 
 Each restore creates a new cluster, which rejects the nodes of earlier restores. If clients have used a cluster restored
 from this file before, pass `--generation 2` (then 3, and so on), so that they do not see the same revisions twice.
 
-Where a majority of the nodes is lost for good, take the data folder of one that is left, stopped, in the place of a
-backup: the one that ends, as `raftline inspect` shows it, with the greatest term, and of several the greatest entry.
+If a majority of the nodes is permanently lost, stop a surviving node and use its data directory instead of a backup.
+Choose the node whose last entry has the highest term, then the highest index, as shown by `raftline inspect`.
 
 Example, on each machine:
   raftline restore monday.raftline --data-dir /var/lib/raftline
   chown -R raftline: /var/lib/raftline
   systemctl start raftline")]
 pub(super) struct Arguments {
-    /// A backup, or the data folder of a stopped node
+    /// A backup file, or the data directory of a stopped node
     file: PathBuf,
-    /// The new data folder; made where it is missing; no node may have its state there
+    /// The new data directory; created if missing; must not contain a node's data
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Which cluster this is of those that begin with this file; the same for each of its nodes
+    /// Numbers the clusters restored from this file; use the same value on every node
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     generation: u32,
 }
@@ -41,7 +41,7 @@ pub(super) struct Arguments {
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let keys = restore(arguments).map_err(Failure::Work)?;
     tell(format_args!(
-        "{}: {} keys; start the node when all nodes of the new cluster have this state",
+        "{}: {} keys; start the node once every node of the new cluster has been restored",
         arguments.data_dir.display(),
         HumanCount(keys),
     ))

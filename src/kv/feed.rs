@@ -323,7 +323,7 @@ impl History {
         let complete = from.unwrap_or(self.newest);
         if complete > self.newest {
             let text = format!(
-                "there is no revision {complete} yet, the last one is {}: it may be of another cluster",
+                "there is no revision {complete} yet (the latest is {}): it may belong to another cluster",
                 self.newest
             );
             let (code, text) = (Code::Err, text.into());
@@ -377,8 +377,8 @@ impl History {
 
     fn compacted(&self, complete: u64) -> Error {
         let text = format!(
-            "the changes after revision {complete} are no longer kept on this node: the oldest revision to start FROM \
-             is {}; begin a feed, read the keys, and go on from there",
+            "the changes after revision {complete} are no longer kept on this node: the oldest revision to \
+             start FROM is {}; start a new feed, read the keys again, and continue from there",
             self.oldest
         );
         Error::new(Code::Compacted, text)

@@ -46,7 +46,7 @@ pub async fn listen(address: &str) -> Result<TcpListener, ListenError> {
         error,
     };
     let found = lookup_host(address).await.map_err(failed)?;
-    let nowhere = || io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let nowhere = || io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
     preferred(found)
         .ok_or_else(nowhere)
         .and_then(listen_on)

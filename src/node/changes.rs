@@ -155,7 +155,7 @@ impl<C> Machine<C> {
         host: &mut impl Host<CallId = C>,
     ) {
         if let Some(other) = self.changes.under_way() {
-            let text = format!("{other} is on its way; nothing was done, try again when it is finished");
+            let text = format!("{other} is in progress; nothing was done, try again when it is finished");
             return self.finish(origin, Reply::error(Code::Conflict, text), host);
         }
         self.changes.pending.push(Pending {
@@ -200,7 +200,7 @@ impl<C> Machine<C> {
             Stage::Waiting if !self.raft.is_leader() => Step::PassOn,
             Stage::Waiting if overdue => Step::Answer(Reply::error(
                 Code::Conflict,
-                "another change of the membership is not finished; nothing was done, STATUS says what it needs",
+                "another membership change is in progress; nothing was done, see STATUS for what it is waiting for",
             )),
             Stage::Waiting => self.begin_change(change),
             Stage::Begun { index, term, bound } => {
@@ -210,7 +210,7 @@ impl<C> Machine<C> {
                     (true, false) => Step::Answer(Reply::Ok),
                     (false, _) if self.is_replaced(index, term) => Step::Answer(Reply::error(
                         Code::TryAgain,
-                        "another leader's entry took the place of this change; nothing was done",
+                        "another leader's entry replaced this change; nothing was done",
                     )),
                     (false, _) if overdue => Step::Answer(unfinished(change)),
                     (false, _) => Step::Stay,
@@ -240,7 +240,7 @@ impl<C> Machine<C> {
         let is_wiped = self.roster.is_wiped(change.id());
         match self.raft.change_membership(change.to_core(is_wiped)) {
             Ok(()) => {
-                tracing::info!("the membership changes: {change}");
+                tracing::info!("changing the membership: {change}");
                 let index = self.raft.membership_index();
                 let term = self.raft.log().term_at(index);
                 Step::Go(Stage::Begun {
@@ -253,7 +253,7 @@ impl<C> Machine<C> {
             Err(ChangeError::InProgress | ChangeError::NotLeader | ChangeError::Transferring) => Step::Stay,
             Err(ChangeError::TooMuchUncommitted) => Step::Answer(Reply::error(
                 Code::Busy,
-                "the leader waits for too many bytes to be committed; nothing was done, try again later",
+                "the leader has too many uncommitted bytes; nothing was done, try again later",
             )),
             Err(ChangeError::LogFull) => Step::Answer(Reply::error(
                 Code::Busy,
@@ -282,16 +282,16 @@ impl<C> Machine<C> {
 
 fn unfinished(change: &MembershipChange) -> Reply {
     let text = format!(
-        "{change} was begun, but it is not known to be committed; whoever leads finishes it or undoes it, RAFT \
-         MEMBERS shows what came of it"
+        "{change} was started, but is not known to be committed; the current or next leader will complete or \
+         discard it; check RAFT MEMBERS for the outcome"
     );
     Reply::error(Code::UnknownResult, text)
 }
 
 fn unpromoted(id: NodeId) -> Reply {
     let text = format!(
-        "node {id} was added as a learner and is not known to be a voter yet; it is promoted by itself when it has \
-         caught up, RAFT MEMBERS shows it"
+        "node {id} was added as a learner and is not known to be a voter yet; it is promoted automatically once \
+         it catches up; check RAFT MEMBERS"
     );
     Reply::error(Code::UnknownResult, text)
 }

@@ -135,7 +135,8 @@ impl Compaction {
     fn give_up_overdue(&mut self, now: Ticks) {
         let overdue = self.waiting.extract_if(.., |waiting| waiting.deadline <= now);
         for waiting in overdue {
-            let text = "the snapshot is still being written; it is done when snapshot_index of RAFT STATUS has moved";
+            let text = "the snapshot is still being written; it is complete when snapshot_index in RAFT STATUS \
+                 advances";
             waiting.local.answer(Reply::error(Code::UnknownResult, text));
         }
     }
@@ -152,7 +153,8 @@ impl<C> Machine<C> {
     pub(super) fn ask_for_snapshot(&mut self, local: Local) {
         let upto = Index(self.store.applied());
         if upto == Index(0) {
-            let text = "this node has no state yet: it learns from a majority what is committed; nothing was written";
+            let text = "this node has no state yet: it is waiting for a majority to confirm what is committed; \
+                 nothing was written";
             return local.answer(Reply::error(Code::ClusterDown, text));
         }
         if self.raft.snapshot().last.index >= upto {
@@ -402,7 +404,7 @@ impl<C> Machine<C> {
                 host.adopt_snapshot(committed, keep_after);
             }
             Err(reason) => {
-                tracing::warn!(last = %header.last, reason, "no snapshot could be written; the log stays as it is");
+                tracing::warn!(last = %header.last, reason, "failed to write a snapshot; the log was not compacted");
                 // Perhaps for want of room.
                 host.release_spares();
                 let under_way = self.compaction.under_way.take();
@@ -411,7 +413,7 @@ impl<C> Machine<C> {
                 self.compaction.was_too_little_bytes =
                     under_way.map_or(0, |under_way| under_way.scarce_bytes);
                 self.compaction.not_before = self.now.ticks.after(RETRY_MS);
-                let text = format!("no snapshot could be written ({reason}); the log stays as it is");
+                let text = format!("failed to write a snapshot ({reason}); the log was not compacted");
                 self.compaction.answer_all(&Reply::error(Code::Err, text));
                 self.compaction.failure = Some(reason);
             }
@@ -453,15 +455,15 @@ impl<C> Machine<C> {
             }
             return;
         }
-        tracing::info!(%last, keys = store.len(), "the leader's snapshot takes the place of the state here");
+        tracing::info!(%last, keys = store.len(), "replacing the local state with the leader's snapshot");
         let old = std::mem::replace(&mut self.store, store);
         self.views.on_replaced();
         host.discard(old.into());
         self.feeds.jump(last.index.0);
         self.hashes.jumped_to(last.index, self.store.hash());
         for origin in self.waiters.covered(last.index) {
-            let text = "the write was proposed, and a snapshot came in place of the log that says what became of it; \
-                        read to see, or repeat it if doing it twice is harmless";
+            let text = "the write was proposed, but a snapshot replaced the log before its outcome was known; \
+                 read to check, or retry if the write is idempotent";
             self.finish(origin, Reply::error(Code::UnknownResult, text), host);
         }
         self.compaction.dropping = None;

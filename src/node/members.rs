@@ -20,9 +20,9 @@ const LEARNING_MS: u64 = 60_000;
 
 /// What a removed node says. The cluster has forgotten which data folder belonged to its number, so that under the same
 /// one a process that was never stopped could be taken for the node that comes.
-pub(super) const REMOVED: &str = "this node was removed from its cluster and serves nothing: stop it; to join again it \
-                                  needs an empty data folder, cluster.join = true, and a node.id that the cluster has \
-                                  never had, and its STATUS then says what to run";
+pub(super) const REMOVED: &str = "this node was removed from its cluster and no longer serves requests: stop \
+     it; to rejoin, start it with an empty data directory, cluster.join = true and a node.id that the cluster \
+     has never had, then run the command shown in its STATUS";
 
 /// What is known of the other members. Bounded by the membership.
 #[derive(Debug, Default)]
@@ -195,7 +195,7 @@ impl<C> Machine<C> {
         }
         if let Some((id, incarnation)) = self.raft.unbound() {
             let bound = self.raft.change_membership(Change::Bind(id, incarnation));
-            tracing::debug!(member = %id, ?bound, "its data folder is bound to it");
+            tracing::debug!(member = %id, ?bound, "binding the member to its data directory");
             if bound.is_err() {
                 self.roster.binding_due = self.now.ticks.after(BINDING_MS);
             }
@@ -232,7 +232,7 @@ impl<C> Machine<C> {
                 needed += &format!(" and of {}", list(raft.membership.outgoing.iter()));
             }
             problems.push(format!(
-                "a change of the membership is not committed for {} s: it needs {needed}; see that they run",
+                "membership change not committed for {} s: it needs {needed}; check that those nodes are running",
                 changing_ms / 1000
             ));
         }
@@ -247,14 +247,14 @@ impl<C> Machine<C> {
         match self.roster.refusals.get(&id) {
             Some(Refusal::Wiped) => {
                 return Some(format!(
-                    "node {id} came back with an empty data folder: run {} to let it rejoin",
+                    "node {id} came back with an empty data directory: run {} to let it rejoin",
                     self.add_command(id)
                 ));
             }
             Some(Refusal::ByPeer { reason, .. }) => {
-                return Some(format!("node {id} refuses this node: {reason}"));
+                return Some(format!("node {id} rejects this node: {reason}"));
             }
-            Some(Refusal::ByUs(reason)) => return Some(format!("this node refuses node {id}: {reason}")),
+            Some(Refusal::ByUs(reason)) => return Some(format!("this node rejects node {id}: {reason}")),
             Some(Refusal::Unreachable(_)) | None => {}
         }
         let since = self.roster.unconnected.get(&id);
@@ -266,14 +266,15 @@ impl<C> Machine<C> {
                 _ => String::new(),
             };
             return Some(format!(
-                "no connection to node {id} for {} s{reason}: see that it runs and that {} can be reached from here",
+                "no connection to node {id} for {} s{reason}: check that it is running and that {} is reachable \
+                 from this node",
                 unconnected_ms / 1000,
                 addresses.peer
             ));
         }
         (silent_ms >= SILENT_MS).then(|| {
             format!(
-                "node {id} is connected but has not answered for {} s: see whether its process hangs",
+                "node {id} is connected but has not responded for {} s: check whether its process is hung",
                 silent_ms / 1000
             )
         })
@@ -283,8 +284,8 @@ impl<C> Machine<C> {
         let id = follower.id;
         if follower.is_recovering {
             return Some(format!(
-                "node {id} has lost data and fetches it anew; until it has done so it does not vote, and no other \
-                 node should be stopped"
+                "node {id} has lost data and is resyncing; it does not vote until that completes, so do not \
+                 stop any other node"
             ));
         }
         let catch_up = follower.catch_up?;
@@ -293,8 +294,8 @@ impl<C> Machine<C> {
         let is_slow = catch_up.is_overdue || learning_ms >= LEARNING_MS;
         (is_slow && !catch_up.is_caught_up).then(|| {
             format!(
-                "node {id} is a learner for {} s and lacks {} entries: it is promoted when it has caught up; see \
-                 whether its disk and its network keep up, or run RAFT REMOVE {id}",
+                "node {id} has been a learner for {} s and is {} entries behind: it is promoted once it catches \
+                 up; check its disk and network throughput, or run RAFT REMOVE {id}",
                 learning_ms / 1000,
                 catch_up.lacks
             )

@@ -123,7 +123,7 @@ pub fn persist_batch<F: Fs>(
 /// Runs until the storage is dropped. A failure only makes appends slower, so it is logged and tried again.
 fn prepare<F: Fs>(preparer: &SparePreparer<F>) {
     while let Err(error) = preparer.run() {
-        tracing::warn!(%error, "the next segment of the log could not be made ready");
+        tracing::warn!(%error, "failed to prepare the next log segment");
         thread::sleep(PREPARE_RETRY);
     }
 }

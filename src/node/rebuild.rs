@@ -54,7 +54,7 @@ impl<C> Machine<C> {
             return local.answer(Reply::error(Code::Err, text));
         }
         let Some(leader) = self.raft.leader() else {
-            let text = "no leader is known, and without one nothing can be fetched; nothing was done";
+            let text = "no leader is known, and a rebuild needs one to resync from; nothing was done";
             return local.answer(Reply::error(Code::ClusterDown, text));
         };
         self.sequence += 1;
@@ -119,7 +119,7 @@ impl<C> Machine<C> {
         match result.as_ref().map(|reply| kv::decode_reply(reply.clone())) {
             // The next leader knows nothing of it, and may have changed the membership or spared another one.
             Ok(Ok(Reply::Ok)) if term != self.raft.term() => {
-                let text = "another leader took over meanwhile; nothing was done, try again";
+                let text = "the leader changed during the request; nothing was done, try again";
                 local.answer(Reply::error(Code::TryAgain, text));
             }
             Ok(Ok(Reply::Ok)) if deadline <= self.now.ticks => local.answer(no_word()),
@@ -140,7 +140,7 @@ impl<C> Machine<C> {
     pub(super) fn begins_rebuild(&mut self) -> bool {
         let is_granted = std::mem::take(&mut self.rebuilds.is_granted);
         if is_granted {
-            tracing::warn!("the data folder is marked to be fetched anew, as RAFT REBUILD asks");
+            tracing::warn!("RAFT REBUILD marked the data directory for a resync");
         }
         is_granted
     }
@@ -150,22 +150,23 @@ impl<C> Machine<C> {
         let rebuilds = std::mem::take(&mut self.rebuilds);
         let asked = rebuilds.asked.into_values().map(|asked| asked.local);
         for local in asked.chain(rebuilds.waiting) {
-            let text = "the node is shutting down; STATUS says after its next start whether it fetches everything anew";
+            let text =
+                "the node is shutting down; after it restarts, check STATUS to see whether it is resyncing";
             local.answer(Reply::error(Code::UnknownResult, text));
         }
     }
 
     fn rebuild_refusal(&self) -> Option<&'static str> {
         if self.raft.is_recovering() {
-            return Some("this node fetches everything anew already; nothing was done");
+            return Some("this node is already resyncing; nothing was done");
         }
         if self.raft.is_leader() {
-            return Some("this node leads: run RAFT TRANSFER first; nothing was done");
+            return Some("this node is the leader: run RAFT TRANSFER first; nothing was done");
         }
         if !self.raft.membership().has_quorum_without(self.raft.id()) {
             return Some(
-                "the other voters are no majority, and without one nothing can be fetched from them: add a voter \
-                 first; nothing was done",
+                "the other voters do not form a majority, which a resync requires: add a voter first; nothing \
+                 was done",
             );
         }
         None
@@ -186,6 +187,6 @@ pub(super) fn is_being_rebuilt(id: NodeId) -> Reply {
 }
 
 fn no_word() -> Reply {
-    let text = "the leader did not say whether the cluster can spare this node; nothing was done";
+    let text = "the leader did not confirm that the cluster can spare this node; nothing was done";
     Reply::error(Code::ClusterDown, text)
 }

@@ -146,7 +146,7 @@ pub fn yield_to_requests() {
     const NICE: i32 = 10;
     // On Linux that of the calling thread alone.
     if let Err(error) = setpriority_process(None, NICE) {
-        tracing::debug!(%error, "a thread that nobody waits for runs with the priority of the others");
+        tracing::debug!(%error, "failed to lower the priority of a background thread");
     }
 }
 
@@ -189,7 +189,7 @@ impl Mover {
             Filled::Chunk(envelope) => drop(self.events.send(SnapshotEvent::Filled(envelope))),
             Filled::PastTheEnd => {}
             Filled::Lost(last, error) => {
-                self.complain(format!("the snapshot up to entry {last} can't be sent: {error}"));
+                self.complain(format!("cannot send the snapshot up to entry {last}: {error}"));
                 let _ = self.events.send(SnapshotEvent::Lost(last));
             }
         }
@@ -220,7 +220,7 @@ impl Mover {
                 received,
             }) => {
                 if began {
-                    tracing::info!(leader = %from, %last, "the leader sends a snapshot");
+                    tracing::info!(leader = %from, %last, "receiving a snapshot from the leader");
                 }
                 if let Some(response) = response {
                     let _ = self.events.send(SnapshotEvent::Stored {
@@ -234,7 +234,7 @@ impl Mover {
                 }
             }
             Err(error) => {
-                let text = format!("the leader's snapshot up to entry {last} can't be taken: {error}");
+                let text = format!("cannot receive the leader's snapshot up to entry {last}: {error}");
                 let _ = self.events.send(SnapshotEvent::NotStored(text.clone()));
                 self.complain(text);
                 self.refused = Some((last, Instant::now()));
@@ -275,7 +275,7 @@ fn keep_files(
             }
             FileJob::Remove(superfluous) => {
                 if let Err(error) = superfluous.remove() {
-                    tracing::warn!(%error, "a file that nothing needs any more takes space");
+                    tracing::warn!(%error, "failed to remove obsolete file");
                 }
             }
         }

@@ -28,10 +28,10 @@ pub enum SnapshotError {
     #[error(transparent)]
     Open(#[from] OpenError),
     /// Its chunks are whole, and are no state.
-    #[error("{0}; it was written by a mistake, or by a newer version")]
+    #[error("{0}; it was written by a newer version, or this is a bug")]
     State(#[from] RestoreError),
     /// Its chunks are the state of another index than its header says.
-    #[error("the snapshot says that it ends with entry {last}, and its state is that of index {applied}")]
+    #[error("the snapshot header ends at entry {last}, but its state is at index {applied}")]
     OtherIndex {
         /// What the header says.
         last: EntryId,

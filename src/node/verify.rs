@@ -29,7 +29,7 @@ struct Verification<C> {
     /// The calls that are not answered yet, by their sequence.
     waiting: BTreeMap<u64, NodeId>,
     hashes: BTreeMap<NodeId, u64>,
-    /// Those that gave no hash, and why.
+    /// Those that returned no hash, and why.
     failed: BTreeMap<NodeId, String>,
 }
 
@@ -112,7 +112,7 @@ impl<C> Machine<C> {
                 Ok(_) => {
                     verification
                         .failed
-                        .insert(member, "its answer can't be read".into());
+                        .insert(member, "its response cannot be decoded".into());
                 }
                 Err(error) => {
                     verification.failed.insert(member, error.to_string());
@@ -153,10 +153,10 @@ impl<C> Machine<C> {
             let reply = if asked.index <= applied {
                 match self.hashes.at(asked.index) {
                     Some(hash) => Reply::Integer(hash as i64),
-                    None => Reply::error(Code::Err, "it does not remember that index any more"),
+                    None => Reply::error(Code::Err, "it no longer has the hash for that index"),
                 }
             } else if asked.deadline <= self.now.ticks {
-                let text = format!("it has applied {applied} so far");
+                let text = format!("it has only applied up to index {applied}");
                 Reply::error(Code::Err, text)
             } else {
                 self.verifications.asked.push(asked);
@@ -174,7 +174,7 @@ impl<C> Machine<C> {
             }
             for (sequence, member) in std::mem::take(&mut verification.waiting) {
                 host.cancel(sequence);
-                verification.failed.insert(member, "no answer in time".into());
+                verification.failed.insert(member, "no response in time".into());
             }
             let reply = verdict(verification.index, &verification.hashes, &verification.failed);
             self.finish(verification.origin, reply, host);
@@ -213,14 +213,14 @@ fn verdict(index: Index, hashes: &BTreeMap<NodeId, u64>, failed: &BTreeMap<NodeI
                 .map(|(id, _)| id)
                 .collect();
             text += &format!(
-                "; keep a copy of the data folder of {} for analysis, then run RAFT REBUILD there",
+                "; keep a copy of the data directory of {} for analysis, then run RAFT REBUILD there",
                 list(wrong.into_iter())
             );
         }
         complaints.push(text);
     }
     if !failed.is_empty() {
-        let silent = |(id, why): (&NodeId, &String)| format!("node {id} gave no hash ({why})");
+        let silent = |(id, why): (&NodeId, &String)| format!("node {id} returned no hash ({why})");
         complaints.extend(failed.iter().map(silent));
         if by_hash.len() == 1 {
             complaints.push(format!("{} agree at index {index}", list(hashes.keys())));
@@ -250,12 +250,12 @@ mod tests {
         assert_eq!(text(&[(1, 5), (2, 5), (3, 5)], &[]), "Ok");
         let said = text(&[(1, 5), (2, 6), (3, 5)], &[]);
         assert!(
-            said.contains("0000000000000006 on node 2") && said.contains("data folder of node 2 "),
+            said.contains("0000000000000006 on node 2") && said.contains("data directory of node 2 "),
             "{said}"
         );
         let said = text(&[(1, 5), (2, 6)], &[3]);
         assert!(
-            !said.contains("REBUILD") && said.contains("node 3 gave no hash (why)"),
+            !said.contains("REBUILD") && said.contains("node 3 returned no hash (why)"),
             "{said}"
         );
         let said = text(&[(1, 5), (2, 5)], &[3]);

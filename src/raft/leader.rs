@@ -148,7 +148,7 @@ impl Raft {
         let last_answer = |peer| if peer == id { now } else { leader.last_answer(peer) };
         let heard = quorum::majority_value(self.memberships.latest(), last_answer).unwrap_or(now);
         if now.since(heard) >= timeout_ms {
-            tracing::warn!(term = %self.hard_state.term, timeout_ms, "no quorum answers; stepping down");
+            tracing::warn!(term = %self.hard_state.term, timeout_ms, "no response from a quorum; stepping down");
             self.become_follower(self.hard_state.term, None);
         } else {
             leader.quorum_check_due = heard.after(timeout_ms);
@@ -170,7 +170,7 @@ impl Raft {
             return;
         }
         let timeout_ms = self.options.disk_stall_timeout_ms;
-        tracing::error!(term = %self.hard_state.term, timeout_ms, "the disk finishes nothing; stepping down");
+        tracing::error!(term = %self.hard_state.term, timeout_ms, "the disk is stalled; stepping down");
         self.become_follower(self.hard_state.term, None);
     }
 
@@ -488,7 +488,7 @@ impl Raft {
             && transfer.deadline <= self.now
             && !mutant::is(Mutant::TransferNeverEnds)
         {
-            tracing::warn!(target = %transfer.target, "leadership transfer did not finish in time; given up");
+            tracing::warn!(target = %transfer.target, "leadership transfer timed out; aborted");
             leader.transfer = None;
         }
     }

@@ -131,7 +131,7 @@ impl Raft {
             learners,
             ..
         } = &next;
-        tracing::info!(?voters, ?outgoing, ?learners, "membership changes");
+        tracing::info!(?voters, ?outgoing, ?learners, "changing the membership");
         match self.lead_append(next.into()) {
             Ok(_) => Ok(()),
             Err(ProposeError::NotLeader) => Err(ChangeError::NotLeader),
@@ -195,9 +195,9 @@ impl Raft {
         let answers = !progress.is_some_and(is_late) && (has_answered || !is_wiped);
         if latest.contains(id) && answers && !self.has_other_folder(id) {
             let how = if has_answered {
-                "and answers"
+                "and is responding"
             } else {
-                "and may be about to answer"
+                "and may be about to respond"
             };
             return refused(format!("node {id} is already a member, {how}"));
         }
@@ -239,7 +239,7 @@ impl Raft {
             return refused(format!("node {id} {why}"));
         }
         if !self.knows_its_membership(id) {
-            return refused(format!("node {id} does not hold the membership in force yet"));
+            return refused(format!("node {id} has not replicated the current membership yet"));
         }
         let mut next = latest.clone();
         next.learners.remove(&id);
@@ -312,7 +312,7 @@ impl Raft {
                     .filter_map(|id| Some(format!("node {id} {}", self.why_not_up_to_date(id)?)))
                     .collect();
                 return refused(format!(
-                    "the {which} voters are {}, a majority is {majority}, and only {} can be counted on: {}",
+                    "the {which} voters are {}, a majority is {majority}, and only {} are available: {}",
                     voters.len(),
                     able.len(),
                     reasons.join("; ")
@@ -328,7 +328,7 @@ impl Raft {
     /// Why the voters do not suffice without this one, for a while; `None` if they do.
     pub fn why_not_spared(&self, id: NodeId) -> Option<String> {
         if !self.has_committed_in_term() || self.is_changing() {
-            return Some("the membership is being changed, or the leader has just begun".into());
+            return Some("a membership change is in progress, or the leader was only just elected".into());
         }
         let voters = &self.memberships.latest().voters;
         let others = voters.iter().filter(|voter| **voter != id);
@@ -338,7 +338,7 @@ impl Raft {
         let able = voters.len() - unable.len() - usize::from(voters.contains(&id));
         (2 * able <= voters.len()).then(|| {
             let majority = voters.len() / 2 + 1;
-            let others = format!("{able} others can be counted on, and a majority is {majority}");
+            let others = format!("{able} other voters are available, and a majority is {majority}");
             [vec![others], unable].concat().join("; ")
         })
     }
@@ -355,7 +355,7 @@ impl Raft {
     /// Why a quorum should not rest on a server; `None` if it may.
     fn why_not_up_to_date(&self, id: NodeId) -> Option<String> {
         let Role::Leader(leader) = &self.role else {
-            return Some("is not led from here".to_string());
+            return Some("is not a follower of this node".to_string());
         };
         if id == self.options.id {
             return None;
@@ -364,11 +364,11 @@ impl Raft {
             return Some("is not a member".to_string());
         };
         if leader.reconfiguration.recovering.contains(&id) {
-            return Some("is recovering what it has lost".to_string());
+            return Some("is recovering lost data".to_string());
         }
         let silent_ms = self.now.since(progress.last_answer);
         if silent_ms > 3 * self.options.heartbeat_interval_ms {
-            return Some(format!("has not answered for {silent_ms} ms"));
+            return Some(format!("has not responded for {silent_ms} ms"));
         }
         let (held, last) = (progress.match_index, self.log.last().index);
         let lacks_bytes = self.log.size_bytes(held, last);
@@ -393,7 +393,7 @@ impl Raft {
             // Wait for it.
         } else if latest.is_joint() {
             let next = latest.without_outgoing();
-            tracing::info!(voters = ?next.voters, learners = ?next.learners, "end of the joint configuration");
+            tracing::info!(voters = ?next.voters, learners = ?next.learners, "leaving the joint configuration");
             self.append_unchecked(next.into());
         } else if !latest.voters.contains(&self.options.id) && !mutant::is(Mutant::RemovedLeaderStays) {
             self.retire();
@@ -445,7 +445,7 @@ impl Raft {
         };
         let (id, due) = (*id, now.after(self.options.heartbeat_interval_ms));
         if let Err(error) = self.change_membership(Change::Promote(id)) {
-            tracing::debug!(%id, ?error, "a learner that has caught up is not made a voter yet");
+            tracing::debug!(%id, ?error, "cannot promote a caught-up learner yet");
             if let Role::Leader(leader) = &mut self.role {
                 leader.reconfiguration.promotion_due = due;
             }

@@ -89,8 +89,8 @@ impl Raft {
         if !self.is_recovering() {
             tracing::error!(
                 %acknowledged, last = %self.log.last(),
-                "this server has acknowledged more than it holds: its data folder was put back to an earlier state, or \
-                 its disk has lost writes. It fetches everything anew, and does not vote until then",
+                "this node is missing entries that it acknowledged: its data directory was rolled back, or its \
+                 disk lost writes. It will resync, and does not vote until that completes",
             );
             self.recovering = Some(Recovering::default());
             self.has_lost_entries = true;
@@ -117,7 +117,7 @@ impl Raft {
         if until.is_none_or(|until| held < until) || !self.spend_vote() {
             return false;
         }
-        tracing::info!(index = %held, "recovered: what was lost is here again");
+        tracing::info!(index = %held, "recovered: the resync is complete");
         self.recovering = None;
         true
     }
@@ -163,7 +163,8 @@ impl Raft {
             && leader.progress.contains_key(&from)
             && leader.reconfiguration.recovering.insert(from)
         {
-            tracing::warn!(peer = %from, "has lost what it acknowledged, and counts for nothing until it is whole");
+            tracing::warn!(peer = %from, "member lost acknowledged entries and does not count toward a quorum \
+                 until it has resynced");
             if !mutant::is(Mutant::RecoveringKeepsMatch) {
                 self.renew_progress(from);
             }

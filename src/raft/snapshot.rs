@@ -94,7 +94,7 @@ impl Raft {
     pub fn snapshot_taken(&mut self, header: SnapshotHeader) {
         let last = header.last;
         if last.index > self.handed_index || !self.log.holds(last) {
-            tracing::error!(%last, commit_index = %self.commit_index, "a snapshot of what was not applied; ignored");
+            tracing::error!(%last, commit_index = %self.commit_index, "ignoring a snapshot of unapplied entries");
             return;
         }
         if last.index >= self.snapshot.last.index {
@@ -247,7 +247,8 @@ impl Raft {
             false => last.term < committed || last.term > self.hard_state.term,
         };
         if contradicts || last.index == Index(0) {
-            tracing::error!(%last, commit_index = %self.commit_index, "a snapshot of another log; ignored");
+            tracing::error!(%last, commit_index = %self.commit_index, "ignoring a snapshot that does not match \
+                 the log");
             return true;
         }
         false

@@ -42,7 +42,7 @@ impl BackupWriter {
     /// The operating system's; there is something of that name that is no file.
     pub fn begin(path: PathBuf, applied: Index) -> Result<BackupWriter, DiskError> {
         if path.exists() && !path.is_file() {
-            let error = io::Error::new(io::ErrorKind::AlreadyExists, "this is no file");
+            let error = io::Error::new(io::ErrorKind::AlreadyExists, "not a file");
             return Err(DiskError::with("replace", &path)(error));
         }
         let dir = parent_of(&path);

@@ -379,7 +379,7 @@ fn a_segment_of_another_folder_is_refused() {
     let Err(OpenError::Damage(damage)) = open(&fs) else {
         panic!("accepted");
     };
-    assert!(damage.found.contains("another data folder"), "{damage}");
+    assert!(damage.found.contains("another data directory"), "{damage}");
 }
 
 #[test]

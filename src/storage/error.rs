@@ -60,8 +60,8 @@ pub enum OpenError {
 
     /// Another process has the folder.
     #[error(
-        "the data folder {} is in use by another process: stop that one first, or give this node a \
-         data_dir of its own", dir.display()
+        "the data directory {} is in use by another process: stop that one first, or give this node a data_dir \
+         of its own", dir.display()
     )]
     Locked {
         /// The data folder.
@@ -70,7 +70,7 @@ pub enum OpenError {
 
     /// The folder is to be new, and something is in it.
     #[error(
-        "{} has a node's data already: a cluster is restored into new folders, so that nothing is lost by a mistake",
+        "{} already contains a node's data: restore into a new directory, so that nothing is overwritten",
         dir.display()
     )]
     NotEmpty {
@@ -80,8 +80,8 @@ pub enum OpenError {
 
     /// The folder was made by another node.
     #[error(
-        "the data folder {} belongs to node {found}, and this is node {configured}: correct node.id or \
-         node.data_dir in the configuration. A node must never go on with another node's data",
+        "the data directory {} belongs to node {found}, but this is node {configured}: correct node.id or \
+         node.data_dir in the configuration. A node must never run with another node's data",
         dir.display()
     )]
     WrongNode {
@@ -95,8 +95,8 @@ pub enum OpenError {
 
     /// The folder is of a version that this program cannot read.
     #[error(
-        "{} has format {found}, and this raftline reads format {supported}: start the version of raftline \
-         that wrote it", path.display()
+        "{} has format {found}, but this raftline reads format {supported}: start the version of raftline that \
+         wrote it", path.display()
     )]
     Format {
         /// The file that says so.
@@ -110,20 +110,21 @@ pub enum OpenError {
     /// The checksums are right, so raftline has written this, and it makes no sense to this program. It is no damage:
     /// all nodes may have it, and none may set its log aside for it.
     #[error(
-        "{0}. Its checksums are right: a newer version of raftline has written it, or a mistake of this one. Nothing \
-         was changed and the node does not start: start the version that wrote it"
+        "{0}. Cannot start: the checksums are valid, so a newer version of raftline wrote this data, or this is \
+         a bug. No files were modified. Start the version that wrote it"
     )]
     Senseless(Damage),
 
     /// What is there cannot be trusted, and there is nobody to fetch it from again.
     #[error(
-        "{0}. This is damage, not the trace of a crash, so nothing was changed and the node does not start: entries \
-         and votes that it has acknowledged may be gone, and if it forgot them the cluster could lose writes. Look \
-         into the system's log for disk errors, and keep the data folder: a copy of it is all there is to learn from. \
-         Where a majority runs without this node nothing is lost: raftline serve fetches everything from the others by \
-         itself, and if it says this instead, start it with an empty data folder and give RAFT ADD with its id and \
-         addresses to another node. Where none does, keep the folders of all nodes, and ask for help before changing \
-         any. To recover a single node, restore a backup into an empty directory with raftline restore"
+        "{0}. Cannot start: the data directory is corrupt (this is not a torn write). No files were modified. \
+         Acknowledged entries and votes may be missing, and running without them could lose writes. Check the \
+         system log for disk errors, and keep a copy of the data directory for analysis. If a majority is \
+         running without this node, nothing is lost: raftline serve normally resyncs automatically; if it \
+         prints this error instead, start it with an empty data directory and run RAFT ADD with its id and \
+         addresses on another node. If no majority is running, keep the data directories of all nodes, and ask \
+         for help before changing any. To recover a single node, restore a backup into an empty directory with \
+         raftline restore"
     )]
     Damage(Damage),
 }
@@ -167,11 +168,11 @@ pub enum PersistError {
     Disk(#[from] DiskError),
 
     /// An earlier call failed; nothing was tried.
-    #[error("the storage has failed before and accepts nothing more ({0})")]
+    #[error("storage accepts no more writes after an earlier failure ({0})")]
     Poisoned(String),
 
     /// The batch breaks the order of the log, or a bound; nothing was written. A mistake of the caller.
-    #[error("a batch that must not be written: {0}")]
+    #[error("invalid write batch: {0}")]
     Refused(String),
 }
 

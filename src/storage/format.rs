@@ -189,7 +189,7 @@ fn put_length_at(at: usize, out: &mut BytesMut) {
 
 /// Reads the records of a batch, given the data of its sectors.
 pub(super) fn read_batch(mut bytes: Bytes) -> Result<Vec<Record>, Malformed> {
-    let short = |_| Malformed::new("a batch that ends too early");
+    let short = |_| Malformed::new("a truncated batch");
     let length = bytes.try_get_u32_le().map_err(short)? as usize;
     if length > bytes.len() {
         return Err(Malformed::new("a batch longer than its sectors"));
@@ -280,12 +280,12 @@ impl Header {
     pub(super) fn read(bytes: &[u8; SECTOR_BYTES], segment: u32) -> Result<Header, HeaderError> {
         let Sector::Current { batch, data, .. } = read_sector(bytes, segment, 0) else {
             return Err(HeaderError::Malformed(format!(
-                "the header of segment {segment} should be here and is not, or its checksum is wrong"
+                "the header of segment {segment} is missing or has an invalid checksum"
             )));
         };
         let mut data = match data.split_first_chunk::<8>() {
             Some((MAGIC, rest)) => rest,
-            _ => return Err(HeaderError::Malformed("this is no header of a segment".into())),
+            _ => return Err(HeaderError::Malformed("not a segment header".into())),
         };
         let version = data.get_u32_le();
         if !(VERSION_MIN..=VERSION).contains(&version) {

@@ -124,7 +124,7 @@ pub(super) fn read<F: Fs>(fs: &F, dir: &Path) -> Result<Option<(Identity, u32)>,
     file.read_at(&mut bytes, 0)
         .map_err(DiskError::with("read", &path))?;
     if !bytes.is_empty() && bytes.iter().all(|byte| *byte == UNREADABLE) {
-        let error = io::Error::other("the disk cannot read it now; try again before you change anything");
+        let error = io::Error::other("disk read error; try again before you change anything");
         return Err(DiskError::with("read", &path)(error).into());
     }
     let version = match title(&bytes) {
@@ -142,7 +142,7 @@ pub(super) fn read<F: Fs>(fs: &F, dir: &Path) -> Result<Option<(Identity, u32)>,
         Damage::new(
             &path,
             0,
-            "this is no identity file with a right checksum; was it edited?",
+            "the identity file is malformed or has an invalid checksum; was it edited?",
         )
     })?;
     Ok(Some((identity, version)))

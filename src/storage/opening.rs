@@ -318,9 +318,9 @@ pub(super) fn must_be_new<F: Fs>(fs: &F, dir: &Path) -> Result<(), OpenError> {
     let log_dir = dir.join(LOG_DIR_NAME);
     let segments = segment_ids(&list(fs, &log_dir)?);
     let found = if !segments.is_empty() && !wal::is_unused(fs, &log_dir, &segments)? {
-        "this file is missing, and the folder holds a log"
+        "this file is missing, but the directory contains a log"
     } else if !backup::is_seed(fs, &dir.join(SNAPSHOTS_DIR_NAME))? {
-        "this file is missing, and the folder holds a snapshot of a cluster"
+        "this file is missing, but the directory contains a cluster's snapshot"
     } else {
         return Ok(());
     };
@@ -345,10 +345,7 @@ pub fn examine(dir: &Path) -> Result<Option<Examined>, OpenError> {
     let Some((identity, _)) = identity::read(&FrozenFs, dir)? else {
         // A start makes the lock before anything else.
         if !dir.join(LOCK_NAME).exists() {
-            let error = io::Error::new(
-                io::ErrorKind::NotFound,
-                "there is no data folder of raftline here",
-            );
+            let error = io::Error::new(io::ErrorKind::NotFound, "not a raftline data directory");
             return Err(DiskError::with("open", &identity::path(dir))(error).into());
         }
         must_be_new(&FrozenFs, dir)?;

@@ -228,7 +228,7 @@ impl Replay {
         for record in records {
             let mut end = self.end();
             if sealed.is_some() {
-                return Err("a record behind the segment's end".into());
+                return Err("a record after the end of the segment".into());
             }
             match record {
                 Record::HardState(hard_state) => {
@@ -315,7 +315,7 @@ pub(super) fn recover<F: Fs>(
         }
         (Some((last, Tail::Sealed)), _) => {
             let found = format!(
-                "segment {} ends here and the log goes on in the next one, {}, which is missing",
+                "segment {} ends here and the log continues in the next one, {}, which is missing",
                 last.id,
                 segment::Name::segment(dir, last.id.saturating_add(1)).display()
             );
@@ -340,7 +340,7 @@ fn check_end<F: Fs>(
 }
 
 fn no_segment(dir: &Path) -> Damage {
-    Damage::new(dir, 0, "no segment of the log is there")
+    Damage::new(dir, 0, "no log segments found")
 }
 
 /// Segments are dropped from the first on, and only where a snapshot covers what is in them.
@@ -350,12 +350,12 @@ fn check_numbers(dir: &Path, ids: &[u32], covered: Covered<'_>) -> Result<(), Da
         return Err(Damage::new(
             &path,
             0,
-            "this segment is missing, and no other is there",
+            "this segment is missing, and no other segment exists",
         ));
     };
     if lowest != 1 && covered.snapshot.is_none() {
         let path = segment::Name::segment(dir, 1);
-        let found = format!("this segment is missing, and segment {lowest} is there");
+        let found = format!("this segment is missing, but segment {lowest} exists");
         return Err(not_covered(covered, Damage::new(&path, 0, found)));
     }
     for (expected, &id) in (lowest..).zip(ids) {
@@ -364,7 +364,7 @@ fn check_numbers(dir: &Path, ids: &[u32], covered: Covered<'_>) -> Result<(), Da
             return Err(Damage::new(
                 &path,
                 0,
-                format!("this segment is missing, and segment {id} is there"),
+                format!("this segment is missing, but segment {id} exists"),
             ));
         }
     }
@@ -381,7 +381,7 @@ fn check_covered(dir: &Path, replay: &Replay, covered: Covered<'_>) -> Result<()
         None => "there is no snapshot".into(),
     };
     let found = format!(
-        "the log begins after index {}, and {newest}: what is between is missing",
+        "the log begins after index {}, and {newest}: the entries in between are missing",
         replay.begin
     );
     let first = replay.parts.first().map_or(0, |part| part.id);
@@ -394,7 +394,7 @@ fn not_covered(covered: Covered<'_>, gap: Damage) -> Damage {
     match covered.damaged.first() {
         Some(newest) => {
             let found = format!(
-                "{}; and no other snapshot can take this one's place ({}: {})",
+                "{}; no other snapshot can replace this one ({}: {})",
                 newest.found,
                 gap.path.display(),
                 gap.found
@@ -417,23 +417,22 @@ fn check_header<F: File>(
     let damage = |found: String| Err(Damage::new(&segment.path, 0, found));
     if (header.node_id, header.incarnation) != (identity.node_id, identity.incarnation) {
         return damage(format!(
-            "the segment belongs to another data folder, of node {} and incarnation {:016x}; this one is of \
-             node {} and incarnation {:016x}",
+            "the segment belongs to another data directory (node {}, incarnation {:016x}); expected node {}, \
+             incarnation {:016x}",
             header.node_id, header.incarnation, identity.node_id, identity.incarnation
         ));
     }
     let expected = replay.next_batch.saturating_add(seals);
     if header.first_batch != expected {
         return damage(format!(
-            "the segment begins with batch {}, and the one before it leads to batch {expected}",
+            "the segment begins with batch {}, but batch {expected} should follow the previous segment",
             header.first_batch
         ));
     }
     let end = replay.end();
     if header.hard_state != end.hard_state || header.last != end.last {
         return damage(format!(
-            "the segment was begun after entry {} in term {}, and the one before it ends with entry {} in \
-             term {}",
+            "the segment starts after entry {} in term {}, but the previous segment ends with entry {} in term {}",
             header.last, header.hard_state.term, end.last, end.hard_state.term
         ));
     }
@@ -452,14 +451,14 @@ fn check_interrupted<F: File>(
     let at = segment::offset(before.next);
     let incomplete = matches!(tail, Tail::Open { torn: Some(_), .. });
     if left > 0 || incomplete {
-        let found = format!("batch {batch} should be here, and the segments after this one are there");
+        let found = format!("batch {batch} is missing here, but later segments exist");
         return Err(Damage::new(&before.path, at, found).into());
     }
     let mut reader = Reader::new(segment);
     match read_tail(&mut reader, 1, batch.saturating_add(1))? {
         Tail::Open { torn: None, .. } => Ok(()),
         _ => {
-            let found = "the end of this segment should be here, and the one after it holds data";
+            let found = "the end of this segment is missing, but the next segment contains data";
             Err(Damage::new(&before.path, at, found).into())
         }
     }
@@ -522,7 +521,7 @@ fn read_segment<F: File>(segment: &mut Segment<F>, replay: &mut Replay) -> Resul
         };
         let (batch, offset) = (replay.next_batch, segment::offset(at));
         let senseless = |found: String| {
-            let found = format!("batch {batch} is whole, but {found}");
+            let found = format!("batch {batch} is complete but invalid: {found}");
             OpenError::Senseless(Damage::new(&reader.segment.path, offset, found))
         };
         let records = format::read_batch(data).map_err(|e| senseless(e.reason))?;
@@ -530,7 +529,7 @@ fn read_segment<F: File>(segment: &mut Segment<F>, replay: &mut Replay) -> Resul
         at += sectors;
         match sealed {
             Some(next) if next == reader.segment.id.saturating_add(1) => break Tail::Sealed,
-            Some(next) => return Err(senseless(format!("it leads to segment {next}"))),
+            Some(next) => return Err(senseless(format!("it points to segment {next}"))),
             None => {}
         }
     };
@@ -591,17 +590,15 @@ fn read_tail<F: File>(reader: &mut Reader<'_, F>, at: u32, number: u64) -> Resul
                 continue;
             }
             Sector::Current { batch, .. } if batch > number => format!(
-                "a part of batch {batch} is here, and batch {number}, which was written before it, is not \
-                 whole at byte {}",
+                "found part of batch {batch}, but the earlier batch {number} is incomplete at byte {}",
                 segment::offset(at)
             ),
             Sector::Current { batch, .. } => {
-                format!("a part of batch {batch} is here, where batch {number} or nothing should be")
+                format!("found part of batch {batch}; expected batch {number} or unused space")
             }
-            Sector::Later(id) => format!("a part of segment {id} is here"),
+            Sector::Later(id) => format!("found part of segment {id}"),
             Sector::Unreadable => format!(
-                "this sector is neither data with a right checksum nor unused; batch {number} may be what \
-                 is broken here, or has been written before this"
+                "this sector is in use but has an invalid checksum; it may belong to batch {number} or a later one"
             ),
         };
         let path = &reader.segment.path;

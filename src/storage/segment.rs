@@ -146,7 +146,7 @@ impl<F: File> Segment<F> {
         };
         if header.size_bytes != size_bytes {
             let found = format!(
-                "the file is {size_bytes} bytes long and was made with {}; its length never changes",
+                "the file is {size_bytes} bytes long, but was created with a fixed length of {}",
                 header.size_bytes
             );
             return Err(Damage::new(&path, size_bytes.min(header.size_bytes), found).into());

@@ -351,7 +351,7 @@ impl<F: Fs> SnapshotReader<F> {
     pub(super) fn open(fs: &F, dir: &Path, last: EntryId) -> Result<SnapshotReader<F>, OpenError> {
         let reader = SnapshotReader::open_file(fs, path(dir, last))?;
         if reader.header.last != last {
-            let found = format!("this is the snapshot that ends with entry {}", reader.header.last);
+            let found = format!("unexpected snapshot: it ends with entry {}", reader.header.last);
             return Err(Damage::new(&reader.path, 0, found).into());
         }
         Ok(reader)
@@ -405,7 +405,7 @@ impl<F: Fs> SnapshotReader<F> {
             .filter(|raw| raw.len() == raw_length);
         let raw = raw.ok_or_else(|| {
             // The checksum is right, so this was written so: by a mistake.
-            Damage::new(&self.path, offset, "this chunk does not decompress")
+            Damage::new(&self.path, offset, "cannot decompress this chunk")
         })?;
         Ok(Some(raw.into()))
     }
@@ -447,13 +447,13 @@ impl<F: Fs> SnapshotReader<F> {
     fn read_head(&mut self) -> Result<(), OpenError> {
         let mut head = self.bytes_at(0, HEAD_BYTES)?;
         if !head.starts_with(MAGIC) {
-            return Err(self.damage(0, "this is no snapshot").into());
+            return Err(self.damage(0, "not a snapshot file").into());
         }
         head.advance(MAGIC.len());
         let version = head.get_u32_le();
         let length = head.get_u32_le() as usize;
         if length > HEADER_MAX_BYTES {
-            return Err(self.damage(0, "the header's length is wrong").into());
+            return Err(self.damage(0, "invalid header length").into());
         }
         let part = self.part(0, HEAD_BYTES, length)?;
         // A version is believed only if it was written.
@@ -491,12 +491,14 @@ impl<F: Fs> SnapshotReader<F> {
         let mut part = self.part(offset, 0, END_BYTES)?;
         part.body.advance(4);
         if (part.body.get_u64_le(), part.body.get_u64_le()) != (self.chunks, self.raw_bytes) {
-            return Err(self.damage(offset, "chunks are missing before this end").into());
+            return Err(self
+                .damage(offset, "chunks are missing before the end marker")
+                .into());
         }
         self.pass(END_BYTES as u64, part.crc);
         if self.at != self.size_bytes {
             return Err(self
-                .damage(self.at, "the snapshot ends here, and the file goes on")
+                .damage(self.at, "trailing data after the end of the snapshot")
                 .into());
         }
         self.ended = true;
@@ -508,7 +510,7 @@ impl<F: Fs> SnapshotReader<F> {
         let (length, raw_length) = (head.get_u32_le() as usize, head.get_u32_le() as usize);
         let most = lz4_flex::block::get_maximum_output_size(CHUNK_MAX_BYTES);
         if length > most || raw_length == 0 || raw_length > CHUNK_MAX_BYTES {
-            return Err(self.damage(self.at, "a chunk's length is wrong").into());
+            return Err(self.damage(self.at, "invalid chunk length").into());
         }
         Ok((length, raw_length))
     }
@@ -520,7 +522,7 @@ impl<F: Fs> SnapshotReader<F> {
         let crc = crc32c::crc32c_append(self.crc, &bytes);
         if stored.get_u32_le() != crc {
             return Err(self
-                .damage(offset, "what begins here has a wrong checksum")
+                .damage(offset, "checksum mismatch in the data starting here")
                 .into());
         }
         bytes.advance(head);
@@ -535,7 +537,7 @@ impl<F: Fs> SnapshotReader<F> {
     fn bytes_at(&self, offset: u64, length: usize) -> Result<Bytes, OpenError> {
         let end = offset.saturating_add(length as u64);
         if end > self.size_bytes {
-            let found = "the file ends before the snapshot does";
+            let found = "the snapshot file is truncated";
             return Err(self.damage(self.size_bytes, found).into());
         }
         let mut bytes = vec![0; length];

@@ -208,7 +208,7 @@ impl<F: Fs> SparePreparer<F> {
         let left_bytes = self.size_bytes.max(self.reserve_bytes);
         if !has_room(&self.fs, &self.dir, self.size_bytes.saturating_add(left_bytes)) {
             let full = io::Error::from(io::ErrorKind::StorageFull);
-            return Err(DiskError::with("make a spare segment in", &self.dir)(full));
+            return Err(DiskError::with("create a spare segment in", &self.dir)(full));
         }
         let mut room_before = self.pool.state().room_bytes;
         let next_step = |done_bytes: u64| {

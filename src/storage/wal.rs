@@ -309,7 +309,7 @@ impl<F: Fs> Wal<F> {
         let bytes: usize = batch.entries.iter().map(|entry| entry.size_bytes()).sum();
         if bytes > BATCH_MAX_BYTES {
             return Err(PersistError::Refused(format!(
-                "it has {bytes} bytes, and {BATCH_MAX_BYTES} is the most"
+                "its {bytes} bytes exceed the limit of {BATCH_MAX_BYTES}"
             )));
         }
         format::begin_batch(&mut self.records);

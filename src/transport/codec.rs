@@ -32,7 +32,7 @@ pub(super) enum CodecError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Corrupt(#[from] Mismatch),
-    #[error("a frame of {len_bytes} bytes is announced, and {max_bytes} is the limit")]
+    #[error("the announced frame size of {len_bytes} bytes exceeds the limit of {max_bytes}")]
     TooLong { len_bytes: usize, max_bytes: usize },
     #[error("a frame of {0} bytes consists mostly of unknown or duplicate fields")]
     Padded(usize),

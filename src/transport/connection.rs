@@ -178,7 +178,7 @@ pub(super) enum End {
     #[error("closed by this node")]
     ByUs,
     /// Nothing came for too long.
-    #[error("no answer to a ping; is the host reachable, and does the process run?")]
+    #[error("no response to a ping; check that the host is reachable and the process is running")]
     Silent,
     /// The peer sent what no peer sends.
     #[error("{0}")]
@@ -387,7 +387,7 @@ impl Connection {
         self.shared.counters.sends_dropped.add(1);
         if let Some(unsaid) = self.shared.log_too_large.allow() {
             let (peer, frame) = (self.link.peer.claim.node_id, packet.name());
-            tracing::error!(%peer, frame, %error, unsaid, "not sent; give all nodes the same limits");
+            tracing::error!(%peer, frame, %error, unsaid, "frame not sent; configure the same limits on all nodes");
         }
         let call = packet
             .is_call()

@@ -129,10 +129,10 @@ pub enum CallError {
     #[error("the command was not sent")]
     NotSent,
     /// The command was handed to the connection, which then broke: the peer may or may not have it.
-    #[error("the connection broke before the answer came")]
+    #[error("the connection was lost before the response arrived")]
     Lost,
     /// The deadline passed.
-    #[error("no answer in time")]
+    #[error("no response in time")]
     DeadlineExceeded {
         /// Whether the peer may have the command; `false`: certainly no byte of it left this process, and
         /// none will.

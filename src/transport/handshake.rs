@@ -34,10 +34,10 @@ pub(super) enum HandshakeError {
     #[error("{0}")]
     Io(#[from] io::Error),
     /// The handshake took too long.
-    #[error("no handshake in time")]
+    #[error("the handshake timed out")]
     TimedOut,
     /// The other side has closed the connection before it was answered.
-    #[error("it hung up before it was answered")]
+    #[error("the peer disconnected before the handshake response was sent")]
     GivenUp,
     /// The other side does not speak as it should.
     #[error("it does not speak the peer protocol: {0}")]
@@ -46,7 +46,7 @@ pub(super) enum HandshakeError {
     #[error("{Mismatch}")]
     Corrupt,
     /// The other side refuses us.
-    #[error("it refuses us: {reason}")]
+    #[error("rejected by the peer: {reason}")]
     RefusedByPeer {
         /// Why, in words.
         reason: String,
@@ -54,10 +54,10 @@ pub(super) enum HandshakeError {
         is_stranger: bool,
     },
     /// We refuse the other side.
-    #[error("refused: {0}")]
+    #[error("rejected: {0}")]
     Refused(String),
     /// We refuse the other side, for it is not the data folder that its node had.
-    #[error("refused: {reason}")]
+    #[error("rejected: {reason}")]
     Wiped {
         /// The node that it says it is.
         peer: NodeId,
@@ -75,7 +75,7 @@ impl From<CodecError> for HandshakeError {
             CodecError::Corrupt(_) => HandshakeError::Corrupt,
             CodecError::TooLong { len_bytes, .. } if TLS.contains(&(len_bytes >> 16)) => {
                 HandshakeError::Malformed(
-                    "it speaks TLS, and this node does not: give all nodes the same tls.peer".into(),
+                    "the peer uses TLS, but this node does not: set the same tls.peer on all nodes".into(),
                 )
             }
             error => HandshakeError::Malformed(error.to_string()),
@@ -195,8 +195,8 @@ impl Identity {
         }
         if hello.cluster_name != self.cluster_name {
             return Err(format!(
-                "node {own} here is of cluster {:?} and node {theirs} is of cluster {:?}: check cluster.name \
-                 and the addresses in cluster.members on both",
+                "node {own} belongs to cluster {:?}, but node {theirs} belongs to cluster {:?}: check \
+                 cluster.name and the addresses in cluster.members on both",
                 self.cluster_name, hello.cluster_name
             )
             .into());
@@ -312,9 +312,10 @@ impl Identity {
             return self.check_restored(theirs, None, peer);
         }
         Err(format!(
-            "node {} and node {peer} are of two clusters that are both named {:?} (ids {} and {}): check \
-             the addresses in cluster.members. To move a node into the other cluster, see first which of the two has \
-             the keys that you want to keep (STATUS), and put the node's data folder aside: do not delete it",
+            "node {} and node {peer} belong to two clusters that are both named {:?} (ids {} and {}): check the \
+             addresses in cluster.members. To move a node to the other cluster, first check which cluster has \
+             the keys that you want to keep (STATUS), then move the node's data directory aside: do not delete \
+             it",
             self.node_id,
             self.cluster_name,
             hex(self.cluster_id),
@@ -435,7 +436,7 @@ pub(super) async fn accept(us: &Identity, stream: &mut Stream) -> Result<(PeerIn
 }
 
 fn unexpected(found: &str, expected: &str) -> HandshakeError {
-    HandshakeError::Malformed(format!("{found} where {expected} was due"))
+    HandshakeError::Malformed(format!("received {found}, expected {expected}"))
 }
 
 async fn write_frame(stream: &mut Stream, packet: Packet) -> Result<(), HandshakeError> {

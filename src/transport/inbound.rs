@@ -135,13 +135,14 @@ async fn keep(shared: &Arc<Shared>, from: SocketAddr, greeted: Greeted) {
     {
         tracing::error!(
             %from, unsaid,
-            "node {peer} connects again and again while it is connected: two processes run with the data folder of \
-             node {peer}, or with copies of it. Stop one of them at once, or acknowledged writes may be lost"
+            "node {peer} keeps connecting while already connected: two processes are running with the data \
+             directory of node {peer}, or with copies of it. Stop one of them immediately, or acknowledged \
+             writes may be lost"
         );
     }
     shared.close_if_unfit(&link);
     shared.counters.connections_opened.add(1);
-    tracing::debug!(%peer, %from, "dialed by the peer");
+    tracing::debug!(%peer, %from, "accepted a connection from the peer");
     let end = Connection::new(shared, &link)
         .run(stream, unread, Some(room))
         .await;

@@ -153,9 +153,9 @@ impl Members {
         let id = claim.node_id;
         if self.refuses_wiped(claim) {
             return Some(format!(
-                "node {id} comes with another data folder than it had in this cluster, so it has forgotten its votes \
-                 and what it acknowledged, and must not take part as it is: run {} on any other node; it then \
-                 fetches everything and votes again by itself",
+                "node {id} has a different data directory than before, so it has lost its votes and \
+                 acknowledged entries and cannot participate: run {} on any other node; it then resyncs and \
+                 resumes voting automatically",
                 self.add_command(id)
             ));
         }
@@ -165,13 +165,15 @@ impl Members {
         Some(if claim.membership_index == Index(0) {
             let add = self.add_command(id);
             format!(
-                "node {id} is not a member of this cluster: to add it, run {add} on a member; or, where this is an old \
-                 cluster and a new one is to begin, put its data folder aside and restart all"
+                "node {id} is not a member of this cluster: to add it, run {add} on a member; or, to replace \
+                 this cluster with a new one, move the old cluster's data directories aside and restart all \
+                 nodes"
             )
         } else {
             format!(
-                "node {id} is no longer a member of this cluster, it was removed: stop it; to join again it needs an \
-                 empty data folder, cluster.join = true, and a node.id that the cluster has never had"
+                "node {id} is no longer a member of this cluster because it was removed: stop it; to rejoin, it \
+                 needs an empty data directory, cluster.join = true, and a node.id that the cluster has never \
+                 had"
             )
         })
     }

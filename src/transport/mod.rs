@@ -152,7 +152,7 @@ impl Options {
         let limit = self.frame_max_bytes as usize;
         assert!(
             limit >= HANDSHAKE_MAX_BYTES,
-            "a node accepts frames of 4096 bytes at least"
+            "the frame limit must be at least 4096 bytes"
         );
         assert!(
             self.keepalive >= Duration::from_secs(1),
@@ -162,7 +162,7 @@ impl Options {
             !self.ping_interval.is_zero(),
             "pings without a pause would be a polling loop"
         );
-        assert!(self.node_id.0 > 0, "node ids begin with 1");
+        assert!(self.node_id.0 > 0, "node ids start at 1");
     }
 
     fn socket(&self) -> SocketOptions {

@@ -64,7 +64,7 @@ pub(super) struct Whole {
 
 /// The pieces are more than a frame may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a frame in pieces that is longer than {max_bytes} bytes, the limit")]
+#[error("a fragmented frame exceeds the limit of {max_bytes} bytes")]
 pub(super) struct TooMuch {
     max_bytes: usize,
 }

@@ -140,7 +140,10 @@ impl Dialer {
         let part = self.shared.options.handshake_timeout * 3
             / 4
             / u32::try_from(addresses.len().max(1)).unwrap_or(1);
-        let mut reached = Err(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));
+        let mut reached = Err(io::Error::new(
+            io::ErrorKind::NotFound,
+            "the host name resolves to no address",
+        ));
         for address in addresses {
             reached = timeout(part, TcpStream::connect(address))
                 .await
@@ -245,7 +248,7 @@ impl Dialer {
         if self.said.as_ref().is_some_and(repeated) {
             return;
         }
-        tracing::warn!(peer = %self.peer, address = self.member.address, reason, "no connection; dialing on");
+        tracing::warn!(peer = %self.peer, address = self.member.address, reason, "failed to connect; retrying");
         self.said = Some((reason.to_owned(), now));
     }
 }

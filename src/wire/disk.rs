@@ -77,8 +77,8 @@ pub fn encode_snapshot_header(header: &SnapshotHeader, out: &mut BytesMut) {
 /// # Errors
 /// The bytes are no header, or one that no snapshot has.
 pub fn decode_snapshot_header(bytes: Bytes) -> Result<SnapshotHeader, Malformed> {
-    let message = proto::SnapshotHeader::decode(bytes)
-        .map_err(|e| Malformed::new(format!("header of a snapshot: {e}")))?;
+    let message =
+        proto::SnapshotHeader::decode(bytes).map_err(|e| Malformed::new(format!("snapshot header: {e}")))?;
     snapshot_header_from_proto(message)
 }
 
@@ -141,7 +141,7 @@ pub(in crate::wire) fn entry_from_proto(entry: proto::Entry) -> Result<Entry, Ma
         // Also what an older version sees of a kind of entry that a newer one invented: it must not guess.
         None => {
             return Err(Malformed::new(format!(
-                "entry {id} holds nothing that this version knows"
+                "entry {id} has a payload unknown to this version"
             )));
         }
         Some(proto::entry::Payload::Noop(proto::Noop {})) => Payload::Noop,

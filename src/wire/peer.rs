@@ -156,7 +156,7 @@ pub struct BadFrame(String);
 
 /// A frame that is longer than its receiver accepts. Nothing of it was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a frame of {len_bytes} bytes, where the receiver accepts {max_bytes}")]
+#[error("a frame of {len_bytes} bytes exceeds the receiver's limit of {max_bytes}")]
 pub struct FrameTooLarge {
     /// The frame's length without the 4 bytes in front.
     pub len_bytes: usize,
@@ -312,8 +312,8 @@ pub fn decode(bytes: Bytes) -> Result<(u64, Frame), BadFrame> {
 pub(super) fn decode_kind(bytes: Bytes) -> Result<(u64, Kind), BadFrame> {
     limits::check(&bytes).map_err(|violation| bad(violation.to_string()))?;
     let proto::Frame { request_id, kind, .. } =
-        proto::Frame::decode(bytes).map_err(|error| bad(format!("not protobuf of ours: {error}")))?;
-    let kind = kind.ok_or_else(|| bad("a frame of no kind that this version knows"))?;
+        proto::Frame::decode(bytes).map_err(|error| bad(format!("invalid protobuf message: {error}")))?;
+    let kind = kind.ok_or_else(|| bad("a frame kind unknown to this version"))?;
     Ok((request_id, kind))
 }
 
@@ -617,7 +617,7 @@ fn raft_from_proto(raft: proto::Raft) -> Result<Frame, BadFrame> {
     let term = Term(raft.term);
     let message = raft
         .message
-        .ok_or_else(|| bad("a Raft message of no kind that this version knows"))?;
+        .ok_or_else(|| bad("a Raft message kind unknown to this version"))?;
     let message = match message {
         Raft::PreVote(vote) => Message::PreVote(request_vote_from_proto(vote, term)?),
         Raft::PreVoteResponse(vote) => Message::PreVoteResponse(vote_response_from_proto(vote)),
@@ -744,7 +744,7 @@ fn append_entries_response_from_proto(
 ) -> Result<AppendEntriesResponse, BadFrame> {
     let (prev, last) = (response.prev_log_index, response.last_index);
     if last < prev {
-        return Err(bad(format!("an answer to entries {prev} to {last}")));
+        return Err(bad(format!("a response for entries {prev} to {last}")));
     }
     let conflict = response.conflict.map(|conflict| Conflict {
         term: Term(conflict.term),
@@ -774,7 +774,9 @@ fn install_snapshot_from_proto(
     install: proto::InstallSnapshot,
     term: Term,
 ) -> Result<InstallSnapshot, BadFrame> {
-    let header = install.header.ok_or_else(|| bad("a chunk of no snapshot"))?;
+    let header = install
+        .header
+        .ok_or_else(|| bad("a chunk that identifies no snapshot"))?;
     let header = snapshot_header_from_proto(header).map_err(|error| bad(error.reason))?;
     if header.last.term > term {
         return Err(bad(format!(
@@ -1141,7 +1143,7 @@ mod tests {
             kind: None,
             ..Default::default()
         });
-        assert!(decode(empty).unwrap_err().to_string().contains("no kind"));
+        assert!(decode(empty).unwrap_err().to_string().contains("kind unknown"));
         let raft = Kind::Raft(proto::Raft {
             term: 1,
             message: None,
@@ -1151,7 +1153,7 @@ mod tests {
             kind: Some(raft),
             ..Default::default()
         });
-        assert!(decode(raft).unwrap_err().to_string().contains("no kind"));
+        assert!(decode(raft).unwrap_err().to_string().contains("kind unknown"));
         let entries = vec![crate::wire::proto::disk::Entry {
             term: 1,
             index: 1,

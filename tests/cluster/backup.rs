@@ -52,7 +52,7 @@ fn a_backup_is_the_beginning_of_a_new_cluster() {
         let folder = cluster.data_folder(id);
         let (code, said) = tool(&["restore", text(&file), "--data-dir", text(&folder)]);
         assert!(
-            code == Some(1) && said.contains("has a node's data already"),
+            code == Some(1) && said.contains("already contains a node's data"),
             "{said}"
         );
         cluster.wipe(id);

@@ -16,7 +16,7 @@ use crate::membership::{assert_not_ready, change, wait_for_page};
 use crate::snapshots::{churn, put, small_log};
 use crate::workload::{Writers, meanwhile};
 
-const LOST_DATA: &str = "this node has lost data and fetches it anew from the others";
+const LOST_DATA: &str = "this node has lost data and is resyncing from the other nodes";
 
 /// The files of one folder with this ending, in the order of their names.
 fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
@@ -114,7 +114,12 @@ fn trap_3_31_damage_in_the_log_costs_the_vote_until_all_is_fetched_again() {
     cluster.whole();
     let aside = files(&cluster.data_folder(damaged).join("damaged"), "log");
     assert_eq!(aside.len(), 1, "{aside:?}");
-    assert_eq!(cluster.told(damaged, &["the data folder is damaged"]).len(), 1);
+    assert_eq!(
+        cluster
+            .told(damaged, &["the data directory is corrupt: moving"])
+            .len(),
+        1
+    );
     assert_votes_again(&mut cluster, damaged);
     assert_eq!(cluster.call(damaged, "GET one:299"), Reply::text("299"));
 }
@@ -136,7 +141,12 @@ fn trap_3_31_damage_in_the_snapshots_is_fetched_again() {
     churn(&cluster, cluster.ids_without(damaged)[0], 100, 100);
     cluster.restart(damaged);
     cluster.whole();
-    assert_eq!(cluster.told(damaged, &["the data folder is damaged"]).len(), 1);
+    assert_eq!(
+        cluster
+            .told(damaged, &["the data directory is corrupt: moving"])
+            .len(),
+        1
+    );
     let aside = fs::read_dir(cluster.data_folder(damaged).join("damaged")).unwrap();
     assert!(aside.count() > snapshots.len(), "the snapshots and the log");
     assert_votes_again(&mut cluster, damaged);
@@ -151,7 +161,15 @@ fn damage_where_nobody_else_has_the_data_is_not_started_from() {
     let before = fs::read(&files(&cluster.data_folder(1).join("log"), "log")[0]).unwrap();
     cluster.restart(1);
     assert_eq!(cluster.ended(1).code(), Some(1));
-    let said = cluster.log_lines(1, &["raftline: ", "/log/", "This is damage", "does not start"]);
+    let said = cluster.log_lines(
+        1,
+        &[
+            "raftline: ",
+            "/log/",
+            "is corrupt (this is not a torn write)",
+            "Cannot start",
+        ],
+    );
     assert_eq!(said, 1, "one clear message");
     let after = fs::read(&files(&cluster.data_folder(1).join("log"), "log")[0]).unwrap();
     assert!(before == after, "the damaged log is all there is to learn from");
@@ -171,7 +189,7 @@ fn raft_rebuild_fetches_everything_again_while_clients_write() {
     assert_eq!(
         cluster.log_lines(
             rebuilt,
-            &["raftline: as RAFT REBUILD asks", "start this node again"]
+            &["raftline: this node is marked for a rebuild", "restart it"]
         ),
         1
     );
@@ -251,7 +269,7 @@ fn falsify(cluster: &Cluster, id: u64) {
 
 #[test]
 fn a_node_whose_state_differs_stops_serving_until_it_is_rebuilt() {
-    const DIFFERS: &str = "the state of this node differs from that of the others";
+    const DIFFERS: &str = "this node's state has diverged from the other nodes";
     let mut cluster = Cluster::start(3);
     write_one_by_one(&cluster, 100);
     cluster.whole();
@@ -261,7 +279,12 @@ fn a_node_whose_state_differs_stops_serving_until_it_is_rebuilt() {
     cluster.restart(wrong);
     wait_for_page(&cluster, wrong, DIFFERS);
     assert_not_ready(&cluster, wrong, DIFFERS);
-    assert_eq!(cluster.told(wrong, &["the state here differs"]).len(), 1);
+    assert_eq!(
+        cluster
+            .told(wrong, &["diverged from the other nodes at this index"])
+            .len(),
+        1
+    );
     for request in ["GET one:99", "SET a b", "RAFT VERIFY"] {
         let reply = cluster.call(wrong, request);
         assert_eq!(reply.code(), Some("CLUSTERDOWN"), "{request}: {reply:?}");
@@ -273,7 +296,7 @@ fn a_node_whose_state_differs_stops_serving_until_it_is_rebuilt() {
         let Reply::Error { message, .. } = cluster.call(*id, "RAFT VERIFY") else {
             panic!("the states differ")
         };
-        let named = format!("data folder of node {wrong} ");
+        let named = format!("data directory of node {wrong} ");
         assert!(
             message.contains("the states differ at index") && message.contains(&named),
             "{message}"
@@ -345,7 +368,7 @@ fn a_node_whose_folder_was_removed_acknowledges_nothing_and_comes_back() {
     wait_for("a node that misses its folder", SOON, || {
         put(&mut cluster.client(leader), "SET written 1");
         let page = cluster.page(victim);
-        page.contains("the data folder of this node was removed")
+        page.contains("the data directory of this node was removed")
             .then_some(())
     });
     let other = cluster

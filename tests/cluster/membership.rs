@@ -181,7 +181,7 @@ fn trap_3_37_a_wiped_node_is_refused_and_rejoins_by_one_command() {
     wait_for_page(
         &cluster,
         leader,
-        &format!("node {wiped} came back with an empty data folder: run {add} "),
+        &format!("node {wiped} came back with an empty data directory: run {add} "),
     );
     wait_for_page(&cluster, wiped, &format!("run '{add}' on any other node"));
     assert_eq!(cluster.call(wiped, "GET a").code(), Some("CLUSTERDOWN"));

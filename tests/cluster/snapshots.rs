@@ -188,15 +188,12 @@ fn a_transfer_goes_on_after_its_connection_broke(nodes: u64) {
         cluster.status(behind).filter(|s| s.applied > before + 2000)
     });
     // Not the newest one: that may already be its own.
-    let installed = cluster.told(
-        behind,
-        &["the leader's snapshot takes the place of the state here"],
-    );
+    let installed = cluster.told(behind, &["replacing the local state with the leader's snapshot"]);
     assert!(matches!(installed.len(), 1 | 2), "{installed:#?}");
     for installed in installed {
         let mut fields = installed.split(' ');
         let which = fields.find(|field| field.starts_with("last=")).unwrap();
-        let began = cluster.told(behind, &["the leader sends a snapshot", which]);
+        let began = cluster.told(behind, &["receiving a snapshot from the leader", which]);
         assert_eq!(began.len(), 1, "it never began anew");
     }
     proxy.mend_all();

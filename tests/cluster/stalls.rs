@@ -68,7 +68,7 @@ fn trap_3_28_a_leader_whose_disk_hangs_is_replaced() {
                 status.leader.filter(|now| *now != leader)
             });
             writers.wait_for_more(50);
-            wait_for_page(&cluster, leader, "the disk has not finished a write");
+            wait_for_page(&cluster, leader, "a disk write has been pending");
             drop(hung);
             writers.wait_for_more(50);
         },

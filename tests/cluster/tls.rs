@@ -75,7 +75,7 @@ fn nodes_talk_to_those_alone_that_their_authority_knows() {
     cluster.kill_9(stranger);
     cluster.reconfigure(stranger, &files, &theirs);
     cluster.restart(stranger);
-    cluster.told(stranger, &["no connection", "certificate"]);
+    cluster.told(stranger, &["failed to connect", "certificate"]);
     put(&mut cluster.client(cluster.leader()), "SET a 2");
     assert_eq!(cluster.call(stranger, "GET a").code(), Some("CLUSTERDOWN"));
 
@@ -112,7 +112,7 @@ fn clients_speak_tls_where_it_is_wanted() {
     plain.write_all(b"GET a\n").unwrap();
     let mut said = String::new();
     plain.read_to_string(&mut said).unwrap();
-    assert!(said.starts_with("-ERR this port speaks TLS"), "{said}");
+    assert!(said.starts_with("-ERR this port requires TLS"), "{said}");
 
     // New files, and the same process.
     cluster.reconfigure(1, &files, &second.files());

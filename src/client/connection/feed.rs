@@ -158,7 +158,7 @@ fn large_value(event: &Event) -> Option<&Bytes> {
 
 /// Whether the keys are still all within what the user may read is for a new request to find out.
 fn access_changed() -> Error {
-    let text = "what the user of this feed may do has changed: the feed ends; begin it again";
+    let text = "the user's permissions have changed: the feed ends; start it again";
     Error::new(Code::NoPerm, text)
 }
 

@@ -119,7 +119,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         is_silent: bool,
     ) -> io::Result<()> {
         let reply = if self.feed.is_some() {
-            err("a change feed is on; nothing was done: UNFEED first, or use another connection").into()
+            err("a change feed is active; nothing was done: send UNFEED first, or use another connection")
+                .into()
         } else {
             let mark_interval = self.service.options.mark_interval;
             self.feed = Some(Following::new(feed, encoding, access, mark_interval));
@@ -309,7 +310,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             self.on_answer(answer);
         }
         self.service.counters.on_stalled();
-        Err(timed_out("the client does not read its replies"))
+        Err(timed_out("the client is not reading its replies"))
     }
 
     /// Ends the connection so that the client gets the last reply: closing a socket with unread input would

@@ -73,7 +73,7 @@ impl Cursor {
             0 => Ok(None),
             _ if number >> MARKER_SHIFT == 1 => Ok(Some(Cursor(number))),
             _ => Err(err(
-                "this node does not know that cursor (any more); start again from 0",
+                "the cursor is unknown to this node or has expired; start again from 0",
             )),
         }
     }

@@ -27,7 +27,7 @@ const FAMILIES: &[Family] = &[
         names: &["BYE", "EXIT"],
     },
     Family {
-        instead: "there are no hashes here: a key holds one string, and PREFIX lists the keys that begin alike",
+        instead: "hashes are not supported: a key holds one string; use one key per field and list them with PREFIX",
         names: &[
             "HDEL",
             "HEXISTS",
@@ -60,8 +60,8 @@ const FAMILIES: &[Family] = &[
         ],
     },
     Family {
-        instead: "there are no lists here: a key holds one string; number the keys (INCR) and read them in order with \
-                  PREFIX",
+        instead: "lists are not supported: a key holds one string; number the keys (INCR) and read them in \
+             order with PREFIX",
         names: &[
             "BLMOVE",
             "BLMPOP",
@@ -90,7 +90,7 @@ const FAMILIES: &[Family] = &[
         ],
     },
     Family {
-        instead: "there are no sets here: a key holds one string; make each member a key and list them with PREFIX",
+        instead: "sets are not supported: a key holds one string; make each member a key and list them with PREFIX",
         names: &[
             "SADD",
             "SCARD",
@@ -112,7 +112,7 @@ const FAMILIES: &[Family] = &[
         ],
     },
     Family {
-        instead: "there are no sorted sets here: keys are in byte order; begin them with the score and use RANGE",
+        instead: "sorted sets are not supported: keys are in byte order; prefix them with the score and use RANGE",
         names: &[
             "BZMPOP",
             "BZPOPMAX",
@@ -152,7 +152,7 @@ const FAMILIES: &[Family] = &[
         ],
     },
     Family {
-        instead: "there are no streams here: FEED tells of every change in its order, from any revision on",
+        instead: "streams are not supported: FEED delivers every change in order, starting from a given revision",
         names: &[
             "XACK",
             "XADD",
@@ -172,7 +172,7 @@ const FAMILIES: &[Family] = &[
         ],
     },
     Family {
-        instead: "there are no geographic indexes here: a key holds one string",
+        instead: "geospatial indexes are not supported: a key holds one string",
         names: &[
             "GEOADD",
             "GEODIST",
@@ -187,7 +187,7 @@ const FAMILIES: &[Family] = &[
         ],
     },
     Family {
-        instead: "there are no operations on bits, and no HyperLogLog: a key holds one string",
+        instead: "bit operations and HyperLogLog are not supported: a key holds one string",
         names: &[
             "BITCOUNT",
             "BITFIELD",
@@ -205,8 +205,8 @@ const FAMILIES: &[Family] = &[
         ],
     },
     Family {
-        instead: "there are no scripts here: SET with NX, IFEQ or IFREV, and MULTI with WATCH decide and write \
-                  in one step",
+        instead: "scripts are not supported: for an atomic conditional write, use SET with NX, IFEQ or IFREV, \
+             or MULTI with WATCH",
         names: &[
             "EVAL",
             "EVALSHA",
@@ -219,7 +219,7 @@ const FAMILIES: &[Family] = &[
         ],
     },
     Family {
-        instead: "there is no publish and subscribe here: FEED tells of every change of a key, none lost",
+        instead: "Pub/Sub is not supported: FEED delivers every key change without loss",
         names: &[
             "PSUBSCRIBE",
             "PUBLISH",
@@ -233,7 +233,7 @@ const FAMILIES: &[Family] = &[
         ],
     },
     Family {
-        instead: "nodes find each other by RAFT ADD and RAFT REMOVE, and replicate by themselves",
+        instead: "replication is automatic: manage members with RAFT ADD and RAFT REMOVE",
         names: &[
             "FAILOVER",
             "MIGRATE",
@@ -246,11 +246,12 @@ const FAMILIES: &[Family] = &[
         ],
     },
     Family {
-        instead: "there is one database, number 0: COPY copies a key, RANGE and PREFIX read many",
+        instead: "only database 0 exists: use COPY to copy a key, and RANGE or PREFIX to read many",
         names: &["DUMP", "MOVE", "RESTORE", "RESTORE-ASKING", "SWAPDB"],
     },
     Family {
-        instead: "nobody sees the commands of others: SLOWLOG keeps the slow ones, INFO commandstats counts all",
+        instead: "monitoring other clients is not supported: SLOWLOG lists slow commands, and INFO commandstats \
+             counts all commands",
         names: &["MONITOR"],
     },
 ];

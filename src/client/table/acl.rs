@@ -8,15 +8,15 @@ use super::{Action, Args, ConnectionAction, Under, command, err};
 
 /// The commands under ACL.
 pub(super) const UNDER: &[Under] = &[
-    Under("WHOAMI", "", "the user of this connection"),
-    Under("LIST", "", "all users and what they may do"),
-    Under("USERS", "", "the names of all users"),
+    Under("WHOAMI", "", "returns this connection's user name"),
+    Under("LIST", "", "lists all users and their permissions"),
+    Under("USERS", "", "lists all user names"),
     Under(
         "CAT",
         "[category]",
-        "the categories of commands, or the commands of one",
+        "lists the command categories, or the commands in one category",
     ),
-    Under("HELP", "", "this list"),
+    Under("HELP", "", "lists the subcommands"),
 ];
 
 pub(super) fn acl(args: &Args<'_>) -> Result<Action, Error> {
@@ -34,7 +34,9 @@ pub(super) fn acl(args: &Args<'_>) -> Result<Action, Error> {
             command::category(name.as_deref())?
         }
         b"SETUSER" | b"DELUSER" | b"LOAD" | b"SAVE" => {
-            return Err(err("users belong into the configuration file; nothing was done"));
+            return Err(err(
+                "users are defined in the configuration file; nothing was done",
+            ));
         }
         _ => return Err(args.unknown_under()),
     };

@@ -16,49 +16,45 @@ pub(super) const ROW: Row = Row {
     keys: Keys::NONE,
     parse: client,
     syntax: "ID|INFO|LIST|KILL|GETNAME|SETNAME|SETINFO|REPLY|NO-EVICT|NO-TOUCH|HELP",
-    summary: "the connections of this node, and what this one says of itself",
+    summary: "inspects and manages this node's client connections",
 };
 
 /// The commands under CLIENT.
 pub(super) const UNDER: &[Under] = &[
-    Under("ID", "", "the number of this connection"),
-    Under("INFO", "", "what the node knows of this connection"),
+    Under("ID", "", "returns this connection's id"),
+    Under("INFO", "", "returns details of this connection"),
     Under(
         "LIST",
         "[TYPE normal|master|replica|pubsub] [ID id …]",
-        "a line for each connection of this node",
+        "lists this node's connections, one per line",
     ),
     Under(
         "KILL",
         "address | [ID id] [ADDR address] [LADDR address] [TYPE type] [USER user] [MAXAGE s] [SKIPME YES|NO]",
-        "closes connections; how many, or +OK for an address alone",
+        "closes connections; returns the number closed, or +OK if only an address is given",
     ),
-    Under("GETNAME", "", "the name of this connection"),
+    Under("GETNAME", "", "returns this connection's name"),
     Under(
         "SETNAME",
         "name",
-        "gives this connection a name, for CLIENT LIST and SLOWLOG",
+        "sets the connection name shown by CLIENT LIST and SLOWLOG",
     ),
     Under(
         "SETINFO",
         "LIB-NAME|LIB-VER value",
-        "what a client library says of itself",
+        "records the client library's name or version",
     ),
     Under(
         "REPLY",
         "ON|OFF|SKIP",
-        "whether this connection gets replies; SKIP: not to the next command",
+        "turns replies on or off for this connection; SKIP suppresses the next command's reply",
     ),
-    Under(
-        "NO-EVICT",
-        "ON|OFF",
-        "+OK: no connection is closed to save memory",
-    ),
-    Under("NO-TOUCH", "ON|OFF", "+OK: no time of access is kept"),
-    Under("UNBLOCK", "id", "0: no command blocks a connection"),
-    Under("UNPAUSE", "", "+OK: connections are never paused"),
-    Under("GETREDIR", "", "-1: nothing is tracked"),
-    Under("HELP", "", "this list"),
+    Under("NO-EVICT", "ON|OFF", "returns +OK and has no effect"),
+    Under("NO-TOUCH", "ON|OFF", "returns +OK: access times are not tracked"),
+    Under("UNBLOCK", "id", "returns 0: there are no blocking commands"),
+    Under("UNPAUSE", "", "returns +OK: connections are never paused"),
+    Under("GETREDIR", "", "returns -1: client tracking is not supported"),
+    Under("HELP", "", "lists the subcommands"),
 ];
 
 fn client(args: &Args<'_>) -> Result<Action, Error> {
@@ -92,9 +88,9 @@ fn client(args: &Args<'_>) -> Result<Action, Error> {
         b"UNBLOCK" if args.len() < 3 => Err(args.wrong_number_under()),
         b"UNBLOCK" => args.integer(2).and_then(|_| answer(Reply::Integer(0))),
         b"TRACKING" | b"CACHING" | b"TRACKINGINFO" => Err(err(
-            "client-side caching is not there: FEED tells of every change of a key",
+            "client-side caching is not supported: use FEED to follow key changes",
         )),
-        b"PAUSE" => Err(err("connections can't be paused here; nothing was done")),
+        b"PAUSE" => Err(err("pausing connections is not supported; nothing was done")),
         _ => Err(args.unknown_under()),
     }
 }
@@ -148,7 +144,7 @@ fn kill(args: &Args<'_>) -> Result<Action, Error> {
                 let age = args.integer(at + 1)?;
                 filter.age_min_s = Some(
                     age.try_into()
-                        .map_err(|_| err("MAXAGE is not a positive number"))?,
+                        .map_err(|_| err("MAXAGE must be a positive number"))?,
                 );
             }
             b"SKIPME" if args.is(at + 1, "YES") => skip_me = true,

@@ -17,21 +17,29 @@ pub(super) const ROW: Row = Row {
     keys: Keys::NONE,
     parse: command,
     syntax: "[COUNT|LIST|INFO [name …]|DOCS [name …]|GETKEYS command …|HELP]",
-    summary: "this table, for programs",
+    summary: "describes the commands in machine-readable form",
 };
 
 /// The commands under COMMAND.
 pub(super) const UNDER: &[Under] = &[
-    Under("COUNT", "", "how many commands there are"),
-    Under("LIST", "[FILTERBY ACLCAT|PATTERN|MODULE filter]", "their names"),
+    Under("COUNT", "", "returns the number of commands"),
+    Under(
+        "LIST",
+        "[FILTERBY ACLCAT|PATTERN|MODULE filter]",
+        "lists the command names",
+    ),
     Under(
         "INFO",
         "[name …]",
-        "arity, flags and keys of these commands, or of all",
+        "returns the arity, flags and key positions of the given commands, or of all commands",
     ),
-    Under("DOCS", "[name …]", "what these commands do, or all"),
-    Under("GETKEYS", "command …", "the keys in a command"),
-    Under("HELP", "", "this list"),
+    Under(
+        "DOCS",
+        "[name …]",
+        "returns the documentation of the given commands, or of all commands",
+    ),
+    Under("GETKEYS", "command …", "returns the keys that a command accesses"),
+    Under("HELP", "", "lists the subcommands"),
 ];
 
 /// The categories of permission, as Redis names them.

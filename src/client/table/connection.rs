@@ -16,7 +16,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: read_mode,
         syntax: "quorum|lease|stale",
-        summary: "how this connection reads from now on; stale reads this node's own state at once",
+        summary: "sets this connection's read mode; stale reads this node's local state without waiting",
     },
     Row {
         name: "PING",
@@ -29,7 +29,7 @@ pub(super) const ROWS: &[Row] = &[
             _ => Err(args.wrong_number()),
         },
         syntax: "[message]",
-        summary: "+PONG, or the message",
+        summary: "returns +PONG, or the message",
     },
     Row {
         name: "ECHO",
@@ -38,7 +38,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |args| answer(Reply::Value(args.word(1))),
         syntax: "message",
-        summary: "the message",
+        summary: "returns the message",
     },
     Row {
         name: "TIME",
@@ -47,7 +47,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |_| connection(ConnectionAction::Time),
         syntax: "",
-        summary: "this node's clock: seconds since 1970, and microseconds",
+        summary: "returns this node's clock as Unix seconds and microseconds",
     },
     Row {
         name: "QUIT",
@@ -56,7 +56,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |_| connection(ConnectionAction::Quit),
         syntax: "",
-        summary: "+OK, then the connection closes",
+        summary: "returns +OK and closes the connection",
     },
     Row {
         name: "RESET",
@@ -65,7 +65,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |_| connection(ConnectionAction::Reset),
         syntax: "",
-        summary: "the connection as it was at its start",
+        summary: "resets the connection to its initial state",
     },
     Row {
         name: "SELECT",
@@ -77,7 +77,7 @@ pub(super) const ROWS: &[Row] = &[
             _ => Err(err("DB index is out of range")),
         },
         syntax: "0",
-        summary: "there is one database, number 0",
+        summary: "selects a database; only database 0 exists",
     },
     Row {
         name: "HELLO",
@@ -86,7 +86,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: hello,
         syntax: "[2|3 [AUTH user password] [SETNAME name]]",
-        summary: "chooses the RESP version; who the server is",
+        summary: "selects the RESP version; returns server details",
     },
     Row {
         name: "AUTH",
@@ -99,7 +99,7 @@ pub(super) const ROWS: &[Row] = &[
             _ => Err(args.syntax(3)),
         },
         syntax: "[user] password",
-        summary: "logs in, without a user as default; an error while no users are configured",
+        summary: "authenticates as the user (default if omitted); fails if no users are configured",
     },
     Row {
         name: "READONLY",
@@ -108,7 +108,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |_| connection(ConnectionAction::ReadMode(ReadMode::Stale)),
         syntax: "",
-        summary: "READ stale: this connection reads this node's own state",
+        summary: "the same as READ stale: this connection reads this node's local state",
     },
     Row {
         name: "READWRITE",
@@ -117,7 +117,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |_| connection(ConnectionAction::DefaultReadMode),
         syntax: "",
-        summary: "this connection reads as raft.read_mode says again",
+        summary: "resets this connection's read mode to raft.read_mode",
     },
     super::client::ROW,
     super::command::ROW,

@@ -14,7 +14,8 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: feed,
         syntax: "[PREFIX p] [FROM revision]",
-        summary: "+OK, then events: revision, set|del|expire|mark, key, value; resumes FROM a revision",
+        summary: "returns +OK, then streams events: revision, set|del|expire|mark, key, value; FROM resumes \
+             after a revision",
     },
     Row {
         name: "UNFEED",
@@ -23,7 +24,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |_| Ok(Action::Unfeed),
         syntax: "",
-        summary: "ends the feed of this connection",
+        summary: "stops this connection's change feed",
     },
 ];
 
@@ -52,7 +53,7 @@ fn prefix_at(args: &Args<'_>, at: usize) -> Result<Bytes, Error> {
         // It stays as long as the feed, and is not to keep the request alive.
         0..=KEY_MAX_BYTES => Ok(Bytes::copy_from_slice(args.bytes(at))),
         len => Err(err(format!(
-            "a key has at most {KEY_MAX_BYTES} bytes; the prefix has {len}"
+            "a key can have at most {KEY_MAX_BYTES} bytes; the prefix has {len}"
         ))),
     }
 }
@@ -65,5 +66,5 @@ fn revision_at(args: &Args<'_>, at: usize) -> Result<u64, Error> {
         .integer(at)
         .ok()
         .and_then(|number| u64::try_from(number).ok());
-    revision.ok_or_else(|| err("a revision is a number from 0 on"))
+    revision.ok_or_else(|| err("a revision must be a non-negative integer"))
 }

@@ -10,7 +10,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |_| Ok(Action::Transaction(TransactionAction::Multi)),
         syntax: "",
-        summary: "what follows is queued, and done by EXEC, all at once and nothing in between",
+        summary: "starts a transaction: commands are queued until EXEC executes them atomically",
     },
     Row {
         name: "EXEC",
@@ -19,7 +19,8 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |_| Ok(Action::Transaction(TransactionAction::Exec(Repeat::No))),
         syntax: "",
-        summary: "does what is queued; a list of replies, or _ and nothing was done if a watched key has changed",
+        summary: "executes the queued commands and returns their replies; if a watched key changed, does \
+             nothing and returns _",
     },
     Row {
         name: "DISCARD",
@@ -28,7 +29,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |_| Ok(Action::Transaction(TransactionAction::Discard)),
         syntax: "",
-        summary: "forgets what is queued and watched",
+        summary: "discards the queued commands and unwatches all keys",
     },
     Row {
         name: "WATCH",
@@ -37,7 +38,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::ALL,
         parse: |args| Ok(Action::Transaction(TransactionAction::Watch(args.rest(1)))),
         syntax: "key …",
-        summary: "the next EXEC does nothing if one of the keys has another revision by then",
+        summary: "aborts the next EXEC if the revision of any of these keys changes before it",
     },
     Row {
         name: "UNWATCH",
@@ -46,6 +47,6 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |_| Ok(Action::Transaction(TransactionAction::Unwatch)),
         syntax: "",
-        summary: "forgets what is watched",
+        summary: "unwatches all keys",
     },
 ];

@@ -93,7 +93,7 @@ impl Reader {
     }
 
     pub(in crate::kv) fn byte(&mut self) -> Result<u8, Malformed> {
-        let byte = self.peek(0).ok_or_else(|| self.malformed("cut short"))?;
+        let byte = self.peek(0).ok_or_else(|| self.malformed("truncated"))?;
         self.at += 1;
         Ok(byte)
     }
@@ -103,7 +103,7 @@ impl Reader {
         match self.byte()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(self.malformed("neither yes nor no")),
+            _ => Err(self.malformed("invalid boolean")),
         }
     }
 
@@ -128,18 +128,18 @@ impl Reader {
         for (at, &byte) in self.rest().iter().take(10).enumerate() {
             // The tenth byte holds the one bit that is left of 64.
             if at == 9 && byte > 1 {
-                return Err(self.malformed("a number of more than 64 bits"));
+                return Err(self.malformed("integer exceeds 64 bits"));
             }
             number |= u64::from(byte & 0x7f) << (7 * at);
             if byte & 0x80 == 0 {
                 if byte == 0 {
-                    return Err(self.malformed("a number longer than it need be"));
+                    return Err(self.malformed("overlong integer encoding"));
                 }
                 self.at += at + 1;
                 return Ok(number);
             }
         }
-        Err(self.malformed("cut short"))
+        Err(self.malformed("truncated"))
     }
 
     pub(in crate::kv) fn signed(&mut self) -> Result<i64, Malformed> {
@@ -151,13 +151,13 @@ impl Reader {
         let length = self.number()?;
         match usize::try_from(length) {
             Ok(length) if length <= self.rest().len() => Ok(self.take(length)),
-            _ => Err(self.malformed("cut short")),
+            _ => Err(self.malformed("truncated")),
         }
     }
 
     pub(in crate::kv) fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
         let Some(array) = self.rest().first_chunk::<N>().copied() else {
-            return Err(self.malformed("cut short"));
+            return Err(self.malformed("truncated"));
         };
         self.at += N;
         Ok(array)
@@ -180,7 +180,7 @@ impl Reader {
     ) -> Result<Vec<T>, Malformed> {
         let count = self.number()?;
         if count > self.rest().len() as u64 {
-            return Err(self.malformed("cut short"));
+            return Err(self.malformed("truncated"));
         }
         if let Some(budget) = self.list_budget_bytes {
             let bytes = (count as usize).saturating_mul(size_of::<T>());
@@ -205,7 +205,7 @@ impl Reader {
         if self.is_empty() {
             Ok(())
         } else {
-            Err(self.malformed("bytes behind the end"))
+            Err(self.malformed("trailing bytes"))
         }
     }
 }

@@ -102,7 +102,7 @@ fn reply(reader: &mut Reader, depth: u32) -> Result<Reply, Malformed> {
 
 fn text(reader: &mut Reader) -> Result<String, Malformed> {
     let bytes = reader.bytes()?;
-    String::from_utf8(bytes.into()).map_err(|_| reader.malformed("text that is no UTF-8"))
+    String::from_utf8(bytes.into()).map_err(|_| reader.malformed("invalid UTF-8"))
 }
 
 #[cfg(test)]

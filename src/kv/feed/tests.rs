@@ -106,7 +106,7 @@ fn a_feed_can_t_begin_with_a_revision_to_come() {
     assert!(world.history.cursor(Some(1)).is_ok());
     let error = world.history.cursor(Some(2)).unwrap_err();
     assert_eq!(error.code, Code::Err);
-    assert!(error.text.contains("the last one is 1"), "{}", error.text);
+    assert!(error.text.contains("the latest is 1"), "{}", error.text);
 }
 
 #[test]

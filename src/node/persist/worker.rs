@@ -237,7 +237,7 @@ impl<F: Fs, R: Fn(Superfluous<F>)> Worker<F, R> {
                 self.is_gone = true;
                 self.report(Done::FolderGone);
             }
-            Err(error) => tracing::warn!(%error, "free space on the disk is not known"),
+            Err(error) => tracing::warn!(%error, "failed to measure free disk space"),
         }
     }
 

@@ -240,10 +240,7 @@ fn trap_3_42_what_fails_is_said_and_tried_again() {
     );
     assert_eq!(world.snapshot_index(leader), before);
     let problems = world.machine(leader).status().problems;
-    assert!(
-        problems[0].starts_with("no snapshot can be written"),
-        "{problems:?}"
-    );
+    assert!(problems[0].starts_with("cannot write a snapshot"), "{problems:?}");
     fs.set_free_space_bytes(None);
     world.fill(leader, 20);
     assert_eq!(world.snapshot_index(leader), before, "not again at once");

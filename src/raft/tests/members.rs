@@ -402,7 +402,7 @@ fn trap_3_37_a_new_leader_lets_a_wiped_member_in_at_once() {
         },
         other => other,
     };
-    assert!(why(world.change(2, add(3))).contains("already a member, and may be about to answer"));
+    assert!(why(world.change(2, add(3))).contains("already a member, and may be about to respond"));
     assert!(why(world.change(2, add_wiped(1))).contains("already a member, and answers"));
     world.change(2, add_wiped(3)).unwrap();
     assert_eq!(members(&world, 2).learners, ids(&[3]));
@@ -625,7 +625,7 @@ fn trap_3_43_a_learner_is_promoted_when_it_has_caught_up() {
     world.pass(ELECTION_TIMEOUT_MS);
     let last = world.raft(1).status().last_log.index;
     assert_eq!(world.commit_index(1), last.0);
-    assert!(why(world.change(1, Change::Promote(NodeId(4)))).contains("has not answered"));
+    assert!(why(world.change(1, Change::Promote(NodeId(4)))).contains("has not responded"));
     let catch_up = |world: &World| {
         let status = world.raft(1).status();
         status
@@ -657,7 +657,7 @@ fn trap_3_44_changes_without_a_quorum_are_refused() {
         sentence.contains("the present voters are 2, a majority is 2, and only 1"),
         "{sentence}"
     );
-    assert!(sentence.contains("node 2 has not answered for"), "{sentence}");
+    assert!(sentence.contains("node 2 has not responded for"), "{sentence}");
 
     let mut world = bound(3);
     world.isolate(3);

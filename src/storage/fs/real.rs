@@ -176,7 +176,7 @@ fn open_direct(file: &fs::File) -> io::Result<Direct> {
 pub(super) fn read_at(file: &fs::File, buf: &mut [u8], offset: u64) -> io::Result<()> {
     match file.read_exact_at(buf, offset) {
         Err(error) if is_unreadable(&error) => {
-            tracing::error!(%error, offset, bytes = buf.len(), "the disk cannot read a part of the data folder");
+            tracing::error!(%error, offset, bytes = buf.len(), "read error in part of the data directory");
         }
         other => return other,
     }
