@@ -97,8 +97,10 @@ pub(super) fn leader_address(status: &Status) -> (&str, u16) {
     (host, port.parse().unwrap_or(0))
 }
 
+/// Splits `HOST:PORT`. The brackets around an IPv6 address are not part of the host.
 pub(super) fn split_address(address: &str) -> (&str, &str) {
-    address.rsplit_once(':').unwrap_or((address, "0"))
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
+    (host.trim_matches(['[', ']']), port)
 }
 
 /// On how many nodes beside the leader everything surely is that was answered before: what the leader knows of each,
@@ -208,4 +210,15 @@ fn member_line(status: &Status, member: &Member) -> String {
         );
     }
     line
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ipv6_host_has_no_brackets() {
+        assert_eq!(split_address("[::1]:7238"), ("::1", "7238"));
+        assert_eq!(split_address("db-1:7238"), ("db-1", "7238"));
+    }
 }
