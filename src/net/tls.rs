@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
-use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig};
@@ -190,16 +190,39 @@ fn provider() -> Arc<CryptoProvider> {
 
 fn certificates(which: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let wrong = TlsError::of(which, path);
-    let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let found = found.map_err(|error| wrong(&error))?;
+    let text = read_pem(path).map_err(|error| wrong(&error))?;
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    let found = found.map_err(|error| wrong(&describe(&error)))?;
     if found.is_empty() {
-        return Err(wrong(&"there is no certificate in it"));
+        return Err(wrong(
+            &"no certificate found; a line must start with -----BEGIN CERTIFICATE-----",
+        ));
     }
     Ok(found)
 }
 
 fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_file(path).map_err(|error| TlsError::of("key", path)(&error))
+    let wrong = TlsError::of("key", path);
+    let text = read_pem(path).map_err(|error| wrong(&error))?;
+    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
+        pem::Error::NoItemsFound => wrong(&"no private key found; it must be in PEM format and unencrypted"),
+        error => wrong(&describe(&error)),
+    })
+}
+
+/// Reads a PEM file without its byte order marks. The parser would silently skip a section that follows one.
+fn read_pem(path: &Path) -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&std::fs::read(path)?).replace('\u{feff}', ""))
+}
+
+fn describe(error: &pem::Error) -> String {
+    match error {
+        pem::Error::MissingSectionEnd { .. } => {
+            "an -----END line is missing; the file may be truncated".into()
+        }
+        pem::Error::IllegalSectionStart { .. } => "a -----BEGIN line is malformed".into(),
+        error => error.to_string(),
+    }
 }
 
 fn roots(path: &Path) -> Result<RootCertStore, TlsError> {
@@ -265,5 +288,30 @@ impl AsyncWrite for Stream {
             Stream::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
             Stream::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn byte_order_marks_hide_no_section() {
+        let made = rcgen::generate_simple_self_signed(["node".to_string()]).unwrap();
+        let (cert, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, format!("\u{feff}{cert}\u{feff}{cert}\u{feff}{key}")).unwrap();
+        assert_eq!(certificates("ca", file.path()).unwrap().len(), 2);
+        assert_eq!(
+            private_key(file.path()).unwrap().secret_der(),
+            made.signing_key.serialize_der()
+        );
+        std::fs::write(&file, &key[..60]).unwrap();
+        assert!(
+            private_key(file.path())
+                .unwrap_err()
+                .problem
+                .contains("truncated")
+        );
     }
 }
