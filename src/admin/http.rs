@@ -181,7 +181,7 @@ impl Admin {
             Ok(status) => reply(
                 StatusCode::OK,
                 "application/json",
-                format!("{}\n", status.to_json()),
+                format!("{}\n", status.to_json_with(Some(&self.node.versions()))),
             ),
             Err(why) => plain(StatusCode::SERVICE_UNAVAILABLE, why),
         }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
-use crate::kv::{Code, Error};
+use crate::kv::{self, Code, Error};
 
 use super::lock;
 use super::permissions::{Permissions, Rule};
@@ -270,6 +270,14 @@ impl Access {
     /// Whether AUTH must come first.
     pub(crate) fn is_stranger(&self) -> bool {
         matches!(self.standing, Standing::Stranger)
+    }
+
+    /// The user on whose behalf the store runs this connection's requests. Before AUTH none reach the store.
+    pub(crate) fn store_user(&self) -> &kv::User {
+        match &self.standing {
+            Standing::Free | Standing::Stranger => &kv::User::ANONYMOUS,
+            Standing::Known(account) => account.permissions.user(),
+        }
     }
 
     /// The user's name; empty before AUTH.

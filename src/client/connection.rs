@@ -26,9 +26,9 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::codec::Decoder;
 use tokio_util::sync::CancellationToken;
 
-use crate::kv::{Code, Command, Error, Query, Reply, TRANSACTION_MAX_BYTES};
+use crate::kv::{Code, Dedup, Error, Mutation, Query, Read, Reply, TRANSACTION_MAX_BYTES, User, Write};
 use crate::node::{
-    Answer, Feed, HeldView, Operation, Outcome, ReadMode, Request, Stage, Stamp, Submission, stopping,
+    Answer, Feed, HeldView, Operation, Outcome, ReadMode, Stage, Stamp, Task, Tasks, stopping,
 };
 
 use super::ahead::Ahead;
@@ -279,8 +279,8 @@ enum Then {
 }
 
 impl Then {
-    fn of_write(command: &Command) -> Then {
-        if command.answers_values() {
+    fn of_write(mutation: &Mutation) -> Then {
+        if mutation.answers_values() {
             Then::Exchanged
         } else {
             Then::Written
@@ -677,7 +677,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         }
         let is_alone = match action {
             // They take long to make, and nobody needs a thousand of them at once. A lease may have many keys.
-            Action::Page(_) | Action::Query(Query::Lease(_)) => true,
+            Action::Page(_) => true,
+            Action::Read(read) => read.is_listing(),
             // It changes how the events of the feed look, which come before the answers that are still to come.
             Action::Connection(ConnectionAction::Reset | ConnectionAction::Hello { .. }) => {
                 self.feed.is_some()
@@ -694,7 +695,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     }
 
     /// Takes a request in: answers it, or puts what the node is to be asked into the batch.
-    fn admit(&mut self, mut parsed: Parsed, batch: &mut Vec<Request>) {
+    fn admit(&mut self, mut parsed: Parsed, batch: &mut Vec<(u64, Task)>) {
         let is_understood = parsed.action.is_ok();
         let ends_feed = matches!(
             parsed.action,
@@ -780,13 +781,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         action: Action,
         bytes: usize,
         words: usize,
-        batch: &mut Vec<Request>,
+        batch: &mut Vec<(u64, Task)>,
     ) -> Result<Then, Response> {
         let mode = self.session.mode();
         if self.transaction.queues(&action) {
             return Err(self.transaction.queue(action, bytes, words));
         }
-        let (operation, then) = match action {
+        let (task, then) = match action {
             Action::Answer(response) => return Err(response),
             Action::Unfeed => return Err(Reply::Ok.into()),
             Action::Connection(action) => {
@@ -796,7 +797,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                     ConnectionAction::Reset => self.transaction.reset(),
                     _ => {}
                 }
-                let response = self.session.perform(action);
+                let response = self.session.perform(action, &self.service.node);
                 self.on_access();
                 return Err(response);
             }
@@ -811,45 +812,53 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             Action::Transaction(action) => match self.transaction.perform(action)? {
                 Begun::Watch(keys) => {
                     let query = Query::Revisions(keys.clone());
-                    (Operation::Query(query, linearizable(mode)), Then::Watched(keys))
+                    (
+                        self.read(Read::Base(query), linearizable(mode)),
+                        Then::Watched(keys),
+                    )
                 }
-                Begun::Exec(repeat, command, locals) => {
-                    (self.write(repeat, Box::new(command)), Then::Executed(locals))
+                Begun::Exec(repeat, mutation, locals) => {
+                    (self.write(repeat, mutation), Then::Executed(locals))
+                }
+                Begun::Local(locals) => {
+                    let now = self.service.node.unix_time();
+                    return Err(with_locals(Reply::List(vec![]), locals, now));
                 }
             },
-            Action::Write(command) => {
-                let then = Then::of_write(&command);
-                (Operation::Write(command), then)
+            Action::Write(mutation) => {
+                let then = Then::of_write(&mutation);
+                (self.write(Repeat::No, mutation), then)
             }
-            Action::Repeatable(repeat, command) => {
-                let then = Then::of_write(&command);
-                (self.write(repeat, command), then)
+            Action::Repeatable(repeat, mutation) => {
+                let then = Then::of_write(&mutation);
+                (self.write(repeat, *mutation), then)
             }
-            Action::Operate(operation) => (operation, Then::Written),
-            Action::Query(Query::Slice { key, start, end }) => {
-                (Operation::Query(Query::Get(key), mode), Then::Slice(start, end))
-            }
-            Action::Query(query) => (Operation::Query(query, mode), Then::Read),
+            Action::Operate(task) => (task, Then::Written),
+            Action::Read(Read::Base(Query::Slice { key, start, end })) => (
+                self.read(Read::Base(Query::Get(key)), mode),
+                Then::Slice(start, end),
+            ),
+            Action::Read(read) => (self.read(read, mode), Then::Read),
             Action::OfValue(query, key, derive) => (
-                Operation::Query(query, mode),
+                self.read(Read::Base(query), mode),
                 Then::OfValue(Box::new((key, derive))),
             ),
-            Action::Walk(walk) => (Operation::View(mode), Then::Walk(Box::new(walk))),
+            Action::Walk(walk) => (Operation::View(mode).into(), Then::Walk(Box::new(walk))),
             Action::Scan(step) => {
                 let cursor = Cursor::parse(step.cursor)?;
-                (Operation::View(mode), Then::Scan(Box::new((cursor, step))))
+                (Operation::View(mode).into(), Then::Scan(Box::new((cursor, step))))
             }
-            Action::RandomKey => (Operation::View(mode), Then::Draw),
-            Action::Backup => (Operation::View(linearizable(mode)), Then::Backup),
+            Action::RandomKey => (Operation::View(mode).into(), Then::Draw),
+            Action::Backup => (Operation::View(linearizable(mode)).into(), Then::Backup),
             Action::Feed { prefix, from } => {
                 let access = Box::new(self.session.access().clone());
-                (Operation::Feed { prefix, from, mode }, Then::Feed(access))
+                (Operation::Feed { prefix, from, mode }.into(), Then::Feed(access))
             }
-            Action::Page(page) => (Operation::Status, Then::Page(page)),
+            Action::Page(page) => (Operation::Status.into(), Then::Page(page)),
         };
         let refusal = if self.phase == Phase::Draining {
             Some(stopping())
-        } else if !operation.waits() {
+        } else if !task.waits() {
             None
         } else if self.now.duration_since(self.went_well_at) >= self.service.options.request_timeout {
             Some(too_late())
@@ -863,21 +872,32 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             });
         }
         let ticket = self.first_ticket + self.slots.len() as u64;
-        batch.push(Request { ticket, operation });
+        batch.push((ticket, task));
         Ok(then)
     }
 
     /// A write by its token or number; how long a token is remembered says the configuration.
-    fn write(&self, repeat: Repeat, command: Box<Command>) -> Operation {
-        Operation::Write(match repeat {
-            Repeat::No => *command,
-            Repeat::Once(token) => Command::Once {
+    #[inline]
+    fn write(&self, repeat: Repeat, mutation: Mutation) -> Task {
+        let dedup = match repeat {
+            Repeat::No => None,
+            Repeat::Once(token) => Some(Dedup::Once {
                 token,
                 window_ms: self.service.options.once_window.as_millis() as u64,
-                command,
-            },
-            Repeat::Seq { session, n } => Command::Seq { session, n, command },
-        })
+            }),
+            Repeat::Seq { session, n } => Some(Dedup::Seq { session, n }),
+        };
+        Task::Write(Write::new(mutation, dedup).by(self.session.access().store_user()))
+    }
+
+    #[inline]
+    fn read(&self, read: Read, mode: ReadMode) -> Task {
+        let user = if read.depends_on_user() {
+            self.session.access().store_user().clone()
+        } else {
+            User::ANONYMOUS
+        };
+        Task::Read(read, user, mode)
     }
 
     fn under_way(&mut self, is_write: bool) -> &mut usize {
@@ -888,11 +908,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         }
     }
 
-    fn submit(&mut self, requests: Vec<Request>) {
+    fn submit(&mut self, requests: Vec<(u64, Task)>) {
         if requests.is_empty() {
             return;
         }
-        let mut submission = Submission {
+        let mut submission = Tasks {
             requests,
             answers: self.answers.clone(),
             at: Stamp::default(),
@@ -902,7 +922,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             submission.at = Stamp::now();
             stages.record_n(Stage::Decode, self.last_read, submission.at, writes);
         }
-        let Err(refused) = self.service.node.submit(submission) else {
+        let Err(refused) = self.service.node.submit_tasks(submission) else {
             return;
         };
         let error = if self.service.node.is_stopped() {
@@ -910,10 +930,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         } else {
             busy()
         };
-        for request in refused.requests {
+        for (ticket, _) in refused.requests {
             let outcome = Outcome::Reply(Reply::Error(error.clone()));
             self.on_answer(Answer {
-                ticket: request.ticket,
+                ticket,
                 outcome,
                 at: Stamp::default(),
             });
@@ -953,7 +973,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 let (key, derive) = *wanted;
                 State::Ready(derive(&key, &value).into())
             }
-            (Then::Executed(locals), Outcome::Reply(reply)) => State::Ready(with_locals(reply, locals)),
+            (Then::Executed(locals), Outcome::Reply(reply)) => {
+                State::Ready(with_locals(reply, locals, self.service.node.unix_time()))
+            }
             (Then::Watched(keys), Outcome::Reply(reply)) => {
                 State::Ready(self.transaction.on_watched(keys, reply))
             }

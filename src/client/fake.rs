@@ -7,10 +7,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::kv::{Reply, Store};
+use crate::kv::{Reply, Store, Write};
 use crate::node::{
     Answer, Feeds, Member, MemberProgress, Node, Operation, Outcome, Queue, ReadMode, Role, Stamp, Status,
-    Views,
+    Task, Views,
 };
 use crate::raft::{Index, NodeId, Term};
 
@@ -75,19 +75,25 @@ impl Fake {
 }
 
 async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Duration) {
-    let (mut store, feeds) = (Store::new(), Feeds::new(0));
-    while let Some(submission) = queue.recv().await {
+    let (mut store, feeds) = (Store::at_latest_level(), Feeds::new(0));
+    while let Some(submission) = queue.recv_tasks().await {
         seen.send(submission.requests.len()).ok();
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
-        let answers = submission.requests.into_iter().map(|request| Answer {
-            ticket: request.ticket,
-            at: match request.operation {
-                Operation::Write(_) => Stamp::now(),
-                _ => Stamp::default(),
+        let answers = submission.requests.into_iter().map(|(ticket, task)| Answer {
+            ticket,
+            at: if task.is_write() {
+                Stamp::now()
+            } else {
+                Stamp::default()
             },
-            outcome: outcome(&mut store, &feeds, request.operation),
+            outcome: match task {
+                Task::Write(write) => apply(&mut store, &feeds, &write),
+                Task::Read(read, user, _) => Outcome::Reply(store.read(&read, &user, NOW_MS)),
+                Task::SyncTime => Outcome::Reply(Reply::Ok),
+                Task::Base(operation) => outcome(&mut store, &feeds, operation),
+            },
         });
         let answers: Vec<Answer> = answers.collect();
         feeds.tell();
@@ -97,13 +103,15 @@ async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Dura
     }
 }
 
+fn apply(store: &mut Store, feeds: &Feeds, write: &Write) -> Outcome {
+    let reply = store.apply_write(store.applied() + 1, NOW_MS, write);
+    feeds.record(store);
+    Outcome::Reply(reply)
+}
+
 fn outcome(store: &mut Store, feeds: &Feeds, operation: Operation) -> Outcome {
     match operation {
-        Operation::Write(command) => {
-            let reply = store.apply(store.applied() + 1, NOW_MS, &command);
-            feeds.record(store);
-            Outcome::Reply(reply)
-        }
+        Operation::Write(command) => apply(store, feeds, &command.into()),
         Operation::Query(query, _) => Outcome::Reply(store.query(&query, NOW_MS)),
         Operation::View(ReadMode::Quorum | ReadMode::Lease | ReadMode::Stale) => {
             Outcome::View(Views::default().take(store, feeds))

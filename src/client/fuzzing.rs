@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use tokio_util::codec::Decoder;
 
 use crate::base::fuzzing::pieces;
-use crate::kv::{Error, Reply, decode_command, decode_reply, encode_command};
+use crate::kv::{Error, Reply, Write, decode_reply};
 
 use super::codec::{Codec, Frame, Limits, ProtocolError};
 use super::reply::{Encoding, Response};
@@ -64,13 +64,18 @@ fn request(words: &Words) {
     match table::parse(words) {
         Ok(action) => {
             action.kind();
-            let command = match action {
-                Action::Write(command) => command,
-                Action::Repeatable(_, command) => *command,
+            let write = match action {
+                Action::Write(mutation) => Write::new(mutation, None),
+                Action::Repeatable(_, mutation) => Write::new(*mutation, None),
                 _ => return,
             };
-            let encoded = encode_command(&command);
-            assert_eq!(decode_command(encoded), Ok(command), "the leader can't read it");
+            let mut encoded = Vec::new();
+            write.encode(&mut encoded);
+            assert_eq!(
+                Write::decode(encoded.into()),
+                Ok(write),
+                "the leader can't read it"
+            );
         }
         Err(error) => refusal(&error),
     }

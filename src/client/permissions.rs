@@ -3,13 +3,13 @@
 //! Whether a command is allowed is a question to its row in the table, for the flags there. Which keys a request
 //! reaches is read from the [`Action`] that was made of its words, so that no way of writing it gets around the check.
 //! What does not name its keys (a range, a feed, all of them) is refused unless one pattern of the user covers all that
-//! it could reach.
+//! it could reach. Who may use a lease or a session depends on the replicated state, so the store checks that.
 
 use std::fmt;
 
 use crate::base::escape;
 use crate::base::glob::Glob;
-use crate::kv::{Code, Command, Error, Query, prefix_end};
+use crate::kv::{self, Command, Error, Mutation, Query, Read, prefix_end};
 
 use super::administration::Administration;
 use super::auth::User;
@@ -43,8 +43,7 @@ const CATEGORIES: [(&str, Of); 5] = [
 /// What one user may do, ready to be asked.
 #[derive(Debug)]
 pub(crate) struct Permissions {
-    /// The user's name.
-    user: String,
+    user: kv::User,
     /// Whether it may use a command, by the places of the rows.
     commands: Vec<bool>,
     /// Whether the category `admin` is allowed as a whole.
@@ -119,12 +118,19 @@ impl Permissions {
             last.is_some_and(|rule| rule.allows)
         };
         let may_use = |row: &&Row| is_everybodys(row) || is_allowed(&|rule| rule.concerns(row));
+        let keys: Vec<Pattern> = user.keys.iter().map(|key| Pattern::new(key.as_bytes())).collect();
+        let has_all_keys = keys.iter().any(|pattern| pattern.covers(b"", None));
         Permissions {
-            user: user.name.clone(),
+            user: kv::User::new(&user.name, has_all_keys),
             commands: table::sorted().iter().map(may_use).collect(),
             is_admin: is_allowed(&|rule| matches!(rule.of, Of::All | Of::Flagged(Flag::Admin))),
-            keys: user.keys.iter().map(|key| Pattern::new(key.as_bytes())).collect(),
+            keys,
         }
+    }
+
+    /// The user as the store knows it.
+    pub(crate) fn user(&self) -> &kv::User {
+        &self.user
     }
 
     /// Whether the user may do what was made of these words, which begin with the command at `place`.
@@ -148,20 +154,18 @@ impl Permissions {
         let under = words.get(1).filter(|_| is_for_admins);
         let under = under.map_or(String::new(), |under| format!("|{}", escape::excerpt(under, 32)));
         let command = format!("{name}{under}").to_ascii_lowercase();
-        Err(self.refusal(&format!("run the '{command}' command")))
+        Err(self.user.denied(&format!("run the '{command}' command")))
     }
 
     fn check_keys(&self, action: &Action) -> Result<(), Error> {
         match action {
-            Action::Write(command) => self.check_command(command),
-            Action::Repeatable(_, command) => self.check_command(command),
-            // How many keys there are, and which ones hang on a lease.
-            Action::Query(Query::Size | Query::Lease(_)) | Action::RandomKey | Action::Backup => {
+            Action::Write(mutation) => self.check_mutation(mutation),
+            Action::Repeatable(_, mutation) => self.check_mutation(mutation),
+            Action::Read(Read::Base(Query::Size)) | Action::RandomKey | Action::Backup => {
                 self.check_range(b"", None)
             }
-            Action::Query(query) | Action::OfValue(query, ..) => {
-                query.keys().try_for_each(|key| self.check_key(key))
-            }
+            Action::Read(read) => read.keys().try_for_each(|key| self.check_key(key)),
+            Action::OfValue(query, ..) => query.keys().try_for_each(|key| self.check_key(key)),
             Action::Walk(walk) => self.check_range(&walk.scan.from, walk.scan.to.as_deref()),
             Action::Scan(step) => {
                 let pattern = step.pattern.as_deref().unwrap_or_default();
@@ -184,11 +188,13 @@ impl Permissions {
         }
     }
 
-    fn check_command(&self, command: &Command) -> Result<(), Error> {
-        match command {
-            // Nobody knows here which keys hang on a lease.
-            Command::FlushAll | Command::RevokeLease { .. } => self.check_range(b"", None),
-            command => command.keys().try_for_each(|key| self.check_key(key)),
+    fn check_mutation(&self, mutation: &Mutation) -> Result<(), Error> {
+        match mutation {
+            Mutation::Base(Command::FlushAll) => self.check_range(b"", None),
+            Mutation::Base(command) => command.keys().try_for_each(|key| self.check_key(key)),
+            Mutation::DeletePrefix(delete) => self.check_prefix(&delete.prefix),
+            // Each step was checked when it was queued.
+            Mutation::Transaction { .. } => Ok(()),
         }
     }
 
@@ -196,7 +202,9 @@ impl Permissions {
         if self.keys.iter().any(|pattern| pattern.glob.matches(key)) {
             return Ok(());
         }
-        Err(self.refusal(&format!("access the key '{}'", escape::excerpt(key, 128))))
+        Err(self
+            .user
+            .denied(&format!("access the key '{}'", escape::excerpt(key, 128))))
     }
 
     fn check_prefix(&self, prefix: &[u8]) -> Result<(), Error> {
@@ -208,14 +216,7 @@ impl Permissions {
         if self.keys.iter().any(|pattern| pattern.covers(from, to)) {
             return Ok(());
         }
-        Err(self.refusal("access all the keys that this could reach: one pattern must cover them"))
-    }
-
-    fn refusal(&self, what: &str) -> Error {
-        Error::new(
-            Code::NoPerm,
-            format!("User {} has no permissions to {what}", self.user),
-        )
+        Err(self.user.denied_range())
     }
 }
 
@@ -350,6 +351,9 @@ mod tests {
             "SCAN 0 MATCH app/[ab]",
             "FEED PREFIX app/ FROM 1",
             "LEASE KEEPALIVE 5",
+            "LEASE REVOKE 5",
+            "DELPREFIX app/",
+            "ONCE t DELPREFIX app/x",
             "RAFT STATUS",
         ] {
             assert_eq!(check(&app, line), "", "{line}");
@@ -379,8 +383,9 @@ mod tests {
             "DBSIZE",
             "FLUSHALL",
             "ONCE t FLUSHDB",
-            "LEASE REVOKE 5",
-            "LEASE INFO 5",
+            "DELPREFIX app",
+            "DELPREFIX lock",
+            "SEQ 1 1 DELPREFIX user: LIMIT 1",
             "SLOWLOG GET",
         ] {
             assert!(

@@ -1,10 +1,10 @@
 //! What a connection remembers between its requests.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use crate::kv::{Error, Reply};
-use crate::node::ReadMode;
+use crate::node::{Node, ReadMode};
 
 use super::auth::{Access, Login, no_auth};
 use super::registry::Client;
@@ -99,7 +99,7 @@ impl Session {
     }
 
     /// Does what a command says about the connection, and answers it. Of QUIT this is the answer only.
-    pub(crate) fn perform(&mut self, action: ConnectionAction) -> Response {
+    pub(crate) fn perform(&mut self, action: ConnectionAction, node: &Node) -> Response {
         let reply = match action {
             ConnectionAction::Hello { resp3, login, name } => {
                 return self.hello(resp3, login, name).unwrap_or_else(Response::from);
@@ -110,7 +110,7 @@ impl Session {
             ConnectionAction::Name if self.client.details().name.is_empty() => Reply::Nil,
             ConnectionAction::Name => value(self.client.details().name.clone()),
             ConnectionAction::Id => Reply::Integer(self.client.id as i64),
-            ConnectionAction::Time => time(),
+            ConnectionAction::Time => time(node.unix_time()),
             ConnectionAction::Reset => {
                 self.reset();
                 Reply::Text("RESET".into())
@@ -200,8 +200,7 @@ impl Session {
 }
 
 /// TIME.
-pub(crate) fn time() -> Reply {
-    let now: Duration = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+pub(crate) fn time(now: Duration) -> Reply {
     Reply::List(vec![
         value(now.as_secs().to_string()),
         value(now.subsec_micros().to_string()),

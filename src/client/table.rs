@@ -27,8 +27,8 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 
 use crate::base::escape;
-use crate::kv::{Code, Command, Error, KEY_MAX_BYTES, Query, Reply, Scan, parse_integer};
-use crate::node::{Operation, ReadMode};
+use crate::kv::{Code, Command, Error, KEY_MAX_BYTES, Mutation, Query, Read, Reply, Scan, parse_integer};
+use crate::node::{Operation, ReadMode, Task};
 
 use super::administration::Administration;
 use super::auth::Login;
@@ -117,11 +117,11 @@ impl Keys {
 #[derive(Debug)]
 pub(crate) enum Action {
     /// A write.
-    Write(Command),
+    Write(Mutation),
     /// A write that is known by this when it comes again.
-    Repeatable(Repeat, Box<Command>),
+    Repeatable(Repeat, Box<Mutation>),
     /// A read of a few keys.
-    Query(Query),
+    Read(Read),
     /// RANGE, PREFIX, KEYS.
     Walk(Walk),
     /// SCAN.
@@ -140,7 +140,7 @@ pub(crate) enum Action {
     /// UNFEED.
     Unfeed,
     /// What the node is to do beside reads and writes: hand over, change the membership, compare states.
-    Operate(Operation),
+    Operate(Task),
     /// What is made of the value of a key: the read, the key again, and what to make of it; nothing if it is absent.
     OfValue(Query, Bytes, fn(&[u8], &[u8]) -> Reply),
     /// A page made of the node's status.
@@ -430,11 +430,23 @@ pub(crate) fn parse_at(place: Option<Place>, words: &Words) -> Result<Action, Er
 }
 
 impl Action {
+    fn write(command: Command) -> Action {
+        Action::Write(Mutation::Base(command))
+    }
+
+    fn query(query: Query) -> Action {
+        Action::Read(Read::Base(query))
+    }
+
+    fn operate(operation: Operation) -> Action {
+        Action::Operate(operation.into())
+    }
+
     /// Its place in the order of requests.
     pub(crate) fn kind(&self) -> Kind {
         match self {
             Action::Write(_) | Action::Repeatable(..) | Action::Operate(_) => Kind::Write,
-            Action::Query(_)
+            Action::Read(_)
             | Action::OfValue(..)
             | Action::Walk(_)
             | Action::Scan(_)
@@ -453,8 +465,8 @@ impl Action {
     /// Whether this is a write with values in its answer.
     pub(crate) fn answers_values(&self) -> bool {
         match self {
-            Action::Write(command) => command.answers_values(),
-            Action::Repeatable(_, command) => command.answers_values(),
+            Action::Write(mutation) => mutation.answers_values(),
+            Action::Repeatable(_, mutation) => mutation.answers_values(),
             Action::Transaction(action) => matches!(action, TransactionAction::Exec(_)),
             _ => false,
         }
@@ -502,6 +514,14 @@ impl Args<'_> {
 
     fn integer(&self, at: usize) -> Result<i64, Error> {
         parse_integer(self.bytes(at)).ok_or_else(|| err("value is not an integer or out of range"))
+    }
+
+    /// The argument of a `LIMIT` option.
+    fn limit(&self, at: usize, max: u64) -> Result<u64, Error> {
+        match u64::try_from(self.integer(at)?) {
+            Ok(limit) if (1..=max).contains(&limit) => Ok(limit),
+            _ => Err(err(format!("LIMIT must be between 1 and {max}"))),
+        }
     }
 
     /// The word as text, for names and pages.

@@ -13,10 +13,11 @@
 //! [`TRANSACTION_MAX_BYTES`]: crate::kv::TRANSACTION_MAX_BYTES
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::kv::{Code, Command, Error, Query, Reply, STEPS_MAX, Step};
+use crate::kv::{Code, Error, Mutation, Read, Reply, STEPS_MAX, Statement};
 
 use super::reply::Response;
 use super::session;
@@ -43,7 +44,7 @@ pub(crate) struct Transaction {
 
 #[derive(Debug, Default)]
 struct Queue {
-    steps: Vec<Step>,
+    steps: Vec<Statement>,
     /// What is said here, each with its place among all replies.
     locals: Vec<(usize, Local)>,
     /// How many commands there are.
@@ -57,8 +58,8 @@ struct Queue {
 pub(crate) enum Local {
     /// A reply that needs no node.
     Reply(Reply),
-    /// One that is made when EXEC is answered.
-    Late(fn() -> Reply),
+    /// TIME, as of the reply to EXEC.
+    Time,
     /// What is made of the key's value that the step has read, if there is one.
     OfValue(Bytes, fn(&[u8], &[u8]) -> Reply),
 }
@@ -69,7 +70,9 @@ pub(crate) enum Begun {
     /// The revisions of these keys.
     Watch(Vec<Bytes>),
     /// To do this; then these belong among the replies of the steps.
-    Exec(Repeat, Command, Vec<(usize, Local)>),
+    Exec(Repeat, Mutation, Vec<(usize, Local)>),
+    /// Nothing: these are all the replies to EXEC.
+    Local(Vec<(usize, Local)>),
 }
 
 impl Transaction {
@@ -112,7 +115,7 @@ impl Transaction {
 
     /// Queues an action whose request had so many bytes and words.
     pub(crate) fn queue(&mut self, action: Action, bytes: usize, words: usize) -> Response {
-        let memory_bytes = bytes + words * size_of::<Bytes>() + size_of::<Step>();
+        let memory_bytes = bytes + words * size_of::<Bytes>() + size_of::<Statement>();
         let bytes = self.bytes.saturating_add(bytes + words * STEP_BYTES);
         let Some(queue) = &mut self.queue else {
             return err("internal: nothing is queued without MULTI").into();
@@ -132,20 +135,17 @@ impl Transaction {
         match action {
             // There will be no EXEC, and what is kept may be a small part of a large buffer.
             _ if queue.is_spoiled && !matches!(action, Action::Unfeed) => {}
-            Action::Write(command) if command.may_be_step() => queue.steps.push(Step::Write(command)),
-            // A lease may have a great many keys.
-            Action::Query(query) if !matches!(query, Query::Lease(_)) => queue.steps.push(Step::Read(query)),
+            Action::Write(mutation) if mutation.may_be_step() => queue.steps.push(Statement::Write(mutation)),
+            Action::Read(read) if !read.is_listing() => queue.steps.push(Statement::Read(read)),
             Action::OfValue(query, key, derive) => {
-                queue.steps.push(Step::Read(query));
+                queue.steps.push(Statement::Read(Read::Base(query)));
                 queue.locals.push((place, Local::OfValue(key, derive)));
             }
             // A page, as of HELP, is much longer than the request for it, and would wait here for long.
             Action::Answer(Response::Reply(reply)) if !matches!(reply, Reply::List(_)) => {
                 queue.locals.push((place, Local::Reply(reply)));
             }
-            Action::Connection(ConnectionAction::Time) => {
-                queue.locals.push((place, Local::Late(session::time)))
-            }
+            Action::Connection(ConnectionAction::Time) => queue.locals.push((place, Local::Time)),
             // EXEC forgets what was watched in any case.
             Action::Transaction(TransactionAction::Unwatch) => {
                 queue.locals.push((place, Local::Reply(Reply::Ok)));
@@ -268,16 +268,16 @@ impl Transaction {
             return Err(abort("Transaction discarded because a WATCH before it has failed.").into());
         }
         if queue.steps.is_empty() && watched.is_empty() {
-            return Err(with_locals(Reply::List(vec![]), queue.locals));
+            return Ok(Begun::Local(queue.locals));
         }
         let steps = queue.steps;
-        let command = Command::Transaction { watched, steps };
-        Ok(Begun::Exec(repeat, command, queue.locals))
+        let mutation = Mutation::Transaction { watched, steps };
+        Ok(Begun::Exec(repeat, mutation, queue.locals))
     }
 }
 
-/// The reply to EXEC: that of the node, and among it what is said here.
-pub(crate) fn with_locals(reply: Reply, locals: Vec<(usize, Local)>) -> Response {
+/// The reply to EXEC: that of the node, and among it what is said here. `now` is the Unix time.
+pub(crate) fn with_locals(reply: Reply, locals: Vec<(usize, Local)>, now: Duration) -> Response {
     match reply {
         Reply::List(replies) => {
             let mut all = Vec::with_capacity(replies.len() + locals.len());
@@ -287,7 +287,7 @@ pub(crate) fn with_locals(reply: Reply, locals: Vec<(usize, Local)>) -> Response
                 all.extend(replies.by_ref().take(before));
                 all.extend(match local {
                     Local::Reply(reply) => Some(reply),
-                    Local::Late(make) => Some(make()),
+                    Local::Time => Some(session::time(now)),
                     Local::OfValue(key, derive) => replies.next().map(|reply| match reply {
                         Reply::Value(value) => derive(&key, &value),
                         reply => reply,
@@ -318,7 +318,7 @@ mod tests {
     use super::*;
     use crate::client::table;
     use crate::client::words::Words;
-    use crate::kv::encode_entry;
+    use crate::kv::{LogEntry, Write};
 
     fn request(transaction: &mut Transaction, line: &str) -> Result<Begun, Response> {
         let words: Words = line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
@@ -358,6 +358,7 @@ mod tests {
             "EXPIRE k 1",
             "SETRANGE k 0 v",
             "COPY a b",
+            "DELPREFIX p",
         ] {
             let mut transaction = Transaction::new(20_000);
             let _ = request(&mut transaction, "MULTI");
@@ -366,7 +367,7 @@ mod tests {
             let Ok(Begun::Exec(_, command, _)) = request(&mut transaction, "EXEC") else {
                 panic!("{line}")
             };
-            let length = encode_entry(u64::MAX, &command).len();
+            let length = LogEntry::Write(Write::new(command, None)).encode(u64::MAX).len();
             assert!(length <= 20_000 + 64, "{line}: {length}");
         }
     }
@@ -401,7 +402,7 @@ mod tests {
             assert_eq!(text(request(&mut transaction, "GET a")), "QUEUED");
         }
         assert!(text(request(&mut transaction, "GET a")).contains("at most 100 bytes"));
-        assert!(transaction.memory_bytes() > 2 * size_of::<Step>());
+        assert!(transaction.memory_bytes() > 2 * size_of::<Statement>());
         assert!(text(request(&mut transaction, "EXEC")).starts_with("EXECABORT"));
         assert_eq!((transaction.bytes, transaction.memory_bytes()), (0, 0));
     }
@@ -433,7 +434,9 @@ mod tests {
             Reply::Integer(2),
             Reply::Nil,
         ];
-        let Response::Reply(Reply::List(mut replies)) = with_locals(Reply::List(read), locals) else {
+        let Response::Reply(Reply::List(mut replies)) =
+            with_locals(Reply::List(read), locals, Duration::ZERO)
+        else {
             panic!("a list")
         };
         assert!(matches!(replies.remove(0), Reply::List(time) if time.len() == 2));

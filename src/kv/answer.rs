@@ -4,7 +4,8 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::keyspace::hash_words;
-use super::{Code, Command, Error, Reply, Store, decode_reply, encode_command, encode_reply};
+use super::mutation::Context;
+use super::{Code, Error, Mutation, Reply, Store, decode_reply, encode_reply};
 
 /// So many bytes of answers are remembered for ONCE, and as many for SEQ; the last reply may pass it. When they are
 /// there, new requests are refused: to forget an answer early would let a late repeat through.
@@ -31,16 +32,20 @@ pub(super) struct Answer {
 }
 
 impl Answer {
-    pub(super) fn new(command: &Command, reply: &Reply) -> Answer {
+    pub(super) fn new(mutation: &Mutation, reply: &Reply) -> Answer {
         Answer {
-            fingerprint: fingerprint(command),
+            fingerprint: fingerprint(mutation),
             reply: encode_reply(reply),
         }
     }
 
+    pub(super) fn is_for(&self, mutation: &Mutation) -> bool {
+        fingerprint(mutation) == self.fingerprint
+    }
+
     /// The same reply for the same command. Another one is refused: its sender has mixed something up.
-    pub(super) fn repeat(&self, command: &Command) -> Reply {
-        if fingerprint(command) != self.fingerprint {
+    pub(super) fn repeat(&self, mutation: &Mutation) -> Reply {
+        if !self.is_for(mutation) {
             let text = "this token or number has been used for another command; nothing was done";
             return Reply::error(Code::Err, text);
         }
@@ -76,18 +81,17 @@ impl Store {
     }
 
     /// Does what a command says whose answer is to be remembered; what is to be said if it can't be.
-    pub(super) fn carry_out_once(&mut self, command: &Command) -> Result<(Reply, Answer), Reply> {
-        let bytes = self.answers(command);
+    pub(super) fn carry_out_once(
+        &mut self,
+        mutation: &Mutation,
+        context: &mut Context<'_>,
+    ) -> Result<(Reply, Answer), Reply> {
+        let bytes = mutation.reply_bytes(self);
         if bytes > REMEMBERED_MAX_BYTES {
             return Err(answer_too_long(bytes));
         }
-        let reply = match command {
-            Command::Transaction { watched, steps } => {
-                self.transaction(watched, steps, REMEMBERED_MAX_BYTES, 0)
-            }
-            command => self.carry_out(command),
-        };
-        let answer = Answer::new(command, &reply);
+        let reply = mutation.execute(self, context);
+        let answer = Answer::new(mutation, &reply);
         Ok((reply, answer))
     }
 }
@@ -110,15 +114,16 @@ fn without_wording(reply: Reply) -> Reply {
 }
 
 /// Of a transaction its steps alone: a repeat on another connection has watched other revisions, or none.
-fn fingerprint(command: &Command) -> u64 {
-    let Command::Transaction { watched, steps } = command else {
-        return xxh3_64(&encode_command(command));
-    };
-    if watched.is_empty() {
-        return xxh3_64(&encode_command(command));
+fn fingerprint(mutation: &Mutation) -> u64 {
+    let mut out = Vec::new();
+    match mutation {
+        Mutation::Transaction { watched, steps } if !watched.is_empty() => {
+            let (watched, steps) = (Vec::new(), steps.clone());
+            Mutation::Transaction { watched, steps }.encode(&mut out);
+        }
+        mutation => mutation.encode(&mut out),
     }
-    let (watched, steps) = (Vec::new(), steps.clone());
-    xxh3_64(&encode_command(&Command::Transaction { watched, steps }))
+    xxh3_64(&out)
 }
 
 /// The refusal of an answer with so many bytes of values.
@@ -141,11 +146,11 @@ pub(super) fn no_room(what: &str) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::{Query, Step};
+    use crate::kv::{Command, Query, Read, Statement, Step};
 
     #[test]
     fn the_wording_of_errors_is_no_part_of_the_state() {
-        let weight = |reply: Reply| Answer::new(&Command::FlushAll, &reply).weight();
+        let weight = |reply: Reply| Answer::new(&Command::FlushAll.into(), &reply).weight();
         let error = |text| Reply::error(Code::Err, text);
         assert_eq!(weight(error("no")), weight(error("not that")));
         assert_ne!(weight(error("no")), weight(Reply::error(Code::Busy, "no")));
@@ -191,12 +196,12 @@ mod tests {
 
     #[test]
     fn what_a_transaction_has_watched_may_differ_and_its_steps_may_not() {
-        let transaction = |revision: Option<u64>, key: &'static str| Command::Transaction {
+        let transaction = |revision: Option<u64>, key: &'static str| Mutation::Transaction {
             watched: revision
                 .map(|revision| (Bytes::from("w"), revision))
                 .into_iter()
                 .collect(),
-            steps: vec![Step::Read(Query::Get(key.into()))],
+            steps: vec![Statement::Read(Read::Base(Query::Get(key.into())))],
         };
         let answer = Answer::new(&transaction(Some(7), "k"), &Reply::Nil);
         for again in [Some(7), Some(8), None] {

@@ -5,6 +5,8 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 /// A write: one log entry, applied in the order of the log on every node.
+///
+/// This is the closed set of the base feature level. [`Write`](super::Write) also covers later levels.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// SET, SETNX, SETEX, PSETEX, GETSET.
@@ -424,26 +426,6 @@ impl Command {
             Command::Set { key, answer, .. } if *answer == SetAnswer::OldValue => Some(key),
             Command::GetDelete { key } | Command::GetExpire { key, .. } => Some(key),
             _ => None,
-        }
-    }
-
-    /// Whether the command only deletes data or schedules its deletion. Such writes are admitted on a full disk.
-    pub fn only_removes(&self) -> bool {
-        match self.unwrapped() {
-            Command::Delete { .. }
-            | Command::DeleteIfEqual { .. }
-            | Command::GetDelete { .. }
-            | Command::GetExpire { at: Some(_), .. }
-            | Command::Expire { .. }
-            | Command::FlushAll
-            | Command::RevokeLease { .. }
-            | Command::CloseSession { .. }
-            | Command::ExpireDue { .. } => true,
-            Command::Transaction { steps, .. } => steps.iter().all(|step| match step {
-                Step::Write(command) => command.only_removes(),
-                Step::Read(_) => true,
-            }),
-            _ => false,
         }
     }
 

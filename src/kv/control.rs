@@ -77,6 +77,16 @@ impl Store {
     }
 }
 
+#[cfg(test)]
+impl Store {
+    /// An empty store whose level was raised without using a log index.
+    pub(crate) fn at_latest_level() -> Store {
+        let mut store = Store::new();
+        store.settings.level = FeatureLevel::LATEST;
+        store
+    }
+}
+
 /// The reply to an entry that precedes the level it needs. A correct leader never proposes one.
 pub(super) fn level_too_low(needed: FeatureLevel) -> Reply {
     let text = format!("this command needs feature level {needed}; nothing was done");

@@ -18,13 +18,14 @@
 
 use bytes::Bytes;
 
-use super::{Command, Condition, ExpireCondition, Moment, SetAnswer, SetExpiry};
+use super::{Command, Condition, ExpireCondition, Moment, SetAnswer, SetExpiry, Write};
 use crate::base::copies::Copies;
 
 pub(super) mod entry;
 pub(super) mod fields;
 mod reply;
 mod step;
+pub(super) mod write;
 
 pub use entry::{decode_control, decode_time};
 pub use fields::Malformed;
@@ -62,6 +63,9 @@ const ONCE: u8 = 44;
 const OPEN_SESSION: u8 = 45;
 const SEQ: u8 = 46;
 const CLOSE_SESSION: u8 = 47;
+// Feature level 2.
+const BY_USER: u8 = 48;
+const DELETE_PREFIX: u8 = 49;
 
 /// Makes the data of log entries. Small ones lie side by side in shared buffers: the log drops them in their order.
 #[derive(Debug, Default)]
@@ -74,9 +78,13 @@ pub struct EntryEncoder {
 impl EntryEncoder {
     /// The command and the leader's time.
     pub fn encode(&mut self, time_ms: u64, command: &Command) -> Bytes {
-        const KEPT_BYTES: usize = 64 << 10;
         self.out.clear();
         put_entry(&mut self.out, time_ms, command);
+        self.finish()
+    }
+
+    fn finish(&mut self) -> Bytes {
+        const KEPT_BYTES: usize = 64 << 10;
         if self.out.len() > KEPT_BYTES {
             return std::mem::take(&mut self.out).into();
         }
@@ -130,10 +138,9 @@ pub fn decode_command(input: Bytes) -> Result<Command, Malformed> {
     Ok(command)
 }
 
-/// About how many bytes a command takes, to allocate once.
+/// About how many bytes a single command takes, to allocate once.
 fn size_hint(command: &Command) -> usize {
-    let values = match command.unwrapped() {
-        Command::Transaction { watched, steps } => step::hint(watched, steps),
+    let values = match command {
         Command::Set { value, condition, .. } => match condition {
             Condition::IfEqual(old) => value.len() + old.len(),
             _ => value.len(),
@@ -147,11 +154,7 @@ fn size_hint(command: &Command) -> usize {
         }
         _ => 0,
     };
-    let token = match command {
-        Command::Once { token, .. } => token.len(),
-        _ => 0,
-    };
-    token + values + command.keys().map(|key| key.len() + 2).sum::<usize>() + 24
+    values + command.keys().map(|key| key.len() + 2).sum::<usize>() + 24
 }
 
 fn put_command(out: &mut Vec<u8>, command: &Command) {
@@ -197,31 +200,31 @@ fn put_command(out: &mut Vec<u8>, command: &Command) {
             put_tag_and_bytes(out, SET_RANGE, &[key, value]);
             put_number(out, *offset);
         }
-        Command::Transaction { watched, steps } => step::put_transaction(out, watched, steps),
         Command::Rename { from, to, if_absent } => put_two_keys(out, RENAME, from, to, *if_absent),
         Command::Copy { from, to, replace } => put_two_keys(out, COPY, from, to, *replace),
         Command::GrantLease { ttl_ms } => put_tag_and_number(out, GRANT_LEASE, *ttl_ms),
         Command::RenewLease { id } => put_tag_and_number(out, RENEW_LEASE, *id),
         Command::RevokeLease { id } => put_tag_and_number(out, REVOKE_LEASE, *id),
         Command::RenewLeases => out.push(RENEW_LEASES),
-        Command::Once {
-            token,
-            window_ms,
-            command,
-        } => put_once(out, token, *window_ms, command),
         Command::OpenSession { life_ms } => put_tag_and_number(out, OPEN_SESSION, *life_ms),
-        Command::Seq { session, n, command } => put_seq(out, *session, *n, command),
         Command::CloseSession { id } => put_tag_and_number(out, CLOSE_SESSION, *id),
+        Command::Once { .. } | Command::Seq { .. } | Command::Transaction { .. } => {
+            out.pop(); // A write starts with its own version byte.
+            Write::from(command.clone()).encode(out);
+        }
     }
 }
 
 fn command(reader: &mut Reader) -> Result<Command, Malformed> {
-    reader.version(COMMAND_VERSION)?;
-    let tag = reader.byte()?;
+    if matches!(reader.peek(1), Some(ONCE | SEQ | TRANSACTION)) {
+        let command = write::write(reader)?.into_command();
+        return command.ok_or_else(|| reader.malformed("a command above the base feature level"));
+    }
+    let tag = write::next_tag(reader)?;
     fields_of(reader, tag)
 }
 
-/// The rest of a command with this tag.
+/// The rest of a single command with this tag.
 fn fields_of(reader: &mut Reader, tag: u8) -> Result<Command, Malformed> {
     Ok(match tag {
         SET => Command::Set {
@@ -298,7 +301,6 @@ fn younger(reader: &mut Reader, tag: u8) -> Result<Command, Malformed> {
             to: reader.bytes()?,
             if_absent: reader.flag()?,
         },
-        TRANSACTION => step::transaction(reader)?,
         COPY => Command::Copy {
             from: reader.bytes()?,
             to: reader.bytes()?,
@@ -310,51 +312,17 @@ fn younger(reader: &mut Reader, tag: u8) -> Result<Command, Malformed> {
         RENEW_LEASE => Command::RenewLease { id: reader.number()? },
         REVOKE_LEASE => Command::RevokeLease { id: reader.number()? },
         RENEW_LEASES => Command::RenewLeases,
-        ONCE => Command::Once {
-            token: reader.bytes()?,
-            window_ms: reader.number()?,
-            command: wrapped(reader)?,
-        },
         OPEN_SESSION => Command::OpenSession {
             life_ms: reader.number()?,
-        },
-        SEQ => Command::Seq {
-            session: reader.number()?,
-            n: reader.number()?,
-            command: wrapped(reader)?,
         },
         CLOSE_SESSION => Command::CloseSession { id: reader.number()? },
         _ => return Err(reader.malformed("unknown command")),
     })
 }
 
-fn put_once(out: &mut Vec<u8>, token: &[u8], window_ms: u64, command: &Command) {
-    put_tag_and_bytes(out, ONCE, &[token]);
-    put_number(out, window_ms);
-    put_command(out, command);
-}
-
-fn put_seq(out: &mut Vec<u8>, session: u64, n: u64, command: &Command) {
-    put_tag_and_number(out, SEQ, session);
-    put_number(out, n);
-    put_command(out, command);
-}
-
 fn put_list(out: &mut Vec<u8>, tag: u8, list: &[Bytes]) {
     put_tag_and_number(out, tag, list.len() as u64);
     list.iter().for_each(|bytes| put_bytes(out, bytes));
-}
-
-/// The command within ONCE or SEQ. Looked at before it is read, so that no bytes make this go deep.
-fn wrapped(reader: &mut Reader) -> Result<Box<Command>, Malformed> {
-    if matches!(reader.peek(1), Some(ONCE | SEQ)) {
-        return Err(reader.malformed("ONCE or SEQ within one of them"));
-    }
-    let command = command(reader)?;
-    if !command.may_be_wrapped() {
-        return Err(reader.malformed("a command that may not be within ONCE or SEQ"));
-    }
-    Ok(Box::new(command))
 }
 
 fn put_tag_and_bytes(out: &mut Vec<u8>, tag: u8, strings: &[&[u8]]) {
@@ -508,7 +476,7 @@ mod tests {
         fn commands_come_back(seed: u64, time_ms: u64) {
             let command = any_command(&mut Rng::new(seed), time_ms);
             let passed_on = encode_command(&command);
-            prop_assert!(passed_on.len() <= size_hint(&command) + 24);
+            prop_assert!(passed_on.len() <= write::hint(Write::from(command.clone()).mutation()) + 32);
             let entry = EntryEncoder::default().encode(time_ms, &command);
             prop_assert_eq!(&entry, &encode_entry(time_ms, &command));
             prop_assert!(entry.ends_with(&passed_on));

@@ -2,23 +2,27 @@
 
 use bytes::Bytes;
 
-use super::{Command, Control, Malformed, Reply, Store};
+use super::{Command, Control, Malformed, Reply, Store, Write};
 
 /// The content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LogEntry {
-    /// A command of the base feature level.
-    Command(Command),
+    /// A write of any feature level.
+    Write(Write),
     /// An entry that the leader proposed itself.
     Control(Control),
 }
 
 impl LogEntry {
-    /// The base-level command that the entry executes, if any.
-    pub fn command(&self) -> Option<&Command> {
+    /// A copy of the command that the entry executes, if release 0.1.0 has it. See [`Write::into_command`].
+    pub fn command(&self) -> Option<Command> {
+        self.write()?.clone().into_command()
+    }
+
+    pub(crate) fn write(&self) -> Option<&Write> {
         match self {
-            LogEntry::Command(command) => Some(command),
+            LogEntry::Write(write) => Some(write),
             LogEntry::Control(_) => None,
         }
     }
@@ -29,7 +33,7 @@ impl Store {
     #[inline]
     pub fn apply_entry(&mut self, index: u64, time_ms: u64, entry: &LogEntry) -> Reply {
         match entry {
-            LogEntry::Command(command) => self.apply(index, time_ms, command),
+            LogEntry::Write(write) => self.apply_write(index, time_ms, write),
             LogEntry::Control(control) => self.apply_control(index, time_ms, control),
         }
     }

@@ -3,9 +3,9 @@
 use std::num::NonZeroU64;
 
 use super::keyspace::Record;
-use super::{Code, ExpireCondition, Moment, Reply, Write, integer, value_or_nil};
+use super::{Code, Executor, ExpireCondition, Moment, Reply, integer, value_or_nil};
 
-impl Write<'_> {
+impl Executor<'_> {
     /// Converts a moment to log time, clamped at 0. Returns `None` if its Unix time exceeds `i64::MAX`.
     pub(super) fn resolve(&self, moment: Moment) -> Option<u64> {
         let offset_ms = i128::from(self.clock_offset_ms);

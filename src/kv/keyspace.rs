@@ -100,6 +100,9 @@ const LINES_MAX: usize = 8;
 /// To take a key away takes about as long as to write a value of so many bytes.
 const TAKEN_AS_BYTES: u64 = 2048;
 
+/// The same for visiting a key in a scan.
+const VISITED_AS_BYTES: u64 = 128;
+
 /// The map and its counters.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keyspace {
@@ -294,6 +297,11 @@ impl Keyspace {
 
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Adds the cost of a scan that changed nothing to [`Keyspace::written_bytes`].
+    pub(super) fn count_visits(&mut self, keys: u64) {
+        self.written_bytes += keys * VISITED_AS_BYTES;
     }
 
     pub(super) fn written_bytes(&self) -> u64 {

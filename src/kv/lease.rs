@@ -18,8 +18,9 @@ use bytes::Bytes;
 
 use super::key::Key;
 use super::keyspace::{Life, hash_words};
+use super::quota::Resource;
 use super::timed::{Table, Timed};
-use super::{Code, Reply, Store, Write, integer};
+use super::{Code, Executor, Reply, Store, User, integer};
 
 /// So many leases at most: a new leader starts them all anew in one entry.
 pub const LEASES_MAX: usize = 100_000;
@@ -42,15 +43,21 @@ pub(super) struct Lease {
     pub(super) deadline_ms: u64,
     /// Whether a grace period has moved the deadline since the last renewal.
     pub(super) grace_used: bool,
+    pub(super) owner: User,
 }
 
 impl Lease {
-    fn from(time_ms: u64, ttl_ms: u64) -> Lease {
+    fn new(time_ms: u64, ttl_ms: u64, owner: User) -> Lease {
         Lease {
             ttl_ms,
             deadline_ms: time_ms.saturating_add(ttl_ms),
             grace_used: false,
+            owner,
         }
+    }
+
+    fn renewed(&self, time_ms: u64) -> Lease {
+        Lease::new(time_ms, self.ttl_ms, self.owner.clone())
     }
 
     fn extended(&self, now_ms: u64, outage_ms: u64, grace_ms: u64) -> Lease {
@@ -71,25 +78,34 @@ impl Timed<NonZeroU64> for Lease {
         self.deadline_ms
     }
 
+    fn owner(&self, _id: &NonZeroU64) -> &User {
+        &self.owner
+    }
+
     fn weight(&self, id: &NonZeroU64) -> u64 {
         let tag = if self.grace_used {
             b"lease\0\0\x01"
         } else {
             b"lease\0\0\0"
         };
-        hash_words([u64::from_le_bytes(*tag), id.get(), self.ttl_ms, self.deadline_ms])
+        let words = [u64::from_le_bytes(*tag), id.get(), self.ttl_ms, self.deadline_ms];
+        self.owner.mix_into(hash_words(words))
     }
 }
 
-impl Write<'_> {
-    pub(super) fn grant_lease(&mut self, ttl_ms: u64) -> Reply {
+impl Executor<'_> {
+    pub(super) fn grant_lease(&mut self, ttl_ms: u64, user: &User) -> Reply {
         if self.leases.len() >= LEASES_MAX {
             let text = format!("there are {LEASES_MAX} leases, the most there may be; nothing was done");
             return Reply::error(Code::Busy, text);
         }
+        if let Some(error) = Resource::Leases.quota_error(self.leases.ledger(), user, user) {
+            return error;
+        }
         // Entries count from 1.
         if let Some(id) = NonZeroU64::new(self.index) {
-            self.leases.put(id, Lease::from(self.time_ms, ttl_ms));
+            let owner = self.leases.ledger().intern(user);
+            self.leases.put(id, Lease::new(self.time_ms, ttl_ms, owner));
         }
         integer(self.index)
     }
@@ -99,13 +115,13 @@ impl Write<'_> {
             return no_lease(id);
         };
         let ttl_ms = lease.ttl_ms;
-        let anew = Lease::from(self.time_ms, ttl_ms);
+        let anew = lease.renewed(self.time_ms);
         self.leases.update(&id, |lease| *lease = anew);
         integer(ttl_ms)
     }
 
     pub(super) fn renew_leases(&mut self) -> Reply {
-        let anew = |(id, lease): (&NonZeroU64, &Lease)| (*id, Lease::from(self.time_ms, lease.ttl_ms));
+        let anew = |(id, lease): (&NonZeroU64, &Lease)| (*id, lease.renewed(self.time_ms));
         *self.leases = self.leases.map().iter().map(anew).collect();
         integer(self.leases.len())
     }
@@ -194,7 +210,7 @@ fn name(name: &'static str) -> Reply {
     Reply::Value(Bytes::from_static(name.as_bytes()))
 }
 
-fn find(leases: &Leases, id: u64) -> Option<(NonZeroU64, &Lease)> {
+pub(super) fn find(leases: &Leases, id: u64) -> Option<(NonZeroU64, &Lease)> {
     let id = NonZeroU64::new(id)?;
     leases.get(&id).map(|lease| (id, lease))
 }

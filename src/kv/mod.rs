@@ -26,6 +26,10 @@
 //! once), `view` (long reads), `feed` (what has changed), `encoding` (the bytes in the log), `snapshot` (a state as
 //! a stream of chunks).
 //!
+//! **Writes and reads.** [`Command`] and [`Query`] are the closed sets of release 0.1.0. A node works with their
+//! extensible counterparts, [`Write`] and `Read`; `mutation` explains how to add a command. `ownership` and `quota`
+//! separate the users' leases, sessions and tokens.
+//!
 //! **Feature levels.** The [`FeatureLevel`] is part of the state and is raised by a [`Control`] entry. At the base
 //! level, entries, snapshots and the hash are those of release 0.1.0. All stored times are in log time; commands that
 //! take or return a Unix time convert it with [`Store::clock_offset_ms`].
@@ -34,6 +38,7 @@ use std::fmt;
 
 mod answer;
 mod command;
+mod compat;
 mod control;
 mod decimal;
 mod encoding;
@@ -46,7 +51,12 @@ mod key;
 mod keyspace;
 mod lease;
 mod level;
+mod mutation;
 mod once;
+mod ownership;
+mod prefix;
+mod quota;
+mod read;
 #[cfg(test)]
 mod scripts;
 mod session;
@@ -56,7 +66,9 @@ mod timed;
 mod transaction;
 #[cfg(test)]
 mod twin;
+mod user;
 mod view;
+mod write;
 
 pub use answer::{ANSWERS_MAX_BYTES, REMEMBERED_MAX_BYTES, answer_too_long};
 pub use command::{
@@ -78,18 +90,22 @@ pub(crate) use strings::slice;
 pub use strings::{is_float, parse_integer};
 pub use transaction::{REPLY_MAX_BYTES, STEPS_MAX, TRANSACTION_MAX_BYTES};
 pub use view::{View, prefix_end};
+pub use write::Write;
+
+pub(crate) use mutation::{Mutation, Statement};
+pub(crate) use prefix::{DeletePrefix, PREFIX_KEYS_MAX};
+pub(crate) use read::{IdRange, LIST_MAX, Read};
+pub(crate) use user::User;
+pub(crate) use write::{Dedup, Unsupported};
 
 use arrayvec::ArrayVec;
 use bytes::Bytes;
-use key::Key;
-use xxhash_rust::xxh3::xxh3_64;
 
 use control::Settings;
 use keyspace::{COLD_FROM, Keyspace, Record, hash_words};
 use lease::Leases;
 use once::Tokens;
 use session::Sessions;
-use transaction::{ANSWERED_MAX_BYTES, read_max_bytes};
 
 /// A key has 1 to this many bytes.
 pub const KEY_MAX_BYTES: usize = 4096;
@@ -157,19 +173,11 @@ impl Store {
     /// applied twice is how replicas part (etcd's 3.5 incident), and ends the process here. `time_ms` is the
     /// time stamped into the entry.
     pub fn apply(&mut self, index: u64, time_ms: u64, command: &Command) -> Reply {
+        if let Command::Once { .. } | Command::Seq { .. } | Command::Transaction { .. } = command {
+            return self.apply_write(index, time_ms, &command.clone().into());
+        }
         self.begin_entry(index, time_ms);
-        if let Some(refusal) = refusal(command) {
-            return refusal;
-        }
-        match command {
-            Command::Once {
-                token,
-                window_ms,
-                command,
-            } => self.once(token, *window_ms, command),
-            Command::Seq { session, n, command } => self.seq(*session, *n, command),
-            command => self.carry_out(command),
-        }
+        refusal(command).unwrap_or_else(|| self.carry_out(command, &User::ANONYMOUS))
     }
 
     fn begin_entry(&mut self, index: u64, time_ms: u64) {
@@ -177,9 +185,9 @@ impl Store {
         self.time_ms = self.time_ms.max(time_ms);
     }
 
-    /// Does what a command says that is no repeat, or a step of a transaction.
-    fn carry_out(&mut self, command: &Command) -> Reply {
-        let mut write = Write {
+    /// Executes a single command of the base level. `user` owns the lease or session that it creates.
+    fn carry_out(&mut self, command: &Command, user: &User) -> Reply {
+        let mut executor = Executor {
             keys: &mut self.keys,
             leases: &mut self.leases,
             sessions: &mut self.sessions,
@@ -195,42 +203,39 @@ impl Store {
                 condition,
                 expiry,
                 answer,
-            } => write.set(key, value, condition, *expiry, *answer),
-            Command::Delete { keys } => write.delete(keys),
-            Command::DeleteIfEqual { key, old } => write.delete_if_equal(key, old),
-            Command::GetDelete { key } => write.get_delete(key),
-            Command::GetExpire { key, at } => write.get_expire(key, *at),
-            Command::Increment { key, by } => write.increment(key, *by),
-            Command::IncrementFloat { key, by } => write.increment_float(key, by),
-            Command::Append { key, value } => write.append(key, value),
-            Command::SetRange { key, offset, value } => write.set_range(key, *offset, value),
-            Command::MultiSet { pairs } => write.multi_set(pairs),
-            Command::MultiSetIfAbsent { pairs } => write.multi_set_if_absent(pairs),
-            Command::Rename { from, to, if_absent } => write.rename(from, to, *if_absent),
-            Command::Copy { from, to, replace } => write.copy(from, to, *replace),
-            Command::Expire { key, at, condition } => write.expire(key, *at, *condition),
-            Command::Persist { key } => write.persist(key),
-            Command::GrantLease { ttl_ms } => write.grant_lease(*ttl_ms),
-            Command::RenewLease { id } => write.renew_lease(*id),
-            Command::RevokeLease { id } => write.revoke_lease(*id),
-            Command::OpenSession { life_ms } => write.open_session(*life_ms),
-            Command::CloseSession { id } => write.close_session(*id),
-            Command::RenewLeases => write.renew_leases(),
-            Command::ExpireDue { limit } => write.expire_due(*limit),
+            } => executor.set(key, value, condition, *expiry, *answer),
+            Command::Delete { keys } => executor.delete(keys),
+            Command::DeleteIfEqual { key, old } => executor.delete_if_equal(key, old),
+            Command::GetDelete { key } => executor.get_delete(key),
+            Command::GetExpire { key, at } => executor.get_expire(key, *at),
+            Command::Increment { key, by } => executor.increment(key, *by),
+            Command::IncrementFloat { key, by } => executor.increment_float(key, by),
+            Command::Append { key, value } => executor.append(key, value),
+            Command::SetRange { key, offset, value } => executor.set_range(key, *offset, value),
+            Command::MultiSet { pairs } => executor.multi_set(pairs),
+            Command::MultiSetIfAbsent { pairs } => executor.multi_set_if_absent(pairs),
+            Command::Rename { from, to, if_absent } => executor.rename(from, to, *if_absent),
+            Command::Copy { from, to, replace } => executor.copy(from, to, *replace),
+            Command::Expire { key, at, condition } => executor.expire(key, *at, *condition),
+            Command::Persist { key } => executor.persist(key),
+            Command::GrantLease { ttl_ms } => executor.grant_lease(*ttl_ms, user),
+            Command::RenewLease { id } => executor.renew_lease(*id),
+            Command::RevokeLease { id } => executor.revoke_lease(*id),
+            Command::OpenSession { life_ms } => executor.open_session(*life_ms, user),
+            Command::CloseSession { id } => executor.close_session(*id),
+            Command::RenewLeases => executor.renew_leases(),
+            Command::ExpireDue { limit } => executor.expire_due(*limit),
             Command::FlushAll => {
                 let keys = self.keys.clear();
                 // Of several in one entry the first one leaves what is worth to be dropped elsewhere.
                 self.garbage.get_or_insert(Garbage { keys, rest: None });
                 Reply::Ok
             }
-            Command::Transaction { watched, steps } => {
-                self.transaction(watched, steps, ANSWERED_MAX_BYTES, read_max_bytes(steps))
-            }
             Command::Bootstrap { cluster_id } => {
                 self.cluster_id.get_or_insert(*cluster_id);
                 Reply::Ok
             }
-            Command::Once { .. } | Command::Seq { .. } => not_wrapped(),
+            Command::Once { .. } | Command::Seq { .. } | Command::Transaction { .. } => not_wrapped(),
         }
     }
 
@@ -388,7 +393,9 @@ impl Store {
             (key.len() + length).saturating_sub(old_length)
         };
         let bytes = match command.unwrapped() {
-            Command::Transaction { steps, .. } => return self.growth_of_steps(steps, is_next),
+            transaction @ Command::Transaction { .. } => {
+                return Mutation::from(transaction.clone()).growth(self, is_next);
+            }
             Command::Set { key, value, .. } => put(key, value.len()),
             Command::Append { key, value } => value.len() + if old(key).is_some() { 0 } else { key.len() },
             Command::MultiSet { pairs } | Command::MultiSetIfAbsent { pairs } => {
@@ -416,30 +423,6 @@ impl Store {
             _ => 0,
         };
         bytes as u64
-    }
-
-    /// Whether the answer to this command is remembered at this time, so that it does nothing any more.
-    pub fn is_repeat(&self, command: &Command, time_ms: u64) -> bool {
-        match command {
-            Command::Once { token, .. } => {
-                let known = self.tokens.get(&Key::new(token));
-                known.is_some_and(|known| known.deadline_ms > time_ms)
-            }
-            Command::Seq { session, n, .. } => {
-                let known = self.sessions.get(session);
-                known.is_some_and(|known| known.answers().get(n).is_some())
-            }
-            _ => false,
-        }
-    }
-
-    /// What tells the repeats of a command under ONCE or SEQ; `None` without either.
-    pub fn repeat_of(command: &Command) -> Option<u64> {
-        match command {
-            Command::Once { token, .. } => Some(xxh3_64(token)),
-            Command::Seq { session, n, .. } => Some(hash_words([*session, *n])),
-            _ => None,
-        }
     }
 
     /// The same state, for a new cluster to begin with: the so manieth one, from 1 on, that begins with this state. All
@@ -516,7 +499,7 @@ impl fmt::Debug for Garbage {
 }
 
 /// One entry being applied.
-struct Write<'a> {
+struct Executor<'a> {
     keys: &'a mut Keyspace,
     leases: &'a mut Leases,
     sessions: &'a mut Sessions,
@@ -529,7 +512,7 @@ struct Write<'a> {
     clock_offset_ms: i64,
 }
 
-impl Write<'_> {
+impl Executor<'_> {
     /// The key's record, after removing the key if it has expired.
     fn get(&mut self, key: &[u8]) -> Option<&Record> {
         let expired = self.keys.get(key)?.is_expired(self.time_ms);
@@ -540,7 +523,7 @@ impl Write<'_> {
     }
 }
 
-/// The reply to a command that no state would accept.
+/// The reply to a single command that no state would accept.
 fn refusal(command: &Command) -> Option<Reply> {
     if let Command::Set { key, value, .. } = command
         && (1..=KEY_MAX_BYTES).contains(&key.len())
@@ -548,29 +531,10 @@ fn refusal(command: &Command) -> Option<Reply> {
     {
         return None; // The usual one takes the short way. Whatever else may be wrong with a SET belongs in here too.
     }
-    if command
-        .keys()
-        .any(|key| key.is_empty() || key.len() > KEY_MAX_BYTES)
-    {
-        let text = format!("a key is 1 to {KEY_MAX_BYTES} bytes long");
-        return Some(Reply::error(Code::Err, text));
+    if let Some(error) = command.keys().find_map(invalid_key) {
+        return Some(error);
     }
-    match command {
-        Command::Once { token, .. } if !(1..=TOKEN_MAX_BYTES).contains(&token.len()) => {
-            let text = format!("a token is 1 to {TOKEN_MAX_BYTES} bytes long; nothing was done");
-            return Some(Reply::error(Code::Err, text));
-        }
-        Command::Seq { n: 0, .. } => {
-            let text = "the numbers of a session count from 1; nothing was done";
-            return Some(Reply::error(Code::Err, text));
-        }
-        Command::Once { command, .. } | Command::Seq { command, .. } if !command.may_be_wrapped() => {
-            return Some(not_wrapped());
-        }
-        _ => {}
-    }
-    let too_long = match command.unwrapped() {
-        Command::Transaction { steps, .. } => return transaction::refusal_of_steps(steps),
+    let too_long = match command {
         Command::GrantLease { ttl_ms: life_ms } | Command::OpenSession { life_ms } => {
             if (1..=LIFE_MAX_MS).contains(life_ms) {
                 return None;
@@ -585,6 +549,11 @@ fn refusal(command: &Command) -> Option<Reply> {
         _ => false,
     };
     too_long.then(value_too_long)
+}
+
+fn invalid_key(key: &Bytes) -> Option<Reply> {
+    let is_invalid = key.is_empty() || key.len() > KEY_MAX_BYTES;
+    is_invalid.then(|| Reply::error(Code::Err, format!("a key is 1 to {KEY_MAX_BYTES} bytes long")))
 }
 
 fn not_wrapped() -> Reply {

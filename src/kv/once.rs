@@ -4,6 +4,9 @@
 //! before the first one is applied: whichever is applied second finds the token and is answered from memory. A token
 //! is remembered for its window, by the time of the log, and never forgotten before: when there is no more room, new
 //! tokens are refused.
+//!
+//! Each user has its own tokens. An ownerless token counts for every user, so a retry is still recognized after the
+//! feature level was raised. A user with access to all keys can also retry another user's command under its token.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -11,14 +14,34 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::answer::{ANSWERS_MAX_BYTES, Answer, ONCE, no_room};
 use super::key::Key;
 use super::keyspace::hash_words;
+use super::mutation::Context;
+use super::quota::Resource;
 use super::timed::{Table, Timed};
-use super::{Command, Reply, Store};
+use super::{Mutation, Reply, Store, User};
+use crate::base::tree::Headed;
 
 /// A token has 1 to this many bytes.
 pub const TOKEN_MAX_BYTES: usize = 256;
 
-/// Tokens by their bytes.
-pub(super) type Tokens = Table<Key, Token>;
+/// The tokens of all users.
+pub(super) type Tokens = Table<TokenId, Token>;
+
+/// Ordered by token first, so that one lookup finds all users of a token.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct TokenId {
+    pub(super) token: Key,
+    pub(super) owner: User,
+}
+
+impl Headed for TokenId {
+    fn head(&self, from: usize) -> u64 {
+        self.token.head(from)
+    }
+
+    fn common(&self, other: &TokenId, most: usize) -> usize {
+        self.token.common(&other.token, most)
+    }
+}
 
 /// A token that has come.
 #[derive(Clone, Debug)]
@@ -28,36 +51,86 @@ pub(super) struct Token {
     pub(super) answer: Answer,
 }
 
-impl Timed<Key> for Token {
+impl Timed<TokenId> for Token {
     fn deadline_ms(&self) -> u64 {
         self.deadline_ms
     }
 
-    fn weight(&self, token: &Key) -> u64 {
-        hash_words([xxh3_64(token.as_slice()), self.deadline_ms, self.answer.weight()])
+    fn owner<'a>(&'a self, id: &'a TokenId) -> &'a User {
+        &id.owner
     }
 
-    fn bytes(&self, token: &Key) -> u64 {
-        token.as_slice().len() as u64 + self.answer.bytes()
+    fn weight(&self, id: &TokenId) -> u64 {
+        let words = [
+            xxh3_64(id.token.as_slice()),
+            self.deadline_ms,
+            self.answer.weight(),
+        ];
+        id.owner.mix_into(hash_words(words))
+    }
+
+    fn bytes(&self, id: &TokenId) -> u64 {
+        id.token.as_slice().len() as u64 + self.answer.bytes()
     }
 }
 
 impl Store {
-    pub(super) fn once(&mut self, token: &Bytes, window_ms: u64, command: &Command) -> Reply {
-        let token = Key::new(token);
-        let known = self.tokens.get(&token);
-        if let Some(known) = known.filter(|known| known.deadline_ms > self.time_ms) {
-            return known.answer.repeat(command);
+    /// The cached reply that decides this use of a token. The user's own takes precedence.
+    pub(super) fn cached_reply(
+        &self,
+        token: &[u8],
+        user: &User,
+        mutation: &Mutation,
+        time_ms: u64,
+    ) -> Option<&Answer> {
+        let first = TokenId {
+            token: Key::new(token),
+            owner: User::ANONYMOUS,
+        };
+        let uses = self
+            .tokens
+            .map()
+            .iter_from(&first)
+            .take_while(|(id, _)| id.token == first.token);
+        let mut found = None;
+        for (id, known) in uses.filter(|(_, known)| known.deadline_ms > time_ms) {
+            if id.owner.name() == user.name() {
+                return Some(&known.answer);
+            }
+            if id.owner.is_anonymous() || user.has_all_keys() && known.answer.is_for(mutation) {
+                found = found.or(Some(&known.answer));
+            }
+        }
+        found
+    }
+
+    pub(super) fn once(
+        &mut self,
+        token: &Bytes,
+        window_ms: u64,
+        mutation: &Mutation,
+        context: &mut Context<'_>,
+    ) -> Reply {
+        let user = context.user;
+        if let Some(answer) = self.cached_reply(token, user, mutation, self.time_ms) {
+            return answer.repeat(mutation);
         }
         if self.tokens.bytes() >= ANSWERS_MAX_BYTES {
             return no_room(ONCE);
         }
-        let (reply, answer) = match self.carry_out_once(command) {
+        if let Some(error) = Resource::OnceReplies.quota_error(self.tokens.ledger(), user, user) {
+            return error;
+        }
+        let (reply, answer) = match self.carry_out_once(mutation, context) {
             Ok(done) => done,
             Err(refusal) => return refusal,
         };
         let deadline_ms = self.time_ms.saturating_add(window_ms);
-        self.tokens.put(token, Token { deadline_ms, answer });
+        let id = TokenId {
+            token: Key::new(token),
+            owner: self.tokens.ledger().intern(user),
+        };
+        self.tokens.put(id, Token { deadline_ms, answer });
         reply
     }
 }
@@ -65,7 +138,7 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::{Code, Error};
+    use crate::kv::{Code, Command, Error};
 
     #[test]
     fn what_is_remembered_is_bounded_and_no_token_goes_early() {

@@ -3,6 +3,7 @@
 //!
 //! Writes are applied at the next index and at the time of the last `at ms`; the clock for TTL is that of
 //! the last `now ms`. Words are those of the client protocol; a word `""` is empty, `[n]x` is n times x.
+//! `user NAME` runs what follows as a restricted user, `user NAME all` as one with access to all keys.
 
 use bytes::Bytes;
 
@@ -10,13 +11,14 @@ use super::*;
 
 mod words;
 
-use words::{command, number, query, word};
+use words::{number, read, word, write};
 
 #[derive(Default)]
 struct Runner {
     store: Store,
     at: u64,
     now: u64,
+    user: Option<User>,
 }
 
 impl Runner {
@@ -35,16 +37,30 @@ impl Runner {
                 return self.control(Control::ExtendLeases { outage_ms, grace_ms });
             }
             ["restore"] => self.restore(),
+            ["user", name, ..] => self.user = Some(User::new(name, texts.get(2) == Some(&"all"))),
             ["state"] => return self.state(),
             ["scan", from, to, limit] => return self.scan(from, to, limit),
             _ => {
-                return match query(&words, &texts) {
-                    Some(query) => show(&self.store.query(&query, self.now)),
-                    None => show(&self.store.apply(index, self.at, &command(&words, &texts))),
+                let user = self.user.clone().unwrap_or(User::ANONYMOUS);
+                return match read(&words, &texts) {
+                    Some(read) => show(&self.store.read(&read, &user, self.now)),
+                    None => self.write(write(&words, &texts).by(&user)),
                 };
             }
         }
         "done".into()
+    }
+
+    /// Lowers the write to the store's level, as a leader does, and applies it.
+    fn write(&mut self, write: Write) -> String {
+        match write.lowered_to(self.store.level()) {
+            Ok(lowered) => {
+                let index = self.store.applied() + 1;
+                show(&self.store.apply_write(index, self.at, &lowered.unwrap_or(write)))
+            }
+            Err(Unsupported::Needs(feature)) => format!("{} needs level {}", feature.name, feature.level),
+            Err(Unsupported::Denied(error)) => show(&Reply::Error(error)),
+        }
     }
 
     fn control(&mut self, control: Control) -> String {

@@ -9,8 +9,10 @@
 
 use super::answer::{ANSWERS_MAX_BYTES, Answer, SEQ, no_room};
 use super::keyspace::hash_words;
+use super::mutation::Context;
+use super::quota::Resource;
 use super::timed::{Table, Timed};
-use super::{Code, Command, Reply, Store, Write, integer};
+use super::{Code, Executor, Mutation, Reply, Store, User, integer};
 use crate::base::tree::Tree;
 
 /// So many sessions at most.
@@ -32,6 +34,7 @@ pub(super) struct Session {
     pub(super) life_ms: u64,
     /// When it ends: milliseconds since 1970-01-01 UTC.
     pub(super) deadline_ms: u64,
+    pub(super) owner: User,
     /// The greatest number that has come; 0 before the first.
     newest: u64,
     /// Of numbers above `newest` - [`SEQ_WINDOW`].
@@ -46,9 +49,14 @@ impl Timed<u64> for Session {
         self.deadline_ms
     }
 
+    fn owner(&self, _id: &u64) -> &User {
+        &self.owner
+    }
+
     fn weight(&self, id: &u64) -> u64 {
         let tag = u64::from_le_bytes(*b"session\0");
-        hash_words([tag, *id, self.life_ms, self.deadline_ms, self.newest, self.sum])
+        let words = [tag, *id, self.life_ms, self.deadline_ms, self.newest, self.sum];
+        self.owner.mix_into(hash_words(words))
     }
 
     fn bytes(&self, _id: &u64) -> u64 {
@@ -58,15 +66,20 @@ impl Timed<u64> for Session {
 
 impl Session {
     /// A session of which only this is known.
-    pub(super) fn new(life_ms: u64, deadline_ms: u64) -> Session {
+    pub(super) fn new(life_ms: u64, deadline_ms: u64, owner: User) -> Session {
         Session {
             life_ms,
             deadline_ms,
+            owner,
             newest: 0,
             answers: Tree::default(),
             sum: 0,
             bytes: 0,
         }
+    }
+
+    pub(super) fn newest(&self) -> u64 {
+        self.newest
     }
 
     /// The answers by their numbers.
@@ -95,7 +108,7 @@ impl Session {
 
     /// The same, with everything counted anew.
     pub(super) fn recounted(&self) -> Session {
-        let mut again = Session::new(self.life_ms, self.deadline_ms);
+        let mut again = Session::new(self.life_ms, self.deadline_ms, self.owner.clone());
         for (n, answer) in &self.answers {
             again.remember(*n, answer.clone());
         }
@@ -107,14 +120,22 @@ fn weight(n: u64, answer: &Answer) -> u64 {
     hash_words([n, answer.weight()])
 }
 
-impl Write<'_> {
-    pub(super) fn open_session(&mut self, life_ms: u64) -> Reply {
+impl Executor<'_> {
+    pub(super) fn open_session(&mut self, life_ms: u64, user: &User) -> Reply {
         if self.sessions.len() >= SESSIONS_MAX {
             let text = format!("there are {SESSIONS_MAX} sessions, the most there may be; nothing was done");
             return Reply::error(Code::Busy, text);
         }
+        // An empty session takes memory too.
+        for resource in [Resource::Sessions, Resource::SeqReplies] {
+            if let Some(error) = resource.quota_error(self.sessions.ledger(), user, user) {
+                return error;
+            }
+        }
+        let owner = self.sessions.ledger().intern(user);
         let deadline_ms = self.time_ms.saturating_add(life_ms);
-        self.sessions.put(self.index, Session::new(life_ms, deadline_ms));
+        self.sessions
+            .put(self.index, Session::new(life_ms, deadline_ms, owner));
         integer(self.index)
     }
 
@@ -127,13 +148,13 @@ impl Write<'_> {
 }
 
 impl Store {
-    pub(super) fn seq(&mut self, id: u64, n: u64, command: &Command) -> Reply {
+    pub(super) fn seq(&mut self, id: u64, n: u64, mutation: &Mutation, context: &mut Context<'_>) -> Reply {
         let session = self.sessions.get(&id);
         let Some(session) = session.filter(|session| session.deadline_ms > self.time_ms) else {
             return no_session(id);
         };
         if let Some(answer) = session.answers.get(&n) {
-            let reply = answer.repeat(command);
+            let reply = answer.repeat(mutation);
             self.renew(id);
             return reply;
         }
@@ -148,7 +169,11 @@ impl Store {
         if self.sessions.bytes() >= ANSWERS_MAX_BYTES {
             return no_room(SEQ);
         }
-        let (reply, answer) = match self.carry_out_once(command) {
+        let ledger = self.sessions.ledger();
+        if let Some(error) = Resource::SeqReplies.quota_error(ledger, context.user, &session.owner) {
+            return error;
+        }
+        let (reply, answer) = match self.carry_out_once(mutation, context) {
             Ok(done) => done,
             Err(refusal) => return refusal,
         };
@@ -178,12 +203,12 @@ mod tests {
 
     use super::*;
     use crate::base::rng::Rng;
-    use crate::kv::Error;
+    use crate::kv::{Command, Error};
 
     #[test]
     fn the_greatest_number_is_remembered_like_any_other() {
-        let mut session = Session::new(1000, 1000);
-        let answer = Answer::new(&Command::FlushAll, &Reply::Ok);
+        let mut session = Session::new(1000, 1000, User::ANONYMOUS);
+        let answer = Answer::new(&Command::FlushAll.into(), &Reply::Ok);
         session.remember(u64::MAX, answer);
         assert_eq!(session.answers().len(), 1);
         assert_eq!(session.recounted().weight(&1), session.weight(&1));

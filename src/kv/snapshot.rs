@@ -20,6 +20,7 @@
 //!
 //! **Feature levels.** The layout above is that of the base level. From level 2 on, the head starts with
 //! `2 │ 1 │ level │ clock offset` instead of `1 │ 1`, and a lease ends with a flag: whether its grace period is used.
+//! Each lease, session and token then starts with its owner, encoded like the user of a write.
 //!
 //! **Trust.** Chunks come from a disk or from another node. Each is checked as it comes, the whole when it
 //! has come: a [`Restore`] gives the state that the stream was made of, or a reason, and takes memory for what
@@ -40,12 +41,15 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::answer::Answer;
 use super::encoding::entry::level;
 use super::encoding::fields::{Malformed, Reader, put_bytes, put_number, put_signed};
+use super::encoding::write::{put_user, read_user};
 use super::key::Key;
 use super::keyspace::{Life, Record};
 use super::lease::{LEASES_MAX, Lease};
-use super::once::{TOKEN_MAX_BYTES, Token};
+use super::once::{TOKEN_MAX_BYTES, Token, TokenId};
 use super::session::{SESSIONS_MAX, Session};
-use super::{FeatureLevel, KEY_MAX_BYTES, Store, VALUE_MAX_BYTES, View, decode_reply};
+use super::timed::Ledger;
+use super::user::NAME_MAX_BYTES;
+use super::{FeatureLevel, KEY_MAX_BYTES, Store, User, VALUE_MAX_BYTES, View, decode_reply};
 use crate::base::mutant::{self, Mutant};
 
 const VERSION: u8 = 1;
@@ -167,7 +171,7 @@ enum Item<'a> {
     Lease(NonZeroU64, &'a Lease),
     Session(u64, &'a Session),
     Answer(u64, u64, &'a Answer),
-    Token(&'a Key, &'a Token),
+    Token(&'a TokenId, &'a Token),
     /// With the kind of its chunk.
     Record(u8, &'a Key, &'a Record),
 }
@@ -184,8 +188,20 @@ impl<'a> Item<'a> {
         }
     }
 
+    fn owner(&self) -> Option<&'a User> {
+        match self {
+            Item::Lease(_, lease) => Some(&lease.owner),
+            Item::Session(_, session) => Some(&session.owner),
+            Item::Token(id, _) => Some(&id.owner),
+            Item::Answer(..) | Item::Record(..) => None,
+        }
+    }
+
     /// Writes all but the bytes of the value, and gives those.
     fn put(&self, out: &mut Vec<u8>, level: FeatureLevel) -> &'a [u8] {
+        if let Some(owner) = self.owner().filter(|_| level >= FeatureLevel::V2) {
+            put_user(out, owner);
+        }
         match self {
             Item::Lease(id, lease) => {
                 put_numbers(out, [id.get(), lease.ttl_ms, lease.deadline_ms]);
@@ -202,8 +218,8 @@ impl<'a> Item<'a> {
                 put_numbers(out, [*session, *n]);
                 put_answer(out, answer)
             }
-            Item::Token(token, then) => {
-                put_bytes(out, token.as_slice());
+            Item::Token(id, then) => {
+                put_bytes(out, id.token.as_slice());
                 put_number(out, then.deadline_ms);
                 put_answer(out, &then.answer)
             }
@@ -311,7 +327,7 @@ enum Start {
         fingerprint: u64,
     },
     Token {
-        token: Key,
+        token: TokenId,
         deadline_ms: u64,
         fingerprint: u64,
     },
@@ -490,7 +506,19 @@ impl Restore {
         self.is_later = !self.is_later;
     }
 
+    fn read_owner(&self, reader: &mut Reader, ledger: &Ledger) -> Result<User, Malformed> {
+        if self.store.level() < FeatureLevel::V2 {
+            return Ok(User::ANONYMOUS);
+        }
+        let owner = read_user(reader)?;
+        if owner.name().is_some_and(|name| name.len() > NAME_MAX_BYTES) {
+            return Err(reader.malformed("a user name that is too long"));
+        }
+        Ok(ledger.intern(&owner))
+    }
+
     fn read_lease(&mut self, reader: &mut Reader) -> Result<(), Malformed> {
+        let owner = self.read_owner(reader, self.store.leases.ledger())?;
         let last = self.store.leases.last().map_or(0, |id| id.get());
         let id = self.next_number(reader, last)?;
         if self.store.leases.len() >= LEASES_MAX {
@@ -500,18 +528,20 @@ impl Restore {
             ttl_ms: reader.number()?,
             deadline_ms: reader.number()?,
             grace_used: self.store.level() >= FeatureLevel::V2 && reader.flag()?,
+            owner,
         };
         self.store.leases.put(id, lease);
         Ok(())
     }
 
     fn read_session(&mut self, reader: &mut Reader) -> Result<(), Malformed> {
+        let owner = self.read_owner(reader, self.store.sessions.ledger())?;
         let last = self.store.sessions.last().copied().unwrap_or(0);
         let id = self.next_number(reader, last)?;
         if self.store.sessions.len() >= SESSIONS_MAX {
             return Err(reader.malformed("more sessions than there may be"));
         }
-        let session = Session::new(reader.number()?, reader.number()?);
+        let session = Session::new(reader.number()?, reader.number()?, owner);
         self.store.sessions.put(id.get(), session);
         Ok(())
     }
@@ -541,11 +571,15 @@ impl Restore {
     }
 
     fn start_of_token(&self, reader: &mut Reader) -> Result<Start, Malformed> {
+        let owner = self.read_owner(reader, self.store.tokens.ledger())?;
         let token = reader.bytes()?;
         if !(1..=TOKEN_MAX_BYTES).contains(&token.len()) {
             return Err(reader.malformed("a token longer than a token may be, or of no bytes"));
         }
-        let token = Key::new(&token);
+        let token = TokenId {
+            token: Key::new(&token),
+            owner,
+        };
         if self.store.tokens.last().is_some_and(|last| token <= *last) {
             return Err(reader.malformed("a token that is not behind the one before it"));
         }

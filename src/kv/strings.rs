@@ -5,11 +5,11 @@ use bytes::Bytes;
 use super::decimal::{Decimal, NoDecimal};
 use super::keyspace::{Life, Record};
 use super::{
-    Code, Condition, Reply, SetAnswer, SetExpiry, VALUE_MAX_BYTES, Write, integer, value_or_nil,
+    Code, Condition, Executor, Reply, SetAnswer, SetExpiry, VALUE_MAX_BYTES, integer, value_or_nil,
     value_too_long,
 };
 
-impl Write<'_> {
+impl Executor<'_> {
     pub(super) fn set(
         &mut self,
         key: &[u8],

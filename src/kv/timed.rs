@@ -1,11 +1,12 @@
 //! A table whose entries end at times of their own: leases, sessions, tokens.
 //!
 //! - `deadlines` has (deadline, key) for exactly the entries of the map.
-//! - `sum` is the wrapping sum of [`Timed::weight`] over all of them, as in `keyspace`; `bytes` that of
-//!   [`Timed::bytes`].
+//! - `sum` is the wrapping sum of [`Timed::weight`] over all of them, as in `keyspace`.
+//! - `ledger` counts them and their [`Timed::bytes`], in total and per owner.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::User;
 use crate::base::tree::{Headed, Tree};
 
 /// What a table holds.
@@ -16,9 +17,68 @@ pub(super) trait Timed<K>: Clone {
     /// What the entry adds to the state's hash.
     fn weight(&self, key: &K) -> u64;
 
+    /// The user who created the entry.
+    fn owner<'a>(&'a self, key: &'a K) -> &'a User;
+
     /// What the entry takes in memory, about, where the table's bound is in bytes.
     fn bytes(&self, _key: &K) -> u64 {
         0
+    }
+}
+
+/// An amount of a table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Usage {
+    pub(super) entries: u64,
+    pub(super) bytes: u64,
+}
+
+/// The usage of a table, in total and for each user who owns an entry.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Ledger {
+    total: Usage,
+    owners: BTreeMap<User, Usage>,
+}
+
+impl Ledger {
+    pub(super) fn total(&self) -> Usage {
+        self.total
+    }
+
+    pub(super) fn of(&self, owner: &User) -> Usage {
+        self.owners.get(owner).copied().unwrap_or_default()
+    }
+
+    pub(super) fn owners(&self) -> impl Iterator<Item = &User> {
+        self.owners.keys()
+    }
+
+    /// Returns an equal user that shares its memory with the table's other entries.
+    pub(super) fn intern(&self, user: &User) -> User {
+        self.owners
+            .get_key_value(user)
+            .map_or(user, |(known, _)| known)
+            .clone()
+    }
+
+    fn add(&mut self, owner: &User, bytes: u64) {
+        for usage in [&mut self.total, self.owners.entry(owner.clone()).or_default()] {
+            usage.entries += 1;
+            usage.bytes += bytes;
+        }
+    }
+
+    fn subtract(&mut self, owner: &User, bytes: u64) {
+        let Some(own) = self.owners.get_mut(owner) else {
+            return;
+        };
+        for usage in [&mut self.total, &mut *own] {
+            usage.entries -= 1;
+            usage.bytes -= bytes;
+        }
+        if own.entries == 0 {
+            self.owners.remove(owner);
+        }
     }
 }
 
@@ -28,7 +88,7 @@ pub(super) struct Table<K, V> {
     map: Tree<K, V>,
     deadlines: BTreeSet<(u64, K)>,
     sum: u64,
-    bytes: u64,
+    ledger: Ledger,
 }
 
 impl<K, V> Default for Table<K, V> {
@@ -37,7 +97,7 @@ impl<K, V> Default for Table<K, V> {
             map: Tree::default(),
             deadlines: BTreeSet::new(),
             sum: 0,
-            bytes: 0,
+            ledger: Ledger::default(),
         }
     }
 }
@@ -61,7 +121,7 @@ impl<K: Headed, V: Timed<K>> Table<K, V> {
         self.deadlines.insert((deadline, key));
     }
 
-    /// Changes an entry, if it is there.
+    /// Changes an entry, if it is there. Its owner must stay the same.
     pub(super) fn update(&mut self, key: &K, change: impl FnOnce(&mut V)) {
         let Some(value) = self.map.get_mut(key) else {
             return;
@@ -69,7 +129,10 @@ impl<K: Headed, V: Timed<K>> Table<K, V> {
         let (weight, bytes, deadline) = (value.weight(key), value.bytes(key), value.deadline_ms());
         change(value);
         self.sum = self.sum.wrapping_sub(weight).wrapping_add(value.weight(key));
-        self.bytes = self.bytes.wrapping_sub(bytes).wrapping_add(value.bytes(key));
+        if value.bytes(key) != bytes {
+            self.ledger.add(value.owner(key), value.bytes(key));
+            self.ledger.subtract(value.owner(key), bytes);
+        }
         if value.deadline_ms() != deadline {
             self.deadlines.remove(&(deadline, key.clone()));
             self.deadlines.insert((value.deadline_ms(), key.clone()));
@@ -119,17 +182,21 @@ impl<K: Headed, V: Timed<K>> Table<K, V> {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+        self.ledger.total.bytes
+    }
+
+    pub(super) fn ledger(&self) -> &Ledger {
+        &self.ledger
     }
 
     fn count(&mut self, key: &K, value: &V) {
         self.sum = self.sum.wrapping_add(value.weight(key));
-        self.bytes = self.bytes.wrapping_add(value.bytes(key));
+        self.ledger.add(value.owner(key), value.bytes(key));
     }
 
     fn discount(&mut self, key: &K, value: &V) {
         self.sum = self.sum.wrapping_sub(value.weight(key));
-        self.bytes = self.bytes.wrapping_sub(value.bytes(key));
+        self.ledger.subtract(value.owner(key), value.bytes(key));
     }
 }
 
@@ -137,11 +204,15 @@ impl<K: Headed, V: Timed<K>> FromIterator<(K, V)> for Table<K, V> {
     /// All at once, which takes less time than as many `put`s.
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Table<K, V> {
         let map: Tree<K, V> = entries.into_iter().collect();
+        let mut ledger = Ledger::default();
+        for (key, value) in &map {
+            ledger.add(value.owner(key), value.bytes(key));
+        }
         let deadline = |(key, value): (&K, &V)| (value.deadline_ms(), key.clone());
         Table {
             deadlines: map.iter().map(deadline).collect(),
             sum: weigh(&map),
-            bytes: map.iter().map(|(key, value)| value.bytes(key)).sum(),
+            ledger,
             map,
         }
     }
@@ -157,13 +228,13 @@ pub(super) fn weigh<K: Headed, V: Timed<K>>(map: &Tree<K, V>) -> u64 {
 impl<K: Headed + std::fmt::Debug, V: Timed<K>> Table<K, V> {
     /// As if so many bytes more were there.
     pub(super) fn fill(&mut self, bytes: u64) {
-        self.bytes += bytes;
+        self.ledger.total.bytes += bytes;
     }
 
     /// Counts everything again and compares.
     pub(super) fn check(&self) {
         let again: Table<K, V> = self.map.iter().map(|(k, v)| (k.clone(), v.clone())).collect();
         assert_eq!(self.deadlines, again.deadlines);
-        assert_eq!((self.sum, self.bytes), (again.sum, again.bytes));
+        assert_eq!((self.sum, &self.ledger), (again.sum, &again.ledger));
     }
 }

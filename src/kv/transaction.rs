@@ -12,7 +12,11 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
-use super::{Code, Command, LEASE_KEYS_MAX, Query, Reply, Step, Store, VALUE_MAX_BYTES, refusal};
+use super::mutation::Context;
+use super::{
+    Code, Command, LEASE_KEYS_MAX, Mutation, Query, REMEMBERED_MAX_BYTES, Read, Reply, Statement, Step,
+    Store, VALUE_MAX_BYTES, Write,
+};
 
 /// A transaction has at most this many steps: a hundred thousand, and some more. Programs send their pipelines as
 /// transactions, and so many short ones take some 0.1 s.
@@ -28,11 +32,11 @@ pub const TRANSACTION_MAX_BYTES: usize = REPLY_MAX_BYTES;
 
 /// The values that the steps of one transaction answer with, in bytes. Replies without a value are short; 11 MiB
 /// are left for so many of them as there may be steps.
-pub(super) const ANSWERED_MAX_BYTES: usize = REPLY_MAX_BYTES - (11 << 20);
+const ANSWERED_MAX_BYTES: usize = REPLY_MAX_BYTES - (11 << 20);
 
 /// What those that read may answer with beyond that: what is left where there are few steps. It decides no write, so
 /// the state does not depend on it, and versions may differ in it.
-pub(super) fn read_max_bytes(steps: &[Step]) -> usize {
+fn read_max_bytes(steps: &[Statement]) -> usize {
     const REPLY_BYTES: usize = 96;
     (REPLY_MAX_BYTES - ANSWERED_MAX_BYTES).saturating_sub(REPLY_BYTES * steps.len())
 }
@@ -66,13 +70,12 @@ impl Room {
 }
 
 impl Store {
-    /// All steps, which may answer with so many bytes of values, and those that read with so many more.
+    /// Executes all steps, unless a watched key has changed.
     pub(super) fn transaction(
         &mut self,
         watched: &[(Bytes, u64)],
-        steps: &[Step],
-        answered_max_bytes: usize,
-        read_max_bytes: usize,
+        steps: &[Statement],
+        context: &mut Context<'_>,
     ) -> Reply {
         if watched
             .iter()
@@ -80,27 +83,35 @@ impl Store {
         {
             return Reply::Nil;
         }
-        let mut room = Room {
-            answered: answered_max_bytes,
-            handled: HANDLED_MAX_BYTES,
-            read: read_max_bytes,
+        let (answered, read) = if context.is_cached {
+            (REMEMBERED_MAX_BYTES, 0)
+        } else {
+            (ANSWERED_MAX_BYTES, read_max_bytes(steps))
         };
-        Reply::List(steps.iter().map(|step| self.step(step, &mut room)).collect())
+        let mut room = Room {
+            answered,
+            handled: HANDLED_MAX_BYTES,
+            read,
+        };
+        let replies = steps.iter().map(|step| self.step(step, &mut room, context));
+        Reply::List(replies.collect())
     }
 
-    fn step(&mut self, step: &Step, room: &mut Room) -> Reply {
+    fn step(&mut self, step: &Statement, room: &mut Room, context: &mut Context<'_>) -> Reply {
         match step {
-            Step::Write(command) => {
-                if room.take(self.handles(command), self.answers(command)) {
-                    return refusal(command).unwrap_or_else(|| self.carry_out(command));
+            Statement::Write(mutation) => {
+                if room.take(mutation.handled_bytes(self), mutation.reply_bytes(self)) {
+                    return mutation
+                        .validation_error()
+                        .unwrap_or_else(|| mutation.execute(self, context));
                 }
             }
-            Step::Read(query) => {
-                let reply = self.query(query, self.time_ms);
+            Statement::Read(read) => {
+                let reply = self.read(read, context.user, self.time_ms);
                 if room.take(0, length(&reply)) || room.take_for_read(length(&reply)) {
-                    return match (query, reply) {
+                    return match (read, reply) {
                         // A substring would keep the whole value alive until the client reads it.
-                        (Query::Slice { .. }, Reply::Value(part)) => {
+                        (Read::Base(Query::Slice { .. }), Reply::Value(part)) => {
                             Reply::Value(Bytes::copy_from_slice(&part))
                         }
                         (_, reply) => reply,
@@ -115,7 +126,7 @@ impl Store {
     }
 
     /// How many bytes of values a command writes or reads through, at most.
-    fn handles(&self, command: &Command) -> usize {
+    pub(super) fn handles(&self, command: &Command) -> usize {
         match command {
             Command::Set { value, .. } => value.len(),
             Command::MultiSet { pairs } | Command::MultiSetIfAbsent { pairs } => {
@@ -139,29 +150,23 @@ impl Store {
         command.answered_key().map_or(0, |key| self.length(key))
     }
 
-    /// How many bytes of values are to be remembered for a repeat of this command.
-    pub fn remembered_bytes(&self, command: &Command) -> usize {
-        let answered = |step: &Step| match step {
-            Step::Write(command) => self.answers(command),
-            Step::Read(query) => length(&self.query(query, self.time_ms)),
-        };
-        match command {
-            Command::Once { command, .. } | Command::Seq { command, .. } => match command.as_ref() {
-                Command::Transaction { steps, .. } => steps.iter().map(answered).sum(),
-                command => self.answers(command),
-            },
-            _ => 0,
+    /// The number of value bytes that would be cached for retries of this write.
+    pub(crate) fn cached_bytes(&self, write: &Write) -> usize {
+        if write.dedup.is_none() {
+            return 0;
         }
+        let of_steps = write.mutation.steps().iter().map(|step| match step {
+            Statement::Write(mutation) => mutation.reply_bytes(self),
+            Statement::Read(read) => length(&self.read(read, &write.user, self.time_ms)),
+        });
+        write.mutation.reply_bytes(self) + of_steps.sum::<usize>()
     }
 
     /// Why a leader does not propose this command: the leases that its steps revoke have more keys together than one
     /// may have, and all others would wait until they are gone. Only a leader asks: what is in the log is done as ever.
-    pub fn refusal_to_revoke(&self, command: &Command) -> Option<Reply> {
-        let Command::Transaction { steps, .. } = command.unwrapped() else {
-            return None;
-        };
-        let keys = steps.iter().map(|step| match step {
-            Step::Write(Command::RevokeLease { id }) => {
+    pub(crate) fn revocation_error(&self, write: &Write) -> Option<Reply> {
+        let keys = write.mutation.steps().iter().map(|step| match step.base() {
+            Some(Command::RevokeLease { id }) => {
                 NonZeroU64::new(*id).map_or(0, |id| self.keys.leased_len(id))
             }
             _ => 0,
@@ -181,27 +186,27 @@ impl Store {
     }
 
     /// By how much the bytes may grow, see [`Store::growth`].
-    pub(super) fn growth_of_steps(&self, steps: &[Step], is_next: bool) -> u64 {
+    pub(super) fn growth_of_steps(&self, steps: &[Statement], is_next: bool) -> u64 {
         // What a step would overwrite may have moved to another key by then.
-        let is_next = is_next && !steps.iter().any(Step::is_rename);
-        let copied = |step: &Step| match step {
-            Step::Write(Command::Copy { from, .. } | Command::Rename { from, .. }) => {
-                self.length(from) as u64
-            }
+        let is_rename = |step: &Statement| matches!(step.base(), Some(Command::Rename { .. }));
+        let is_next = is_next && !steps.iter().any(is_rename);
+        let copied = |step: &Statement| match step.base() {
+            Some(Command::Copy { from, .. } | Command::Rename { from, .. }) => self.length(from) as u64,
             _ => 0,
         };
         // What a step copies may have been made by the steps before it, but not by copying.
         let mut longest = steps.iter().map(copied).max().unwrap_or(0);
         steps.iter().fold(0, |sum: u64, step| {
-            let growth = match step {
-                Step::Write(Command::Copy { to, .. }) => {
+            let growth = match step.base() {
+                Some(Command::Copy { to, .. }) => {
                     let copy = to.len() as u64 + longest.min(VALUE_MAX_BYTES as u64);
                     return sum.saturating_add(copy);
                 }
                 // The steps before it may have made another number of it.
-                Step::Write(Command::Increment { key, .. }) => key.len() as u64 + 20,
-                Step::Write(command) => self.growth(command, is_next),
-                Step::Read(_) => 0,
+                Some(Command::Increment { key, .. }) => key.len() as u64 + 20,
+                _ => step
+                    .mutation()
+                    .map_or(0, |mutation| mutation.growth(self, is_next)),
             };
             longest = longest.saturating_add(growth);
             sum.saturating_add(growth)
@@ -219,24 +224,17 @@ fn length(reply: &Reply) -> usize {
 }
 
 /// Why a transaction is refused as a whole.
-pub(super) fn refusal_of_steps(steps: &[Step]) -> Option<Reply> {
+pub(super) fn refusal_of_steps(steps: &[Statement]) -> Option<Reply> {
     if steps.len() > STEPS_MAX {
         let text = format!("a transaction has at most {STEPS_MAX} steps; nothing was done");
         return Some(Reply::error(Code::Err, text));
     }
-    let is_step = |step: &Step| match step {
-        Step::Write(command) => command.may_be_step(),
-        Step::Read(_) => true,
-    };
+    let is_step = |step: &Statement| step.mutation().is_none_or(Mutation::may_be_step);
     let text = "this command may not be part of a transaction; nothing was done";
     (!steps.iter().all(is_step)).then(|| Reply::error(Code::Err, text))
 }
 
 impl Step {
-    fn is_rename(&self) -> bool {
-        matches!(self, Step::Write(Command::Rename { .. }))
-    }
-
     /// The keys it names.
     pub fn keys(&self) -> Box<dyn Iterator<Item = &Bytes> + '_> {
         match self {

@@ -1,5 +1,7 @@
 //! A naive twin of the store: the plainest code that should mean the same, and random commands for both.
 
+mod level2;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -29,7 +31,11 @@ struct Twin {
     leases: BTreeMap<u64, (i64, i64)>,
     sessions: BTreeMap<u64, Session>,
     /// Until when they are remembered, and what was done and answered.
-    tokens: BTreeMap<Vec<u8>, (i64, Command, Reply)>,
+    tokens: BTreeMap<(Vec<u8>, User), (i64, Command, Reply)>,
+    /// The user of the entry being applied, if it names one.
+    user: Option<User>,
+    /// The owners of leases and sessions, by id.
+    owners: BTreeMap<u64, User>,
     time: i64,
     index: u64,
 }
@@ -40,6 +46,9 @@ impl Twin {
         self.time = self.time.max(time_ms as i64);
         if command.keys().any(|key| key.is_empty() || key.len() > 4096) {
             return Reply::error(Code::Err, "a key is 1 to 4096 bytes long");
+        }
+        if let Some(error) = self.denial(command) {
+            return error;
         }
         match command {
             Command::Once {
@@ -53,7 +62,7 @@ impl Twin {
     }
 
     fn once(&mut self, token: &[u8], window_ms: i64, command: &Command) -> Reply {
-        match self.tokens.get(token) {
+        match self.token(token, command) {
             Some((deadline, then, reply)) if *deadline > self.time => {
                 if then == command {
                     return reply.clone();
@@ -65,7 +74,7 @@ impl Twin {
         }
         let reply = self.carry_out(command);
         let row = (self.time + window_ms, command.clone(), reply.clone());
-        self.tokens.insert(token.to_vec(), row);
+        self.tokens.insert((token.to_vec(), self.user()), row);
         reply
     }
 

@@ -11,7 +11,7 @@ use super::control::Settings;
 use super::key::Key;
 use super::keyspace::{Record, digest};
 use super::lease::Lease;
-use super::once::Token;
+use super::once::{Token, TokenId};
 use super::session::Session;
 use super::timed::{Timed, weigh};
 use super::{FeatureLevel, Scan, Store, state_hash};
@@ -24,7 +24,7 @@ pub struct View {
     map: Tree<Key, Record>,
     leases: Tree<NonZeroU64, Lease>,
     sessions: Tree<u64, Session>,
-    tokens: Tree<Key, Token>,
+    tokens: Tree<TokenId, Token>,
     settings: Settings,
     time_ms: u64,
     applied: u64,
@@ -174,7 +174,7 @@ impl View {
     }
 
     /// All tokens in the order of their bytes.
-    pub(super) fn tokens(&self) -> &Tree<Key, Token> {
+    pub(super) fn tokens(&self) -> &Tree<TokenId, Token> {
         &self.tokens
     }
 

@@ -22,9 +22,10 @@ use super::host::{Host, SnapshotEvent};
 use super::machine::{self, Machine, Settings, UnreadableEntry};
 use super::persist::{Disk, Done, Job};
 use super::pressure::Turns;
-use super::request::{Answer, Outcome, Submission};
+use super::request::{Answer, Outcome};
 use super::snapshots::SnapshotThreads;
 use super::stages::Stamp;
+use super::task::Tasks;
 use super::transfer::{SnapshotError, read_snapshot};
 use super::views::discard;
 use crate::kv::{self, Code, Error, Garbage, History, Reply, Store, View};
@@ -237,7 +238,7 @@ async fn load(
                 })?;
                 return opened;
             }
-            Some(submission) = queue.recv() => answer_loading(submission),
+            Some(submission) = queue.recv_tasks() => answer_loading(submission),
         }
     }
 }
@@ -317,7 +318,7 @@ fn tell_of<F: Fs>(found: &storage::Recovered<F>) {
     }
 }
 
-pub(crate) fn answer_loading(submission: Submission) {
+pub(crate) fn answer_loading(submission: Tasks) {
     let text = "the node is reading its data folder; nothing was done, try again soon";
     refuse(submission, &Error::new(Code::Loading, text));
 }
@@ -328,7 +329,7 @@ pub fn stopping() -> Error {
 }
 
 /// The driver has ended: whoever it has not come to is told so, and nobody can ask any more.
-async fn refuse_all(submissions: Vec<Submission>, queue: &mut Queue) {
+async fn refuse_all(submissions: Vec<Tasks>, queue: &mut Queue) {
     let refuse = |submission| refuse(submission, &stopping());
     submissions.into_iter().for_each(refuse);
     queue.submissions.close();
@@ -338,10 +339,10 @@ async fn refuse_all(submissions: Vec<Submission>, queue: &mut Queue) {
     }
 }
 
-fn refuse(submission: Submission, error: &Error) {
-    for request in submission.requests {
+fn refuse(submission: Tasks, error: &Error) {
+    for (ticket, _) in submission.requests {
         let _ = submission.answers.send(Answer {
-            ticket: request.ticket,
+            ticket,
             outcome: Outcome::Reply(Reply::Error(error.clone())),
             at: Stamp::default(),
         });
@@ -611,7 +612,10 @@ impl Driver {
         for submission in inputs.submissions.drain(..) {
             asked += submission.requests.len();
             self.turns.took(submission.requests.len());
-            self.machine.submit(submission, &mut self.links);
+            if submission.asks_for_status() {
+                self.queue.publish(self.machine.versions());
+            }
+            self.machine.submit_tasks(submission, &mut self.links);
         }
         let more = self.machine.work(&mut self.links)?;
         self.turns
@@ -656,12 +660,12 @@ struct Inputs {
     done: Vec<Done>,
     snapshots: Vec<SnapshotEvent>,
     events: Vec<Notice>,
-    submissions: Vec<Submission>,
+    submissions: Vec<Tasks>,
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Node, Operation, Request};
+    use super::super::{Node, Operation, Request, Submission};
     use super::*;
 
     #[tokio::test]
@@ -677,7 +681,7 @@ mod tests {
             at: Stamp::default(),
         };
         node.submit(submission(2)).unwrap();
-        refuse_all(vec![submission(1)], &mut queue).await;
+        refuse_all(vec![submission(1).into()], &mut queue).await;
         for ticket in 1..=2 {
             let answer = inbox.recv().await.unwrap();
             let is_refused =

@@ -1,17 +1,17 @@
 //! What a node asks of its leader for a client: a write, to hand over, to change the membership, to compare all
 //! states. And what a leader asks of a member: its hash. As bytes: one kind byte and the rest.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 
 use super::request::MembershipChange;
-use crate::kv::{self, Command};
+use crate::kv::Write;
 use crate::raft::{Addresses, Index, NodeId};
 
 /// What is asked of the leader, or by it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
     /// A write.
-    Write(Command),
+    Write(Write),
     /// Hand leadership to this voter, or to the most up-to-date one.
     Transfer(Option<NodeId>),
     /// Change the membership.
@@ -22,6 +22,8 @@ pub enum Order {
     HashAt(Index),
     /// Can the cluster spare this member while it fetches everything anew?
     Spare(NodeId),
+    /// Set the cluster's time to the voters' wall clocks. Needs feature level 2.
+    SyncTime,
 }
 
 const WRITE: u8 = 1;
@@ -32,6 +34,7 @@ const REMOVE: u8 = 5;
 const VERIFY: u8 = 6;
 const HASH_AT: u8 = 7;
 const SPARE: u8 = 8;
+const SYNC_TIME: u8 = 9;
 
 /// The longest address in an order.
 const ADDRESS_MAX_BYTES: usize = 1024;
@@ -39,11 +42,11 @@ const ADDRESS_MAX_BYTES: usize = 1024;
 impl Order {
     /// The order as bytes.
     pub fn encode(&self) -> Bytes {
-        let mut bytes = BytesMut::new();
+        let mut bytes = Vec::new();
         match self {
-            Order::Write(command) => {
+            Order::Write(write) => {
                 bytes.put_u8(WRITE);
-                bytes.put(kv::encode_command(command));
+                write.encode(&mut bytes);
             }
             Order::Transfer(target) => {
                 bytes.put_u8(TRANSFER);
@@ -66,6 +69,7 @@ impl Order {
                 bytes.put_u64(id.0);
             }
             Order::Verify => bytes.put_u8(VERIFY),
+            Order::SyncTime => bytes.put_u8(SYNC_TIME),
             Order::HashAt(index) => {
                 bytes.put_u8(HASH_AT);
                 bytes.put_u64(index.0);
@@ -75,7 +79,7 @@ impl Order {
                 bytes.put_u64(id.0);
             }
         }
-        bytes.freeze()
+        bytes.into()
     }
 
     /// The order from bytes; the reason where they are none.
@@ -84,7 +88,7 @@ impl Order {
     /// A sentence that says what is wrong with the bytes.
     pub fn decode(bytes: &Bytes) -> Result<Order, String> {
         match bytes.first() {
-            Some(&WRITE) => kv::decode_command(bytes.slice(1..))
+            Some(&WRITE) => Write::decode(bytes.slice(1..))
                 .map(Order::Write)
                 .map_err(|error| error.to_string()),
             Some(&TRANSFER) => {
@@ -95,6 +99,7 @@ impl Order {
             Some(&PROMOTE) => Ok(Order::Change(MembershipChange::Promote(NodeId(number(bytes)?)))),
             Some(&REMOVE) => Ok(Order::Change(MembershipChange::Remove(NodeId(number(bytes)?)))),
             Some(&VERIFY) => Ok(Order::Verify),
+            Some(&SYNC_TIME) => Ok(Order::SyncTime),
             Some(&HASH_AT) => Ok(Order::HashAt(Index(number(bytes)?))),
             Some(&SPARE) => Ok(Order::Spare(NodeId(number(bytes)?))),
             Some(kind) => Err(format!("orders of kind {kind} are not known")),
@@ -145,15 +150,19 @@ fn add(bytes: &[u8]) -> Result<Order, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::Command;
 
     #[test]
     fn orders_survive_the_way() {
         let orders = [
-            Order::Write(Command::FlushAll),
-            Order::Write(Command::Increment {
-                key: Bytes::from_static(b"k"),
-                by: -3,
-            }),
+            Order::Write(Command::FlushAll.into()),
+            Order::Write(
+                Command::Increment {
+                    key: Bytes::from_static(b"k"),
+                    by: -3,
+                }
+                .into(),
+            ),
             Order::Transfer(None),
             Order::Transfer(Some(NodeId(7))),
             Order::Change(MembershipChange::Add {
@@ -167,6 +176,7 @@ mod tests {
             Order::Change(MembershipChange::Promote(NodeId(4))),
             Order::Change(MembershipChange::Remove(NodeId(4))),
             Order::Verify,
+            Order::SyncTime,
             Order::HashAt(Index(9)),
             Order::Spare(NodeId(3)),
         ];
@@ -179,7 +189,7 @@ mod tests {
     fn bytes_that_are_no_order_are_refused() {
         for bytes in [
             &b""[..],
-            &[9],
+            &[99],
             &[TRANSFER, 1],
             &[WRITE, 255, 255],
             &[REMOVE],

@@ -69,8 +69,9 @@ fn first_proposed_id(raft: &Raft) -> Option<ClusterId> {
         let Payload::Command(bytes) = &log.entry(Index(index))?.payload else {
             return None;
         };
-        match LogEntry::decode(bytes.clone()) {
-            Ok((_, LogEntry::Command(Command::Bootstrap { cluster_id }))) => Some(cluster_id),
+        let (_, entry) = LogEntry::decode(bytes.clone()).ok()?;
+        match entry.command()? {
+            Command::Bootstrap { cluster_id } => Some(cluster_id),
             _ => None,
         }
     })

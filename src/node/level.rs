@@ -15,7 +15,7 @@ use crate::transport::Release;
 const FIRST_RELEASE: &str = "0.1.0";
 
 /// The cluster's feature level and the releases of its members, as one node knows them.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Versions {
     /// The level of the applied state.

@@ -25,9 +25,10 @@ use super::members::Roster;
 use super::peers::Peers;
 use super::reads::{Read, ReadQueue, Wanted};
 use super::rebuild::Rebuilds;
-use super::request::{Operation, Outcome, ReadMode, Request, Submission};
+use super::request::{Operation, Outcome, ReadMode, Submission};
 use super::space::Space;
 use super::stages::{Stage, Stages, Stamp, UnderWay};
+use super::task::{Task, Tasks};
 use super::time::Timekeeper;
 use super::verify::Verifications;
 use super::views::Views;
@@ -35,7 +36,9 @@ use super::waiters::{Local, Origin, Overdue, Waiters};
 use super::writes::Growing;
 use crate::base::copies::Copies;
 use crate::base::mutant::{self, Mutant};
-use crate::kv::{Code, Command, EntryEncoder, Error, FeatureLevel, History, Reply, Store, TOGETHER};
+use crate::kv::{
+    self, Code, Command, EntryEncoder, Error, FeatureLevel, History, Reply, Store, TOGETHER, User,
+};
 use crate::raft::{
     Addresses, Entry, Envelope, Index, Message, NodeId, Payload, Raft, ReadReady, Ready, Term, Ticks,
 };
@@ -282,41 +285,54 @@ impl<C> Machine<C> {
 
     /// Requests of one connection.
     pub fn submit(&mut self, submission: Submission, host: &mut impl Host<CallId = C>) {
+        self.submit_tasks(submission.into(), host);
+    }
+
+    pub(super) fn submit_tasks(&mut self, submission: Tasks, host: &mut impl Host<CallId = C>) {
         self.stages
             .record_n(Stage::Queue, submission.at, self.now.at, submission.writes());
         // The last one gets the original.
         let answers = std::iter::repeat_n(submission.answers, submission.requests.len());
-        for (Request { ticket, operation }, answers) in submission.requests.into_iter().zip(answers) {
+        for ((ticket, task), answers) in submission.requests.into_iter().zip(answers) {
             let local = Local { answers, ticket };
-            if let Some(refusal) = self.refusal(&operation) {
+            if let Some(refusal) = self.refusal(&task) {
                 local.answer(refusal);
                 continue;
             }
-            match operation {
-                Operation::Write(command) => self.write(command, Origin::Local(local), host),
-                Operation::Query(query, mode) => self.query(Wanted::Query(query), mode, local),
-                Operation::View(mode) => self.query(Wanted::View, mode, local),
-                Operation::Feed { prefix, from, mode } => match from {
-                    Some(revision) if revision <= self.store.applied() => {
-                        self.start_feed(prefix, from, local)
-                    }
-                    // Another node may be ahead of this one.
-                    Some(_) => self.query(Wanted::Feed(prefix, from), ReadMode::Quorum, local),
-                    None => self.query(Wanted::Feed(prefix, from), mode, local),
-                },
-                Operation::Transfer(target) => self.order(&Order::Transfer(target), local, host),
-                Operation::Snapshot => self.ask_for_snapshot(local),
-                Operation::Change(change) => self.order(&Order::Change(change), local, host),
-                Operation::Verify => self.order(&Order::Verify, local, host),
-                Operation::Rebuild => self.rebuild(local, host),
-                Operation::Status => local.answer_with(Outcome::Status(Box::new(self.status()))),
+            match task {
+                Task::Write(write) => self.write(write, Origin::Local(local), host),
+                Task::Read(read, user, mode) => self.query(Wanted::Read(read, user), mode, local),
+                Task::SyncTime => self.order(&Order::SyncTime, local, host),
+                Task::Base(operation) => self.operate(operation, local, host),
             }
         }
     }
 
+    fn operate(&mut self, operation: Operation, local: Local, host: &mut impl Host<CallId = C>) {
+        match operation {
+            Operation::Write(command) => self.write(command.into(), Origin::Local(local), host),
+            Operation::Query(query, mode) => {
+                self.query(Wanted::Read(kv::Read::Base(query), User::ANONYMOUS), mode, local)
+            }
+            Operation::View(mode) => self.query(Wanted::View, mode, local),
+            Operation::Feed { prefix, from, mode } => match from {
+                Some(revision) if revision <= self.store.applied() => self.start_feed(prefix, from, local),
+                // Another node may be ahead of this one.
+                Some(_) => self.query(Wanted::Feed(prefix, from), ReadMode::Quorum, local),
+                None => self.query(Wanted::Feed(prefix, from), mode, local),
+            },
+            Operation::Transfer(target) => self.order(&Order::Transfer(target), local, host),
+            Operation::Snapshot => self.ask_for_snapshot(local),
+            Operation::Change(change) => self.order(&Order::Change(change), local, host),
+            Operation::Verify => self.order(&Order::Verify, local, host),
+            Operation::Rebuild => self.rebuild(local, host),
+            Operation::Status => local.answer_with(Outcome::Status(Box::new(self.status()))),
+        }
+    }
+
     /// Why this node can't take the request at all.
-    fn refusal(&self, operation: &Operation) -> Option<Reply> {
-        if !operation.waits() {
+    fn refusal(&self, task: &Task) -> Option<Reply> {
+        if !task.waits() {
             return None;
         }
         if let Some(reply) = self.unfit() {
@@ -393,7 +409,7 @@ impl<C> Machine<C> {
 
     fn answer_read(&self, read: Read) {
         match read.wanted {
-            Wanted::Query(query) => read.local.answer(self.store.query(&query, self.time_ms())),
+            Wanted::Read(query, user) => read.local.answer(self.store.read(&query, &user, self.time_ms())),
             Wanted::View => read
                 .local
                 .answer_with(Outcome::View(self.views.take(&self.store, &self.feeds))),

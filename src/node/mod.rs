@@ -28,6 +28,7 @@ mod expiry;
 mod feeds;
 mod forward;
 mod founding;
+mod gating;
 mod hashes;
 mod health;
 mod host;
@@ -45,6 +46,7 @@ mod snapshots;
 mod space;
 mod stages;
 mod status;
+mod task;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -54,12 +56,11 @@ mod views;
 mod waiters;
 mod writes;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
-use tokio::sync::mpsc::error::TrySendError;
 
 use pressure::Pressure;
 
@@ -77,6 +78,7 @@ pub use request::{Answer, Answers, MembershipChange, Operation, Outcome, ReadMod
 pub use snapshots::yield_to_requests;
 pub use stages::{Stage, Stages, Stamp};
 pub use status::{Member, MemberProgress, Role, Status};
+pub(crate) use task::{Task, Tasks};
 pub use transfer::{
     Filled, Incoming, Outgoing, Received, SnapshotError, Stored, read_snapshot, write_snapshot,
 };
@@ -87,28 +89,40 @@ pub(crate) use views::Views;
 /// A handle to a running node; cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Node {
-    submissions: mpsc::Sender<Submission>,
+    submissions: mpsc::Sender<Tasks>,
     pressure: Arc<Pressure>,
     stages: Arc<Stages>,
     /// Cluster time minus the wall clock, if they disagree.
     clock_error_ms: Arc<AtomicI64>,
+    versions: Arc<Mutex<Versions>>,
 }
 
 /// The end of the queue that the driver reads.
 #[derive(Debug)]
 pub struct Queue {
-    submissions: mpsc::Receiver<Submission>,
+    submissions: mpsc::Receiver<Tasks>,
     pressure: Arc<Pressure>,
     stages: Arc<Stages>,
     clock_error_ms: Arc<AtomicI64>,
+    versions: Arc<Mutex<Versions>>,
 }
 
 impl Queue {
     /// The next submission; `None` when all handles are gone.
+    ///
+    /// A client request that no [`Operation`] expresses, such as `DELPREFIX`, gets an error reply and is left out.
     pub async fn recv(&mut self) -> Option<Submission> {
-        let submission = self.submissions.recv().await?;
-        self.pressure.taken(submission.requests.len());
-        Some(submission)
+        self.recv_tasks().await.map(Tasks::into_submission)
+    }
+
+    pub(crate) async fn recv_tasks(&mut self) -> Option<Tasks> {
+        let tasks = self.submissions.recv().await?;
+        self.pressure.taken(tasks.requests.len());
+        Some(tasks)
+    }
+
+    fn publish(&self, versions: Versions) {
+        *self.versions.lock().unwrap_or_else(PoisonError::into_inner) = versions;
     }
 }
 
@@ -123,12 +137,14 @@ impl Node {
             pressure: Arc::clone(&pressure),
             stages: Arc::clone(&stages),
             clock_error_ms: Arc::default(),
+            versions: Arc::default(),
         };
         let queue = Queue {
             submissions: receiver,
             pressure,
             stages,
             clock_error_ms: Arc::clone(&node.clock_error_ms),
+            versions: Arc::clone(&node.versions),
         };
         (node, queue)
     }
@@ -139,12 +155,26 @@ impl Node {
     /// The submission comes back when the queue is full (answer BUSY) or the node has stopped
     /// (`is_stopped` tells them apart). Nothing of it was done.
     pub fn submit(&self, submission: Submission) -> Result<(), Submission> {
-        self.pressure.submitted(submission.requests.len());
-        self.submissions.try_send(submission).map_err(|refused| {
-            let (TrySendError::Full(submission) | TrySendError::Closed(submission)) = refused;
-            self.pressure.taken(submission.requests.len());
-            submission
-        })
+        self.submit_tasks(submission)
+    }
+
+    /// Like [`Node::submit`], for requests of any feature level.
+    pub(crate) fn submit_tasks<T: Into<Tasks>>(&self, tasks: T) -> Result<(), T> {
+        let Ok(permit) = self.submissions.try_reserve() else {
+            return Err(tasks);
+        };
+        let tasks = tasks.into();
+        self.pressure.submitted(tasks.requests.len());
+        permit.send(tasks);
+        Ok(())
+    }
+
+    /// The feature level and the members' releases, as of the latest reply to [`Operation::Status`].
+    pub(crate) fn versions(&self) -> Versions {
+        self.versions
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     /// Asks one thing and waits for its answer; `None` when the queue is full or the node has stopped.

@@ -141,6 +141,7 @@ impl<C> Machine<C> {
                  OOM; delete some, or raise it on all nodes"
             ));
         }
+        problems.extend(self.store.table_problems());
         if let Some(what) = self.store.unremembered() {
             problems.push(format!(
                 "the answers remembered for {what} fill {} MiB: what is new there is refused until older ones are \

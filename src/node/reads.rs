@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::waiters::Local;
 use crate::base::mutant::{self, Mutant};
-use crate::kv::Query;
+use crate::kv::{self, Query, User};
 use crate::raft::{Index, ReadReady, Ticks};
 
 /// A read that waits.
@@ -22,7 +22,7 @@ impl Read {
     /// The key whose value is asked for.
     pub fn key(&self) -> Option<&Bytes> {
         match &self.wanted {
-            Wanted::Query(Query::Get(key)) => Some(key),
+            Wanted::Read(kv::Read::Base(Query::Get(key)), _) => Some(key),
             _ => None,
         }
     }
@@ -32,7 +32,7 @@ impl Read {
 #[derive(Debug)]
 pub enum Wanted {
     /// A few keys.
-    Query(Query),
+    Read(kv::Read, User),
     /// A view of all keys.
     View,
     /// A change feed of the keys that begin with this: from now on, or from a revision that this node has not come to.

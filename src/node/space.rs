@@ -8,7 +8,7 @@
 use super::host::Host;
 use super::machine::Machine;
 use super::members::list;
-use crate::kv::{Code, Command, Reply, Step};
+use crate::kv::{Code, Command, Reply, Write};
 use crate::raft::{NodeId, Ticks};
 
 /// The time between two measurements while space is low.
@@ -155,7 +155,7 @@ impl<C> Machine<C> {
 
     /// The error for a write that there is no space for. A follower leaves that decision to the leader, and a leader
     /// that is transferring leadership leaves it to its successor.
-    pub(super) fn no_room_for(&self, command: &Command) -> Option<Reply> {
+    pub(super) fn no_room_for(&self, write: &Write) -> Option<Reply> {
         let is_read_only = self.is_read_only() && !self.raft.is_transferring();
         // The end of the log is a reserve too: after enough deletes a snapshot fits again.
         let is_log_full =
@@ -163,14 +163,13 @@ impl<C> Machine<C> {
         if !(self.space.is_gone || is_read_only || is_log_full) {
             return None;
         }
-        let is_admitted = match command.unwrapped() {
+        let mutation = write.mutation();
+        let is_admitted = match mutation.base() {
             // The holder of a lock must be able to keep it.
-            Command::RenewLease { .. } => true,
+            Some(Command::RenewLease { .. }) => true,
             // It is logged like a write, and must leave space for deletes.
-            Command::Transaction { steps, .. } if steps.iter().all(|step| matches!(step, Step::Read(_))) => {
-                !self.space.has_used_half_of_reserve()
-            }
-            _ => !self.space.is_gone && command.only_removes(),
+            _ if mutation.only_reads() => !self.space.has_used_half_of_reserve(),
+            _ => !self.space.is_gone && mutation.only_removes(),
         };
         if is_admitted {
             return None;

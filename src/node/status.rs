@@ -3,6 +3,7 @@
 
 use serde::Serialize;
 
+use super::level::Versions;
 use crate::raft::{Index, NodeId, Term};
 
 /// What a node knows of itself and its cluster at one moment.
@@ -128,8 +129,14 @@ impl Status {
         }
     }
 
-    /// The JSON object of RAFT STATUS and `/status`, on one line.
+    /// The JSON object of RAFT STATUS and `/status`, on one line, without the fields that come from [`Versions`].
     pub fn to_json(&self) -> String {
+        self.to_json_with(None)
+    }
+
+    /// The same, with the feature level and the members' releases if given.
+    pub(crate) fn to_json_with(&self, versions: Option<&Versions>) -> String {
+        let release = |member: &Member| versions?.members.get(&member.id);
         let members = self
             .members
             .iter()
@@ -141,6 +148,8 @@ impl Status {
                 match_index: m.progress.map(|p| p.match_index.0),
                 next_index: m.progress.map(|p| p.next_index.0),
                 inflight: m.progress.map(|p| p.inflight),
+                version: release(m).map(|release| release.version.as_str()),
+                max_feature_level: release(m).map(|release| release.max_level),
             })
             .collect();
         let json = JsonStatus {
@@ -158,6 +167,7 @@ impl Status {
             state_hash: format!("{:016x}", self.state_hash),
             members,
             version: env!("CARGO_PKG_VERSION"),
+            feature_level: versions.map(|versions| versions.level.0),
         };
         // Serializing plain numbers and strings cannot fail; an empty object would show if it did.
         serde_json::to_string(&json).unwrap_or_else(|_| "{}".into())
@@ -180,6 +190,8 @@ struct JsonStatus<'a> {
     state_hash: String,
     members: Vec<JsonMember<'a>>,
     version: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    feature_level: Option<u32>,
 }
 
 #[derive(Serialize)]
@@ -194,4 +206,8 @@ struct JsonMember<'a> {
     next_index: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     inflight: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_feature_level: Option<u32>,
 }

@@ -1,6 +1,7 @@
 //! Machines on a network that works when a test says so, with disks that write at once.
 
 mod clocks;
+mod gating;
 mod leases;
 mod levels;
 mod once;

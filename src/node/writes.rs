@@ -13,7 +13,7 @@ use super::machine::{Machine, PendingTransfer, unknown_order};
 use super::stages::Stage;
 use super::waiters::{Forwarded, Local, Origin, Parked};
 use crate::base::mutant::{self, Mutant};
-use crate::kv::{self, Code, Command, REMEMBERED_MAX_BYTES, Reply, Store};
+use crate::kv::{self, Code, Command, REMEMBERED_MAX_BYTES, Reply, Write};
 use crate::raft::{EntryId, Index, NodeId, ProposeError, Term, Ticks, TransferError};
 use crate::transport::CallError;
 
@@ -57,8 +57,8 @@ const GRACE_MS: u64 = 100;
 
 impl<C> Machine<C> {
     /// A client's write.
-    pub(super) fn write(&mut self, command: Command, origin: Origin<C>, host: &mut impl Host<CallId = C>) {
-        let refusal = self.no_room_for(&command).or_else(|| self.no_time());
+    pub(super) fn write(&mut self, write: Write, origin: Origin<C>, host: &mut impl Host<CallId = C>) {
+        let refusal = self.no_room_for(&write).or_else(|| self.no_time());
         if let Some(refusal) = refusal {
             return self.finish(origin, refusal, host);
         }
@@ -66,9 +66,9 @@ impl<C> Machine<C> {
         let deadline = self.request_deadline();
         let may_lead = self.raft.is_leader() && self.founding.is_done();
         if may_lead && !self.waiters.has_parked() && !self.awaits_former_leader() {
-            self.lead_write(command, deadline, origin, host);
+            self.lead_write(write, deadline, origin, host);
         } else {
-            self.pass_on(Order::Write(command).encode(), deadline, origin, host);
+            self.pass_on(Order::Write(write).encode(), deadline, origin, host);
         }
     }
 
@@ -189,7 +189,11 @@ impl<C> Machine<C> {
                     origin: Origin::Local(local),
                 },
             ) if leader != self.raft.id() => {
-                if host.call(leader, term, sequence, order.clone(), deadline) {
+                let readable = match self.readable_by(leader, &order) {
+                    Ok(readable) => readable,
+                    Err(error) => return local.answer(error),
+                };
+                if host.call(leader, term, sequence, readable, deadline) {
                     let forwarded = Forwarded {
                         to: leader,
                         term,
@@ -311,9 +315,10 @@ impl<C> Machine<C> {
     /// The deadline is that of the request, however long it has been parked.
     fn lead(&mut self, order: Order, deadline: Ticks, origin: Origin<C>, host: &mut impl Host<CallId = C>) {
         match order {
-            Order::Write(command) => self.lead_write(command, deadline, origin, host),
+            Order::Write(write) => self.lead_write(write, deadline, origin, host),
             Order::Transfer(target) => self.lead_transfer(target, deadline, origin, host),
             Order::Change(change) => self.lead_change(change, deadline, origin, host),
+            Order::SyncTime => self.sync_time(origin, deadline, host),
             Order::Verify => self.lead_verify(deadline, origin, host),
             Order::Spare(id) => {
                 let reply = self.lead_spare(id);
@@ -325,34 +330,39 @@ impl<C> Machine<C> {
 
     fn lead_write(
         &mut self,
-        command: Command,
+        write: Write,
         deadline: Ticks,
         origin: Origin<C>,
         host: &mut impl Host<CallId = C>,
     ) {
-        let refusal = self.no_room_for(&command);
-        if let Some(refusal) = refusal.or_else(|| self.revokes_too_much(&command)) {
+        let lowered = match self.lower(&write, self.log_level()) {
+            Ok(lowered) => lowered,
+            Err(error) => return self.finish(origin, error, host),
+        };
+        let logged = lowered.as_ref().unwrap_or(&write);
+        let refusal = self.no_room_for(logged);
+        if let Some(refusal) = refusal.or_else(|| self.revokes_too_much(logged)) {
             return self.finish(origin, refusal, host);
         }
         let growth = match self.options.max_memory_bytes {
             0 => 0,
             _ => {
                 let is_next = self.raft.log().last().index.0 == self.store.applied();
-                self.store.growth(&command, is_next)
+                logged.mutation().growth(&self.store, is_next)
             }
         };
-        if let Some(refusal) = self.no_memory_for(&command, growth) {
+        if let Some(refusal) = self.no_memory_for(logged, growth) {
             return self.finish(origin, refusal, host);
         }
-        match self.propose(&command) {
+        let entry = self.entries.encode_write(self.time_ms(), logged);
+        match self.raft.propose(entry) {
             Ok(_) if mutant::is(Mutant::AnswerWhenProposed) => {
                 let index = self.store.applied() + 1;
-                let reply = self.store.clone().apply(index, self.now.wall_ms, &command);
+                let reply = self.store.clone().apply_write(index, self.now.wall_ms, logged);
                 self.finish(origin, reply, host);
             }
             Ok(id) => {
-                self.growing
-                    .proposed(id.index, growth, Store::repeat_of(&command));
+                self.growing.proposed(id.index, growth, write.retry_id());
                 self.under_way.proposed(id, self.now.at);
                 self.waiters.proposed(id, deadline, origin);
             }
@@ -366,7 +376,7 @@ impl<C> Machine<C> {
                 self.finish(origin, Reply::error(Code::Busy, text), host);
             }
             Err(ProposeError::NotLeader | ProposeError::Transferring) => {
-                let parked = self.newest(Order::Write(command).encode(), deadline, origin);
+                let parked = self.newest(Order::Write(write).encode(), deadline, origin);
                 self.park(parked);
             }
         }
@@ -374,22 +384,22 @@ impl<C> Machine<C> {
 
     /// Why the state has no room for what this command writes, or for what has to be remembered of its answer. A repeat
     /// needs none.
-    fn no_memory_for(&self, command: &Command, growth: u64) -> Option<Reply> {
+    fn no_memory_for(&self, write: &Write, growth: u64) -> Option<Reply> {
         let most = self.options.max_memory_bytes;
         let expected = self.store.bytes() + self.growing.bytes;
         let is_full = growth > 0 && expected.saturating_add(growth) > most;
         // What is under way could shrink or remove what this command overwrites. For that it is not refused: what it
         // writes is in it, so the bound is passed by no more than what is under way.
         let carries_all = matches!(
-            command.unwrapped(),
-            Command::Set { .. } | Command::MultiSet { .. } | Command::Increment { .. }
+            write.mutation().base(),
+            Some(Command::Set { .. } | Command::MultiSet { .. } | Command::Increment { .. })
         );
-        let is_full = is_full && !(carries_all && self.store.growth(command, true) == 0);
-        let remembered = self.store.remembered_bytes(command);
-        if !is_full && remembered <= REMEMBERED_MAX_BYTES || self.store.is_repeat(command, self.time_ms()) {
+        let is_full = is_full && !(carries_all && write.mutation().growth(&self.store, true) == 0);
+        let remembered = self.store.cached_bytes(write);
+        if !is_full && remembered <= REMEMBERED_MAX_BYTES || self.store.is_retry(write, self.time_ms()) {
             return None;
         }
-        if self.may_be_under_way(command) {
+        if self.may_be_under_way(write) {
             let text = "there is no room for this write, but the same one may be under way: repeat it";
             return Some(Reply::error(Code::UnknownResult, text));
         }
@@ -400,14 +410,14 @@ impl<C> Machine<C> {
         Some(kv::answer_too_long(remembered))
     }
 
-    /// See [`Store::refusal_to_revoke`]. A repeat has its answer already.
-    fn revokes_too_much(&self, command: &Command) -> Option<Reply> {
-        let refusal = self.store.refusal_to_revoke(command)?;
-        if self.store.is_repeat(command, self.time_ms()) {
+    /// See [`kv::Store::refusal_to_revoke`]. A repeat has its answer already.
+    fn revokes_too_much(&self, write: &Write) -> Option<Reply> {
+        let refusal = self.store.revocation_error(write)?;
+        if self.store.is_retry(write, self.time_ms()) {
             return None;
         }
         let text = "this revokes too many keys at once, but the same write may be under way: repeat it";
-        let is_known = self.may_be_under_way(command);
+        let is_known = self.may_be_under_way(write);
         Some(if is_known {
             Reply::error(Code::UnknownResult, text)
         } else {
@@ -416,8 +426,8 @@ impl<C> Machine<C> {
     }
 
     /// Whether this is a write that can be repeated, and the same one may be in the log and not applied yet.
-    fn may_be_under_way(&self, command: &Command) -> bool {
-        let repeat = Store::repeat_of(command);
+    fn may_be_under_way(&self, write: &Write) -> bool {
+        let repeat = write.retry_id();
         repeat.is_some() && !self.has_applied_in_term() || self.growing.has(repeat)
     }
 

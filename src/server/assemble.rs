@@ -334,6 +334,12 @@ fn metrics(node: &Node, service: &Arc<Service>, transport: &Arc<OnceLock<Arc<Tra
     metrics.counter("peer_corrupt_frames", help, move || {
         transport.get().map_or(0, |transport| transport.corrupt_frames())
     });
+    let handle = node.clone();
+    metrics.gauge(
+        "feature_level",
+        "The cluster feature level that this node has applied",
+        move || handle.versions().level.0.into(),
+    );
     metrics.stages(Arc::clone(node.stages()));
     metrics
 }

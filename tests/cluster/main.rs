@@ -32,6 +32,7 @@ mod hostile;
 mod lost_tail;
 mod membership;
 mod overload;
+mod ownership;
 mod partitions;
 mod reads;
 mod repeats;

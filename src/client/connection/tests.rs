@@ -638,7 +638,7 @@ async fn info_says_that_the_node_is_loading() {
     let (node, mut queue) = Node::channel(16);
     let loading = async move {
         while let Some(submission) = queue.recv().await {
-            answer_loading(submission);
+            answer_loading(submission.into());
         }
     };
     let mut fake = fake();

@@ -85,7 +85,7 @@ pub(super) const ROWS: &[Row] = &[
         arity: 2,
         flags: &[Flag::Write, Flag::Fast],
         keys: Keys::FIRST,
-        parse: |args| Ok(Action::Write(Command::Persist { key: args.word(1) })),
+        parse: |args| Ok(Action::write(Command::Persist { key: args.word(1) })),
         syntax: "key",
         summary: "takes the expiry away; 1 if there was one, else 0",
     },
@@ -118,7 +118,7 @@ fn expire(args: &Args<'_>, unit: &[u8]) -> Result<Action, Error> {
     let condition = expire_condition(args)?;
     let number = args.integer(2)?;
     let at = expiry_moment(args, expiry_unit(unit).and_then(|unit| unit(number)))?;
-    Ok(Action::Write(Command::Expire {
+    Ok(Action::write(Command::Expire {
         key: args.word(1),
         at,
         condition,
@@ -153,14 +153,14 @@ fn expire_condition(args: &Args<'_>) -> Result<ExpireCondition, Error> {
 }
 
 fn time_to_live(args: &Args<'_>, milliseconds: bool) -> Action {
-    Action::Query(Query::TimeToLive {
+    Action::query(Query::TimeToLive {
         key: args.word(1),
         milliseconds,
     })
 }
 
 fn expire_time(args: &Args<'_>, milliseconds: bool) -> Action {
-    Action::Query(Query::ExpireTime {
+    Action::query(Query::ExpireTime {
         key: args.word(1),
         milliseconds,
     })

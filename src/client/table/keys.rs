@@ -1,6 +1,6 @@
 //! Commands on keys whatever their values: other names, copies, one of them at random.
 
-use crate::kv::{Command, Error, Query};
+use crate::kv::{Command, DeletePrefix, Error, KEY_MAX_BYTES, Mutation, PREFIX_KEYS_MAX, Query};
 
 use super::{Action, Args, Flag, Keys, Row, err};
 
@@ -40,11 +40,20 @@ pub(super) const ROWS: &[Row] = &[
         summary: "copies value and expiry to a key that is absent, or is to be replaced; 1 if it did, else 0",
     },
     Row {
+        name: "DELPREFIX",
+        arity: -2,
+        flags: &[Flag::Write],
+        keys: Keys::NONE,
+        parse: delete_prefix,
+        syntax: "prefix [LIMIT n]",
+        summary: "atomically deletes the keys that start with the prefix, or the first n; returns their number",
+    },
+    Row {
         name: "TOUCH",
         arity: -2,
         flags: &[Flag::Read, Flag::Fast],
         keys: Keys::ALL,
-        parse: |args| Ok(Action::Query(Query::Exists(args.rest(1)))),
+        parse: |args| Ok(Action::query(Query::Exists(args.rest(1)))),
         syntax: "key …",
         summary: "the same as EXISTS, for nothing is evicted here",
     },
@@ -59,8 +68,29 @@ pub(super) const ROWS: &[Row] = &[
     },
 ];
 
+fn delete_prefix(args: &Args<'_>) -> Result<Action, Error> {
+    let prefix = args.word(1);
+    // An unset variable in a script must not delete everything.
+    if prefix.is_empty() {
+        return Err(err("the prefix is empty; use FLUSHALL to delete all keys"));
+    }
+    if prefix.len() > KEY_MAX_BYTES {
+        return Err(err(format!("the prefix is longer than {KEY_MAX_BYTES} bytes")));
+    }
+    let limit = match args.len() {
+        2 => None,
+        _ if !args.is(2, "LIMIT") => return Err(args.syntax(2)),
+        4 => Some(args.limit(3, PREFIX_KEYS_MAX)?),
+        _ => return Err(args.syntax(4)),
+    };
+    Ok(Action::Write(Mutation::DeletePrefix(DeletePrefix {
+        prefix,
+        limit,
+    })))
+}
+
 fn rename(args: &Args<'_>, if_absent: bool) -> Action {
-    Action::Write(Command::Rename {
+    Action::write(Command::Rename {
         from: args.word(1),
         to: args.word(2),
         if_absent,
@@ -87,5 +117,5 @@ fn copy(args: &Args<'_>) -> Result<Action, Error> {
     if from == to {
         return Err(err("source and destination objects are the same"));
     }
-    Ok(Action::Write(Command::Copy { from, to, replace }))
+    Ok(Action::write(Command::Copy { from, to, replace }))
 }

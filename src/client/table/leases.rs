@@ -1,6 +1,6 @@
 //! LEASE: keys that go together, unless somebody keeps them alive.
 
-use crate::kv::{Command, Error, LIFE_MAX_MS, Query};
+use crate::kv::{Command, Error, IdRange, LIFE_MAX_MS, LIST_MAX, Query, Read};
 
 use super::{Action, Args, Flag, Keys, Row, Under, err};
 
@@ -10,7 +10,7 @@ pub(super) const ROWS: &[Row] = &[Row {
     flags: &[Flag::Write],
     keys: Keys::NONE,
     parse: lease,
-    syntax: "GRANT|KEEPALIVE|REVOKE|INFO|HELP",
+    syntax: "GRANT|KEEPALIVE|REVOKE|INFO|LIST|HELP",
     summary: "keys set with LEASE id go all at once when nobody keeps the lease alive; HELP LEASE says more",
 }];
 
@@ -33,6 +33,11 @@ pub(super) const UNDER: &[Under] = &[
         "id",
         "its life and what remains of it in milliseconds, and its keys",
     ),
+    Under(
+        "LIST",
+        "[AFTER id] [LIMIT n]",
+        "returns up to 10000 leases that you may revoke: id, owner, TTL and remaining time in ms, number of keys",
+    ),
     Under("HELP", "", "this list"),
 ];
 
@@ -41,11 +46,12 @@ fn lease(args: &Args<'_>) -> Result<Action, Error> {
         b"GRANT" => {
             args.expect_len(3)?;
             let ttl_ms = life(args, 2)?;
-            Ok(Action::Write(Command::GrantLease { ttl_ms }))
+            Ok(Action::write(Command::GrantLease { ttl_ms }))
         }
-        b"KEEPALIVE" => Ok(Action::Write(Command::RenewLease { id: only_id(args)? })),
-        b"REVOKE" => Ok(Action::Write(Command::RevokeLease { id: only_id(args)? })),
-        b"INFO" => Ok(Action::Query(Query::Lease(only_id(args)?))),
+        b"KEEPALIVE" => Ok(Action::write(Command::RenewLease { id: only_id(args)? })),
+        b"REVOKE" => Ok(Action::write(Command::RevokeLease { id: only_id(args)? })),
+        b"INFO" => Ok(Action::query(Query::Lease(only_id(args)?))),
+        b"LIST" => Ok(Action::Read(Read::Leases(id_range(args)?))),
         _ => Err(args.unknown_under()),
     }
 }
@@ -56,6 +62,29 @@ pub(super) fn life(args: &Args<'_>, at: usize) -> Result<u64, Error> {
         Ok(ms) if (1..=LIFE_MAX_MS).contains(&ms) => Ok(ms),
         _ => Err(err(format!("a life is 1 to {LIFE_MAX_MS} milliseconds long"))),
     }
+}
+
+/// The options of `LEASE LIST` and `SESSION LIST`.
+pub(super) fn id_range(args: &Args<'_>) -> Result<IdRange, Error> {
+    let mut range = IdRange {
+        after: 0,
+        limit: LIST_MAX,
+    };
+    for at in (2..args.len()).step_by(2) {
+        let has_value = at + 1 < args.len();
+        if has_value && args.is(at, "AFTER") {
+            let after = args.integer(at + 1)?.try_into();
+            range.after = after.map_err(|_| err("AFTER must not be negative"))?;
+        } else if has_value && args.is(at, "LIMIT") {
+            range.limit = args.limit(at + 1, LIST_MAX)?;
+        } else {
+            let name = args.row.name;
+            return Err(err(format!(
+                "syntax error: usage: {name} LIST [AFTER id] [LIMIT n]"
+            )));
+        }
+    }
+    Ok(range)
 }
 
 /// The lease's number at this word.

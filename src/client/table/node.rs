@@ -5,7 +5,7 @@ use std::iter::once;
 use crate::base::address::{is_address, is_unspecified};
 use crate::client::reply::value;
 use crate::kv::{Error, Reply};
-use crate::node::{MembershipChange, Operation};
+use crate::node::{MembershipChange, Operation, Task};
 use crate::raft::{Addresses, NodeId};
 
 use super::{Action, Args, Flag, Keys, Page, Row, Under, answer, command, err, find, help_under, rows};
@@ -47,8 +47,8 @@ pub(super) const ROWS: &[Row] = &[
         flags: &[Flag::Admin],
         keys: Keys::NONE,
         parse: raft,
-        syntax: "STATUS|MEMBERS|ADD|PROMOTE|REMOVE|TRANSFER|SNAPSHOT|BACKUP|VERIFY|REBUILD|HELP",
-        summary: "the consensus underneath: its status, its members and their changes",
+        syntax: "STATUS|MEMBERS|ADD|PROMOTE|REMOVE|TRANSFER|SNAPSHOT|BACKUP|VERIFY|REBUILD|SYNCTIME|HELP",
+        summary: "inspects and administers the cluster; see RAFT HELP",
     },
 ];
 
@@ -105,6 +105,11 @@ pub(super) const RAFT_UNDER: &[Under] = &[
         "",
         "the whole state, for raftline backup: its index, how many keys it has, and the bytes in pieces",
     ),
+    Under(
+        "SYNCTIME",
+        "",
+        "sets the cluster's time to that of the voters' wall clocks and preserves remaining TTLs; +OK when committed",
+    ),
     Under("HELP", "", "this list"),
 ];
 
@@ -112,21 +117,22 @@ fn raft(args: &Args<'_>) -> Result<Action, Error> {
     match args.bytes(1).to_ascii_uppercase().as_slice() {
         b"STATUS" => args.expect_len(2).map(|()| Action::Page(Page::Json)),
         b"MEMBERS" => args.expect_len(2).map(|()| Action::Page(Page::Members)),
-        b"TRANSFER" if args.len() == 2 => Ok(Action::Operate(Operation::Transfer(None))),
-        b"TRANSFER" => Ok(Action::Operate(Operation::Transfer(Some(only_id(args)?)))),
+        b"TRANSFER" if args.len() == 2 => Ok(Action::operate(Operation::Transfer(None))),
+        b"TRANSFER" => Ok(Action::operate(Operation::Transfer(Some(only_id(args)?)))),
         b"ADD" => add(args),
         b"PROMOTE" => Ok(change(MembershipChange::Promote(only_id(args)?))),
         b"REMOVE" => Ok(change(MembershipChange::Remove(only_id(args)?))),
-        b"VERIFY" => args.expect_len(2).map(|()| Action::Operate(Operation::Verify)),
-        b"REBUILD" => args.expect_len(2).map(|()| Action::Operate(Operation::Rebuild)),
-        b"SNAPSHOT" => args.expect_len(2).map(|()| Action::Operate(Operation::Snapshot)),
+        b"VERIFY" => args.expect_len(2).map(|()| Action::operate(Operation::Verify)),
+        b"REBUILD" => args.expect_len(2).map(|()| Action::operate(Operation::Rebuild)),
+        b"SNAPSHOT" => args.expect_len(2).map(|()| Action::operate(Operation::Snapshot)),
+        b"SYNCTIME" => args.expect_len(2).map(|()| Action::Operate(Task::SyncTime)),
         b"BACKUP" => args.expect_len(2).map(|()| Action::Backup),
         _ => Err(args.unknown_under()),
     }
 }
 
 fn change(change: MembershipChange) -> Action {
-    Action::Operate(Operation::Change(change))
+    Action::operate(Operation::Change(change))
 }
 
 /// RAFT ADD id peer client [VOTER].

@@ -1,8 +1,8 @@
 //! ONCE, SESSION and SEQ: writes that may be sent again and are done once.
 
-use crate::kv::{Command, Error, TOKEN_MAX_BYTES};
+use crate::kv::{Command, Error, Read, TOKEN_MAX_BYTES};
 
-use super::leases::life;
+use super::leases::{id_range, life};
 use super::{Action, Args, Flag, Keys, Repeat, Row, TransactionAction, Under, err, parse};
 
 /// The life of a session without ms.
@@ -24,7 +24,7 @@ pub(super) const ROWS: &[Row] = &[
         flags: &[Flag::Write],
         keys: Keys::NONE,
         parse: session,
-        syntax: "OPEN|CLOSE|HELP",
+        syntax: "OPEN|CLOSE|LIST|HELP",
         summary: "a session for SEQ, which ends when it is not used; HELP SESSION says more",
     },
     Row {
@@ -47,6 +47,11 @@ pub(super) const UNDER: &[Under] = &[
          numbers may come in any order",
     ),
     Under("CLOSE", "id", "ends the session now"),
+    Under(
+        "LIST",
+        "[AFTER id] [LIMIT n]",
+        "returns your sessions, or all if you may access all keys: id, owner, TTL and remaining time in ms, highest n",
+    ),
     Under("HELP", "", "this list"),
 ];
 
@@ -71,7 +76,7 @@ fn session(args: &Args<'_>) -> Result<Action, Error> {
                 args.expect_len(3)?;
                 life(args, 2)?
             };
-            Ok(Action::Write(Command::OpenSession { life_ms }))
+            Ok(Action::write(Command::OpenSession { life_ms }))
         }
         b"CLOSE" => {
             args.expect_len(3)?;
@@ -80,8 +85,9 @@ fn session(args: &Args<'_>) -> Result<Action, Error> {
                 2,
                 "a session's id is the number that SESSION OPEN has answered",
             )?;
-            Ok(Action::Write(Command::CloseSession { id }))
+            Ok(Action::write(Command::CloseSession { id }))
         }
+        b"LIST" => Ok(Action::Read(Read::Sessions(id_range(args)?))),
         _ => Err(args.unknown_under()),
     }
 }
@@ -110,8 +116,8 @@ fn wrapped(args: &Args<'_>, at: usize, repeat: Repeat) -> Result<Action, Error> 
         return Err(refused());
     }
     match parse(&args.words.from(at))? {
-        Action::Write(command) if command.may_be_wrapped() => {
-            Ok(Action::Repeatable(repeat, Box::new(command)))
+        Action::Write(mutation) if mutation.may_be_wrapped() => {
+            Ok(Action::Repeatable(repeat, Box::new(mutation)))
         }
         Action::Transaction(TransactionAction::Exec(_)) => {
             Ok(Action::Transaction(TransactionAction::Exec(repeat)))

@@ -49,7 +49,7 @@ pub(super) const ROWS: &[Row] = &[
         arity: 1,
         flags: &[Flag::Read, Flag::Fast],
         keys: Keys::NONE,
-        parse: |_| Ok(Action::Query(Query::Size)),
+        parse: |_| Ok(Action::query(Query::Size)),
         syntax: "",
         summary: "how many keys there are",
     },
@@ -147,8 +147,8 @@ fn scan(args: &Args<'_>) -> Result<Action, Error> {
 
 fn flush(args: &Args<'_>) -> Result<Action, Error> {
     match args.len() {
-        1 => Ok(Action::Write(Command::FlushAll)),
-        2 if args.is(1, "ASYNC") || args.is(1, "SYNC") => Ok(Action::Write(Command::FlushAll)),
+        1 => Ok(Action::write(Command::FlushAll)),
+        2 if args.is(1, "ASYNC") || args.is(1, "SYNC") => Ok(Action::write(Command::FlushAll)),
         _ => Err(args.syntax(if args.len() == 2 { 1 } else { 2 })),
     }
 }

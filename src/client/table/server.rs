@@ -103,7 +103,7 @@ pub(super) const ROWS: &[Row] = &[
         arity: 1,
         flags: &[Flag::Admin],
         keys: Keys::NONE,
-        parse: |_| Ok(Action::Operate(Operation::Snapshot)),
+        parse: |_| Ok(Action::operate(Operation::Snapshot)),
         syntax: "",
         summary: "RAFT SNAPSHOT: this node writes a snapshot now; +OK when done",
     },

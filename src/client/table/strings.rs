@@ -14,7 +14,7 @@ pub(super) const ROWS: &[Row] = &[
         arity: 2,
         flags: &[Flag::Read, Flag::Fast],
         keys: Keys::FIRST,
-        parse: |args| Ok(Action::Query(Query::Get(args.word(1)))),
+        parse: |args| Ok(Action::query(Query::Get(args.word(1)))),
         syntax: "key",
         summary: "the key's value, or _ if there is none",
     },
@@ -23,7 +23,7 @@ pub(super) const ROWS: &[Row] = &[
         arity: -2,
         flags: &[Flag::Read, Flag::Fast],
         keys: Keys::ALL,
-        parse: |args| Ok(Action::Query(Query::MultiGet(args.rest(1)))),
+        parse: |args| Ok(Action::query(Query::MultiGet(args.rest(1)))),
         syntax: "key …",
         summary: "the values of several keys, all of one moment",
     },
@@ -32,7 +32,7 @@ pub(super) const ROWS: &[Row] = &[
         arity: -2,
         flags: &[Flag::Read, Flag::Fast],
         keys: Keys::ALL,
-        parse: |args| Ok(Action::Query(Query::Exists(args.rest(1)))),
+        parse: |args| Ok(Action::query(Query::Exists(args.rest(1)))),
         syntax: "key …",
         summary: "how many of the keys are there",
     },
@@ -41,7 +41,7 @@ pub(super) const ROWS: &[Row] = &[
         arity: 2,
         flags: &[Flag::Read, Flag::Fast],
         keys: Keys::FIRST,
-        parse: |args| Ok(Action::Query(Query::Length(args.word(1)))),
+        parse: |args| Ok(Action::query(Query::Length(args.word(1)))),
         syntax: "key",
         summary: "the value's length in bytes, 0 if there is none",
     },
@@ -68,7 +68,7 @@ pub(super) const ROWS: &[Row] = &[
         arity: 2,
         flags: &[Flag::Read, Flag::Fast],
         keys: Keys::FIRST,
-        parse: |args| Ok(Action::Query(Query::Type(args.word(1)))),
+        parse: |args| Ok(Action::query(Query::Type(args.word(1)))),
         syntax: "key",
         summary: "string, or none if there is no such key",
     },
@@ -77,7 +77,7 @@ pub(super) const ROWS: &[Row] = &[
         arity: 2,
         flags: &[Flag::Read, Flag::Fast],
         keys: Keys::FIRST,
-        parse: |args| Ok(Action::Query(Query::Revision(args.word(1)))),
+        parse: |args| Ok(Action::query(Query::Revision(args.word(1)))),
         syntax: "key",
         summary: "the revision of the key's last write, 0 if there is no such key",
     },
@@ -143,7 +143,7 @@ pub(super) const ROWS: &[Row] = &[
         arity: -3,
         flags: &[Flag::Write],
         keys: Keys::PAIRS,
-        parse: |args| Ok(Action::Write(Command::MultiSet { pairs: pairs(args)? })),
+        parse: |args| Ok(Action::write(Command::MultiSet { pairs: pairs(args)? })),
         syntax: "key value …",
         summary: "writes several keys at once",
     },
@@ -152,7 +152,7 @@ pub(super) const ROWS: &[Row] = &[
         arity: -3,
         flags: &[Flag::Write],
         keys: Keys::PAIRS,
-        parse: |args| Ok(Action::Write(Command::MultiSetIfAbsent { pairs: pairs(args)? })),
+        parse: |args| Ok(Action::write(Command::MultiSetIfAbsent { pairs: pairs(args)? })),
         syntax: "key value …",
         summary: "writes several keys if none of them is there; 1 if it did, else 0",
     },
@@ -162,7 +162,7 @@ pub(super) const ROWS: &[Row] = &[
         flags: &[Flag::Write, Flag::Fast],
         keys: Keys::FIRST,
         parse: |args| {
-            Ok(Action::Write(Command::Append {
+            Ok(Action::write(Command::Append {
                 key: args.word(1),
                 value: args.word(2),
             }))
@@ -230,7 +230,7 @@ pub(super) const ROWS: &[Row] = &[
             if !kv::is_float(args.bytes(2)) {
                 return Err(err("value is not a valid float"));
             }
-            Ok(Action::Write(Command::IncrementFloat {
+            Ok(Action::write(Command::IncrementFloat {
                 key: args.word(1),
                 by: args.word(2),
             }))
@@ -243,7 +243,7 @@ pub(super) const ROWS: &[Row] = &[
         arity: -2,
         flags: &[Flag::Write],
         keys: Keys::ALL,
-        parse: |args| Ok(Action::Write(Command::Delete { keys: args.rest(1) })),
+        parse: |args| Ok(Action::write(Command::Delete { keys: args.rest(1) })),
         syntax: "key …",
         summary: "deletes; how many keys there were",
     },
@@ -252,7 +252,7 @@ pub(super) const ROWS: &[Row] = &[
         arity: -2,
         flags: &[Flag::Write, Flag::Fast],
         keys: Keys::ALL,
-        parse: |args| Ok(Action::Write(Command::Delete { keys: args.rest(1) })),
+        parse: |args| Ok(Action::write(Command::Delete { keys: args.rest(1) })),
         syntax: "key …",
         summary: "the same as DEL",
     },
@@ -262,7 +262,7 @@ pub(super) const ROWS: &[Row] = &[
         flags: &[Flag::Write, Flag::Fast],
         keys: Keys::FIRST,
         parse: |args| {
-            Ok(Action::Write(Command::DeleteIfEqual {
+            Ok(Action::write(Command::DeleteIfEqual {
                 key: args.word(1),
                 old: args.word(2),
             }))
@@ -275,7 +275,7 @@ pub(super) const ROWS: &[Row] = &[
         arity: 2,
         flags: &[Flag::Write, Flag::Fast],
         keys: Keys::FIRST,
-        parse: |args| Ok(Action::Write(Command::GetDelete { key: args.word(1) })),
+        parse: |args| Ok(Action::write(Command::GetDelete { key: args.word(1) })),
         syntax: "key",
         summary: "deletes and answers the old value, or _",
     },
@@ -317,7 +317,7 @@ fn write(set: Set) -> Action {
         expiry,
         answer,
     } = set;
-    Action::Write(Command::Set {
+    Action::write(Command::Set {
         key,
         value,
         condition,
@@ -398,7 +398,7 @@ fn new_expiry(args: &Args<'_>, at: usize) -> Result<Option<Moment>, Error> {
 fn get_expire(args: &Args<'_>) -> Result<Action, Error> {
     let key = args.word(1);
     if args.len() == 2 {
-        return Ok(Action::Query(Query::Get(key)));
+        return Ok(Action::query(Query::Get(key)));
     }
     let at = new_expiry(args, 2)?;
     let used = match at {
@@ -409,7 +409,7 @@ fn get_expire(args: &Args<'_>) -> Result<Action, Error> {
     if args.len() > 2 + used {
         return Err(args.syntax(2 + used));
     }
-    Ok(Action::Write(Command::GetExpire { key, at }))
+    Ok(Action::write(Command::GetExpire { key, at }))
 }
 
 /// Refuses an expiry that is not after the epoch, or not after now, as Redis does for SET.
@@ -443,12 +443,12 @@ fn pairs(args: &Args<'_>) -> Result<Vec<(Bytes, Bytes)>, Error> {
 fn slice(args: &Args<'_>) -> Result<Action, Error> {
     let (start, end) = (args.integer(2)?, args.integer(3)?);
     let key = args.word(1);
-    Ok(Action::Query(Query::Slice { key, start, end }))
+    Ok(Action::query(Query::Slice { key, start, end }))
 }
 
 fn set_range(args: &Args<'_>) -> Result<Action, Error> {
     let offset = u64::try_from(args.integer(2)?).map_err(|_| err("offset is out of range"))?;
-    Ok(Action::Write(Command::SetRange {
+    Ok(Action::write(Command::SetRange {
         key: args.word(1),
         offset,
         value: args.word(3),
@@ -456,7 +456,7 @@ fn set_range(args: &Args<'_>) -> Result<Action, Error> {
 }
 
 fn increment(args: &Args<'_>, by: i64) -> Action {
-    Action::Write(Command::Increment {
+    Action::write(Command::Increment {
         key: args.word(1),
         by,
     })

@@ -21,7 +21,7 @@ fn error(line: &str) -> String {
 
 fn command(line: &str) -> Command {
     match request(line).unwrap() {
-        Action::Write(command) => command,
+        Action::Write(Mutation::Base(command)) => command,
         other => panic!("{other:?}"),
     }
 }
@@ -79,7 +79,7 @@ fn the_number_of_words_is_checked_as_in_redis() {
 #[test]
 fn raft_takes_changes_of_the_membership() {
     let operation = |line: &str| match request(line).unwrap() {
-        Action::Operate(operation) => operation,
+        Action::Operate(Task::Base(operation)) => operation,
         other => panic!("{other:?}"),
     };
     let add = |voter| {

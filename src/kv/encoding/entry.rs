@@ -1,15 +1,15 @@
 //! Encodes log entries of any feature level. The first byte selects the layout.
 //!
 //! ```text
-//! 1 │ time │ command         a command of the base level
+//! 1 │ time │ write           a write, see `write`
 //! 2 │ time │ tag │ fields    a control entry
 //! ```
 
 use bytes::Bytes;
 
 use super::fields::{Malformed, Reader, put_number, put_signed};
-use super::{EntryEncoder, decode_entry, encode_entry, put_tag_and_number};
-use crate::kv::{Control, FeatureLevel, LogEntry};
+use super::{ENTRY_VERSION, EntryEncoder, put_tag_and_number, write};
+use crate::kv::{Control, FeatureLevel, LogEntry, Write};
 
 const CONTROL_ENTRY: u8 = 2;
 
@@ -29,20 +29,35 @@ impl LogEntry {
             Some(&CONTROL_ENTRY) => {
                 control_entry(input).map(|(time_ms, control)| (time_ms, LogEntry::Control(control)))
             }
-            _ => decode_entry(input).map(|(time_ms, command)| (time_ms, LogEntry::Command(command))),
+            _ => {
+                let mut reader = Reader::new(input);
+                reader.version(ENTRY_VERSION)?;
+                let time_ms = reader.number()?;
+                let write = write::write(&mut reader)?;
+                reader.end()?;
+                Ok((time_ms, LogEntry::Write(write)))
+            }
         }
     }
 
     /// The inverse of [`LogEntry::decode`].
     pub fn encode(&self, time_ms: u64) -> Bytes {
         match self {
-            LogEntry::Command(command) => encode_entry(time_ms, command),
+            LogEntry::Write(write) => EntryEncoder::default().encode_write(time_ms, write),
             LogEntry::Control(control) => EntryEncoder::default().encode_control(time_ms, control),
         }
     }
 }
 
 impl EntryEncoder {
+    /// Encodes a write with the leader's time.
+    pub(crate) fn encode_write(&mut self, time_ms: u64, write: &Write) -> Bytes {
+        self.out.clear();
+        put_tag_and_number(&mut self.out, ENTRY_VERSION, time_ms);
+        write.encode(&mut self.out);
+        self.finish()
+    }
+
     /// Encodes a control entry with the leader's time.
     pub fn encode_control(&mut self, time_ms: u64, control: &Control) -> Bytes {
         let out = &mut self.out;
@@ -59,7 +74,7 @@ impl EntryEncoder {
                 put_number(out, grace_ms);
             }
         }
-        self.copies.copy(out)
+        self.finish()
     }
 }
 
@@ -109,7 +124,7 @@ pub(in crate::kv) fn level(reader: &mut Reader) -> Result<FeatureLevel, Malforme
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::{Command, decode_command};
+    use crate::kv::{Command, encode_entry};
 
     /// These bytes are stored in logs and must never change.
     #[test]
@@ -130,7 +145,7 @@ mod tests {
                 (Some(7), Some(control))
             );
             assert!((0..entry.len()).all(|length| LogEntry::decode(entry.slice(..length)).is_err()));
-            assert!(decode_command(entry.clone()).is_err());
+            assert!(Write::decode(entry.clone()).is_err());
             assert_eq!(LogEntry::decode(entry), Ok((7, LogEntry::Control(control))));
         }
         assert_eq!(decode_control(&encode_entry(7, &Command::FlushAll)), None);

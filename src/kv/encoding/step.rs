@@ -2,15 +2,16 @@
 //!
 //! ```text
 //! fields   watched: key │ revision, …   steps: step, …
-//! step     0 │ command                  a write
+//! step     0 │ mutation                 a write
 //!          tag │ fields                 a read
 //! ```
 
 use bytes::Bytes;
 
 use super::fields::{Malformed, Reader, put_bytes, put_number, put_signed};
-use super::{COMMAND_VERSION, TRANSACTION, fields_of, put_command, put_list, size_hint};
-use crate::kv::{Command, Query, Step};
+use super::write::{self, mutation, next_tag, put_mutation};
+use super::{COMMAND_VERSION, TRANSACTION, put_list, put_tag_and_number};
+use crate::kv::{IdRange, Mutation, Query, Read, Statement};
 
 const WRITE: u8 = 0;
 const GET: u8 = 1;
@@ -25,19 +26,22 @@ const SLICE: u8 = 9;
 const EXPIRE_TIME: u8 = 10;
 const LEASE: u8 = 11;
 const REVISIONS: u8 = 12;
+// Feature level 2.
+const LEASES: u8 = 13;
+const SESSIONS: u8 = 14;
 
 /// About how many bytes a transaction takes.
-pub(super) fn hint(watched: &[(Bytes, u64)], steps: &[Step]) -> usize {
-    let step = |step: &Step| match step {
-        Step::Write(command) => size_hint(command) + 24,
-        Step::Read(query) => query.keys().map(|key| key.len() + 4).sum::<usize>() + 24,
+pub(super) fn hint(watched: &[(Bytes, u64)], steps: &[Statement]) -> usize {
+    let step = |step: &Statement| match step {
+        Statement::Write(mutation) => write::hint(mutation) + 24,
+        Statement::Read(read) => read.keys().map(|key| key.len() + 4).sum::<usize>() + 24,
     };
     let watched: usize = watched.iter().map(|(key, _)| key.len() + 12).sum();
     watched + steps.iter().map(step).sum::<usize>() + 24
 }
 
-pub(super) fn put_transaction(out: &mut Vec<u8>, watched: &[(Bytes, u64)], steps: &[Step]) {
-    out.push(TRANSACTION);
+pub(super) fn put_transaction(out: &mut Vec<u8>, watched: &[(Bytes, u64)], steps: &[Statement]) {
+    out.extend([COMMAND_VERSION, TRANSACTION]);
     put_number(out, watched.len() as u64);
     for (key, revision) in watched {
         put_bytes(out, key);
@@ -46,37 +50,53 @@ pub(super) fn put_transaction(out: &mut Vec<u8>, watched: &[(Bytes, u64)], steps
     put_number(out, steps.len() as u64);
     for step in steps {
         match step {
-            Step::Write(command) => {
+            Statement::Write(mutation) => {
                 out.push(WRITE);
-                put_command(out, command);
+                put_mutation(out, mutation);
             }
-            Step::Read(query) => put_query(out, query),
+            Statement::Read(Read::Base(query)) => put_query(out, query),
+            Statement::Read(Read::Leases(range)) => put_range(out, LEASES, *range),
+            Statement::Read(Read::Sessions(range)) => put_range(out, SESSIONS, *range),
         }
     }
 }
 
-pub(super) fn transaction(reader: &mut Reader) -> Result<Command, Malformed> {
-    Ok(Command::Transaction {
+pub(super) fn transaction(reader: &mut Reader) -> Result<Mutation, Malformed> {
+    Ok(Mutation::Transaction {
         // Watched keys accumulate over many requests.
         watched: reader.list_up_to(u64::MAX, |reader| Ok((reader.bytes()?, reader.number()?)))?,
         steps: reader.list(step)?,
     })
 }
 
-fn step(reader: &mut Reader) -> Result<Step, Malformed> {
-    match reader.byte()? {
-        WRITE => {
-            reader.version(COMMAND_VERSION)?;
-            let tag = reader.byte()?;
-            // Looked at before the fields are read, so that no bytes make this go deep.
-            let is_plain = matches!(tag, 1..=10 | 20..=25 | 41..=42);
-            if !is_plain {
-                return Err(reader.malformed("a command that may not be part of a transaction"));
-            }
-            Ok(Step::Write(fields_of(reader, tag)?))
-        }
-        tag => Ok(Step::Read(query(reader, tag)?)),
-    }
+fn step(reader: &mut Reader) -> Result<Statement, Malformed> {
+    Ok(match reader.byte()? {
+        WRITE => Statement::Write(write_step(reader)?),
+        LEASES => Statement::Read(Read::Leases(range(reader)?)),
+        SESSIONS => Statement::Read(Read::Sessions(range(reader)?)),
+        tag => Statement::Read(Read::Base(query(reader, tag)?)),
+    })
+}
+
+fn write_step(reader: &mut Reader) -> Result<Mutation, Malformed> {
+    let step = match next_tag(reader)? {
+        // Rejected before its fields are read, which bounds the recursion.
+        TRANSACTION => None,
+        tag => Some(mutation(reader, tag)?).filter(Mutation::may_be_step),
+    };
+    step.ok_or_else(|| reader.malformed("a command that may not be part of a transaction"))
+}
+
+fn put_range(out: &mut Vec<u8>, tag: u8, range: IdRange) {
+    put_tag_and_number(out, tag, range.after);
+    put_number(out, range.limit);
+}
+
+fn range(reader: &mut Reader) -> Result<IdRange, Malformed> {
+    Ok(IdRange {
+        after: reader.number()?,
+        limit: reader.number()?,
+    })
 }
 
 fn put_query(out: &mut Vec<u8>, query: &Query) {
@@ -141,6 +161,7 @@ mod tests {
     use crate::base::rng::Rng;
     use crate::kv::encoding::{decode_command, encode_command};
     use crate::kv::twin::any_command;
+    use crate::kv::{Command, Step};
 
     #[test]
     fn every_command_that_may_be_a_step_can_be_read_as_one_and_no_other() {

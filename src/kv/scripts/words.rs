@@ -17,14 +17,14 @@ pub(super) fn number(text: &str) -> i64 {
 }
 
 /// `exec KEY REVISION … : STEP | STEP …`
-fn transaction(words: &[Bytes], texts: &[&str]) -> Command {
+fn transaction(words: &[Bytes], texts: &[&str]) -> Mutation {
     let colon = texts.iter().position(|text| *text == ":").expect("a colon");
     let watched = words[1..colon].chunks(2).zip(texts[1..colon].chunks(2));
     let step = |texts: &[&str]| {
         let words: Vec<Bytes> = texts.iter().map(|text| word(text)).collect();
-        query(&words, texts).map_or_else(|| Step::Write(command(&words, texts)), Step::Read)
+        read(&words, texts).map_or_else(|| Statement::Write(mutation(&words, texts)), Statement::Read)
     };
-    Command::Transaction {
+    Mutation::Transaction {
         watched: watched
             .map(|(words, texts)| (words[0].clone(), number(texts[1]) as u64))
             .collect(),
@@ -36,7 +36,46 @@ fn transaction(words: &[Bytes], texts: &[&str]) -> Command {
     }
 }
 
-pub(super) fn query(words: &[Bytes], texts: &[&str]) -> Option<Query> {
+pub(super) fn write(words: &[Bytes], texts: &[&str]) -> Write {
+    let at = |n: usize| number(texts[n]) as u64;
+    let dedup = match texts[0] {
+        "once" => Dedup::Once {
+            token: words[1].clone(),
+            window_ms: at(2),
+        },
+        "seq" => Dedup::Seq {
+            session: at(1),
+            n: at(2),
+        },
+        _ => return Write::new(mutation(words, texts), None),
+    };
+    Write::new(mutation(&words[3..], &texts[3..]), Some(dedup))
+}
+
+fn mutation(words: &[Bytes], texts: &[&str]) -> Mutation {
+    match texts[0] {
+        "exec" => transaction(words, texts),
+        "delprefix" => Mutation::DeletePrefix(DeletePrefix {
+            prefix: words[1].clone(),
+            limit: texts.get(2).map(|limit| number(limit) as u64),
+        }),
+        _ => Mutation::Base(command(words, texts)),
+    }
+}
+
+pub(super) fn read(words: &[Bytes], texts: &[&str]) -> Option<Read> {
+    let range = || IdRange {
+        after: number(texts[1]) as u64,
+        limit: number(texts[2]) as u64,
+    };
+    match texts[0] {
+        "leases" => Some(Read::Leases(range())),
+        "sessions" => Some(Read::Sessions(range())),
+        _ => query(words, texts).map(Read::Base),
+    }
+}
+
+fn query(words: &[Bytes], texts: &[&str]) -> Option<Query> {
     let (keys, key) = (words[1..].to_vec(), words.get(1).cloned().unwrap_or_default());
     Some(match texts[0] {
         "get" => Query::Get(key),
@@ -65,7 +104,7 @@ pub(super) fn query(words: &[Bytes], texts: &[&str]) -> Option<Query> {
     })
 }
 
-pub(super) fn command(words: &[Bytes], texts: &[&str]) -> Command {
+fn command(words: &[Bytes], texts: &[&str]) -> Command {
     let at = |n: usize| words.get(n).cloned().unwrap_or_default();
     let (key, value) = (at(1), at(2));
     match texts[0] {
@@ -115,7 +154,6 @@ pub(super) fn command(words: &[Bytes], texts: &[&str]) -> Command {
                 Some(other) => panic!("{other}"),
             },
         },
-        "exec" => transaction(words, texts),
         "persist" => Command::Persist { key },
         "flushall" => Command::FlushAll,
         "grant" => Command::GrantLease {

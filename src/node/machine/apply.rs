@@ -35,7 +35,7 @@ impl From<Entry> for Decoded {
 impl Decoded {
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let command = self.command.as_ref().and_then(|decoded| decoded.as_ref().ok());
-        let command = command.and_then(|(_, entry)| entry.command());
+        let command = command.and_then(|(_, entry)| entry.write()?.mutation().base());
         command.into_iter().flat_map(Command::keys)
     }
 }
@@ -137,15 +137,15 @@ impl<C> Machine<C> {
 
     /// What follows from the commands that nodes give themselves.
     fn applied_own(&mut self, entry: &LogEntry, term: Term, index: Index, host: &mut impl Host<CallId = C>) {
-        match entry {
-            LogEntry::Command(Command::Bootstrap { .. }) => {
+        match entry.write().and_then(|write| write.mutation().base()) {
+            Some(Command::Bootstrap { .. }) => {
                 if let Some(cluster_id) = self.store.cluster_id() {
                     host.adopt_cluster_id(cluster_id);
                     self.founding = Founding::Done;
                     self.retry_parked_at = self.now.ticks;
                 }
             }
-            LogEntry::Command(Command::ExpireDue { .. }) => {
+            Some(Command::ExpireDue { .. }) => {
                 self.expiry.applied(EntryId { term, index });
             }
             _ => {}

@@ -1,0 +1,132 @@
+//! Who may use a lease or a session.
+//!
+//! Its owner and users with access to all keys may do everything. What has no owner keeps the rules of 0.1.0: anyone
+//! may use it, but revoking or inspecting a lease needs access to all keys, because anyone's keys may be on it.
+//!
+//! A write is checked as a whole before any part of it runs, so a rejected transaction has no effect and a rejection
+//! is never cached for `ONCE` or `SEQ`. Tokens need no check: each user has its own, see `once`.
+
+use super::{
+    Command, Dedup, Error, FeatureLevel, Mutation, Query, Read, SetExpiry, Statement, Store, User, Write,
+    lease,
+};
+
+/// What a command does with a lease or a session.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Access {
+    Create,
+    /// Renews the lease or attaches a key to it.
+    UseLease(u64),
+    /// Deletes or lists the keys of the lease.
+    ControlLease(u64),
+    UseSession(u64),
+}
+
+impl Mutation {
+    fn access(&self) -> Option<Access> {
+        match self {
+            Mutation::Base(command) => match *command {
+                Command::GrantLease { .. } | Command::OpenSession { .. } => Some(Access::Create),
+                Command::Set {
+                    expiry: SetExpiry::Lease(id),
+                    ..
+                }
+                | Command::RenewLease { id } => Some(Access::UseLease(id)),
+                Command::RevokeLease { id } => Some(Access::ControlLease(id)),
+                Command::CloseSession { id } => Some(Access::UseSession(id)),
+                _ => None,
+            },
+            Mutation::Transaction { .. } | Mutation::DeletePrefix(_) => None,
+        }
+    }
+
+    /// The accesses of this mutation and of its steps.
+    pub(super) fn accesses(&self) -> impl Iterator<Item = Access> {
+        let of_steps = self.steps().iter().filter_map(|step| match step {
+            Statement::Write(mutation) => mutation.access(),
+            Statement::Read(read) => read.access(),
+        });
+        self.access().into_iter().chain(of_steps)
+    }
+}
+
+impl Write {
+    /// Authorizes the write by the rules of the base feature level, which need no state.
+    pub(crate) fn check_ownerless(&self) -> Result<(), Error> {
+        self.mutation
+            .accesses()
+            .try_for_each(|access| access.check_ownerless(&self.user))
+    }
+}
+
+impl Read {
+    /// Authorizes the read by the rules of the base feature level, which need no state.
+    pub(crate) fn check_ownerless(&self, user: &User) -> Result<(), Error> {
+        self.access()
+            .map_or(Ok(()), |access| access.check_ownerless(user))
+    }
+
+    /// Whether the reply depends on who reads.
+    pub(crate) fn depends_on_user(&self) -> bool {
+        self.access().is_some() || matches!(self, Read::Leases(_) | Read::Sessions(_))
+    }
+
+    pub(super) fn access(&self) -> Option<Access> {
+        match self {
+            Read::Base(Query::Lease(id)) => Some(Access::ControlLease(*id)),
+            Read::Base(_) | Read::Leases(_) | Read::Sessions(_) => None,
+        }
+    }
+}
+
+impl Access {
+    /// Applies the rules for what has no owner, which at the base feature level is everything.
+    fn check_ownerless(self, user: &User) -> Result<(), Error> {
+        match self {
+            Access::ControlLease(_) if !user.has_all_keys() => Err(user.denied_range()),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Store {
+    pub(super) fn authorize(&self, write: &Write) -> Result<(), Error> {
+        if write.user.has_all_keys() {
+            return Ok(());
+        }
+        if let Some(Dedup::Seq { session, .. }) = write.dedup() {
+            self.check_access(Access::UseSession(*session), &write.user)?;
+        }
+        write
+            .mutation
+            .accesses()
+            .try_for_each(|access| self.check_access(access, &write.user))
+    }
+
+    /// Allows access to a lease or session that does not exist: the command itself reports that.
+    pub(super) fn check_access(&self, access: Access, user: &User) -> Result<(), Error> {
+        if self.level() < FeatureLevel::V2 {
+            return access.check_ownerless(user);
+        }
+        let (kind, id, owner) = match access {
+            Access::Create => return Ok(()),
+            Access::UseLease(id) | Access::ControlLease(id) => (
+                "lease",
+                id,
+                lease::find(&self.leases, id).map(|(_, lease)| &lease.owner),
+            ),
+            Access::UseSession(id) => (
+                "session",
+                id,
+                self.sessions.get(&id).map(|session| &session.owner),
+            ),
+        };
+        match owner {
+            Some(owner) if owner.is_anonymous() => access.check_ownerless(user),
+            Some(owner) if !user.controls(owner) => {
+                Err(user.denied(&format!("use {kind} {id}: it belongs to another user")))
+            }
+            _ => Ok(()),
+        }
+    }
+}

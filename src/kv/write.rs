@@ -1,0 +1,158 @@
+//! A write as it travels from a connection to the leader and into the log.
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::control::level_too_low;
+use super::keyspace::hash_words;
+use super::mutation::{Context, Feature};
+use super::prefix::Visited;
+use super::user::NAME_MAX_BYTES;
+use super::{Code, Error, FeatureLevel, Mutation, Reply, Store, TOKEN_MAX_BYTES, User, not_wrapped};
+
+/// A write of any feature level: what to change, for which user, and how to recognize a retry.
+///
+/// Every [`Command`](super::Command) converts into a `Write` with the same encoding and effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Write {
+    pub(super) user: User,
+    /// Boxed because most writes have none.
+    pub(super) dedup: Option<Box<Dedup>>,
+    pub(super) mutation: Mutation,
+}
+
+/// Identifies a write, so that a retry gets the cached reply instead of running again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Dedup {
+    Once { token: Bytes, window_ms: u64 },
+    Seq { session: u64, n: u64 },
+}
+
+/// Why a write cannot run at a feature level.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Unsupported {
+    Needs(Feature),
+    /// Only the owner would be allowed to do this, and the level has no owners.
+    Denied(Error),
+}
+
+impl Write {
+    /// A write by the anonymous user.
+    pub(crate) fn new(mutation: Mutation, dedup: Option<Dedup>) -> Write {
+        Write {
+            user: User::ANONYMOUS,
+            dedup: dedup.map(Box::new),
+            mutation,
+        }
+    }
+
+    /// Records the user if the outcome can depend on it. Other writes stay anonymous, which keeps their entries short.
+    #[inline]
+    pub(crate) fn by(mut self, user: &User) -> Write {
+        if !user.is_anonymous() && (self.dedup.is_some() || self.mutation.accesses().next().is_some()) {
+            self.user = user.clone();
+        }
+        self
+    }
+
+    pub(crate) fn mutation(&self) -> &Mutation {
+        &self.mutation
+    }
+
+    pub(super) fn dedup(&self) -> Option<&Dedup> {
+        self.dedup.as_deref()
+    }
+
+    /// A hash that a write under `ONCE` or `SEQ` shares with its retries.
+    pub(crate) fn retry_id(&self) -> Option<u64> {
+        self.dedup().map(|dedup| match dedup {
+            Dedup::Once { token, .. } => xxh3_64(token),
+            Dedup::Seq { session, n } => hash_words([*session, *n]),
+        })
+    }
+
+    /// The lowest feature level at which members can read and apply it.
+    pub(super) fn level(&self) -> FeatureLevel {
+        let of_user = if self.user.is_anonymous() {
+            FeatureLevel::BASE
+        } else {
+            FeatureLevel::V2
+        };
+        self.mutation
+            .feature()
+            .map_or(of_user, |feature| feature.level.max(of_user))
+    }
+
+    /// Returns the equivalent for a cluster at `level`, or `None` if the write needs no change.
+    ///
+    /// The base level has no owners, so the user is checked here and then omitted.
+    pub(crate) fn lowered_to(&self, level: FeatureLevel) -> Result<Option<Write>, Unsupported> {
+        if level >= FeatureLevel::LATEST || level >= self.level() {
+            return Ok(None);
+        }
+        if let Some(feature) = self.mutation.feature().filter(|feature| feature.level > level) {
+            return Err(Unsupported::Needs(feature));
+        }
+        self.check_ownerless().map_err(Unsupported::Denied)?;
+        Ok(Some(Write {
+            user: User::ANONYMOUS,
+            ..self.clone()
+        }))
+    }
+
+    /// The error for a write that is invalid in any state.
+    fn validation_error(&self) -> Option<Reply> {
+        let text = match self.dedup() {
+            _ if self.user.name().is_some_and(|name| name.len() > NAME_MAX_BYTES) => {
+                format!("a user name is at most {NAME_MAX_BYTES} bytes long; nothing was done")
+            }
+            Some(Dedup::Once { token, .. }) if !(1..=TOKEN_MAX_BYTES).contains(&token.len()) => {
+                format!("a token is 1 to {TOKEN_MAX_BYTES} bytes long; nothing was done")
+            }
+            Some(Dedup::Seq { n: 0, .. }) => "the numbers of a session count from 1; nothing was done".into(),
+            Some(_) if !self.mutation.may_be_wrapped() => return Some(not_wrapped()),
+            _ => return self.mutation.validation_error(),
+        };
+        Some(Reply::error(Code::Err, text))
+    }
+}
+
+impl Store {
+    /// Applies a write. `index` and `time_ms` are as for [`Store::apply`].
+    pub(crate) fn apply_write(&mut self, index: u64, time_ms: u64, write: &Write) -> Reply {
+        self.begin_entry(index, time_ms);
+        if self.level() < FeatureLevel::LATEST && self.level() < write.level() {
+            return level_too_low(write.level());
+        }
+        if let Some(error) = write.validation_error() {
+            return error;
+        }
+        if let Err(error) = self.authorize(write) {
+            return Reply::Error(error);
+        }
+        let context = &mut Context {
+            user: &write.user,
+            is_cached: write.dedup.is_some(),
+            visited: Visited::default(),
+        };
+        match write.dedup() {
+            None => write.mutation.execute(self, context),
+            Some(Dedup::Once { token, window_ms }) => self.once(token, *window_ms, &write.mutation, context),
+            Some(Dedup::Seq { session, n }) => self.seq(*session, *n, &write.mutation, context),
+        }
+    }
+
+    /// Whether a reply to this write is cached at `time_ms`, so that it would change nothing.
+    pub(crate) fn is_retry(&self, write: &Write, time_ms: u64) -> bool {
+        match write.dedup() {
+            None => false,
+            Some(Dedup::Once { token, .. }) => self
+                .cached_reply(token, &write.user, &write.mutation, time_ms)
+                .is_some(),
+            Some(Dedup::Seq { session, n }) => {
+                let session = self.sessions.get(session);
+                session.is_some_and(|session| session.answers().get(n).is_some())
+            }
+        }
+    }
+}

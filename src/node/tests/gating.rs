@@ -1,0 +1,90 @@
+//! What is forwarded and logged while members differ in release or applied level.
+
+use super::*;
+use crate::kv::{DeletePrefix, FeatureLevel, Mutation, User, Write};
+use crate::node::{Task, Tasks};
+
+fn submit(world: &mut World, id: u64, task: Task) -> mpsc::UnboundedReceiver<Answer> {
+    let (answers, inbox) = mpsc::unbounded_channel();
+    let (machine, effects) = world.nodes.get_mut(&id).unwrap();
+    machine.submit_tasks(
+        Tasks {
+            requests: vec![(7, task)],
+            answers,
+            at: Stamp::default(),
+        },
+        effects,
+    );
+    inbox
+}
+
+fn reply(world: &mut World, id: u64, task: Task) -> Reply {
+    let mut inbox = submit(world, id, task);
+    world.pass(50);
+    match inbox.try_recv().unwrap().outcome {
+        Outcome::Reply(reply) => reply,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn by(user: &str, command: Command) -> Task {
+    Task::Write(Write::from(command).by(&User::new(user, false)))
+}
+
+const GRANT: Command = Command::GrantLease { ttl_ms: 60_000 };
+
+#[test]
+fn an_old_member_receives_only_what_it_can_read_whoever_leads() {
+    let mut world = World::new(3, |_| {});
+    world.legacy = vec![3];
+    world.wait_for_leader();
+    for leader in [1, 3] {
+        world.pass(1100);
+        world.transfer_to(leader);
+        let delete = Mutation::DeletePrefix(DeletePrefix {
+            prefix: "p".into(),
+            limit: None,
+        });
+        for task in [Task::Write(Write::new(delete, None)), Task::SyncTime] {
+            assert_refused(&reply(&mut world, 2, task), "upgrade node 3");
+        }
+        let revoked = reply(&mut world, 2, by("app", Command::RevokeLease { id: 1 }));
+        assert_eq!(code(Some(revoked)), Some(Code::NoPerm));
+
+        submit(&mut world, 2, by("app", GRANT));
+        let (.., order) = &world.nodes[&2].1.calls[0];
+        assert_eq!(kv::decode_command(order.slice(1..)).is_ok(), leader == 3);
+        world.pass(50);
+        let log = world.machine(3).raft.log();
+        let Payload::Command(entry) = &log.entry(log.last().index).unwrap().payload else {
+            panic!("not a command")
+        };
+        assert_eq!(kv::decode_entry(entry.clone()).unwrap().1, GRANT);
+    }
+}
+
+#[test]
+fn a_follower_that_lags_behind_the_raise_does_not_bypass_ownership() {
+    let mut world = World::new(3, |_| {});
+    world.pinned = vec![1];
+    world.restart(1);
+    world.wait_for_leader();
+    world.pass(1100);
+    world.transfer_to(1);
+    world.cut = vec![3];
+    world.machine(1).settings.max_feature_level = None;
+    world.machine(1).raise_level();
+    // Proposed before the leader has applied the raise.
+    let Reply::Integer(id) = reply(&mut world, 1, by("pay", GRANT)) else {
+        panic!("no lease")
+    };
+
+    assert_eq!(world.machine(3).store.level(), FeatureLevel::BASE);
+    world.cut.clear();
+    let renew = Command::RenewLease { id: id as u64 };
+    assert_refused(
+        &reply(&mut world, 3, by("app", renew.clone())),
+        "belongs to another user",
+    );
+    assert_eq!(reply(&mut world, 3, by("pay", renew)), Reply::Integer(60_000));
+}
