@@ -135,11 +135,14 @@ impl Admin {
     async fn answer(&self, request: &Request<Incoming>) -> Reply {
         let path = request.uri().path();
         if !["/", "/healthz", "/readyz", "/status", "/metrics"].contains(&path) {
-            let text = "no such page; there are /, /healthz, /readyz, /status and /metrics\n";
+            let text = "no such page; available pages: /, /healthz, /readyz, /status and /metrics\n";
             return plain(StatusCode::NOT_FOUND, text.into());
         }
         if ![Method::GET, Method::HEAD].contains(request.method()) {
-            let mut reply = plain(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD\n".into());
+            let mut reply = plain(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "only GET and HEAD are allowed\n".into(),
+            );
             reply
                 .headers_mut()
                 .insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
@@ -215,7 +218,7 @@ impl Admin {
             Ok(Some(Outcome::Status(status))) => Ok(status),
             // While it reads its data folder.
             Ok(Some(Outcome::Reply(KvReply::Error(error)))) => Err(format!("{error}\n")),
-            _ => Err("the node does not answer: it is overloaded or has stopped\n".into()),
+            _ => Err("the node is not responding: it is overloaded or has stopped\n".into()),
         }
     }
 }
@@ -313,7 +316,7 @@ mod tests {
             ("/status?x=1", "200 OK", "content-type: application/json"),
             ("/metrics", "200 OK", "raftline_term 0\n"),
             ("/", "200 OK", "<!doctype html>"),
-            ("/nothing", "404 Not Found", "there are /"),
+            ("/nothing", "404 Not Found", "available pages: /"),
         ] {
             let answer = get(address, path).await;
             assert!(
@@ -338,7 +341,7 @@ mod tests {
         let answer = get(address, "/readyz").await;
         assert!(answer.starts_with("HTTP/1.1 503 "), "{answer}");
         assert!(
-            answer.contains("refused: CLUSTERDOWN no leader is known\n"),
+            answer.contains("rejected: CLUSTERDOWN no leader is known\n"),
             "{answer}"
         );
 
@@ -357,13 +360,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_is_loading_says_so() {
-        let loading = KvReply::error(Code::Loading, "the node is reading its data folder");
+        let loading = KvReply::error(Code::Loading, "the node is loading its data directory");
         let (address, _stop) = start(Some(loading), Options::default()).await;
         for path in ["/readyz", "/status", "/metrics"] {
             let answer = get(address, path).await;
             assert!(answer.starts_with("HTTP/1.1 503 "), "{path}: {answer}");
             assert!(
-                answer.contains("LOADING the node is reading its data folder\n"),
+                answer.contains("LOADING the node is loading its data directory\n"),
                 "{path}: {answer}"
             );
         }

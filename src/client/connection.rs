@@ -307,7 +307,7 @@ fn limits(options: &Options, access: &Access) -> Limits {
     }
     Limits {
         request_max_bytes: all.request_max_bytes.min(LOGIN_MAX_BYTES),
-        set_by: "the most before AUTH",
+        set_by: "the limit before AUTH",
         ..all
     }
 }
@@ -457,10 +457,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             }
             () = pass(None, SHRINK_AFTER), if may_shrink => self.shrink(),
             () = pass(None, DRAIN_MAX), if self.phase == Phase::Draining => {
-                return Err(timed_out("no answer before the end"));
+                return Err(timed_out("the connection ended before the reply arrived"));
             }
             // Requests that are neither answered nor under way do not exist.
-            else => return Err(io::Error::other("internal: a connection with nothing to wait for")),
+            else => return Err(io::Error::other("internal error: the connection has nothing to wait for")),
         }
         Ok(())
     }
@@ -985,7 +985,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 State::Ready(reply.into())
             }
             (_, Outcome::Reply(reply)) => State::Ready(reply.into()),
-            _ => State::Ready(err("internal: the node gave an answer of the wrong kind").into()),
+            _ => State::Ready(err("internal error: the node returned the wrong kind of reply").into()),
         };
         let response = if let State::Ready(response) = &slot.state {
             Some(response)
@@ -1109,8 +1109,8 @@ fn stays_in_resp2(action: &Action) -> bool {
 
 fn feed_is_on() -> Error {
     err(
-        "a change feed is on, and in RESP2 its events could not be told from the reply; nothing was done: UNFEED \
-         first, say HELLO 3, or use another connection",
+        "a change feed is active, and RESP2 cannot distinguish its events from replies; nothing was done: send \
+         UNFEED first, switch to HELLO 3, or use another connection",
     )
 }
 

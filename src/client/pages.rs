@@ -163,7 +163,7 @@ fn overview(status: &Status, service: &Service) -> Vec<String> {
             status.leases, status.sessions, status.tokens
         ),
         format!(
-            "clients: {} connected, {} commands, {} waiting for an answer",
+            "clients: {} connected, {} commands, {} waiting for a reply",
             counters.connections(),
             counters.commands(),
             status.pending
@@ -184,7 +184,7 @@ fn overview(status: &Status, service: &Service) -> Vec<String> {
 
 fn state_line(status: &Status) -> String {
     if status.applied == Index(0) && status.last_index > Index(0) {
-        return "state: in the log; it is read when a majority runs, which knows what is committed".into();
+        return "state: not loaded yet; the log is applied once a majority is running and confirms what is committed".into();
     }
     format!(
         "state: {} keys ({} with expiry), {} bytes, hash {:016x}",

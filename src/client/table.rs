@@ -574,8 +574,8 @@ impl Args<'_> {
     /// A syntax error at this word, or at the end where one is missing.
     fn syntax(&self, at: usize) -> Error {
         let what = match self.words.get(at) {
-            Some(_) => format!("'{}' (word {}) is not expected there", self.shown(at), at + 1),
-            None => "a word is missing at the end".into(),
+            Some(_) => format!("unexpected '{}' (word {})", self.shown(at), at + 1),
+            None => "an argument is missing at the end".into(),
         };
         err(format!(
             "syntax error: {what}; usage: {} {}",
@@ -592,7 +592,7 @@ impl Args<'_> {
         match self.bytes(at).len() {
             1..=KEY_MAX_BYTES => Ok(()),
             len => Err(err(format!(
-                "a key has 1 to {KEY_MAX_BYTES} bytes; word {} has {len}",
+                "a key must be 1 to {KEY_MAX_BYTES} bytes long; word {} has {len}",
                 at + 1
             ))),
         }

@@ -118,11 +118,11 @@ impl Transaction {
         let memory_bytes = bytes + words * size_of::<Bytes>() + size_of::<Statement>();
         let bytes = self.bytes.saturating_add(bytes + words * STEP_BYTES);
         let Some(queue) = &mut self.queue else {
-            return err("internal: nothing is queued without MULTI").into();
+            return err("internal error: cannot queue a command without MULTI").into();
         };
         if queue.len >= STEPS_MAX {
             queue.is_spoiled = true;
-            return err(format!("a transaction has at most {STEPS_MAX} commands")).into();
+            return err(format!("a transaction can have at most {STEPS_MAX} commands")).into();
         }
         if bytes > self.max_bytes {
             queue.is_spoiled = true;
@@ -153,8 +153,8 @@ impl Transaction {
             _ => {
                 queue.is_spoiled = true;
                 return err(
-                    "this command cannot be part of a transaction: only those can that read or write some keys \
-                     and answer at once",
+                    "this command cannot be part of a transaction: only commands that read or write specific \
+                     keys and reply immediately are allowed",
                 )
                 .into();
             }
@@ -265,7 +265,7 @@ impl Transaction {
             return Err(abort("Transaction discarded because of previous errors.").into());
         }
         if is_unwatched {
-            return Err(abort("Transaction discarded because a WATCH before it has failed.").into());
+            return Err(abort("Transaction discarded because an earlier WATCH failed.").into());
         }
         if queue.steps.is_empty() && watched.is_empty() {
             return Ok(Begun::Local(queue.locals));
@@ -304,8 +304,8 @@ pub(crate) fn with_locals(reply: Reply, locals: Vec<(usize, Local)>, now: Durati
 
 fn too_large(max_bytes: usize) -> Error {
     err(format!(
-        "a transaction and what it watches have at most {max_bytes} bytes, {STEP_BYTES} for each \
-         word and key beside its own"
+        "a transaction and its watched keys can have at most {max_bytes} bytes, including {STEP_BYTES} bytes of \
+         overhead per argument and key"
     ))
 }
 
@@ -384,7 +384,7 @@ mod tests {
         let _ = request(&mut transaction, "SET a 1");
         assert_eq!(
             text(request(&mut transaction, "EXEC")),
-            "EXECABORT Transaction discarded because a WATCH before it has failed."
+            "EXECABORT Transaction discarded because an earlier WATCH failed."
         );
         let _ = request(&mut transaction, "MULTI");
         let _ = request(&mut transaction, "SET a 1");

@@ -27,7 +27,8 @@ const ANSWER_BYTES: u64 = 200;
 pub(super) struct Answer {
     /// A hash of the command.
     pub(super) fingerprint: u64,
-    /// The reply, encoded.
+    /// The encoded reply. Error texts are excluded from the hash and the byte count, but snapshots store them and
+    /// retries return them, so errors raised while executing a command keep their wording across releases.
     pub(super) reply: Bytes,
 }
 
@@ -46,14 +47,14 @@ impl Answer {
     /// The same reply for the same command. Another one is refused: its sender has mixed something up.
     pub(super) fn repeat(&self, mutation: &Mutation) -> Reply {
         if !self.is_for(mutation) {
-            let text = "this token or number has been used for another command; nothing was done";
+            let text = "this token or sequence number was already used for another command; nothing was done";
             return Reply::error(Code::Err, text);
         }
         decode_reply(self.reply.clone()).unwrap_or_else(|_| {
             // It was encoded here, or read back when a snapshot was restored.
             Reply::error(
                 Code::UnknownResult,
-                "the command was done before, and its reply can't be read",
+                "the command was already executed, but its cached reply cannot be decoded",
             )
         })
     }
@@ -126,7 +127,7 @@ fn fingerprint(mutation: &Mutation) -> u64 {
     xxh3_64(&out)
 }
 
-/// The refusal of an answer with so many bytes of values.
+/// The error for a reply that is too large to cache. Installed CLIs match on "too long to be remembered".
 pub fn answer_too_long(bytes: usize) -> Reply {
     let text = format!(
         "an answer of {bytes} bytes is too long to be remembered, {REMEMBERED_MAX_BYTES} are the most; nothing was done"
@@ -134,10 +135,10 @@ pub fn answer_too_long(bytes: usize) -> Reply {
     Reply::error(Code::Err, text)
 }
 
-/// The refusal when too much is remembered.
+/// The error for a full reply cache. Installed CLIs match on "the answers remembered for ONCE".
 pub(super) fn no_room(what: &str) -> Reply {
     let text = format!(
-        "the answers remembered for {what} fill {} MiB, the most there may be; nothing was done, try again later",
+        "the answers remembered for {what} have reached the limit of {} MiB; nothing was done, try again later",
         ANSWERS_MAX_BYTES >> 20
     );
     Reply::error(Code::Busy, text)
@@ -147,6 +148,40 @@ pub(super) fn no_room(what: &str) -> Reply {
 mod tests {
     use super::*;
     use crate::kv::{Command, Query, Read, Statement, Step};
+
+    #[test]
+    fn errors_keep_the_phrases_that_installed_clients_match() {
+        let has = |reply, phrase| matches!(reply, Reply::Error(error) if error.text.contains(phrase));
+        assert!(has(answer_too_long(1), "too long to be remembered"));
+        assert!(has(no_room(ONCE), "the answers remembered for ONCE"));
+    }
+
+    #[test]
+    fn the_byte_count_ignores_the_wording_of_errors() {
+        let error = |text| Reply::error(Code::Err, text);
+        let bytes = |reply| Answer::new(&Command::FlushAll, &reply).bytes();
+        assert_eq!(bytes(error("no")), bytes(error("not that")));
+        let nested = |text| bytes(Reply::List(vec![error(text)]));
+        assert_eq!(nested("no"), nested("not that"));
+    }
+
+    #[test]
+    fn cached_errors_keep_their_released_wording() {
+        let check = |command, text: &str| {
+            let (watched, steps) = (Vec::new(), vec![Step::Write(command)]);
+            let command = Command::Transaction { watched, steps };
+            let (_, cached) = Store::new().carry_out_once(&command).unwrap();
+            let expected = Reply::List(vec![Reply::error(Code::Err, text.to_owned())]);
+            assert_eq!(cached.repeat(&command), expected);
+        };
+        let key = Bytes::new();
+        check(Command::GetDelete { key }, "a key is 1 to 4096 bytes long");
+        let text = "there is no lease 7: it has ended or was never granted; nothing was done";
+        check(Command::RevokeLease { id: 7 }, text);
+        let max = crate::kv::LIFE_MAX_MS;
+        let text = format!("leases and sessions live for 1 to {max} ms; nothing was done");
+        check(Command::GrantLease { ttl_ms: 0 }, &text);
+    }
 
     #[test]
     fn the_wording_of_errors_is_no_part_of_the_state() {

@@ -263,7 +263,7 @@ fn fields_of(reader: &mut Reader, tag: u8) -> Result<Command, Malformed> {
         EXPIRE_DUE => {
             let limit = reader.number()?.try_into();
             Command::ExpireDue {
-                limit: limit.map_err(|_| reader.malformed("a limit of more than 32 bits"))?,
+                limit: limit.map_err(|_| reader.malformed("limit exceeds 32 bits"))?,
             }
         }
         BOOTSTRAP => Command::Bootstrap {
@@ -397,7 +397,7 @@ fn moment(reader: &mut Reader) -> Result<Moment, Malformed> {
     Ok(match reader.byte()? {
         0 => Moment::In(reader.signed()?),
         1 => Moment::At(reader.signed()?),
-        _ => return Err(reader.malformed("unknown kind of moment")),
+        _ => return Err(reader.malformed("unknown kind of timestamp")),
     })
 }
 
@@ -436,7 +436,7 @@ fn set_answer(reader: &mut Reader) -> Result<SetAnswer, Malformed> {
         0 => SetAnswer::Status,
         1 => SetAnswer::OldValue,
         2 => SetAnswer::Count,
-        _ => return Err(reader.malformed("unknown kind of answer")),
+        _ => return Err(reader.malformed("unknown kind of reply")),
     })
 }
 

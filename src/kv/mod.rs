@@ -559,7 +559,7 @@ fn invalid_key(key: &Bytes) -> Option<Reply> {
 fn not_wrapped() -> Reply {
     Reply::error(
         Code::Err,
-        "this command may not be within ONCE or SEQ; nothing was done",
+        "this command is not allowed inside ONCE or SEQ; nothing was done",
     )
 }
 

@@ -160,8 +160,8 @@ impl Store {
         }
         if session.is_too_old(n) {
             let text = format!(
-                "number {n} of session {id} is {SEQ_WINDOW} or more behind {}, the newest: whether it was done before \
-                 is not remembered; now nothing was done",
+                "sequence number {n} of session {id} is {SEQ_WINDOW} or more behind the latest ({}): the \
+                 outcome of any earlier attempt is unknown; this time nothing was done",
                 session.newest
             );
             return Reply::error(Code::Err, text);

@@ -94,7 +94,7 @@ pub enum RestoreError {
     },
 
     /// All keys came, and together they are not what was written.
-    #[error("the snapshot's keys have the hash {found:016x}, and its head says {expected:016x}")]
+    #[error("snapshot hash mismatch: the keys hash to {found:016x}, but the header records {expected:016x}")]
     Hash {
         /// The hash of what came.
         found: u64,
@@ -410,27 +410,27 @@ impl Restore {
         reader.version(if has_level { VERSION_WITH_LEVEL } else { VERSION })?;
         match (reader.byte()?, &self.head) {
             (HEAD, None) => self.read_head(&chunk, has_level, &mut reader),
-            (HEAD, Some(_)) => Err(reader.malformed("a second head")),
-            (_, None) => Err(reader.malformed("a chunk before the head")),
+            (HEAD, Some(_)) => Err(reader.malformed("duplicate header")),
+            (_, None) => Err(reader.malformed("chunk before the header")),
             (kind @ RECORDS..=TOKENS, Some(head)) => {
                 let keys_max = head.count;
                 self.read_items(&mut reader, kind, keys_max)
             }
-            _ => Err(reader.malformed("an unknown kind of chunk")),
+            _ => Err(reader.malformed("unknown chunk kind")),
         }
     }
 
     fn read_head(&mut self, chunk: &[u8], has_level: bool, reader: &mut Reader) -> Result<(), Malformed> {
         let (bytes, check) = chunk
             .split_last_chunk::<8>()
-            .ok_or_else(|| reader.malformed("cut short"))?;
+            .ok_or_else(|| reader.malformed("truncated"))?;
         if *check != xxh3_64(bytes).to_le_bytes() {
-            return Err(reader.malformed("a head with a wrong checksum"));
+            return Err(reader.malformed("header checksum mismatch"));
         }
         if has_level {
             self.store.settings.level = level(reader)?;
             if self.store.level() == FeatureLevel::BASE {
-                return Err(reader.malformed("a version 2 head at the base feature level"));
+                return Err(reader.malformed("version 2 header at the base feature level"));
             }
             self.store.settings.clock_offset_ms = reader.signed()?;
         }
@@ -439,7 +439,7 @@ impl Restore {
         self.store.cluster_id = match reader.byte()? {
             0 => None,
             1 => Some(reader.array()?),
-            _ => return Err(reader.malformed("neither a cluster id nor none")),
+            _ => return Err(reader.malformed("invalid cluster id field")),
         };
         let head = Head {
             count: reader.number()?,
@@ -454,13 +454,11 @@ impl Restore {
 
     fn read_items(&mut self, reader: &mut Reader, kind: u8, keys_max: u64) -> Result<(), Malformed> {
         if reader.is_empty() {
-            return Err(reader.malformed("a chunk of nothing"));
+            return Err(reader.malformed("empty chunk"));
         }
         if let Some(partial) = self.partial.take() {
             if partial.start.kind() != kind {
-                return Err(
-                    reader.malformed("a chunk of another kind than the value that it should go on with")
-                );
+                return Err(reader.malformed("wrong chunk kind for the continuation of a value"));
             }
             self.take_value(partial, reader)?;
         }
@@ -476,12 +474,14 @@ impl Restore {
                 }
                 ANSWERS => self.start_of_answer(reader)?,
                 TOKENS => self.start_of_token(reader)?,
-                _ if self.len() >= keys_max => return Err(reader.malformed("more keys than the head says")),
+                _ if self.len() >= keys_max => {
+                    return Err(reader.malformed("more keys than the header declares"));
+                }
                 _ => self.start_of_record(reader, kind)?,
             };
             let rest = usize::try_from(reader.number()?).unwrap_or(usize::MAX);
             if rest > VALUE_MAX_BYTES && matches!(start, Start::Record { .. }) {
-                return Err(reader.malformed("a value longer than a value may be"));
+                return Err(reader.malformed("value too long"));
             }
             let value = Vec::new();
             self.take_value(Partial { start, value, rest }, reader)?;
@@ -522,7 +522,7 @@ impl Restore {
         let last = self.store.leases.last().map_or(0, |id| id.get());
         let id = self.next_number(reader, last)?;
         if self.store.leases.len() >= LEASES_MAX {
-            return Err(reader.malformed("more leases than there may be"));
+            return Err(reader.malformed("too many leases"));
         }
         let lease = Lease {
             ttl_ms: reader.number()?,
@@ -539,7 +539,7 @@ impl Restore {
         let last = self.store.sessions.last().copied().unwrap_or(0);
         let id = self.next_number(reader, last)?;
         if self.store.sessions.len() >= SESSIONS_MAX {
-            return Err(reader.malformed("more sessions than there may be"));
+            return Err(reader.malformed("too many sessions"));
         }
         let session = Session::new(reader.number()?, reader.number()?, owner);
         self.store.sessions.put(id.get(), session);
@@ -552,7 +552,7 @@ impl Restore {
         let is_next = last < number && number <= self.store.applied;
         NonZeroU64::new(number)
             .filter(|_| is_next)
-            .ok_or_else(|| reader.malformed("a number outside the log, or not behind the one before it"))
+            .ok_or_else(|| reader.malformed("id outside the log or out of order"))
     }
 
     fn start_of_answer(&self, reader: &mut Reader) -> Result<Start, Malformed> {
@@ -560,7 +560,7 @@ impl Restore {
         let known = self.store.sessions.get(&session);
         let newest = known.map(|known| known.answers().last().map_or(0, |(n, _)| *n));
         if newest.is_none_or(|newest| n <= newest) {
-            return Err(reader.malformed("an answer of no session, or not behind the one before it"));
+            return Err(reader.malformed("cached reply without a session or out of order"));
         }
         let fingerprint = u64::from_le_bytes(reader.array()?);
         Ok(Start::Answer {
@@ -574,14 +574,14 @@ impl Restore {
         let owner = self.read_owner(reader, self.store.tokens.ledger())?;
         let token = reader.bytes()?;
         if !(1..=TOKEN_MAX_BYTES).contains(&token.len()) {
-            return Err(reader.malformed("a token longer than a token may be, or of no bytes"));
+            return Err(reader.malformed("token empty or too long"));
         }
         let token = TokenId {
             token: Key::new(&token),
             owner,
         };
         if self.store.tokens.last().is_some_and(|last| token <= *last) {
-            return Err(reader.malformed("a token that is not behind the one before it"));
+            return Err(reader.malformed("token out of order"));
         }
         Ok(Start::Token {
             token,
@@ -593,10 +593,10 @@ impl Restore {
     fn start_of_record(&self, reader: &mut Reader, kind: u8) -> Result<Start, Malformed> {
         let key = reader.bytes()?;
         if key.len() > KEY_MAX_BYTES {
-            return Err(reader.malformed("a key longer than a key may be"));
+            return Err(reader.malformed("key too long"));
         }
         if key <= self.last_key && !mutant::is(Mutant::ChunkOutOfOrder) {
-            return Err(reader.malformed("a key that is not behind the one before it"));
+            return Err(reader.malformed("key out of order"));
         }
         let revision = reader.number()?;
         if revision == 0 || revision > self.store.applied {
@@ -608,7 +608,7 @@ impl Restore {
             _ => NonZeroU64::new(reader.number()?),
         };
         if lease.is_some_and(|id| self.store.leases.get(&id).is_none()) {
-            return Err(reader.malformed("a key on a lease that did not come"));
+            return Err(reader.malformed("key attached to an unknown lease"));
         }
         let life = Life { expiry, lease };
         Ok(Start::Record {
@@ -643,7 +643,7 @@ impl Restore {
 
     fn take_item(&mut self, start: Start, value: Bytes, reader: &Reader) -> Result<(), Malformed> {
         let answer = |fingerprint| {
-            decode_reply(value.clone()).map_err(|_| reader.malformed("a reply that can't be read"))?;
+            decode_reply(value.clone()).map_err(|_| reader.malformed("invalid cached reply"))?;
             // A slice would keep the chunk alive.
             let reply = Bytes::copy_from_slice(&value);
             Ok(Answer { fingerprint, reply })

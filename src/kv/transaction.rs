@@ -226,11 +226,11 @@ fn length(reply: &Reply) -> usize {
 /// Why a transaction is refused as a whole.
 pub(super) fn refusal_of_steps(steps: &[Statement]) -> Option<Reply> {
     if steps.len() > STEPS_MAX {
-        let text = format!("a transaction has at most {STEPS_MAX} steps; nothing was done");
+        let text = format!("a transaction can have at most {STEPS_MAX} steps; nothing was done");
         return Some(Reply::error(Code::Err, text));
     }
     let is_step = |step: &Statement| step.mutation().is_none_or(Mutation::may_be_step);
-    let text = "this command may not be part of a transaction; nothing was done";
+    let text = "this command cannot be part of a transaction; nothing was done";
     (!steps.iter().all(is_step)).then(|| Reply::error(Code::Err, text))
 }
 

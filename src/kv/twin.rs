@@ -67,7 +67,8 @@ impl Twin {
                 if then == command {
                     return reply.clone();
                 }
-                let text = "this token or number has been used for another command; nothing was done";
+                let text =
+                    "this token or sequence number was already used for another command; nothing was done";
                 return Reply::error(Code::Err, text);
             }
             _ => {}
@@ -91,8 +92,8 @@ impl Twin {
         let known = session.answers.get(&n).cloned();
         if known.is_none() && n + 128 <= newest {
             let text = format!(
-                "number {n} of session {id} is 128 or more behind {newest}, the newest: whether it was done before is \
-                 not remembered; now nothing was done"
+                "sequence number {n} of session {id} is 128 or more behind the latest ({newest}): the outcome \
+                 of any earlier attempt is unknown; this time nothing was done"
             );
             return Reply::error(Code::Err, text);
         }
@@ -100,7 +101,8 @@ impl Twin {
         match known {
             Some((then, reply)) if then == *command => return reply,
             Some(_) => {
-                let text = "this token or number has been used for another command; nothing was done";
+                let text =
+                    "this token or sequence number was already used for another command; nothing was done";
                 return Reply::error(Code::Err, text);
             }
             None => {}

@@ -107,9 +107,9 @@ impl Write {
                 format!("a user name is at most {NAME_MAX_BYTES} bytes long; nothing was done")
             }
             Some(Dedup::Once { token, .. }) if !(1..=TOKEN_MAX_BYTES).contains(&token.len()) => {
-                format!("a token is 1 to {TOKEN_MAX_BYTES} bytes long; nothing was done")
+                format!("a token must be 1 to {TOKEN_MAX_BYTES} bytes long; nothing was done")
             }
-            Some(Dedup::Seq { n: 0, .. }) => "the numbers of a session count from 1; nothing was done".into(),
+            Some(Dedup::Seq { n: 0, .. }) => "sequence numbers start at 1; nothing was done".into(),
             Some(_) if !self.mutation.may_be_wrapped() => return Some(not_wrapped()),
             _ => return self.mutation.validation_error(),
         };

@@ -98,7 +98,8 @@ impl Tls {
     /// As of [`Tls::accept`].
     pub async fn connect(&self, stream: TcpStream, address: &str) -> io::Result<Stream> {
         let client = self.keys().client;
-        let client = client.ok_or_else(|| io::Error::other("no authority to believe others by"))?;
+        let client = client
+            .ok_or_else(|| io::Error::other("no certificate authority to verify the other side with"))?;
         client.connect(stream, address).await
     }
 }

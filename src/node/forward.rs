@@ -102,8 +102,8 @@ impl Order {
             Some(&SYNC_TIME) => Ok(Order::SyncTime),
             Some(&HASH_AT) => Ok(Order::HashAt(Index(number(bytes)?))),
             Some(&SPARE) => Ok(Order::Spare(NodeId(number(bytes)?))),
-            Some(kind) => Err(format!("orders of kind {kind} are not known")),
-            None => Err("an order of no bytes".into()),
+            Some(kind) => Err(format!("unknown forwarded request kind {kind}")),
+            None => Err("empty forwarded request".into()),
         }
     }
 }
@@ -123,11 +123,11 @@ fn number(order: &Bytes) -> Result<u64, String> {
     let number = order.get(1..).and_then(|rest| rest.try_into().ok());
     number
         .map(u64::from_be_bytes)
-        .ok_or_else(|| "an order of this kind has a number of 8 bytes".into())
+        .ok_or_else(|| "this kind of forwarded request requires an 8-byte number".into())
 }
 
 fn add(bytes: &[u8]) -> Result<Order, String> {
-    let refused = || "RAFT ADD names a node and its two addresses".to_owned();
+    let refused = || "RAFT ADD requires a node id and two addresses".to_owned();
     let (id, rest) = bytes.split_first_chunk::<8>().ok_or_else(refused)?;
     let (voter, rest) = rest.split_first().ok_or_else(refused)?;
     if rest.len() > ADDRESS_MAX_BYTES {

@@ -95,8 +95,8 @@ fn together<T>(items: impl IntoIterator<Item = T>) -> impl Iterator<Item = Array
 /// A committed entry that this version can't read: it must not be skipped, or the states would differ.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the committed log entry {index} can't be read ({reason}); it was probably written by a newer version: \
-     start this node with the version that the other nodes run"
+    "cannot decode committed log entry {index} ({reason}); it was probably written by a newer version: start \
+     this node with the version that the other nodes run"
 )]
 pub struct UnreadableEntry {
     /// Its index.
@@ -340,7 +340,8 @@ impl<C> Machine<C> {
         }
         if self.pending() >= self.options.max_pending {
             let text = format!(
-                "{} requests wait on this node, its limits.max_pending; nothing was done, try again later",
+                "{} requests are pending on this node, the maximum (limits.max_pending); nothing was done, try \
+                 again later",
                 self.pending()
             );
             return Some(Reply::error(Code::Busy, text));
@@ -351,19 +352,20 @@ impl<C> Machine<C> {
     /// Why this node serves nothing.
     fn unfit(&self) -> Option<Reply> {
         if self.raft.is_removed() {
-            let text = "this node was removed from its cluster and serves nothing; ask another node; nothing was done";
+            let text = "this node was removed from its cluster and no longer serves requests; use another node; \
+                 nothing was done";
             return Some(Reply::error(Code::ClusterDown, text));
         }
         if self.waits_to_be_added() {
             let text = format!(
-                "this node waits to be added to a cluster: run {} on a member; nothing was done",
+                "this node is waiting to be added to a cluster: run {} on a member; nothing was done",
                 self.add_command(self.raft.id())
             );
             return Some(Reply::error(Code::ClusterDown, text));
         }
         if self.diverged_at.is_some() {
-            let text = "the state of this node differs from that of the others, so it serves nothing; ask another \
-                        node; nothing was done";
+            let text = "this node's state has diverged from the other nodes, so it does not serve requests; use \
+                 another node; nothing was done";
             return Some(Reply::error(Code::ClusterDown, text));
         }
         None
@@ -380,7 +382,8 @@ impl<C> Machine<C> {
         match mode {
             // It may lack everything that there is: after a start, or with an empty data folder.
             ReadMode::Stale if self.store.applied() == 0 => {
-                let text = "this node has no state yet; ask again soon, or another node; nothing was read";
+                let text =
+                    "this node has no state yet; try again soon, or use another node; nothing was read";
                 read.local.answer(Reply::error(Code::ClusterDown, text));
             }
             ReadMode::Stale => self.answer_read(read),
@@ -423,8 +426,8 @@ impl<C> Machine<C> {
             return local.answer(refusal);
         }
         if self.raft.is_recovering() {
-            let text = "this node fetches everything from the others again and feeds nothing until it has it; ask \
-                        another node";
+            let text = "this node is resyncing from the other nodes and cannot serve feeds until that \
+                 completes; use another node";
             return local.answer(Reply::error(Code::ClusterDown, text));
         }
         match self.feeds.start(prefix, from) {
@@ -507,17 +510,18 @@ impl<C> Machine<C> {
         if verdict == Verdict::Wrong && self.diverged_at.is_none() {
             tracing::error!(
                 %index,
-                "the state here differs from that of the others at this index: this node stops serving; keep a copy of \
-                 its data folder and its log for analysis, and run RAFT REBUILD on it. Where no more than two nodes \
-                 can be compared, it may be the leader that is wrong: see RAFT VERIFY when the others are back",
+                "this node's state has diverged from the other nodes at this index, so it has stopped serving \
+                 requests; keep a copy of its data directory and log for analysis, then run RAFT REBUILD on it. \
+                 If only two nodes could be compared, the leader may be the faulty one: run RAFT VERIFY when \
+                 the others are back",
             );
             self.diverged_at = Some(index);
             self.end_feeds(
                 Code::ClusterDown,
-                "the state of this node differs from that of the others",
+                "this node's state has diverged from the other nodes",
             );
         } else if verdict == Verdict::Right && self.diverged_at.take().is_some() {
-            tracing::warn!(%index, "most nodes have the same state as this one after all: it serves again");
+            tracing::warn!(%index, "this node's state matches the majority; serving requests again");
         }
     }
 
@@ -757,7 +761,7 @@ impl<C> Machine<C> {
         self.end_feeds(Code::ReadOnly, "the node is shutting down");
         self.compaction.stop();
         for transfer in std::mem::take(&mut self.transfers) {
-            let text = "the node is shutting down before leadership was handed over";
+            let text = "the node is shutting down before leadership was transferred";
             self.finish(transfer.origin, Reply::error(Code::TryAgain, text), host);
         }
         self.stop_changes(host);
@@ -767,15 +771,15 @@ impl<C> Machine<C> {
 }
 
 fn unknown() -> Reply {
-    let text = "the write was proposed, but its outcome did not arrive in time; read to see, or repeat it if \
-                doing it twice is harmless";
+    let text = "the write was proposed, but its outcome did not arrive in time; read to check, or retry if the \
+         write is idempotent";
     let code = mutant::pick(Mutant::UnknownIsTryAgain, Code::UnknownResult, Code::TryAgain);
     Reply::error(code, text)
 }
 
 /// What is said when a leader gave no answer to anything but a write.
 pub(super) fn unknown_order() -> Reply {
-    let text = "the leader was asked, but its answer did not arrive in time; RAFT MEMBERS and STATUS show what came of \
-                it";
+    let text = "the request was forwarded to the leader, but its reply did not arrive in time; check RAFT \
+         MEMBERS and STATUS for the outcome";
     Reply::error(Code::UnknownResult, text)
 }

@@ -89,8 +89,8 @@ impl<C> Machine<C> {
         }
         if raft.is_recovering {
             return Some(
-                "this node has lost data and fetches it anew from the others; until it has done so it does not vote, \
-                 and no other node should be stopped"
+                "this node has lost data and is resyncing from the other nodes; it does not vote until that \
+                 completes, so do not stop any other node"
                     .into(),
             );
         }
@@ -100,8 +100,8 @@ impl<C> Machine<C> {
     fn disk_problems(&self, problems: &mut Vec<String>) {
         if self.raft.is_disk_stalled() {
             problems.push(
-                "the disk has not finished a write for longer than raft.disk_stall_timeout: this node neither leads \
-                 nor campaigns until it does; see whether the disk or what it is attached by hangs"
+                "a disk write has been pending for longer than raft.disk_stall_timeout: this node will not lead \
+                 or campaign until it completes; check the disk and its connection"
                     .into(),
             );
         }
@@ -119,17 +119,17 @@ impl<C> Machine<C> {
         problems.extend(self.standing_problem(raft));
         if let Some(index) = self.diverged_at {
             problems.push(format!(
-                "the state of this node differs from that of the others at index {index}; it serves nothing: keep a \
-                 copy of its data folder and log for analysis, and run RAFT REBUILD on it; where no more than two \
-                 nodes can be compared, it may be the leader that is wrong: look with RAFT VERIFY when the others are \
-                 back"
+                "this node's state has diverged from the other nodes at index {index}, so it does not serve \
+                 requests: keep a copy of its data directory and log for analysis, then run RAFT REBUILD on it; \
+                 if only two nodes could be compared, the leader may be the faulty one: run RAFT VERIFY when \
+                 the others are back"
             ));
         }
         let leaderless_ms = self.now.ticks.since(self.leader_seen);
         if leaderless_ms >= LEADERLESS_MS && !left(raft) && !self.waits_to_be_added() {
             problems.push(format!(
-                "no leader for {} s: see that a majority of the members runs and that their peer addresses can be \
-                 reached from here",
+                "no leader for {} s: check that a majority of the members is running and that their peer \
+                 addresses are reachable from this node",
                 leaderless_ms / 1000
             ));
         }
@@ -137,22 +137,22 @@ impl<C> Machine<C> {
         let (bytes, most) = (self.store.bytes(), self.options.max_memory_bytes);
         if most > 0 && bytes >= most - most / 20 {
             problems.push(format!(
-                "keys and values have {bytes} bytes, and limits.max_memory allows {most}: past it writes that grow get \
-                 OOM; delete some, or raise it on all nodes"
+                "keys and values use {bytes} bytes, and limits.max_memory allows {most}: above the limit, \
+                 writes that add data fail with OOM; delete keys, or raise the limit on all nodes"
             ));
         }
         problems.extend(self.store.table_problems());
         if let Some(what) = self.store.unremembered() {
             problems.push(format!(
-                "the answers remembered for {what} fill {} MiB: what is new there is refused until older ones are \
-                 forgotten",
+                "the replies remembered for {what} have reached the limit of {} MiB: new requests of that kind \
+                 are rejected until older replies expire",
                 ANSWERS_MAX_BYTES >> 20
             ));
         }
         if let Some(reason) = self.compaction.failure() {
             problems.push(format!(
-                "no snapshot can be written, and the log grows: {reason}; when that is mended, RAFT SNAPSHOT tries \
-                 again at once"
+                "cannot write a snapshot, so the log keeps growing: {reason}; fix the cause, then run RAFT \
+                 SNAPSHOT to retry immediately"
             ));
         }
         self.member_problems(raft, &mut problems);

@@ -18,9 +18,9 @@ const MEASURE_INTERVAL_MS: u64 = 1000;
 const IDLE_INTERVAL_MS: u64 = 30_000;
 
 /// What a node says whose data directory was removed.
-const GONE: &str = "the data folder of this node was removed, so it acknowledges nothing more; where the \
-                               others are a majority, restart it and let it in again with RAFT ADD; where they are \
-                               not, it may have the last copy of the keys, and still answers after READ stale";
+const GONE: &str = "the data directory of this node was removed, so it no longer acknowledges writes; if the \
+     other nodes form a majority, restart it and readmit it with RAFT ADD; otherwise it may hold the last copy \
+     of the keys, which you can still read after READ stale";
 
 /// What is known about free space.
 #[derive(Debug)]

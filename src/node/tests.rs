@@ -1020,7 +1020,7 @@ fn trap_3_35_the_state_that_most_nodes_have_is_the_right_one() {
         assert_eq!(code(Some(world.reply(wrong, get("k")))), Some(Code::ClusterDown));
         let problems = world.machine(wrong).status().problems;
         assert!(
-            problems[0].contains("differs from that of the others"),
+            problems[0].contains("has diverged from the other nodes"),
             "{problems:?}"
         );
         // Though it is told to lead, it does not stay with it.
@@ -1523,7 +1523,7 @@ fn a_learner_that_never_comes_is_unknown_at_the_deadline_of_voter() {
     assert_eq!(code(answer(&mut change)), Some(Code::UnknownResult));
     let problems = world.problems(leader);
     assert!(
-        problems.contains("no connection to node 4") && problems.contains("is a learner for"),
+        problems.contains("no connection to node 4") && problems.contains("has been a learner for"),
         "{problems}"
     );
 }
@@ -1539,7 +1539,7 @@ fn a_wiped_member_is_named_and_one_command_brings_it_back() {
     world.pass(2000);
     let problems = world.problems(leader);
     let told = format!(
-        "node {wiped} came back with an empty data folder: run RAFT ADD {wiped} peer{wiped} client{wiped}"
+        "node {wiped} came back with an empty data directory: run RAFT ADD {wiped} peer{wiped} client{wiped}"
     );
     assert!(problems.contains(&told), "{problems}");
     let mut inbox = world.ask(leader, add(wiped, true));
@@ -1592,8 +1592,8 @@ fn the_membership_stays_while_a_member_is_about_to_be_rebuilt() {
     assert_refused(&world.reply(leader, remove(other)), "is about to be rebuilt");
     // However long its disk takes to mark the folder, it says nothing any more, and is not counted on.
     world.pass(10_000);
-    assert_refused(&world.reply(leader, remove(other)), "has not answered");
-    assert_refused(&world.reply(other, Operation::Rebuild), "has not answered");
+    assert_refused(&world.reply(leader, remove(other)), "has not responded");
+    assert_refused(&world.reply(other, Operation::Rebuild), "has not responded");
 }
 
 /// Nobody could write anything while it leads, and another one may have room.
@@ -1673,7 +1673,7 @@ fn trap_3_35_verify_names_what_differs_and_a_hash_that_is_missing_is_no_pass() {
         panic!("one did not answer")
     };
     assert!(
-        error.text.contains(&format!("node {other} gave no hash")),
+        error.text.contains(&format!("node {other} returned no hash")),
         "{error}"
     );
 }

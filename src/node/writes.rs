@@ -80,8 +80,8 @@ impl<C> Machine<C> {
         if !self.raft.is_leader() || !self.waiters.first_proposed_deadline().is_some_and(is_late) {
             return None;
         }
-        let text = "writes wait on the leader for more than half of limits.request_timeout; nothing was done, \
-                    try again later";
+        let text = "writes have been queued on the leader for more than half of limits.request_timeout; nothing \
+             was done, try again later";
         Some(Reply::error(Code::Busy, text))
     }
 
@@ -109,7 +109,8 @@ impl<C> Machine<C> {
         host: &mut impl Host<CallId = C>,
     ) {
         if !self.waiters.has_room() && forward::is_write(&order) {
-            let text = "too many bytes of writes wait for a leader; nothing was written, try again later";
+            let text =
+                "too many bytes of writes are waiting for a leader; nothing was written, try again later";
             return self.finish(origin, Reply::error(Code::Busy, text), host);
         }
         let parked = self.newest(order, deadline, origin);
@@ -224,7 +225,7 @@ impl<C> Machine<C> {
                 },
             ) if self.raft.is_removed() || self.is_retiring() => self.finish(origin, not_leader(), host),
             (None, Parked { origin, .. }) if self.raft.is_removed() => {
-                let text = "this node was removed from its cluster; ask another node; nothing was done";
+                let text = "this node was removed from its cluster; use another node; nothing was done";
                 self.finish(origin, Reply::error(Code::ClusterDown, text), host);
             }
             (_, parked) => self.park(parked),
@@ -265,7 +266,7 @@ impl<C> Machine<C> {
     pub fn on_call(&mut self, call: C, term: Term, order: &Bytes, host: &mut impl Host<CallId = C>) {
         let origin = Origin::Remote(call);
         if self.pending() >= self.options.max_pending {
-            let text = "too many requests wait on the leader; nothing was done, try again later";
+            let text = "too many requests are pending on the leader; nothing was done, try again later";
             return self.finish(origin, Reply::error(Code::Busy, text), host);
         }
         if forward::is_for_all(order) {
@@ -305,8 +306,10 @@ impl<C> Machine<C> {
         match Order::decode(order) {
             Ok(order) => self.lead(order, deadline, origin, host),
             Err(reason) => {
-                let text =
-                    format!("the leader can't read what this node passed on ({reason}); nothing was done");
+                let text = format!(
+                    "the leader cannot decode the request that this node forwarded ({reason}); nothing \
+                         was done"
+                );
                 self.finish(origin, Reply::error(Code::Err, text), host);
             }
         }
@@ -367,7 +370,7 @@ impl<C> Machine<C> {
                 self.waiters.proposed(id, deadline, origin);
             }
             Err(ProposeError::TooMuchUncommitted) => {
-                let text = "the leader waits for too many bytes to be committed; nothing was written, try again later";
+                let text = "the leader has too many uncommitted bytes; nothing was written, try again later";
                 self.finish(origin, Reply::error(Code::Busy, text), host);
             }
             Err(ProposeError::LogFull) => {
@@ -400,11 +403,13 @@ impl<C> Machine<C> {
             return None;
         }
         if self.may_be_under_way(write) {
-            let text = "there is no room for this write, but the same one may be under way: repeat it";
+            let text =
+                "there is no capacity for this write, but an earlier attempt may be in flight: retry it";
             return Some(Reply::error(Code::UnknownResult, text));
         }
         if is_full {
-            let text = "keys and values fill limits.max_memory; nothing was written; delete something first";
+            let text =
+                "keys and values have reached limits.max_memory; nothing was written; delete keys first";
             return Some(Reply::error(Code::Oom, text));
         }
         Some(kv::answer_too_long(remembered))
@@ -416,7 +421,8 @@ impl<C> Machine<C> {
         if self.store.is_retry(write, self.time_ms()) {
             return None;
         }
-        let text = "this revokes too many keys at once, but the same write may be under way: repeat it";
+        let text =
+            "this write revokes too many keys at once, but an earlier attempt may be in flight: retry it";
         let is_known = self.may_be_under_way(write);
         Some(if is_known {
             Reply::error(Code::UnknownResult, text)
@@ -459,7 +465,7 @@ impl<C> Machine<C> {
             Err(TransferError::NoSuchVoter) => {
                 let text = match target {
                     Some(id) => format!("node {id} is not a voter of this cluster; see RAFT MEMBERS"),
-                    None => "there is no other voter to hand leadership to".into(),
+                    None => "there is no other voter to transfer leadership to".into(),
                 };
                 self.finish(origin, Reply::error(Code::Err, text), host);
             }
@@ -482,11 +488,11 @@ impl<C> Machine<C> {
                 }
                 _ if goes_on => Reply::error(
                     Code::UnknownResult,
-                    "leadership is still being handed over; RAFT STATUS shows who leads in the end",
+                    "the leadership transfer is still in progress; check RAFT STATUS for the outcome",
                 ),
                 None => Reply::error(
                     Code::UnknownResult,
-                    "leadership was given up, but no new leader is known yet",
+                    "the leader stepped down, but no new leader is known yet",
                 ),
                 Some(leader) if leader != own && transfer.target.is_none_or(|target| target == leader) => {
                     Reply::Ok
@@ -498,7 +504,9 @@ impl<C> Machine<C> {
                 }
                 Some(leader) => Reply::error(
                     Code::TryAgain,
-                    format!("leadership was not taken over within an election timeout; node {leader} leads"),
+                    format!(
+                        "the leadership transfer did not complete within an election timeout; node {leader} leads"
+                    ),
                 ),
             };
             self.finish(transfer.origin, reply, host);
@@ -524,10 +532,10 @@ impl<C> Machine<C> {
         let reply = match result.map(kv::decode_reply) {
             Ok(Ok(reply)) => reply,
             Ok(Err(error)) => {
-                tracing::warn!(%error, "the leader's reply can't be read");
+                tracing::warn!(%error, "cannot decode the leader's reply");
                 Reply::error(
                     Code::UnknownResult,
-                    "the leader's reply can't be read; the write may have been done",
+                    "cannot decode the leader's reply; the write may have been done",
                 )
             }
             Err(CallError::NotSent | CallError::DeadlineExceeded { written: false }) => not_leader(),
@@ -535,7 +543,7 @@ impl<C> Machine<C> {
             Err(_) if !forward::is_write(&order) => unknown_order(),
             Err(CallError::Lost | CallError::DeadlineExceeded { written: true }) => Reply::error(
                 Code::UnknownResult,
-                "the connection to the leader was lost before its answer came; the write may have been done",
+                "the connection to the leader was lost before its reply arrived; the write may have been done",
             ),
         };
         if matches!(&reply, Reply::Error(error) if error.code == Code::TryAgain && error.text == NOT_LEADER) {
@@ -561,7 +569,7 @@ impl<C> Machine<C> {
     }
 }
 
-/// What a node says that was asked to lead and does not: nothing was done, and the asker tries again.
+/// A non-leader's reply to a forwarded request. Do not reword: the sender, which may run 0.1.0, compares it to retry.
 const NOT_LEADER: &str = "the leader is changing; nothing was written";
 
 fn not_leader() -> Reply {

@@ -215,7 +215,7 @@ async fn long_walks_count_first_and_give_every_key() {
     assert!(
         fake.talk("SCAN 17\n")
             .await
-            .starts_with("-ERR this node does not know that cursor")
+            .starts_with("-ERR the cursor is unknown to this node")
     );
 }
 
@@ -608,11 +608,11 @@ async fn strangers_may_not_send_much() {
     let output = fake.talk(format!("SET app/a {long}\nPING\n")).await;
     assert_eq!(
         output,
-        "-ERR the line is longer than 16384 bytes (the most before AUTH)\r\n"
+        "-ERR the line is longer than 16384 bytes (the limit before AUTH)\r\n"
     );
     let output = fake.talk("*1\r\n$20000\r\n").await;
     assert!(
-        output.contains("larger than 16384 bytes (the most before AUTH)"),
+        output.contains("larger than 16384 bytes (the limit before AUTH)"),
         "{output}"
     );
     let output = fake
@@ -731,7 +731,7 @@ async fn new_users_hold_for_the_connections_that_are_there() {
     );
     let end = read_line(feed).await;
     assert!(
-        end.starts_with("-NOPERM what the user of this feed may do has changed"),
+        end.starts_with("-NOPERM the user's permissions have changed"),
         "{end}"
     );
     assert!(end.contains(", FROM "), "{end}");
@@ -861,7 +861,7 @@ async fn a_short_request_has_no_endless_answer() {
 async fn a_transaction_beside_a_feed_is_done_whole_or_not_at_all() {
     let fake = fake();
     let mut client = fake.connect();
-    let abort = "-EXECABORT Transaction discarded because a WATCH before it has failed.";
+    let abort = "-EXECABORT Transaction discarded because an earlier WATCH failed.";
     for (lines, last) in [
         (&["WATCH a", "UNFEED", "MULTI", "SET a 1", "EXEC"][..], abort),
         (&["MULTI", "SET a 1", "EXEC", "UNFEED", "SET b 2"], "+OK"),
@@ -888,7 +888,7 @@ async fn events_come_where_replies_are_silenced() {
         client.write_all(commands.as_bytes()).await.unwrap();
         if silence.contains("SKIP") {
             let second = read_line(&mut client).await;
-            assert!(second.starts_with("-ERR a change feed is on"), "{second}");
+            assert!(second.starts_with("-ERR a change feed is active"), "{second}");
         }
         assert_eq!(read_line(&mut client).await, "+OK", "of CLIENT REPLY ON");
         assert_eq!(fake.talk("SET a 1\n").await, "+OK\r\n");

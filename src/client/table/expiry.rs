@@ -15,7 +15,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: |args| expire(args, b"EX"),
         syntax: "key seconds [NX|XX|GT|LT]",
-        summary: "lets the key go after so many seconds; 1 if it will, else 0",
+        summary: "sets the key's TTL in seconds; returns 1 if it was set, otherwise 0",
     },
     Row {
         name: "PEXPIRE",
@@ -24,7 +24,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: |args| expire(args, b"PX"),
         syntax: "key milliseconds [NX|XX|GT|LT]",
-        summary: "lets the key go after so many milliseconds; 1 if it will, else 0",
+        summary: "sets the key's TTL in milliseconds; returns 1 if it was set, otherwise 0",
     },
     Row {
         name: "EXPIREAT",
@@ -33,7 +33,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: |args| expire(args, b"EXAT"),
         syntax: "key unix-seconds [NX|XX|GT|LT]",
-        summary: "lets the key go at this time; 1 if it will, else 0",
+        summary: "sets the key's expiry to a Unix time; returns 1 if it was set, otherwise 0",
     },
     Row {
         name: "PEXPIREAT",
@@ -42,7 +42,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: |args| expire(args, b"PXAT"),
         syntax: "key unix-milliseconds [NX|XX|GT|LT]",
-        summary: "lets the key go at this time; 1 if it will, else 0",
+        summary: "sets the key's expiry to a Unix time; returns 1 if it was set, otherwise 0",
     },
     Row {
         name: "TTL",
@@ -51,7 +51,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: |args| Ok(time_to_live(args, false)),
         syntax: "key",
-        summary: "seconds the key has left; -1 without expiry, -2 if there is no such key",
+        summary: "returns the remaining TTL in seconds; -1 without expiry, -2 if there is no such key",
     },
     Row {
         name: "PTTL",
@@ -60,7 +60,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: |args| Ok(time_to_live(args, true)),
         syntax: "key",
-        summary: "milliseconds the key has left; -1 without expiry, -2 if there is no such key",
+        summary: "returns the remaining TTL in milliseconds; -1 without expiry, -2 if there is no such key",
     },
     Row {
         name: "EXPIRETIME",
@@ -69,7 +69,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: |args| Ok(expire_time(args, false)),
         syntax: "key",
-        summary: "when the key goes, in seconds since 1970; -1 without expiry, -2 if there is no such key",
+        summary: "returns the expiry in Unix seconds; -1 without expiry, -2 if there is no such key",
     },
     Row {
         name: "PEXPIRETIME",
@@ -78,7 +78,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: |args| Ok(expire_time(args, true)),
         syntax: "key",
-        summary: "when the key goes, in milliseconds since 1970; -1 without expiry, -2 if there is no such key",
+        summary: "returns the expiry in Unix milliseconds; -1 without expiry, -2 if there is no such key",
     },
     Row {
         name: "PERSIST",
@@ -87,7 +87,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: |args| Ok(Action::write(Command::Persist { key: args.word(1) })),
         syntax: "key",
-        summary: "takes the expiry away; 1 if there was one, else 0",
+        summary: "removes the key's expiry; returns 1 if it had one, otherwise 0",
     },
 ];
 

@@ -19,7 +19,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: FROM_AND_TO,
         parse: |args| Ok(rename(args, false)),
         syntax: "key newkey",
-        summary: "gives the key another name, over what has it; an error if there is no such key",
+        summary: "renames the key, overwriting newkey; fails if there is no such key",
     },
     Row {
         name: "RENAMENX",
@@ -28,7 +28,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: FROM_AND_TO,
         parse: |args| Ok(rename(args, true)),
         syntax: "key newkey",
-        summary: "gives the key another name unless a key has it; 1 if it did, else 0",
+        summary: "renames the key unless newkey exists; returns 1 if it was renamed, otherwise 0",
     },
     Row {
         name: "COPY",
@@ -37,7 +37,8 @@ pub(super) const ROWS: &[Row] = &[
         keys: FROM_AND_TO,
         parse: copy,
         syntax: "key newkey [DB 0] [REPLACE]",
-        summary: "copies value and expiry to a key that is absent, or is to be replaced; 1 if it did, else 0",
+        summary: "copies the value and expiry if newkey is absent or REPLACE is given; returns 1 if copied, \
+             otherwise 0",
     },
     Row {
         name: "DELPREFIX",
@@ -55,7 +56,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::ALL,
         parse: |args| Ok(Action::query(Query::Exists(args.rest(1)))),
         syntax: "key …",
-        summary: "the same as EXISTS, for nothing is evicted here",
+        summary: "the same as EXISTS, because keys are never evicted",
     },
     Row {
         name: "RANDOMKEY",
@@ -64,7 +65,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |_| Ok(Action::RandomKey),
         syntax: "",
-        summary: "one of the keys, or _ if there is none; takes time in proportion to their number",
+        summary: "returns a random key, or _ if there is none; takes time proportional to the number of keys",
     },
 ];
 

@@ -11,7 +11,7 @@ pub(super) const ROWS: &[Row] = &[Row {
     keys: Keys::NONE,
     parse: lease,
     syntax: "GRANT|KEEPALIVE|REVOKE|INFO|LIST|HELP",
-    summary: "keys set with LEASE id go all at once when nobody keeps the lease alive; HELP LEASE says more",
+    summary: "manages leases: keys set with LEASE id are deleted together when the lease expires; see HELP LEASE",
 }];
 
 /// The commands under LEASE.
@@ -19,26 +19,30 @@ pub(super) const UNDER: &[Under] = &[
     Under(
         "GRANT",
         "ms",
-        "a new lease that lives so long; its id, a number that only grows: hand it on with what you do under a lock, \
-         and refuse there what comes with a smaller one",
+        "creates a lease with this TTL; returns its id. The id is not a fencing token: use the lock key's \
+         revision, read with REV in the transaction that takes the lock",
     ),
     Under(
         "KEEPALIVE",
         "id",
-        "starts the lease's life anew; the milliseconds that it lives from now on",
+        "renews the lease; returns its TTL in milliseconds",
     ),
-    Under("REVOKE", "id", "ends the lease now; how many keys went with it"),
+    Under(
+        "REVOKE",
+        "id",
+        "revokes the lease; returns the number of keys deleted with it",
+    ),
     Under(
         "INFO",
         "id",
-        "its life and what remains of it in milliseconds, and its keys",
+        "returns the lease's granted and remaining TTL in milliseconds, and its keys",
     ),
     Under(
         "LIST",
         "[AFTER id] [LIMIT n]",
         "returns up to 10000 leases that you may revoke: id, owner, TTL and remaining time in ms, number of keys",
     ),
-    Under("HELP", "", "this list"),
+    Under("HELP", "", "lists the subcommands"),
 ];
 
 fn lease(args: &Args<'_>) -> Result<Action, Error> {
@@ -60,7 +64,7 @@ fn lease(args: &Args<'_>) -> Result<Action, Error> {
 pub(super) fn life(args: &Args<'_>, at: usize) -> Result<u64, Error> {
     match u64::try_from(args.integer(at)?) {
         Ok(ms) if (1..=LIFE_MAX_MS).contains(&ms) => Ok(ms),
-        _ => Err(err(format!("a life is 1 to {LIFE_MAX_MS} milliseconds long"))),
+        _ => Err(err(format!("the TTL must be 1 to {LIFE_MAX_MS} milliseconds"))),
     }
 }
 
@@ -91,7 +95,7 @@ pub(super) fn id_range(args: &Args<'_>) -> Result<IdRange, Error> {
 pub(super) fn lease_id(args: &Args<'_>, at: usize) -> Result<u64, Error> {
     match u64::try_from(args.integer(at)?) {
         Ok(id) if id > 0 => Ok(id),
-        _ => Err(err("a lease's id is the number that LEASE GRANT has answered")),
+        _ => Err(err("a lease id must be a number returned by LEASE GRANT")),
     }
 }
 

@@ -18,7 +18,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: help,
         syntax: "[command]",
-        summary: "this list, or one command of it",
+        summary: "lists all commands, or describes one",
     },
     Row {
         name: "STATUS",
@@ -27,7 +27,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |_| Ok(Action::Page(Page::Status)),
         syntax: "",
-        summary: "this node and its cluster, what is wrong and what to do about it",
+        summary: "summarizes this node and its cluster, with any problems and their remedies",
     },
     Row {
         name: "INFO",
@@ -39,7 +39,7 @@ pub(super) const ROWS: &[Row] = &[
             Ok(Action::Page(Page::Info(sections.collect())))
         },
         syntax: "[section …]",
-        summary: "figures of this node, named as Redis names them",
+        summary: "returns this node's statistics, using Redis field names",
     },
     Row {
         name: "RAFT",
@@ -57,60 +57,60 @@ pub(super) const RAFT_UNDER: &[Under] = &[
     Under(
         "STATUS",
         "",
-        "this node's picture of itself and the cluster, one JSON object",
+        "returns this node's view of itself and the cluster as a JSON object",
     ),
     Under(
         "MEMBERS",
         "",
-        "a list per member: id, role, peer address, client address, match index (_ but on the leader)",
+        "lists each member's id, role, peer address, client address and match index (_ except on the leader)",
     ),
     Under(
         "ADD",
         "id peer client [VOTER]",
-        "takes a node in, or back with an empty data folder; +OK when that is committed; it is a learner until it \
-         has caught up, and with VOTER +OK waits for that, at least 60 s",
+        "adds a node, or readmits one with an empty data directory; returns +OK once committed. The node is a \
+         learner until it catches up; VOTER waits for that, with a timeout of at least 60 s",
     ),
     Under(
         "PROMOTE",
         "id",
-        "makes a learner that has caught up a voter, which also comes by itself; +OK when committed",
+        "promotes a caught-up learner to voter, which also happens automatically; returns +OK once committed",
     ),
     Under(
         "REMOVE",
         "id",
-        "takes a node out; +OK when committed; a leader hands over then",
+        "removes a node; returns +OK once committed. A removed leader then transfers leadership",
     ),
     Under(
         "VERIFY",
         "",
-        "compares the state of all nodes at one index; +OK when all are the same, else who differs",
+        "compares the state of all nodes at one index; returns +OK if they match, otherwise the nodes that differ",
     ),
     Under(
         "REBUILD",
         "",
-        "on this node: marks its data to be fetched anew and ends it; started again, it fetches all from the others",
+        "marks this node for a rebuild and stops it; after a restart it resyncs all data from the other nodes",
     ),
     Under(
         "TRANSFER",
         "[id]",
-        "hands leadership to this voter, or to the most up-to-date one; +OK when done",
+        "transfers leadership to the given voter, or to the most up-to-date one; returns +OK when done",
     ),
     Under(
         "SNAPSHOT",
         "",
-        "this node writes a snapshot of its state now and drops the log behind it; +OK when done",
+        "writes a snapshot on this node and compacts its log; returns +OK when done",
     ),
     Under(
         "BACKUP",
         "",
-        "the whole state, for raftline backup: its index, how many keys it has, and the bytes in pieces",
+        "returns the whole state for raftline backup: its index, its key count, and the data in chunks",
     ),
     Under(
         "SYNCTIME",
         "",
         "sets the cluster's time to that of the voters' wall clocks and preserves remaining TTLs; +OK when committed",
     ),
-    Under("HELP", "", "this list"),
+    Under("HELP", "", "lists the subcommands"),
 ];
 
 fn raft(args: &Args<'_>) -> Result<Action, Error> {
@@ -148,9 +148,7 @@ fn add(args: &Args<'_>) -> Result<Action, Error> {
     let id = id(args)?;
     let (peer, client) = (address(args, 3)?, address(args, 4)?);
     if peer == client {
-        return Err(err(
-            "the peer port and the client port are two, with two addresses",
-        ));
+        return Err(err("the peer address and the client address must differ"));
     }
     let addresses = Addresses { peer, client };
     Ok(change(MembershipChange::Add { id, addresses, voter }))
@@ -165,7 +163,7 @@ fn only_id(args: &Args<'_>) -> Result<NodeId, Error> {
 fn id(args: &Args<'_>) -> Result<NodeId, Error> {
     match args.text(2).parse() {
         Ok(id) if id > 0 => Ok(NodeId(id)),
-        _ => Err(err("a node's id is a number from 1 on, see RAFT MEMBERS")),
+        _ => Err(err("a node id must be a positive integer; see RAFT MEMBERS")),
     }
 }
 
@@ -174,7 +172,7 @@ fn address(args: &Args<'_>, at: usize) -> Result<String, Error> {
     let text = args.text(at);
     if !is_address(&text, 1) || is_unspecified(&text) {
         return Err(err(format!(
-            "'{}' is not HOST:PORT where others reach the node",
+            "'{}' is not a HOST:PORT address at which others can reach the node",
             args.shown(at)
         )));
     }
@@ -188,7 +186,7 @@ fn help(args: &Args<'_>) -> Result<Action, Error> {
     }
     let Some(row) = find(args.bytes(1)) else {
         return Err(err(format!(
-            "there is no command '{}'; HELP lists all",
+            "there is no command '{}'; HELP lists all commands",
             args.shown(1)
         )));
     };

@@ -16,7 +16,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: once,
         syntax: "token command …",
-        summary: "does a write, or EXEC, once; the same answer when it comes again with this token, on any node",
+        summary: "executes a write or EXEC at most once; a retry with the same token gets the same reply on any node",
     },
     Row {
         name: "SESSION",
@@ -25,7 +25,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: session,
         syntax: "OPEN|CLOSE|LIST|HELP",
-        summary: "a session for SEQ, which ends when it is not used; HELP SESSION says more",
+        summary: "manages sessions for SEQ, which expire when idle; see HELP SESSION",
     },
     Row {
         name: "SEQ",
@@ -34,7 +34,8 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: seq,
         syntax: "session n command …",
-        summary: "does a write, or EXEC, once; the same answer when it comes again with this number, from 1 on",
+        summary: "executes a write or EXEC at most once; a retry with the same sequence number (from 1) gets \
+             the same reply",
     },
 ];
 
@@ -43,23 +44,23 @@ pub(super) const UNDER: &[Under] = &[
     Under(
         "OPEN",
         "[ms]",
-        "a new session; its id. It ends when SEQ has not used it for so long, an hour without ms. Its newest 128 \
-         numbers may come in any order",
+        "opens a session; returns its id. It expires after ms without a SEQ (default: one hour). Its latest 128 \
+         sequence numbers may arrive in any order",
     ),
-    Under("CLOSE", "id", "ends the session now"),
+    Under("CLOSE", "id", "closes the session"),
     Under(
         "LIST",
         "[AFTER id] [LIMIT n]",
         "returns your sessions, or all if you may access all keys: id, owner, TTL and remaining time in ms, highest n",
     ),
-    Under("HELP", "", "this list"),
+    Under("HELP", "", "lists the subcommands"),
 ];
 
 fn once(args: &Args<'_>) -> Result<Action, Error> {
     let token = args.word(1);
     if !(1..=TOKEN_MAX_BYTES).contains(&token.len()) {
         let text = format!(
-            "a token has 1 to {TOKEN_MAX_BYTES} bytes; this one has {}",
+            "a token must be 1 to {TOKEN_MAX_BYTES} bytes long; this one has {}",
             token.len()
         );
         return Err(err(text));
@@ -80,11 +81,7 @@ fn session(args: &Args<'_>) -> Result<Action, Error> {
         }
         b"CLOSE" => {
             args.expect_len(3)?;
-            let id = number(
-                args,
-                2,
-                "a session's id is the number that SESSION OPEN has answered",
-            )?;
+            let id = number(args, 2, "a session id must be a number returned by SESSION OPEN")?;
             Ok(Action::write(Command::CloseSession { id }))
         }
         b"LIST" => Ok(Action::Read(Read::Sessions(id_range(args)?))),
@@ -93,21 +90,18 @@ fn session(args: &Args<'_>) -> Result<Action, Error> {
 }
 
 fn seq(args: &Args<'_>) -> Result<Action, Error> {
-    let session = number(
-        args,
-        1,
-        "a session's id is the number that SESSION OPEN has answered",
-    )?;
-    let n = number(args, 2, "the numbers of a session count from 1")?;
+    let session = number(args, 1, "a session id must be a number returned by SESSION OPEN")?;
+    let n = number(args, 2, "sequence numbers start at 1")?;
     wrapped(args, 3, Repeat::Seq { session, n })
 }
 
 /// The write that starts at this word, EXEC among them. One in another is refused before it is read, so that no
 /// request goes deep.
 fn wrapped(args: &Args<'_>, at: usize, repeat: Repeat) -> Result<Action, Error> {
+    // Installed CLIs match on "ONCE is for writes".
     let refused = || {
         err(format!(
-            "{} is for writes, and '{}' is none; nothing was done",
+            "{} is for writes, and '{}' is not a write; nothing was done",
             args.row.name,
             args.shown(at)
         ))

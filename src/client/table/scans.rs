@@ -15,7 +15,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |args| range(args, args.word(1), Some(args.word(2)), 3),
         syntax: "from to [LIMIT n] [KEYS]",
-        summary: "key, value, key, value … in byte order, from ≤ key < to; with KEYS the keys alone",
+        summary: "returns key, value, key, value … in byte order for from ≤ key < to; KEYS returns only the keys",
     },
     Row {
         name: "PREFIX",
@@ -24,7 +24,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |args| range(args, args.word(1), prefix_end(args.bytes(1)), 2),
         syntax: "p [LIMIT n] [KEYS]",
-        summary: "as RANGE, for all keys that begin with p",
+        summary: "like RANGE, for all keys that start with p",
     },
     Row {
         name: "SCAN",
@@ -33,7 +33,8 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: scan,
         syntax: "cursor [MATCH pattern] [COUNT n] [TYPE type]",
-        summary: "the next cursor and some keys; begin with 0, the end is 0; a cursor works on any node",
+        summary: "returns the next cursor and a batch of keys; a scan starts and ends at 0; a cursor works on \
+             any node",
     },
     Row {
         name: "KEYS",
@@ -42,7 +43,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: keys,
         syntax: "pattern",
-        summary: "all keys that match, in byte order; * ? [a-z] \\",
+        summary: "returns all matching keys in byte order; pattern syntax: * ? [a-z] \\",
     },
     Row {
         name: "DBSIZE",
@@ -51,7 +52,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |_| Ok(Action::query(Query::Size)),
         syntax: "",
-        summary: "how many keys there are",
+        summary: "returns the number of keys",
     },
     Row {
         name: "FLUSHALL",
@@ -86,7 +87,7 @@ fn range(args: &Args<'_>, from: Bytes, to: Option<Bytes>, options_at: usize) -> 
                 return Err(args.syntax(at + 1));
             }
             let number = u64::try_from(args.integer(at + 1)?);
-            limit = Some(number.map_err(|_| err("LIMIT is a number from 0 on"))?);
+            limit = Some(number.map_err(|_| err("LIMIT must be a non-negative integer"))?);
             at += 2;
         } else {
             return Err(args.syntax(at));
@@ -134,7 +135,7 @@ fn scan(args: &Args<'_>) -> Result<Action, Error> {
             b"COUNT" => {
                 step.count = match u64::try_from(args.integer(at + 1)?) {
                     Ok(count) if count > 0 => count,
-                    _ => return Err(err("syntax error: COUNT is a number from 1 on")),
+                    _ => return Err(err("syntax error: COUNT must be a positive integer")),
                 }
             }
             b"TYPE" => step.nothing = !args.is(at + 1, "STRING"),

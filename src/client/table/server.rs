@@ -15,7 +15,8 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: config,
         syntax: "GET|SET|RESETSTAT|HELP",
-        summary: "settings by Redis's names; the configuration itself is a file",
+        summary: "reads and changes runtime settings by their Redis names; other settings are in the \
+             configuration file",
     },
     Row {
         name: "ROLE",
@@ -24,7 +25,8 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |_| Ok(Action::Page(Page::Role)),
         syntax: "",
-        summary: "master, commit index and followers; or slave, the leader's address, its state, commit index",
+        summary: "returns master, commit index and followers; or slave, the leader's address, its state and \
+             commit index",
     },
     Row {
         name: "WAIT",
@@ -36,7 +38,8 @@ pub(super) const ROWS: &[Row] = &[
             (count, ms) => count.and(ms).map(|_| Action::Page(Page::Wait)),
         },
         syntax: "count ms",
-        summary: "on how many other nodes all answered writes surely are; at once: a majority always has them",
+        summary: "returns how many other nodes are known to hold all acknowledged writes; never blocks, because \
+             a majority always does",
     },
     Row {
         name: "SLOWLOG",
@@ -45,7 +48,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: slowlog,
         syntax: "GET|LEN|RESET|HELP",
-        summary: "the last commands that took longer than CONFIG slowlog-log-slower-than",
+        summary: "inspects recent commands that took longer than CONFIG slowlog-log-slower-than",
     },
     Row {
         name: "LATENCY",
@@ -54,7 +57,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: latency,
         syntax: "HISTOGRAM|LATEST|HISTORY|RESET|DOCTOR|HELP",
-        summary: "how long commands take, from their words to their answer",
+        summary: "reports command latency, from request to reply",
     },
     Row {
         name: "MEMORY",
@@ -63,7 +66,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: memory,
         syntax: "USAGE|STATS|DOCTOR|HELP",
-        summary: "what keys take in memory",
+        summary: "reports memory usage",
     },
     Row {
         name: "OBJECT",
@@ -72,7 +75,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: object,
         syntax: "ENCODING|REFCOUNT|IDLETIME|FREQ|HELP",
-        summary: "how a value is kept: as it came",
+        summary: "reports how a value is stored; values are always raw bytes",
     },
     Row {
         name: "MODULE",
@@ -81,10 +84,10 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |args| match args.is(1, "LIST") {
             true => answer(Reply::List(vec![])),
-            false => Err(err("modules can't be loaded; MODULE LIST is empty")),
+            false => Err(err("modules are not supported; MODULE LIST is empty")),
         },
         syntax: "LIST",
-        summary: "an empty list",
+        summary: "returns an empty list",
     },
     Row {
         name: "BGSAVE",
@@ -96,7 +99,7 @@ pub(super) const ROWS: &[Row] = &[
             false => Err(args.syntax(1)),
         },
         syntax: "[SCHEDULE]",
-        summary: "begins a snapshot on this node, as RAFT SNAPSHOT does, without waiting for its end",
+        summary: "starts a snapshot on this node, like RAFT SNAPSHOT, without waiting for it to finish",
     },
     Row {
         name: "SAVE",
@@ -105,7 +108,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |_| Ok(Action::operate(Operation::Snapshot)),
         syntax: "",
-        summary: "RAFT SNAPSHOT: this node writes a snapshot now; +OK when done",
+        summary: "the same as RAFT SNAPSHOT: writes a snapshot on this node; returns +OK when done",
     },
     Row {
         name: "LASTSAVE",
@@ -114,7 +117,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |_| Ok(Action::Page(Page::LastSave)),
         syntax: "",
-        summary: "when this node's newest snapshot was written, in seconds since 1970; without one, when it started",
+        summary: "returns the Unix time in seconds of this node's latest snapshot, or of its start if it has none",
     },
     Row {
         name: "ACL",
@@ -123,7 +126,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: acl::acl,
         syntax: "WHOAMI|LIST|USERS|CAT|HELP",
-        summary: "users and permissions",
+        summary: "inspects users and permissions",
     },
     Row {
         name: "CLUSTER",
@@ -132,7 +135,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |_| Err(err("This instance has cluster support disabled")),
         syntax: "INFO|NODES|SLOTS|…",
-        summary: "an error: there are no slots, every node takes every key; see RAFT MEMBERS",
+        summary: "not supported: there are no slots, and every node serves every key; see RAFT MEMBERS",
     },
     Row {
         name: "DEBUG",
@@ -145,7 +148,7 @@ pub(super) const ROWS: &[Row] = &[
             ))
         },
         syntax: "…",
-        summary: "an error: STATUS and RAFT STATUS tell about a node",
+        summary: "not supported: use STATUS or RAFT STATUS to inspect a node",
     },
     Row {
         name: "SHUTDOWN",
@@ -154,70 +157,71 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::NONE,
         parse: |_| {
             Err(err(
-                "a node is not stopped by a client: send its process SIGTERM, or systemctl stop; nothing was done",
+                "clients cannot stop a node: send its process SIGTERM, or use systemctl stop; nothing was done",
             ))
         },
         syntax: "",
-        summary: "an error: a node is stopped by SIGTERM, or systemctl stop",
+        summary: "not supported: stop a node with SIGTERM or systemctl stop",
     },
 ];
 
 const CONFIG: &[Under] = &[
-    Under("GET", "pattern …", "the settings whose names match"),
+    Under("GET", "pattern …", "returns the settings whose names match"),
     Under(
         "SET",
         "name value …",
         "changes settings until the node stops: maxclients, timeout, slowlog-…",
     ),
-    Under("RESETSTAT", "", "the figures of INFO begin at 0 again"),
-    Under("HELP", "", "this list"),
+    Under("RESETSTAT", "", "resets the INFO statistics"),
+    Under("HELP", "", "lists the subcommands"),
 ];
 
 const SLOWLOG: &[Under] = &[
     Under(
         "GET",
         "[count]",
-        "id, time, microseconds, words, client, its name; the newest first, 10, -1 for all",
+        "returns id, time, microseconds, arguments, client address and name, newest first; 10 entries by \
+         default, -1 for all",
     ),
-    Under("LEN", "", "how many are kept"),
-    Under("RESET", "", "forgets them"),
-    Under("HELP", "", "this list"),
+    Under("LEN", "", "returns the number of entries"),
+    Under("RESET", "", "clears the slow log"),
+    Under("HELP", "", "lists the subcommands"),
 ];
 
 const LATENCY: &[Under] = &[
     Under(
         "HISTOGRAM",
         "[command …]",
-        "calls, and how many took at most so many microseconds",
+        "returns call counts and cumulative latency histograms in microseconds",
     ),
     Under(
         "LATEST",
         "",
-        "an empty list: no events are watched, see HISTOGRAM and SLOWLOG",
+        "returns an empty list: latency events are not tracked; see HISTOGRAM and SLOWLOG",
     ),
-    Under("HISTORY", "event", "an empty list"),
+    Under("HISTORY", "event", "returns an empty list"),
     Under("RESET", "[event …]", "0"),
-    Under("DOCTOR", "", "where to look"),
-    Under("HELP", "", "this list"),
+    Under("DOCTOR", "", "suggests diagnostic commands"),
+    Under("HELP", "", "lists the subcommands"),
 ];
 
 const MEMORY: &[Under] = &[
     Under(
         "USAGE",
         "key [SAMPLES count]",
-        "about how many bytes the key takes, _ if absent",
+        "returns the key's approximate size in bytes, or _ if absent",
     ),
-    Under("STATS", "", "figures of this node's memory"),
-    Under("DOCTOR", "", "where to look"),
-    Under("HELP", "", "this list"),
+    Under("STATS", "", "returns this node's memory statistics"),
+    Under("DOCTOR", "", "suggests diagnostic commands"),
+    Under("HELP", "", "lists the subcommands"),
 ];
 
 const OBJECT: &[Under] = &[
-    Under("ENCODING", "key", "raw, or _ if absent"),
-    Under("REFCOUNT", "key", "1, or _ if absent"),
-    Under("IDLETIME", "key", "an error: it is not kept"),
-    Under("FREQ", "key", "an error: it is not kept"),
-    Under("HELP", "", "this list"),
+    Under("ENCODING", "key", "returns raw, or _ if absent"),
+    Under("REFCOUNT", "key", "returns 1, or _ if absent"),
+    Under("IDLETIME", "key", "not supported: key accesses are not tracked"),
+    Under("FREQ", "key", "not supported: key accesses are not tracked"),
+    Under("HELP", "", "lists the subcommands"),
 ];
 
 /// The commands under one of these.
@@ -254,7 +258,7 @@ fn config(args: &Args<'_>) -> Result<Action, Error> {
             .expect_len(2)
             .and_then(|()| administer(Administration::ResetStat)),
         b"REWRITE" => Err(err(
-            "the configuration file belongs to you: a node never writes it; nothing was done",
+            "a node never rewrites its configuration file: edit the file instead; nothing was done",
         )),
         _ => Err(args.unknown_under()),
     }
@@ -291,8 +295,8 @@ fn latency(args: &Args<'_>) -> Result<Action, Error> {
         b"HISTORY" => args.expect_len(3).and_then(|()| answer(Reply::List(vec![]))),
         b"RESET" => answer(Reply::Integer(0)),
         b"DOCTOR" => {
-            let text = "Events of latency are not watched here. LATENCY HISTOGRAM has the times of every command, \
-                        SLOWLOG GET the slow ones, STATUS what is wrong with the node.";
+            let text = "Latency events are not tracked. Use LATENCY HISTOGRAM for per-command latency, SLOWLOG \
+                 GET for slow commands, and STATUS for problems with the node.";
             Ok(Action::Answer(Response::Lines(vec![text.into()])))
         }
         _ => Err(args.unknown_under()),
@@ -312,8 +316,8 @@ fn memory(args: &Args<'_>) -> Result<Action, Error> {
         b"USAGE" => Err(args.wrong_number_under()),
         b"STATS" => args.expect_len(2).map(|()| Action::Page(Page::MemoryStats)),
         b"DOCTOR" => {
-            let text = "The keys and values of all nodes are in memory: INFO memory has their size, limits.max_memory \
-                        bounds it.";
+            let text = "Every node holds all keys and values in memory. INFO memory reports their size, and \
+                 limits.max_memory limits it.";
             Ok(Action::Answer(Response::Lines(vec![text.into()])))
         }
         _ => Err(args.unknown_under()),

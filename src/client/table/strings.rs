@@ -16,7 +16,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: |args| Ok(Action::query(Query::Get(args.word(1)))),
         syntax: "key",
-        summary: "the key's value, or _ if there is none",
+        summary: "returns the key's value, or _ if there is none",
     },
     Row {
         name: "MGET",
@@ -25,7 +25,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::ALL,
         parse: |args| Ok(Action::query(Query::MultiGet(args.rest(1)))),
         syntax: "key …",
-        summary: "the values of several keys, all of one moment",
+        summary: "returns the values of several keys, read atomically",
     },
     Row {
         name: "EXISTS",
@@ -34,7 +34,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::ALL,
         parse: |args| Ok(Action::query(Query::Exists(args.rest(1)))),
         syntax: "key …",
-        summary: "how many of the keys are there",
+        summary: "returns how many of the keys exist",
     },
     Row {
         name: "STRLEN",
@@ -43,7 +43,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: |args| Ok(Action::query(Query::Length(args.word(1)))),
         syntax: "key",
-        summary: "the value's length in bytes, 0 if there is none",
+        summary: "returns the value's length in bytes, or 0 if there is no such key",
     },
     Row {
         name: "GETRANGE",
@@ -52,7 +52,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: slice,
         syntax: "key start end",
-        summary: "a piece of the value, both ends included; -1 is its last byte",
+        summary: "returns a substring of the value, both ends included; -1 is the last byte",
     },
     Row {
         name: "SUBSTR",
@@ -70,7 +70,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: |args| Ok(Action::query(Query::Type(args.word(1)))),
         syntax: "key",
-        summary: "string, or none if there is no such key",
+        summary: "returns string, or none if there is no such key",
     },
     Row {
         name: "REV",
@@ -79,7 +79,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: |args| Ok(Action::query(Query::Revision(args.word(1)))),
         syntax: "key",
-        summary: "the revision of the key's last write, 0 if there is no such key",
+        summary: "returns the revision of the key's last write, or 0 if there is no such key",
     },
     Row {
         name: "SET",
@@ -88,7 +88,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: set,
         syntax: "key value [NX|XX|IFEQ old|IFREV n] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL|LEASE id] [GET]",
-        summary: "writes; +OK, or _ when the condition failed; with GET the old value",
+        summary: "sets the key; returns +OK, or _ if the condition failed; GET returns the old value",
     },
     Row {
         name: "SETNX",
@@ -104,7 +104,7 @@ pub(super) const ROWS: &[Row] = &[
             }))
         },
         syntax: "key value",
-        summary: "writes if the key is absent; 1 if it did, else 0",
+        summary: "sets the key if it is absent; returns 1 if it was set, otherwise 0",
     },
     Row {
         name: "SETEX",
@@ -113,7 +113,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: set_with_expiry,
         syntax: "key seconds value",
-        summary: "writes a value that goes after so many seconds",
+        summary: "sets the key with a TTL in seconds",
     },
     Row {
         name: "PSETEX",
@@ -122,7 +122,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: set_with_expiry,
         syntax: "key milliseconds value",
-        summary: "writes a value that goes after so many milliseconds",
+        summary: "sets the key with a TTL in milliseconds",
     },
     Row {
         name: "GETSET",
@@ -136,7 +136,7 @@ pub(super) const ROWS: &[Row] = &[
             }))
         },
         syntax: "key value",
-        summary: "writes and answers the old value, or _",
+        summary: "sets the key; returns the old value, or _",
     },
     Row {
         name: "MSET",
@@ -145,7 +145,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::PAIRS,
         parse: |args| Ok(Action::write(Command::MultiSet { pairs: pairs(args)? })),
         syntax: "key value …",
-        summary: "writes several keys at once",
+        summary: "sets several keys atomically",
     },
     Row {
         name: "MSETNX",
@@ -154,7 +154,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::PAIRS,
         parse: |args| Ok(Action::write(Command::MultiSetIfAbsent { pairs: pairs(args)? })),
         syntax: "key value …",
-        summary: "writes several keys if none of them is there; 1 if it did, else 0",
+        summary: "sets several keys if none of them exists; returns 1 if they were set, otherwise 0",
     },
     Row {
         name: "APPEND",
@@ -168,7 +168,7 @@ pub(super) const ROWS: &[Row] = &[
             }))
         },
         syntax: "key value",
-        summary: "appends to the value; the new length",
+        summary: "appends to the value; returns the new length",
     },
     Row {
         name: "SETRANGE",
@@ -177,7 +177,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: set_range,
         syntax: "key offset value",
-        summary: "writes over a piece of the value, filling up with zeros; the new length",
+        summary: "overwrites part of the value, padding with zero bytes; returns the new length",
     },
     Row {
         name: "INCR",
@@ -186,7 +186,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: |args| Ok(increment(args, 1)),
         syntax: "key",
-        summary: "adds 1; the new value",
+        summary: "adds 1; returns the new value",
     },
     Row {
         name: "DECR",
@@ -195,7 +195,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: |args| Ok(increment(args, -1)),
         syntax: "key",
-        summary: "subtracts 1; the new value",
+        summary: "subtracts 1; returns the new value",
     },
     Row {
         name: "INCRBY",
@@ -204,7 +204,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: |args| Ok(increment(args, args.integer(2)?)),
         syntax: "key n",
-        summary: "adds n; the new value",
+        summary: "adds n; returns the new value",
     },
     Row {
         name: "DECRBY",
@@ -219,7 +219,7 @@ pub(super) const ROWS: &[Row] = &[
             Ok(increment(args, by))
         },
         syntax: "key n",
-        summary: "subtracts n; the new value",
+        summary: "subtracts n; returns the new value",
     },
     Row {
         name: "INCRBYFLOAT",
@@ -236,7 +236,7 @@ pub(super) const ROWS: &[Row] = &[
             }))
         },
         syntax: "key number",
-        summary: "adds a decimal, exact to 17 digits behind the point; the new value",
+        summary: "adds a decimal number, exact to 17 decimal places; returns the new value",
     },
     Row {
         name: "DEL",
@@ -245,7 +245,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::ALL,
         parse: |args| Ok(Action::write(Command::Delete { keys: args.rest(1) })),
         syntax: "key …",
-        summary: "deletes; how many keys there were",
+        summary: "deletes the keys; returns the number deleted",
     },
     Row {
         name: "UNLINK",
@@ -268,7 +268,7 @@ pub(super) const ROWS: &[Row] = &[
             }))
         },
         syntax: "key old",
-        summary: "deletes if the value is old; 1 if it did, else 0",
+        summary: "deletes the key if its value equals old; returns 1 if it was deleted, otherwise 0",
     },
     Row {
         name: "GETDEL",
@@ -277,7 +277,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: |args| Ok(Action::write(Command::GetDelete { key: args.word(1) })),
         syntax: "key",
-        summary: "deletes and answers the old value, or _",
+        summary: "deletes the key; returns the old value, or _",
     },
     Row {
         name: "GETEX",
@@ -286,7 +286,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: get_expire,
         syntax: "key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]",
-        summary: "the value, or _, and a new expiry for the key",
+        summary: "returns the value, or _, and updates the key's expiry",
     },
 ];
 
@@ -359,7 +359,7 @@ fn set_condition(args: &Args<'_>, at: usize) -> Result<Option<(Condition, usize)
         b"IFREV" => {
             operand()?;
             let revision = u64::try_from(args.integer(at + 1)?)
-                .map_err(|_| err("a revision is a number from 0 on, see REV"))?;
+                .map_err(|_| err("a revision must be a non-negative integer; see REV"))?;
             Some((Condition::IfRevision(revision), 2))
         }
         _ => None,

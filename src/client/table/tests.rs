@@ -112,25 +112,25 @@ fn raft_refuses_nodes_and_addresses_that_cannot_be() {
         "wrong number of arguments for 'raft|add' command"
     );
     assert!(error("RAFT ADD 4 a:1 b:2 LEARNER").starts_with("syntax error"));
-    assert!(error("RAFT ADD 0 a:1 b:2").starts_with("a node's id"));
-    assert!(error("RAFT ADD x a:1 b:2").starts_with("a node's id"));
+    assert!(error("RAFT ADD 0 a:1 b:2").starts_with("a node id"));
+    assert!(error("RAFT ADD x a:1 b:2").starts_with("a node id"));
     for line in [
         "RAFT ADD 4 a b:2",
         "RAFT ADD 4 a:1 0.0.0.0:2",
         "RAFT ADD 4 a:0 b:2",
     ] {
         assert!(
-            error(line).ends_with("is not HOST:PORT where others reach the node"),
+            error(line).ends_with("is not a HOST:PORT address at which others can reach the node"),
             "{line}"
         );
     }
-    assert!(error("RAFT ADD 4 a:1 a:1").contains("two addresses"));
+    assert!(error("RAFT ADD 4 a:1 a:1").contains("must differ"));
     assert_eq!(
         error("RAFT REMOVE"),
         "wrong number of arguments for 'raft|remove' command"
     );
     assert!(error("RAFT VERIFY 4").starts_with("wrong number"));
-    assert!(error("RAFT PROMOTE -4").starts_with("a node's id"));
+    assert!(error("RAFT PROMOTE -4").starts_with("a node id"));
 }
 
 #[test]
@@ -139,12 +139,18 @@ fn keys_have_1_to_4096_bytes() {
     assert!(request(&format!("GET {}", key(4096))).is_ok());
     assert_eq!(
         error(&format!("GET {}", key(4097))),
-        "a key has 1 to 4096 bytes; word 2 has 4097"
+        "a key must be 1 to 4096 bytes long; word 2 has 4097"
     );
-    assert_eq!(error("GET "), "a key has 1 to 4096 bytes; word 2 has 0");
-    assert_eq!(error("MSET a 1  2"), "a key has 1 to 4096 bytes; word 4 has 0");
+    assert_eq!(error("GET "), "a key must be 1 to 4096 bytes long; word 2 has 0");
+    assert_eq!(
+        error("MSET a 1  2"),
+        "a key must be 1 to 4096 bytes long; word 4 has 0"
+    );
     assert!(request("MSET a  b ").is_ok(), "values may be empty");
-    assert_eq!(error("DEL a b "), "a key has 1 to 4096 bytes; word 4 has 0");
+    assert_eq!(
+        error("DEL a b "),
+        "a key must be 1 to 4096 bytes long; word 4 has 0"
+    );
 }
 
 #[test]

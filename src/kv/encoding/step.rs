@@ -84,7 +84,7 @@ fn write_step(reader: &mut Reader) -> Result<Mutation, Malformed> {
         TRANSACTION => None,
         tag => Some(mutation(reader, tag)?).filter(Mutation::may_be_step),
     };
-    step.ok_or_else(|| reader.malformed("a command that may not be part of a transaction"))
+    step.ok_or_else(|| reader.malformed("command not allowed in a transaction"))
 }
 
 fn put_range(out: &mut Vec<u8>, tag: u8, range: IdRange) {

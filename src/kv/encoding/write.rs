@@ -102,7 +102,7 @@ pub(super) fn write(reader: &mut Reader) -> Result<Write, Malformed> {
     }
     let mutation = mutation(reader, tag)?;
     if dedup.is_some() && !mutation.may_be_wrapped() {
-        return Err(reader.malformed("a command that may not be within ONCE or SEQ"));
+        return Err(reader.malformed("command not allowed inside ONCE or SEQ"));
     }
     Ok(Write {
         user,

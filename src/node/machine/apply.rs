@@ -124,7 +124,7 @@ impl<C> Machine<C> {
         self.growing.applied(index);
         let (own, replaced) = self.waiters.applied(entry.id);
         for origin in replaced {
-            let text = "another leader's entry took the place of this write; nothing was written";
+            let text = "another leader's entry replaced this write; nothing was written";
             self.finish(origin, Reply::error(Code::TryAgain, text), host);
         }
         match (own, reply) {
