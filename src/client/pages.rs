@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::kv::Reply;
-use crate::node::{Member, MemberProgress, Role, Status};
+use crate::node::{Member, MemberProgress, Role, Status, Versions};
 use crate::raft::Index;
 
 use super::Service;
@@ -18,7 +18,7 @@ pub(crate) fn render(page: &Page, status: &Status, service: &Service) -> Respons
     match page {
         Page::Info(sections) => Response::Page(info(sections, status, service)),
         Page::Status => Response::words(overview(status, service)),
-        Page::Json => value(status.to_json()).into(),
+        Page::Json => value(status.to_json_with(Some(&service.node.versions()))).into(),
         Page::Members => {
             let members = status.members.iter().map(|member| entry(status, member));
             Response::Reply(Reply::List(members.collect()))
@@ -170,6 +170,7 @@ fn overview(status: &Status, service: &Service) -> Vec<String> {
         ),
     ];
     page.extend(status.members.iter().map(|member| member_line(status, member)));
+    page.push(versions_line(status, &service.node.versions()));
     if status.problems.is_empty() {
         page.push("all is well".into());
     }
@@ -180,6 +181,24 @@ fn overview(status: &Status, service: &Service) -> Vec<String> {
             .map(|problem| format!("PROBLEM: {problem}")),
     );
     page
+}
+
+fn versions_line(status: &Status, versions: &Versions) -> String {
+    let releases = status
+        .members
+        .iter()
+        .map(|Member { id, .. }| match versions.members.get(id) {
+            Some(release) => format!(
+                "; node {id} runs {} (up to level {})",
+                release.version, release.max_level
+            ),
+            None => format!("; node {id} has not reported its version"),
+        });
+    format!(
+        "feature level: {}{}",
+        versions.level,
+        releases.collect::<String>()
+    )
 }
 
 fn state_line(status: &Status) -> String {
