@@ -117,8 +117,11 @@ fn lists_of_empty_elements_are_rejected_before_they_use_memory() {
         stream.write_all(&frame).unwrap();
         assert_eq!(receive(&mut stream), None);
     }
-    // A forwarded DEL of 8 Mi empty keys.
-    let (mut stream, command) = (connect(&cluster), with_length(&[1, 2], &vec![0; 8 << 20]).into());
+    // A forwarded DEL of 8 Mi empty keys: request kind, encoding version, command tag, keys.
+    let (mut stream, command) = (
+        connect(&cluster),
+        with_length(&[1, 1, 2], &vec![0; 8 << 20]).into(),
+    );
     send(
         &mut stream,
         &Frame::Forward {
