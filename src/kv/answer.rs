@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn the_byte_count_ignores_the_wording_of_errors() {
         let error = |text| Reply::error(Code::Err, text);
-        let bytes = |reply| Answer::new(&Command::FlushAll, &reply).bytes();
+        let bytes = |reply| Answer::new(&Command::FlushAll.into(), &reply).bytes();
         assert_eq!(bytes(error("no")), bytes(error("not that")));
         let nested = |text| bytes(Reply::List(vec![error(text)]));
         assert_eq!(nested("no"), nested("not that"));
@@ -169,10 +169,16 @@ mod tests {
     fn cached_errors_keep_their_released_wording() {
         let check = |command, text: &str| {
             let (watched, steps) = (Vec::new(), vec![Step::Write(command)]);
-            let command = Command::Transaction { watched, steps };
-            let (_, cached) = Store::new().carry_out_once(&command).unwrap();
+            let once = Command::Once {
+                token: "t".into(),
+                window_ms: 1000,
+                command: Box::new(Command::Transaction { watched, steps }),
+            };
+            let mut store = Store::new();
+            store.apply(1, 0, &once);
+            assert_eq!(store.tokens_len(), 1);
             let expected = Reply::List(vec![Reply::error(Code::Err, text.to_owned())]);
-            assert_eq!(cached.repeat(&command), expected);
+            assert_eq!(store.apply(2, 0, &once), expected);
         };
         let key = Bytes::new();
         check(Command::GetDelete { key }, "a key is 1 to 4096 bytes long");
