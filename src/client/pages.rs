@@ -203,7 +203,7 @@ fn versions_line(status: &Status, versions: &Versions) -> String {
 
 fn state_line(status: &Status) -> String {
     if status.applied == Index(0) && status.last_index > Index(0) {
-        return "state: not loaded yet; the log is applied once a majority is running and confirms what is committed".into();
+        return "state: in the log; it is applied once a majority confirms what is committed".into();
     }
     format!(
         "state: {} keys ({} with expiry), {} bytes, hash {:016x}",
