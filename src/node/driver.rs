@@ -132,8 +132,9 @@ pub async fn run_with(
         loaded = load(options.storage, options.membership, archive.clone(), &mut queue) => loaded?,
         () = stop.cancelled() => return Ok(()),
     };
-    let (storage, identity) = (loaded.storage, loaded.identity);
+    let (mut storage, identity) = (loaded.storage, loaded.identity);
     (options.machine.cluster_id, options.machine.incarnation) = (identity.cluster_id, identity.incarnation);
+    storage.set_reserve(options.machine.min_free_space_bytes);
     options.raft.seed = random_u64()?;
     options.transport.cluster_id = identity.cluster_id;
     options.transport.incarnation = identity.incarnation;
@@ -598,6 +599,9 @@ impl Driver {
             }
         }
         for event in inputs.snapshots.drain(..) {
+            if let SnapshotEvent::Received(received) = &event {
+                self.links.disk.give(Job::Received(received.committed));
+            }
             self.machine.on_snapshot(event, &mut self.links);
         }
         let is_call = |notice: &&Notice| matches!(notice, Notice::Event(Event::Call { .. }));

@@ -53,6 +53,8 @@ pub enum Job {
     /// Take notice of a snapshot of this node's own state, and drop the log up to an entry that it covers;
     /// [`Done::Adopted`] follows.
     Adopt(Committed, EntryId),
+    /// A leader's snapshot is durable. If a write is waiting for space, the files that it covers may be removed early.
+    Received(Committed),
     /// Write the cluster's identity down.
     SetClusterId([u8; 16]),
     /// Remove the files that are kept for the log's next segments and, if space is tight, all other redundant ones.
@@ -157,14 +159,16 @@ mod tests {
         };
         let (mut storage, _) = Storage::open(fs.clone(), &options, 1).unwrap();
         (1..=20).for_each(|index| storage.persist(&batch(index)).unwrap());
-        let committed = [20, 10].map(|index| {
-            let header = SnapshotHeader {
-                last: batch(index).entries[0].id,
-                ..SnapshotHeader::default()
-            };
-            storage.snapshots().begin(&header).unwrap().commit().unwrap()
-        });
+        let committed = [20, 10].map(|index| snapshot(&storage, index));
         (storage, committed)
+    }
+
+    fn snapshot(storage: &Storage<SimFs>, index: u64) -> Committed {
+        let header = SnapshotHeader {
+            last: batch(index).entries[0].id,
+            ..SnapshotHeader::default()
+        };
+        storage.snapshots().begin(&header).unwrap().commit().unwrap()
     }
 
     fn next_result(results: &mut async_mpsc::UnboundedReceiver<Done>) -> Option<Done> {
@@ -194,6 +198,26 @@ mod tests {
             assert_eq!(writes.next(), Some(Done::MarkedRebuild));
             disk.stop();
         }
+    }
+
+    #[test]
+    fn a_received_snapshot_frees_space_for_the_batch_ahead_of_its_install() {
+        let fs = SimFs::new();
+        let (storage, _) = with_snapshots(&fs);
+        let [received, own] = [500, 501].map(|index| snapshot(&storage, index));
+        fs.set_free_space_bytes(Some(0));
+        let (disk, mut results) = Disk::start(storage, drop).unwrap();
+        disk.give(Job::Persist(batch(21)));
+        disk.give(Job::Received(received));
+        assert!(matches!(next_result(&mut results), Some(Done::Persisted { .. })));
+        // Even a newer snapshot does not remove the one that is still to be installed.
+        disk.give(Job::Adopt(own, own.last));
+        assert_eq!(next_result(&mut results), Some(Done::Adopted(own.last)));
+        disk.give(Job::Persist(Batch {
+            install: Some(received.last),
+            ..batch(501)
+        }));
+        assert!(matches!(next_result(&mut results), Some(Done::Persisted { .. })));
     }
 
     #[test]

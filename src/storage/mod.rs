@@ -18,7 +18,7 @@
 //! In the order of reading: `format` (bytes), `segment` (one file), `wal` (the sequence), `snapshot`,
 //! `recovery` (what a crash may leave, told apart from damage), `opening`, `set_aside`, `salvage`, `spares`,
 //! `end_mark`, `space`, `ballast`, `terms`, `identity`, `backup`.
-//! `docs/disk-format.md` has the whole story.
+//! `docs/internals/disk-format.md` has the whole story.
 
 pub mod fs;
 

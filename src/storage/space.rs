@@ -5,7 +5,7 @@
 
 use super::error::{DiskError, PersistError};
 use super::fs::Fs;
-use super::{Storage, Superfluous, ballast, snapshot};
+use super::{Committed, Storage, Superfluous, ballast, snapshot};
 
 /// A snapshot leaves a quarter of the reserve to the log, within these bounds.
 const LOG_SHARE_MIN_BYTES: u64 = 1 << 20;
@@ -48,6 +48,17 @@ impl<F: Fs> Storage<F> {
         let used = self.wal.size_bytes() + snapshots.map(|file| file.size_bytes()).sum::<u64>();
         self.free_space_bytes()
             .is_ok_and(|free| free.saturating_sub(self.reserve_bytes) < used)
+    }
+
+    /// Lets a leader's snapshot make other files redundant before it is installed. That is safe because a restart would
+    /// already begin from it. It does not become `known`, so nothing removes it before the install.
+    pub(crate) fn rely_on_snapshot(&mut self, committed: Committed) {
+        if self
+            .newest
+            .is_none_or(|newest| newest.index < committed.last.index)
+        {
+            self.newest = Some(committed.last);
+        }
     }
 
     /// Gives up everything that a restart does not need: the segments that the newest snapshot covers, older

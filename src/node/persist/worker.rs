@@ -11,7 +11,7 @@ use super::mark_schedule::MarkSchedule;
 use super::{Done, Job, Stamp, persist_batch};
 use crate::raft::{Batch, EntryId};
 use crate::storage::fs::Fs;
-use crate::storage::{PersistError, Storage, Superfluous};
+use crate::storage::{Committed, PersistError, Storage, Superfluous};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -41,6 +41,8 @@ pub(super) struct Worker<F: Fs, R> {
     retry_at: Option<Instant>,
     /// At most two: a snapshot of this node's own state, and one from a leader that the log overtook.
     dropping: VecDeque<Dropping>,
+    /// The latest snapshot from a leader. The batch that installs it may be queued behind one that is waiting.
+    received: Option<Committed>,
     mark: MarkSchedule,
     /// The data directory was removed.
     is_gone: bool,
@@ -56,6 +58,7 @@ impl<F: Fs, R: Fn(Superfluous<F>)> Worker<F, R> {
             retry_at: None,
             dropping: VecDeque::new(),
             mark: MarkSchedule::default(),
+            received: None,
             is_gone: false,
         }
     }
@@ -103,6 +106,7 @@ impl<F: Fs, R: Fn(Superfluous<F>)> Worker<F, R> {
                 };
                 self.dropping.push_back(Dropping { snapshot, upto });
             }
+            Job::Received(committed) => self.received = Some(committed),
             Job::ReleaseSpares => {
                 let spares = self.storage.release_spares();
                 self.reclaim(spares)?;
@@ -130,6 +134,9 @@ impl<F: Fs, R: Fn(Superfluous<F>)> Worker<F, R> {
                         tracing::error!(%error, "the disk is full; a write is waiting until space is freed");
                     }
                     self.writes.push_front(write);
+                    if let Some(received) = self.received.take() {
+                        self.storage.rely_on_snapshot(received);
+                    }
                     let spares = self.storage.release_spares();
                     return self.reclaim(spares);
                 }
