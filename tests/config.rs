@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use raftline::client::{PasswordHash, Rule, User};
-use raftline::config::{Config, LogFormat, Member};
+use raftline::config::{Config, LogFormat, Member, Settings};
 use raftline::raft::NodeId;
 
 /// A good configuration in seven lines; tests append to it.
@@ -139,8 +139,64 @@ fn what_takes_a_restart_is_known() {
     assert_eq!(config.needs_restart(&newer.unwrap()), ["limits"]);
 }
 
+#[test]
+fn the_feature_level_can_be_pinned_until_a_restart() {
+    let unpinned = Settings::parse("c.toml", GOOD, []).unwrap();
+    let pinned = Settings::parse("c.toml", &format!("{GOOD}max_feature_level = 1"), []).unwrap();
+    assert_eq!(unpinned, Settings::from(pinned.config.clone()));
+    assert_eq!(pinned.extensions.max_feature_level, Some(1));
+    assert_eq!(pinned.needs_restart(&unpinned), ["cluster.max_feature_level"]);
+    let variable = [("RAFTLINE_CLUSTER__MAX_FEATURE_LEVEL".into(), "1".into())];
+    assert_eq!(Settings::parse("c.toml", GOOD, variable), Ok(pinned));
+}
+
+#[test]
+fn common_spellings_of_sizes_and_durations_are_accepted() {
+    let limits = |line: &str| parse(&format!("{GOOD}[limits]\n{line}"), &[]).unwrap().limits;
+    for size in ["'64mb'", "'64Mi'", "'0.0625GiB'", "67108864", "67_108_864"] {
+        assert_eq!(limits(&format!("max_memory = {size}")).max_memory, Some(64 << 20));
+        let variable = [("RAFTLINE_LIMITS__MAX_MEMORY", size.trim_matches('\''))];
+        assert_eq!(
+            parse(GOOD, &variable).unwrap().limits.max_memory,
+            Some(64 << 20),
+            "{size}"
+        );
+    }
+    for duration in ["1.5h", "1h 30m", "90 min"] {
+        assert_eq!(
+            limits(&format!("once_window = '{duration}'"))
+                .once_window
+                .as_secs(),
+            5400
+        );
+        let variable = [("RAFTLINE_LIMITS__ONCE_WINDOW", duration)];
+        assert_eq!(parse(GOOD, &variable).unwrap().limits.once_window.as_secs(), 5400);
+    }
+    for (size, bytes) in [
+        ("1 GiB", 1 << 30),
+        ("0100", 100),
+        ("0B", 0),
+        ("0b", 0),
+        ("64MB", 64_000_000),
+    ] {
+        let config = parse(GOOD, &[("RAFTLINE_STORAGE__MIN_FREE_SPACE", size)]).unwrap();
+        assert_eq!(config.storage.min_free_space, bytes, "{size}");
+    }
+    assert_eq!(limits("idle_timeout = 0\nmax_memory = 0"), limits(""));
+}
+
 /// Text after `GOOD` (which has seven lines), and what the message must contain.
 const WRONG: &[(&str, &[&str])] = &[
+    (
+        "join =\u{a0}true",
+        &["c.toml:8: cluster.join", "invisible character U+00A0"],
+    ),
+    ("\u{a0}join = true", &["invisible character U+00A0"]),
+    ("name = “prod”", &["typographic quote U+201C"]),
+    (
+        "max_feature_level = 0",
+        &["c.toml:8: cluster.max_feature_level: found 0"],
+    ),
     (
         "[raft]\nheartbeat = \"1s\"",
         &["c.toml:9: raft.heartbeat: unknown key", "heartbeat_interval"],
@@ -163,9 +219,7 @@ const WRONG: &[(&str, &[&str])] = &[
     ),
     (
         "[raft]\nheartbeat_interval = 50",
-        &[
-            "c.toml:9: raft.heartbeat_interval: found 50, expected a duration from 1ms to 10m, such as \"50ms\"",
-        ],
+        &["c.toml:9: raft.heartbeat_interval: found 50, expected a duration with a unit (ns, us, ms, s, m"],
     ),
     (
         "[raft]\nheartbeat_interval = \"50\"",
@@ -211,8 +265,8 @@ const WRONG: &[(&str, &[&str])] = &[
         &["c.toml:9: limits.max_request: found \"1GiB\", expected a size from 64B to 64MiB"],
     ),
     (
-        "[limits]\nmax_memory = 0",
-        &["c.toml:9: limits.max_memory: found 0, expected a size"],
+        "[limits]\nmax_memory = -1",
+        &["c.toml:9: limits.max_memory: found -1, expected a size in bytes or with a unit"],
     ),
     (
         "[limits]\nrequest_timeout = \"0s\"",
@@ -619,6 +673,8 @@ fn check_config_and_serve_exit_with_2_and_say_why() {
         out.contains("OK: node 1 of cluster \"prod\" with 3 members"),
         "{out}"
     );
+    assert!(out.contains("warning: listen.client (0.0.0.0:7238)"), "{out}");
+    assert!(out.contains("warning: listen.peer (0.0.0.0:7239)"), "{out}");
 
     let folder = tempfile::tempdir().unwrap();
     let wrong = folder.path().join("wrong.toml");

@@ -25,38 +25,55 @@ const SIZE_UNITS: [(&str, u64); 5] = [
     ("B", 1),
 ];
 
-/// Names and bytes of the units of size that are read too: the powers of ten.
-const DECIMAL_UNITS: [(&str, u64); 4] = [
-    ("TB", 1_000_000_000_000),
-    ("GB", 1_000_000_000),
-    ("MB", 1_000_000),
-    ("kB", 1_000),
-];
+/// Describes the syntax of a duration, for error messages.
+pub(crate) const DURATION_SYNTAX: &str =
+    "a duration with a unit (ns, us, ms, s, m, h, d, w), such as \"500ms\", \"1.5s\" or \"1h 30m\"";
 
-/// Reads a duration: whole numbers, each with its unit (`d h m s ms us ns`), largest unit first, or a bare `0`.
-/// `None` if it is anything else or does not fit.
+/// Describes the syntax of a size, for error messages.
+pub(crate) const SIZE_SYNTAX: &str =
+    "a size in bytes or with a unit (KiB, MiB, GiB, TiB; kB, MB, GB, TB), such as \"64MiB\" or \"1.5GiB\"";
+
+/// Parses a duration: `0`, or numbers with units, largest unit first, as in `150ms`, `1.5h`, `1h 30m` or `2 days`.
+///
+/// Returns `None` if the text is malformed, ambiguous or too large. A number without a unit is ambiguous, and so is
+/// `M`, which means months in systemd.
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    if text == "0" {
-        return Some(Duration::ZERO);
+    let mut rest = text.trim();
+    match rest {
+        "" => return None,
+        "0" => return Some(Duration::ZERO),
+        _ => {}
     }
-    let mut rest = text;
     let mut total_ns: u128 = 0;
-    let mut unit_before = u128::MAX;
+    let mut previous_unit = u128::MAX;
     while !rest.is_empty() {
-        let (number, after) = leading_number(rest)?;
-        let unit_len = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
-        let (name, next) = after.split_at(unit_len);
-        let &(_, unit_ns) = TIME_UNITS.iter().find(|(unit, _)| *unit == name)?;
-        if unit_ns >= unit_before {
-            return None;
-        }
-        unit_before = unit_ns;
-        total_ns = total_ns.checked_add(u128::from(number).checked_mul(unit_ns)?)?;
-        rest = next;
+        let (number, unit, next) = split_quantity(rest);
+        let unit_ns = time_unit(unit).filter(|unit_ns| *unit_ns < previous_unit)?;
+        total_ns = total_ns.checked_add(scale(number, unit_ns)?)?;
+        (previous_unit, rest) = (unit_ns, next);
     }
     let seconds = u64::try_from(total_ns / 1_000_000_000).ok()?;
     let nanos = u32::try_from(total_ns % 1_000_000_000).ok()?;
-    (!text.is_empty()).then(|| Duration::new(seconds, nanos))
+    Some(Duration::new(seconds, nanos))
+}
+
+/// The length of a unit of time in nanoseconds.
+fn time_unit(name: &str) -> Option<u128> {
+    let symbol = match name.to_ascii_lowercase().as_str() {
+        "w" | "week" | "weeks" => return Some(7 * time_unit("d")?),
+        "d" | "day" | "days" => "d",
+        "h" | "hr" | "hrs" | "hour" | "hours" => "h",
+        "m" | "min" | "mins" | "minute" | "minutes" if name != "M" => "m",
+        "s" | "sec" | "secs" | "second" | "seconds" => "s",
+        "ms" | "msec" | "msecs" | "millis" | "millisecond" | "milliseconds" => "ms",
+        "us" | "\u{b5}s" | "\u{3bc}s" | "usec" | "microsecond" | "microseconds" => "us",
+        "ns" | "nsec" | "nanosecond" | "nanoseconds" => "ns",
+        _ => return None,
+    };
+    TIME_UNITS
+        .iter()
+        .find(|(unit, _)| *unit == symbol)
+        .map(|(_, nanos)| *nanos)
 }
 
 /// Prints a duration as [`parse_duration`] reads it: `1h30m`, `150ms`, `0s`.
@@ -76,22 +93,38 @@ pub fn duration(value: Duration) -> String {
     text
 }
 
-/// Reads a size in bytes: a whole number and its unit (`B KiB MiB GiB TiB`, or `kB MB GB TB` for powers of ten);
-/// without a unit it is bytes. `None` if it is anything else or does not fit.
+/// Parses a size: a number of bytes, or a number with a unit. Each spelling means what it does where it comes from.
+///
+/// | Unit (likewise with k, G, T) | Origin | Bytes |
+/// | --- | --- | --- |
+/// | `MiB`, `Mi`, in any case | IEC, Kubernetes | 1024² |
+/// | `mb`, `Mb` | Redis | 1024² |
+/// | `MB` | SI | 1000² |
+/// | `M`, `m` | Kubernetes, Redis | 1000² |
+///
+/// Returns `None` if the text is malformed or too large.
 pub fn parse_size(text: &str) -> Option<u64> {
-    let (number, name) = leading_number(text)?;
-    let name = name.strip_prefix(' ').unwrap_or(name);
-    let unit_bytes = match name {
-        "" => 1,
-        _ => {
-            SIZE_UNITS
-                .iter()
-                .chain(&DECIMAL_UNITS)
-                .find(|(unit, _)| *unit == name)?
-                .1
-        }
+    let (number, unit, "") = split_quantity(text.trim()) else {
+        return None;
     };
-    number.checked_mul(unit_bytes)
+    u64::try_from(scale(number, size_unit(unit)?)?).ok()
+}
+
+/// The number of bytes in a unit of size.
+fn size_unit(name: &str) -> Option<u128> {
+    let lowercase = name.to_ascii_lowercase();
+    if matches!(lowercase.as_str(), "" | "b" | "byte" | "bytes") {
+        return Some(1);
+    }
+    let (prefix, suffix) = lowercase.split_at_checked(1)?;
+    let power = 1 + u32::try_from("kmgt".find(prefix)?).ok()?;
+    let base: u128 = match suffix {
+        "i" | "ib" => 1024,
+        "b" if name.ends_with('b') => 1024,
+        "" | "b" => 1000,
+        _ => return None,
+    };
+    Some(base.pow(power))
 }
 
 /// Prints a size as [`parse_size`] reads it, in the largest unit that divides it: `64MiB`, `1500B`, `0`.
@@ -105,11 +138,27 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
-/// The digits at the start as a number, and what follows them.
-fn leading_number(text: &str) -> Option<(u64, &str)> {
-    let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (digits, rest) = text.split_at(end);
-    Some((digits.parse().ok()?, rest))
+/// Splits `text` into a leading number, its unit and the remainder. Any of them may be empty.
+fn split_quantity(text: &str) -> (&str, &str, &str) {
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.' || c == '_';
+    let (number, rest) = text.split_at(text.find(|c| !is_numeric(c)).unwrap_or(text.len()));
+    let rest = rest.trim_start();
+    let (unit, rest) = rest.split_at(rest.find(|c: char| !c.is_alphabetic()).unwrap_or(rest.len()));
+    (number, unit, rest.trim_start())
+}
+
+/// Multiplies a decimal number by `unit` in integer arithmetic. Rounds up, as Kubernetes does, so that a positive value
+/// never becomes 0, which often means "unlimited".
+fn scale(number: &str, unit: u128) -> Option<u128> {
+    let number = number.replace('_', "");
+    let (whole, fraction) = number.split_once('.').unwrap_or((&number, ""));
+    // The smallest unit has no fractions. "1.000" bytes is more likely a thousand than one.
+    if unit == 1 && !fraction.is_empty() {
+        return None;
+    }
+    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+    let divisor = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
+    Some(digits.checked_mul(unit)?.div_ceil(divisor))
 }
 
 #[cfg(test)]
@@ -129,6 +178,13 @@ mod tests {
             ("0s", 0, "0s"),
             ("36h", 129_600_000, "1d12h"),
             ("1000us", 1, "1ms"),
+            ("1000µs", 1, "1ms"),
+            ("1.5h", 5_400_000, "1h30m"),
+            ("1h 30m", 5_400_000, "1h30m"),
+            (" 1 hour 30min ", 5_400_000, "1h30m"),
+            ("0.5s", 500, "500ms"),
+            (".1S", 100, "100ms"),
+            ("1w", 604_800_000, "7d"),
         ] {
             let value = parse_duration(text).expect(text);
             assert_eq!(value, Duration::from_millis(ms), "{text}");
@@ -144,13 +200,16 @@ mod tests {
             "5",
             "ms",
             "-1s",
-            "1.5s",
-            "1 s",
+            "1,5s",
+            "1.2.3s",
+            ".s",
+            "1h30",
+            "1 000ms",
             "s1",
             "1s1s",
             "1ms1s",
             "1y",
-            "1S",
+            "1M",
             "99999999999999999999s",
         ] {
             assert_eq!(parse_duration(text), None, "{text}");
@@ -168,6 +227,16 @@ mod tests {
             ("1500B", 1500, "1500B"),
             ("1 GiB", 1 << 30, "1GiB"),
             ("1MB", 1_000_000, "1000000B"),
+            ("1kB", 1000, "1000B"),
+            ("1KB", 1000, "1000B"),
+            ("1k", 1000, "1000B"),
+            ("1M", 1_000_000, "1000000B"),
+            ("64mb", 64 << 20, "64MiB"),
+            ("64Mi", 64 << 20, "64MiB"),
+            (" 64  mib ", 64 << 20, "64MiB"),
+            ("1.5GiB", 1536 << 20, "1536MiB"),
+            ("0.0001KiB", 1, "1B"),
+            ("1_024 bytes", 1024, "1KiB"),
             ("1536KiB", 1536 << 10, "1536KiB"),
             ("2048GiB", 2 << 40, "2TiB"),
         ] {
@@ -183,13 +252,14 @@ mod tests {
             "",
             "MiB",
             "-1",
-            "1.5MiB",
-            "1mib",
-            "1M",
-            "1K",
+            "1,5MiB",
+            "1.000",
+            "1Mbit",
+            "1µB",
             "99999999TiB",
-            "1  KiB",
-            "1KiB ",
+            "1 000",
+            "1GiB 1MiB",
+            "50%",
         ] {
             assert_eq!(parse_size(text), None, "{text}");
         }

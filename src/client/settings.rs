@@ -9,6 +9,7 @@ use super::reply::{Response, value};
 use super::table::err;
 use super::{Options, Service, slowlog};
 use crate::base::glob::Glob;
+use crate::base::units;
 use crate::kv::{Error, Reply};
 
 /// The longest idle timeout, Redis's.
@@ -72,7 +73,27 @@ struct Set {
     range: fn(&Service) -> RangeInclusive<i64>,
     /// What to say of anything else.
     expected: &'static str,
+    /// The unit of a bare number, if the setting is a duration.
+    unit: Option<Duration>,
     store: fn(&Service, i64),
+}
+
+impl Set {
+    /// Parses an integer, as Redis does, or a duration with a unit.
+    fn parse(&self, text: &str) -> Result<i64, String> {
+        const NOT_AN_INTEGER: &str = "argument couldn't be parsed into an integer";
+        if let Ok(number) = text.parse() {
+            return Ok(number);
+        }
+        let (unit, duration) = self.unit.zip(units::parse_duration(text)).ok_or(NOT_AN_INTEGER)?;
+        if !duration.as_nanos().is_multiple_of(unit.as_nanos()) {
+            return Err(format!(
+                "argument must be a multiple of {}",
+                units::duration(unit)
+            ));
+        }
+        i64::try_from(duration.as_nanos() / unit.as_nanos()).map_err(|_| NOT_AN_INTEGER.into())
+    }
 }
 
 const fn fixed(name: &'static str, get: Get) -> Setting {
@@ -114,6 +135,7 @@ const SETTINGS: &[Setting] = &[
             // File descriptors were provided for as many as the file allowed.
             range: |service| 1..=to_i64(service.options.max_connections),
             expected: "argument must be between 1 and limits.max_connections of the configuration file",
+            unit: None,
             store: |service, count| {
                 let max_connections = &service.settings.max_connections;
                 max_connections.store(count as usize, Ordering::Relaxed);
@@ -138,6 +160,7 @@ const SETTINGS: &[Setting] = &[
         set: Some(Set {
             range: |_| i64::MIN..=i64::MAX,
             expected: "",
+            unit: Some(Duration::from_micros(1)),
             store: |service, micros| {
                 let micros = u64::try_from(micros).unwrap_or(u64::MAX);
                 service.settings.slow_micros.store(micros, Ordering::Relaxed);
@@ -150,6 +173,7 @@ const SETTINGS: &[Setting] = &[
         set: Some(Set {
             range: |_| 0..=to_i64(slowlog::LEN_MAX),
             expected: "argument must be between 0 and 4096",
+            unit: None,
             store: |service, len| service.slowlog().set_len_max(len as usize),
         }),
     },
@@ -163,6 +187,7 @@ const SETTINGS: &[Setting] = &[
         set: Some(Set {
             range: |_| 0..=TIMEOUT_MAX_S,
             expected: "argument must be between 0 and 2147483647",
+            unit: Some(Duration::from_secs(1)),
             store: |service, seconds| {
                 let ms = &service.settings.idle_timeout_ms;
                 ms.store(seconds as u64 * 1000, Ordering::Relaxed);
@@ -195,9 +220,7 @@ pub(crate) fn set(service: &Service, pairs: &[(String, String)]) -> Result<Reply
     let names = pairs.iter().map(|(name, _)| changeable(name));
     let sets: Vec<Set> = names.collect::<Result<_, _>>()?;
     let numbers = sets.iter().zip(pairs).map(|(set, (name, text))| {
-        let number = text
-            .parse()
-            .map_err(|_| failure(name, "argument couldn't be parsed into an integer"))?;
+        let number = set.parse(text).map_err(|why| failure(name, &why))?;
         let is_good = (set.range)(service).contains(&number);
         is_good
             .then_some(number)
@@ -224,4 +247,22 @@ fn failure(name: &str, why: &str) -> Error {
     err(format!(
         "CONFIG SET failed (possibly related to argument '{name}') - {why}"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_converted_to_the_unit_of_the_setting() {
+        let parse = |name, text| changeable(name).unwrap().parse(text);
+        assert_eq!(parse("timeout", "300"), Ok(300));
+        assert_eq!(parse("timeout", "1.5m"), Ok(90));
+        assert_eq!(parse("slowlog-log-slower-than", "10ms"), Ok(10_000));
+        assert_eq!(
+            parse("timeout", "500ms").unwrap_err(),
+            "argument must be a multiple of 1s"
+        );
+        assert!(parse("maxclients", "5m").is_err());
+    }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::{Failure, say};
-use crate::config::Config;
+use crate::config::{Exposure, Settings};
 
 /// Arguments of `raftline check-config`.
 #[derive(Debug, Args)]
@@ -16,13 +16,15 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let config = Config::load(&arguments.file).map_err(|error| Failure::Usage(error.into()))?;
+    let settings = Settings::load(&arguments.file).map_err(|error| Failure::Usage(error.into()))?;
+    let config = &settings.config;
     say(format_args!(
         "{}: OK: {}",
         arguments.file.display(),
         config.summary()
     ));
-    for warning in config.warnings() {
+    let exposed = Exposure::configured(config).warnings(&settings);
+    for warning in config.warnings().iter().chain(&exposed) {
         say(format_args!("warning: {warning}"));
     }
     Ok(())

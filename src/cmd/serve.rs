@@ -7,7 +7,7 @@ use clap::Args;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 
 use super::Failure;
-use crate::config::Config;
+use crate::config::Settings;
 use crate::logging::Logging;
 use crate::node::NodeError;
 use crate::server::{self, ServerError};
@@ -35,9 +35,9 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     if let Some(parent) = arguments.exit_with_parent {
         exit_with_parent(parent).map_err(Failure::Work)?;
     }
-    let config = Config::load(&arguments.config).map_err(|error| Failure::Usage(error.into()))?;
-    let logging = Logging::start(&config.log).map_err(|error| Failure::Usage(error.into()))?;
-    server::run(&arguments.config, config, &logging).map_err(|error| match error {
+    let settings = Settings::load(&arguments.config).map_err(|error| Failure::Usage(error.into()))?;
+    let logging = Logging::start(&settings.config.log).map_err(|error| Failure::Usage(error.into()))?;
+    server::run_with(&arguments.config, &settings, &logging).map_err(|error| match error {
         ServerError::Interrupted => Failure::Interrupted,
         // It does not get better by itself.
         ServerError::Node(NodeError::Open(OpenError::WrongNode { .. })) => {

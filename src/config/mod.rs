@@ -1,6 +1,6 @@
 //! The configuration of one node: a TOML file, and the environment, which wins over it.
 //!
-//! [`Config::load`] gives plain values in plain units; the wiring in [`server`](crate::server) turns them
+//! [`Settings::load`] gives plain values in plain units; the wiring in [`server`](crate::server) turns them
 //! into each module's own `Options`, so that no lower layer knows the file. A configuration that is wrong
 //! gives all that is wrong with it at once, each line naming the file and line (or the variable), the key,
 //! what was found and what was expected.
@@ -9,19 +9,26 @@
 //! key or a place but not both, end at the first one, and cannot tell the file from the environment.
 
 mod check;
+mod exposure;
+mod extensions;
 mod read;
+mod settings;
 mod source;
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fmt, fs};
 
 use crate::base::units;
 use crate::client::User;
 use crate::net::TlsFiles;
 use crate::raft::NodeId;
 
-/// Everything a node is told when it starts.
+pub(crate) use exposure::Exposure;
+pub use extensions::Extensions;
+pub use settings::Settings;
+
+/// The core keys of the configuration. [`Settings`] holds these and all others.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
     /// `[node]`: who this is.
@@ -189,19 +196,7 @@ impl Config {
     /// # Errors
     /// The file cannot be read, or something in it or in the environment is wrong.
     pub fn load(path: &Path) -> Result<Config, ConfigError> {
-        let refused = |problem| ConfigError {
-            problems: vec![format!("{}{problem}", path.display())],
-        };
-        let bytes = fs::read(path).map_err(|error| refused(format!(": cannot read it: {error}")))?;
-        let text = String::from_utf8(bytes).map_err(|error| {
-            let good = error.as_bytes().iter().take(error.utf8_error().valid_up_to());
-            let line = 1 + good.filter(|byte| **byte == b'\n').count();
-            refused(format!(":{line}: this is not UTF-8, in which TOML is written"))
-        })?;
-        let environment = std::env::vars_os().filter_map(|(name, value)| {
-            Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
-        });
-        Config::parse(&path.display().to_string(), &text, environment)
+        Settings::load(path).map(|settings| settings.config)
     }
 
     /// Reads `text`, which messages call `file`, and the `RAFTLINE_SECTION__KEY` variables among `environment`.
@@ -213,15 +208,7 @@ impl Config {
         text: &str,
         environment: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Config, ConfigError> {
-        let mut source = source::Source::new(file, text, environment)?;
-        let config = read::config(&mut source);
-        if let Some(config) = &config {
-            check::config(&mut source, config);
-        }
-        let problems = source.into_problems();
-        config
-            .filter(|_| problems.is_empty())
-            .ok_or(ConfigError { problems })
+        Settings::parse(file, text, environment).map(|settings| settings.config)
     }
 
     /// Where a newer configuration differs in what counts at the start alone. Members count only until there are some.

@@ -15,7 +15,8 @@ use crate::storage::{is_inhabited, owner};
 
 use super::source::{Item, Source, Table};
 use super::{
-    Cluster, Config, Identity, Limits, Listen, Log, LogFormat, Member, REQUEST_MAX_BYTES, Raft, Storage, Tls,
+    Cluster, Config, Extensions, Identity, Limits, Listen, Log, LogFormat, Member, REQUEST_MAX_BYTES, Raft,
+    Storage, Tls,
 };
 
 /// Every section, for the message about an unknown one.
@@ -33,9 +34,9 @@ const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Reads the whole configuration; `None` where a key without a default is absent or wrong.
-pub(super) fn config(source: &mut Source) -> Option<Config> {
+pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option<Config> {
     let node = node(source);
-    let listen = listen(source);
+    let listen = listen(source, extensions);
     let has_state = node.as_ref().is_some_and(|node| is_inhabited(&node.data_dir));
     if let Some(node) = &node
         && let Some(owner) = owner(&node.data_dir).filter(|owner| *owner != node.id)
@@ -44,7 +45,7 @@ pub(super) fn config(source: &mut Source) -> Option<Config> {
         let expected = format!("{owner}, to which {dir} belongs: no node may go on with another node's data");
         source.refuse_key("node.id", &node.id.to_string(), &expected);
     }
-    let cluster = cluster(source, has_state);
+    let cluster = cluster(source, extensions, has_state);
     let raft = raft(source);
     let storage = storage(source);
     let limits = limits(source);
@@ -76,9 +77,19 @@ fn node(source: &mut Source) -> Option<Identity> {
     Some(Identity { id, data_dir })
 }
 
-fn listen(source: &mut Source) -> Listen {
+fn listen(source: &mut Source, extensions: &mut Extensions) -> Listen {
     const EXPECTED: &str = "\"HOST:PORT\" to listen on, such as \"0.0.0.0:7238\" or \"[::]:7238\"";
-    let mut table = source.section("listen", &["client", "peer", "admin"]);
+    let known = [
+        "client",
+        "peer",
+        "admin",
+        "allow_unauthenticated_clients",
+        "allow_plaintext_peers",
+    ];
+    let mut table = source.section("listen", &known);
+    extensions.allow_unauthenticated_clients =
+        flag(source, &mut table, "allow_unauthenticated_clients", false);
+    extensions.allow_plaintext_peers = flag(source, &mut table, "allow_plaintext_peers", false);
     let mut read = |key| source.read(&mut table, key, EXPECTED, |item| address(item, 0));
     Listen {
         client: read("client").unwrap_or_else(|| "0.0.0.0:7238".into()),
@@ -87,8 +98,14 @@ fn listen(source: &mut Source) -> Listen {
     }
 }
 
-fn cluster(source: &mut Source, has_state: bool) -> Cluster {
-    let mut table = source.section("cluster", &["name", "join", "members"]);
+fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool) -> Cluster {
+    let mut table = source.section("cluster", &["name", "join", "members", "max_feature_level"]);
+    extensions.max_feature_level = source.read(
+        &mut table,
+        "max_feature_level",
+        "a whole number above 0",
+        |item| u32::try_from(item.integer()?).ok().filter(|level| *level > 0),
+    );
     let name = source
         .read(
             &mut table,
@@ -97,8 +114,7 @@ fn cluster(source: &mut Source, has_state: bool) -> Cluster {
             |item| item.string().filter(|name| is_name(name)).map(String::from),
         )
         .unwrap_or_else(|| "raftline".into());
-    let join = source.read(&mut table, "join", "true or false", Item::boolean);
-    let join = join.unwrap_or(false);
+    let join = flag(source, &mut table, "join", false);
     let ignores_members = join || has_state;
     let members = members(source, &mut table, ignores_members);
     Cluster {
@@ -177,9 +193,7 @@ fn storage(source: &mut Source) -> Storage {
     let mut table = source.section("storage", &known);
     let table = &mut table;
     Storage {
-        fsync: source
-            .read(table, "fsync", "true or false", Item::boolean)
-            .unwrap_or(true),
+        fsync: flag(source, table, "fsync", true),
         segment_size: size(source, table, "segment_size", KIB..=4 * GIB, 64 * MIB),
         snapshot_log_bytes: size(source, table, "snapshot_log_bytes", KIB..=SIZE_MAX, 256 * MIB),
         min_free_space: size(source, table, "min_free_space", 0..=SIZE_MAX, 256 * MIB),
@@ -345,26 +359,49 @@ fn span(
     range: RangeInclusive<Duration>,
     default: Duration,
 ) -> Duration {
-    let expected = format!(
-        "a duration from {} to {}, such as \"{}\"",
-        units::duration(*range.start()),
-        units::duration(*range.end()),
-        units::duration(default),
-    );
-    let read = |item: &Item| units::parse_duration(item.string()?).filter(|value| range.contains(value));
-    source.read(table, key, &expected, read).unwrap_or(default)
+    let Some(item) = source.take(table, key) else {
+        return default;
+    };
+    let value = match item.integer() {
+        Some(0) => Some(Duration::ZERO),
+        _ => item.string().and_then(units::parse_duration),
+    };
+    let expected = match value {
+        Some(value) if range.contains(&value) => return value,
+        Some(_) => format!(
+            "a duration from {} to {}",
+            units::duration(*range.start()),
+            units::duration(*range.end())
+        ),
+        None => units::DURATION_SYNTAX.into(),
+    };
+    source.refuse(&item, &expected);
+    default
 }
 
 /// A size in a range.
 fn size(source: &mut Source, table: &mut Table, key: &str, range: RangeInclusive<u64>, default: u64) -> u64 {
-    let expected = format!(
-        "a size from {} to {}, such as \"{}\"",
-        units::size(*range.start()),
-        units::size(*range.end()),
-        units::size(default),
-    );
-    let read = |item: &Item| units::parse_size(item.string()?).filter(|value| range.contains(value));
-    source.read(table, key, &expected, read).unwrap_or(default)
+    let Some(item) = source.take(table, key) else {
+        return default;
+    };
+    let expected = match item.integer().or_else(|| units::parse_size(item.string()?)) {
+        Some(value) if range.contains(&value) => return value,
+        Some(_) => format!(
+            "a size from {} to {}",
+            units::size(*range.start()),
+            units::size(*range.end())
+        ),
+        None => units::SIZE_SYNTAX.into(),
+    };
+    source.refuse(&item, &expected);
+    default
+}
+
+/// A boolean.
+fn flag(source: &mut Source, table: &mut Table, key: &str, default: bool) -> bool {
+    source
+        .read(table, key, "true or false", Item::boolean)
+        .unwrap_or(default)
 }
 
 /// A number in a range.

@@ -110,7 +110,11 @@ impl Source {
                 let place = error.span().map_or(Place::File, |span| source.line(&span));
                 let key = error.span().and_then(|span| key_at(text, span.start));
                 let key = key.map_or(String::new(), |key| format!("{key}: "));
-                let text = format!("{key}this is not TOML: {}", error.message());
+                let hint = error.span().and_then(|span| lookalike_at(text, span.start));
+                let text = format!(
+                    "{key}this is not TOML: {}",
+                    hint.as_deref().unwrap_or(error.message())
+                );
                 source.problems.push((place, text));
                 Err(ConfigError {
                     problems: source.into_problems(),
@@ -402,6 +406,24 @@ impl fmt::Display for Item {
             None => write!(f, "{:?}", self.raw.as_deref().unwrap_or_default()),
         }
     }
+}
+
+/// Explains a syntax error at a character that looks like a space or a quote, as in text pasted from a web page.
+fn lookalike_at(text: &str, at: usize) -> Option<String> {
+    let token = text.get(at..)?.split([' ', '\n', '#', '"', '\'']).next()?;
+    token.chars().find_map(|character| {
+        let (name, replacement) = match character {
+            '\u{2018}'..='\u{201f}' => ("typographic quote", "\""),
+            '\u{a0}' | '\u{2000}'..='\u{200b}' | '\u{202f}' | '\u{3000}' | '\u{feff}' => {
+                ("invisible character", "a space")
+            }
+            _ => return None,
+        };
+        Some(format!(
+            "replace the {name} U+{:04X} with {replacement}",
+            u32::from(character)
+        ))
+    })
 }
 
 /// The key, or the section, that the line at this place is about, as far as that can be seen in a text that is no TOML.

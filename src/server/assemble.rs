@@ -13,7 +13,7 @@ use super::{Parts, Running, ServerError, files};
 use crate::admin::Metrics;
 use crate::base::address::is_unspecified;
 use crate::client::{self, Service};
-use crate::config::{Config, REQUEST_MAX_BYTES};
+use crate::config::{Config, Extensions, REQUEST_MAX_BYTES};
 use crate::kv::{self, Code, Reply};
 use crate::net::Tls;
 use crate::node::{self, MachineOptions, Node, NodeError, Operation, Outcome, Pulse, ReadMode};
@@ -63,6 +63,7 @@ const RESERVE_MIN_BYTES: u64 = 2 * 1024 * 1024;
 pub(super) fn assemble(parts: Parts) -> Running {
     let Parts {
         config,
+        extensions,
         client,
         peer,
         stop,
@@ -88,8 +89,9 @@ pub(super) fn assemble(parts: Parts) -> Running {
     };
     // A task of its own: the future that the runtime blocks on costs a write to an eventfd and a round of epoll each
     // time it is woken, even by its own thread.
-    let run = tokio::spawn(node::run(
+    let run = tokio::spawn(node::run_with(
         node_options(&config, watchdog, tls.peer),
+        node_settings(&extensions),
         peer,
         queue,
         stop_node.clone(),
@@ -231,6 +233,12 @@ fn node_options(config: &Config, mut watchdog: Watchdog, tls: Option<Tls>) -> no
             interval: interval / 2,
             beat: Box::new(move || watchdog.ping(Instant::now())),
         }),
+    }
+}
+
+fn node_settings(extensions: &Extensions) -> node::Settings {
+    node::Settings {
+        max_feature_level: extensions.max_feature_level,
     }
 }
 

@@ -5,11 +5,12 @@
 
 mod assemble;
 mod files;
+mod reload;
 mod signals;
 
 use std::future::Future;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admin::{self, Metrics};
 use crate::client::Service;
-use crate::config::{self, Config, Listen};
+use crate::config::{self, Config, Exposure, Extensions, Listen, Settings};
 use crate::logging::Logging;
 use crate::net::{self, ListenError, Tls, TlsError};
 use crate::node::{Node, NodeError};
@@ -28,6 +29,7 @@ use crate::systemd::{Systemd, Watchdog};
 
 use self::assemble::assemble;
 use self::files::Budget;
+use self::reload::Reloader;
 use self::signals::{Asked, Signals};
 
 /// The longest graceful stop; with what comes before and after it, a stop takes less than 5 s.
@@ -64,6 +66,7 @@ pub enum ServerError {
 /// What the parts of a node are made from.
 struct Parts {
     config: Arc<Config>,
+    extensions: Extensions,
     client: TcpListener,
     peer: TcpListener,
     /// Cancelled when the process is to end: hand leadership over, answer what is in flight, sync, close.
@@ -114,46 +117,61 @@ struct Running {
     ended: Pin<Box<dyn Future<Output = Result<(), ServerError>>>>,
 }
 
-/// Runs a node until SIGTERM or SIGINT. `config_file` is read again at SIGHUP.
+/// Runs a node until SIGTERM or SIGINT. `config_file` is read again at SIGHUP. The keys that [`Config`] does not
+/// hold are taken from `config_file` if it is valid, and otherwise have their defaults.
 ///
 /// # Errors
 /// The node could not start, ended by itself, or did not stop in time.
 pub fn run(config_file: &Path, config: Config, logging: &Logging) -> Result<(), ServerError> {
+    let extensions = Settings::load(config_file)
+        .map(|settings| settings.extensions)
+        .unwrap_or_default();
+    run_with(config_file, &Settings { config, extensions }, logging)
+}
+
+/// Like [`run`], but takes the complete configuration.
+///
+/// # Errors
+/// The same as [`run`].
+pub fn run_with(config_file: &Path, settings: &Settings, logging: &Logging) -> Result<(), ServerError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(ServerError::Start)?;
-    let result = runtime.block_on(serve(config_file, config, logging));
+    let result = runtime.block_on(serve(config_file, settings, logging));
     // A blocking task that hangs must not hold the exit up.
     runtime.shutdown_background();
     result
 }
 
-async fn serve(config_file: &Path, config: Config, logging: &Logging) -> Result<(), ServerError> {
+async fn serve(config_file: &Path, settings: &Settings, logging: &Logging) -> Result<(), ServerError> {
+    let config = &settings.config;
     let mut signals = Signals::new().map_err(ServerError::Start)?;
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         "starting {}",
         config.summary()
     );
-    for warning in config.warnings() {
+    let budget = Budget::acquire(config).map_err(ServerError::Start)?;
+    let tls = Ports::load(&config.tls)?;
+    let (client, peer, admin) = bind(&config.listen).await?;
+    let address = |listener: &TcpListener| listener.local_addr().map_err(ServerError::Start);
+    let exposure = Exposure::bound(address(&client)?, address(&peer)?, tls.peer.is_some());
+    for warning in config.warnings().iter().chain(&exposure.warnings(settings)) {
         tracing::warn!("{warning}");
     }
-    let budget = Budget::acquire(&config).map_err(ServerError::Start)?;
-    let tls = Ports::load(&config.tls)?;
-    let config = Arc::new(config);
-    let started_with = Arc::clone(&config);
-    let (client, peer, admin) = bind(&config.listen).await?;
+    let mut reloader = Reloader::new(config_file, settings, exposure, tls.clone());
     let systemd = Arc::new(Systemd::from_environment());
     systemd.status("reading the data folder");
     let stop = CancellationToken::new();
     let parts = Parts {
-        config,
+        config: Arc::new(config.clone()),
+        extensions: settings.extensions.clone(),
         client,
         peer,
         stop: stop.clone(),
         watchdog: Watchdog::from_environment(),
-        tls: tls.clone(),
+        tls,
         budget,
     };
     let running = assemble(parts);
@@ -168,7 +186,7 @@ async fn serve(config_file: &Path, config: Config, logging: &Logging) -> Result<
                 Asked::Stop(reason) => break reason,
                 Asked::Reload => {
                     systemd.reloading();
-                    reload(config_file, &started_with, logging, &service, &tls);
+                    reloader.reload(logging, &service);
                     systemd.reloaded();
                 }
             },
@@ -233,31 +251,6 @@ fn start_admin(
         }
         Ok(())
     })
-}
-
-/// Reads the configuration again and takes over what can change while running: the log level, the users, and the files
-/// of TLS.
-fn reload(config_file: &Path, started_with: &Config, logging: &Logging, service: &Service, tls: &Ports) {
-    let reloaded = Config::load(config_file)
-        .map_err(|error| error.to_string())
-        .and_then(|config| {
-            let newer = Ports::load(&config.tls).map_err(|error| error.to_string())?;
-            let changed = started_with.needs_restart(&config).join(", ");
-            if !changed.is_empty() {
-                tracing::warn!(changed, "this counts after a restart alone");
-            }
-            let level = config.log.level;
-            logging.set_level(&level).map_err(|error| error.to_string())?;
-            let users = config.users.as_ref().map_or(0, Vec::len);
-            service.set_users(config.users);
-            tls.replace(&newer);
-            Ok((level, users))
-        });
-    let file: PathBuf = config_file.into();
-    match reloaded {
-        Ok((level, users)) => tracing::info!(level, users, ?file, "reloaded"),
-        Err(error) => tracing::error!(?file, "not reloaded, all stays as it was: {error}"),
-    }
 }
 
 /// Binds the listeners of clients, peers and admin, so that a port in use is known before the disk is touched.

@@ -178,3 +178,15 @@ fn the_cli_logs_in_also_on_its_next_connection() {
     drop(child.stdin.take());
     assert!(child.wait().unwrap().success());
 }
+
+#[test]
+fn losing_authentication_at_a_reload_is_a_warning() {
+    let cluster = Cluster::start(1);
+    cluster.reconfigure(1, "[cluster]", &section(None));
+    cluster.reload(1);
+    cluster.reconfigure(1, &section(None), "[cluster]");
+    cluster.reload(1);
+    cluster.reload(1);
+    assert_eq!(cluster.log_lines(1, &["WARN", "[auth] section was removed"]), 1);
+    assert_eq!(cluster.log_lines(1, &["not a loopback address"]), 0);
+}

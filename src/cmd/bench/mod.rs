@@ -32,7 +32,8 @@ use serde::Deserialize;
 use super::link::Words;
 use super::resp::encode_request;
 use super::{Failure, address, login, runtime, tell};
-use crate::base::units::{parse_duration, parse_size};
+use crate::base::units::{DURATION_SYNTAX, SIZE_SYNTAX, parse_duration, parse_size};
+use crate::kv::VALUE_MAX_BYTES;
 use connection::{ask, connect};
 use requests::{Command, Workload};
 
@@ -327,19 +328,15 @@ fn cluster_of(json: &[u8]) -> anyhow::Result<Cluster> {
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
-    parse_duration(text).ok_or_else(|| "not a duration such as 10s or 1m30s".into())
+    parse_duration(text).ok_or_else(|| format!("expected {DURATION_SYNTAX}"))
 }
 
 fn size(text: &str) -> Result<usize, String> {
-    parse_size(text)
-        .and_then(|bytes| usize::try_from(bytes).ok())
-        .filter(|bytes| *bytes <= crate::kv::VALUE_MAX_BYTES)
-        .ok_or_else(|| {
-            format!(
-                "not a size such as 128B or 16KiB, up to {} bytes",
-                crate::kv::VALUE_MAX_BYTES
-            )
-        })
+    let bytes = parse_size(text).ok_or_else(|| format!("expected {SIZE_SYNTAX}"))?;
+    usize::try_from(bytes)
+        .ok()
+        .filter(|bytes| *bytes <= VALUE_MAX_BYTES)
+        .ok_or_else(|| format!("a value can have at most {VALUE_MAX_BYTES} bytes"))
 }
 
 #[cfg(test)]

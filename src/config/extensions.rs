@@ -1,0 +1,39 @@
+//! The keys that [`Config`] has no field for.
+//!
+//! `Config` and its sections are public structs that callers can construct, so they cannot gain fields. To add a key,
+//! give it a field here, read it in its section's function in `read.rs`, and list it in `config/raftline.toml`. If a
+//! reload cannot apply it, also name it in [`Extensions::needs_restart`].
+//!
+//! [`Config`]: super::Config
+
+/// The values of all keys that [`Config`](super::Config) does not hold. The default is that of a file without them.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Extensions {
+    /// `cluster.max_feature_level`: the highest feature level that the cluster may be raised to, at least 1. `None`
+    /// leaves it unpinned.
+    pub max_feature_level: Option<u32>,
+    /// `listen.allow_unauthenticated_clients`: a client port without `[auth]` is intended, so there is no warning.
+    pub allow_unauthenticated_clients: bool,
+    /// `listen.allow_plaintext_peers`: a peer port without TLS is intended, so there is no warning.
+    pub allow_plaintext_peers: bool,
+}
+
+impl Extensions {
+    /// The keys that differ in `newer` and take effect only after a restart.
+    pub(super) fn needs_restart(&self, newer: &Extensions) -> Vec<&'static str> {
+        // No `..` here: a new field must be classified before this compiles.
+        let Extensions {
+            max_feature_level,
+            allow_unauthenticated_clients: _,
+            allow_plaintext_peers: _,
+        } = newer;
+        let keys = [(
+            "cluster.max_feature_level",
+            self.max_feature_level != *max_feature_level,
+        )];
+        keys.into_iter()
+            .filter_map(|(key, differs)| differs.then_some(key))
+            .collect()
+    }
+}

@@ -1,0 +1,80 @@
+//! Loads the complete configuration from a file and the environment.
+
+use std::fs;
+use std::path::Path;
+
+use super::source::Source;
+use super::{Config, ConfigError, Extensions, check, read};
+
+/// The complete configuration of a node.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The core keys. This set is fixed.
+    pub config: Config,
+    /// All other keys.
+    pub extensions: Extensions,
+}
+
+impl Settings {
+    /// Reads `path` and the `RAFTLINE_SECTION__KEY` variables of this process.
+    ///
+    /// # Errors
+    /// The file cannot be read, or it or a variable is invalid.
+    pub fn load(path: &Path) -> Result<Settings, ConfigError> {
+        let error_of = |problem| ConfigError {
+            problems: vec![format!("{}{problem}", path.display())],
+        };
+        let bytes = fs::read(path).map_err(|error| error_of(format!(": cannot read the file: {error}")))?;
+        let text = String::from_utf8(bytes).map_err(|error| {
+            let valid = error.as_bytes().iter().take(error.utf8_error().valid_up_to());
+            let line = 1 + valid.filter(|byte| **byte == b'\n').count();
+            error_of(format!(
+                ":{line}: this is not UTF-8; save the file as UTF-8, which TOML requires"
+            ))
+        })?;
+        let environment = std::env::vars_os().filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
+        });
+        Settings::parse(&path.display().to_string(), &text, environment)
+    }
+
+    /// Parses `text` and the `RAFTLINE_SECTION__KEY` variables in `environment`. `file` is the name used in errors.
+    ///
+    /// # Errors
+    /// The text or a variable is invalid.
+    pub fn parse(
+        file: &str,
+        text: &str,
+        environment: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<Settings, ConfigError> {
+        let mut source = Source::new(file, text, environment)?;
+        let mut extensions = Extensions::default();
+        let config = read::config(&mut source, &mut extensions);
+        if let Some(config) = &config {
+            check::config(&mut source, config);
+        }
+        let problems = source.into_problems();
+        match config {
+            Some(config) if problems.is_empty() => Ok(Settings { config, extensions }),
+            _ => Err(ConfigError { problems }),
+        }
+    }
+
+    /// The sections and keys that differ in `newer` and take effect only after a restart.
+    pub fn needs_restart(&self, newer: &Settings) -> Vec<&'static str> {
+        let mut changed = self.config.needs_restart(&newer.config);
+        changed.extend(self.extensions.needs_restart(&newer.extensions));
+        changed
+    }
+}
+
+/// Gives the remaining keys their defaults.
+impl From<Config> for Settings {
+    fn from(config: Config) -> Settings {
+        Settings {
+            config,
+            extensions: Extensions::default(),
+        }
+    }
+}
