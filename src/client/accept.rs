@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -79,7 +80,9 @@ pub(crate) async fn serve_bounded(
             user_timeout: None,
             unsent_max_bytes: Some(UNSENT_MAX_BYTES),
         };
-        if let Err(error) = options.apply(&stream) {
+        // Telnet sends one byte of a Synch as urgent data. Without it, the other byte would look like text.
+        let inline = SockRef::from(&stream).set_out_of_band_inline(true);
+        if let Err(error) = options.apply(&stream).and(inline) {
             tracing::debug!(client = %from, %error, "socket options not set");
         }
         let (runtime, stream) = match threads.place(stream) {

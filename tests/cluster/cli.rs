@@ -1,16 +1,14 @@
 //! `raftline cli` against real nodes: what it prints, how it exits, and that it goes on when nodes die.
 
-use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
-
 use crate::client::Reply;
-use crate::harness::{Cluster, SOON, wait_for, wait_until};
+use crate::harness::{Cluster, SOON, wait_for};
+use crate::terminal::Person;
 
 /// An address where nobody listens: port 1 of a host that is no cluster's.
 const NOBODY: &str = "127.0.0.1:1";
@@ -156,7 +154,7 @@ fn commands_from_a_pipe_are_done_line_by_line() {
     cli(&addresses, &["--json"], b"GET a\nGET none\nKEYS *\n").assert(0, "\"2\"\nnull\n[\"a\"]\n", "");
     cli(&addresses, &[], b"").assert(0, "", "");
     cli(&addresses, &[], b"PING\nquit\nPING\n").assert(0, "PONG\nOK\n", "");
-    let silence = "ERR not sent: every command is waited for here, and there would be no reply";
+    let silence = "ERR not sent: raftline cli waits for every reply, so replies cannot be turned off";
     let told = format!("raftline: {silence}\n");
     cli(&addresses, &["CLIENT", "REPLY", "off"], b"").assert(1, &format!("{silence}\n"), &told);
 }
@@ -175,7 +173,7 @@ fn a_script_ends_when_nobody_reads_any_more_and_says_so() {
     drop(out);
     input.write_all(b"INCR a\nINCR a\n").ok();
     drop(input);
-    let told = "raftline: line 2: nobody reads the output any more; the lines after it were not done\n";
+    let told = "raftline: line 2: standard output was closed; the remaining lines were not executed\n";
     ended(child).assert(1, "", told);
     cli(&addresses, &["GET", "a"], b"").assert(0, "2\n", "");
 }
@@ -194,9 +192,9 @@ fn what_means_one_node_is_not_sent_to_whichever_answers() {
     let all = format!("{NOBODY},{}", addresses(&cluster));
     let run = cli(&all, &["RAFT", "REBUILD"], b"");
     assert_eq!(run.code, Some(1));
-    assert!(run.err.contains("--addr with its address alone"), "{}", run.err);
+    assert!(run.err.contains("acts on a single node"), "{}", run.err);
     let run = cli(&all, &[], b"PING\nraft rebuild\nPING\n");
-    let refusal = "ERR RAFT REBUILD is for one node: give --addr with its address alone; nothing was done";
+    let refusal = "ERR not sent: RAFT REBUILD acts on a single node; pass only that node's address to --addr";
     let told = format!("line 2: {refusal}\nraftline: 1 of 3 commands failed\n");
     run.assert(1, &format!("PONG\n{refusal}\nPONG\n"), &told);
     cluster.assert_all_run();
@@ -271,71 +269,13 @@ fn families_that_write_have_commands_that_do_not() {
     assert_eq!(run(&["SESSION", "HELP"]).code, Some(0));
 }
 
-/// A person at a terminal.
-struct Person {
-    child: Child,
-    terminal: File,
-    seen: std::sync::mpsc::Receiver<Vec<u8>>,
-    text: String,
-}
-
-impl Person {
-    /// Sits down at a prompt, with a home of one's own.
-    fn sit(addresses: &str, home: &std::path::Path) -> Person {
-        let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
-        grantpt(&master).unwrap();
-        unlockpt(&master).unwrap();
-        let name = ptsname(&master, Vec::new()).unwrap().into_string().unwrap();
-        let side = || File::options().read(true).write(true).open(&name).unwrap();
-        let child = command(addresses, &[])
+/// Starts the interactive prompt, with its history under `home`.
+fn prompt_on_pty(addresses: &str, home: &std::path::Path) -> Person {
+    Person::runs(
+        command(addresses, &[])
             .env("XDG_STATE_HOME", home)
-            .env("TERM", "xterm")
-            .env("NO_COLOR", "1")
-            .stdin(side())
-            .stdout(side())
-            .stderr(side())
-            .spawn()
-            .unwrap();
-        let terminal = File::from(master);
-        let mut reader = terminal.try_clone().unwrap();
-        let (sender, seen) = std::sync::mpsc::channel();
-        std::thread::spawn(move || {
-            let mut buffer = [0; 4096];
-            // The terminal ends with an error when nobody has it open any more.
-            while let Ok(count) = reader.read(&mut buffer) {
-                if count == 0 || sender.send(buffer[..count].to_vec()).is_err() {
-                    return;
-                }
-            }
-        });
-        Person {
-            child,
-            terminal,
-            seen,
-            text: String::new(),
-        }
-    }
-
-    fn types(&mut self, keys: &str) {
-        self.terminal.write_all(keys.as_bytes()).unwrap();
-    }
-
-    /// Waits until this is on the screen, below what was waited for before.
-    fn sees(&mut self, part: &str) {
-        let text = &mut self.text;
-        let seen = &self.seen;
-        wait_until("it is on the screen", SOON, || {
-            while let Ok(bytes) = seen.try_recv() {
-                text.push_str(&String::from_utf8_lossy(&bytes));
-            }
-            match text.find(part) {
-                Some(at) => Ok(at),
-                None => Err(format!("{part:?} is not in {text:?}")),
-            }
-        });
-        let at = text.find(part).unwrap();
-        text.drain(..at + part.len());
-    }
+            .env("NO_COLOR", "1"),
+    )
 }
 
 #[test]
@@ -343,7 +283,7 @@ fn a_person_at_the_prompt() {
     let cluster = Cluster::start(1);
     let address = addresses(&cluster);
     let prompt = format!("{address}> ");
-    let mut person = Person::sit(&address, cluster.folder());
+    let mut person = prompt_on_pty(&address, cluster.folder());
     person.sees("HELP lists the commands");
     person.sees(&prompt);
     person.types("set greeting \"hello world\"\r");
@@ -377,7 +317,7 @@ fn a_person_at_the_prompt() {
     person.sees("(integer) 0\r\n");
     person.sees(&prompt);
     person.types("\x04");
-    assert_eq!(person.child.wait().unwrap().code(), Some(0));
+    assert_eq!(person.exit_code(), Some(0));
     let history = std::fs::read_to_string(cluster.folder().join("raftline/cli_history")).unwrap();
     assert!(
         history.contains("get greeting\n") && !history.contains("secret"),
@@ -390,7 +330,7 @@ fn a_person_at_the_prompt() {
 fn the_prompt_outlives_the_node() {
     let mut cluster = Cluster::start(1);
     let address = addresses(&cluster);
-    let mut person = Person::sit(&address, cluster.folder());
+    let mut person = prompt_on_pty(&address, cluster.folder());
     person.sees(&format!("{address}> "));
     cluster.kill_9(1);
     person.types("set k v\r");
@@ -398,7 +338,7 @@ fn the_prompt_outlives_the_node() {
     cluster.restart(1);
     person.sees("OK\r\n");
     person.types("exit\r");
-    assert_eq!(person.child.wait().unwrap().code(), Some(0));
+    assert_eq!(person.exit_code(), Some(0));
     wait_for("the value", SOON, || {
         (cluster.call(1, "GET k") == Reply::text("v")).then_some(())
     });
@@ -571,4 +511,52 @@ fn a_feed_that_is_refused_says_why() {
     let run = cli(&addresses(&cluster), &["FEED", "NONSENSE"], b"");
     assert_eq!(run.code, Some(1));
     assert!(run.out.starts_with("ERR syntax error"), "{}", run.out);
+}
+
+#[test]
+fn no_part_of_a_broken_transaction_is_committed() {
+    let cluster = Cluster::start(1);
+    let address = addresses(&cluster);
+    let twice = format!("{address},{address}");
+    for script in [
+        "MULTI\nSET a 1\nSET b O'Brien\nSET c 1\nEXEC",
+        "MULTI\nSET a 1\nSET b \"\\q\"\nONCE t EXEC",
+        "MULTI\nSET a 1\nCLIENT REPLY OFF\nEXEC",
+        "MULTI\nSET a 1\nRAFT REBUILD\nEXEC",
+        "MULTI\nSET a 1\nDISCARD now\nSET b 1\nEXEC",
+        "MULTI\nSET a 1\nONCE t EXEC now",
+        "\u{feff}MULTI\nSET a 1\nNOSUCH\nEXEC",
+        "MULTI'\nSET a 1\nEXEC",
+        "multi;\nSET a 1\nEXEC",
+        "WATCH a\nMULTI # begin\nSET a 1\nDISCARD",
+        "WATCH O'Brien\nMULTI\nSET a 1\nEXEC",
+    ] {
+        // Nothing is left behind that would affect the next transaction.
+        let input = format!("{script}\nDBSIZE\nSET a 2\nMULTI\nDEL a\nEXEC\n");
+        let run = cli(&twice, &[], input.as_bytes());
+        assert!(
+            run.out.ends_with("\n0\nOK\nOK\nQUEUED\n1\n"),
+            "{script}\n{}",
+            run.out
+        );
+        assert_eq!(run.code, Some(1), "{script}");
+    }
+    for script in [
+        "MULTI\nSET a 1\n",
+        "MULTI\nSET a 1\nQUIT\nEXEC\n",
+        "MULTI\nSET a 1\nEXEC'",
+    ] {
+        let run = cli(&address, &[], script.as_bytes());
+        assert!(
+            run.code == Some(1) && run.err.contains("without EXEC"),
+            "{script}\n{}",
+            run.err
+        );
+    }
+    let mut person = prompt_on_pty(&address, cluster.folder());
+    person.sees("> ");
+    person.types("\x1b[200~MULTI\nSET a 1\nSET b O'Brien\nEXEC\x1b[201~\r");
+    person.sees("EXECABORT");
+    let script = "\u{feff}# setup\r\nMULTI\r\n  # it's empty\r\nEXISTS a b\r\nEXEC\r\n";
+    cli(&address, &[], script.as_bytes()).assert(0, "OK\nQUEUED\n0\n", "");
 }

@@ -15,6 +15,7 @@ mod harness;
 mod history;
 mod linearizable;
 mod proxy;
+mod terminal;
 mod terminal_client;
 mod tmpfs;
 mod workload;
@@ -45,6 +46,7 @@ mod slow_readers;
 mod snapshots;
 mod stalls;
 mod strangers;
+mod telnet;
 mod tls;
 mod walks;
 

@@ -118,18 +118,27 @@ impl Caller {
         self.session.in_transaction()
     }
 
-    /// Why a command is not sent at all.
+    /// Whether the user has started a transaction and not ended it.
+    pub(super) fn awaits_exec(&self) -> bool {
+        self.session.awaits_exec()
+    }
+
+    /// Records that a line was not executed. A transaction that depends on it will not commit.
+    pub(super) fn not_executed(&mut self, line: &[u8]) {
+        self.session.not_executed(line);
+    }
+
+    /// The reply to a command that must not be sent.
     fn refuse(&mut self, words: &[Bytes]) -> Option<Reply> {
-        if means_one_node(words) && self.addresses.len() > 1 {
-            let text =
-                "ERR RAFT REBUILD is for one node: give --addr with its address alone; nothing was done";
-            return Some(Reply::error(text));
-        }
-        if silences(words) {
-            let text = "ERR not sent: every command is waited for here, and there would be no reply";
-            return Some(Reply::error(text));
-        }
-        self.session.refuse(words)
+        let text = if means_one_node(words) && self.addresses.len() > 1 {
+            "ERR not sent: RAFT REBUILD acts on a single node; pass only that node's address to --addr"
+        } else if silences(words) {
+            "ERR not sent: raftline cli waits for every reply, so replies cannot be turned off"
+        } else {
+            return self.session.refuse(words);
+        };
+        self.session.not_executed(&name(words));
+        Some(Reply::error(text))
     }
 
     /// One command and its answer, after as many attempts as are safe and fit into the time.
@@ -142,11 +151,40 @@ impl Caller {
         if must_dial || self.link.as_ref().is_some_and(Link::is_gone) {
             self.abandon();
         }
-        if let Some(reply) = self.refuse(words) {
-            return Ok(reply);
+        let was_open = self.awaits_exec();
+        let (result, was_sent) = match self.refuse(words) {
+            Some(reply) => (Ok(reply), false),
+            None => (self.send(words).await, true),
+        };
+        let has_failed = matches!(result, Ok(Reply::Error(_)) | Err(_));
+        if has_failed && !was_open {
+            self.session.not_executed(&name(words));
         }
+        if was_open && !self.awaits_exec() && (has_failed || !was_sent) {
+            self.discard_on_server().await;
+        }
+        result
+    }
+
+    /// Clears whatever the server still holds of a transaction that ended here. Failing that, drops the connection.
+    async fn discard_on_server(&mut self) {
+        let Some(mut link) = self.link.take() else { return };
+        let patience = Some(self.limit.min(ANSWER_PATIENCE));
+        let cleared = async {
+            link.send(&["DISCARD", "UNWATCH"].map(|name| vec![Bytes::from(name)]))
+                .await?;
+            link.receive(patience).await?;
+            link.receive(patience).await
+        };
+        if matches!(cleared.await, Ok(Reply::Text(text)) if text == "OK") {
+            self.link = Some(link);
+        }
+    }
+
+    /// Sends a command, and retries it where that is safe.
+    async fn send(&mut self, words: &[Bytes]) -> Result<Reply, Unreachable> {
         let mut plan = self.commands.plan(words, &self.session, || self.tokens.next());
-        if !plan.before.is_empty() {
+        if self.in_transaction() && name(words) == b"EXEC" {
             self.session.executes();
         }
         let start = Instant::now();
@@ -191,7 +229,7 @@ impl Caller {
                     self.done(words, unknown(&troubles, &reply))
                 }
                 Ok(reply) => self.done(words, reply),
-                Err(Failed::Lost(error)) => Ok(self.lost(&plan, words, &error)),
+                Err(Failed::Lost(error)) => Ok(self.lost(&plan, &error)),
                 Err(Failed::NotConnected(_)) if perhaps => Ok(unknown(&troubles, &Reply::Nil)),
                 Err(Failed::NotConnected(_)) => Err(self.unreachable(troubles)),
             };
@@ -314,10 +352,9 @@ impl Caller {
     }
 
     /// The connection was lost, and the command is not sent again.
-    fn lost(&mut self, plan: &Plan, words: &[Bytes], error: &io::Error) -> Reply {
+    fn lost(&mut self, plan: &Plan, error: &io::Error) -> Reply {
         let address = self.address();
-        let was_queued = self.session.in_transaction() && name(words) != b"EXEC";
-        let reply = if was_queued {
+        let reply = if self.in_transaction() {
             format!("ERR lost the connection to {address} ({error}); nothing of the transaction was done")
         } else if plan.writes {
             format!("UNKNOWNRESULT lost the connection to {address} ({error}); it may have been done")
@@ -337,10 +374,20 @@ async fn talk(
     request: &Words,
     patience: Option<Duration>,
 ) -> io::Result<Reply> {
-    for some in before.chunks(QUEUED_AT_ONCE) {
-        link.send(some).await?;
-        for _ in some {
-            link.receive(patience).await?;
+    if let Some((multi, steps)) = before.split_first() {
+        // If this node rejects MULTI, it would execute the steps one by one.
+        link.send(std::slice::from_ref(multi)).await?;
+        if let Reply::Error(text) = link.receive(patience).await? {
+            let text = String::from_utf8_lossy(&text);
+            return Ok(Reply::error(format!(
+                "EXECABORT cannot retry the transaction: {text}"
+            )));
+        }
+        for some in steps.chunks(QUEUED_AT_ONCE) {
+            link.send(some).await?;
+            for _ in some {
+                link.receive(patience).await?;
+            }
         }
     }
     link.send(std::slice::from_ref(request)).await?;
@@ -441,6 +488,26 @@ impl std::error::Error for Unreachable {}
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_retried_transaction_stops_at_a_rejected_multi() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let mut link = Link::connect(&address, None, CONNECT_PATIENCE).await.unwrap();
+        let (mut server, _) = listener.accept().await.unwrap();
+        server.write_all(b"-NOPERM no\r\n").await.unwrap();
+        let [multi, step, exec] = ["MULTI", "FLUSHALL", "EXEC"].map(|name| vec![Bytes::from(name)]);
+        let reply = talk(&mut link, &[multi, step], &exec, Some(ANSWER_PATIENCE))
+            .await
+            .unwrap();
+        assert_eq!(reply.code(), Some(b"EXECABORT".as_slice()));
+        drop(link);
+        let mut received = String::new();
+        server.read_to_string(&mut received).await.unwrap();
+        assert_eq!(received, "*1\r\n$5\r\nMULTI\r\n");
+    }
 
     #[test]
     fn tokens_differ() {

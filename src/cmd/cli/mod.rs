@@ -12,13 +12,15 @@ mod caller;
 mod commands;
 mod feed;
 mod history;
+mod input;
 mod print;
 mod prompt;
+mod script;
 mod session;
 mod syntax;
 
 use std::ffi::OsString;
-use std::io::{self, BufRead, BufWriter, IsTerminal, Read, Write};
+use std::io::{self, BufWriter, IsTerminal, Read, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
@@ -30,14 +32,11 @@ use tokio::runtime::Runtime;
 use super::link::Words;
 use super::resp::{REPLY_MAX_BYTES, Reply};
 use super::{Failure, NodeArguments, runtime};
-use crate::base::units::parse_duration;
-use crate::client::line;
+use crate::base::units::{DURATION_SYNTAX, parse_duration};
 use caller::{Caller, Unreachable};
 use feed::Ended;
 use print::Style;
 
-/// The most words of a line.
-const WORDS_MAX: usize = 1 << 20;
 /// The longest line, and the most of standard input, that is taken in.
 const INPUT_MAX_BYTES: u64 = REPLY_MAX_BYTES as u64;
 
@@ -81,9 +80,11 @@ pub(super) struct Arguments {
 }
 
 fn time(text: &str) -> Result<Duration, String> {
-    parse_duration(text)
-        .filter(|time| !time.is_zero())
-        .ok_or_else(|| "expected a time, as 500ms, 10s or 1m".into())
+    match parse_duration(text) {
+        Some(Duration::ZERO) => Err("expected a duration above 0".into()),
+        Some(time) => Ok(time),
+        None => Err(format!("expected {DURATION_SYNTAX}")),
+    }
 }
 
 /// How a command ended.
@@ -160,7 +161,7 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     if is_interactive {
         prompt::run(shell)
     } else if words.is_empty() {
-        shell.script(io::stdin().lock())
+        script::run(shell, io::stdin().lock())
     } else {
         shell.one(&words)
     }
@@ -209,88 +210,21 @@ impl Shell {
             .runtime
             .block_on(execute(&mut self.caller, words, self.style))
         {
-            Ok(Done::Well) => Ok(()),
+            Ok(Done::Well) => self.finish(),
             Ok(Done::Error(text)) if !self.is_terminal => Err(Failure::Work(anyhow!(text))),
             Ok(Done::Error(_)) => Err(Failure::Told),
             Err(stop) => stop.result(),
         }
     }
 
-    /// Commands from a pipe or a file, one a line. An error reply does not end it.
-    fn script(mut self, mut input: impl BufRead) -> Result<(), Failure> {
-        let (mut number, mut commands, mut failed) = (0u64, 0u64, 0u64);
-        loop {
-            let mut line = Vec::new();
-            let read = input.by_ref().take(INPUT_MAX_BYTES).read_until(b'\n', &mut line);
-            if read
-                .context("cannot read standard input")
-                .map_err(Failure::Work)?
-                == 0
-            {
-                break;
-            }
-            number += 1;
-            let words = match words_of(&line) {
-                Ok(words) if words.is_empty() => continue,
-                Ok(words) => words,
-                Err(error) => {
-                    let text = format!("ERR {error}; not sent");
-                    complain(number, &text);
-                    // A program counts on one reply for each command.
-                    let mut out = io::stdout().lock();
-                    let told = self.style.reply(&Reply::error(text), false, &mut out);
-                    if let Err(error) = told {
-                        return Stop::from(error).result();
-                    }
-                    (commands, failed) = (commands + 1, failed + 1);
-                    continue;
-                }
-            };
-            commands += 1;
-            let is_last = matches!(words.as_slice(), [word] if word.eq_ignore_ascii_case(b"QUIT"));
-            match self
-                .runtime
-                .block_on(execute(&mut self.caller, &words, self.style))
-            {
-                Ok(Done::Well) => {}
-                Ok(Done::Error(text)) => {
-                    complain(number, &text);
-                    failed += 1;
-                }
-                Err(Stop::Unreachable(error)) => {
-                    let text = format!("line {number}: {error}");
-                    return Err(Failure::Work(anyhow!(
-                        "{text}\nThe lines from there on were not done."
-                    )));
-                }
-                Err(Stop::Unread) => {
-                    return Err(Failure::Work(anyhow!(
-                        "line {number}: nobody reads the output any more; the lines after it were not done"
-                    )));
-                }
-                Err(stop) => return stop.result(),
-            }
-            if is_last {
-                break;
-            }
-        }
-        if failed > 0 {
-            return Err(Failure::Work(anyhow!("{failed} of {commands} commands failed")));
+    /// Ends the session, which is a failure if a transaction is still open.
+    fn finish(self) -> Result<(), Failure> {
+        if self.caller.awaits_exec() {
+            let text = "the input ended after MULTI without EXEC; the transaction was discarded";
+            return Err(Failure::Work(anyhow!(text)));
         }
         Ok(())
     }
-}
-
-/// An error of a script, beside the reply.
-fn complain(number: u64, text: &str) {
-    writeln!(io::stderr(), "line {number}: {text}").ok();
-}
-
-/// The words of a line, with or without its end.
-fn words_of(line: &[u8]) -> Result<Words, line::LineError> {
-    let line = line.strip_suffix(b"\n").unwrap_or(line);
-    let line = line.strip_suffix(b"\r").unwrap_or(line);
-    line::words(&Bytes::copy_from_slice(line), WORDS_MAX)
 }
 
 /// Does one command and prints what comes of it.
@@ -336,15 +270,7 @@ mod tests {
     #[test]
     fn times_are_not_zero() {
         assert_eq!(time("1m").unwrap(), Duration::from_secs(60));
+        assert_eq!(time("0.5s").unwrap(), Duration::from_millis(500));
         assert!(time("0").is_err() && time("10").is_err());
-    }
-
-    #[test]
-    fn lines_end_with_lf_crlf_or_not_at_all() {
-        for line in ["SET a b", "SET a b\n", "SET a b\r\n"] {
-            assert_eq!(words_of(line.as_bytes()).unwrap(), ["SET", "a", "b"], "{line:?}");
-        }
-        assert!(words_of(b" \n").unwrap().is_empty());
-        assert!(words_of(b"SET a \"b\n").is_err());
     }
 }

@@ -15,8 +15,9 @@ use rustyline::history::FileHistory;
 use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Context, Editor, Helper};
 
+use super::session::name;
 use super::syntax::Syntax;
-use super::{Done, Shell, Stop, execute, feed, history, words_of};
+use super::{Done, Shell, Stop, execute, feed, history, input};
 use crate::cmd::resp::Reply;
 use crate::cmd::{Failure, say};
 
@@ -64,12 +65,12 @@ pub(super) fn run(mut shell: Shell) -> Result<(), Failure> {
         {
             Typed::Line(typed) => typed,
             Typed::Nothing => continue,
-            Typed::End => return Ok(()),
+            Typed::End => return shell.finish(),
         };
         // Several where they were pasted.
         for line in typed.lines() {
             if shell.typed(line, &mut prompt)? {
-                return Ok(());
+                return shell.finish();
             }
         }
     }
@@ -78,11 +79,17 @@ pub(super) fn run(mut shell: Shell) -> Result<(), Failure> {
 impl Shell {
     /// Does what a line says; whether it is the last one.
     fn typed(&mut self, line: &str, prompt: &mut Prompt) -> Result<bool, Failure> {
-        let words = match words_of(line.as_bytes()) {
+        let words = match input::parse(line.as_bytes()) {
             Ok(words) => words,
             Err(error) => {
-                prompt.keep(line, &[]);
-                say(format_args!("(error) ERR {error}; not sent"));
+                self.caller.not_executed(line.as_bytes());
+                // A malformed AUTH contains a password too.
+                let words: Vec<Bytes> = line
+                    .split_whitespace()
+                    .map(|word| word.to_string().into())
+                    .collect();
+                prompt.keep(line, &words);
+                say(format_args!("(error) {error}"));
                 return Ok(false);
             }
         };
@@ -119,6 +126,7 @@ impl Shell {
                     "\n(not waited for; if it writes, it may have been done)"
                 });
                 self.caller.abandon();
+                self.caller.not_executed(&name(words));
             }
         }
         Ok(())
@@ -126,7 +134,7 @@ impl Shell {
 
     /// What stands before a line.
     fn sign(&self) -> String {
-        match (self.caller.is_connected(), self.caller.in_transaction()) {
+        match (self.caller.is_connected(), self.caller.awaits_exec()) {
             (_, true) => format!("{}(TX)> ", self.caller.address()),
             (true, false) => format!("{}> ", self.caller.address()),
             (false, false) => "not connected> ".into(),

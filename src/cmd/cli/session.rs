@@ -4,10 +4,14 @@
 //! transaction must not be done outside of it on the next connection, and what the watch was to protect must
 //! not be done without it: until EXEC or DISCARD they are refused here. AUTH and READ are simply said again.
 //!
+//! The same holds for failures that the server cannot see. If a command of a transaction or a WATCH before it was never
+//! sent, EXEC is not sent either. If MULTI failed, the commands after it are held back instead of running one by one.
+//!
 //! The transaction is kept until its EXEC, which may have to be sent again on another connection, after all of it.
 
 use bytes::Bytes;
 
+use super::input::intended_command;
 use crate::cmd::link::Words;
 use crate::cmd::resp::Reply;
 
@@ -17,7 +21,7 @@ enum Held {
     #[default]
     No,
     Yes,
-    /// It was there, and the connection was lost.
+    /// The user relies on it, but it failed to start or its connection was lost.
     Lost,
 }
 
@@ -30,6 +34,8 @@ pub(super) struct Session {
     queued: Vec<Words>,
     /// A command after MULTI was refused.
     is_spoiled: bool,
+    /// A WATCH or a command of the transaction failed, possibly without the server knowing.
+    must_abort: bool,
     /// The last AUTH.
     auth: Option<Words>,
     /// The last READ.
@@ -48,6 +54,20 @@ impl Session {
     /// Whether a transaction is being put together.
     pub(super) fn in_transaction(&self) -> bool {
         self.transaction == Held::Yes
+    }
+
+    /// Whether the user has started a transaction and not ended it, whatever has happened to it since.
+    pub(super) fn awaits_exec(&self) -> bool {
+        self.transaction != Held::No
+    }
+
+    /// Records that the command at the start of `line` had no effect, so that nothing that depends on it commits.
+    pub(super) fn not_executed(&mut self, line: &[u8]) {
+        match (self.transaction, intended_command(line).as_slice()) {
+            (Held::No, b"MULTI") => self.transaction = Held::Lost,
+            (Held::No, b"WATCH") | (Held::Yes, _) => self.must_abort = true,
+            (Held::No | Held::Lost, _) => {}
+        }
     }
 
     /// Whether a command that is sent now belongs to this connection.
@@ -101,9 +121,15 @@ impl Session {
     pub(super) fn refuse(&mut self, words: &[Bytes]) -> Option<Reply> {
         let name = name(words);
         match (self.transaction, name.as_slice()) {
+            (Held::Yes, b"EXEC") if self.must_abort => {
+                self.end();
+                Some(Reply::error(
+                    "EXECABORT Transaction discarded because of previous errors.",
+                ))
+            }
             (Held::Lost, b"EXEC") => {
                 self.end();
-                let text = "EXECABORT the transaction was lost with its connection; nothing of it was done";
+                let text = "EXECABORT MULTI failed or its connection was lost; the transaction was discarded";
                 Some(Reply::error(text))
             }
             (Held::Lost, b"DISCARD") => {
@@ -112,8 +138,7 @@ impl Session {
             }
             (Held::Lost, b"RESET" | b"QUIT") => None,
             (Held::Lost, _) => Some(Reply::error(
-                "ERR not sent: the transaction that it was part of was lost with its connection; \
-                 EXEC or DISCARD ends it",
+                "ERR not sent: MULTI failed or its connection was lost; end the transaction with DISCARD",
             )),
             (_, b"MULTI") if self.watch == Held::Lost => {
                 self.transaction = Held::Lost;
@@ -131,7 +156,8 @@ impl Session {
         let is_error = matches!(reply, Reply::Error(_));
         match name(words).as_slice() {
             // Whatever the answer is, the transaction is over; only EXEC without MULTI changes nothing.
-            b"EXEC" | b"DISCARD" if self.transaction == Held::Yes || !is_error => self.end(),
+            b"EXEC" if self.transaction == Held::Yes => self.end(),
+            b"EXEC" | b"DISCARD" if !is_error => self.end(),
             b"RESET" if !is_error => *self = Session::default(),
             _ if self.transaction == Held::Yes => {
                 self.is_spoiled |= is_error;
@@ -143,7 +169,7 @@ impl Session {
                 self.queued = vec![words.to_vec()];
             }
             b"WATCH" if self.watch == Held::No => self.watch = Held::Yes,
-            b"UNWATCH" => self.watch = Held::No,
+            b"UNWATCH" => (self.watch, self.must_abort) = (Held::No, false),
             b"AUTH" => self.auth = Some(words.to_vec()),
             b"HELLO" => self.auth = login_within(words).or(self.auth.take()),
             b"READ" => self.read = Some(words.to_vec()),
@@ -156,6 +182,7 @@ impl Session {
         self.watch = Held::No;
         self.queued = Vec::new();
         self.is_spoiled = false;
+        self.must_abort = false;
     }
 }
 

@@ -1,0 +1,96 @@
+//! Turns lines from a file, a pipe or the prompt into commands.
+
+use std::io::{self, BufRead, Read};
+
+use bytes::Bytes;
+
+use crate::client::line::{self, BYTE_ORDER_MARK};
+use crate::cmd::link::Words;
+
+/// The maximum number of arguments on a line.
+const WORDS_MAX: usize = 1 << 20;
+
+/// Reads the next line, or `None` at the end of the input.
+///
+/// # Errors
+/// Besides I/O errors, the input cannot be split into commands safely, so no more of it may be executed.
+pub(super) fn read_line(input: &mut impl BufRead, max_bytes: u64) -> io::Result<Option<Vec<u8>>> {
+    let mut line = Vec::new();
+    input.take(max_bytes + 1).read_until(b'\n', &mut line)?;
+    let problem = match line.as_slice() {
+        [] => return Ok(None),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, _, 0, ..] | [0, _, 0, ..] => {
+            "the text is UTF-16; save it as UTF-8".into()
+        }
+        _ if line.len() as u64 > max_bytes => format!("the line is longer than {max_bytes} bytes"),
+        _ if !line.ends_with(b"\n") && line.trim_ascii().contains(&b'\r') => {
+            "the lines end with CR; use LF or CR LF".into()
+        }
+        _ => return Ok(Some(line)),
+    };
+    Err(io::Error::new(io::ErrorKind::InvalidData, problem))
+}
+
+/// Splits a line into arguments. Blank lines and comments have none. Only a whole line can be a comment: after a
+/// command, `#` is data.
+///
+/// # Errors
+/// The line is malformed; the text is the error reply to show.
+pub(super) fn parse(mut line: &[u8]) -> Result<Words, String> {
+    // Concatenated files have a byte order mark on later lines too.
+    while let Some(rest) = line.strip_prefix(BYTE_ORDER_MARK) {
+        line = rest;
+    }
+    while let [rest @ .., b'\r' | b'\n'] = line {
+        line = rest;
+    }
+    if line.trim_ascii_start().starts_with(b"#") {
+        return Ok(Words::new());
+    }
+    line::words(&Bytes::copy_from_slice(line), WORDS_MAX)
+        .map_err(|error| format!("ERR {}; not sent", error.explain(line)))
+}
+
+/// The command that a malformed line was meant to be: its first run of letters, in upper case.
+pub(super) fn intended_command(line: &[u8]) -> Vec<u8> {
+    let mut runs = line.split(|byte| !byte.is_ascii_alphabetic());
+    runs.find(|run| !run.is_empty())
+        .unwrap_or_default()
+        .to_ascii_uppercase()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn terminators_byte_order_marks_and_comments_are_not_arguments() {
+        for line in [
+            "SET a #b",
+            "SET a #b\n",
+            "SET a #b\r\n",
+            "SET a #b\r\r\n",
+            "\u{feff}SET a #b\n",
+        ] {
+            assert_eq!(parse(line.as_bytes()).unwrap(), ["SET", "a", "#b"], "{line:?}");
+        }
+        for line in [" \n", "# don't\n", "\t#x", "\u{feff}# a\r\n"] {
+            assert!(parse(line.as_bytes()).unwrap().is_empty(), "{line:?}");
+        }
+    }
+
+    #[test]
+    fn input_that_cannot_be_split_into_lines_is_an_error() {
+        for (mut input, cause) in [
+            (&b"\xff\xfeM\0"[..], "UTF-16"),
+            (b"M\0U\0", "UTF-16"),
+            (b"DEL a\rGET b\r", "end with CR"),
+            (b"SET a 0123456789 DEL b\n", "longer than 16"),
+        ] {
+            assert!(
+                read_line(&mut input, 16).unwrap_err().to_string().contains(cause),
+                "{cause}"
+            );
+        }
+    }
+}
