@@ -83,12 +83,12 @@ pub(crate) async fn serve_bounded(
         // Telnet sends one byte of a Synch as urgent data. Without it, the other byte would look like text.
         let inline = SockRef::from(&stream).set_out_of_band_inline(true);
         if let Err(error) = options.apply(&stream).and(inline) {
-            tracing::debug!(client = %from, %error, "socket options not set");
+            tracing::debug!(client = %from, %error, "failed to set socket options");
         }
         let (runtime, stream) = match threads.place(stream) {
             Ok(placed) => placed,
             Err(error) => {
-                tracing::warn!(client = %from, %error, "a connection is lost");
+                tracing::warn!(client = %from, %error, "failed to set up a client connection");
                 continue;
             }
         };
@@ -126,7 +126,7 @@ async fn secure(service: &Service, stream: TcpStream) -> Option<Stream> {
             // Somebody with netcat would see nothing but rubbish.
             refuse(
                 stream,
-                "this port speaks TLS: use raftline cli --ca FILE, or a client with TLS",
+                "this port requires TLS: use raftline cli --ca FILE, or enable TLS in your client",
             )
             .await;
             return Ok(None);
@@ -136,7 +136,7 @@ async fn secure(service: &Service, stream: TcpStream) -> Option<Stream> {
     match timeout(HANDSHAKE_MAX, handshake).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => {
-            tracing::debug!(%error, "no TLS with a client");
+            tracing::debug!(%error, "TLS handshake with a client failed");
             None
         }
         Err(_) => None,

@@ -239,7 +239,7 @@ fn changeable(name: &str) -> Result<Set, Error> {
         let text = format!("Unknown option or number of arguments for CONFIG SET - '{name}'");
         return Err(err(text));
     };
-    let why = "it can't change while the node runs: change it in the configuration file and restart the node";
+    let why = "this setting cannot be changed at runtime: edit the configuration file and restart the node";
     setting.set.ok_or_else(|| failure(name, why))
 }
 

@@ -76,15 +76,15 @@ pub enum NodeError {
     #[error(transparent)]
     Open(#[from] storage::OpenError),
     /// The snapshot of the data folder gives no state.
-    #[error("the data folder's snapshot can't be used: {0}")]
+    #[error("cannot load the snapshot in the data directory: {0}")]
     Snapshot(#[from] SnapshotError),
     /// A write to the disk failed.
-    #[error("{0}; the node stops, because it no longer knows what its disk holds")]
+    #[error("{0}; the node is stopping because the state of its disk is unknown")]
     Disk(String),
     /// RAFT REBUILD was asked for, or the data folder lacks what this node has acknowledged.
     #[error(
-        "as RAFT REBUILD asks, or because the data folder lacks what this node has acknowledged, it is marked to be \
-         fetched anew: start this node again (systemd does it), and it fetches everything from the others"
+        "this node is marked for a rebuild, because of RAFT REBUILD or because its data directory lacks \
+         acknowledged entries: restart it (systemd does so automatically) to resync from the other nodes"
     )]
     Rebuild,
     /// The log holds what this version can't read.
@@ -187,7 +187,7 @@ async fn stop_threads(links: Links) {
         snapshots.stop();
     });
     if tokio::time::timeout(STOP_MAX, stopped).await.is_err() {
-        tracing::error!("the disk has not finished its last work within {STOP_MAX:?}; not waited for");
+        tracing::error!("pending disk writes did not finish within {STOP_MAX:?}; stopping without them");
     }
 }
 
@@ -234,7 +234,7 @@ async fn load(
         tokio::select! {
             opened = &mut opening => {
                 let opened = opened.map_err(|error| NodeError::System {
-                    what: "read the data folder",
+                    what: "read the data directory",
                     error: std::io::Error::other(error),
                 })?;
                 return opened;
@@ -277,7 +277,7 @@ pub fn open<F: Fs>(
             recovered.membership_index = header.membership_index;
         }
         store = read_snapshot(snapshot)?;
-        tracing::info!(last = %header.last, keys = store.len(), "snapshot read");
+        tracing::info!(last = %header.last, keys = store.len(), "snapshot loaded");
     }
     if let Some(cluster_id) = store.cluster_id() {
         // The snapshot may have it first: after a crash, or in a directory that release 0.1.0 restored.
@@ -297,13 +297,11 @@ fn tell_of<F: Fs>(found: &storage::Recovered<F>) {
     if let Some(damage) = &found.set_aside {
         tracing::error!(
             %damage,
-            "the data folder is damaged: log and snapshots are moved to its folder `damaged`, everything is fetched \
-             from the other nodes again, and until then this node does not vote; the disk is not to be trusted",
+            "the data directory is corrupt: moving the log and snapshots to its `damaged` subdirectory and \
+             resyncing from the other nodes; this node does not vote until that completes; check the disk",
         );
     } else if found.recovering {
-        tracing::warn!(
-            "this node fetches everything from the others again, and does not vote until it has it"
-        );
+        tracing::warn!("this node is resyncing from the other nodes and does not vote until that completes");
     }
     if let Some(torn) = &found.torn {
         tracing::warn!(
@@ -314,13 +312,13 @@ fn tell_of<F: Fs>(found: &storage::Recovered<F>) {
     for damage in &found.damaged_snapshots {
         tracing::warn!(
             file = %damage.path.display(), offset = damage.offset, found = damage.found,
-            "a snapshot is damaged; an older one and the log make up for it, but the disk is not to be trusted",
+            "a snapshot is corrupt; recovered from an older snapshot and the log; check the disk",
         );
     }
 }
 
 pub(crate) fn answer_loading(submission: Tasks) {
-    let text = "the node is reading its data folder; nothing was done, try again soon";
+    let text = "the node is loading its data directory; nothing was done, try again soon";
     refuse(submission, &Error::new(Code::Loading, text));
 }
 
@@ -432,7 +430,7 @@ impl Host for Links {
     fn answer(&mut self, call: CallId, reply: Bytes) {
         if !self.transport.answer(call, reply) {
             // Or the asker would wait for as long as it can. Where the connection is gone, so is this.
-            let text = "the reply found no room on its way back; the write may have been done";
+            let text = "there was no capacity to send the reply back; the write may have been done";
             let reply = Reply::error(Code::UnknownResult, text);
             self.transport.answer(call, kv::encode_reply(&reply));
         }
@@ -471,7 +469,7 @@ impl Host for Links {
         let mut bytes = [0; 16];
         if let Err(error) = random_bytes(&mut bytes) {
             // The clock and the address space are not random, but no two clusters start alike.
-            tracing::warn!(%error, "no random bytes; the cluster id is made from the clock");
+            tracing::warn!(%error, "failed to get random bytes; deriving the cluster id from the clock");
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             bytes = now.as_nanos().to_be_bytes();
         }
@@ -562,7 +560,9 @@ impl Driver {
         // Other threads send these, and may be interrupted in the middle of it: `try_recv` would wait for them.
         while let Some(done) = self.done.recv().now_or_never() {
             let Some(done) = done else {
-                inputs.done.push(Done::Failed("the disk thread has ended".into()));
+                inputs
+                    .done
+                    .push(Done::Failed("the disk thread has exited".into()));
                 break;
             };
             inputs.done.push(done);

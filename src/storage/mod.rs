@@ -180,7 +180,9 @@ impl<F: Fs> Storage<F> {
         if let Some(last) = batch.install {
             let file = self.snapshots.open(last).map_err(|error| match error {
                 OpenError::Disk(error) if error.error.kind() != io::ErrorKind::NotFound => error.into(),
-                other => PersistError::Refused(format!("a snapshot up to entry {last} to install: {other}")),
+                other => {
+                    PersistError::Refused(format!("cannot install the snapshot up to entry {last}: {other}"))
+                }
             });
             let size_bytes = match file {
                 Ok(file) => file.size_bytes(),
@@ -249,7 +251,7 @@ impl<F: Fs> Storage<F> {
             Some(known) if known == cluster_id => return Ok(()),
             Some(known) => {
                 return Err(PersistError::Refused(format!(
-                    "the data folder {} belongs to cluster {:032x}, not to {:032x}",
+                    "the data directory {} belongs to cluster {:032x}, not to {:032x}",
                     self.options.dir.display(),
                     u128::from_be_bytes(known),
                     u128::from_be_bytes(cluster_id)
@@ -382,7 +384,7 @@ impl<F: Fs> Storage<F> {
         let identity = identity::path(&self.options.dir);
         self.fs
             .free_space_bytes(&identity)
-            .map_err(DiskError::with("read the free space beside", &identity))
+            .map_err(DiskError::with("measure the free space for", &identity))
     }
 
     /// What makes the next segment ready, to be run on a thread of its own; `None` from the second call on.
@@ -426,7 +428,7 @@ impl<F: Fs> Storage<F> {
 }
 
 /// Files that nothing needs any more.
-#[must_use = "files that are not removed take space until the next start or the next snapshot"]
+#[must_use = "failed to remove obsolete files; they use disk space until the next start or snapshot"]
 pub struct Superfluous<F: Fs = RealFs> {
     fs: F,
     files: Vec<PathBuf>,
