@@ -420,11 +420,21 @@ impl<C> Machine<C> {
         }
     }
 
+    /// A follower may never have space for the snapshot that it is being sent. It gets the new one instead if that is
+    /// much smaller, or smaller at all while the follower is low on space.
+    fn prefer_smaller_snapshot(&mut self, new_bytes: u64) {
+        let old_bytes = self.compaction.state_bytes;
+        let is_low = |id| self.peers.report(id).is_some_and(|report| report.low_on_space);
+        self.raft
+            .restart_outdated_transfers(|id| new_bytes < if is_low(id) { old_bytes } else { old_bytes / 2 });
+    }
+
     fn on_adopted(&mut self, last: EntryId) {
         // The leader may have sent one up to the same entry while this node writes its own.
         let is_ours = |under_way: &mut UnderWay| under_way.is_written && under_way.header.last == last;
         if let Some(under_way) = self.compaction.under_way.take_if(is_ours) {
             self.raft.snapshot_taken(under_way.header);
+            self.prefer_smaller_snapshot(under_way.state_bytes);
             self.compaction.state_bytes = under_way.state_bytes;
             self.compaction.dropping = Some(Dropping {
                 upto: under_way.keep_after.index,

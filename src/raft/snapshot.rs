@@ -157,6 +157,22 @@ impl Raft {
         }
     }
 
+    /// The chosen followers get the newest snapshot instead of an older one that they are being sent.
+    pub(crate) fn restart_outdated_transfers(&mut self, is_chosen: impl Fn(NodeId) -> bool) {
+        let Role::Leader(leader) = &mut self.role else {
+            return;
+        };
+        for (peer, progress) in &mut leader.progress {
+            if progress
+                .sending()
+                .is_some_and(|sending| sending.last() != self.snapshot.last)
+                && is_chosen(*peer)
+            {
+                progress.probe_from(progress.next_index);
+            }
+        }
+    }
+
     /// Whether a snapshot is needed whatever the size of the log: the newest one can't be read, or ends before the log
     /// in memory begins, and a follower waits for what lies between. One of the same state will do.
     pub fn wants_snapshot(&self) -> bool {

@@ -127,6 +127,31 @@ fn a_transfer_goes_on_after_a_broken_connection() {
     deliver_until(&mut world, is_there);
 }
 
+#[test]
+fn an_outdated_transfer_can_be_restarted_with_the_newest_snapshot() {
+    let mut world = lagging(39);
+    deliver_until(&mut world, |world| chunks(world).contains(&2));
+    world.isolate(3);
+    world.propose(1, "delete everything").unwrap();
+    world.settle();
+    world.take_snapshot(1, 0);
+    let is_sending = |world: &World, index| {
+        world
+            .raft(1)
+            .status()
+            .followers
+            .iter()
+            .any(|follower| follower.snapshot == Some(Index(index)))
+    };
+    assert!(is_sending(&world, 40));
+    world.with(1, |raft| {
+        raft.restart_outdated_transfers(|peer| peer == NodeId(3))
+    });
+    world.heal();
+    deliver_until(&mut world, |world| is_sending(world, 41));
+    deliver_until(&mut world, is_there);
+}
+
 /// A process that is new has stored nothing, and says so.
 #[test]
 fn a_transfer_begins_anew_with_a_new_process() {
