@@ -141,6 +141,12 @@ fn a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release() {
     let Some(old) = old_binary() else { return };
     let mut cluster = small_log(3).program(&old).start();
     let state = State::write(&cluster, "old");
+    let (dir, copy) = (cluster.data_folder(3), cluster.folder().join("before-upgrade"));
+    cluster.whole();
+    cluster.terminate(3);
+    run(Path::new("cp"), &["-a", dir.to_str().unwrap()], &copy);
+    cluster.restart(3);
+    cluster.whole();
     under_load(&mut cluster, |cluster, progress| {
         for id in [1, 2] {
             replace(cluster, id, &raftline());
@@ -159,16 +165,17 @@ fn a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release() {
     put(&mut cluster.client(3), "RAFT SNAPSHOT");
     cluster.terminate(3);
     cluster.restart_as(3, &old);
-    // It cannot read its own data any more. Without that data, its peers reject it.
+    // It cannot read its own data any more. With a copy from before the upgrade, its peers reject it.
     assert_eq!(cluster.ended(3).code(), Some(1));
     cluster.told(3, &["newer version"]);
     cluster.wipe(3);
+    std::fs::rename(copy, dir).unwrap();
     cluster.restart(3);
     for id in [1, 3] {
         cluster.told(id, &["feature level 2", "upgrade node 3"]);
     }
     put(&mut cluster.client(1), "SET still available");
-    assert_eq!(cluster.answering(3).keys, 0);
+    assert_eq!(cluster.answering(3).leader, None);
 }
 
 #[test]
@@ -188,7 +195,7 @@ fn each_release_catches_up_from_a_snapshot_of_the_other() {
             if status.first_index > last + 100 {
                 Ok(())
             } else {
-                Err(status)
+                Err(status.first_index)
             }
         });
         cluster.restart(follower);
