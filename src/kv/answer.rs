@@ -180,13 +180,17 @@ mod tests {
             let expected = Reply::List(vec![Reply::error(Code::Err, text.to_owned())]);
             assert_eq!(store.apply(2, 0, &once), expected);
         };
-        let key = Bytes::new();
-        check(Command::GetDelete { key }, "a key is 1 to 4096 bytes long");
         let text = "there is no lease 7: it has ended or was never granted; nothing was done";
         check(Command::RevokeLease { id: 7 }, text);
-        let max = crate::kv::LIFE_MAX_MS;
-        let text = format!("leases and sessions live for 1 to {max} ms; nothing was done");
-        check(Command::GrantLease { ttl_ms: 0 }, &text);
+        let (key, value) = (Bytes::from("k"), Bytes::from("x"));
+        let offset = crate::kv::VALUE_MAX_BYTES as u64;
+        let text = format!("string exceeds maximum allowed size ({offset} bytes)");
+        check(Command::SetRange { key, offset, value }, &text);
+        let (key, by) = (Bytes::from("k"), Bytes::from("1e30"));
+        check(
+            Command::IncrementFloat { key, by },
+            "a float has at most 21 digits before the point",
+        );
     }
 
     #[test]

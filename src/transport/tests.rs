@@ -386,7 +386,7 @@ fn the_wrong_cluster_or_node_is_refused_with_a_reason() {
         .await;
         for (reason, hello) in [
             (
-                "of cluster \"test\"",
+                "belongs to cluster \"test\"",
                 Hello {
                     cluster_name: "other".into(),
                     ..hello(2, 1)

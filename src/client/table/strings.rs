@@ -88,7 +88,7 @@ pub(super) const ROWS: &[Row] = &[
         keys: Keys::FIRST,
         parse: set,
         syntax: "key value [NX|XX|IFEQ old|IFREV n] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL|LEASE id] [GET]",
-        summary: "sets the key; returns +OK, or _ if the condition failed; GET returns the old value",
+        summary: "returns +OK, or _ if the condition fails; with GET, the old value",
     },
     Row {
         name: "SETNX",

@@ -32,7 +32,8 @@ impl Write {
         self.mutation.encode(out);
     }
 
-    /// The inverse of [`Write::encode`], with the list bounds for forwarded writes. Keys and values are slices of the input.
+    /// The inverse of [`Write::encode`], with the list bounds for forwarded writes.
+    /// Keys and values are slices of the input.
     pub(crate) fn decode(input: Bytes) -> Result<Write, Malformed> {
         let mut reader = Reader::bounded(input);
         let write = write(&mut reader)?;

@@ -403,7 +403,7 @@ fn trap_3_37_a_new_leader_lets_a_wiped_member_in_at_once() {
         other => other,
     };
     assert!(why(world.change(2, add(3))).contains("already a member, and may be about to respond"));
-    assert!(why(world.change(2, add_wiped(1))).contains("already a member, and answers"));
+    assert!(why(world.change(2, add_wiped(1))).contains("already a member, and is responding"));
     world.change(2, add_wiped(3)).unwrap();
     assert_eq!(members(&world, 2).learners, ids(&[3]));
 }
