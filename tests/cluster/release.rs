@@ -100,6 +100,7 @@ fn under_load(cluster: &mut Cluster, steps: impl FnOnce(&mut Cluster, &dyn Fn())
         .for_each(|terminal| terminal.assert_all_there(cluster, 1));
     for id in cluster.ids() {
         assert_eq!(cluster.logged(id, &["differs"]), [""; 0]);
+        assert_eq!(cluster.logged(id, &["diverged"]), [""; 0]);
     }
 }
 
