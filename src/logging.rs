@@ -27,7 +27,7 @@ pub enum LoggingError {
     #[error("logging was set up twice: {0}")]
     Twice(#[from] TryInitError),
     /// The subscriber is gone.
-    #[error("the log level cannot be changed: {0}")]
+    #[error("cannot change the log level: {0}")]
     Reload(#[from] reload::Error),
 }
 
@@ -59,7 +59,7 @@ impl Logging {
             .with(lines)
             .try_init()?;
         if let Some(error) = warning {
-            tracing::warn!(%error, "no journal, logging to stderr as text");
+            tracing::warn!(%error, "cannot connect to journald; logging to stderr as text");
         }
         Ok(Logging {
             filter: handle,

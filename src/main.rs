@@ -10,9 +10,7 @@ use std::time::Duration;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[cfg(feature = "mutants")]
-compile_error!(
-    "the feature `mutants` puts known bugs into the node: it is for examples/mutants.rs and nothing else"
-);
+compile_error!("the `mutants` feature injects known bugs and is only for examples/mutants.rs");
 
 fn main() -> ExitCode {
     give_memory_back_in_time();

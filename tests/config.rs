@@ -238,7 +238,7 @@ const WRONG: &[(&str, &[&str])] = &[
     (
         "[listen]\nclient = \"0.0.0.0:7239\"",
         &["c.toml:9: listen.client: found \"0.0.0.0:7239\", \
-             expected an address of its own: listen.peer has \"0.0.0.0:7239\""],
+             expected a distinct address: listen.peer has \"0.0.0.0:7239\""],
     ),
     (
         "[raft]\nread_mode = \"any\"",
@@ -287,12 +287,12 @@ const WRONG: &[(&str, &[&str])] = &[
     (
         "[listen]\npeer = \"0.0.0.0:7238\"",
         &["c.toml:9: listen.peer: found \"0.0.0.0:7238\", \
-             expected an address of its own: listen.client has \"0.0.0.0:7238\""],
+             expected a distinct address: listen.client has \"0.0.0.0:7238\""],
     ),
     (
         "[listen]\nadmin = \"127.0.0.1:7238\"",
         &["c.toml:9: listen.admin: found \"127.0.0.1:7238\", \
-             expected an address of its own: listen.client has \"0.0.0.0:7238\""],
+             expected a distinct address: listen.client has \"0.0.0.0:7238\""],
     ),
     (
         "[log]\nlevel = \"inof\"",
@@ -312,7 +312,7 @@ const WRONG: &[(&str, &[&str])] = &[
     ),
     (
         "[tls]\nclient = { cert = \"/no/cert\", key = \"/no/key\" }",
-        &["c.toml:9: tls.client.cert: found \"/no/cert\", expected a PEM file that can be used"],
+        &["c.toml:9: tls.client.cert: found \"/no/cert\", expected a valid PEM file"],
     ),
     (
         "[auth]",
@@ -320,24 +320,21 @@ const WRONG: &[(&str, &[&str])] = &[
     ),
     (
         "[auth]\nusers = []",
-        &["c.toml:9: auth.users: found an empty list, expected a user at least"],
+        &["c.toml:9: auth.users: found an empty list, expected at least one user"],
     ),
-    ("[log]\nlevel = ", &["c.toml:9: log.level: this is not TOML"]),
+    ("[log]\nlevel = ", &["c.toml:9: log.level: invalid TOML"]),
     (
         "[raft] # timers\nheartbeat_interval = 50ms",
-        &["c.toml:9: raft.heartbeat_interval: this is not TOML"],
+        &["c.toml:9: raft.heartbeat_interval: invalid TOML"],
     ),
-    (
-        "[node]\nid = 2",
-        &["c.toml:8: node: this is not TOML: duplicate key"],
-    ),
+    ("[node]\nid = 2", &["c.toml:8: node: invalid TOML: duplicate key"]),
     (
         "[log]\nlevel = \"info\"\nlevel = \"info\"",
-        &["c.toml:10: log.level: this is not TOML: duplicate key"],
+        &["c.toml:10: log.level: invalid TOML: duplicate key"],
     ),
     (
         "[auth]\nusers = [\n  { name = \"a\", name = \"b\" },\n]",
-        &["c.toml:10: auth.users: this is not TOML: duplicate key"],
+        &["c.toml:10: auth.users: invalid TOML: duplicate key"],
     ),
 ];
 
@@ -397,11 +394,11 @@ fn wrong_nodes_and_members_are_named() {
         ),
         (
             members(&format!("{one}{one}")),
-            "c.toml:6: cluster.members[2].id: found 1, expected an id of its own: cluster.members[1]",
+            "c.toml:6: cluster.members[2].id: found 1, expected a unique id: cluster.members[1]",
         ),
         (
             members(&format!("{one}{}", one.replace("id = 1", "id = 2"))),
-            "c.toml:6: cluster.members[2].peer: found \"a:1\", expected an address of its own: cluster.members[1].peer",
+            "c.toml:6: cluster.members[2].peer: found \"a:1\", expected a distinct address: cluster.members[1].peer",
         ),
         (
             members(&one.replace("a:2", "a:0")),
@@ -527,11 +524,11 @@ fn wrong_users_are_named() {
         ),
         (
             user("").replace(SECRET, EMPTY),
-            "expected the SHA-256 of a password that is not empty",
+            "expected the SHA-256 of a non-empty password",
         ),
         (
             user("") + &user(""),
-            "c.toml:11: auth.users[2].name: found \"app\", expected a name of its own: auth.users[1]",
+            "c.toml:11: auth.users[2].name: found \"app\", expected a unique name: auth.users[1]",
         ),
         (
             user(", key = []"),
@@ -543,7 +540,7 @@ fn wrong_users_are_named() {
         ),
         (
             user(", keys = [\"a\", \"\"]"),
-            "auth.users[1].keys[2]: found \"\", expected a pattern of keys",
+            "auth.users[1].keys[2]: found \"\", expected a key pattern",
         ),
         (
             user(", commands = [\"+reed\"]"),

@@ -46,7 +46,7 @@ impl Dev {
             pids: Vec::new(),
             said: String::new(),
         };
-        dev.read_until("Ctrl-C stops all.");
+        dev.read_until("Ctrl-C stops all nodes.");
         let pids = dev.said.lines().filter_map(|line| line.split("   pid ").nth(1));
         dev.pids = pids
             .map(|rest| rest.split(' ').next().unwrap().parse().unwrap())
@@ -181,7 +181,7 @@ fn a_node_that_is_rebuilt_is_told_of_and_the_line_that_starts_it_again_works() {
     let rebuilt = (0..NODES)
         .find(|node| ask(base_port, *node, "RAFT REBUILD") == "+OK")
         .expect("a follower");
-    dev.read_until("2 of 3 nodes run, a majority");
+    dev.read_until("2 of 3 nodes are running, a majority");
     let ended = format!(
         "node {} (pid {}) ended: exit status: 1",
         rebuilt + 1,
@@ -202,7 +202,7 @@ fn a_node_that_is_rebuilt_is_told_of_and_the_line_that_starts_it_again_works() {
     });
     // It is not stopped with the others, and its folder is not removed under it.
     dev.signal(Signal::TERM);
-    dev.read_until("is kept: a node that was not started from here runs with");
+    dev.read_until("is kept: a node that was started separately still uses");
     assert_eq!(dev.process.wait().unwrap().code(), Some(0), "{}", dev.said);
     dev.assert_nothing_is_left();
     again.kill().unwrap();
@@ -219,7 +219,7 @@ fn a_death_is_told_and_a_given_folder_is_kept() {
     let mut dev = Dev::start(base_port, &["--dir", dir, "--slow", "2"]);
     dev.wait_until_listening();
     kill_process(Pid::from_raw(dev.pids[1]).unwrap(), Signal::KILL).unwrap();
-    dev.read_until("2 of 3 nodes run, a majority");
+    dev.read_until("2 of 3 nodes are running, a majority");
     assert!(dev.said.contains("ended: signal: 9 (SIGKILL)"), "{}", dev.said);
     assert!(
         dev.said.contains("to start it again: ") && dev.said.contains("serve --config "),

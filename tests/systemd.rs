@@ -85,7 +85,7 @@ fn the_unit_starts_serves_survives_a_kill_and_stops() {
         "Started raftline",
         "status=9/KILL",
         "reloaded",
-        "SIGTERM: handing over",
+        "SIGTERM: shutting down",
         "stopped",
         "Stopped raftline",
     ] {

@@ -149,7 +149,7 @@ impl FromStr for Distribution {
     fn from_str(text: &str) -> Result<Distribution, String> {
         let mut distribution = Distribution::default();
         for field in text.split(',') {
-            let bad = || format!("'{field}' is no field of a histogram");
+            let bad = || format!("invalid histogram field '{field}'");
             let (name, number) = field.split_once('=').ok_or_else(bad)?;
             let number: u64 = number.parse().map_err(|_| bad())?;
             match (name, name.strip_prefix("le_")) {

@@ -22,13 +22,14 @@ use crate::storage::{BackupWriter, DiskError};
 const PATIENCE: Duration = Duration::from_secs(300);
 const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
 
-const NO_STATE: &str = "an answer that is no state; is this a raftline node of this version?";
+const NO_STATE: &str =
+    "unexpected reply to RAFT BACKUP; check that this is a raftline node of a compatible version";
 
 /// Arguments of `raftline backup`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The file holds every key as of one moment, with checksums. It gets its name when it is whole and on the disk, and
-replaces a file of that name then.
+The backup is a consistent, checksummed copy of all keys. It is written under a temporary name, and replaces FILE
+only once it is complete and synced to disk.
 
 Examples:
   raftline backup --addr 10.0.0.1,10.0.0.2 monday.raftline
@@ -37,7 +38,7 @@ Examples:
 pub(super) struct Arguments {
     #[command(flatten)]
     nodes: NodeArguments,
-    /// Where the backup goes
+    /// The backup file to write
     file: PathBuf,
 }
 
@@ -87,10 +88,10 @@ async fn fetch(
         match link
             .receive(Some(PATIENCE))
             .await
-            .context("the backup broke off")?
+            .context("the transfer was interrupted")?
         {
             Reply::Value(chunk) => writer.write_chunk(&chunk)?,
-            _ => bail!("a piece of the state that is none"),
+            _ => bail!("the node sent an invalid backup chunk"),
         }
     }
     let committed = writer.commit()?;

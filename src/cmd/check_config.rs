@@ -9,7 +9,9 @@ use crate::config::{Exposure, Settings};
 
 /// Arguments of `raftline check-config`.
 #[derive(Debug, Args)]
-#[command(after_help = "Variables RAFTLINE_SECTION__KEY win over the file, here as in serve.")]
+#[command(
+    after_help = "RAFTLINE_SECTION__KEY environment variables override the file, as they do for serve."
+)]
 pub(super) struct Arguments {
     /// The configuration file
     file: PathBuf,

@@ -27,14 +27,15 @@ pub(super) fn state_of(path: &Path) -> anyhow::Result<Store> {
         return read_snapshot(reader).map_err(of_backup);
     }
     if !path.try_exists().with_context(|| path.display().to_string())? {
-        bail!("{}: there is no such file or folder", path.display());
+        bail!("{}: no such file or directory", path.display());
     }
     let found = examine(path)?.and_then(|Examined { recovered, .. }| recovered);
     let recovered = found.context(
-        "there is no log in this data folder: the node never began, or has set it aside, into the folder damaged",
+        "this data directory has no log: the node never started, or quarantined its log in the subdirectory \
+         'damaged'",
     )?;
     if recovered.recovering {
-        bail!("this node had lost data and was fetching it anew: take the data folder of another one");
+        bail!("this node lost data and had not finished resyncing; use another node's data directory");
     }
     state_after(recovered.snapshot, recovered.entries)
 }
@@ -57,6 +58,6 @@ pub(super) fn state_after<F: Fs>(
 fn apply(store: &mut Store, id: EntryId, command: bytes::Bytes) -> anyhow::Result<()> {
     store
         .replay(id.index.0, command)
-        .with_context(|| format!("the log entry {id} can't be read"))?;
+        .with_context(|| format!("cannot decode log entry {id}"))?;
     Ok(())
 }

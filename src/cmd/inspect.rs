@@ -20,11 +20,11 @@ use crate::storage::{Examined, examine, open_backup};
 /// Arguments of `raftline inspect`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-What a crash has left, as the half of a last write, is no damage: the next start puts it right.
+A torn final write after a crash is not corruption: the next start repairs it.
 
-Exit codes: 0 all is well, 1 something is damaged or can't be read.")]
+Exit codes: 0 all is well; 1 the data is corrupt or unreadable.")]
 pub(super) struct Arguments {
-    /// A data folder whose node is stopped, or a backup
+    /// The data directory of a stopped node, or a backup file
     #[arg(value_name = "DIR")]
     path: PathBuf,
     /// Print one JSON object
@@ -117,18 +117,18 @@ fn of_folder(dir: &Path) -> anyhow::Result<Summary> {
         recovering: true,
     };
     if identity.fsync_was_off {
-        let note = "it was written with storage.fsync = false, and a power failure may have cost it anything";
+        let note = "written with storage.fsync = false; a power failure may have lost or corrupted data";
         summary.notes.push(note.into());
     }
     let Some(recovered) = recovered else {
         summary
             .notes
-            .push("its log was set aside, and nothing has come in its place".into());
+            .push("the log was quarantined and has not been replaced yet".into());
         summary.node = Some(owner);
         return Ok(summary);
     };
     if let Some(damage) = recovered.damaged_snapshots.first() {
-        bail!("{damage}. Another snapshot and the log make up for it, but the disk is not to be trusted");
+        bail!("{damage}. The state can be recovered from another snapshot and the log, but check the disk");
     }
     owner.term = recovered.hard_state.term.0;
     owner.vote = recovered.hard_state.vote.map(|id| id.0);
@@ -164,7 +164,7 @@ fn of_folder(dir: &Path) -> anyhow::Result<Summary> {
 
 fn of_interrupted_start() -> Summary {
     let mut summary = Summary::default();
-    let note = "its first start was interrupted before anything was written; the next one begins anew";
+    let note = "its first start was interrupted before any data was written; the next start initializes it";
     summary.notes.push(note.into());
     summary.set_state(&Store::new());
     summary
@@ -196,17 +196,14 @@ impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.node {
             Some(owner) => {
-                let cluster = owner.cluster_id.as_deref().unwrap_or("that has no name yet");
+                let cluster = owner.cluster_id.as_deref().unwrap_or("(no id yet)");
                 write!(f, "node {} of cluster {cluster}, term {}", owner.id, owner.term)?;
                 if owner.recovering {
-                    write!(
-                        f,
-                        "; it fetches everything from the others again, and does not vote"
-                    )?;
+                    write!(f, "; resyncing from the other members and not voting")?;
                 }
             }
             // Before the first entry there is nothing to back up.
-            None if self.snapshot_index == 0 => write!(f, "a node that has not begun")?,
+            None if self.snapshot_index == 0 => write!(f, "an uninitialized node")?,
             None => write!(f, "a backup")?,
         }
         if self.snapshot_index > 0 {

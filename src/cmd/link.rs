@@ -42,7 +42,7 @@ impl Link {
     ) -> io::Result<Link> {
         let stream = timeout(patience, TcpStream::connect(address))
             .await
-            .map_err(|_| timed_out(format_args!("no connection within {patience:?}")))??;
+            .map_err(|_| timed_out(format_args!("connection timed out after {patience:?}")))??;
         let options = SocketOptions {
             keepalive: KEEPALIVE / 2,
             user_timeout: Some(KEEPALIVE),
@@ -52,7 +52,7 @@ impl Link {
         let stream = match tls {
             Some(tls) => timeout(patience, tls.connect(stream, address))
                 .await
-                .map_err(|_| timed_out(format_args!("no TLS within {patience:?}")))??,
+                .map_err(|_| timed_out(format_args!("TLS handshake timed out after {patience:?}")))??,
             None => Stream::Plain(stream),
         };
         Ok(Link {
@@ -106,7 +106,7 @@ impl Link {
             let count = match patience {
                 Some(patience) => timeout(patience, reading)
                     .await
-                    .map_err(|_| timed_out(format_args!("no answer within {patience:.1?}")))??,
+                    .map_err(|_| timed_out(format_args!("no reply within {patience:.1?}")))??,
                 None => reading.await?,
             };
             if count == 0 {

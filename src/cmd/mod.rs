@@ -43,32 +43,32 @@ struct Arguments {
 
 const EXAMPLES: &str = "\
 Examples:
-  raftline dev                                            three nodes on this machine
-  raftline serve --config /etc/raftline/raftline.toml     one node, until SIGTERM
-  raftline cli SET greeting hello                         one command; without one, a prompt
-  raftline bench                                          how fast is it?
-  raftline backup monday.raftline                         the whole state, while the cluster works
-  raftline check-config /etc/raftline/raftline.toml       is this file good?
+  raftline dev                                            run three nodes on this machine
+  raftline serve --config /etc/raftline/raftline.toml     run one node
+  raftline cli SET greeting hello                         send a command; omit it to get a prompt
+  raftline bench                                          measure throughput and latency
+  raftline backup monday.raftline                         back up a running cluster
+  raftline check-config /etc/raftline/raftline.toml       validate a configuration file
 
-Exit codes: 0 success, 1 the work failed, 2 the command line or the configuration is wrong.";
+Exit codes: 0 success; 1 failure; 2 invalid arguments or configuration.";
 
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run one node in the foreground until SIGTERM or SIGINT
     Serve(serve::Arguments),
-    /// Run a whole cluster on this machine, for trying things out
+    /// Run a local cluster for development
     Dev(dev::Arguments),
-    /// Send commands to a cluster: one, many from a pipe, or at a prompt
+    /// Send commands to a cluster from the command line, a script or a prompt
     Cli(cli::Arguments),
-    /// Measure what a cluster, or a Redis, can do under load
+    /// Measure the throughput and latency of a cluster or a Redis server
     Bench(Box<bench::Arguments>),
     /// Validate a configuration file
     CheckConfig(check_config::Arguments),
-    /// Check the data folder of a stopped node, or a backup, and show what is in it
+    /// Verify and summarize a backup or the data directory of a stopped node
     Inspect(inspect::Arguments),
-    /// Write the state of a running cluster to a file
+    /// Back up a running cluster to a file
     Backup(backup::Arguments),
-    /// Begin a new cluster with a backup
+    /// Create a new cluster from a backup
     Restore(restore::Arguments),
 }
 
@@ -82,7 +82,7 @@ fn address(text: &str) -> Result<String, String> {
         .into_iter()
         .find(|text| is_address(text, 1))
         .map(str::to_string)
-        .ok_or_else(|| "expected HOST:PORT, several separated by commas".into())
+        .ok_or_else(|| "expected a comma-separated list of HOST:PORT".into())
 }
 
 /// Why a subcommand failed, by exit code.
@@ -125,7 +125,7 @@ pub fn run() -> ExitCode {
 /// The nodes that a tool talks to, as whom, and how.
 #[derive(Debug, Args)]
 struct NodeArguments {
-    /// Nodes of the cluster, tried in turn; without a port, 7238
+    /// Cluster nodes, tried in order; the default port is 7238
     #[arg(
         long,
         env = "RAFTLINE_ADDR",
@@ -135,16 +135,16 @@ struct NodeArguments {
         value_parser = address
     )]
     addr: Vec<String>,
-    /// The user to log in as, with the password in the variable RAFTLINE_PASSWORD [default: default, if that is set]
+    /// User to authenticate as, with the password in RAFTLINE_PASSWORD [default: "default", if a password is set]
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// Speak TLS, and believe nodes whose certificate one of these authorities has signed (PEM)
+    /// Use TLS, and verify nodes against these CA certificates (PEM)
     #[arg(long, value_name = "FILE", env = "RAFTLINE_CA")]
     ca: Option<PathBuf>,
-    /// The certificate to show, where nodes want one (PEM)
+    /// Client certificate, for nodes that require one (PEM)
     #[arg(long, value_name = "FILE", requires_all = ["ca", "key"])]
     cert: Option<PathBuf>,
-    /// Its private key (PEM)
+    /// Private key of the client certificate (PEM)
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
 }
@@ -172,7 +172,7 @@ fn login(tool: &str, user: Option<String>) -> Result<Option<Words>, Failure> {
     let Some(password) = password else {
         if user.is_some() {
             return Err(Failure::Usage(anyhow!(
-                "{tool}: --user needs the user's password in the variable RAFTLINE_PASSWORD"
+                "{tool}: --user requires a password in the RAFTLINE_PASSWORD environment variable"
             )));
         }
         return Ok(None);
@@ -190,7 +190,7 @@ fn tell(result: impl fmt::Display) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     match writeln!(out, "{result}").and_then(|()| out.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            let error = anyhow::Error::new(error).context("the result can't be written");
+            let error = anyhow::Error::new(error).context("cannot write to standard output");
             Err(Failure::Work(error))
         }
         _ => Ok(()),
@@ -206,7 +206,7 @@ fn say(line: impl fmt::Display) {
 fn of_backup(error: SnapshotError) -> anyhow::Error {
     match error {
         SnapshotError::Open(OpenError::Damage(damage)) => {
-            anyhow!("{damage}; this file is no backup of raftline's, or a damaged one")
+            anyhow!("{damage}; the file is corrupt or is not a raftline backup")
         }
         error => error.into(),
     }

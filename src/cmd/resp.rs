@@ -103,7 +103,7 @@ impl Decoder {
                 Item::Whole(reply) => reply,
                 Item::Open(open) if open.left == 0 => open.close(),
                 Item::Open(_) if self.open.len() == DEPTH_MAX => {
-                    return Err(BadReply(format!("lists more than {DEPTH_MAX} deep")));
+                    return Err(BadReply(format!("arrays nested more than {DEPTH_MAX} deep")));
                 }
                 Item::Open(open) => {
                     self.open.push(open);
@@ -194,7 +194,7 @@ impl Decoder {
         }
         let taken = self.take(buffer, whole)?;
         if taken.get(whole - 2..) != Some(b"\r\n") {
-            return Err(BadReply(format!("no line end after a string of {len} bytes")));
+            return Err(BadReply(format!("missing CRLF after a string of {len} bytes")));
         }
         let text = taken.slice(end + 2..whole - 2);
         Ok(Some(Item::Whole(match kind {
@@ -274,7 +274,7 @@ fn unexpected(line: &[u8]) -> BadReply {
 
 impl fmt::Display for BadReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "not the reply of a raftline node: {}", self.0)
+        write!(f, "invalid reply (is this a raftline client port?): {}", self.0)
     }
 }
 
@@ -375,7 +375,7 @@ mod tests {
         let text = |bytes: &[u8]| decode(bytes).unwrap_err().to_string();
         assert_eq!(
             text(b"HTTP/1.1 400 Bad Request\r\n"),
-            "not the reply of a raftline node: 'HTTP/1.1 400 Bad Request'"
+            "invalid reply (is this a raftline client port?): 'HTTP/1.1 400 Bad Request'"
         );
         for rubbish in [
             &b"\r\n"[..],

@@ -17,16 +17,16 @@ use crate::storage::OpenError;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Signals:
-  SIGTERM, SIGINT   hand leadership over, answer what is in flight, sync, exit 0 (a second SIGINT exits at once)
-  SIGHUP            read the log level, the users, and the files of TLS again
+  SIGTERM, SIGINT   transfer leadership, finish in-flight requests, sync and exit (a second SIGINT exits at once)
+  SIGHUP            reload the log level, users and TLS files
 
 Example:
   RAFTLINE_LOG__LEVEL=debug raftline serve --config /etc/raftline/raftline.toml")]
 pub(super) struct Arguments {
-    /// The configuration file; variables RAFTLINE_SECTION__KEY win over it
+    /// The configuration file; RAFTLINE_SECTION__KEY environment variables override it
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// Be killed when the process with this number, our parent, ends (used by dev)
+    /// Exit when the parent process with this PID exits (used by dev)
     #[arg(long, hide = true, value_name = "PID")]
     exit_with_parent: Option<i32>,
 }
@@ -51,10 +51,10 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
 /// Has the kernel kill this process when its parent ends, however that ends: even after kill -9 no node
 /// stays behind.
 fn exit_with_parent(parent: i32) -> anyhow::Result<()> {
-    set_parent_process_death_signal(Some(Signal::KILL)).context("cannot be tied to the parent process")?;
+    set_parent_process_death_signal(Some(Signal::KILL)).context("cannot set the parent-death signal")?;
     // The parent may have ended before the line above.
     if getppid().map(Pid::as_raw_pid) != Some(parent) {
-        bail!("process {parent}, which started this node, has ended");
+        bail!("parent process {parent} has exited");
     }
     Ok(())
 }

@@ -27,7 +27,7 @@ pub(super) fn config(source: &mut Source, config: &Config) {
 fn tls(source: &mut Source, config: &Config) {
     for (port, files) in [("client", &config.tls.client), ("peer", &config.tls.peer)] {
         if let Some(Err(error)) = files.as_ref().map(net::Tls::load) {
-            let expected = format!("a PEM file that can be used: {}", error.problem);
+            let expected = format!("a valid PEM file: {}", error.problem);
             let (key, found) = (format!("tls.{port}.{}", error.which), error.path.display());
             source.refuse_key(&key, &format!("\"{found}\""), &expected);
         }
@@ -44,8 +44,8 @@ fn timers(source: &mut Source, config: &Config) {
             "raft.election_timeout",
             &format!("\"{}\"", units::duration(raft.election_timeout)),
             &format!(
-                "at least twice raft.heartbeat_interval, which is \"{}\": \
-                 one lost heartbeat must not cost an election",
+                "at least twice raft.heartbeat_interval, which is \"{}\", so that one lost heartbeat does not \
+                 trigger an election",
                 units::duration(raft.heartbeat_interval)
             ),
         );
@@ -54,8 +54,8 @@ fn timers(source: &mut Source, config: &Config) {
             "raft.heartbeat_interval",
             &format!("\"{}\"", units::duration(raft.heartbeat_interval)),
             &format!(
-                "at most half of raft.election_timeout, which is \"{}\": \
-                 one lost heartbeat must not cost an election",
+                "at most half of raft.election_timeout, which is \"{}\", so that one lost heartbeat does not \
+                 trigger an election",
                 units::duration(raft.election_timeout)
             ),
         );
@@ -76,7 +76,7 @@ fn listeners(source: &mut Source, config: &Config) {
         } else {
             (other, one)
         };
-        let expected = format!("an address of its own: {other} has \"{taken}\"");
+        let expected = format!("a distinct address: {other} has \"{taken}\"");
         source.refuse_key(key, &format!("\"{address}\""), &expected);
     }
 }
@@ -88,13 +88,13 @@ fn members(source: &mut Source, config: &Config) {
     for (at, member) in members.iter().enumerate() {
         let key = format!("cluster.members[{}]", at + 1);
         if let Some(other) = ids.insert(member.id, at + 1) {
-            let expected = format!("an id of its own: cluster.members[{other}] has the same");
+            let expected = format!("a unique id: cluster.members[{other}] already uses it");
             source.refuse_key(&format!("{key}.id"), &member.id.to_string(), &expected);
         }
         for (part, address) in [("peer", &member.peer), ("client", &member.client)] {
             let key = format!("{key}.{part}");
             if let Some(other) = addresses.insert(address, key.clone()) {
-                let expected = format!("an address of its own: {other} has the same");
+                let expected = format!("a distinct address: {other} already uses it");
                 source.refuse_key(&key, &format!("\"{address}\""), &expected);
             }
             if is_unspecified(address) {
@@ -111,7 +111,7 @@ fn users(source: &mut Source, config: &Config) {
     for (at, user) in config.users.iter().flatten().enumerate() {
         if let Some(other) = names.insert(&user.name, at + 1) {
             let key = format!("auth.users[{}].name", at + 1);
-            let expected = format!("a name of its own: auth.users[{other}] has the same");
+            let expected = format!("a unique name: auth.users[{other}] already uses it");
             source.refuse_key(&key, &format!("\"{}\"", user.name), &expected);
         }
     }

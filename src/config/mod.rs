@@ -230,14 +230,14 @@ impl Config {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if !self.storage.fsync {
-            warnings.push("storage.fsync is false: acknowledged writes are lost at power loss".into());
+            warnings.push("storage.fsync is false: a power loss can destroy acknowledged writes".into());
         }
         // `raftline cli` repeats a write for almost a minute, and a node may hold the last one for `request_timeout`.
         let least = Duration::from_secs(60) + self.limits.request_timeout;
         if self.limits.once_window < least {
             warnings.push(format!(
-                "limits.once_window is \"{}\": a write that is repeated under ONCE after that is done twice, and \
-                 raftline cli repeats for up to \"{}\"",
+                "limits.once_window is \"{}\", but raftline cli retries for up to \"{}\": a ONCE write retried \
+                 after the window is executed twice. Increase the window",
                 units::duration(self.limits.once_window),
                 units::duration(least)
             ));
@@ -249,7 +249,7 @@ impl Config {
     pub fn summary(&self) -> String {
         let members = match self.cluster.members.len() {
             _ if self.cluster.join => "joining".into(),
-            0 => "with the members that its log names".into(),
+            0 => "with the membership stored in its log".into(),
             1 => "with 1 member".into(),
             count => format!("with {count} members"),
         };

@@ -42,7 +42,7 @@ pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option
         && let Some(owner) = owner(&node.data_dir).filter(|owner| *owner != node.id)
     {
         let dir = node.data_dir.display();
-        let expected = format!("{owner}, to which {dir} belongs: no node may go on with another node's data");
+        let expected = format!("{owner}, to which {dir} belongs: correct node.id or node.data_dir");
         source.refuse_key("node.id", &node.id.to_string(), &expected);
     }
     let cluster = cluster(source, extensions, has_state);
@@ -69,7 +69,7 @@ pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option
 fn node(source: &mut Source) -> Option<Identity> {
     let mut table = source.section("node", &["id", "data_dir"]);
     let data_dir = source
-        .read(&mut table, "data_dir", "the path of a folder", |item| {
+        .read(&mut table, "data_dir", "a directory path", |item| {
             item.string().filter(|path| !path.is_empty()).map(PathBuf::from)
         })
         .unwrap_or_else(|| "/var/lib/raftline".into());
@@ -140,7 +140,7 @@ fn members(source: &mut Source, table: &mut Table, ignores_members: bool) -> Vec
             let mut table = source.table(element, &["id", "peer", "client"])?;
             let id = source.require(&mut table, "id", "a whole number above 0", node_id);
             let mut address = |key| {
-                const EXPECTED: &str = "\"HOST:PORT\" where others reach this member";
+                const EXPECTED: &str = "the \"HOST:PORT\" at which this member is reachable";
                 source.require(&mut table, key, EXPECTED, |item| address(item, 1))
             };
             let (peer, client) = (address("peer"), address("client"));
@@ -294,19 +294,19 @@ fn auth(source: &mut Source) -> Option<Vec<User>> {
     };
     let users = source.list(&item, EXPECTED)?;
     if users.is_empty() {
-        let expected = "a user at least, for nobody could log in; leave [auth] out for no passwords";
+        let expected = "at least one user; omit [auth] to disable authentication";
         source.refuse_key("auth.users", "an empty list", expected);
     }
     Some(users.iter().filter_map(|item| user(source, item)).collect())
 }
 
 fn user(source: &mut Source, item: &Item) -> Option<User> {
-    const NAME: &str = "a name of 1 to 64 characters that print, without blanks";
-    const PASSWORD: &str = "the SHA-256 of a password that is not empty, in 64 hex digits, as `printf %s PASSWORD | \
-                            sha256sum` prints it first";
-    const KEY: &str = "a pattern of keys, such as \"app/*\"";
-    const COMMAND: &str = "+ or - before read, write, admin, connection, all, or the name of a command; what every \
-                           user may do can't be taken away";
+    const NAME: &str = "a name of 1 to 64 printable ASCII characters without spaces";
+    const PASSWORD: &str = "the SHA-256 of a non-empty password as 64 hex digits; use `printf %s PASSWORD | \
+                            sha256sum`";
+    const KEY: &str = "a key pattern such as \"app/*\"";
+    const COMMAND: &str = "+ or - followed by read, write, admin, connection, all or a command name; commands \
+                           that every user may run cannot be denied";
     let mut table = source.table(item, &["name", "password_hash", "keys", "commands"])?;
     let name = source.require(&mut table, "name", NAME, |item| {
         item.string().filter(|name| is_user_name(name)).map(String::from)

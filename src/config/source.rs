@@ -112,7 +112,7 @@ impl Source {
                 let key = key.map_or(String::new(), |key| format!("{key}: "));
                 let hint = error.span().and_then(|span| lookalike_at(text, span.start));
                 let text = format!(
-                    "{key}this is not TOML: {}",
+                    "{key}invalid TOML: {}",
                     hint.as_deref().unwrap_or(error.message())
                 );
                 source.problems.push((place, text));

@@ -100,7 +100,7 @@ pub(super) fn assemble(parts: Parts) -> Running {
     let clients_end = async move {
         stop_clients.cancel();
         if let Err(error) = clients.await {
-            tracing::error!(%error, "the client port failed");
+            tracing::error!(%error, "the client listener failed");
         }
     };
     let ended = until_ended(node.clone(), run, clients_end, stop, stop_node);
@@ -170,11 +170,14 @@ async fn hand_over(node: &Node) {
         return;
     }
     match timeout(HAND_OVER_MAX, node.ask(Operation::Transfer(None))).await {
-        Ok(Some(Outcome::Reply(Reply::Ok))) => tracing::info!("leadership handed over"),
+        Ok(Some(Outcome::Reply(Reply::Ok))) => tracing::info!("leadership transferred"),
         Ok(Some(Outcome::Reply(Reply::Error(error)))) => {
-            tracing::warn!("leadership was not handed over: {error}")
+            tracing::warn!("leadership transfer failed: {error}")
         }
-        _ => tracing::warn!("leadership was not handed over in {} s", HAND_OVER_MAX.as_secs()),
+        _ => tracing::warn!(
+            "leadership transfer timed out after {} s",
+            HAND_OVER_MAX.as_secs()
+        ),
     }
 }
 
@@ -318,12 +321,11 @@ fn metrics(node: &Node, service: &Arc<Service>, transport: &Arc<OnceLock<Arc<Tra
         metrics.counter(name, help, move || read(service.counters()));
     }
     let clients = Arc::clone(service);
-    metrics.gauge("client_connections", "Clients that are connected", move || {
+    metrics.gauge("client_connections", "Open client connections", move || {
         clients.counters().connections()
     });
     let clients = Arc::clone(service);
-    let help =
-        "What all connections together hold of requests and replies, beyond a small allowance for each";
+    let help = "Bytes of requests and replies buffered by all connections, beyond a small allowance for each";
     metrics.gauge("client_buffered_bytes", help, move || clients.buffered_bytes());
     let clients = Arc::clone(service);
     let help = "Old views and shared values that unread replies keep alive; part of client_buffered_bytes";
@@ -357,12 +359,12 @@ type Row<C> = (&'static str, &'static str, fn(&C) -> u64);
 const CLIENT_COUNTERS: [Row<client::Counters>; 14] = [
     (
         "client_connections_received",
-        "Clients that ever connected",
+        "Client connections accepted",
         |c| c.connections_received(),
     ),
     (
         "client_connections_rejected",
-        "Clients refused because of limits.max_connections",
+        "Client connections rejected because of limits.max_connections",
         |c| c.connections_rejected(),
     ),
     ("client_commands", "Requests read from clients", |c| c.commands()),
@@ -373,7 +375,7 @@ const CLIENT_COUNTERS: [Row<client::Counters>; 14] = [
     ("client_sent_bytes", "Bytes written to clients", |c| c.bytes_out()),
     (
         "client_protocol_errors",
-        "Connections closed because of what is no request, or is larger than limits.max_request",
+        "Connections closed because of a malformed request or one larger than limits.max_request",
         |c| c.protocol_errors(),
     ),
     (
@@ -383,7 +385,7 @@ const CLIENT_COUNTERS: [Row<client::Counters>; 14] = [
     ),
     (
         "client_stalled",
-        "Connections cut because their clients did not read their replies",
+        "Connections closed because the client did not read its replies",
         |c| c.stalled(),
     ),
     ("client_killed", "Connections closed by CLIENT KILL", |c| {
@@ -391,12 +393,12 @@ const CLIENT_COUNTERS: [Row<client::Counters>; 14] = [
     }),
     (
         "client_over_budget",
-        "Requests refused because all connections together held too much",
+        "Requests rejected because the shared client buffer limit was reached",
         |c| c.over_budget(),
     ),
     (
         "client_errors_busy",
-        "BUSY replies: over limits.max_pending, or over what can be done in time",
+        "BUSY replies: limits.max_pending was reached, or the node was overloaded",
         |c| c.errors_of(Code::Busy),
     ),
     ("client_errors_oom", "OOM replies: over limits.max_memory", |c| {
@@ -412,7 +414,7 @@ const CLIENT_COUNTERS: [Row<client::Counters>; 14] = [
 const PEER_COUNTERS: [Row<transport::Counters>; 7] = [
     (
         "peer_connections_opened",
-        "Connections with other nodes that came through their handshake",
+        "Peer connections that completed the handshake",
         |c| c.connections_opened.load(),
     ),
     ("peer_received_frames", "Frames received from other nodes", |c| {
@@ -429,12 +431,12 @@ const PEER_COUNTERS: [Row<transport::Counters>; 7] = [
     }),
     (
         "peer_sends_dropped",
-        "Messages to other nodes dropped for want of a connection or of room",
+        "Peer messages dropped because there was no connection or the queue was full",
         |c| c.sends_dropped.load(),
     ),
     (
         "peer_refused",
-        "Connections of strangers and malformed frames on the peer port",
+        "Rejected handshakes and malformed frames on the peer port",
         |c| c.handshakes_refused.load() + c.malformed_frames.load(),
     ),
 ];

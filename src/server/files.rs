@@ -134,7 +134,7 @@ fn raise_limit(wanted: usize) -> usize {
         let current = Some(wanted);
         match setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
             Ok(()) => allowed = wanted,
-            Err(error) => tracing::warn!(%error, wanted, "the limit of open files could not be raised"),
+            Err(error) => tracing::warn!(%error, wanted, "cannot raise the limit on open files"),
         }
     }
     usize::try_from(allowed).unwrap_or(usize::MAX)
@@ -149,7 +149,7 @@ pub(super) fn grow_table(any: impl AsFd, clients: usize) {
         .min(allowed)
         .min(TABLE_MAX);
     if let Err(error) = fcntl_dupfd_cloexec(any, files as RawFd - 1) {
-        tracing::debug!(%error, files, "the table of open files grows only as clients come");
+        tracing::debug!(%error, files, "cannot preallocate the file descriptor table");
     }
 }
 

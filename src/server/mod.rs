@@ -56,7 +56,7 @@ pub enum ServerError {
     #[error(transparent)]
     Node(#[from] NodeError),
     /// The graceful stop took too long. Everything acknowledged is on disk all the same.
-    #[error("the graceful stop took longer than {} ms", STOP_MAX.as_millis())]
+    #[error("graceful shutdown timed out after {} ms", STOP_MAX.as_millis())]
     StopLate,
     /// SIGINT came again while stopping.
     #[error("interrupted while stopping")]
@@ -102,7 +102,7 @@ impl Ports {
             match (port, newer) {
                 (Some(port), Some(newer)) => port.replace(newer),
                 (None, None) => {}
-                _ => tracing::warn!("{name} is switched on or off by a restart alone"),
+                _ => tracing::warn!("enabling or disabling {name} takes effect only after a restart"),
             }
         }
     }
@@ -162,7 +162,7 @@ async fn serve(config_file: &Path, settings: &Settings, logging: &Logging) -> Re
     }
     let mut reloader = Reloader::new(config_file, settings, exposure, tls.clone());
     let systemd = Arc::new(Systemd::from_environment());
-    systemd.status("reading the data folder");
+    systemd.status("reading the data directory");
     let stop = CancellationToken::new();
     let parts = Parts {
         config: Arc::new(config.clone()),
@@ -192,7 +192,7 @@ async fn serve(config_file: &Path, settings: &Settings, logging: &Logging) -> Re
             },
         }
     };
-    tracing::info!("{reason}: handing over and stopping");
+    tracing::info!("{reason}: shutting down");
     systemd.stopping(reason);
     stop.cancel();
     stopped(ended, signals).await
@@ -211,7 +211,7 @@ async fn stopped(
                 result
             }
             Err(_) => {
-                tracing::error!("{}; leaving anyway", ServerError::StopLate);
+                tracing::error!("{}; exiting anyway", ServerError::StopLate);
                 Err(ServerError::StopLate)
             }
         },
@@ -247,7 +247,7 @@ fn start_admin(
         if let Some(admin) = admin
             && let Err(error) = admin.await
         {
-            tracing::error!(%error, "admin: failed");
+            tracing::error!(%error, "the admin HTTP server failed");
         }
         Ok(())
     })

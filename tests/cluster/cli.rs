@@ -107,7 +107,7 @@ fn what_cannot_be_done_is_told_with_its_exit_code() {
     let unreachable = cli(&format!("{NOBODY},127.0.0.1:2"), &["GET", "k"], b"");
     assert_eq!((unreachable.code, unreachable.out.as_str()), (Some(1), ""));
     for part in [
-        "nothing was done",
+        "the command was not executed",
         "127.0.0.1:1: Connection refused",
         "127.0.0.1:2: Connection refused",
         "raftline dev",
@@ -391,7 +391,7 @@ fn a_feed_outlives_its_node() {
         .flat_map(|n| [format!("set\tka{n}\tx"), format!("set\tkb{n}\ty")])
         .collect();
     assert_eq!(changes, expected, "{}", run.err);
-    assert!(run.err.contains("the feed goes on"), "{}", run.err);
+    assert!(run.err.contains("resuming the feed"), "{}", run.err);
 }
 
 /// The feed ends before its first event or mark, so only the error says where to resume.

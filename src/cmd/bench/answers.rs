@@ -39,11 +39,11 @@ pub(super) fn next(input: &[u8]) -> anyhow::Result<Option<(Answer, usize)>> {
                     let whole = end + 1 + length as usize + 2;
                     Ok((input.len() >= whole).then_some((Answer::Done, whole)))
                 }
-                _ => bail!("the server sent a string of an impossible length"),
+                _ => bail!("the server sent an invalid bulk string length"),
             }
         }
         _ => bail!(
-            "the server sent '{}', which is no reply to what was asked",
+            "unexpected reply from the server: '{}'",
             String::from_utf8_lossy(line)
         ),
     }

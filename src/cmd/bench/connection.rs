@@ -107,7 +107,7 @@ impl Connection {
         }
         let room = self.input.get_mut(self.held..).unwrap_or_default();
         match self.stream.read(room) {
-            Ok(0) => bail!("the server has closed the connection"),
+            Ok(0) => bail!("the server closed the connection"),
             Ok(bytes) => self.held += bytes,
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
                 return Ok(());
@@ -121,12 +121,12 @@ impl Connection {
             if self.unasked > 0 {
                 self.unasked -= 1;
                 if let Answer::Error(text) = answer {
-                    bail!("the server does not let the load begin: {text}");
+                    bail!("the server rejected the connection setup: {text}");
                 }
                 continue;
             }
             let Some(request) = self.under_way.pop_front() else {
-                bail!("the server sent a reply that nobody asked for");
+                bail!("the server sent more replies than there were requests");
             };
             outcome.add(request.is_read, now - request.since, answer);
         }
@@ -155,16 +155,16 @@ pub(super) fn ask(server: SocketAddr, login: &[u8], words: &[Bytes]) -> anyhow::
     loop {
         match decoder.decode(&mut input).map_err(|bad| anyhow!("{bad}"))? {
             None => {
-                let count = stream.read(&mut piece).context("no answer")?;
+                let count = stream.read(&mut piece).context("no reply")?;
                 if count == 0 {
-                    bail!("the server has closed the connection");
+                    bail!("the server closed the connection");
                 }
                 input.extend_from_slice(piece.get(..count).unwrap_or_default());
             }
             Some(Reply::Error(text)) => bail!("{}", String::from_utf8_lossy(&text)),
             Some(_) if !is_let_in => is_let_in = true,
             Some(Reply::Value(value) | Reply::Text(value)) => return Ok(value),
-            Some(_) => bail!("the answer is no string"),
+            Some(_) => bail!("the reply is not a string"),
         }
     }
 }

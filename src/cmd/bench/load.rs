@@ -116,7 +116,7 @@ impl<'a> Load<'a> {
         for n in 0..plan.connections {
             let connection = load
                 .connect(n, load.server(n))
-                .with_context(|| format!("{n} of {} connections are open", plan.connections))?;
+                .with_context(|| format!("opened only {n} of {} connections", plan.connections))?;
             load.connections.push(Some(connection));
         }
         Ok(load)
@@ -308,7 +308,7 @@ impl<'a> Load<'a> {
                 .trouble
                 .take()
                 .unwrap_or_else(|| anyhow::anyhow!("no connection"));
-            return Err(trouble.context("no connection is left"));
+            return Err(trouble.context("all connections were lost"));
         }
         Ok(())
     }

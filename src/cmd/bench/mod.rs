@@ -41,7 +41,7 @@ use requests::{Command, Workload};
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Arguments {
-    /// Servers, with commas between; connections are spread over them
+    /// Comma-separated servers; connections are spread across them
     #[arg(
         long,
         env = "RAFTLINE_ADDR",
@@ -51,73 +51,73 @@ pub(super) struct Arguments {
         value_parser = address
     )]
     addr: Vec<String>,
-    /// Whom to ask: every server that --addr names, all nodes of the cluster, or the node that leads when it begins
+    /// Which servers receive the load
     #[arg(long, value_enum, default_value_t = Target::Named)]
     to: Target,
-    /// What the requests that are no reads do
+    /// The command for requests that are not reads
     #[arg(long, value_enum, default_value_t = Command::Set)]
     command: Command,
-    /// How many percent of the requests are GETs
+    /// Percentage of requests that are GETs
     #[arg(long, default_value_t = 0, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(0..=100))]
     reads: u8,
-    /// How reads are made: what READ takes; left out, as the server does it
+    /// Read consistency, as for the READ command [default: the server's setting]
     #[arg(long, value_enum)]
     read_mode: Option<ReadMode>,
-    /// The user to log in as, with the password in the variable RAFTLINE_PASSWORD [default: default, if that is set]
+    /// User to authenticate as, with the password in RAFTLINE_PASSWORD [default: "default", if a password is set]
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// How many connections
+    /// Number of connections
     #[arg(short, long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     connections: u32,
-    /// How many requests each connection keeps under way (closed loop)
+    /// Requests in flight per connection (closed loop)
     #[arg(short, long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pipeline: u32,
-    /// Requests per second in all (open loop)
+    /// Total requests per second (open loop)
     #[arg(short, long, conflicts_with = "pipeline", value_parser = clap::value_parser!(u64).range(1..))]
     rate: Option<u64>,
-    /// The size of the values
+    /// Size of each value
     #[arg(long, default_value = "128B", value_parser = size)]
     value_size: usize,
-    /// How many keys there are to choose from
+    /// Number of distinct keys
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
     /// How long to measure
     #[arg(short, long, default_value = "10s", value_parser = duration)]
     duration: Duration,
-    /// How long to run before that
+    /// How long to run before measuring
     #[arg(long, default_value = "2s", value_parser = duration)]
     warmup: Duration,
-    /// What the choice of keys and of reads begins with
+    /// Random seed for choosing keys and reads
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Show where the time of a write goes at the servers of the cluster
+    /// Break down server-side write latency by stage
     #[arg(long)]
     stages: bool,
     /// Print one JSON object instead of the table
     #[arg(long)]
     json: bool,
-    /// Draw throughput and latency over time
+    /// Plot throughput and latency over time
     #[arg(long, value_name = "FILE.svg")]
     plot: Option<PathBuf>,
 }
 
 const EXAMPLES: &str = "\
 Examples:
-  raftline bench                                          64 connections write as fast as they are answered
-  raftline bench -c 64 -p 16 --reads 90                   16 requests under way on each, 9 of 10 are reads
-  raftline bench --rate 5000 -d 60s --plot bench.svg      a constant rate, and what it is like to wait
-  raftline bench --to leader --stages                     and where the time of a write goes
-  raftline bench --to all --addr 10.0.0.1:7238            all nodes of the cluster
-  raftline bench --addr 127.0.0.1:6379                    a Redis, for comparison";
+  raftline bench                                          write as fast as possible on 64 connections
+  raftline bench -c 64 -p 16 --reads 90                   16 requests in flight per connection, 90% reads
+  raftline bench --rate 5000 -d 60s --plot bench.svg      plot latency at a constant rate
+  raftline bench --to leader --stages                     break down write latency by stage
+  raftline bench --to all --addr 10.0.0.1:7238            spread the load across the cluster
+  raftline bench --addr 127.0.0.1:6379                    measure Redis for comparison";
 
 /// Whom to ask.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Target {
-    /// The servers that --addr names.
+    /// The servers given in --addr.
     Named,
     /// All voters of the cluster.
     All,
-    /// The node that leads when it begins.
+    /// The leader at the start of the run.
     Leader,
 }
 
@@ -168,9 +168,7 @@ const UNDER_WAY_MAX: usize = 10_000;
 
 pub(super) fn run(mut arguments: Arguments) -> Result<(), Failure> {
     if arguments.duration.is_zero() {
-        return Err(Failure::Usage(anyhow!(
-            "--duration: there is nothing to measure in 0s"
-        )));
+        return Err(Failure::Usage(anyhow!("--duration must be greater than 0")));
     }
     if let Some(file) = &arguments.plot {
         // Before the load, which may take long; and the last plot stays until there is another one.
@@ -195,7 +193,7 @@ pub(super) fn run(mut arguments: Arguments) -> Result<(), Failure> {
     if let Some(file) = &arguments.plot {
         let title = report::headline(&plan);
         plot::draw(file, &title, &outcome.seconds)
-            .with_context(|| format!("cannot draw {}", file.display()))
+            .with_context(|| format!("cannot write the plot to {}", file.display()))
             .map_err(Failure::Work)?;
     }
     told?;
@@ -203,7 +201,7 @@ pub(super) fn run(mut arguments: Arguments) -> Result<(), Failure> {
         return Err(Failure::Interrupted);
     }
     if outcome.done() == 0 {
-        return Err(Failure::Work(anyhow!("no request was carried out")));
+        return Err(Failure::Work(anyhow!("no request succeeded")));
     }
     Ok(())
 }
@@ -263,7 +261,7 @@ fn resolve(names: &[String]) -> anyhow::Result<Vec<SocketAddr>> {
         .map(|name| {
             let found = name
                 .to_socket_addrs()
-                .with_context(|| format!("'{name}' cannot be used as HOST:PORT"))?;
+                .with_context(|| format!("cannot resolve '{name}'"))?;
             let found: Vec<_> = found.collect();
             reached(&found).with_context(|| format!("'{name}' has no address"))
         })
@@ -286,11 +284,11 @@ struct Cluster {
 
 /// Asks the first server that answers who is in its cluster.
 fn cluster(servers: &[SocketAddr], login: &[u8]) -> anyhow::Result<Cluster> {
-    let mut failed = anyhow!("no server is named");
+    let mut failed = anyhow!("no server given; use --addr");
     for server in servers {
         match ask(*server, login, &["RAFT".into(), "STATUS".into()]).and_then(|json| cluster_of(&json)) {
             Ok(cluster) => return Ok(cluster),
-            Err(error) => failed = error.context(format!("{server} does not tell who is in its cluster")),
+            Err(error) => failed = error.context(format!("cannot get the cluster membership from {server}")),
         }
     }
     Err(failed)
@@ -311,12 +309,12 @@ struct Member {
 }
 
 fn cluster_of(json: &[u8]) -> anyhow::Result<Cluster> {
-    let status: Status = serde_json::from_slice(json).context("RAFT STATUS is not as expected")?;
+    let status: Status = serde_json::from_slice(json).context("unexpected reply to RAFT STATUS")?;
     let leader = status
         .members
         .iter()
         .find(|member| Some(member.id) == status.leader);
-    let leader = leader.context("it knows no leader")?.client.clone();
+    let leader = leader.context("the node has no leader")?.client.clone();
     let voters = status
         .members
         .into_iter()

@@ -14,7 +14,7 @@ pub(super) fn draw(file: &Path, title: &str, seconds: &[Second]) -> anyhow::Resu
         places: &|second| second.to_string(),
         places_are: "",
         values: &|rate| ((rate * 10.0).round() / 10.0).to_string(),
-        values_are: "requests carried out per second",
+        values_are: "successful requests per second",
         scale: Scale::Linear,
         rows: vec![("", row(|second| second.done))],
     };

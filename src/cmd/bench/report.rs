@@ -68,13 +68,13 @@ pub(super) fn text(plan: &Plan, outcome: &Outcome) -> String {
     }
     if outcome.lost > 0 {
         line(format!(
-            "{} requests without an answer, since their connection ended",
+            "{} requests got no reply because their connection closed",
             outcome.lost
         ));
     }
     if outcome.unanswered_for > Duration::from_micros(outcome.all().max_us()) {
         line(format!(
-            "{} requests had no answer at the end, the oldest for {} ms",
+            "{} requests were still pending at the end, the oldest for {} ms",
             outcome.unanswered,
             outcome.unanswered_for.as_millis()
         ));
@@ -86,7 +86,7 @@ pub(super) fn text(plan: &Plan, outcome: &Outcome) -> String {
         ));
     }
     line(format!(
-        "this program used {:.0} % of one core",
+        "the load generator used {:.0} % of one core",
         outcome.cpu_percent()
     ));
     if let Some(stages) = &outcome.stages {

@@ -13,7 +13,7 @@ pub(super) enum Command {
     Set,
     /// INCR key
     Incr,
-    /// PING, which costs a server nothing but the exchange
+    /// PING, which measures only the round trip
     Ping,
 }
 

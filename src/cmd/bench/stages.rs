@@ -51,7 +51,7 @@ impl Watch {
     /// That is so of all.
     pub(super) fn end(self) -> anyhow::Result<StageTimes> {
         let Ok(begun) = self.begun.join() else {
-            bail!("internal: the thread that asks for stages has panicked");
+            bail!("internal: the thread that collects stage timings panicked");
         };
         let (mut times, mut failed) = (StageTimes::default(), None);
         for (before, after) in begun.into_iter().zip(ask_all(&self.servers, &self.login)) {
@@ -62,7 +62,7 @@ impl Watch {
         }
         match failed {
             Some(error) if times.servers == 0 => {
-                Err(error.context("no server tells where the time of a write goes"))
+                Err(error.context("no server reports write stages; run without --stages"))
             }
             _ => Ok(times),
         }
@@ -72,7 +72,8 @@ impl Watch {
 fn ask_all(servers: &[SocketAddr], login: &[u8]) -> Vec<anyhow::Result<Counted>> {
     let counted = |server: &SocketAddr| {
         let page = ask(*server, login, &["INFO".into(), "stages".into()])?;
-        counted_in(&String::from_utf8_lossy(&page)).with_context(|| format!("INFO stages of {server}"))
+        counted_in(&String::from_utf8_lossy(&page))
+            .with_context(|| format!("cannot read INFO stages from {server}"))
     };
     servers.iter().map(counted).collect()
 }
@@ -82,7 +83,7 @@ fn counted_in(page: &str) -> anyhow::Result<Counted> {
     for (stage, place) in Stage::ALL.iter().zip(&mut counted) {
         let name = format!("stage_{}:", stage.name());
         let line = page.lines().find_map(|line| line.strip_prefix(&name));
-        let line = line.with_context(|| format!("there is no line {name}"))?;
+        let line = line.with_context(|| format!("missing field {name}"))?;
         *place = line.parse().map_err(anyhow::Error::msg)?;
     }
     Ok(counted)
@@ -142,11 +143,11 @@ impl StageTimes {
         }
         let whole = self.whole_us();
         line(format!(
-            "{:<12} {:>10} {whole:>10.1}   what is not indented",
+            "{:<12} {:>10} {whole:>10.1}   total of the top-level stages",
             "together", ""
         ));
         line(format!(
-            "{:<12} {:>10} {:>10.1}   up to the {:.1} that a write took for this program: network, sockets, itself",
+            "{:<12} {:>10} {:>10.1}   remainder of the {:.1} seen by the client: network, sockets, load generator",
             "outside",
             "",
             (seen.mean_us() - whole).max(0.0),

@@ -277,7 +277,7 @@ impl Caller {
     /// Tells that a feed goes on elsewhere, and what that costs.
     pub(super) fn lost_feed(&mut self, error: &io::Error, loss: &str) {
         note(format_args!(
-            "{}: {error}; the feed goes on{loss}",
+            "{}: {error}; resuming the feed{loss}",
             self.address()
         ));
         self.at = (self.at + 1) % self.addresses.len().max(1);
@@ -343,7 +343,7 @@ impl Caller {
     /// Turns to the next address. With one alone a connection that still stands is kept.
     fn move_on(&mut self, troubles: &[(String, String)]) {
         if let Some((address, trouble)) = troubles.last() {
-            self.mention(format_args!("{address}: {trouble}; trying again"));
+            self.mention(format_args!("{address}: {trouble}; retrying"));
         }
         if self.addresses.len() > 1 {
             self.abandon();
@@ -355,11 +355,13 @@ impl Caller {
     fn lost(&mut self, plan: &Plan, error: &io::Error) -> Reply {
         let address = self.address();
         let reply = if self.in_transaction() {
-            format!("ERR lost the connection to {address} ({error}); nothing of the transaction was done")
+            format!("ERR lost the connection to {address} ({error}); the transaction was discarded")
         } else if plan.writes {
-            format!("UNKNOWNRESULT lost the connection to {address} ({error}); it may have been done")
+            format!(
+                "UNKNOWNRESULT lost the connection to {address} ({error}); the command may have been executed"
+            )
         } else {
-            format!("CLUSTERDOWN lost the connection to {address} ({error}); there was nothing to write")
+            format!("CLUSTERDOWN lost the connection to {address} ({error}); nothing was written")
         };
         self.abandon();
         Reply::error(reply)
@@ -429,7 +431,7 @@ fn unknown(troubles: &[(String, String)], last: &Reply) -> Reply {
         .last()
         .map(|(address, trouble)| format!("{address}: {trouble}"));
     Reply::error(format!(
-        "UNKNOWNRESULT it may have been done by one of {} attempts; the last one: {}",
+        "UNKNOWNRESULT the command may have been executed by one of {} attempts; last error: {}",
         troubles.len(),
         shown.unwrap_or_default()
     ))
@@ -465,20 +467,20 @@ impl Tokens {
 
 impl fmt::Display for Unreachable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("no node can be reached; nothing was done")?;
+        f.write_str("cannot reach any node; the command was not executed")?;
         for (address, trouble) in &self.troubles {
             write!(f, "\n  {address}: {trouble}")?;
         }
         // Which other address there is does not help then.
         if self.troubles.iter().any(|(_, trouble)| is_about_login(trouble)) {
             return f.write_str(
-                "\nThe nodes want a user and a password, or have none: --user NAME says whom (without it: default), \
-                 and the variable RAFTLINE_PASSWORD has the password.",
+                "\nAuthentication failed. Set RAFTLINE_PASSWORD, and pass --user NAME unless the user is \
+                 \"default\". If the nodes have no [auth] section, unset RAFTLINE_PASSWORD.",
             );
         }
         f.write_str(
-            "\nIs a node running there? `raftline dev` starts three on this machine; --addr HOST:PORT,… or the \
-             variable RAFTLINE_ADDR says where yours listen.",
+            "\nCheck that a node is running, and set its address with --addr HOST:PORT or RAFTLINE_ADDR. \
+             `raftline dev` starts a local cluster.",
         )
     }
 }

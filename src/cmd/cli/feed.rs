@@ -91,7 +91,7 @@ pub(super) async fn run(caller: &mut Caller, words: &[Bytes], style: Style, out:
         };
         request = position.resume();
         let loss = if position.complete.is_none() {
-            "; changes made meanwhile are missed, for none was seen to go on from"
+            "; there is no revision to resume from, so changes made in the meantime are missed"
         } else {
             ""
         };

@@ -43,38 +43,39 @@ const INPUT_MAX_BYTES: u64 = REPLY_MAX_BYTES as u64;
 /// Arguments of `raftline cli`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Without a command it reads commands, one a line, from a prompt or a pipe. Words and quotes are those of the line
-protocol: \"…\" takes \\n \\r \\t \\\" \\\\ \\xHH, '…' takes \\' only.
+Without COMMAND, reads one command per line from a prompt or standard input. Lines that start with # are comments.
+Quoting follows the line protocol: \"…\" supports \\n \\r \\t \\\" \\\\ \\xHH, and '…' supports only \\'.
+A failed line does not stop a script, but a line that cannot be sent aborts its transaction.
 
 Examples:
-  raftline cli                                a prompt, with history, completion and hints
-  raftline cli GET greeting                   one command and its reply
-  raftline cli -x SET motd < /etc/motd        its last word from standard input
-  raftline cli --json RAFT MEMBERS            for programs
-  raftline cli --addr a:7238,b:7238 HELP SET  the first of them that answers
-  raftline cli --user app GET app/a           as this user, whose password is in RAFTLINE_PASSWORD
-  raftline cli < commands                     one a line; an error names its line, the rest is still done
+  raftline cli                                open a prompt with history, completion and hints
+  raftline cli GET greeting                   run one command
+  raftline cli -x SET motd < /etc/motd        read the last argument from standard input
+  raftline cli --json RAFT MEMBERS            print the reply as JSON
+  raftline cli --addr a:7238,b:7238 HELP SET  use the first node that responds
+  raftline cli --user app GET app/a           authenticate with the password in RAFTLINE_PASSWORD
+  raftline cli < commands                     run a script
 
-Exit codes: 0 success, 1 an error reply or no connection, 2 the command line is wrong.")]
+Exit codes: 0 success; 1 error reply, connection failure or unfinished transaction; 2 invalid arguments.")]
 pub(super) struct Arguments {
     #[command(flatten)]
     nodes: NodeArguments,
-    /// How long a command may take, with all its attempts at all addresses
+    /// Time limit for each command, including retries
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time)]
     timeout: Duration,
-    /// Print each reply as one line of JSON; bytes that are no UTF-8 as {"base64":"…"}
+    /// Print each reply as one line of JSON; invalid UTF-8 becomes {"base64":"…"}
     #[arg(long, conflicts_with_all = ["raw", "no_raw"])]
     json: bool,
-    /// Print bytes as they are, without quotes [default when the output is no terminal]
+    /// Print raw bytes without quotes [default when the output is not a terminal]
     #[arg(long, conflicts_with = "no_raw")]
     raw: bool,
     /// Print replies with their types, as on a terminal
     #[arg(long)]
     no_raw: bool,
-    /// Take the command's last word from standard input
+    /// Read the command's last argument from standard input
     #[arg(short = 'x', requires = "command")]
     x: bool,
-    /// The command and its words
+    /// The command and its arguments
     #[arg(value_name = "COMMAND", trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<OsString>,
 }
@@ -174,7 +175,7 @@ fn command(arguments: &Arguments) -> Result<Words, Failure> {
     if let Some(option) = words.first().filter(|word| word.starts_with(b"-")) {
         let option = crate::base::escape::excerpt(option, 40);
         return Err(Failure::Usage(anyhow!(
-            "cli: unknown option '{option}'; `raftline cli --help` lists them"
+            "cli: unknown option '{option}'; see `raftline cli --help`"
         )));
     }
     if arguments.x {
@@ -186,7 +187,7 @@ fn command(arguments: &Arguments) -> Result<Words, Failure> {
         read.context("cannot read standard input")
             .map_err(Failure::Work)?;
         if input.len() as u64 > INPUT_MAX_BYTES {
-            let text = "standard input is more than any request may have";
+            let text = "standard input exceeds the maximum request size";
             return Err(Failure::Work(anyhow!(text)));
         }
         words.push(Bytes::from(input));
@@ -235,9 +236,7 @@ async fn execute(caller: &mut Caller, words: &[Bytes], style: Style) -> Result<D
             Ended::Refused(reply) => reply,
             Ended::Unwritable(error) => return Err(error.into()),
             Ended::Unreachable(error, Some(again)) => {
-                return Err(Stop::Unreachable(anyhow!(
-                    "{error}\nTo go on from there: {again}"
-                )));
+                return Err(Stop::Unreachable(anyhow!("{error}\nTo resume the feed: {again}")));
             }
             Ended::Unreachable(error, None) => return Err(error.into()),
         }

@@ -54,7 +54,7 @@ pub(super) fn run(mut shell: Shell) -> Result<(), Failure> {
     };
     let mut prompt = Prompt::open(aid).map_err(|error| Failure::Work(error.into()))?;
     say(format_args!(
-        "raftline {} at {}. HELP lists the commands, Tab completes, Ctrl-D leaves.",
+        "raftline {} at {}. HELP lists the commands, Tab completes, Ctrl-D exits.",
         env!("CARGO_PKG_VERSION"),
         shell.caller.address()
     ));
@@ -123,7 +123,7 @@ impl Shell {
                 say(if feed::is_feed(words) {
                     ""
                 } else {
-                    "\n(not waited for; if it writes, it may have been done)"
+                    "\n(interrupted; the command may have been executed)"
                 });
                 self.caller.abandon();
                 self.caller.not_executed(&name(words));
@@ -186,7 +186,12 @@ impl Prompt {
         let history = history::path().filter(|path| match history::prepare(path) {
             Ok(()) => true,
             Err(error) => {
-                writeln!(io::stderr(), "(no history: {}: {error})", path.display()).ok();
+                writeln!(
+                    io::stderr(),
+                    "(history disabled: cannot open {}: {error})",
+                    path.display()
+                )
+                .ok();
                 false
             }
         });

@@ -101,11 +101,11 @@ impl Session {
     pub(super) fn lost(&mut self) -> Option<&'static str> {
         let told = match (self.transaction, self.watch) {
             (Held::Yes, _) => Some(
-                "the transaction is lost with its connection, nothing of it was done; \
-                 what follows up to EXEC or DISCARD is not sent",
+                "the connection was lost and the transaction was discarded; commands up to EXEC or DISCARD will \
+                 not be sent",
             ),
             (_, Held::Yes) => {
-                Some("the watched keys are lost with the connection; watch them again after UNWATCH")
+                Some("the connection and its watched keys were lost; run UNWATCH, then WATCH again")
             }
             _ => None,
         };
@@ -143,8 +143,8 @@ impl Session {
             (_, b"MULTI") if self.watch == Held::Lost => {
                 self.transaction = Held::Lost;
                 Some(Reply::error(
-                    "ERR not begun: the watched keys were lost with the connection; what follows up to EXEC \
-                     or DISCARD is not sent",
+                    "ERR not sent: the connection and its watched keys were lost; commands up to EXEC or DISCARD \
+                     will not be sent",
                 ))
             }
             _ => None,
@@ -246,7 +246,7 @@ mod tests {
     fn a_lost_transaction_swallows_its_commands_up_to_its_end() {
         let mut session = session(&["MULTI", "SET a 1"]);
         assert!(session.in_transaction());
-        assert!(session.lost().unwrap().contains("nothing of it was done"));
+        assert!(session.lost().unwrap().contains("was discarded"));
         assert!(session.lost().is_none());
         assert!(!session.in_transaction());
         assert!(is_refused(&mut session, "set b 1"));

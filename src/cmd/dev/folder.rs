@@ -31,7 +31,7 @@ impl Folder {
                     is_temporary: false,
                 })
                 .with_context(|| format!("--dir {}", path.display())),
-            None => temporary().context("cannot make a temporary folder"),
+            None => temporary().context("cannot create a temporary directory"),
         };
         let folder = folder.map_err(Failure::Work)?;
         folder.is_of_this_cluster(plans)?;
@@ -74,7 +74,7 @@ impl Folder {
         }
         let port = before.first().and_then(|member| member.client.rsplit_once(':'));
         Err(Failure::Usage(anyhow!(
-            "--dir: {} holds another cluster: use --nodes {} --base-port {}, or another folder",
+            "--dir: {} holds another cluster: use --nodes {} --base-port {}, or another directory",
             self.path.display(),
             before.len(),
             port.map_or("7238", |(_, port)| port),
@@ -134,7 +134,8 @@ impl Drop for Folder {
         let path = self.path.display();
         if let Some(data) = self.data_in_use() {
             super::say(format_args!(
-                "{path} is kept: a node that was not started from here runs with {}; stop it, and remove the folder",
+                "{path} is kept: a node that was started separately still uses {}; stop it, then remove the \
+                 directory",
                 data.display()
             ));
         } else if let Err(error) = fs::remove_dir_all(&self.path) {
@@ -146,8 +147,8 @@ impl Drop for Folder {
 impl fmt::Display for Folder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let fate = match self.is_temporary {
-            true => "temporary: removed at the end",
-            false => "kept, and used again next time",
+            true => "temporary: removed on exit",
+            false => "kept for the next run",
         };
         write!(
             f,

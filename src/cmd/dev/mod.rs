@@ -25,21 +25,21 @@ use nodes::{Nodes, Plan};
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  raftline dev                              three nodes, a temporary folder
-  raftline dev --nodes 5 --dir ./cluster    five nodes; ./cluster is kept, and used again next time
-  raftline dev --slow 10                    every Raft timer ten times longer, for watching")]
+  raftline dev                              three nodes in a temporary directory
+  raftline dev --nodes 5 --dir ./cluster    five nodes; ./cluster is kept for the next run
+  raftline dev --slow 10                    make Raft timers ten times longer, to watch elections")]
 pub(super) struct Arguments {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
-    /// Where configurations, data and logs go; kept and used again
-    /// [default: a new temporary folder, removed at the end]
+    /// Directory for configuration files, data and logs; kept for the next run
+    /// [default: a temporary directory that is removed on exit]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Node 1's client port; its peer port is the next, its admin port the one after, and node k adds 10·(k−1)
+    /// Client port of node 1; its peer and admin ports are the next two, and each further node adds 10
     #[arg(long, value_name = "P", default_value_t = 7238)]
     base_port: u16,
-    /// Stretch every Raft timer by this factor, 0.1 to 100
+    /// Multiply every Raft timer by this factor, 0.1 to 100
     #[arg(long, value_name = "FACTOR", default_value_t = 1.0, value_parser = slow)]
     slow: f64,
 }
@@ -187,7 +187,7 @@ fn greet(nodes: &Nodes, folder: &Folder) {
     say(format_args!("{folder}\n"));
     say(nodes);
     say(format_args!(
-        "In another terminal:\n\n  {}\n\nCtrl-C stops all.\n",
+        "In another terminal:\n\n  {}\n\nCtrl-C stops all nodes.\n",
         nodes.line_to_paste()
     ));
 }

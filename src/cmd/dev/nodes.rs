@@ -44,7 +44,7 @@ pub(super) struct Death {
 impl Nodes {
     /// Starts one process for each plan.
     pub(super) fn start(plans: &[Plan], folder: &Folder) -> anyhow::Result<Nodes> {
-        let program = env::current_exe().context("cannot find this program's own file")?;
+        let program = env::current_exe().context("cannot locate the raftline executable")?;
         let mut nodes = Nodes {
             program,
             nodes: Vec::new(),
@@ -89,10 +89,10 @@ impl Nodes {
     pub(super) fn prospects(&self) -> String {
         let (alive, all) = (self.alive(), self.nodes.len());
         let verdict = match alive * 2 > all {
-            true => "a majority: reads and writes go on",
-            false => "no majority: nothing can be read or written until more are started",
+            true => "a majority: reads and writes continue",
+            false => "no majority: reads and writes fail until more nodes are started",
         };
-        format!("{alive} of {all} nodes run, {verdict}")
+        format!("{alive} of {all} nodes are running, {verdict}")
     }
 
     /// A line for a shell that writes and reads something. QUIT ends it with every netcat, of which some
