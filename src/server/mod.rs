@@ -1,6 +1,6 @@
 //! One node as a process: listeners, wiring, signals, and the graceful stop.
 //!
-//! Everything runs on one current-thread runtime (see `docs/architecture.md`), but for what has a thread of its own:
+//! Everything runs on one current-thread runtime (see `docs/internals/architecture.md`), except for these threads:
 //! the disk, and clients where `limits.client_threads` says so.
 
 mod assemble;

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use raftline::config::{Config, ConfigError};
+use raftline::config::{ConfigError, Settings};
 
 use crate::nodes::{Cluster, ask_all};
 use crate::page::{code_spans, files, read, report, rows};
@@ -79,7 +79,7 @@ fn error_codes_match_the_enum() {
 }
 
 /// Parses a minimal configuration with these keys set to these TOML values.
-fn parse(settings: &[(&str, &str)]) -> Result<Config, ConfigError> {
+fn parse(settings: &[(&str, &str)]) -> Result<Settings, ConfigError> {
     let members = r#"[{ id = 1, peer = "127.0.0.1:7239", client = "127.0.0.1:7238" }]"#;
     let mut keys = BTreeMap::from([("node.id", "1"), ("cluster.members", members)]);
     keys.extend(settings.iter().copied());
@@ -87,7 +87,7 @@ fn parse(settings: &[(&str, &str)]) -> Result<Config, ConfigError> {
         .iter()
         .map(|(key, value)| format!("{key} = {value}"))
         .collect();
-    Config::parse("example.toml", &lines.join("\n"), [])
+    Settings::parse("example.toml", &lines.join("\n"), [])
 }
 
 /// The names that the parser offers in place of an unknown section or key.
@@ -159,10 +159,8 @@ fn metrics_and_their_types_match_the_endpoint() {
 #[test]
 fn runbook_phrases_occur_in_the_source() {
     let mut source = String::new();
-    for file in files("src/node", ".rs")
-        .iter()
-        .filter(|file| !file.contains("tests"))
-    {
+    let paths = [files("src/node", ".rs"), files("src/kv", ".rs")].concat();
+    for file in paths.iter().filter(|file| !file.contains("tests")) {
         let text = read(file);
         let code = text
             .lines()
