@@ -53,11 +53,14 @@ impl Expiry {
 
 impl<C> Machine<C> {
     pub(super) fn drive_expiry(&mut self) {
-        if self.raft.has_committed_in_term() {
+        if !self.raft.has_committed_in_term() {
+            self.expiry.in_flight = None;
+        } else if self.raft.is_log_blocked() {
+            // This leader cannot commit renewals, so the holders see an outage.
+            self.expiry.extended_in = None;
+        } else {
             self.extend_leases();
             self.expire_due();
-        } else {
-            self.expiry.in_flight = None;
         }
         let is_serving = self.has_applied_in_term() && (!self.raft.is_leader() || self.has_extended_leases());
         if self.store.leases_len() > 0
@@ -73,30 +76,22 @@ impl<C> Machine<C> {
         self.expiry.extended_in == Some(self.raft.term())
     }
 
-    /// Log time has stepped forward, which must not end leases that are being renewed.
-    pub(super) fn extend_leases_again(&mut self) {
-        self.expiry.extended_in = None;
-    }
-
-    /// Runs once in each term, when the state holds every lease that earlier leaders granted.
+    /// Runs after each outage, when the state holds every lease that earlier leaders granted.
     fn extend_leases(&mut self) {
         if self.has_extended_leases() || !self.has_applied_in_term() {
             return;
         }
-        let has_leases = self.store.leases_len() > 0;
-        // At level 1 log time can step, also past a lease that is still being granted.
-        let may_have_leases = has_leases || self.raft.log().last().index.0 > self.store.applied();
-        let is_done = if self.log_level() < FeatureLevel::V2 {
-            !may_have_leases || self.propose(&Command::RenewLeases).is_ok()
-        } else if has_leases {
+        let is_done = if self.store.leases_len() == 0 {
+            true
+        } else if self.log_level() < FeatureLevel::V2 {
+            self.propose(&Command::RenewLeases).is_ok()
+        } else {
             self.expiry.extended_ms = self.time_ms();
             let extend = Control::ExtendLeases {
                 outage_ms: self.time_ms().saturating_sub(self.expiry.served_ms),
                 grace_ms: LEASE_GRACE_MS,
             };
             self.propose_control(&extend).is_ok()
-        } else {
-            true
         };
         self.expiry.extended_in = is_done.then_some(self.raft.term());
     }

@@ -121,7 +121,7 @@ impl<C> Machine<C> {
     fn own_report(&self) -> Report {
         Report {
             allowed_level: self.allowed_level().0,
-            low_on_space: self.lacks_space(),
+            low_on_space: self.needs_space(),
             disk_stalled: self.raft.is_disk_stalled(),
             diverged: self.diverged_at.is_some(),
             read_only: self.is_read_only(),
@@ -132,7 +132,7 @@ impl<C> Machine<C> {
     /// A leader that is low on space transfers leadership to a member that is not.
     fn yield_for_space(&mut self) {
         let (term, now) = (self.raft.term(), self.now.ticks);
-        if !self.lacks_space() || self.raft.is_transferring() || (term, now) < self.health.transfer_at {
+        if !self.needs_space() || self.raft.is_transferring() || (term, now) < self.health.transfer_at {
             return;
         }
         let Some(successor) = self.raft.successor().filter(|id| self.raft.is_active(*id)) else {

@@ -455,6 +455,7 @@ impl<C> Machine<C> {
 
     /// A message of another node's core.
     pub fn on_message(&mut self, mut envelope: Envelope) {
+        self.learn_time_from(&envelope);
         match &mut envelope.message {
             Message::TimeoutNow(_) => {
                 self.take_over = Some(envelope);

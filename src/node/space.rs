@@ -3,13 +3,13 @@
 //! A node is low on space below `storage.min_free_space`; what remains is its reserve. While the leader and a quorum
 //! have space, writes continue, and a follower that is low stops appending when it has used half of its reserve.
 //! Otherwise the cluster is read-only: the leader admits only deletes and lease renewals, and all nodes write those to
-//! their reserves.
+//! their reserves. A follower may then catch up, but not into the last quarter.
 
 use super::host::Host;
 use super::machine::Machine;
 use super::members::list;
 use crate::kv::{Code, Command, Reply, Write};
-use crate::raft::{NodeId, Ticks};
+use crate::raft::{AppendPolicy, NodeId, Ticks};
 
 /// The time between two measurements while space is low.
 const MEASURE_INTERVAL_MS: u64 = 1000;
@@ -57,6 +57,12 @@ impl<C> Machine<C> {
     /// Whether this node is low on space.
     pub(super) fn lacks_space(&self) -> bool {
         self.space.is_gone || self.space.free_bytes < self.options.min_free_space_bytes
+    }
+
+    /// Whether this node is low on space, or snapshots fail and its log is nearly full. The end of the log is a reserve
+    /// too: after enough deletes a snapshot may succeed.
+    pub(super) fn needs_space(&self) -> bool {
+        self.lacks_space() || (self.compaction.failure().is_some() && self.raft.log_is_nearly_full())
     }
 
     /// Whether this node leads and rejects writes for lack of space.
@@ -118,9 +124,13 @@ impl<C> Machine<C> {
     /// Decides whether the leader admits writes, and whether a follower appends.
     pub(super) fn review_space(&mut self) {
         self.space.blocking = self.blocking_voters();
-        let pauses =
-            self.space.has_used_half_of_reserve() && !self.raft.is_leader() && !self.leader_is_read_only();
-        self.raft.pause_appends(pauses);
+        let policy = match self.leader_is_read_only() {
+            _ if self.raft.is_leader() || !self.space.has_used_half_of_reserve() => AppendPolicy::All,
+            false => AppendPolicy::Paused,
+            true if self.space.free_bytes < self.space.reserve_bytes / 4 => AppendPolicy::NoBacklog,
+            true => AppendPolicy::All,
+        };
+        self.raft.set_append_policy(policy);
         self.shortcut_backlogs();
     }
 
@@ -134,7 +144,7 @@ impl<C> Machine<C> {
         let report = |id: NodeId| self.peers.report(id).copied().unwrap_or_default();
         let is_low = |id: NodeId| {
             if id == own {
-                self.lacks_space()
+                self.needs_space()
             } else {
                 report(id).low_on_space
             }
@@ -157,10 +167,7 @@ impl<C> Machine<C> {
     /// that is transferring leadership leaves it to its successor.
     pub(super) fn no_room_for(&self, write: &Write) -> Option<Reply> {
         let is_read_only = self.is_read_only() && !self.raft.is_transferring();
-        // The end of the log is a reserve too: after enough deletes a snapshot fits again.
-        let is_log_full =
-            self.compaction.failure().is_some() && self.raft.is_leader() && self.raft.log_is_nearly_full();
-        if !(self.space.is_gone || is_read_only || is_log_full) {
+        if !self.space.is_gone && !is_read_only {
             return None;
         }
         let mutation = write.mutation();
@@ -177,12 +184,9 @@ impl<C> Machine<C> {
         if self.space.is_gone {
             return Some(Reply::error(Code::ReadOnly, GONE));
         }
-        if !is_read_only {
-            let text = "the leader's log is full and it cannot write a snapshot; nothing was written; see its STATUS";
-            return Some(Reply::error(Code::Busy, text));
-        }
         let text = format!(
-            "free disk space on {} is less than storage.min_free_space; nothing was written; delete keys or add space",
+            "free disk space on {} is less than storage.min_free_space, or snapshots fail there; nothing was \
+             written; delete keys or add space",
             list(self.space.blocking.iter())
         );
         Some(Reply::error(Code::ReadOnly, text))
@@ -192,7 +196,7 @@ impl<C> Machine<C> {
         if self.space.is_gone {
             problems.push(GONE.into());
         } else if self.lacks_space() {
-            let remedy = match self.raft.appends_paused() {
+            let remedy = match self.raft.append_policy() == AppendPolicy::Paused {
                 true => "this node has stopped appending and is falling behind; add disk space",
                 false => "add disk space, or delete keys until a snapshot of the rest fits in the free space",
             };

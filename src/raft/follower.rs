@@ -127,7 +127,7 @@ impl Raft {
             self.send(from, request_id, Message::AppendEntriesResponse(refused));
             return;
         }
-        if self.is_full_for(&request.entries) {
+        if self.is_full_for(&request) {
             // No answer: what is committed is all that this request is good for, and it comes again.
             self.learn_commit_index(request.prev_log.index, request.leader_commit);
             return;
@@ -144,9 +144,9 @@ impl Raft {
 
     /// Whether there is no room for these entries. Those that are held already need none, and those that replace
     /// others are taken, or a full log could never become another.
-    fn is_full_for(&self, entries: &[Entry]) -> bool {
-        let last_index = self.log.last().index;
-        (self.appends_paused || self.log_is_full())
+    fn is_full_for(&self, request: &AppendEntries) -> bool {
+        let (entries, last_index) = (&request.entries, self.log.last().index);
+        (!self.append_policy.allows(request) || self.log_is_full())
             && entries.last().is_some_and(|entry| entry.id.index > last_index)
             && entries
                 .iter()

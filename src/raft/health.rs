@@ -4,9 +4,10 @@
 
 use std::collections::BTreeMap;
 
+use super::message::AppendEntries;
 use super::node::{Raft, Role};
 use super::quorum::majority_value;
-use super::types::{NodeId, Ticks};
+use super::types::{Entry, NodeId, Ticks};
 
 /// Whether a server could stay leader if it were elected. Ordered from worst to best.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,6 +16,34 @@ pub(crate) enum Health {
     #[default]
     Unknown,
     Healthy,
+}
+
+/// A request with more bytes of committed entries than this is part of a backlog.
+const BACKLOG_BYTES: usize = 64 << 10;
+
+/// Which entries a follower appends to its log. It votes and responds to heartbeats under every policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AppendPolicy {
+    All,
+    /// Keep up, but do not catch up.
+    NoBacklog,
+    Paused,
+}
+
+impl AppendPolicy {
+    pub(super) fn allows(self, request: &AppendEntries) -> bool {
+        match self {
+            AppendPolicy::All => true,
+            AppendPolicy::NoBacklog => {
+                let committed = request
+                    .entries
+                    .iter()
+                    .filter(|entry| entry.id.index <= request.leader_commit);
+                committed.map(Entry::size_bytes).sum::<usize>() <= BACKLOG_BYTES
+            }
+            AppendPolicy::Paused => false,
+        }
+    }
 }
 
 impl Raft {
@@ -27,13 +56,17 @@ impl Raft {
         self.peer_health.get(&peer).copied().unwrap_or_default()
     }
 
-    /// While appends are paused, a follower does not extend its log. It still votes and responds to heartbeats.
-    pub(crate) fn pause_appends(&mut self, paused: bool) {
-        self.appends_paused = paused;
+    pub(crate) fn set_append_policy(&mut self, policy: AppendPolicy) {
+        self.append_policy = policy;
     }
 
-    pub(crate) fn appends_paused(&self) -> bool {
-        self.appends_paused
+    pub(crate) fn append_policy(&self) -> AppendPolicy {
+        self.append_policy
+    }
+
+    /// Whether a stalled disk or a full log keeps this server from storing new entries.
+    pub(crate) fn is_log_blocked(&self) -> bool {
+        self.is_disk_stalled() || self.log_is_full()
     }
 
     pub(crate) fn election_timeout_ms(&self) -> u64 {
@@ -41,7 +74,7 @@ impl Raft {
     }
 
     /// On the leader, the voter best suited to take over. Responsiveness comes first, because in an idle cluster a dead
-    /// voter's log is as long as any. Health comes second, and the length of the log third.
+    /// voter's log is as long as any. Next it must not be unhealthy, and then it must not lag.
     pub(crate) fn successor(&self) -> Option<NodeId> {
         let Role::Leader(leader) = &self.role else {
             return None;
@@ -52,12 +85,13 @@ impl Raft {
             .filter_map(|id| Some((*id, leader.counting(*id)?)))
             .max_by_key(|(id, progress)| {
                 let responds = self.now.since(progress.last_answer) <= patience_ms;
-                (
+                let (health, matched) = (self.peer_health(*id), progress.match_index);
+                let fitness = (
                     responds,
-                    self.peer_health(*id),
-                    progress.match_index,
-                    progress.last_answer,
-                )
+                    health != Health::Unhealthy,
+                    matched >= self.commit_index,
+                );
+                (fitness, health, matched, progress.last_answer)
             })
             .map(|(id, _)| id)
     }

@@ -51,7 +51,7 @@ mod types;
 mod tests;
 
 pub use catch_up::CatchUpStatus;
-pub(crate) use health::Health;
+pub(crate) use health::{AppendPolicy, Health};
 pub use log::{CommittedConflict, Log};
 pub use message::{
     AppendEntries, AppendEntriesResponse, Conflict, Envelope, Heartbeat, HeartbeatResponse, InstallSnapshot,

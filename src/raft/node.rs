@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::catch_up::CatchUpStatus;
 use super::election::{Candidate, Phase};
 use super::follower::Follower;
-use super::health::Health;
+use super::health::{AppendPolicy, Health};
 use super::leader::Leader;
 use super::lease::Promise;
 use super::log::Log;
@@ -166,8 +166,7 @@ pub struct Raft {
     pub(super) disk_busy_since: Option<Ticks>,
     /// See [`Raft::set_peer_health`].
     pub(super) peer_health: BTreeMap<NodeId, Health>,
-    /// See [`Raft::pause_appends`].
-    pub(super) appends_paused: bool,
+    pub(super) append_policy: AppendPolicy,
     /// Elections, sessions and questions are numbered; no number is used twice, also over restarts.
     pub(super) numbers: u64,
 }
@@ -226,7 +225,7 @@ impl Raft {
             },
             disk_busy_since: None,
             peer_health: BTreeMap::new(),
-            appends_paused: false,
+            append_policy: AppendPolicy::All,
             options,
         };
         raft.become_follower(raft.hard_state.term, None);

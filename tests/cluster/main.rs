@@ -24,6 +24,7 @@ mod auth;
 mod backup;
 mod bench;
 mod cli;
+mod clocks;
 mod crashes;
 mod damage;
 mod diary;

@@ -1,7 +1,5 @@
 //! Readers of change feeds: each follows one node, and goes on at another one from the last revision that it knows to
 //! be complete. What they see is what the committed log says, in its order, nothing lost and nothing twice.
-//!
-//! They only look, so a world takes the same course with and without them.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

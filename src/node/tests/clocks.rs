@@ -137,16 +137,19 @@ fn downtime_counts_against_ttls() {
 }
 
 #[test]
-fn a_single_node_ignores_a_brief_jump_and_goes_back_on_request() {
+fn a_single_node_undoes_a_jump_by_itself_and_after_a_restart_on_request() {
     let (mut world, _) = World::with_leader(1, |_| {});
     let until_ms = world.lock(1);
-    for (jump_ms, is_ahead) in [(2000, false), (6000, true)] {
+    for (jump_ms, restarts) in [(2000, false), (6000, false), (6000, true)] {
         world.skews.insert(1, YEAR_MS);
         world.pass(jump_ms);
-        world.assert_expires("lock", until_ms, 0);
+        world.assert_expires("lock", until_ms, 500);
+        if restarts {
+            world.restart_all();
+        }
         world.skews.clear();
         world.pass(6000);
-        assert_eq!(world.has_problem(1, "RAFT SYNCTIME"), is_ahead);
+        assert_eq!(world.has_problem(1, "RAFT SYNCTIME"), restarts);
     }
     let (answers, mut inbox) = mpsc::unbounded_channel();
     let (machine, effects) = world.nodes.get_mut(&1).unwrap();
@@ -159,7 +162,7 @@ fn a_single_node_ignores_a_brief_jump_and_goes_back_on_request() {
     assert_eq!(answer(&mut inbox), Some(Reply::Ok));
     assert!(!world.has_problem(1, "RAFT SYNCTIME"));
     world.assert_cluster_time(0);
-    world.assert_expires("lock", until_ms, 600);
+    world.assert_expires("lock", until_ms, 1100);
 }
 
 #[test]
@@ -173,4 +176,33 @@ fn a_leader_among_legacy_members_ignores_a_jump_of_its_own_clock() {
     world.pass(10_000);
     world.assert_expires("lock", until_ms, 0);
     world.assert_cluster_time(0);
+}
+
+#[test]
+fn a_node_that_starts_with_a_wrong_clock_takes_the_time_of_a_legacy_leader() {
+    let mut world = World::new(3, |_| {});
+    world.legacy = vec![2, 3];
+    world.restart_all();
+    world.transfer_to(2);
+    world.skews.insert(1, YEAR_MS);
+    world.restart(1);
+    world.pass(200);
+    let until_ms = world.lock(2);
+    world.transfer_to(1);
+    world.pass(10_000);
+    world.assert_expires("lock", until_ms, 0);
+}
+
+#[test]
+fn at_level_1_time_steps_forward_only_while_nothing_can_expire() {
+    let mut world = World::new(3, |_| {});
+    world.pinned = vec![1];
+    world.restart_all();
+    let until_ms = world.lock(1);
+    world.skews = (1..=3).map(|id| (id, HOUR_MS)).collect();
+    world.pass(10_000);
+    world.assert_expires("lock", until_ms, 0);
+    assert_eq!(world.reply(1, Operation::Write(Command::FlushAll)), Reply::Ok);
+    world.pass(1100);
+    world.assert_cluster_time(HOUR_MS);
 }

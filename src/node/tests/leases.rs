@@ -165,3 +165,19 @@ fn a_lease_that_the_next_leader_learns_of_when_it_leads_starts_anew_too() {
     world.pass(600);
     assert_eq!(world.reply(new, get("k")), Reply::Nil);
 }
+
+#[test]
+fn a_lease_outlasts_a_disk_stall_of_the_only_voter() {
+    let (mut world, _) = World::with_leader(1, |_| {});
+    let id = grant(&mut world, 1, 5000);
+    world.write(1, Command::RenewLease { id });
+    let (machine, effects) = world.nodes.get_mut(&1).unwrap();
+    for _ in 0..100 {
+        world.now.ticks = world.now.ticks.after(100);
+        world.now.wall_ms += 100;
+        machine.tick(world.now);
+        machine.work(effects).unwrap();
+    }
+    world.pass(1000);
+    assert_eq!(keep_alive(&mut world, 1, id), Reply::Integer(5000));
+}

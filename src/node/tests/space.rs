@@ -113,3 +113,19 @@ fn a_follower_that_stopped_appending_gets_a_small_snapshot_after_a_large_delete(
     world.pass(3000);
     assert_eq!(world.reply(3, get("k")), Reply::Nil);
 }
+
+#[test]
+fn a_backlog_does_not_take_the_last_quarter_of_the_reserve() {
+    let mut world = with_low(3, &[3]);
+    world.free_space(3, 100);
+    let before = world.machine(3).status().last_index;
+    let pairs = vec![("large".into(), vec![7; 100_000].into())];
+    assert_eq!(
+        world.reply(1, Operation::Write(Command::MultiSet { pairs })),
+        Reply::Ok
+    );
+    world.cut = vec![2];
+    world.pass(3000);
+    assert_eq!(code(Some(put(&mut world, 1))), Some(Code::ReadOnly));
+    assert_eq!(world.machine(3).status().last_index, before);
+}

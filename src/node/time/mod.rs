@@ -20,8 +20,8 @@ use self::skew::{MemberSkews, Skew, difference};
 use super::host::{Host, Now};
 use super::machine::Machine;
 use super::waiters::Origin;
-use crate::kv::{Code, Control, FeatureLevel, Reply};
-use crate::raft::{EntryId, NodeId, ProposeError, Ticks};
+use crate::kv::{self, Code, Control, FeatureLevel, Reply};
+use crate::raft::{EntryId, Envelope, Message, NodeId, Payload, ProposeError, Ticks};
 
 /// Reports take time to arrive, so the clocks of other members may be this much later than they appear.
 const TRANSIT_MS: u64 = 100;
@@ -38,6 +38,8 @@ pub(super) struct Timekeeper {
     /// How far `log_time` is estimated to lag while it is not established.
     lag_ms: u64,
     started: Now,
+    /// How far this process has moved cluster time forward, on balance.
+    shifted_ms: i64,
     /// Of cluster time against the majority.
     skew: Skew,
     members: MemberSkews,
@@ -51,6 +53,7 @@ impl Timekeeper {
             is_established: false,
             lag_ms: 0,
             started: now,
+            shifted_ms: 0,
             skew: Skew::default(),
             members: MemberSkews::default(),
         }
@@ -178,29 +181,55 @@ impl<C> Machine<C> {
         }
     }
 
+    /// A leader that runs 0.1.0 sends no reports, but an entry that it has not committed yet was stamped just now.
+    pub(super) fn learn_time_from(&mut self, envelope: &Envelope) {
+        if !self.time.is_established
+            && self.peers.is_legacy(envelope.from)
+            && envelope.term >= self.raft.term()
+            && let Message::AppendEntries(append) = &envelope.message
+            && let Some(entry) = append.entries.last()
+            && entry.id.term == envelope.term
+            && entry.id.index > append.leader_commit
+            && let Payload::Command(bytes) = &entry.payload
+            && let Some(time_ms) = kv::decode_time(bytes)
+        {
+            self.time.establish(time_ms, self.now.ticks);
+        }
+    }
+
     fn correct_time(&mut self, by_ms: i64) {
         if self.log_level() >= FeatureLevel::V2 {
-            // A lone voter goes back only on request. If its clock is the wrong one and is set right during a restart,
-            // the difference would count as downtime and expire keys.
-            if by_ms > 0 || self.raft.membership().voters.len() > 1 {
+            // A lone voter only undoes its own corrections. If it followed a slow clock that is then set right during a
+            // restart, the difference would count as downtime and expire keys.
+            if self.raft.membership().voters.len() > 1 || by_ms.saturating_add(self.time.shifted_ms) >= 0 {
                 // The next review tries again.
                 let _ = self.shift_cluster_time(by_ms);
             }
-        } else if by_ms > 0 {
+        } else if by_ms > 0 && self.may_step_time() {
             tracing::warn!(
                 by_ms,
                 "stepping log time forward to the wall clocks of a majority"
             );
             self.time
                 .establish(self.time_ms().saturating_add_signed(by_ms), self.now.ticks);
-            self.extend_leases_again();
         }
+    }
+
+    /// Level 1 has no offset, and a step shortens TTLs. So it waits until there are none, and needs real clocks.
+    fn may_step_time(&self) -> bool {
+        self.store.next_expiry().is_none()
+            && self.raft.log().last().index.0 == self.store.applied()
+            && self
+                .raft
+                .quorum_value(|id| id == self.raft.id() || self.peers.report(id).is_some())
+                == Some(true)
     }
 
     fn shift_cluster_time(&mut self, by_ms: i64) -> Result<EntryId, ProposeError> {
         let offset_ms = self.clock_offset_ms().saturating_add(by_ms);
         let id = self.propose_control(&Control::SetClockOffset(offset_ms))?;
         self.time.log_time.slew(0);
+        self.time.shifted_ms = self.time.shifted_ms.saturating_add(by_ms).max(0);
         self.time.skew = Skew::default();
         tracing::warn!(
             by_ms,
@@ -253,6 +282,6 @@ impl<C> Machine<C> {
 fn time_problem(skew: &str) -> String {
     format!(
         "cluster time is {skew} the wall clocks, so absolute expiry times (EXPIREAT) are off by that much: check the \
-         clocks, then run RAFT SYNCTIME"
+         clocks, then run RAFT SYNCTIME (it needs feature level 2)"
     )
 }
