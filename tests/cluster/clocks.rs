@@ -1,0 +1,106 @@
+//! Real processes whose wall clocks are set wrong by libfaketime.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use crate::client::Reply;
+use crate::harness::{Cluster, skip};
+use crate::membership::wait_for_page;
+
+/// The file from which a node reads the offset of its wall clock.
+struct FakeClock(PathBuf);
+
+impl FakeClock {
+    /// Restarts node 1 under libfaketime and makes it the leader.
+    fn install(cluster: &mut Cluster) -> Option<FakeClock> {
+        let library = format!(
+            "/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1",
+            std::env::consts::ARCH
+        );
+        if !fs::exists(&library).unwrap() {
+            skip("RAFTLINE_REQUIRE_CLIENTS", "libfaketime is not installed");
+            return None;
+        }
+        let clock = FakeClock(cluster.folder().join("offset"));
+        clock.set("+0");
+        let wrapper = cluster.folder().join("faked");
+        let script = format!(
+            "#!/bin/sh\nexport FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_NO_CACHE=1 FAKETIME_TIMESTAMP_FILE={:?}\n\
+             LD_PRELOAD={library} exec {:?} \"$@\"\n",
+            clock.0,
+            crate::raftline()
+        );
+        fs::write(&wrapper, script).unwrap();
+        fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).unwrap();
+        wait_for_page(cluster, 1, "feature level: 2");
+        cluster.terminate(1);
+        cluster.restart_as(1, &wrapper);
+        cluster.make_leader(1);
+        Some(clock)
+    }
+
+    fn set(&self, offset: &str) {
+        let next = self.0.with_extension("next");
+        fs::write(&next, offset).unwrap();
+        fs::rename(next, &self.0).unwrap();
+    }
+}
+
+fn take_lock_and_token(cluster: &Cluster) {
+    assert_eq!(cluster.call(1, "SET lock me NX PX 600000"), Reply::ok());
+    assert_eq!(cluster.call(1, "ONCE t1 INCR n"), Reply::Integer(1));
+}
+
+fn assert_time_is_right(cluster: &Cluster) {
+    assert_eq!(cluster.call(1, "SET lock you NX PX 600000"), Reply::Nothing);
+    assert_eq!(cluster.call(1, "ONCE t1 INCR n"), Reply::Integer(1));
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+    assert_eq!(
+        cluster.call(1, &format!("SET a 1 EXAT {}", now + 3600)),
+        Reply::ok()
+    );
+    assert!(matches!(cluster.call(1, "TTL a"), Reply::Integer(3500..=3602)));
+    assert!(matches!(cluster.call(1, "TTL lock"), Reply::Integer(300..=600)));
+    let Reply::List(time) = cluster.call(1, "TIME") else {
+        panic!("TIME returns a list")
+    };
+    assert!(matches!(&time[0], Reply::Text(seconds) if seconds.parse::<u64>().unwrap().abs_diff(now) < 100));
+}
+
+#[test]
+fn a_leader_whose_clock_is_a_year_ahead_expires_nothing() {
+    let mut cluster = Cluster::start(3);
+    let Some(clock) = FakeClock::install(&mut cluster) else {
+        return;
+    };
+    take_lock_and_token(&cluster);
+    clock.set("+365d");
+    wait_for_page(&cluster, 2, "PROBLEM: the clock of node 1 is");
+    assert_time_is_right(&cluster);
+    clock.set("+0");
+    wait_for_page(&cluster, 2, "all is well");
+}
+
+#[test]
+fn synctime_brings_back_a_single_node_that_ran_ahead() {
+    let mut cluster = Cluster::start(1);
+    let Some(clock) = FakeClock::install(&mut cluster) else {
+        return;
+    };
+    take_lock_and_token(&cluster);
+    clock.set("+365d");
+    cluster.told(1, &["setting cluster time"]);
+    cluster.whole();
+    cluster.kill_9(1);
+    clock.set("+0");
+    cluster.restart(1);
+    wait_for_page(&cluster, 1, "RAFT SYNCTIME");
+    assert_eq!(cluster.call(1, "RAFT SYNCTIME"), Reply::ok());
+    assert_time_is_right(&cluster);
+    cluster.kill_9(1);
+    cluster.restart(1);
+    cluster.leader();
+    assert_time_is_right(&cluster);
+}
