@@ -149,6 +149,7 @@ impl Decoder for Codec {
                         }
                         Event::Line(text) => text.freeze(),
                         Event::CursorKey(column) => return Ok(Some(cursor_key(column))),
+                        Event::QuotedControl(column) => return Ok(Some(quoted_control(column))),
                         Event::Negotiation(decline) => return Ok(Some(Frame::Negotiation(decline))),
                         Event::EndOfInput => return Ok(Some(Frame::EndOfInput)),
                         Event::TooLong => return Err(too_long(&self.limits)),
@@ -210,6 +211,12 @@ pub(crate) fn words_again(text: &[u8]) -> Vec<Bytes> {
         Ok(Some(Frame::Request(_, words))) => words.iter().collect(),
         _ => Vec::new(),
     }
+}
+
+fn quoted_control(column: usize) -> Frame {
+    Frame::Invalid(format!(
+        "control sequence inside quotes at column {column}; write such bytes as \\xHH within \"…\"; nothing was done"
+    ))
 }
 
 fn cursor_key(column: usize) -> Frame {

@@ -85,7 +85,12 @@ impl Rule {
         match self.of {
             Of::All => true,
             Of::Flagged(flag) => row.flags.contains(&flag),
-            Of::One(place) => table::at(place).is_some_and(|one| one.name == row.name),
+            Of::One(place) => table::at(place).is_some_and(|one| {
+                // Rules written before DELPREFIX existed must not gain a way to delete.
+                let implies =
+                    !self.allows && row.name == "DELPREFIX" && ["DEL", "FLUSHALL"].contains(&one.name);
+                one.name == row.name || implies
+            }),
         }
     }
 }
@@ -297,6 +302,9 @@ mod tests {
                 &["FLUSHALL", "ONCE t FLUSHALL"],
             ),
             (&["-flushall", "+write"], &["FLUSHALL"], &[]),
+            (&["+write", "-del"], &["SET k v"], &["DELPREFIX k"]),
+            (&["+write", "-flushall"], &["DEL k"], &["DELPREFIX k"]),
+            (&["-flushall", "+delprefix"], &["DELPREFIX k"], &[]),
             (&["+GET"], &["GET k"], &["MGET k"]),
             (
                 &["+all", "-write"],

@@ -15,6 +15,7 @@ use super::answer::{ANSWERS_MAX_BYTES, Answer, ONCE, no_room};
 use super::key::Key;
 use super::keyspace::hash_words;
 use super::mutation::Context;
+use super::ownership::Access;
 use super::quota::Resource;
 use super::timed::{Table, Timed};
 use super::{Mutation, Reply, Store, User};
@@ -97,7 +98,10 @@ impl Store {
             if id.owner.name() == user.name() {
                 return Some(&known.answer);
             }
-            if id.owner.is_anonymous() || user.has_all_keys() && known.answer.is_for(mutation) {
+            // A restricted user must not be able to hand its own lease or session to an administrator.
+            let is_shared = id.owner.has_all_keys()
+                || !mutation.accesses().any(|access| matches!(access, Access::Create));
+            if id.owner.is_anonymous() || user.has_all_keys() && is_shared && known.answer.is_for(mutation) {
                 found = found.or(Some(&known.answer));
             }
         }
@@ -138,7 +142,25 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::{Code, Command, Error};
+    use crate::kv::{Code, Command, Control, Error, FeatureLevel, Write};
+
+    #[test]
+    fn an_administrator_does_not_get_the_lease_of_a_restricted_user_with_the_same_token() {
+        let mut store = Store::new();
+        store.apply_control(1, 0, &Control::RaiseLevel(FeatureLevel::V2));
+        let command = Box::new(Command::GrantLease { ttl_ms: 1000 });
+        let grant = Write::from(Command::Once {
+            token: "t".into(),
+            window_ms: 1000,
+            command,
+        });
+        for (index, user) in [(2, User::new("app", false)), (3, User::new("ops", true))] {
+            assert_eq!(
+                store.apply_write(index, 0, &grant.clone().by(&user)),
+                Reply::Integer(index as i64)
+            );
+        }
+    }
 
     #[test]
     fn what_is_remembered_is_bounded_and_no_token_goes_early() {

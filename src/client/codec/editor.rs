@@ -12,13 +12,19 @@
 //!
 //! A client counts as telnet once it has sent a telnet command or CR NUL. All other bytes are data.
 //!
+//! A script may put untrusted bytes between quotes, and editing those could turn them into a command. So until a client
+//! has used one of these sequences outside quotes, a line that has one inside quotes is rejected, up to its LF.
+//!
 //! The line is edited inside the read buffer, so it counts against the connection's memory like any other input.
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use memchr::memchr_iter;
 
 use super::telnet::{self, Decline, IAC, Sequence};
-use crate::client::line::{BYTE_ORDER_MARK, is_blank, len_before};
+use crate::client::line::{self, BYTE_ORDER_MARK, is_blank, len_before};
+
+/// A line with more arguments than this was not typed.
+const ARGUMENTS_MAX: usize = 1024;
 
 const CTRL_C: u8 = 0x03;
 const CTRL_D: u8 = 0x04;
@@ -27,6 +33,9 @@ const CTRL_U: u8 = 0x15;
 const CTRL_W: u8 = 0x17;
 const ESCAPE: u8 = 0x1b;
 const DELETE: u8 = 0x7f;
+
+/// IAC DO TIMING-MARK, which telnet sends with Ctrl-C.
+const TIMING_MARK: &[u8] = b"\xff\xfd\x06";
 
 const PASTE_MARKERS: [&[u8]; 2] = [b"\x1b[200~", b"\x1b[201~"];
 
@@ -37,6 +46,8 @@ pub(super) enum Event {
     Line(BytesMut),
     /// A complete line was dropped because it has a cursor key at this column: what the user meant is unknown.
     CursorKey(usize),
+    /// A complete line was dropped because it has a control sequence inside quotes at this column.
+    QuotedControl(usize),
     /// The client waits for this reply. The line continues afterwards.
     Negotiation(Decline),
     /// Input was consumed and the line is empty, so the next request may use either protocol.
@@ -54,6 +65,10 @@ pub(super) struct LineEditor {
     /// The unread input is `buffer[cursor..]`. Never less than `len`.
     cursor: usize,
     is_telnet: bool,
+    /// The client has used a control sequence outside quotes.
+    is_terminal: bool,
+    /// The column for which the current line will be rejected.
+    rejected_at: Option<usize>,
 }
 
 impl LineEditor {
@@ -105,12 +120,12 @@ impl LineEditor {
         };
         match byte {
             b'\n' => return Some(self.finish(buffer)),
-            0 if line.ends_with(b"\r") => {
+            0 if line.ends_with(b"\r") && self.may_edit(line) => {
                 self.is_telnet = true;
                 return Some(self.finish(buffer));
             }
             IAC => return self.telnet_command(buffer),
-            BACKSPACE | DELETE => self.erase(last_character_len(line)),
+            BACKSPACE | DELETE if self.may_edit(line) => self.erase(last_character_len(line)),
             CTRL_C | CTRL_U if !self.may_be_data() => self.erase(line.len()),
             CTRL_W if !self.may_be_data() => self.erase(last_word_len(line)),
             CTRL_D if !self.may_be_data() => {
@@ -132,6 +147,15 @@ impl LineEditor {
         let Some((sequence, count)) = telnet::parse(input, self.may_be_data()) else {
             return Some(Event::Incomplete);
         };
+        let is_command = !matches!(sequence, Sequence::DoubledIac | Sequence::Data);
+        if is_command && !self.may_edit(buffer.get(..self.len).unwrap_or_default()) {
+            let needs_reply = input.starts_with(TIMING_MARK);
+            self.keep(buffer, 1);
+            return match sequence {
+                Sequence::Negotiation(decline) if needs_reply => Some(Event::Negotiation(decline)),
+                _ => None,
+            };
+        }
         let end = self.cursor + count;
         let mut event = None;
         match sequence {
@@ -153,6 +177,16 @@ impl LineEditor {
         event
     }
 
+    /// Whether a control sequence after `line` takes effect. If not, the line will be rejected.
+    fn may_edit(&mut self, line: &[u8]) -> bool {
+        if !self.is_terminal && self.rejected_at.is_none() {
+            let mut text = Bytes::copy_from_slice(line.strip_suffix(b"\r").unwrap_or(line));
+            self.is_terminal = line::split(&mut text, ARGUMENTS_MAX, &mut Vec::new()).is_ok();
+            self.rejected_at = (!self.is_terminal).then_some(line.len() + 1);
+        }
+        self.is_terminal
+    }
+
     /// Whether the next byte could be part of an argument that a script sends unescaped.
     fn may_be_data(&self) -> bool {
         self.len > 0 && !self.is_telnet
@@ -161,10 +195,11 @@ impl LineEditor {
     /// Skips one of `markers` if the input starts with it, and otherwise keeps one byte.
     fn skip_marker(&mut self, buffer: &mut [u8], markers: &[&[u8]]) -> Option<Event> {
         let input = buffer.get(self.cursor..).unwrap_or_default();
+        let line = buffer.get(..self.len).unwrap_or_default();
         match markers.iter().find(|marker| input.starts_with(marker)) {
-            Some(marker) => self.cursor += marker.len(),
+            Some(marker) if line.is_empty() || self.may_edit(line) => self.cursor += marker.len(),
             None if markers.iter().any(|marker| marker.starts_with(input)) => return Some(Event::Incomplete),
-            None => self.keep(buffer, 1),
+            _ => self.keep(buffer, 1),
         }
         None
     }
@@ -188,6 +223,9 @@ impl LineEditor {
     fn finish(&mut self, buffer: &mut BytesMut) -> Event {
         let mut line = take(buffer, self.len, self.cursor + 1);
         (self.len, self.cursor) = (0, 0);
+        if let Some(column) = self.rejected_at.take() {
+            return Event::QuotedControl(column);
+        }
         if line.ends_with(b"\r") {
             line.truncate(line.len() - 1);
         }

@@ -76,7 +76,7 @@ pub(super) fn parse(input: &[u8], may_be_data: bool) -> Option<(Sequence, usize)
                 _ if may_be_data && !is_standard(option) => (Sequence::Data, 1),
                 DO => (Sequence::Negotiation(Decline { verb: WONT, option }), 3),
                 WILL => (Sequence::Negotiation(Decline { verb: DONT, option }), 3),
-                SUBNEGOTIATION => subnegotiation(input, may_be_data && option != WINDOW_SIZE)?,
+                SUBNEGOTIATION => subnegotiation(input, may_be_data)?,
                 // The option is already off. Acknowledging that could start a negotiation loop.
                 _ => (Sequence::Ignored, 3),
             }
@@ -97,8 +97,13 @@ fn is_standard(option: u8) -> bool {
     option < 50 && !matches!(option, b'\n' | b'\r')
 }
 
+/// Whether `input[at]` is the low byte of a width or height below 256.
+fn is_window_size_low_byte(input: &[u8], at: usize) -> bool {
+    input.get(2) == Some(&WINDOW_SIZE) && matches!(at, 4 | 6) && input.get(at - 1) == Some(&0)
+}
+
 /// Parses `IAC SB option parameters IAC SE`.
-fn subnegotiation(input: &[u8], ends_at_line_feed: bool) -> Option<(Sequence, usize)> {
+fn subnegotiation(input: &[u8], may_be_data: bool) -> Option<(Sequence, usize)> {
     let mut at = 3;
     while at < SUBNEGOTIATION_MAX_BYTES {
         match *input.get(at)? {
@@ -107,7 +112,7 @@ fn subnegotiation(input: &[u8], ends_at_line_feed: bool) -> Option<(Sequence, us
                 IAC => at += 2,
                 _ => break,
             },
-            b'\n' if ends_at_line_feed => break,
+            b'\n' if may_be_data && !is_window_size_low_byte(input, at) => break,
             _ => at += 1,
         }
     }

@@ -102,7 +102,7 @@ fn invisible_input_is_applied_and_removed() {
         b"GET color\r\0\r\n",
         b"GET color\r\xff\xf1\n",
         b"GET colr\x08or\n",
-        b"GET \"colr\x7for\"\n",
+        b"\r\0GET \"colr\x7for\"\n",
         b"GET colr\xff\xf7or\n",
         b"\x08x\x08\x7fGET color\n",
         "GET colö€😀\x7f\x7f\x7for\n".as_bytes(),
@@ -148,6 +148,32 @@ fn other_bytes_are_data() {
         decode(b"*1\r\n$7\r\na\x08\xff\xfd\x06\r\0\r\n"),
         [r"*a\x08\xff\xfd\x06\r\x00"]
     );
+}
+
+#[test]
+fn quoted_bytes_from_a_script_are_neither_edited_nor_run() {
+    for value in [
+        &b"\x08\x08\x08\x08\x08\x08\x08DEL a\r\0"[..],
+        b"\xff\xf8DEL a\r\0",
+        b"\x7fb",
+        b"\xff\xfe1\0",
+        b"\xff\xfd",
+        b"\r\0b",
+        b"\x1b[200~",
+    ] {
+        let all = decode(&[b"SET v \"", value, b"\"\nPING\n"].concat());
+        assert!(
+            all[0].starts_with("invalid: control sequence inside quotes"),
+            "{all:?}"
+        );
+        assert_eq!(all[1..], ["PING"]);
+    }
+    assert_eq!(
+        decode(b"GET \"\xff\xfa\x1f\"\nPING\n"),
+        [r"GET|\xff\xfa\x1f", "PING"]
+    );
+    assert_eq!(decode(b"GET \"a b\"\r\0"), ["GET|a b"]);
+    assert_eq!(decode(b"GET \"\xff\xf4\xff\xfd\x06"), ["[ff, fc, 06]"]);
 }
 
 #[test]

@@ -23,12 +23,18 @@ pub(super) fn read_line(input: &mut impl BufRead, max_bytes: u64) -> io::Result<
             "the text is UTF-16; save it as UTF-8".into()
         }
         _ if line.len() as u64 > max_bytes => format!("the line is longer than {max_bytes} bytes"),
-        _ if !line.ends_with(b"\n") && line.trim_ascii().contains(&b'\r') => {
+        _ if !line.ends_with(b"\n") && has_unquoted_cr(line.trim_ascii()) => {
             "the lines end with CR; use LF or CR LF".into()
         }
         _ => return Ok(Some(line)),
     };
     Err(io::Error::new(io::ErrorKind::InvalidData, problem))
+}
+
+/// Whether the first CR in `line` is outside quotes.
+fn has_unquoted_cr(line: &[u8]) -> bool {
+    let before = memchr::memchr(b'\r', line).and_then(|at| line.get(..at));
+    before.is_some_and(|before| parse(before).is_ok())
 }
 
 /// Splits a line into arguments. Blank lines and comments have none. Only a whole line can be a comment: after a
@@ -45,6 +51,11 @@ pub(super) fn parse(mut line: &[u8]) -> Result<Words, String> {
         line = rest;
     }
     if line.trim_ascii_start().starts_with(b"#") {
+        if line.contains(&b'\r') {
+            return Err(
+                "ERR the comment contains a CR, which may hide a command; end lines with LF; not sent".into(),
+            );
+        }
         return Ok(Words::new());
     }
     line::words(&Bytes::copy_from_slice(line), WORDS_MAX)
@@ -77,6 +88,13 @@ mod tests {
         for line in [" \n", "# don't\n", "\t#x", "\u{feff}# a\r\n"] {
             assert!(parse(line.as_bytes()).unwrap().is_empty(), "{line:?}");
         }
+    }
+
+    #[test]
+    fn a_cr_is_data_inside_quotes_and_an_error_inside_a_comment() {
+        let line = read_line(&mut &b"GET \"a\rb\""[..], 16).unwrap().unwrap();
+        assert_eq!(parse(&line).unwrap(), ["GET", "a\rb"]);
+        assert!(parse(b"# c\rSET b 2\n").unwrap_err().contains("contains a CR"));
     }
 
     #[test]

@@ -14,7 +14,12 @@ impl Twin {
                 .get(&(token.to_vec(), owner))
                 .filter(|row| row.0 > self.time)
         };
-        let same_command = users().into_iter().filter_map(of).find(|row| row.1 == *command);
+        let creates = matches!(command, Command::GrantLease { .. } | Command::OpenSession { .. });
+        let same_command = users()
+            .into_iter()
+            .filter(|user| user.has_all_keys() || !creates)
+            .filter_map(of)
+            .find(|row| row.1 == *command);
         of(self.user())
             .or(of(User::ANONYMOUS))
             .or(same_command.filter(|_| self.user().has_all_keys()))
