@@ -15,7 +15,7 @@ use crate::storage::{seed, seed_header};
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Creates the data directory for one node of a new cluster. Restore the same file on every node before starting any of
-them. As for any new cluster, `cluster.members` in the configuration defines the members.
+them, and use one release throughout. As for any new cluster, `cluster.members` defines the members.
 
 Each restore creates a new cluster, which rejects the nodes of earlier restores. If clients have used a cluster restored
 from this file before, pass `--generation 2` (then 3, and so on), so that they do not see the same revisions twice.

@@ -110,6 +110,24 @@ impl Mutation {
         }
     }
 
+    /// Whether a mutation that [only removes](Self::only_removes) finds keys to delete at once.
+    pub(crate) fn finds_keys(&self, store: &Store) -> bool {
+        match self {
+            Mutation::Base(Command::FlushAll) => !store.is_empty(),
+            Mutation::Base(Command::RevokeLease { id }) => super::lease::find(&store.leases, *id).is_some(),
+            Mutation::Base(Command::Expire { .. } | Command::GetExpire { .. }) => false,
+            Mutation::Base(Command::DeleteIfEqual { key, old }) => {
+                store.get(key).is_some_and(|found| found.value == old)
+            }
+            Mutation::Base(command) => command.keys().any(|key| store.get(key).is_some()),
+            Mutation::Transaction { steps, .. } => steps
+                .iter()
+                .filter_map(Statement::mutation)
+                .any(|step| step.finds_keys(store)),
+            Mutation::DeletePrefix(delete) => delete.finds_keys(store),
+        }
+    }
+
     /// Whether it is a transaction without writes.
     pub(crate) fn only_reads(&self) -> bool {
         matches!(self, Mutation::Transaction { .. })

@@ -58,6 +58,11 @@ impl DeletePrefix {
         integer(keys.iter().filter(|(_, is_live)| *is_live).count())
     }
 
+    pub(super) fn finds_keys(&self, store: &Store) -> bool {
+        let first = store.keys.map().iter_from(&Key::new(&self.prefix)).next();
+        first.is_some_and(|(key, _)| key.as_slice().starts_with(&self.prefix))
+    }
+
     /// Returns the keys to remove and whether each is still live, or `None` if they exceed the bounds.
     fn select(&self, store: &Store, visited: &mut Visited) -> Option<Vec<(Key, bool)>> {
         let (mut keys, mut live) = (Vec::new(), 0);

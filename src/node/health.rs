@@ -125,6 +125,7 @@ impl<C> Machine<C> {
             disk_stalled: self.raft.is_disk_stalled(),
             diverged: self.diverged_at.is_some(),
             read_only: self.is_read_only(),
+            reserve_depleted: self.space.has_used_half_of_reserve(),
             ..Report::default()
         }
     }

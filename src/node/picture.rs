@@ -90,7 +90,8 @@ impl<C> Machine<C> {
         if raft.is_recovering {
             return Some(
                 "this node has lost data and is resyncing from the other nodes; it does not vote until that \
-                 completes, so do not stop any other node"
+                 completes, so do not stop any other node; if a majority has lost data, run raftline restore on the \
+                 data directory of an intact node"
                     .into(),
             );
         }

@@ -48,7 +48,7 @@ impl Space {
         }
     }
 
-    fn has_used_half_of_reserve(&self) -> bool {
+    pub(super) fn has_used_half_of_reserve(&self) -> bool {
         self.free_bytes < self.reserve_bytes / 2
     }
 }
@@ -163,6 +163,18 @@ impl<C> Machine<C> {
             .collect()
     }
 
+    /// Whether the leader, or a member that it needs for a quorum, has used half of its reserve.
+    fn is_reserve_depleted(&self) -> bool {
+        let has_reserve = |id: NodeId| {
+            let is_depleted = self
+                .peers
+                .report(id)
+                .is_some_and(|report| report.reserve_depleted);
+            id == self.raft.id() || (self.raft.is_active(id) && !is_depleted)
+        };
+        self.space.has_used_half_of_reserve() || self.raft.quorum_value(has_reserve) != Some(true)
+    }
+
     /// The error for a write that there is no space for. A follower leaves that decision to the leader, and a leader
     /// that is transferring leadership leaves it to its successor.
     pub(super) fn no_room_for(&self, write: &Write) -> Option<Reply> {
@@ -172,10 +184,13 @@ impl<C> Machine<C> {
         }
         let mutation = write.mutation();
         let is_admitted = match mutation.base() {
+            // What is left is kept for elections and for the deletes that end the shortage.
+            _ if !self.space.is_gone && self.is_reserve_depleted() => {
+                mutation.only_removes() && mutation.finds_keys(&self.store)
+            }
             // The holder of a lock must be able to keep it.
             Some(Command::RenewLease { .. }) => true,
-            // It is logged like a write, and must leave space for deletes.
-            _ if mutation.only_reads() => !self.space.has_used_half_of_reserve(),
+            _ if mutation.only_reads() => true,
             _ => !self.space.is_gone && mutation.only_removes(),
         };
         if is_admitted {

@@ -67,8 +67,8 @@ impl EndMark {
         }
         let found = format!(
             "the log is corrupt: it ends here at entry {last} (batch {}), but was durable up to entry {} (batch {}). \
-             If no other node has the data, restore a backup with raftline restore, or delete {} to accept the loss \
-             and start with the remaining entries",
+             If this keeps the node from starting, restore a backup with raftline restore, or delete {} to accept the \
+             loss and start with the remaining entries",
             next_batch.saturating_sub(1),
             self.last_index,
             self.next_batch - 1,

@@ -428,7 +428,7 @@ impl<F: Fs> Storage<F> {
 }
 
 /// Files that nothing needs any more.
-#[must_use = "failed to remove obsolete files; they use disk space until the next start or snapshot"]
+#[must_use = "unless they are removed, the files use disk space until the next start or snapshot"]
 pub struct Superfluous<F: Fs = RealFs> {
     fs: F,
     files: Vec<PathBuf>,

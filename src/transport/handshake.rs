@@ -422,7 +422,14 @@ pub(super) async fn accept(us: &Identity, stream: &mut Stream) -> Result<(PeerIn
     });
     match welcome {
         Ok(welcome) => write_frame(stream, us.greeting(Frame::Welcome(welcome))).await?,
-        Err(objection) => {
+        Err(mut objection) => {
+            if objection.is_wiped && origin.is_some() {
+                objection.reason = format!(
+                    "node {} was restored separately from the cluster of node {}, so they belong to two clusters. Stop \
+                     the node whose data you do not want and move its data directory aside",
+                    hello.node_id, us.node_id
+                );
+            }
             let refused = Frame::Refused {
                 reason: objection.reason.clone(),
                 is_stranger: objection.is_stranger,

@@ -59,6 +59,8 @@ pub struct Report {
     pub diverged: bool,
     /// The member is the leader and admits only writes that free space.
     pub read_only: bool,
+    /// The sender is low on space and has used half of what remained.
+    pub reserve_depleted: bool,
 }
 
 impl Report {
@@ -71,6 +73,7 @@ impl Report {
             disk_stalled: self.disk_stalled,
             diverged: self.diverged,
             read_only: self.read_only,
+            reserve_depleted: self.reserve_depleted,
         }
     }
 
@@ -83,6 +86,7 @@ impl Report {
             disk_stalled: report.disk_stalled,
             diverged: report.diverged,
             read_only: report.read_only,
+            reserve_depleted: report.reserve_depleted,
         }
     }
 }

@@ -129,3 +129,22 @@ fn a_backlog_does_not_take_the_last_quarter_of_the_reserve() {
     assert_eq!(code(Some(put(&mut world, 1))), Some(Code::ReadOnly));
     assert_eq!(world.machine(3).status().last_index, before);
 }
+
+#[test]
+fn the_second_half_of_the_reserve_is_kept_for_deletes_that_find_keys() {
+    for (n, low) in [(1, &[1][..]), (3, &[2, 3])] {
+        let mut world = with_low(n, low);
+        for useless in [
+            Command::RenewLease { id: 1 },
+            Command::Delete {
+                keys: vec!["absent".into()],
+            },
+        ] {
+            assert_eq!(
+                code(Some(world.reply(n, Operation::Write(useless)))),
+                Some(Code::ReadOnly)
+            );
+        }
+        assert_eq!(world.reply(n, Operation::Write(Command::FlushAll)), Reply::Ok);
+    }
+}
