@@ -7,6 +7,7 @@
     clippy::indexing_slicing
 )]
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -200,6 +201,90 @@ fn layers_point_down() {
         }
     }
     report(problems);
+}
+
+/// The first segment of each path in `source` that starts at its top-level module.
+fn siblings_used(source: &Source) -> Vec<String> {
+    let text = source.text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    let code = text.lines().map(code).collect::<Vec<_>>().join("\n");
+    let depth = source.path.iter().count() - 2 - usize::from(source.path.ends_with("mod.rs"));
+    let mut used = vec![];
+    for prefix in [format!("crate::{}::", source.module), "super::".repeat(depth)] {
+        for rest in code.split(&prefix).skip(1) {
+            let group = rest.strip_prefix('{');
+            used.extend(group.map_or_else(|| vec![first_word(rest)], first_words_of_group));
+        }
+    }
+    used
+}
+
+/// Maps each name that the `mod.rs` of `module` imports or re-exports to the first segment of its path.
+fn reexports(module: &str) -> BTreeMap<String, String> {
+    let text = fs::read_to_string(root().join("src").join(module).join("mod.rs")).unwrap();
+    let code = text.lines().map(code).collect::<Vec<_>>().join("\n");
+    let mut origins = BTreeMap::new();
+    for (_, path) in code.split(';').filter_map(|item| item.rsplit_once("use ")) {
+        let path = path.trim_start_matches("self::");
+        for name in path
+            .split(',')
+            .filter_map(|leaf| leaf.rsplit([':', '{', ' ']).next())
+        {
+            origins.insert(first_word(name), first_word(path));
+        }
+    }
+    origins
+}
+
+/// Keeps the edges that lie on a cycle or between two cycles.
+fn retain_cycles<T>(edges: &mut BTreeMap<(String, String), T>) {
+    for _ in 0..edges.len() {
+        let (starts, ends): (BTreeSet<_>, BTreeSet<_>) = edges.keys().cloned().unzip();
+        edges.retain(|(from, to), _| ends.contains(from) && starts.contains(to));
+    }
+}
+
+#[test]
+fn subdirectories_have_no_import_cycles() {
+    let (sources, mut problems) = (sources(), vec![]);
+    for module in ["node", "client", "storage"] {
+        let origins = reexports(module);
+        let is_directory = |name: &str| root().join("src").join(module).join(name).is_dir();
+        let mut edges = BTreeMap::new();
+        for source in sources.iter().filter(|source| source.module == module) {
+            let from = first_word(&source.path.iter().nth(2).unwrap().to_string_lossy());
+            if source.is_tests || source.path.ends_with("tests.rs") || !is_directory(&from) {
+                continue;
+            }
+            for name in siblings_used(source) {
+                let to = origins
+                    .get(&name)
+                    .filter(|_| !is_directory(&name))
+                    .unwrap_or(&name);
+                if *to != from {
+                    let problem = format!("import cycle: `{from}` uses `{to}` (as `{name}`)");
+                    edges.insert((from.clone(), to.clone()), source.at(1, &problem));
+                }
+            }
+        }
+        retain_cycles(&mut edges);
+        problems.extend(edges.into_values());
+    }
+    report(problems);
+}
+
+#[test]
+fn import_cycles_are_found() {
+    let source = Source {
+        path: "src/node/a/file.rs".into(),
+        module: "node".into(),
+        text: "use crate::node::{b::X, c};\nuse super::super::d::Y;\nuse super::own;".into(),
+        is_tests: false,
+    };
+    assert_eq!(siblings_used(&source), ["b", "c", "d"]);
+    let edges = [("a", "b"), ("b", "c"), ("c", "d"), ("d", "b"), ("d", "e")];
+    let mut edges = BTreeMap::from(edges.map(|(from, to)| ((from.into(), to.into()), from)));
+    retain_cycles(&mut edges);
+    assert_eq!(edges.into_values().collect::<String>(), "bcd");
 }
 
 #[test]
