@@ -50,7 +50,6 @@ use super::session::{SESSIONS_MAX, Session};
 use super::timed::Ledger;
 use super::user::NAME_MAX_BYTES;
 use super::{FeatureLevel, KEY_MAX_BYTES, Store, User, VALUE_MAX_BYTES, View, decode_reply};
-use crate::base::mutant::{self, Mutant};
 
 const VERSION: u8 = 1;
 /// The version of a head that states the feature level.
@@ -387,9 +386,6 @@ impl Restore {
         let Some(head) = self.head else {
             return Err(RestoreError::Incomplete { found, expected: 0 });
         };
-        if mutant::is(Mutant::ChunkOutOfOrder) {
-            return Ok(self.store);
-        }
         if found != head.count || self.partial.is_some() {
             let expected = head.count;
             return Err(RestoreError::Incomplete { found, expected });
@@ -595,7 +591,7 @@ impl Restore {
         if key.len() > KEY_MAX_BYTES {
             return Err(reader.malformed("key too long"));
         }
-        if key <= self.last_key && !mutant::is(Mutant::ChunkOutOfOrder) {
+        if key <= self.last_key {
             return Err(reader.malformed("key out of order"));
         }
         let revision = reader.number()?;

@@ -10,7 +10,6 @@ use super::host::{Host, SnapshotEvent};
 use super::machine::Machine;
 use super::transfer::Received;
 use super::waiters::Local;
-use crate::base::mutant::{self, Mutant};
 use crate::kv::{Code, Reply, Store};
 use crate::raft::{EntryId, Index, NodeId, SnapshotHeader, Ticks};
 use crate::storage::Committed;
@@ -261,8 +260,7 @@ impl<C> Machine<C> {
 
     fn begin_snapshot(&mut self, host: &mut impl Host<CallId = C>) {
         let applied = Index(self.store.applied());
-        let upto = mutant::pick(Mutant::SnapshotAhead, applied, self.raft.commit_index());
-        let header = self.raft.snapshot_header(upto);
+        let header = self.raft.snapshot_header(applied);
         let Some(header) = header.filter(|_| self.founding.allows_snapshots()) else {
             self.compaction.not_before = self.now.ticks.after(RETRY_MS);
             let text = "no snapshot can be taken at the moment; try again later";

@@ -35,7 +35,6 @@ use super::views::Views;
 use super::waiters::{Local, Origin, Overdue, Waiters};
 use super::writes::Growing;
 use crate::base::copies::Copies;
-use crate::base::mutant::{self, Mutant};
 use crate::kv::{
     self, Code, Command, EntryEncoder, Error, FeatureLevel, History, Reply, Store, TOGETHER, User,
 };
@@ -774,8 +773,7 @@ impl<C> Machine<C> {
 fn unknown() -> Reply {
     let text = "the write was proposed, but its outcome did not arrive in time; read to check, or retry if the \
          write is idempotent";
-    let code = mutant::pick(Mutant::UnknownIsTryAgain, Code::UnknownResult, Code::TryAgain);
-    Reply::error(code, text)
+    Reply::error(Code::UnknownResult, text)
 }
 
 /// What is said when a leader gave no answer to anything but a write.

@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::waiters::Local;
-use crate::base::mutant::{self, Mutant};
 use crate::kv::{self, Query, User};
 use crate::raft::{Index, ReadReady, Ticks};
 
@@ -118,8 +117,7 @@ impl ReadQueue {
     pub fn take_ready(&mut self, applied: Index) -> Vec<Read> {
         let mut ready = Vec::new();
         self.batches.retain_mut(|batch| {
-            let suffices = |index| index <= applied || mutant::is(Mutant::ReadBeforeApplied);
-            let is_ready = batch.read_index.is_some_and(suffices);
+            let is_ready = batch.read_index.is_some_and(|index| index <= applied);
             if is_ready && ready.is_empty() {
                 ready = std::mem::take(&mut batch.reads);
             } else if is_ready {

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::base::mutant::{self, Mutant};
 use crate::kv::{Restore, RestoreError, Store, View};
 use crate::raft::{EntryId, Envelope, Index, InstallSnapshot, InstallSnapshotResponse, Message, NodeId};
 use crate::raft::{SnapshotHeader, Term};
@@ -349,7 +348,7 @@ impl<F: Fs> Incoming<F> {
 
 impl<F: Fs> Transfer<F> {
     fn is_next(&self, chunk: u64) -> bool {
-        chunk == self.next_chunk || mutant::is(Mutant::ChunkOutOfOrder)
+        chunk == self.next_chunk
     }
 
     /// Whether a chunk of this term and snapshot was sent before those of this transfer: a leader's snapshots only

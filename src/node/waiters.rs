@@ -10,7 +10,6 @@ use bytes::Bytes;
 use super::forward;
 use super::request::{Answer, Answers, Outcome};
 use super::stages::Stamp;
-use crate::base::mutant::{self, Mutant};
 use crate::kv::Reply;
 use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
 
@@ -299,8 +298,7 @@ impl<C> Waiters<C> {
             .is_some_and(|(first, _)| first.0 <= id.index)
             && let Some(((index, term), origin)) = self.proposed.pop_front()
         {
-            let is_it = term == id.term || mutant::is(Mutant::OtherEntryAnswers);
-            if index == id.index && is_it && own.is_none() {
+            if index == id.index && term == id.term && own.is_none() {
                 own = Some(origin);
             } else {
                 replaced.push(origin);

@@ -12,7 +12,6 @@ use super::host::Host;
 use super::machine::{Machine, PendingTransfer, unknown_order};
 use super::stages::Stage;
 use super::waiters::{Forwarded, Local, Origin, Parked};
-use crate::base::mutant::{self, Mutant};
 use crate::kv::{self, Code, Command, REMEMBERED_MAX_BYTES, Reply, Write};
 use crate::raft::{EntryId, Index, NodeId, ProposeError, Term, Ticks, TransferError};
 use crate::transport::CallError;
@@ -142,7 +141,6 @@ impl<C> Machine<C> {
         let first = self.waiters.first_forwarded_write();
         let now = self.leader_in_term();
         first.is_some_and(|first| now.is_some_and(|now| now != (first.term, first.to)))
-            && !mutant::is(Mutant::WritesOvertake)
     }
 
     /// Tries what is parked, when the leader has changed or enough time has passed.
@@ -280,7 +278,7 @@ impl<C> Machine<C> {
         // In another term than this one it may have refused what came before this order, which then goes first. And
         // what a state that differs would answer may be wrong: such a leader is about to hand over.
         // An earlier version says no term.
-        let is_meant = [Term(0), self.raft.term()].contains(&term) || mutant::is(Mutant::ForwardedInAnyTerm);
+        let is_meant = [Term(0), self.raft.term()].contains(&term);
         if !self.raft.is_leader() || !is_meant || self.is_retiring() || self.diverged_at.is_some() {
             return self.finish(origin, not_leader(), host);
         }
@@ -359,11 +357,6 @@ impl<C> Machine<C> {
         }
         let entry = self.entries.encode_write(self.time_ms(), logged);
         match self.raft.propose(entry) {
-            Ok(_) if mutant::is(Mutant::AnswerWhenProposed) => {
-                let index = self.store.applied() + 1;
-                let reply = self.store.clone().apply_write(index, self.now.wall_ms, logged);
-                self.finish(origin, reply, host);
-            }
             Ok(id) => {
                 self.growing.proposed(id.index, growth, write.retry_id());
                 self.under_way.proposed(id, self.now.at);
@@ -539,7 +532,6 @@ impl<C> Machine<C> {
                 )
             }
             Err(CallError::NotSent | CallError::DeadlineExceeded { written: false }) => not_leader(),
-            Err(CallError::Lost) if mutant::is(Mutant::ForwardedTwice) => not_leader(),
             Err(_) if !forward::is_write(&order) => unknown_order(),
             Err(CallError::Lost | CallError::DeadlineExceeded { written: true }) => Reply::error(
                 Code::UnknownResult,

@@ -14,7 +14,6 @@ use super::message::{Message, RequestVote, TimeoutNow, VoteResponse};
 use super::node::{Raft, Role};
 use super::quorum::{self, VoteResult};
 use super::types::{EntryId, HardState, Index, NodeId, Term, Ticks};
-use crate::base::mutant::{self, Mutant};
 
 /// A server that asks for votes.
 #[derive(Debug)]
@@ -157,9 +156,6 @@ impl Raft {
     }
 
     pub(super) fn on_pre_vote(&mut self, from: NodeId, term: Term, request_id: u64, request: RequestVote) {
-        if mutant::is(Mutant::PreVoteChangesTerm) && term >= self.hard_state.term {
-            self.become_follower(term.next(), None);
-        }
         let vote_granted = term >= self.hard_state.term
             && self.is_up_to_date(request.last_log)
             && !self.hears_leader(from)
@@ -175,12 +171,6 @@ impl Raft {
 
     /// Whether a candidate whose log ends so has everything that may be committed (Raft 5.4.1).
     fn is_up_to_date(&self, last_log: EntryId) -> bool {
-        if mutant::is(Mutant::VoteWithoutLogCheck) {
-            return true;
-        }
-        if mutant::is(Mutant::LogLengthBeforeTerm) {
-            return last_log.index >= self.log.last().index;
-        }
         if self.is_refused && last_log.index == Index(0) {
             return false;
         }
@@ -225,7 +215,6 @@ impl Raft {
         request: RequestVote,
     ) {
         let sticks = !request.leadership_transfer && self.hears_leader(from);
-        let sticks = sticks && !(mutant::is(Mutant::PromiseEndsWithTerm) && term > self.hard_state.term);
         if term > self.hard_state.term && !sticks {
             self.become_follower(term, None);
         }
@@ -233,7 +222,7 @@ impl Raft {
         let vote_granted = term == current
             && !sticks
             && self.may_vote()
-            && vote.is_none_or(|voted_for| voted_for == from || mutant::is(Mutant::VoteTwice))
+            && vote.is_none_or(|voted_for| voted_for == from)
             && self.is_up_to_date(request.last_log);
         if vote_granted && vote.is_none() {
             self.hard_state.vote = Some(from);
@@ -257,7 +246,7 @@ impl Raft {
     fn on_vote(&mut self, phase: Phase, from: NodeId, response: VoteResponse) {
         if let Role::Candidate(candidate) = &mut self.role
             && candidate.phase == phase
-            && (candidate.round == response.round || mutant::is(Mutant::EarlierVoteCounts))
+            && candidate.round == response.round
         {
             candidate.votes.insert(from, response.vote_granted);
             self.decide_election();

@@ -7,7 +7,6 @@ use super::message::{
 use super::node::{Raft, Role};
 use super::ready::Needs;
 use super::types::{Entry, Index, NodeId, Payload, Term, Ticks};
-use crate::base::mutant::{self, Mutant};
 
 /// A server that follows a leader, or waits for one.
 #[derive(Debug, Default)]
@@ -119,9 +118,7 @@ impl Raft {
             recovering: self.is_recovering(),
             ..answer_to(&request)
         };
-        let is_somewhere =
-            mutant::is(Mutant::PrevTermUnchecked) && request.prev_log.index <= self.log.last().index;
-        if !self.log.holds(request.prev_log) && !is_somewhere {
+        if !self.log.holds(request.prev_log) {
             let conflict = Some(self.log.conflict_at(request.prev_log.index));
             let refused = AppendEntriesResponse { conflict, ..answer };
             self.send(from, request_id, Message::AppendEntriesResponse(refused));
@@ -138,7 +135,6 @@ impl Raft {
         self.learn_commit_index(answer.last_index, request.leader_commit);
         let envelope = self.envelope(from, request_id, Message::AppendEntriesResponse(answer));
         let needs = Needs::Log(answer.last_index);
-        let needs = mutant::pick(Mutant::AckBeforeSync, needs, Needs::HardState);
         self.durability.send_when_durable(needs, envelope);
     }
 
@@ -165,9 +161,7 @@ impl Raft {
             Ok(None) => {}
             Ok(Some(changed)) => {
                 self.durability.log_changed_from(changed);
-                if !mutant::is(Mutant::MembershipStays) {
-                    self.memberships.truncate(changed);
-                }
+                self.memberships.truncate(changed);
                 self.note_memberships(changed);
             }
         }

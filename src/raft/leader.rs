@@ -14,7 +14,6 @@ use super::quorum;
 use super::read::Rounds;
 use super::reconfigure::Reconfiguration;
 use super::types::{EntryId, Index, NodeId, Payload, Ticks};
-use crate::base::mutant::{self, Mutant};
 
 /// What the slowest way between two nodes carries, about. On a slower one, long entries may be sent twice.
 const SLOW_BYTES_PER_MS: u64 = 4 << 10;
@@ -141,7 +140,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        if self.now < leader.quorum_check_due || mutant::is(Mutant::NoCheckQuorum) {
+        if self.now < leader.quorum_check_due {
             return;
         }
         let (id, now, timeout_ms) = (self.options.id, self.now, self.options.election_timeout_ms);
@@ -212,8 +211,7 @@ impl Raft {
             .progress
             .iter()
             .map(|(id, progress)| {
-                let least = commit_index.min(progress.match_index);
-                let index = mutant::pick(Mutant::HeartbeatCommitsAll, least, commit_index);
+                let index = commit_index.min(progress.match_index);
                 let term = log.term_at(index).unwrap_or_default();
                 let heartbeat = Heartbeat {
                     session: progress.session,
@@ -383,7 +381,7 @@ impl Raft {
         if let Some(progress) = self.answering(from, response.session) {
             progress.read_round = progress.read_round.max(response.read_round);
             // A shorter promise than the lease is none: the voter may have another election timeout.
-            progress.promises_lease = response.promised_ms >= mutant::pick(Mutant::ShortPromise, lease_ms, 1);
+            progress.promises_lease = response.promised_ms >= lease_ms;
             self.confirm_reads();
             // One that says for the first time that it has recovered counts from here on.
             self.advance_commit_index();
@@ -397,7 +395,6 @@ impl Raft {
             return;
         };
         let (id, durable) = (self.options.id, self.durability.log_durable());
-        let durable = mutant::pick(Mutant::LeaderCountsUnsynced, durable, self.log.last().index);
         let match_index = |peer| {
             if peer == id {
                 durable
@@ -409,7 +406,7 @@ impl Raft {
             return;
         };
         let is_own = self.log.term_at(index) == Some(self.hard_state.term);
-        if index <= self.commit_index || !(is_own || mutant::is(Mutant::EarlierTermCommits)) {
+        if index <= self.commit_index || !is_own {
             return;
         }
         let bytes = self.log.size_bytes(self.commit_index, index);
@@ -486,7 +483,6 @@ impl Raft {
         if let Role::Leader(leader) = &mut self.role
             && let Some(transfer) = leader.transfer
             && transfer.deadline <= self.now
-            && !mutant::is(Mutant::TransferNeverEnds)
         {
             tracing::warn!(target = %transfer.target, "leadership transfer timed out; aborted");
             leader.transfer = None;
@@ -498,8 +494,7 @@ impl Leader {
     /// The follower's progress, unless it counts for nothing: it recovers what it once acknowledged (trap 3.31).
     pub(super) fn counting(&self, peer: NodeId) -> Option<&Progress> {
         let recovering = &self.reconfiguration.recovering;
-        let is_recovering = recovering.contains(&peer) && !mutant::is(Mutant::RecoveringCounts);
-        self.progress.get(&peer).filter(|_| !is_recovering)
+        self.progress.get(&peer).filter(|_| !recovering.contains(&peer))
     }
 
     pub(super) fn last_answer(&self, peer: NodeId) -> Ticks {

@@ -15,7 +15,6 @@ use std::collections::VecDeque;
 use super::node::{Raft, Role};
 use super::quorum;
 use super::types::{Index, NodeId, Ticks};
-use crate::base::mutant::{self, Mutant};
 
 /// What a voter has promised to its leader.
 #[derive(Clone, Copy, Debug, Default)]
@@ -72,12 +71,12 @@ impl Lease {
         self.is_revoked = true;
     }
 
-    fn confirmed(&mut self, round: u64, now: Ticks) {
+    fn confirmed(&mut self, round: u64) {
         while let Some((started, began)) = self.started.front().copied()
             && started <= round
         {
             self.started.pop_front();
-            self.held_from = Some(mutant::pick(Mutant::LeaseFromAnswer, began, now));
+            self.held_from = Some(began);
         }
     }
 }
@@ -96,12 +95,10 @@ impl Raft {
         let Role::Leader(leader) = &self.role else {
             return None;
         };
-        let drift_percent = mutant::pick(Mutant::NoDriftMargin, self.options.max_clock_drift_percent, 0);
-        let kept_percent = 100_u64.saturating_sub(drift_percent);
+        let kept_percent = 100_u64.saturating_sub(self.options.max_clock_drift_percent);
         // Two clocks that count whole milliseconds may be nearly two apart at the end.
         let length_ms = (self.options.election_timeout_ms * kept_percent / 100).saturating_sub(2);
         let is_left = leader.lease.is_revoked || leader.transfer.is_some();
-        let is_left = is_left && !mutant::is(Mutant::LeaseOutlivesTransfer);
         let held_from = leader
             .lease
             .held_from
@@ -150,7 +147,7 @@ impl Raft {
                 .map_or(0, |progress| progress.read_round)
         };
         let round = quorum::majority_value(self.memberships.latest(), promised_in).unwrap_or(0);
-        leader.lease.confirmed(round, self.now);
+        leader.lease.confirmed(round);
     }
 }
 
@@ -168,9 +165,9 @@ mod tests {
         let mut none = Lease::new(0);
         (1..=100).for_each(|round| none.round_started(round, Ticks(7)));
         assert_eq!(none.started.len(), 1);
-        lease.confirmed(1, Ticks(1_000_000));
+        lease.confirmed(1);
         assert_eq!(lease.held_from, None, "too long ago");
-        lease.confirmed(99_950, Ticks(1_000_000));
+        lease.confirmed(99_950);
         assert_eq!(lease.held_from, Some(Ticks(999_500)));
     }
 }

@@ -10,7 +10,6 @@
 use super::message::Conflict;
 use super::types::{Entry, EntryId, Index, Payload, Term};
 use crate::base::blocks::Blocks;
-use crate::base::mutant::{self, Mutant};
 
 /// The entries of the log, in memory.
 #[derive(Clone, Debug, Default)]
@@ -142,13 +141,7 @@ impl Log {
         mut entries: Vec<Entry>,
         commit_index: Index,
     ) -> Result<Option<Index>, CommittedConflict> {
-        let end = self.last().index;
-        let is_held = |entry: &&Entry| {
-            let cuts = mutant::is(Mutant::TruncateAlways) && entry.id.index > commit_index;
-            let keeps = mutant::is(Mutant::ConflictIsKept) && entry.id.index <= end;
-            (self.holds(entry.id) && !cuts) || keeps
-        };
-        let held = entries.iter().take_while(is_held).count();
+        let held = entries.iter().take_while(|entry| self.holds(entry.id)).count();
         let fresh = entries.split_off(held);
         let Some(first) = fresh.first().map(|entry| entry.id) else {
             return Ok(None);
@@ -233,8 +226,7 @@ impl Log {
     /// A snapshot takes the place of everything up to `last`. If the log holds that entry, what follows it stays;
     /// if not, nothing does (Raft figure 13, receiver's steps 6 and 7). Says whether it stayed.
     pub fn install(&mut self, last: EntryId) -> bool {
-        let here = self.term_at(last.index);
-        if here == Some(last.term) || here.is_some() && mutant::is(Mutant::InstallKeepsConflict) {
+        if self.term_at(last.index) == Some(last.term) {
             self.compact(last.index);
             return true;
         }

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use super::types::{Index, Membership, NodeId, SnapshotHeader};
-use crate::base::mutant::{self, Mutant};
 
 /// The memberships of the log, oldest first: one that is committed, and those that may still be replaced.
 #[derive(Clone, Debug)]
@@ -27,12 +26,7 @@ impl Memberships {
     pub fn latest(&self) -> &Membership {
         // The history is never empty; an empty membership decides nothing and so is safe.
         static NONE: Membership = Membership::NONE;
-        let latest = mutant::pick(
-            Mutant::MembershipOnCommit,
-            self.history.last(),
-            self.history.first(),
-        );
-        latest.map_or(&NONE, |(_, membership)| membership)
+        self.history.last().map_or(&NONE, |(_, membership)| membership)
     }
 
     /// The index of the entry that brought the membership in force; 0 for that of the bootstrap.

@@ -23,7 +23,6 @@ use super::snapshot::Chunks;
 use super::types::{
     Entry, EntryId, HardState, Index, Membership, NodeId, Payload, SnapshotHeader, Term, Ticks,
 };
-use crate::base::mutant::{self, Mutant};
 use crate::base::rng::Rng;
 
 /// How one server behaves.
@@ -191,7 +190,7 @@ impl Raft {
         let log = Log::new(recovered.snapshot, recovered.entries);
         let mut rng = Rng::new(options.seed);
         let mut raft = Raft {
-            numbers: mutant::pick(Mutant::NumbersBeginAgain, rng.below(1 << 48), 0),
+            numbers: rng.below(1 << 48),
             rng,
             now,
             incarnation: recovered.incarnation,
@@ -217,11 +216,7 @@ impl Raft {
             undecided_elections: 0,
             promise: Promise {
                 to: None,
-                until: mutant::pick(
-                    Mutant::PromiseForgotten,
-                    now.after(options.election_timeout_ms),
-                    now,
-                ),
+                until: now.after(options.election_timeout_ms),
             },
             disk_busy_since: None,
             peer_health: BTreeMap::new(),
@@ -330,8 +325,7 @@ impl Raft {
             // A refusal counts whatever the voter's term, a vote only in the term for which it was given.
             Message::PreVoteResponse(_) => true,
             Message::RequestVoteResponse(response) if !response.vote_granted => true,
-            Message::RequestVoteResponse(_) if mutant::is(Mutant::EarlierVoteCounts) => true,
-            _ if term < current && !mutant::is(Mutant::OldTermIsHeard) => {
+            _ if term < current => {
                 self.tell_term(from, request_id, message);
                 false
             }
@@ -341,12 +335,9 @@ impl Raft {
 
     /// Follows `leader`, or nobody yet, in this term (Raft 5.1).
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
-        if term > self.hard_state.term || mutant::is(Mutant::StepDownForgetsVote) {
+        if term > self.hard_state.term {
             self.hard_state = HardState { term, vote: None };
             self.durability.hard_state_changed();
-            if mutant::is(Mutant::PromiseEndsWithTerm) {
-                self.promise = Promise::default();
-            }
         }
         if let Role::Leader(_) = &self.role {
             tracing::info!(%term, "stepped down");
@@ -466,10 +457,11 @@ impl Raft {
     }
 
     fn take_committed(&mut self) -> Vec<Entry> {
-        let upto = mutant::pick(Mutant::ApplyUncommitted, self.commit_index, self.log.last().index);
-        let committed = self
-            .log
-            .slice(self.handed_index.next(), upto, self.options.max_apply_bytes);
+        let committed = self.log.slice(
+            self.handed_index.next(),
+            self.commit_index,
+            self.options.max_apply_bytes,
+        );
         if let Some(last) = committed.last() {
             // What was given out before this is applied by now.
             self.memberships.commit(self.handed_index);
@@ -511,9 +503,6 @@ impl Raft {
     /// Sends what speaks of nothing but the term, once that is durable.
     pub(super) fn send(&mut self, to: NodeId, request_id: u64, message: Message) {
         let envelope = self.envelope(to, request_id, message);
-        if mutant::is(Mutant::VoteBeforeDurable) {
-            return self.durability.send(envelope);
-        }
         self.durability.send_when_durable(Needs::HardState, envelope);
     }
 

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 
 use super::pace::Pace;
 use super::types::{EntryId, Index, SnapshotHeader, Ticks};
-use crate::base::mutant::{self, Mutant};
 
 /// What a leader knows of one follower.
 ///
@@ -143,8 +142,7 @@ impl Progress {
 
     /// Starts over from what is certain: after a rejection, a silence or a new connection.
     pub fn probe_from(&mut self, next_index: Index) {
-        let after_match = next_index.max(self.match_index.next());
-        self.next_index = mutant::pick(Mutant::NextBelowMatch, after_match, next_index);
+        self.next_index = next_index.max(self.match_index.next());
         self.state = State::PROBE;
     }
 
@@ -207,7 +205,7 @@ impl Progress {
         if greatest > self.match_index {
             self.grew_at = self.last_answer;
         }
-        self.match_index = mutant::pick(Mutant::MatchIndexFalls, greatest, index);
+        self.match_index = greatest;
         self.next_index = self.next_index.max(self.match_index.next());
     }
 
@@ -311,7 +309,7 @@ impl Progress {
     /// asked, whichever copy of it was answered, or of a pipelined request. What is known to match is never
     /// given up for it (trap 3.14).
     pub fn is_rejected_by(&self, prev_log_index: Index) -> bool {
-        (prev_log_index > self.match_index || mutant::is(Mutant::NextBelowMatch))
+        prev_log_index > self.match_index
             && match &self.state {
                 State::Probe { .. } => prev_log_index == self.next_index.prev(),
                 State::Replicate { .. } => true,

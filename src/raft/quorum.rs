@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::types::{Membership, NodeId};
-use crate::base::mutant::{self, Mutant};
 
 /// How an election stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,12 +35,7 @@ pub fn majority_value<T: Ord + Copy>(membership: &Membership, value: impl Fn(Nod
         let reached = voters
             .iter()
             .map(|id| value(*id))
-            .filter(|v| {
-                let learners = mutant::is(Mutant::LearnerCounts).then_some(&membership.learners);
-                let counted = voters.iter().chain(learners.into_iter().flatten());
-                let count = counted.filter(|id| value(**id) >= *v).count();
-                2 * mutant::pick(Mutant::MinorityCommits, count, count + 1) > voters.len()
-            })
+            .filter(|v| 2 * voters.iter().filter(|id| value(**id) >= *v).count() > voters.len())
             .max()?;
         least = Some(least.map_or(reached, |other: T| other.min(reached)));
     }
@@ -50,15 +44,13 @@ pub fn majority_value<T: Ord + Copy>(membership: &Membership, value: impl Fn(Nod
 
 /// The sets of voters of which each must agree: one, or two while joint.
 fn configurations(membership: &Membership) -> impl Iterator<Item = &BTreeSet<NodeId>> {
-    let is_left = membership.outgoing.is_empty() || mutant::is(Mutant::OutgoingIgnored);
-    let outgoing = Some(&membership.outgoing).filter(|_| !is_left);
+    let outgoing = Some(&membership.outgoing).filter(|voters| !voters.is_empty());
     std::iter::once(&membership.voters).chain(outgoing)
 }
 
 fn majority_vote(voters: &BTreeSet<NodeId>, votes: &BTreeMap<NodeId, bool>) -> VoteResult {
     let count = |wanted| voters.iter().filter(|id| votes.get(id) == Some(&wanted)).count();
-    let granted = mutant::pick(Mutant::MinorityElects, count(true), count(true) + 1);
-    if 2 * granted > voters.len() {
+    if 2 * count(true) > voters.len() {
         VoteResult::Won
     } else if 2 * count(false) >= voters.len() {
         VoteResult::Lost

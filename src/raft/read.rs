@@ -15,7 +15,6 @@ use super::node::{Raft, Role};
 use super::quorum;
 use super::ready::ReadReady;
 use super::types::{Index, NodeId, Ticks};
-use crate::base::mutant::{self, Mutant};
 
 /// This server's own reads. Bounded by the caller's own bound on reads under way.
 #[derive(Debug, Default)]
@@ -110,7 +109,7 @@ impl Raft {
     /// Asks for the reads that wait, and starts a round for the questions that wait.
     pub(super) fn flush_reads(&mut self) {
         self.ask_leader();
-        let is_ready = self.has_committed_in_term() || mutant::is(Mutant::ReadBeforeFirstCommit);
+        let is_ready = self.has_committed_in_term();
         let commit_index = self.commit_index;
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -119,9 +118,7 @@ impl Raft {
         // hands over may already be replaced (trap 3.9). Questions wait.
         let rounds = &leader.rounds;
         if is_ready && leader.transfer.is_none() && rounds.pending.is_empty() && !rounds.fresh.is_empty() {
-            if !mutant::is(Mutant::ReadRoundReused) {
-                leader.start_round(self.now);
-            }
+            leader.start_round(self.now);
             let rounds = &mut leader.rounds;
             let questions = std::mem::take(&mut rounds.fresh);
             rounds.pending.push_back(Round {
@@ -219,7 +216,6 @@ impl Raft {
             }
         };
         let confirmed = quorum::majority_value(self.memberships.latest(), confirmed_by).unwrap_or(0);
-        let confirmed = mutant::pick(Mutant::ReadWithoutQuorum, confirmed, latest);
         let done = leader
             .rounds
             .pending
@@ -256,8 +252,7 @@ impl Raft {
     }
 
     fn reads_confirmed(&mut self, id: u64, read_index: Index) {
-        let is_it = |asked: &mut Asked| asked.id == id || mutant::is(Mutant::AnyReadAnswerCounts);
-        if let Some(asked) = self.reads.asked.take_if(is_it) {
+        if let Some(asked) = self.reads.asked.take_if(|asked| asked.id == id) {
             let tickets = self.take_recovery_ticket(asked.tickets, read_index);
             let confirmed = tickets.into_iter().map(|ticket| ReadReady { ticket, read_index });
             self.ready_reads.extend(confirmed);

@@ -18,7 +18,6 @@ use super::catch_up::{CatchUp, CatchUpStatus};
 use super::node::{ProposeError, Raft, Role};
 use super::progress::Progress;
 use super::types::{Addresses, Index, Membership, NodeId, Ticks};
-use crate::base::mutant::{self, Mutant};
 
 /// For how many election timeouts a leader goes on telling a server that it is no member any more.
 const FAREWELL_TIMEOUTS: u64 = 4;
@@ -101,15 +100,13 @@ impl Raft {
     /// # Errors
     /// See [`ChangeError`].
     pub fn change_membership(&mut self, change: Change) -> Result<(), ChangeError> {
-        let is_eager = mutant::is(Mutant::ChangeBeforeNoop) || mutant::is(Mutant::NoJointStep);
-        let may_change = self.has_committed_in_term() || (is_eager && self.is_leader());
-        if !may_change {
+        if !self.has_committed_in_term() {
             return Err(ChangeError::NotLeader);
         }
         if self.is_transferring() {
             return Err(ChangeError::Transferring);
         }
-        if self.is_changing() && !mutant::is(Mutant::ChangeWhileChanging) {
+        if self.is_changing() {
             return Err(ChangeError::InProgress);
         }
         let next = match change {
@@ -319,9 +316,6 @@ impl Raft {
                 ));
             }
         }
-        if mutant::is(Mutant::NoJointStep) {
-            next.outgoing.clear();
-        }
         Ok(())
     }
 
@@ -389,13 +383,13 @@ impl Raft {
             return;
         }
         let latest = self.memberships.latest();
-        if self.memberships.latest_index() > self.commit_index && !mutant::is(Mutant::JointEndsAtOnce) {
+        if self.memberships.latest_index() > self.commit_index {
             // Wait for it.
         } else if latest.is_joint() {
             let next = latest.without_outgoing();
             tracing::info!(voters = ?next.voters, learners = ?next.learners, "leaving the joint configuration");
             self.append_unchecked(next.into());
-        } else if !latest.voters.contains(&self.options.id) && !mutant::is(Mutant::RemovedLeaderStays) {
+        } else if !latest.voters.contains(&self.options.id) {
             self.retire();
         } else {
             self.promote_learner();
@@ -505,7 +499,7 @@ impl Raft {
         }
         for id in latest.others(self.options.id) {
             let is_same = before.incarnations.get(&id) == latest.incarnations.get(&id);
-            if !(is_same || mutant::is(Mutant::WipedIsThought)) || !before.contains(id) {
+            if !is_same || !before.contains(id) {
                 self.renew_progress(id);
             }
         }

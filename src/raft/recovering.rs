@@ -12,7 +12,6 @@
 
 use super::node::{Raft, Role};
 use super::types::{EntryId, Index, Membership, NodeId, Term};
-use crate::base::mutant::{self, Mutant};
 
 /// The question of a server that recovers, among those of its reads; no caller comes to that number.
 const TICKET: u64 = u64::MAX;
@@ -35,8 +34,7 @@ impl Raft {
     /// hold such a membership; one that does not may be a member whose disk was wiped, asked by a server that does not
     /// know it yet, or as one of the voters that are being left (trap 3.37).
     pub(super) fn may_vote(&self) -> bool {
-        let is_whole = !self.is_recovering() || mutant::is(Mutant::RecoveringVotes);
-        is_whole && self.own_membership().is_some_and(|own| self.is_meant_by(own))
+        !self.is_recovering() && self.own_membership().is_some_and(|own| self.is_meant_by(own))
     }
 
     /// The membership in force. A leader that is being removed has appended the one without it, perhaps nowhere else:
@@ -113,7 +111,6 @@ impl Raft {
     pub(super) fn end_recovery(&mut self) -> bool {
         let until = self.recovering.as_ref().and_then(|recovering| recovering.until);
         let held = self.commit_index.min(self.durability.log_durable());
-        let held = mutant::pick(Mutant::RecoveryEndsEarly, held, Index(u64::MAX));
         if until.is_none_or(|until| held < until) || !self.spend_vote() {
             return false;
         }
@@ -165,9 +162,7 @@ impl Raft {
         {
             tracing::warn!(peer = %from, "member lost acknowledged entries and does not count toward a quorum \
                  until it has resynced");
-            if !mutant::is(Mutant::RecoveringKeepsMatch) {
-                self.renew_progress(from);
-            }
+            self.renew_progress(from);
         }
     }
 }

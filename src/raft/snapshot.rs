@@ -17,7 +17,6 @@ use super::node::{Raft, Role};
 use super::progress::{Progress, State};
 use super::ready::Needs;
 use super::types::{EntryId, Index, NodeId, SnapshotHeader};
-use crate::base::mutant::{self, Mutant};
 
 /// Chunks on their way between the core and the driver.
 #[derive(Debug, Default)]
@@ -42,8 +41,7 @@ impl Raft {
             return None;
         }
         let term = self.log.term_at(applied)?;
-        let upto = mutant::pick(Mutant::SnapshotOfLaterMembership, applied, self.log.last().index);
-        let (membership_index, membership) = self.memberships.at(upto)?;
+        let (membership_index, membership) = self.memberships.at(applied)?;
         Some(SnapshotHeader {
             last: EntryId { term, index: applied },
             membership: membership.clone(),
@@ -112,7 +110,7 @@ impl Raft {
     pub fn drop_log(&mut self, upto: Index) {
         let applied = self.handed_index;
         // What was applied need not be on this disk yet: the log keeps what is still to be written.
-        let written = mutant::pick(Mutant::UnwrittenDropped, self.durability.log_handed(), applied);
+        let written = self.durability.log_handed();
         let upto = upto.min(applied).min(written);
         self.log.compact(upto.min(self.needed_by_followers()));
     }
@@ -309,7 +307,7 @@ impl Raft {
         if self.contradicts(last) {
             return false;
         }
-        let is_old = last.index <= self.commit_index && !mutant::is(Mutant::OldSnapshotInstalled);
+        let is_old = last.index <= self.commit_index;
         if matches!(self.role, Role::Leader(_)) || is_old {
             self.tell_installed(last);
             return false;

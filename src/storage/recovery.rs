@@ -23,7 +23,6 @@ use super::fs::{File, Fs};
 use super::identity::Identity;
 use super::segment::{self, Segment};
 use super::terms::Terms;
-use crate::base::mutant::{self, Mutant};
 use crate::raft::{Entry, EntryId, HardState, Index};
 
 /// How much is read at once.
@@ -308,7 +307,7 @@ pub(super) fn recover<F: Fs>(
         (Some((mut active, Tail::Open { torn, until })), Some(replay)) => {
             check_covered(dir, &replay, covered)?;
             check_end(fs, dir, identity, &active, &replay)?;
-            if torn.is_some() && !mutant::is(Mutant::TornBatchStays) {
+            if torn.is_some() {
                 neutralise(&mut active, until, fsync)?;
             }
             Ok(Recovery { active, replay, torn })

@@ -8,7 +8,6 @@ use super::end_mark;
 use super::error::{Damage, DiskError, OpenError};
 use super::format::{Header, HeaderError, PAGE_SECTORS, SECTOR_BYTES, VERSION};
 use super::fs::{File, Fs};
-use crate::base::mutant::{self, Mutant};
 
 /// What a file is called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +106,7 @@ impl<F: File> Segment<F> {
         sync(&mut file, from, fsync)?;
         let path = Name::segment(dir, id);
         fs.rename(from, &path).map_err(DiskError::with("rename", from))?;
-        sync_dir(fs, dir, fsync && !mutant::is(Mutant::NameNotSynced))?;
+        sync_dir(fs, dir, fsync)?;
         Ok(Segment {
             file,
             path,
@@ -180,12 +179,7 @@ impl<F: File> Segment<F> {
         let padding = page_end.saturating_sub(end) as usize * SECTOR_BYTES;
         bytes.resize(bytes.len() + padding, 0);
         let at = offset(self.next);
-        let fsync = fsync && !mutant::is(Mutant::SyncSkipped);
-        let mut written = write(&mut self.file, bytes, at, fsync);
-        if mutant::is(Mutant::SyncRetried) {
-            written = written.or_else(|_| self.file.sync_data());
-        }
-        written.map_err(DiskError::with("write", &self.path))?;
+        write(&mut self.file, bytes, at, fsync).map_err(DiskError::with("write", &self.path))?;
         // Our picture changes after the disk did.
         self.next = end;
         Ok(())

@@ -10,7 +10,6 @@
 //! former leader has appended and nobody else, however much it is, says nothing about those who go on without it.
 
 use super::restored::Restored;
-use crate::base::mutant::{self, Mutant};
 use crate::raft::{Addresses, EntryId, Index, Membership, NodeId, Raft, Term};
 
 /// A membership, and where in the log it stands.
@@ -141,9 +140,6 @@ impl Members {
 
     /// It is a member with another data folder, and knows less than this node.
     pub(super) fn refuses_wiped(&self, claim: &Claim) -> bool {
-        if mutant::is(Mutant::WipedIsLetIn) {
-            return false;
-        }
         let bound = self.membership.incarnations.get(&claim.node_id);
         self.is_news_to(claim) && bound.is_some_and(|bound| *bound != claim.incarnation)
     }

@@ -4,7 +4,6 @@ use arrayvec::ArrayVec;
 use bytes::Bytes;
 
 use super::{Machine, UnreadableEntry, together};
-use crate::base::mutant::{self, Mutant};
 use crate::kv::{self, Code, Command, LogEntry, Reply, TOGETHER};
 use crate::node::founding::Founding;
 use crate::node::host::Host;
@@ -103,7 +102,6 @@ impl<C> Machine<C> {
                     index,
                     reason: error.to_string(),
                 })?;
-                let time_ms = mutant::pick(Mutant::LocalTimeApplied, time_ms, self.now.wall_ms);
                 let reply = self.store.apply_entry(index.0, time_ms, &content);
                 self.applied_own(&content, entry.id.term, index, host);
                 self.feeds.record(&mut self.store);
