@@ -33,40 +33,15 @@
 //!
 //! This layer knows nothing of Raft, the log, or other nodes beyond what [`Node`] tells.
 
-mod accept;
-mod administration;
-mod ahead;
-mod auth;
-mod budget;
-mod codec;
+mod acl;
+mod commands;
 mod connection;
-mod counters;
-#[cfg(test)]
-mod fake;
-#[cfg(any(test, feature = "fuzzing"))]
-pub mod fuzzing;
-mod info;
-pub(crate) mod line;
-#[cfg(feature = "measuring")]
-pub mod measuring;
-mod pages;
-mod permissions;
-mod pins;
-mod registry;
-mod reply;
-pub(crate) mod resp;
+mod introspection;
+mod listener;
+mod protocol;
 mod scan;
-mod session;
-mod settings;
-mod slowlog;
-mod stats;
-mod table;
-mod threads;
-mod transaction;
-#[cfg(test)]
-mod transcripts;
-mod walk;
-mod words;
+mod service;
+mod testing;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -74,12 +49,21 @@ use std::time::{Duration, Instant};
 use crate::net::Tls;
 use crate::node::{Node, ReadMode};
 
-pub use accept::serve;
-pub(crate) use accept::serve_bounded;
-pub use auth::{PasswordHash, User};
+pub use acl::auth::{PasswordHash, User};
+pub use acl::permissions::Rule;
 pub use connection::{Ends, serve_connection};
-pub use counters::Counters;
-pub use permissions::Rule;
+pub use listener::serve;
+pub(crate) use listener::serve_bounded;
+pub(crate) use protocol::{line, resp};
+pub use service::counters::Counters;
+#[cfg(any(test, feature = "fuzzing"))]
+pub use testing::fuzzing;
+#[cfg(feature = "measuring")]
+pub use testing::measuring;
+
+use acl::auth;
+use introspection::administration;
+use service::{budget, pins, registry, settings, slowlog, stats};
 
 /// What the client layer is told by the configuration.
 #[derive(Clone, Debug)]

@@ -12,9 +12,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
-use crate::client::auth::Access;
-use crate::client::pins::Held;
-use crate::client::reply::{Encoding, PIECE_BYTES};
+use crate::client::acl::auth::Access;
+use crate::client::protocol::reply::{Encoding, PIECE_BYTES};
+use crate::client::service::pins::Held;
 use crate::kv::{Code, Error, Event, Reply};
 use crate::node::Feed;
 

@@ -12,12 +12,12 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::codec::Encoder;
 
-use crate::client::auth::Access;
-use crate::client::pins::Held;
-use crate::client::reply::{Encoding, PIECE_BYTES, Response};
+use crate::client::acl::auth::Access;
+use crate::client::commands::{ScanStep, err};
+use crate::client::protocol::reply::{Encoding, PIECE_BYTES, Response};
+use crate::client::scan::walk::{Draw, Walker, random};
 use crate::client::scan::{self, Cursor};
-use crate::client::table::{ScanStep, err};
-use crate::client::walk::{Draw, Walker, random};
+use crate::client::service::pins::Held;
 use crate::kv::Reply;
 use crate::node::{Feed, HeldView, Stage, Stamp};
 

@@ -9,8 +9,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
 use super::{Connection, Slot, State};
-use crate::client::pins::{Held, PinGuard};
-use crate::client::reply::{Encoding, PIECE_BYTES, Response};
+use crate::client::protocol::reply::{Encoding, PIECE_BYTES, Response};
+use crate::client::service::pins::{Held, PinGuard};
 use crate::kv::{COPIED_MAX_BYTES, Code, Reply};
 use crate::node::{HeldView, Stamp};
 
@@ -127,7 +127,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
     use crate::client::Options;
-    use crate::client::fake::Fake;
+    use crate::client::testing::fake::Fake;
 
     const KEYS: usize = 10;
     const VALUE_BYTES: usize = 100_000;

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::{ALLOWANCE_BYTES, Access, Connection, SHRINK_AFTER, Session};
-use crate::client::fake::Fake;
+use crate::client::testing::fake::Fake;
 use crate::client::{Options, PasswordHash, Rule, Service, User};
 use crate::node::{Node, ReadMode, Stage, answer_loading};
 

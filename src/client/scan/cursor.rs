@@ -11,8 +11,8 @@ use std::collections::{HashMap, VecDeque};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::client::table::err;
-use crate::client::walk::random;
+use crate::client::commands::err;
+use crate::client::scan::walk::random;
 use crate::kv::{Error, View};
 
 const FINGERPRINT_BITS: u32 = 44;

@@ -1,0 +1,376 @@
+//! Users, their passwords, and what each of them may do: `[auth]`.
+//!
+//! Each connection has an [`Access`], which reads its requests and refuses what its user may not ask for; what that is
+//! says `permissions`.
+//!
+//! The configuration may be read again at any time. [`Users`] counts how often it has changed, and a connection that
+//! sees another number than its own looks itself up again before its next request. Who stands in the new configuration
+//! as in the old one notices nothing.
+
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use sha2::{Digest, Sha256};
+use subtle::ConstantTimeEq;
+
+use crate::kv::{self, Code, Error};
+
+use super::permissions::{Permissions, Rule};
+use crate::client::commands::{self, Action, Flag, Place, err};
+use crate::client::lock;
+use crate::client::protocol::words::Words;
+
+/// The user of whom AUTH gives the password alone, and who everybody is where there are no users.
+pub(crate) const DEFAULT_USER: &str = "default";
+
+/// A user, as the configuration says it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct User {
+    /// Its name for AUTH.
+    pub name: String,
+    /// Its password.
+    pub password: PasswordHash,
+    /// Patterns of the keys that it may read and write.
+    pub keys: Vec<String>,
+    /// What it may do. Of the rules that concern a command the last one counts; without one it is refused.
+    pub commands: Vec<Rule>,
+}
+
+/// The SHA-256 of a password. To compare two takes the same time, whatever they are.
+#[derive(Clone, Copy)]
+pub struct PasswordHash([u8; 32]);
+
+/// The users of a node, as all its connections see them.
+#[derive(Debug)]
+pub(crate) struct Users {
+    /// `None`: there is no `[auth]`, and everybody may do everything.
+    accounts: Mutex<Option<Vec<Arc<Account>>>>,
+    /// Counts the changes.
+    version: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Account {
+    user: User,
+    permissions: Permissions,
+}
+
+/// What one connection may do.
+#[derive(Clone, Debug)]
+pub(crate) struct Access {
+    users: Arc<Users>,
+    /// Of the users when `standing` was looked up.
+    version: u64,
+    standing: Standing,
+}
+
+#[derive(Clone, Debug)]
+enum Standing {
+    /// Everything: there are no users.
+    Free,
+    /// Nothing but to log in.
+    Stranger,
+    Known(Arc<Account>),
+}
+
+/// What AUTH says.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Login {
+    pub(crate) user: Bytes,
+    /// The user was named, and is not `default` for want of a name.
+    pub(crate) is_named: bool,
+    pub(crate) password: PasswordHash,
+}
+
+impl PasswordHash {
+    /// Of a password.
+    pub fn of(password: &[u8]) -> PasswordHash {
+        PasswordHash(Sha256::digest(password).into())
+    }
+
+    /// From 64 hex digits, as sha256sum prints them and Redis keeps them.
+    pub fn parse(text: &str) -> Option<PasswordHash> {
+        let mut hash = [0; 32];
+        if text.len() != 2 * hash.len() || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return None;
+        }
+        for (at, byte) in hash.iter_mut().enumerate() {
+            *byte = u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok()?;
+        }
+        Some(PasswordHash(hash))
+    }
+}
+
+impl PartialEq for PasswordHash {
+    fn eq(&self, other: &PasswordHash) -> bool {
+        self.0.ct_eq(&other.0).into()
+    }
+}
+
+impl Eq for PasswordHash {}
+
+/// Whoever has the hash of a weak password soon has the password: it belongs in no log.
+impl fmt::Debug for PasswordHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PasswordHash(…)")
+    }
+}
+
+impl Users {
+    /// These, or none.
+    pub(crate) fn new(users: Option<Vec<User>>) -> Users {
+        let made = Users {
+            accounts: Mutex::new(None),
+            version: AtomicU64::new(0),
+        };
+        made.replace(users);
+        made
+    }
+
+    /// From now on it is these.
+    pub(crate) fn replace(&self, users: Option<Vec<User>>) {
+        let mut accounts = lock(&self.accounts);
+        let before = accounts.take().unwrap_or_default();
+        let account = |user: User| match before.iter().find(|account| account.user == user) {
+            // By this its connections see that nothing has changed for them.
+            Some(same) => Arc::clone(same),
+            None => Arc::new(Account {
+                permissions: Permissions::new(&user),
+                user,
+            }),
+        };
+        *accounts = users.map(|users| users.into_iter().map(account).collect());
+        self.version.fetch_add(1, Ordering::Release);
+    }
+
+    /// ACL USERS.
+    pub(crate) fn names(&self) -> Vec<String> {
+        match &*lock(&self.accounts) {
+            None => vec![DEFAULT_USER.into()],
+            Some(accounts) => accounts.iter().map(|account| account.user.name.clone()).collect(),
+        }
+    }
+
+    /// ACL LIST: as Redis writes it, without the hashes of the passwords.
+    pub(crate) fn lines(&self) -> Vec<String> {
+        match &*lock(&self.accounts) {
+            None => vec![format!("user {DEFAULT_USER} on nopass ~* &* +@all")],
+            Some(accounts) => accounts.iter().map(|account| account.user.line()).collect(),
+        }
+    }
+
+    /// Who somebody is that gives this name and password; `None` is nobody's.
+    fn standing(&self, login: Option<(&[u8], &PasswordHash)>) -> Standing {
+        let accounts = lock(&self.accounts);
+        let Some(accounts) = &*accounts else {
+            return Standing::Free;
+        };
+        let is_meant = |account: &&Arc<Account>| {
+            login.is_some_and(|(name, password)| {
+                account.user.name.as_bytes() == name && account.user.password == *password
+            })
+        };
+        let account = accounts.iter().find(is_meant).cloned();
+        account.map_or(Standing::Stranger, Standing::Known)
+    }
+}
+
+impl User {
+    fn line(&self) -> String {
+        let keys = self.keys.iter().map(|key| format!(" ~{key}"));
+        let commands = self.commands.iter().map(|rule| format!(" {rule}"));
+        let rules: String = keys.chain([" -@all".into()]).chain(commands).collect();
+        format!("user {} on{rules}", self.name)
+    }
+}
+
+impl Access {
+    /// Of a new connection.
+    pub(crate) fn new(users: Arc<Users>) -> Access {
+        Access {
+            version: users.version.load(Ordering::Acquire),
+            standing: users.standing(None),
+            users,
+        }
+    }
+
+    /// Looks whether the users have changed, and whether that changes anything for this one.
+    pub(crate) fn refresh(&mut self) -> bool {
+        let version = self.users.version.load(Ordering::Acquire);
+        if version == self.version {
+            return false;
+        }
+        self.version = version;
+        let login = match &self.standing {
+            Standing::Known(account) => Some((account.user.name.as_bytes(), &account.user.password)),
+            Standing::Free | Standing::Stranger => None,
+        };
+        let now = self.users.standing(login);
+        let is_same = match (&self.standing, &now) {
+            (Standing::Known(before), Standing::Known(now)) => Arc::ptr_eq(before, now),
+            (Standing::Free, Standing::Free) | (Standing::Stranger, Standing::Stranger) => true,
+            _ => false,
+        };
+        self.standing = now;
+        !is_same
+    }
+
+    /// Reads a request whose row was looked up.
+    ///
+    /// # Errors
+    /// What is wrong with it, or that it is not for this user.
+    pub(crate) fn parse(&self, place: Option<Place>, words: &Words) -> Result<Action, Error> {
+        match &self.standing {
+            Standing::Free => commands::parse_at(place, words),
+            Standing::Stranger => {
+                let row = place.and_then(commands::at);
+                if row.is_some_and(|row| row.flags.contains(&Flag::NoAuth)) {
+                    return commands::parse_at(place, words);
+                }
+                Err(no_auth("Authentication required."))
+            }
+            Standing::Known(account) => {
+                let action = commands::parse_at(place, words)?;
+                account.permissions.check(place, words, &action)?;
+                Ok(action)
+            }
+        }
+    }
+
+    /// AUTH.
+    ///
+    /// # Errors
+    /// It is not the user's password, or there are no users; all stays as it was.
+    pub(crate) fn log_in(&mut self, login: &Login) -> Result<(), Error> {
+        match self.users.standing(Some((&login.user, &login.password))) {
+            // As in Redis: a client that is configured with a password which nobody asks for works all the same.
+            Standing::Free if login.is_named && login.user == DEFAULT_USER => Ok(()),
+            Standing::Free if !login.is_named => Err(err(
+                "AUTH <password> called without any password configured for the default user. Are you sure your \
+                 configuration is correct?",
+            )),
+            Standing::Free | Standing::Stranger => Err(Error::new(
+                Code::WrongPass,
+                "invalid username-password pair or user is disabled.",
+            )),
+            known => {
+                self.standing = known;
+                Ok(())
+            }
+        }
+    }
+
+    /// RESET: as before AUTH.
+    pub(crate) fn log_out(&mut self) {
+        self.standing = self.users.standing(None);
+    }
+
+    /// Whether AUTH must come first.
+    pub(crate) fn is_stranger(&self) -> bool {
+        matches!(self.standing, Standing::Stranger)
+    }
+
+    /// The user on whose behalf the store runs this connection's requests. Before AUTH none reach the store.
+    pub(crate) fn store_user(&self) -> &kv::User {
+        match &self.standing {
+            Standing::Free | Standing::Stranger => &kv::User::ANONYMOUS,
+            Standing::Known(account) => account.permissions.user(),
+        }
+    }
+
+    /// The user's name; empty before AUTH.
+    pub(crate) fn user(&self) -> &str {
+        match &self.standing {
+            Standing::Free => DEFAULT_USER,
+            Standing::Stranger => "",
+            Standing::Known(account) => &account.user.name,
+        }
+    }
+}
+
+/// An error of the class NOAUTH.
+pub(crate) fn no_auth(text: &'static str) -> Error {
+    Error::new(Code::NoAuth, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn user(name: &str, password: &str) -> User {
+        User {
+            name: name.into(),
+            password: PasswordHash::of(password.as_bytes()),
+            keys: vec!["*".into()],
+            commands: vec![Rule::parse("+read").unwrap()],
+        }
+    }
+
+    fn login(user: &'static str, password: &str) -> Login {
+        Login {
+            user: user.into(),
+            is_named: true,
+            password: PasswordHash::of(password.as_bytes()),
+        }
+    }
+
+    #[test]
+    fn a_hash_is_what_sha256sum_prints() {
+        let printed = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
+        let secret = PasswordHash::of(b"secret");
+        assert_eq!(PasswordHash::parse(printed), Some(secret));
+        assert_eq!(PasswordHash::parse(&printed.to_uppercase()), Some(secret));
+        assert_ne!(secret, PasswordHash::of(b"secret\n"));
+        for wrong in [
+            "",
+            "secret",
+            &printed[1..],
+            &format!("{printed}  -"),
+            &printed.replace('2', "+"),
+        ] {
+            assert_eq!(PasswordHash::parse(wrong), None, "{wrong}");
+        }
+        assert_eq!(format!("{secret:?}"), "PasswordHash(…)");
+    }
+
+    #[test]
+    fn a_change_is_seen_by_those_whom_it_concerns() {
+        let users = Arc::new(Users::new(Some(vec![
+            user("a", "1"),
+            user("b", "2"),
+            user("c", "3"),
+        ])));
+        let logged_in = |name, password| {
+            let mut access = Access::new(Arc::clone(&users));
+            assert!(access.is_stranger() && access.user().is_empty());
+            access.log_in(&login(name, password)).unwrap();
+            access
+        };
+        let (mut a, mut b, mut c) = (logged_in("a", "1"), logged_in("b", "2"), logged_in("c", "3"));
+        let mut other = logged_in("a", "1");
+        let mut stranger = Access::new(Arc::clone(&users));
+        assert!(!a.refresh());
+        let mut may_write = user("b", "2");
+        may_write.commands.push(Rule::parse("+write").unwrap());
+        users.replace(Some(vec![may_write, user("a", "1"), user("c", "new")]));
+        assert!(!a.refresh() && !stranger.refresh());
+        assert!(b.refresh() && !b.refresh() && b.user() == "b");
+        assert!(c.refresh() && c.is_stranger(), "the password is another one");
+        assert_eq!(c.log_in(&login("c", "3")).unwrap_err().code, Code::WrongPass);
+        assert_eq!(a.log_in(&login("c", "3")).unwrap_err().code, Code::WrongPass);
+        assert_eq!(a.user(), "a");
+        users.replace(Some(vec![user("b", "2")]));
+        assert!(a.refresh() && a.is_stranger(), "the user is gone");
+        users.replace(None);
+        assert!(a.refresh() && stranger.refresh() && other.refresh());
+        assert_eq!((a.user(), other.user()), ("default", "default"));
+        assert_eq!(a.log_in(&login("a", "1")).unwrap_err().code, Code::WrongPass);
+        let unnamed = Login {
+            is_named: false,
+            ..login("default", "1")
+        };
+        assert_eq!(a.log_in(&unnamed).unwrap_err().code, Code::Err);
+    }
+}

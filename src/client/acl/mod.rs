@@ -1,0 +1,4 @@
+//! Access control: `auth` identifies the user of a connection, and `permissions` checks each request.
+
+pub(super) mod auth;
+pub(super) mod permissions;

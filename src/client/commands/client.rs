@@ -1,0 +1,174 @@
+//! CLIENT: the connections of this node, and what clients say of themselves.
+
+use std::collections::BTreeSet;
+
+use crate::client::introspection::administration::Administration;
+use crate::client::service::registry::Filter;
+use crate::kv::{Error, Reply};
+
+use super::connection::{client_text, connection};
+use super::{Action, Args, ConnectionAction, Flag, Keys, LibraryField, Row, Under, answer, err};
+
+pub(super) const ROW: Row = Row {
+    name: "CLIENT",
+    arity: -2,
+    flags: &[Flag::Connection],
+    keys: Keys::NONE,
+    parse: client,
+    syntax: "ID|INFO|LIST|KILL|GETNAME|SETNAME|SETINFO|REPLY|NO-EVICT|NO-TOUCH|HELP",
+    summary: "inspects and manages this node's client connections",
+};
+
+/// The commands under CLIENT.
+pub(super) const UNDER: &[Under] = &[
+    Under("ID", "", "returns this connection's id"),
+    Under("INFO", "", "returns details of this connection"),
+    Under(
+        "LIST",
+        "[TYPE normal|master|replica|pubsub] [ID id …]",
+        "lists this node's connections, one per line",
+    ),
+    Under(
+        "KILL",
+        "address | [ID id] [ADDR address] [LADDR address] [TYPE type] [USER user] [MAXAGE s] [SKIPME YES|NO]",
+        "closes connections; returns the number closed, or +OK if only an address is given",
+    ),
+    Under("GETNAME", "", "returns this connection's name"),
+    Under(
+        "SETNAME",
+        "name",
+        "sets the connection name shown by CLIENT LIST and SLOWLOG",
+    ),
+    Under(
+        "SETINFO",
+        "LIB-NAME|LIB-VER value",
+        "records the client library's name or version",
+    ),
+    Under(
+        "REPLY",
+        "ON|OFF|SKIP",
+        "turns replies on or off for this connection; SKIP suppresses the next command's reply",
+    ),
+    Under("NO-EVICT", "ON|OFF", "returns +OK and has no effect"),
+    Under("NO-TOUCH", "ON|OFF", "returns +OK: access times are not tracked"),
+    Under("UNBLOCK", "id", "returns 0: there are no blocking commands"),
+    Under("UNPAUSE", "", "returns +OK: connections are never paused"),
+    Under("GETREDIR", "", "returns -1: client tracking is not supported"),
+    Under("HELP", "", "lists the subcommands"),
+];
+
+fn client(args: &Args<'_>) -> Result<Action, Error> {
+    let under = args.bytes(1).to_ascii_uppercase();
+    args.expect_len(match under.as_slice() {
+        b"ID" | b"INFO" | b"GETNAME" | b"UNPAUSE" | b"GETREDIR" => 2,
+        b"SETNAME" | b"NO-EVICT" | b"NO-TOUCH" | b"REPLY" => 3,
+        b"SETINFO" => 4,
+        _ => args.len(),
+    })?;
+    match under.as_slice() {
+        b"ID" => connection(ConnectionAction::Id),
+        b"INFO" => connection(ConnectionAction::Info),
+        b"GETNAME" => connection(ConnectionAction::Name),
+        b"SETNAME" => connection(ConnectionAction::SetName(client_text(args, 2, "names")?)),
+        b"SETINFO" => set_info(args),
+        b"LIST" => list(args),
+        b"KILL" if args.len() < 3 => Err(args.wrong_number_under()),
+        b"KILL" => kill(args),
+        b"REPLY" => match args.bytes(2).to_ascii_uppercase().as_slice() {
+            b"ON" => connection(ConnectionAction::Replies(true)),
+            b"OFF" => connection(ConnectionAction::Replies(false)),
+            b"SKIP" => connection(ConnectionAction::SkipReply),
+            _ => Err(err("syntax error")),
+        },
+        // Nothing is ever evicted here, and no time of access is kept, so both are as wished.
+        b"NO-EVICT" | b"NO-TOUCH" if args.is(2, "ON") || args.is(2, "OFF") => answer(Reply::Ok),
+        b"NO-EVICT" | b"NO-TOUCH" => Err(err("syntax error")),
+        b"UNPAUSE" => answer(Reply::Ok),
+        b"GETREDIR" => answer(Reply::Integer(-1)),
+        b"UNBLOCK" if args.len() < 3 => Err(args.wrong_number_under()),
+        b"UNBLOCK" => args.integer(2).and_then(|_| answer(Reply::Integer(0))),
+        b"TRACKING" | b"CACHING" | b"TRACKINGINFO" => Err(err(
+            "client-side caching is not supported: use FEED to follow key changes",
+        )),
+        b"PAUSE" => Err(err("pausing connections is not supported; nothing was done")),
+        _ => Err(args.unknown_under()),
+    }
+}
+
+fn set_info(args: &Args<'_>) -> Result<Action, Error> {
+    let field = match args.bytes(2).to_ascii_uppercase().as_slice() {
+        b"LIB-NAME" => LibraryField::Name,
+        b"LIB-VER" => LibraryField::Version,
+        _ => return Err(err(format!("Unrecognized option '{}'", args.shown(2)))),
+    };
+    let text = client_text(args, 3, "attributes")?;
+    connection(ConnectionAction::SetLibrary(field, text))
+}
+
+fn list(args: &Args<'_>) -> Result<Action, Error> {
+    let mut filter = Filter::default();
+    let mut at = 2;
+    while at < args.len() {
+        if args.is(at, "TYPE") && at + 1 < args.len() {
+            filter.nobody |= !is_normal(args, at + 1)?;
+            at += 2;
+        } else if args.is(at, "ID") && at + 1 < args.len() {
+            let ids = (at + 1..args.len()).map(|at| id(args, at));
+            filter.ids = Some(ids.collect::<Result<_, _>>()?);
+            at = args.len();
+        } else {
+            return Err(err("syntax error"));
+        }
+    }
+    Ok(Action::Administer(Administration::ListClients(filter)))
+}
+
+/// In the old form an address alone, else words and values in turn.
+fn kill(args: &Args<'_>) -> Result<Action, Error> {
+    if args.len() == 3 {
+        return Ok(Action::Administer(Administration::KillClient(args.text(2))));
+    }
+    let mut filter = Filter::default();
+    let mut skip_me = true;
+    for at in (2..args.len()).step_by(2) {
+        if at + 1 == args.len() {
+            return Err(err("syntax error"));
+        }
+        match args.bytes(at).to_ascii_uppercase().as_slice() {
+            b"ID" => filter.ids = Some(BTreeSet::from([id(args, at + 1)?])),
+            b"ADDR" => filter.address = Some(args.text(at + 1)),
+            b"LADDR" => filter.local_address = Some(args.text(at + 1)),
+            b"TYPE" => filter.nobody |= !is_normal(args, at + 1)?,
+            b"USER" => filter.user = Some(args.text(at + 1)),
+            b"MAXAGE" => {
+                let age = args.integer(at + 1)?;
+                filter.age_min_s = Some(
+                    age.try_into()
+                        .map_err(|_| err("MAXAGE must be a positive number"))?,
+                );
+            }
+            b"SKIPME" if args.is(at + 1, "YES") => skip_me = true,
+            b"SKIPME" if args.is(at + 1, "NO") => skip_me = false,
+            _ => return Err(err("syntax error")),
+        }
+    }
+    Ok(Action::Administer(Administration::KillClients {
+        filter,
+        skip_me,
+    }))
+}
+
+/// Whether this is the type that every client here has; the others exist for Redis alone.
+fn is_normal(args: &Args<'_>, at: usize) -> Result<bool, Error> {
+    match args.bytes(at).to_ascii_lowercase().as_slice() {
+        b"normal" => Ok(true),
+        b"master" | b"slave" | b"replica" | b"pubsub" => Ok(false),
+        _ => Err(err(format!("Unknown client type '{}'", args.shown(at)))),
+    }
+}
+
+fn id(args: &Args<'_>, at: usize) -> Result<u64, Error> {
+    let id = args.integer(at).ok().and_then(|id| u64::try_from(id).ok());
+    id.filter(|id| *id > 0)
+        .ok_or_else(|| err("client-id should be greater than 0"))
+}

@@ -1,0 +1,192 @@
+//! Commands about the connection, most of them for client libraries that were written for Redis.
+
+use bytes::Bytes;
+
+use crate::client::acl::auth::{DEFAULT_USER, Login, PasswordHash};
+use crate::kv::{Code, Error, Reply};
+use crate::node::ReadMode;
+
+use super::{Action, Args, ConnectionAction, Flag, Keys, Row, answer, err};
+
+pub(super) const ROWS: &[Row] = &[
+    Row {
+        name: "READ",
+        arity: 2,
+        flags: &[Flag::Connection, Flag::Fast],
+        keys: Keys::NONE,
+        parse: read_mode,
+        syntax: "quorum|lease|stale",
+        summary: "sets this connection's read mode; stale reads this node's local state without waiting",
+    },
+    Row {
+        name: "PING",
+        arity: -1,
+        flags: &[Flag::Connection, Flag::Fast],
+        keys: Keys::NONE,
+        parse: |args| match args.len() {
+            1 => answer(Reply::Text("PONG".into())),
+            2 => answer(Reply::Value(args.word(1))),
+            _ => Err(args.wrong_number()),
+        },
+        syntax: "[message]",
+        summary: "returns +PONG, or the message",
+    },
+    Row {
+        name: "ECHO",
+        arity: 2,
+        flags: &[Flag::Connection, Flag::Fast],
+        keys: Keys::NONE,
+        parse: |args| answer(Reply::Value(args.word(1))),
+        syntax: "message",
+        summary: "returns the message",
+    },
+    Row {
+        name: "TIME",
+        arity: 1,
+        flags: &[Flag::Fast],
+        keys: Keys::NONE,
+        parse: |_| connection(ConnectionAction::Time),
+        syntax: "",
+        summary: "returns this node's clock as Unix seconds and microseconds",
+    },
+    Row {
+        name: "QUIT",
+        arity: -1,
+        flags: &[Flag::Connection, Flag::Fast, Flag::NoAuth],
+        keys: Keys::NONE,
+        parse: |_| connection(ConnectionAction::Quit),
+        syntax: "",
+        summary: "returns +OK and closes the connection",
+    },
+    Row {
+        name: "RESET",
+        arity: 1,
+        flags: &[Flag::Connection, Flag::Fast, Flag::NoAuth],
+        keys: Keys::NONE,
+        parse: |_| connection(ConnectionAction::Reset),
+        syntax: "",
+        summary: "resets the connection to its initial state",
+    },
+    Row {
+        name: "SELECT",
+        arity: 2,
+        flags: &[Flag::Connection, Flag::Fast],
+        keys: Keys::NONE,
+        parse: |args| match args.integer(1)? {
+            0 => answer(Reply::Ok),
+            _ => Err(err("DB index is out of range")),
+        },
+        syntax: "0",
+        summary: "selects a database; only database 0 exists",
+    },
+    Row {
+        name: "HELLO",
+        arity: -1,
+        flags: &[Flag::Connection, Flag::Fast, Flag::NoAuth],
+        keys: Keys::NONE,
+        parse: hello,
+        syntax: "[2|3 [AUTH user password] [SETNAME name]]",
+        summary: "selects the RESP version; returns server details",
+    },
+    Row {
+        name: "AUTH",
+        arity: -2,
+        flags: &[Flag::Connection, Flag::Fast, Flag::NoAuth],
+        keys: Keys::NONE,
+        parse: |args| match args.len() {
+            2 => connection(ConnectionAction::Login(login(None, args.bytes(1)))),
+            3 => connection(ConnectionAction::Login(login(Some(args.word(1)), args.bytes(2)))),
+            _ => Err(args.syntax(3)),
+        },
+        syntax: "[user] password",
+        summary: "authenticates as the user (default if omitted); fails if no users are configured",
+    },
+    Row {
+        name: "READONLY",
+        arity: 1,
+        flags: &[Flag::Connection, Flag::Fast],
+        keys: Keys::NONE,
+        parse: |_| connection(ConnectionAction::ReadMode(ReadMode::Stale)),
+        syntax: "",
+        summary: "the same as READ stale: this connection reads this node's local state",
+    },
+    Row {
+        name: "READWRITE",
+        arity: 1,
+        flags: &[Flag::Connection, Flag::Fast],
+        keys: Keys::NONE,
+        parse: |_| connection(ConnectionAction::DefaultReadMode),
+        syntax: "",
+        summary: "resets this connection's read mode to raft.read_mode",
+    },
+    super::client::ROW,
+    super::command::ROW,
+];
+
+pub(super) fn connection(action: ConnectionAction) -> Result<Action, Error> {
+    Ok(Action::Connection(action))
+}
+
+fn read_mode(args: &Args<'_>) -> Result<Action, Error> {
+    let mode = match args.bytes(1).to_ascii_lowercase().as_slice() {
+        b"quorum" => ReadMode::Quorum,
+        b"lease" => ReadMode::Lease,
+        b"stale" => ReadMode::Stale,
+        _ => return Err(args.syntax(1)),
+    };
+    connection(ConnectionAction::ReadMode(mode))
+}
+
+/// The password itself goes no further than here.
+fn login(user: Option<Bytes>, password: &[u8]) -> Login {
+    Login {
+        is_named: user.is_some(),
+        user: user.unwrap_or_else(|| DEFAULT_USER.into()),
+        password: PasswordHash::of(password),
+    }
+}
+
+fn hello(args: &Args<'_>) -> Result<Action, Error> {
+    let resp3 = match (args.len(), args.bytes(1)) {
+        (1, _) => None,
+        (_, b"2") => Some(false),
+        (_, b"3") => Some(true),
+        _ if args.integer(1).is_err() => {
+            return Err(err("Protocol version is not an integer or out of range"));
+        }
+        _ => {
+            return Err(Error::new(Code::NoProto, "unsupported protocol version"));
+        }
+    };
+    let (mut auth, mut name) = (None, None);
+    let mut at = 2;
+    while at < args.len() {
+        if args.is(at, "AUTH") && at + 2 < args.len() {
+            auth = Some(login(Some(args.word(at + 1)), args.bytes(at + 2)));
+            at += 3;
+        } else if args.is(at, "SETNAME") && at + 1 < args.len() {
+            name = Some(client_text(args, at + 1, "names")?);
+            at += 2;
+        } else {
+            return Err(err(format!("Syntax error in HELLO option '{}'", args.shown(at))));
+        }
+    }
+    connection(ConnectionAction::Hello {
+        resp3,
+        login: auth,
+        name,
+    })
+}
+
+/// A name that CLIENT INFO can show: no blanks, nothing that does not print.
+pub(super) fn client_text(args: &Args<'_>, at: usize, what: &str) -> Result<String, Error> {
+    if !args.bytes(at).iter().all(u8::is_ascii_graphic) {
+        return Err(err(format!(
+            "Client {what} cannot contain spaces, newlines or special characters."
+        )));
+    }
+    if args.bytes(at).len() > 256 {
+        return Err(err(format!("Client {what} cannot be longer than 256 bytes.")));
+    }
+    Ok(args.text(at))
+}

@@ -1,0 +1,195 @@
+//! Commands about the node and its cluster.
+
+use std::iter::once;
+
+use crate::base::address::{is_address, is_unspecified};
+use crate::client::protocol::reply::value;
+use crate::kv::{Error, Reply};
+use crate::node::{MembershipChange, Operation, Task};
+use crate::raft::{Addresses, NodeId};
+
+use super::{Action, Args, Flag, Keys, Page, Row, Under, answer, command, err, find, help_under, rows};
+
+pub(super) const ROWS: &[Row] = &[
+    Row {
+        name: "HELP",
+        arity: -1,
+        flags: &[Flag::Fast],
+        keys: Keys::NONE,
+        parse: help,
+        syntax: "[command]",
+        summary: "lists all commands, or describes one",
+    },
+    Row {
+        name: "STATUS",
+        arity: 1,
+        flags: &[Flag::Fast],
+        keys: Keys::NONE,
+        parse: |_| Ok(Action::Page(Page::Status)),
+        syntax: "",
+        summary: "summarizes this node and its cluster, with any problems and their remedies",
+    },
+    Row {
+        name: "INFO",
+        arity: -1,
+        flags: &[Flag::Fast],
+        keys: Keys::NONE,
+        parse: |args| {
+            let sections = (1..args.len()).map(|at| args.text(at).to_ascii_lowercase());
+            Ok(Action::Page(Page::Info(sections.collect())))
+        },
+        syntax: "[section …]",
+        summary: "returns this node's statistics, using Redis field names",
+    },
+    Row {
+        name: "RAFT",
+        arity: -2,
+        flags: &[Flag::Admin],
+        keys: Keys::NONE,
+        parse: raft,
+        syntax: "STATUS|MEMBERS|ADD|PROMOTE|REMOVE|TRANSFER|SNAPSHOT|BACKUP|VERIFY|REBUILD|SYNCTIME|HELP",
+        summary: "inspects and administers the cluster; see RAFT HELP",
+    },
+];
+
+/// The commands under RAFT.
+pub(super) const RAFT_UNDER: &[Under] = &[
+    Under(
+        "STATUS",
+        "",
+        "returns this node's view of itself and the cluster as a JSON object",
+    ),
+    Under(
+        "MEMBERS",
+        "",
+        "lists each member's id, role, peer address, client address and match index (_ except on the leader)",
+    ),
+    Under(
+        "ADD",
+        "id peer client [VOTER]",
+        "adds a node, or readmits one with an empty data directory; returns +OK once committed. The node is a \
+         learner until it catches up; VOTER waits for that, with a timeout of at least 60 s",
+    ),
+    Under(
+        "PROMOTE",
+        "id",
+        "promotes a caught-up learner to voter, which also happens automatically; returns +OK once committed",
+    ),
+    Under(
+        "REMOVE",
+        "id",
+        "removes a node; returns +OK once committed. A removed leader then transfers leadership",
+    ),
+    Under(
+        "VERIFY",
+        "",
+        "compares the state of all nodes at one index; returns +OK if they match, otherwise the nodes that differ",
+    ),
+    Under(
+        "REBUILD",
+        "",
+        "marks this node for a rebuild and stops it; after a restart it resyncs all data from the other nodes",
+    ),
+    Under(
+        "TRANSFER",
+        "[id]",
+        "transfers leadership to the given voter, or to the most up-to-date one; returns +OK when done",
+    ),
+    Under(
+        "SNAPSHOT",
+        "",
+        "writes a snapshot on this node and compacts its log; returns +OK when done",
+    ),
+    Under(
+        "BACKUP",
+        "",
+        "returns the whole state for raftline backup: its index, its key count, and the data in chunks",
+    ),
+    Under(
+        "SYNCTIME",
+        "",
+        "sets the cluster's time to that of the voters' wall clocks and preserves remaining TTLs; +OK when committed",
+    ),
+    Under("HELP", "", "lists the subcommands"),
+];
+
+fn raft(args: &Args<'_>) -> Result<Action, Error> {
+    match args.bytes(1).to_ascii_uppercase().as_slice() {
+        b"STATUS" => args.expect_len(2).map(|()| Action::Page(Page::Json)),
+        b"MEMBERS" => args.expect_len(2).map(|()| Action::Page(Page::Members)),
+        b"TRANSFER" if args.len() == 2 => Ok(Action::operate(Operation::Transfer(None))),
+        b"TRANSFER" => Ok(Action::operate(Operation::Transfer(Some(only_id(args)?)))),
+        b"ADD" => add(args),
+        b"PROMOTE" => Ok(change(MembershipChange::Promote(only_id(args)?))),
+        b"REMOVE" => Ok(change(MembershipChange::Remove(only_id(args)?))),
+        b"VERIFY" => args.expect_len(2).map(|()| Action::operate(Operation::Verify)),
+        b"REBUILD" => args.expect_len(2).map(|()| Action::operate(Operation::Rebuild)),
+        b"SNAPSHOT" => args.expect_len(2).map(|()| Action::operate(Operation::Snapshot)),
+        b"SYNCTIME" => args.expect_len(2).map(|()| Action::Operate(Task::SyncTime)),
+        b"BACKUP" => args.expect_len(2).map(|()| Action::Backup),
+        _ => Err(args.unknown_under()),
+    }
+}
+
+fn change(change: MembershipChange) -> Action {
+    Action::operate(Operation::Change(change))
+}
+
+/// RAFT ADD id peer client [VOTER].
+fn add(args: &Args<'_>) -> Result<Action, Error> {
+    if args.len() < 5 {
+        return Err(args.wrong_number_under());
+    }
+    let voter = args.len() > 5;
+    if voter && !(args.len() == 6 && args.is(5, "VOTER")) {
+        let text = "syntax error: usage: RAFT ADD id peer client [VOTER]";
+        return Err(err(text));
+    }
+    let id = id(args)?;
+    let (peer, client) = (address(args, 3)?, address(args, 4)?);
+    if peer == client {
+        return Err(err("the peer address and the client address must differ"));
+    }
+    let addresses = Addresses { peer, client };
+    Ok(change(MembershipChange::Add { id, addresses, voter }))
+}
+
+/// The number of a node, and no word after it.
+fn only_id(args: &Args<'_>) -> Result<NodeId, Error> {
+    args.expect_len(3)?;
+    id(args)
+}
+
+fn id(args: &Args<'_>) -> Result<NodeId, Error> {
+    match args.text(2).parse() {
+        Ok(id) if id > 0 => Ok(NodeId(id)),
+        _ => Err(err("a node id must be a positive integer; see RAFT MEMBERS")),
+    }
+}
+
+/// Where others reach a node.
+fn address(args: &Args<'_>, at: usize) -> Result<String, Error> {
+    let text = args.text(at);
+    if !is_address(&text, 1) || is_unspecified(&text) {
+        return Err(err(format!(
+            "'{}' is not a HOST:PORT address at which others can reach the node",
+            args.shown(at)
+        )));
+    }
+    Ok(text)
+}
+
+fn help(args: &Args<'_>) -> Result<Action, Error> {
+    if args.len() == 1 {
+        let lines = rows().map(|row| value(row.help()));
+        return answer(Reply::List(lines.collect()));
+    }
+    let Some(row) = find(args.bytes(1)) else {
+        return Err(err(format!(
+            "there is no command '{}'; HELP lists all commands",
+            args.shown(1)
+        )));
+    };
+    let lines = once(row.help()).chain(help_under(row.name, command::under(row.name)));
+    answer(Reply::List(lines.map(value).collect()))
+}

@@ -1,0 +1,197 @@
+//! A client's stream that is read ahead while it can't be written to.
+//!
+//! Many clients send all of their requests before they read the first reply, as redis-py does with a pipeline. Once
+//! both ways are full, each side would wait for the other for ever. So while a write has to wait, what the client still
+//! sends is taken in here, as if its way were longer; the connection reads it later, in its turns.
+//!
+//! **Bounds.** [`AHEAD_MAX_BYTES`] for a connection, nothing while all connections together hold half of what they may,
+//! and nothing of clients that have not logged in. What is beyond that waits in the socket, and the client is cut when
+//! it has read nothing for a time.
+
+use std::collections::VecDeque;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{BufMut, BytesMut};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::task::coop::poll_proceed;
+use tokio_util::io::poll_read_buf;
+
+use crate::client::service::budget::{Budget, Share};
+
+/// So much is taken in of one client.
+const AHEAD_MAX_BYTES: usize = 64 << 20;
+
+/// It is kept in pieces of this size, each of which goes when it has been read.
+const PIECE_BYTES: usize = 64 << 10;
+
+/// A stream, and what was read ahead of it.
+#[derive(Debug)]
+pub(super) struct Ahead<'a, S> {
+    stream: S,
+    budget: &'a Budget,
+    share: Share<'a>,
+    pieces: VecDeque<BytesMut>,
+    /// The client has closed its half behind the last piece.
+    has_ended: bool,
+    is_allowed: bool,
+}
+
+impl<'a, S: AsyncRead + Unpin> Ahead<'a, S> {
+    pub(super) fn new(stream: S, budget: &'a Budget) -> Ahead<'a, S> {
+        Ahead {
+            stream,
+            budget,
+            share: budget.share(),
+            pieces: VecDeque::new(),
+            has_ended: false,
+            is_allowed: false,
+        }
+    }
+
+    /// Whether the client may be read ahead from now on.
+    pub(super) fn allow(&mut self, is_allowed: bool) {
+        self.is_allowed = is_allowed;
+    }
+
+    /// Nobody wants what was read ahead any more.
+    pub(super) fn forget(&mut self) {
+        self.pieces.clear();
+        self.count();
+    }
+
+    fn count(&mut self) {
+        self.share.set(self.pieces.len() * PIECE_BYTES);
+    }
+
+    fn may_take_in(&self) -> bool {
+        let has_room = self.pieces.len() * PIECE_BYTES < AHEAD_MAX_BYTES;
+        let is_calm = self.budget.used() < self.budget.max_bytes() / 2;
+        self.is_allowed && !self.has_ended && has_room && is_calm
+    }
+
+    /// A write has to wait: takes in what is there, and has the task woken when more comes.
+    fn take_in(&mut self, context: &mut Context<'_>) {
+        while self.may_take_in() {
+            let mut piece = match self.pieces.pop_back() {
+                Some(last) if last.len() < last.capacity() => last,
+                last => {
+                    self.pieces.extend(last);
+                    BytesMut::with_capacity(PIECE_BYTES)
+                }
+            };
+            let room = piece.capacity() - piece.len();
+            let mut rest = (&mut piece).limit(room);
+            let read = poll_read_buf(Pin::new(&mut self.stream), context, &mut rest);
+            if !piece.is_empty() {
+                self.pieces.push_back(piece);
+                self.count();
+            }
+            match read {
+                Poll::Ready(Ok(1..)) => {}
+                // An error shows again with the next write.
+                Poll::Ready(_) => self.has_ended = true,
+                Poll::Pending => return,
+            }
+        }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Ahead<'_, S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let ahead = &mut *self;
+        let Some(piece) = ahead.pieces.front_mut() else {
+            return match ahead.has_ended {
+                true => Poll::Ready(Ok(())),
+                false => Pin::new(&mut ahead.stream).poll_read(context, buffer),
+            };
+        };
+        // As a socket does it, or a long backlog would keep the thread to itself.
+        ready!(poll_proceed(context)).made_progress();
+        buffer.put_slice(&piece.split_to(piece.len().min(buffer.remaining())));
+        if piece.is_empty() {
+            ahead.pieces.pop_front();
+            ahead.count();
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Ahead<'_, S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+        if written.is_pending() {
+            self.take_in(context);
+        }
+        written
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let flushed = Pin::new(&mut self.stream).poll_flush(context);
+        if flushed.is_pending() {
+            self.take_in(context);
+        }
+        flushed
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+    use tokio::time::timeout;
+
+    use super::*;
+
+    /// Both ways hold 1000 bytes. How much of 100,000 bytes a client can send while it reads nothing.
+    async fn sent(budget: &Budget, is_allowed: bool) -> usize {
+        let (mut client, server) = duplex(1000);
+        let mut server = Ahead::new(server, budget);
+        server.allow(is_allowed);
+        let bytes: Vec<u8> = (0..100_000_u32).map(|n| n as u8).collect();
+        let writing = server.write_all(&bytes);
+        let sending = async {
+            let mut sent = 0;
+            while sent < bytes.len()
+                && let Ok(count) = timeout(Duration::from_millis(50), client.write(&bytes[sent..])).await
+            {
+                sent += count.unwrap();
+            }
+            sent
+        };
+        let sent = tokio::select! {
+            sent = sending => sent,
+            written = writing => panic!("{written:?} though nobody reads"),
+        };
+        drop(client);
+        let mut read = Vec::new();
+        server.read_to_end(&mut read).await.unwrap();
+        assert_eq!(read, bytes[..sent]);
+        assert_eq!(budget.used(), 0);
+        sent
+    }
+
+    #[tokio::test]
+    async fn all_is_taken_in_while_nothing_can_be_written() {
+        assert_eq!(sent(&Budget::new(1 << 20), true).await, 100_000);
+        assert_eq!(sent(&Budget::new(1 << 20), false).await, 1000);
+        assert!(
+            sent(&Budget::new(100_000), true).await < 100_000,
+            "half of it is left to others"
+        );
+    }
+}

@@ -1,0 +1,208 @@
+//! What a connection remembers between its requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::kv::{Error, Reply};
+use crate::node::{Node, ReadMode};
+
+use crate::client::acl::auth::{Access, Login, no_auth};
+use crate::client::commands::{ConnectionAction, LibraryField};
+use crate::client::protocol::reply::{Response, value};
+use crate::client::service::registry::Client;
+
+/// The Redis version that clients are told, by which they choose what to use.
+pub(crate) const REDIS_VERSION: &str = "7.4.0";
+
+/// The state of one connection; what others may see of it is in its [`Client`].
+#[derive(Debug)]
+pub(crate) struct Session {
+    client: Arc<Client>,
+    access: Access,
+    /// READ.
+    mode: ReadMode,
+    /// What `mode` is without READ.
+    default_mode: ReadMode,
+    /// Whether HELLO 3 was said.
+    resp3: bool,
+    replies: Replies,
+}
+
+/// CLIENT REPLY.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Replies {
+    /// Every command is answered.
+    On,
+    /// None is.
+    Off,
+    /// So many are not, from now on.
+    Skip(u8),
+}
+
+impl Session {
+    /// The state of a new connection.
+    pub(crate) fn new(client: Arc<Client>, access: Access, mode: ReadMode) -> Session {
+        client.details().user = access.user().into();
+        Session {
+            client,
+            access,
+            mode,
+            default_mode: mode,
+            resp3: false,
+            replies: Replies::On,
+        }
+    }
+
+    /// The client.
+    pub(crate) fn client(&self) -> &Arc<Client> {
+        &self.client
+    }
+
+    /// What its user may do.
+    pub(crate) fn access(&self) -> &Access {
+        &self.access
+    }
+
+    /// Looks whether the users have changed, and whether that changes anything here.
+    pub(crate) fn refresh_access(&mut self) -> bool {
+        let has_changed = self.access.refresh();
+        if has_changed {
+            self.client.details().user = self.access.user().into();
+        }
+        has_changed
+    }
+
+    /// How this connection reads.
+    pub(crate) fn mode(&self) -> ReadMode {
+        self.mode
+    }
+
+    /// Whether RESP requests are answered in RESP3.
+    pub(crate) fn resp3(&self) -> bool {
+        self.resp3
+    }
+
+    /// Whether the command that was just begun gets no reply. To be asked once for each.
+    pub(crate) fn is_silent(&mut self) -> bool {
+        match self.replies {
+            Replies::On => false,
+            Replies::Off => true,
+            Replies::Skip(left) => {
+                self.replies = if left > 1 {
+                    Replies::Skip(left - 1)
+                } else {
+                    Replies::On
+                };
+                true
+            }
+        }
+    }
+
+    /// Does what a command says about the connection, and answers it. Of QUIT this is the answer only.
+    pub(crate) fn perform(&mut self, action: ConnectionAction, node: &Node) -> Response {
+        let reply = match action {
+            ConnectionAction::Hello { resp3, login, name } => {
+                return self.hello(resp3, login, name).unwrap_or_else(Response::from);
+            }
+            ConnectionAction::Login(login) => self.log_in(&login).map_or_else(Reply::Error, |()| Reply::Ok),
+            ConnectionAction::WhoAmI => value(self.access.user().to_owned()),
+            ConnectionAction::Info => return Response::Lines(vec![self.client.line()]),
+            ConnectionAction::Name if self.client.details().name.is_empty() => Reply::Nil,
+            ConnectionAction::Name => value(self.client.details().name.clone()),
+            ConnectionAction::Id => Reply::Integer(self.client.id as i64),
+            ConnectionAction::Time => time(node.unix_time()),
+            ConnectionAction::Reset => {
+                self.reset();
+                Reply::Text("RESET".into())
+            }
+            change => {
+                self.change(change);
+                Reply::Ok
+            }
+        };
+        Response::Reply(reply)
+    }
+
+    /// Does what is answered with OK.
+    fn change(&mut self, action: ConnectionAction) {
+        match action {
+            ConnectionAction::ReadMode(mode) => self.read_as(mode),
+            ConnectionAction::DefaultReadMode => self.read_as(self.default_mode),
+            ConnectionAction::SetName(name) => self.client.details().name = name,
+            ConnectionAction::SetLibrary(LibraryField::Name, value) => {
+                self.client.details().library_name = value
+            }
+            ConnectionAction::SetLibrary(LibraryField::Version, value) => {
+                self.client.details().library_version = value;
+            }
+            ConnectionAction::Replies(true) => self.replies = Replies::On,
+            ConnectionAction::Replies(false) => self.replies = Replies::Off,
+            // This one and the next.
+            ConnectionAction::SkipReply if self.replies != Replies::Off => self.replies = Replies::Skip(2),
+            _ => {}
+        }
+    }
+
+    fn read_as(&mut self, mode: ReadMode) {
+        self.mode = mode;
+        self.client.details().mode = mode;
+    }
+
+    fn log_in(&mut self, login: &Login) -> Result<(), Error> {
+        self.access.log_in(login)?;
+        self.client.details().user = self.access.user().into();
+        Ok(())
+    }
+
+    fn reset(&mut self) {
+        self.access.log_out();
+        self.read_as(self.default_mode);
+        self.resp3 = false;
+        self.replies = Replies::On;
+        let mut details = self.client.details();
+        details.resp3 = false;
+        details.name.clear();
+        details.user = self.access.user().into();
+    }
+
+    /// All of it, or nothing.
+    fn hello(
+        &mut self,
+        resp3: Option<bool>,
+        login: Option<Login>,
+        name: Option<String>,
+    ) -> Result<Response, Error> {
+        if let Some(login) = login {
+            self.log_in(&login)?;
+        }
+        if self.access.is_stranger() {
+            return Err(no_auth(
+                "HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
+                 <pass> option can be used to authenticate the client and select the RESP protocol version at the \
+                 same time",
+            ));
+        }
+        self.resp3 = resp3.unwrap_or(self.resp3);
+        let mut details = self.client.details();
+        details.resp3 = self.resp3;
+        details.name = name.unwrap_or_else(|| std::mem::take(&mut details.name));
+        Ok(Response::map([
+            ("server", value("redis")),
+            ("version", value(REDIS_VERSION)),
+            ("proto", Reply::Integer(if self.resp3 { 3 } else { 2 })),
+            ("id", Reply::Integer(self.client.id as i64)),
+            ("mode", value("standalone")),
+            // Every node takes writes.
+            ("role", value("master")),
+            ("modules", Reply::List(vec![])),
+        ]))
+    }
+}
+
+/// TIME.
+pub(crate) fn time(now: Duration) -> Reply {
+    Reply::List(vec![
+        value(now.as_secs().to_string()),
+        value(now.subsec_micros().to_string()),
+    ])
+}

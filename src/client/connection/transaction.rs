@@ -1,0 +1,457 @@
+//! What MULTI and WATCH gather on a connection until EXEC makes one log entry of it.
+//!
+//! Commands between MULTI and EXEC are read at once: one that is wrong, or that no transaction can hold, is refused
+//! then, and EXEC refuses the whole. WATCH asks the node for the keys' revisions, which EXEC sends along.
+//!
+//! EXEC under ONCE or SEQ is the same write under a token or a number. The connection that repeats it gathers the same
+//! commands again; what it watches matters only if the first one has not arrived.
+//!
+//! **Bounds.** All that is gathered stays within `limits.max_request`, or [`TRANSACTION_MAX_BYTES`] where that is more,
+//! each word and each watched key with [`STEP_BYTES`] more than it took on the wire. So the entry is not longer than
+//! frames between nodes are made for, since the encoding of a step is no longer than its words and that.
+//!
+//! [`TRANSACTION_MAX_BYTES`]: crate::kv::TRANSACTION_MAX_BYTES
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::kv::{Code, Error, Mutation, Read, Reply, STEPS_MAX, Statement};
+
+use super::session;
+use crate::client::commands::{Action, ConnectionAction, Repeat, TransactionAction, err};
+use crate::client::protocol::reply::Response;
+
+/// What each word of a step, and a watched key, counts for beside its own bytes.
+const STEP_BYTES: usize = 16;
+
+/// The transaction of one connection.
+#[derive(Debug)]
+pub(crate) struct Transaction {
+    max_bytes: usize,
+    /// Bytes gathered, see the bounds above.
+    bytes: usize,
+    /// What they take in memory: each word is there by itself.
+    memory_bytes: usize,
+    /// Between MULTI and EXEC.
+    queue: Option<Queue>,
+    /// Keys, and the revisions that WATCH has found.
+    watched: Vec<(Bytes, u64)>,
+    /// A WATCH has failed: who did not read its answer must not believe that the keys are watched.
+    is_unwatched: bool,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    steps: Vec<Statement>,
+    /// What is said here, each with its place among all replies.
+    locals: Vec<(usize, Local)>,
+    /// How many commands there are.
+    len: usize,
+    /// A command was refused.
+    is_spoiled: bool,
+}
+
+/// The part of this connection in a reply to EXEC.
+#[derive(Debug)]
+pub(crate) enum Local {
+    /// A reply that needs no node.
+    Reply(Reply),
+    /// TIME, as of the reply to EXEC.
+    Time,
+    /// What is made of the key's value that the step has read, if there is one.
+    OfValue(Bytes, fn(&[u8], &[u8]) -> Reply),
+}
+
+/// What the node is to be asked.
+#[derive(Debug)]
+pub(crate) enum Begun {
+    /// The revisions of these keys.
+    Watch(Vec<Bytes>),
+    /// To do this; then these belong among the replies of the steps.
+    Exec(Repeat, Mutation, Vec<(usize, Local)>),
+    /// Nothing: these are all the replies to EXEC.
+    Local(Vec<(usize, Local)>),
+}
+
+impl Transaction {
+    /// None yet; it may gather so many bytes.
+    pub(crate) fn new(max_bytes: usize) -> Transaction {
+        Transaction {
+            max_bytes,
+            bytes: 0,
+            memory_bytes: 0,
+            queue: None,
+            watched: Vec::new(),
+            is_unwatched: false,
+        }
+    }
+
+    /// Whether commands are being queued.
+    pub(crate) fn is_open(&self) -> bool {
+        self.queue.is_some()
+    }
+
+    /// How much memory it takes, in bytes.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+
+    /// Whether this is to be queued rather than done now.
+    pub(crate) fn queues(&self, action: &Action) -> bool {
+        let is_done_now = match action {
+            Action::Transaction(action) => *action != TransactionAction::Unwatch,
+            Action::Connection(action) => {
+                matches!(
+                    action,
+                    ConnectionAction::Quit | ConnectionAction::Reset | ConnectionAction::Login(_)
+                )
+            }
+            _ => false,
+        };
+        self.queue.is_some() && !is_done_now
+    }
+
+    /// Queues an action whose request had so many bytes and words.
+    pub(crate) fn queue(&mut self, action: Action, bytes: usize, words: usize) -> Response {
+        let memory_bytes = bytes + words * size_of::<Bytes>() + size_of::<Statement>();
+        let bytes = self.bytes.saturating_add(bytes + words * STEP_BYTES);
+        let Some(queue) = &mut self.queue else {
+            return err("internal error: cannot queue a command without MULTI").into();
+        };
+        if queue.len >= STEPS_MAX {
+            queue.is_spoiled = true;
+            return err(format!("a transaction can have at most {STEPS_MAX} commands")).into();
+        }
+        if bytes > self.max_bytes {
+            queue.is_spoiled = true;
+            return too_large(self.max_bytes).into();
+        }
+        self.bytes = bytes;
+        self.memory_bytes += memory_bytes;
+        let place = queue.len;
+        queue.len += 1;
+        match action {
+            // There will be no EXEC, and what is kept may be a small part of a large buffer.
+            _ if queue.is_spoiled && !matches!(action, Action::Unfeed) => {}
+            Action::Write(mutation) if mutation.may_be_step() => queue.steps.push(Statement::Write(mutation)),
+            Action::Read(read) if !read.is_listing() => queue.steps.push(Statement::Read(read)),
+            Action::OfValue(query, key, derive) => {
+                queue.steps.push(Statement::Read(Read::Base(query)));
+                queue.locals.push((place, Local::OfValue(key, derive)));
+            }
+            // A page, as of HELP, is much longer than the request for it, and would wait here for long.
+            Action::Answer(Response::Reply(reply)) if !matches!(reply, Reply::List(_)) => {
+                queue.locals.push((place, Local::Reply(reply)));
+            }
+            Action::Connection(ConnectionAction::Time) => queue.locals.push((place, Local::Time)),
+            // EXEC forgets what was watched in any case.
+            Action::Transaction(TransactionAction::Unwatch) => {
+                queue.locals.push((place, Local::Reply(Reply::Ok)));
+            }
+            _ => {
+                queue.is_spoiled = true;
+                return err(
+                    "this command cannot be part of a transaction: only commands that read or write specific \
+                     keys and reply immediately are allowed",
+                )
+                .into();
+            }
+        }
+        Reply::Text("QUEUED".into()).into()
+    }
+
+    /// A request was refused; if it was to be queued, there will be no EXEC.
+    pub(crate) fn spoil(&mut self) {
+        if let Some(queue) = &mut self.queue {
+            queue.is_spoiled = true;
+        }
+    }
+
+    /// EXEC was refused for its words. What was gathered is given up, as in Redis, if there was anything.
+    pub(crate) fn on_exec_refused(&mut self, error: Error) -> Error {
+        if !self.is_open() {
+            return error;
+        }
+        self.reset();
+        abort(format!("Transaction discarded because of: {}", error.text))
+    }
+
+    /// A WATCH was refused, for its words or because this user may not read the keys.
+    pub(crate) fn on_watch_refused(&mut self) {
+        self.is_unwatched = true;
+    }
+
+    /// An action is refused because a feed is on. What comes later may not rely on it.
+    pub(crate) fn on_fed(&mut self, action: &Action) {
+        match action {
+            // The client believes that its MULTI is over.
+            Action::Transaction(TransactionAction::Exec(_) | TransactionAction::Discard) => self.reset(),
+            Action::Transaction(TransactionAction::Watch(_)) => self.is_unwatched = true,
+            _ => self.spoil(),
+        }
+    }
+
+    /// Does what is to be done now, or says what the node is to be asked.
+    pub(crate) fn perform(&mut self, action: TransactionAction) -> Result<Begun, Response> {
+        match action {
+            TransactionAction::Multi if self.queue.is_some() => {
+                Err(err("MULTI calls can not be nested").into())
+            }
+            TransactionAction::Multi => {
+                self.queue = Some(Queue::default());
+                Err(Reply::Ok.into())
+            }
+            TransactionAction::Discard if self.queue.is_none() => Err(err("DISCARD without MULTI").into()),
+            TransactionAction::Discard | TransactionAction::Unwatch => {
+                self.reset();
+                Err(Reply::Ok.into())
+            }
+            TransactionAction::Watch(_) if self.queue.is_some() => {
+                Err(err("WATCH inside MULTI is not allowed").into())
+            }
+            TransactionAction::Watch(keys) => self.watch(keys),
+            TransactionAction::Exec(repeat) => self.exec(repeat),
+        }
+    }
+
+    /// As if neither MULTI nor WATCH had been said.
+    pub(crate) fn reset(&mut self) {
+        *self = Transaction::new(self.max_bytes);
+    }
+
+    /// What the node says about the keys of a WATCH.
+    pub(crate) fn on_watched(&mut self, keys: Vec<Bytes>, reply: Reply) -> Response {
+        let revisions = match reply {
+            Reply::List(revisions) if revisions.len() == keys.len() => revisions,
+            refused => {
+                self.is_unwatched = true;
+                return refused.into();
+            }
+        };
+        for (key, revision) in keys.into_iter().zip(revisions) {
+            match revision {
+                Reply::Integer(revision) => {
+                    // A slice would keep the whole buffer that the request came in.
+                    let key = Bytes::copy_from_slice(&key);
+                    self.watched.push((key, revision.unsigned_abs()));
+                }
+                _ => self.is_unwatched = true,
+            }
+        }
+        Reply::Ok.into()
+    }
+
+    fn watch(&mut self, keys: Vec<Bytes>) -> Result<Begun, Response> {
+        let bytes: usize = keys.iter().map(|key| key.len() + STEP_BYTES).sum();
+        if self.bytes.saturating_add(bytes) > self.max_bytes {
+            self.is_unwatched = true;
+            return Err(too_large(self.max_bytes).into());
+        }
+        self.bytes += bytes;
+        self.memory_bytes += bytes + keys.len() * size_of::<(Bytes, u64)>();
+        Ok(Begun::Watch(keys))
+    }
+
+    fn exec(&mut self, repeat: Repeat) -> Result<Begun, Response> {
+        let Some(queue) = self.queue.take() else {
+            return Err(err("EXEC without MULTI").into());
+        };
+        let watched = std::mem::take(&mut self.watched);
+        let is_unwatched = self.is_unwatched;
+        self.reset();
+        if queue.is_spoiled {
+            return Err(abort("Transaction discarded because of previous errors.").into());
+        }
+        if is_unwatched {
+            return Err(abort("Transaction discarded because an earlier WATCH failed.").into());
+        }
+        if queue.steps.is_empty() && watched.is_empty() {
+            return Ok(Begun::Local(queue.locals));
+        }
+        let steps = queue.steps;
+        let mutation = Mutation::Transaction { watched, steps };
+        Ok(Begun::Exec(repeat, mutation, queue.locals))
+    }
+}
+
+/// The reply to EXEC: that of the node, and among it what is said here. `now` is the Unix time.
+pub(crate) fn with_locals(reply: Reply, locals: Vec<(usize, Local)>, now: Duration) -> Response {
+    match reply {
+        Reply::List(replies) => {
+            let mut all = Vec::with_capacity(replies.len() + locals.len());
+            let mut replies = replies.into_iter();
+            for (place, local) in locals {
+                let before = place.saturating_sub(all.len());
+                all.extend(replies.by_ref().take(before));
+                all.extend(match local {
+                    Local::Reply(reply) => Some(reply),
+                    Local::Time => Some(session::time(now)),
+                    Local::OfValue(key, derive) => replies.next().map(|reply| match reply {
+                        Reply::Value(value) => derive(&key, &value),
+                        reply => reply,
+                    }),
+                });
+            }
+            all.extend(replies);
+            Reply::List(all).into()
+        }
+        Reply::Nil => Response::NoList,
+        other => other.into(),
+    }
+}
+
+fn too_large(max_bytes: usize) -> Error {
+    err(format!(
+        "a transaction and its watched keys can have at most {max_bytes} bytes, including {STEP_BYTES} bytes of \
+         overhead per argument and key"
+    ))
+}
+
+fn abort(text: impl Into<Cow<'static, str>>) -> Error {
+    Error::new(Code::ExecAbort, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::commands;
+    use crate::client::protocol::words::Words;
+    use crate::kv::{LogEntry, Write};
+
+    fn request(transaction: &mut Transaction, line: &str) -> Result<Begun, Response> {
+        let words: Words = line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
+        match commands::parse(&words).unwrap() {
+            action if transaction.queues(&action) => {
+                Err(transaction.queue(action, line.len() + 1, words.len()))
+            }
+            Action::Transaction(action) => transaction.perform(action),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn text(response: Result<Begun, Response>) -> String {
+        match response.unwrap_err() {
+            Response::Reply(Reply::Error(error)) => error.to_string(),
+            Response::Reply(Reply::Text(text)) => text.into_owned(),
+            other => format!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_page_is_not_kept_for_exec() {
+        let mut transaction = Transaction::new(1000);
+        assert_eq!(text(request(&mut transaction, "MULTI")), "Reply(Ok)");
+        assert_eq!(text(request(&mut transaction, "PING")), "QUEUED");
+        assert!(text(request(&mut transaction, "HELP")).contains("cannot be part of a transaction"));
+    }
+
+    /// The shortest requests make the longest entries.
+    #[test]
+    fn an_entry_is_not_longer_than_a_request_may_be() {
+        for line in [
+            "SET k v",
+            "SET k v PX 1",
+            "GET k",
+            "DEL k",
+            "EXPIRE k 1",
+            "SETRANGE k 0 v",
+            "COPY a b",
+            "DELPREFIX p",
+        ] {
+            let mut transaction = Transaction::new(20_000);
+            let _ = request(&mut transaction, "MULTI");
+            while text(request(&mut transaction, line)) == "QUEUED" {}
+            transaction.queue.as_mut().unwrap().is_spoiled = false;
+            let Ok(Begun::Exec(_, command, _)) = request(&mut transaction, "EXEC") else {
+                panic!("{line}")
+            };
+            let length = LogEntry::Write(Write::new(command, None)).encode(u64::MAX).len();
+            assert!(length <= 20_000 + 64, "{line}: {length}");
+        }
+    }
+
+    #[test]
+    fn a_watch_that_failed_lets_no_exec_through() {
+        let mut transaction = Transaction::new(1000);
+        let Ok(Begun::Watch(keys)) = request(&mut transaction, "WATCH a b") else {
+            panic!("asks for revisions")
+        };
+        let refused = Reply::error(Code::ClusterDown, "no leader");
+        assert_eq!(transaction.on_watched(keys, refused.clone()), refused.into());
+        let _ = request(&mut transaction, "MULTI");
+        let _ = request(&mut transaction, "SET a 1");
+        assert_eq!(
+            text(request(&mut transaction, "EXEC")),
+            "EXECABORT Transaction discarded because an earlier WATCH failed."
+        );
+        let _ = request(&mut transaction, "MULTI");
+        let _ = request(&mut transaction, "SET a 1");
+        assert!(request(&mut transaction, "EXEC").is_ok(), "only the next one");
+    }
+
+    #[test]
+    fn what_is_gathered_is_bounded() {
+        let mut transaction = Transaction::new(100);
+        assert!(request(&mut transaction, "WATCH a b c").is_ok());
+        assert!(text(request(&mut transaction, "WATCH d e f")).contains("at most 100 bytes"));
+        let _ = request(&mut transaction, "UNWATCH");
+        let _ = request(&mut transaction, "MULTI");
+        for _ in 0..2 {
+            assert_eq!(text(request(&mut transaction, "GET a")), "QUEUED");
+        }
+        assert!(text(request(&mut transaction, "GET a")).contains("at most 100 bytes"));
+        assert!(transaction.memory_bytes() > 2 * size_of::<Statement>());
+        assert!(text(request(&mut transaction, "EXEC")).starts_with("EXECABORT"));
+        assert_eq!((transaction.bytes, transaction.memory_bytes()), (0, 0));
+    }
+
+    #[test]
+    fn replies_that_need_no_node_come_in_their_places() {
+        let mut transaction = Transaction::new(1000);
+        let lines = [
+            "MULTI",
+            "TIME",
+            "PING",
+            "GET a",
+            "ECHO x",
+            "OBJECT ENCODING c",
+            "UNWATCH",
+            "GET b",
+            "OBJECT ENCODING d",
+            "PING",
+        ];
+        for line in lines {
+            let _ = request(&mut transaction, line);
+        }
+        let Ok(Begun::Exec(_, _, locals)) = request(&mut transaction, "EXEC") else {
+            panic!("asks the node")
+        };
+        let read = vec![
+            Reply::Integer(1),
+            Reply::Value("12".into()),
+            Reply::Integer(2),
+            Reply::Nil,
+        ];
+        let Response::Reply(Reply::List(mut replies)) =
+            with_locals(Reply::List(read), locals, Duration::ZERO)
+        else {
+            panic!("a list")
+        };
+        assert!(matches!(replies.remove(0), Reply::List(time) if time.len() == 2));
+        let pong = || Reply::Text("PONG".into());
+        let echo = Reply::Value("x".into());
+        let expected = vec![
+            pong(),
+            Reply::Integer(1),
+            echo,
+            Reply::Value("raw".into()),
+            Reply::Ok,
+            Reply::Integer(2),
+            Reply::Nil,
+            pong(),
+        ];
+        assert_eq!(replies, expected);
+    }
+}

@@ -1,0 +1,5 @@
+//! Commands that inspect or administer this node: INFO, STATUS, CONFIG, CLIENT, SLOWLOG and others.
+
+pub(super) mod administration;
+pub(super) mod info;
+pub(super) mod pages;

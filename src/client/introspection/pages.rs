@@ -1,0 +1,243 @@
+//! Answers made of the node's status: STATUS for people, RAFT MEMBERS, ROLE and their like for programs. INFO is in
+//! `info`.
+
+use std::fmt::Write;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use crate::kv::Reply;
+use crate::node::{Member, MemberProgress, Role, Status, Versions};
+use crate::raft::Index;
+
+use super::info::{Memory, info};
+use crate::client::Service;
+use crate::client::commands::Page;
+use crate::client::protocol::reply::{Response, value};
+
+/// The page's answer.
+pub(crate) fn render(page: &Page, status: &Status, service: &Service) -> Response {
+    match page {
+        Page::Info(sections) => Response::Page(info(sections, status, service)),
+        Page::Status => Response::words(overview(status, service)),
+        Page::Json => value(status.to_json_with(Some(&service.node.versions()))).into(),
+        Page::Members => {
+            let members = status.members.iter().map(|member| entry(status, member));
+            Response::Reply(Reply::List(members.collect()))
+        }
+        Page::Role => role(status).into(),
+        Page::Wait => Reply::Integer(replicas(status)).into(),
+        Page::LastSave => Reply::Integer(last_save(status, service) as i64).into(),
+        Page::MemoryStats => memory_stats(status, service),
+    }
+}
+
+/// One member of RAFT MEMBERS: id, role, peer address, client address, match index or nothing.
+fn entry(status: &Status, member: &Member) -> Reply {
+    let matched = member
+        .progress
+        .map(|progress| Reply::Integer(progress.match_index.0 as i64));
+    let id = i64::try_from(member.id.0).map_or_else(|_| value(member.id.to_string()), Reply::Integer);
+    Reply::List(vec![
+        id,
+        Reply::Text(status.member_role(member).into()),
+        value(member.peer.clone()),
+        value(member.client.clone()),
+        matched.unwrap_or(Reply::Nil),
+    ])
+}
+
+/// ROLE, as Redis answers it on a master or on a slave.
+fn role(status: &Status) -> Reply {
+    let offset = Reply::Integer(status.commit.0 as i64);
+    if status.role != Role::Leader {
+        let (host, port) = leader_address(status);
+        let is_known = status.leader.is_some();
+        return Reply::List(vec![
+            value("slave"),
+            value(host),
+            Reply::Integer(port.into()),
+            value(if is_known { "connected" } else { "connect" }),
+            offset,
+        ]);
+    }
+    let others = replicas_online(status).map(|(member, progress)| {
+        let (host, port) = split_address(&member.client);
+        let matched = progress.match_index;
+        Reply::List(vec![value(host), value(port), value(matched.to_string())])
+    });
+    Reply::List(vec![value("master"), offset, Reply::List(others.collect())])
+}
+
+/// On the leader: the others that answer, and how far they are.
+pub(super) fn replicas_online(status: &Status) -> impl Iterator<Item = (&Member, MemberProgress)> {
+    /// Heartbeats are answered many times a second.
+    const SILENT_MAX_MS: u64 = 2000;
+    let others = status.members.iter().filter(|member| member.id != status.node);
+    let with_progress = others.filter_map(|member| Some((member, member.progress?)));
+    with_progress.filter(|(_, progress)| progress.silent_ms <= SILENT_MAX_MS)
+}
+
+/// When the newest snapshot was written, in seconds since 1970-01-01 UTC; before the first one, when this process
+/// began, as Redis has it.
+pub(super) fn last_save(status: &Status, service: &Service) -> u64 {
+    if status.snapshot_ms > 0 {
+        return status.snapshot_ms / 1000;
+    }
+    let began = SystemTime::now().checked_sub(service.uptime());
+    let since_epoch = began.and_then(|began| began.duration_since(UNIX_EPOCH).ok());
+    since_epoch.unwrap_or_default().as_secs()
+}
+
+/// Host and port of the leader for clients; empty and 0 while none is known.
+pub(super) fn leader_address(status: &Status) -> (&str, u16) {
+    let leader = status
+        .members
+        .iter()
+        .find(|member| Some(member.id) == status.leader);
+    let (host, port) = leader.map_or(("", "0"), |leader| split_address(&leader.client));
+    (host, port.parse().unwrap_or(0))
+}
+
+/// Splits `HOST:PORT`. The brackets around an IPv6 address are not part of the host.
+pub(super) fn split_address(address: &str) -> (&str, &str) {
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
+    (host.trim_matches(['[', ']']), port)
+}
+
+/// On how many nodes beside the leader everything surely is that was answered before: what the leader knows of each,
+/// and elsewhere the rest of a majority.
+fn replicas(status: &Status) -> i64 {
+    let voters = status.members.iter().filter(|member| member.voter).count();
+    if status.role != Role::Leader {
+        return (voters / 2) as i64;
+    }
+    let others = status.members.iter().filter(|member| member.id != status.node);
+    let has_all = |member: &&Member| {
+        member
+            .progress
+            .is_some_and(|progress| progress.match_index >= status.commit)
+    };
+    others.filter(has_all).count().max(voters / 2) as i64
+}
+
+/// MEMORY STATS: those of Redis's figures that are known here.
+fn memory_stats(status: &Status, service: &Service) -> Response {
+    let integer = |number: u64| Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX));
+    let per_key = status.bytes.checked_div(status.keys).unwrap_or(0);
+    let mut stats = vec![
+        ("keys.count", integer(status.keys)),
+        ("keys.bytes-per-key", integer(per_key)),
+        ("dataset.bytes", integer(status.bytes)),
+        ("clients.normal", integer(service.budget.used() as u64)),
+    ];
+    if let Some(memory) = Memory::of_this_process() {
+        stats.push(("resident.bytes", integer(memory.resident_bytes)));
+        stats.push(("peak.resident.bytes", integer(memory.peak_bytes)));
+    }
+    Response::map(stats)
+}
+
+/// One screen about this node and its cluster.
+fn overview(status: &Status, service: &Service) -> Vec<String> {
+    let leader = match status.leader {
+        Some(leader) if leader == status.node => "this node leads".into(),
+        Some(leader) => format!("node {leader} leads"),
+        None => "no leader is known".into(),
+    };
+    let counters = service.counters();
+    let mut page = vec![
+        format!(
+            "raftline {} · cluster {} · node {} ({})",
+            env!("CARGO_PKG_VERSION"),
+            status.cluster,
+            status.node,
+            status.role.as_str()
+        ),
+        format!("term {}, {leader}", status.term),
+        format!(
+            "log: {} to {}, committed {}, applied {}, snapshot {}",
+            status.first_index, status.last_index, status.commit, status.applied, status.snapshot_index
+        ),
+        state_line(status),
+        format!(
+            "remembered: {} leases, {} sessions, {} tokens",
+            status.leases, status.sessions, status.tokens
+        ),
+        format!(
+            "clients: {} connected, {} commands, {} waiting for a reply",
+            counters.connections(),
+            counters.commands(),
+            status.pending
+        ),
+    ];
+    page.extend(status.members.iter().map(|member| member_line(status, member)));
+    page.push(versions_line(status, &service.node.versions()));
+    if status.problems.is_empty() {
+        page.push("all is well".into());
+    }
+    page.extend(
+        status
+            .problems
+            .iter()
+            .map(|problem| format!("PROBLEM: {problem}")),
+    );
+    page
+}
+
+fn versions_line(status: &Status, versions: &Versions) -> String {
+    let releases = status
+        .members
+        .iter()
+        .map(|Member { id, .. }| match versions.members.get(id) {
+            Some(release) => format!(
+                "; node {id} runs {} (up to level {})",
+                release.version, release.max_level
+            ),
+            None => format!("; node {id} has not reported its version"),
+        });
+    format!(
+        "feature level: {}{}",
+        versions.level,
+        releases.collect::<String>()
+    )
+}
+
+fn state_line(status: &Status) -> String {
+    if status.applied == Index(0) && status.last_index > Index(0) {
+        return "state: in the log; it is applied once a majority confirms what is committed".into();
+    }
+    format!(
+        "state: {} keys ({} with expiry), {} bytes, hash {:016x}",
+        status.keys, status.expiring_keys, status.bytes, status.state_hash
+    )
+}
+
+fn member_line(status: &Status, member: &Member) -> String {
+    let mut line = format!(
+        "member {}: {}, clients {}, peers {}",
+        member.id,
+        status.member_role(member),
+        member.client,
+        member.peer
+    );
+    if let Some(progress) = member.progress {
+        let behind = status.last_index.0.saturating_sub(progress.match_index.0);
+        // Writing to a string cannot fail.
+        let _ = write!(
+            line,
+            ", has {} ({behind} behind), {} in flight",
+            progress.match_index, progress.inflight
+        );
+    }
+    line
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ipv6_host_has_no_brackets() {
+        assert_eq!(split_address("[::1]:7238"), ("::1", "7238"));
+        assert_eq!(split_address("db-1:7238"), ("db-1", "7238"));
+    }
+}

@@ -1,0 +1,224 @@
+//! Taking connections in.
+
+mod threads;
+
+use std::io::Write;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use socket2::SockRef;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::net::{Accepted, Acceptor, SocketOptions, Stream};
+
+use crate::client::Service;
+use crate::client::connection::{Ends, serve_connection};
+use crate::client::protocol::codec::TLS;
+use threads::Threads;
+
+/// How long a client may take over the handshake of TLS.
+const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+
+/// How long a client that is refused may take to hear why.
+const REFUSE_MAX: Duration = Duration::from_millis(100);
+
+/// The default for how many rejected connections may stay open for that long.
+const REFUSED_MAX: usize = 64;
+
+const TOO_MANY_CLIENTS: &str = "max number of clients reached";
+
+/// After how much silence the kernel asks whether a client is still there; Redis's 300 s would keep the
+/// place of a dead one for long.
+pub(super) const KEEPALIVE: Duration = Duration::from_secs(60);
+
+/// So much is written ahead of what a client has room for. With more of it the kernel would take nothing for minutes
+/// where a client reads slowly, and that would look as if it did not read at all.
+const UNSENT_MAX_BYTES: u32 = 256 << 10;
+
+/// Serves every client that connects, until `shutdown`; then answers what is under way and returns when the
+/// last connection is closed.
+pub async fn serve(listener: TcpListener, service: Arc<Service>, shutdown: CancellationToken) {
+    serve_bounded(listener, service, REFUSED_MAX, shutdown).await;
+}
+
+/// Like [`serve`], with at most `max_connections + rejected_max + 1` connections open, TLS handshakes included.
+pub(crate) async fn serve_bounded(
+    listener: TcpListener,
+    service: Arc<Service>,
+    rejected_max: usize,
+    shutdown: CancellationToken,
+) {
+    let acceptor = Acceptor::new(listener, service.options().max_connections);
+    let (connections, refused) = (TaskTracker::new(), TaskTracker::new());
+    let mut threads = Threads::start(service.options().threads);
+    loop {
+        let Accepted { stream, from, slot } = tokio::select! {
+            accepted = acceptor.accept() => accepted,
+            () = shutdown.cancelled() => break,
+        };
+        // CONFIG SET maxclients may have taken places away.
+        let slot = slot.filter(|_| acceptor.open() <= service.settings.max_connections());
+        let Some(slot) = slot else {
+            service.counters().on_rejected();
+            if service.options().tls.is_some() {
+                continue;
+            }
+            if refused.len() < rejected_max {
+                connections.spawn(refused.track_future(refuse(stream, TOO_MANY_CLIENTS)));
+            } else if let Ok(mut stream) = stream.into_std() {
+                // Does not block. A client that has already sent a request may see a reset instead.
+                let _ = stream.write(format!("-ERR {TOO_MANY_CLIENTS}\r\n").as_bytes());
+            }
+            continue;
+        };
+        let options = SocketOptions {
+            keepalive: KEEPALIVE,
+            user_timeout: None,
+            unsent_max_bytes: Some(UNSENT_MAX_BYTES),
+        };
+        // Telnet sends one byte of a Synch as urgent data. Without it, the other byte would look like text.
+        let inline = SockRef::from(&stream).set_out_of_band_inline(true);
+        if let Err(error) = options.apply(&stream).and(inline) {
+            tracing::debug!(client = %from, %error, "failed to set socket options");
+        }
+        let (runtime, stream) = match threads.place(stream) {
+            Ok(placed) => placed,
+            Err(error) => {
+                tracing::warn!(client = %from, %error, "failed to set up a client connection");
+                continue;
+            }
+        };
+        let served = serve_one(Arc::clone(&service), stream, from, shutdown.clone());
+        connections.spawn_on(served.map(|()| drop(slot)), &runtime);
+    }
+    drop(acceptor);
+    connections.close();
+    connections.wait().await;
+}
+
+async fn serve_one(service: Arc<Service>, stream: TcpStream, from: SocketAddr, shutdown: CancellationToken) {
+    let local = stream.local_addr().map(|local| local.to_string());
+    let ends = Ends {
+        client: from.to_string(),
+        local: local.unwrap_or_default(),
+    };
+    let secured = tokio::select! {
+        secured = secure(&service, stream) => secured,
+        () = shutdown.cancelled() => None,
+    };
+    if let Some(stream) = secured {
+        serve_connection(service, stream, ends, shutdown).await;
+    }
+}
+
+/// The connection as it is to be spoken on; `None` if it comes to nothing.
+async fn secure(service: &Service, stream: TcpStream) -> Option<Stream> {
+    let Some(tls) = &service.options().tls else {
+        return Some(Stream::Plain(stream));
+    };
+    let handshake = async {
+        let mut first = [0];
+        if stream.peek(&mut first).await? > 0 && first != [TLS] {
+            // Somebody with netcat would see nothing but rubbish.
+            refuse(
+                stream,
+                "this port requires TLS: use raftline cli --ca FILE, or enable TLS in your client",
+            )
+            .await;
+            return Ok(None);
+        }
+        tls.accept(stream).await.map(Some)
+    };
+    match timeout(HANDSHAKE_MAX, handshake).await {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) => {
+            tracing::debug!(%error, "TLS handshake with a client failed");
+            None
+        }
+        Err(_) => None,
+    }
+}
+
+async fn refuse(mut stream: TcpStream, why: &str) {
+    let refused = async {
+        stream.write_all(format!("-ERR {why}\r\n").as_bytes()).await?;
+        stream.shutdown().await?;
+        // Closing a socket with unread input would throw away what is on its way to the client.
+        while stream.read(&mut [0; 1024]).await? > 0 {}
+        Ok::<_, std::io::Error>(())
+    };
+    // It is told if it can be; a client that is gone misses nothing.
+    let _ = timeout(REFUSE_MAX, refused).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt, BufReader};
+
+    use super::*;
+    use crate::client::Options;
+    use crate::client::testing::fake::Fake;
+
+    async fn line(stream: &mut BufReader<TcpStream>) -> String {
+        let mut line = String::new();
+        stream.read_line(&mut line).await.unwrap();
+        line
+    }
+
+    /// A service for so many clients, and where it is to listen.
+    async fn service(max_connections: usize) -> (Fake, TcpListener, SocketAddr) {
+        let options = Options {
+            max_connections,
+            ..Options::default()
+        };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        (Fake::start(options, Duration::ZERO), listener, address)
+    }
+
+    #[tokio::test]
+    async fn one_client_too_many_is_told_so_and_all_are_let_go_at_the_end() {
+        let (fake, listener, address) = service(2).await;
+        let served = tokio::spawn(serve(listener, fake.service.clone(), fake.shutdown.clone()));
+        let mut clients = Vec::new();
+        for _ in 0..2 {
+            let mut client = BufReader::new(TcpStream::connect(address).await.unwrap());
+            client.write_all(b"PING\n").await.unwrap();
+            assert_eq!(line(&mut client).await, "+PONG\r\n");
+            clients.push(client);
+        }
+        let mut refused = BufReader::new(TcpStream::connect(address).await.unwrap());
+        assert_eq!(line(&mut refused).await, "-ERR max number of clients reached\r\n");
+        assert_eq!(line(&mut refused).await, "");
+        assert_eq!(fake.service.counters().connections(), 2);
+        assert_eq!(fake.service.counters().connections_rejected(), 1);
+        fake.shutdown.cancel();
+        for client in &mut clients {
+            assert_eq!(client.read(&mut [0; 8]).await.unwrap(), 0);
+        }
+        drop(clients);
+        served.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn every_client_of_a_rejected_burst_gets_the_error() {
+        let (fake, listener, address) = service(0).await;
+        // All of them wait to be accepted before the first one is.
+        let mut clients = Vec::new();
+        for _ in 0..REFUSED_MAX + 10 {
+            clients.push(BufReader::new(TcpStream::connect(address).await.unwrap()));
+        }
+        tokio::spawn(serve(listener, fake.service.clone(), fake.shutdown.clone()));
+        let mut told = 0;
+        for client in &mut clients {
+            told += usize::from(!line(client).await.is_empty());
+        }
+        assert_eq!(told, clients.len());
+    }
+}

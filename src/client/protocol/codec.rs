@@ -1,0 +1,248 @@
+//! The client codec: decodes requests and encodes replies. The first byte of each request selects its protocol.
+//!
+//! Decoding resumes where it stopped, however slowly a request arrives, and limits are checked before the rest of a
+//! request is buffered. Arguments are slices of the read buffer.
+//!
+//! The connection calls the codec on its own buffers instead of using `Framed`, because it sizes each read by the
+//! shared memory budget and streams large replies in chunks.
+
+mod editor;
+mod telnet;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::ops::Range;
+
+use bytes::{Bytes, BytesMut};
+use tokio_util::codec::{Decoder, Encoder};
+
+use super::line;
+use super::reply::{Encoding, Response};
+use super::resp;
+use super::words::Words;
+use editor::{Event, LineEditor};
+use telnet::Decline;
+
+/// The largest argument table that is kept for the next request.
+const RECYCLED_ARGUMENTS_MAX: usize = 64;
+
+/// What a request may measure.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// Bytes of one line, or of one RESP request with its framing.
+    pub(crate) request_max_bytes: usize,
+    /// Where that limit comes from, for people.
+    pub(crate) set_by: &'static str,
+    /// Words of one request.
+    pub(crate) words_max: usize,
+}
+
+/// How a request was written, and so how its reply is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Dialect {
+    /// One line.
+    Line,
+    /// A RESP array.
+    Resp,
+}
+
+/// One unit of client input.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Frame {
+    /// A command and its arguments; never empty.
+    Request(Dialect, Words),
+    /// A malformed line, with the error message. Decoding continues at the next line.
+    Invalid(String),
+    /// A telnet option request, with the reply to send.
+    Negotiation(Decline),
+    /// The user pressed Ctrl-D on an empty line.
+    EndOfInput,
+}
+
+/// Input after which the start of the next request is unknown, so the connection must close.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct ProtocolError {
+    /// The protocol in which to report the error.
+    pub(crate) dialect: Dialect,
+    pub(crate) message: String,
+}
+
+impl ProtocolError {
+    fn line(message: impl Into<String>) -> ProtocolError {
+        ProtocolError {
+            dialect: Dialect::Line,
+            message: message.into(),
+        }
+    }
+}
+
+impl From<io::Error> for ProtocolError {
+    fn from(error: io::Error) -> ProtocolError {
+        ProtocolError::line(error.to_string())
+    }
+}
+
+/// The codec of one client connection.
+#[derive(Debug)]
+pub(crate) struct Codec {
+    limits: Limits,
+    /// The line that is arriving.
+    editor: LineEditor,
+    /// The RESP request that is arriving.
+    partial: resp::Partial,
+    /// The positions of its arguments so far. Empty between requests.
+    places: Vec<Range<usize>>,
+}
+
+impl Codec {
+    /// Creates the codec for a new connection.
+    pub(crate) fn new(limits: Limits) -> Codec {
+        Codec {
+            limits,
+            editor: LineEditor::default(),
+            partial: resp::Partial::default(),
+            places: Vec::new(),
+        }
+    }
+
+    /// Changes the limits, starting with the next request.
+    pub(crate) fn set_limits(&mut self, limits: Limits) {
+        self.limits = limits;
+    }
+
+    /// Takes back a request's allocation, so that decoding the next one needs none. Returns the request's text.
+    #[inline]
+    pub(crate) fn recycle(&mut self, mut words: Words) -> Bytes {
+        if self.places.capacity() == 0 && words.places.capacity() <= RECYCLED_ARGUMENTS_MAX {
+            words.places.clear();
+            self.places = words.places;
+        }
+        words.text
+    }
+}
+
+impl Decoder for Codec {
+    type Item = Frame;
+    type Error = ProtocolError;
+
+    fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, ProtocolError> {
+        while let Some(&first) = buffer.first() {
+            let (dialect, text) = match first {
+                b'*' => match self.partial.decode(buffer, &self.limits, &mut self.places) {
+                    Ok(len) => (Dialect::Resp, buffer.split_to(len).freeze()),
+                    Err(resp::Halt::Incomplete) => break,
+                    Err(resp::Halt::Wrong(error)) => {
+                        let message = format!("Protocol error: {error}");
+                        return Err(ProtocolError {
+                            dialect: Dialect::Resp,
+                            message,
+                        });
+                    }
+                },
+                // A binary protocol, which may never send a line terminator.
+                0x00 | TLS => return Err(ProtocolError::line(foreign(first))),
+                _ => {
+                    let mut text = match self.editor.read(buffer, self.limits.request_max_bytes) {
+                        Event::Line(text) if line::is_http(&text) => {
+                            return Err(ProtocolError::line(HTTP_HINT));
+                        }
+                        Event::Line(text) => text.freeze(),
+                        Event::CursorKey(column) => return Ok(Some(cursor_key(column))),
+                        Event::QuotedControl(column) => return Ok(Some(quoted_control(column))),
+                        Event::Negotiation(decline) => return Ok(Some(Frame::Negotiation(decline))),
+                        Event::EndOfInput => return Ok(Some(Frame::EndOfInput)),
+                        Event::TooLong => return Err(too_long(&self.limits)),
+                        Event::Empty => continue,
+                        Event::Incomplete => break,
+                    };
+                    if let Err(error) = line::split(&mut text, self.limits.words_max, &mut self.places) {
+                        self.places = Vec::new();
+                        return Ok(Some(Frame::Invalid(error.explain(&text))));
+                    }
+                    (Dialect::Line, text)
+                }
+            };
+            // Empty lines and empty arrays are skipped.
+            if !self.places.is_empty() {
+                let places = std::mem::take(&mut self.places);
+                return Ok(Some(Frame::Request(dialect, Words { text, places })));
+            }
+        }
+        Ok(None)
+    }
+
+    /// An unterminated request may have been truncated anywhere, so it is never executed.
+    fn decode_eof(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, ProtocolError> {
+        if let Some(frame) = self.decode(buffer)? {
+            return Ok(Some(frame));
+        }
+        *self = Codec::new(self.limits);
+        let rest = std::mem::take(buffer);
+        let is_line = !rest.starts_with(b"*") && !rest.trim_ascii().is_empty();
+        let message = "the last line does not end with a line feed; it was not executed";
+        Ok(is_line.then(|| Frame::Invalid(message.into())))
+    }
+}
+
+impl Encoder<(Encoding, &Response)> for Codec {
+    type Error = io::Error;
+
+    #[inline]
+    fn encode(&mut self, (encoding, response): (Encoding, &Response), out: &mut BytesMut) -> io::Result<()> {
+        encoding.put_response(response, out);
+        Ok(())
+    }
+}
+
+/// Recovers the arguments of a decoded request from its text.
+pub(crate) fn words_again(text: &[u8]) -> Vec<Bytes> {
+    if !text.starts_with(b"*") {
+        // The line must not pass through the editor twice. Its unescaped arguments follow an LF.
+        let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        return line::words(&Bytes::copy_from_slice(line), line.len()).unwrap_or_default();
+    }
+    let limits = Limits {
+        request_max_bytes: text.len(),
+        set_by: "",
+        words_max: text.len(),
+    };
+    match Codec::new(limits).decode(&mut BytesMut::from(text)) {
+        Ok(Some(Frame::Request(_, words))) => words.iter().collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn quoted_control(column: usize) -> Frame {
+    Frame::Invalid(format!(
+        "control sequence inside quotes at column {column}; write such bytes as \\xHH within \"…\"; nothing was done"
+    ))
+}
+
+fn cursor_key(column: usize) -> Frame {
+    Frame::Invalid(format!(
+        "cursor key at column {column}; the line was not executed. Retype it, or use raftline cli for line editing. \
+         To send ESC as data, write \\x1b inside double quotes"
+    ))
+}
+
+const HTTP_HINT: &str = "this port does not speak HTTP: it takes one command per line (try PING, or HELP), or \
+     RESP; HTTP is on the admin port (listen.admin)";
+
+fn too_long(limits: &Limits) -> ProtocolError {
+    let (max, set_by) = (limits.request_max_bytes, limits.set_by);
+    let text = format!("the line is longer than {max} bytes ({set_by})");
+    ProtocolError::line(text)
+}
+
+/// The first byte of a TLS handshake.
+pub(crate) const TLS: u8 = 0x16;
+
+/// What to tell whoever opens with a byte that starts no line.
+fn foreign(first: u8) -> String {
+    match first {
+        TLS => "this looks like TLS, which is not enabled on this port".into(),
+        byte => format!("a request must start with a command or with '*' (RESP), not with byte 0x{byte:02x}"),
+    }
+}

@@ -1,0 +1,108 @@
+//! SCAN with cursors that work on any node.
+//!
+//! Keys are returned in byte order, so a position is a key of up to 4 KiB. A cursor has only 53 bits, because some
+//! clients keep it in a double. It therefore holds a fingerprint of the *anchor*, the first key of the next step. No
+//! cursor state is replicated, and nothing is stored per key. A node finds the anchor in one of three places:
+//!
+//! 1. In its cache, if it issued the cursor itself (`cursor`).
+//! 2. Among the keys (`search`). The search starts where this node last saw the same scan, so a scan that moves between
+//!    nodes costs each of them about one pass over the keys in total.
+//! 3. In the feed history, if the anchor has been deleted.
+//!
+//! If the anchor was deleted and has left the history too, the scan restarts at the first key. That repeats keys, as
+//! SCAN may, and misses none. Each restart makes the steps larger, and the last one returns all keys in one streamed
+//! reply, so a scan terminates whatever is deleted.
+//!
+//! Another key is mistaken for the anchor with a probability of 2^-44 for each key that the search examines.
+
+mod cursor;
+mod search;
+#[cfg(test)]
+mod tests;
+pub(super) mod walk;
+
+use std::sync::Mutex;
+
+use bytes::Bytes;
+use tokio::task::yield_now;
+
+use crate::base::glob::Glob;
+use crate::client::commands::{ScanStep, Walk};
+use crate::client::lock;
+use crate::kv::{Scan, View, prefix_end};
+use crate::node::HeldView;
+pub(super) use cursor::{Cursor, Cursors};
+use search::Search;
+use walk::PIECE_KEYS;
+
+/// Plans one step. Returns the next cursor, which is 0 at the end, and the keys to reply with.
+pub(super) async fn plan(
+    cursors: &Mutex<Cursors>,
+    view: &HeldView,
+    cursor: Option<Cursor>,
+    step: ScanStep,
+) -> (u64, Walk) {
+    // Permissions are checked against this prefix, so cursors reveal nothing about keys that the user may not read.
+    let prefix = Bytes::from(Glob::new(step.pattern.as_deref().unwrap_or_default()).prefix());
+    let mut scan = Scan {
+        to: prefix_end(&prefix),
+        from: prefix,
+        limit: step.nothing.then_some(0),
+    };
+    let progress = match cursor {
+        None => lock(cursors).start(),
+        Some(cursor) => match find_anchor(cursors, view, cursor, &scan.from).await {
+            Some(anchor) => {
+                scan.from = scan.from.max(anchor);
+                cursor.progress()
+            }
+            None => cursor.progress().restarted(),
+        },
+    };
+    let mut next = 0;
+    if let Some(anchor) = nth_key(view, scan.clone(), progress.step_keys(step.count)).await {
+        scan.to = Some(anchor.clone());
+        next = lock(cursors).issue(Cursor::new(progress, view, &anchor), anchor);
+    }
+    let walk = Walk {
+        scan,
+        pattern: step.pattern,
+        values: false,
+    };
+    (next, walk)
+}
+
+async fn find_anchor(
+    cursors: &Mutex<Cursors>,
+    view: &HeldView,
+    cursor: Cursor,
+    prefix: &Bytes,
+) -> Option<Bytes> {
+    let hint = {
+        let cursors = lock(cursors);
+        if let Some(anchor) = cursors.anchor(cursor) {
+            return Some(anchor);
+        }
+        cursors.hint(cursor)
+    };
+    Search::new(view, cursor, prefix).run(hint).await
+}
+
+/// Returns the key that follows the first `skip` keys of a range.
+async fn nth_key(view: &View, mut range: Scan, mut skip: u64) -> Option<Bytes> {
+    loop {
+        let mut found = None;
+        let rest = view.visit(&range, PIECE_KEYS, |key, _| {
+            match skip.checked_sub(1) {
+                Some(fewer) => skip = fewer,
+                None => found = Some(Bytes::copy_from_slice(key)),
+            }
+            found.is_none()
+        });
+        if found.is_some() {
+            return found;
+        }
+        range = rest?;
+        yield_now().await;
+    }
+}

@@ -1,0 +1,232 @@
+//! Reads of many keys: RANGE, PREFIX, KEYS, SCAN and RANDOMKEY walk a view of the state piece by piece, so that neither
+//! the node nor the connection ever stands still for, or holds, a million replies.
+//!
+//! A list begins with its length. A short walk is encoded while it is counted; a long one is walked twice,
+//! which gives the same keys both times, because a view does not change.
+
+use std::hash::{BuildHasher, Hasher, RandomState};
+use std::time::{Duration, Instant};
+
+use bytes::{Bytes, BytesMut};
+
+use crate::base::glob::Glob;
+use crate::kv::Scan;
+use crate::node::HeldView;
+
+use crate::client::commands::Walk;
+use crate::client::protocol::reply::{Encoding, PIECE_BYTES};
+
+/// How many keys are looked at in one piece: some 50 µs.
+pub(crate) const PIECE_KEYS: usize = 512;
+
+/// A piece ends after this time: a long pattern may take longer for a long key than a piece should.
+const PIECE_TIME: Duration = Duration::from_millis(1);
+
+/// A walk whose replies fit into this many bytes and one piece is not walked twice.
+const SHORT_BYTES: usize = 16 << 10;
+
+/// A walk on its way.
+#[derive(Debug)]
+pub(crate) struct Walker {
+    view: HeldView,
+    scan: Scan,
+    glob: Option<Glob>,
+    values: bool,
+    /// What is left of the pass that is under way.
+    rest: Option<Scan>,
+    /// A value that ended the last piece and is too large to be encoded at once.
+    large_value: Option<Bytes>,
+}
+
+impl Walker {
+    /// A walk over this view.
+    pub(crate) fn new(view: HeldView, walk: &Walk) -> Walker {
+        Walker {
+            view,
+            scan: walk.scan.clone(),
+            glob: walk.pattern.as_deref().map(Glob::new),
+            values: walk.values,
+            rest: None,
+            large_value: None,
+        }
+    }
+
+    /// Encodes the first piece, and gives the number of its replies. Where it is not all ([`Walker::is_done`]), count
+    /// on, then walk again.
+    pub(crate) fn first(&mut self, encoding: Encoding, out: &mut BytesMut) -> u64 {
+        self.restart();
+        self.piece(encoding, SHORT_BYTES, out).unwrap_or(0)
+    }
+
+    /// Whether the pass has come to the last key.
+    pub(crate) fn is_done(&self) -> bool {
+        self.rest.is_none() && self.large_value.is_none()
+    }
+
+    /// Begins a pass over all keys.
+    pub(crate) fn restart(&mut self) {
+        self.rest = Some(self.scan.clone());
+        self.large_value = None;
+    }
+
+    /// Counts the replies of one piece; `None` after the last one.
+    pub(crate) fn count(&mut self) -> Option<u64> {
+        let scan = self.rest.take()?;
+        let (glob, per_key) = (self.glob.as_ref(), self.per_key());
+        let (mut count, until) = (0, Instant::now() + PIECE_TIME);
+        self.rest = self.view.visit(&scan, PIECE_KEYS, |key, _| {
+            count += if is_match(glob, key) { per_key } else { 0 };
+            glob.is_none() || Instant::now() < until
+        });
+        Some(count)
+    }
+
+    /// The last element of the last piece, if the caller has to stream it.
+    pub(crate) fn take_large_value(&mut self) -> Option<Bytes> {
+        self.large_value.take()
+    }
+
+    /// Encodes one piece, or less when `out` has `max_bytes`. Returns the number of its replies, including that of
+    /// [`Walker::take_large_value`]; `None` after the last piece.
+    pub(crate) fn piece(&mut self, encoding: Encoding, max_bytes: usize, out: &mut BytesMut) -> Option<u64> {
+        let scan = self.rest.take()?;
+        let mut count = 0;
+        let (glob, per_key, values) = (self.glob.as_ref(), self.per_key(), self.values);
+        let until = Instant::now() + PIECE_TIME;
+        self.rest = self.view.visit(&scan, PIECE_KEYS, |key, value| {
+            if is_match(glob, key) {
+                count += per_key;
+                encoding.put_value(key, out);
+                if values && value.len() > PIECE_BYTES {
+                    self.large_value = Some(value.clone());
+                    return false;
+                }
+                if values {
+                    encoding.put_value(value, out);
+                }
+            }
+            out.len() < max_bytes && (glob.is_none() || Instant::now() < until)
+        });
+        Some(count)
+    }
+
+    fn per_key(&self) -> u64 {
+        if self.values { 2 } else { 1 }
+    }
+}
+
+/// The walk to one key, any of them with the same chance, as long as no expired ones are among them.
+#[derive(Debug)]
+pub(crate) struct Draw {
+    view: HeldView,
+    rest: Option<Scan>,
+    /// How many keys are still to be passed.
+    left: u64,
+    /// How many keys this pass has found.
+    live: u64,
+    key: Option<Bytes>,
+}
+
+impl Draw {
+    /// A walk to the key that this number draws.
+    pub(crate) fn new(view: HeldView, random: u64) -> Draw {
+        let left = random % (view.len() as u64).max(1);
+        Draw {
+            view,
+            rest: Some(everything()),
+            left,
+            live: 0,
+            key: None,
+        }
+    }
+
+    /// Walks one piece; `false` at the end of the walk.
+    pub(crate) fn walk(&mut self) -> bool {
+        let Some(scan) = self.rest.take() else {
+            return false;
+        };
+        let (left, live, drawn) = (&mut self.left, &mut self.live, &mut self.key);
+        let rest = self.view.visit(&scan, PIECE_KEYS, |key, _| {
+            *live += 1;
+            if *left == 0 {
+                *drawn = Some(Bytes::copy_from_slice(key));
+                return false;
+            }
+            *left -= 1;
+            true
+        });
+        if self.key.is_some() {
+            return false;
+        }
+        self.rest = rest;
+        if self.rest.is_none() && self.live > 0 {
+            // Expired keys were counted that nobody may see: once more, with those alone that were found.
+            self.left %= self.live;
+            self.live = 0;
+            self.rest = Some(everything());
+        }
+        self.rest.is_some()
+    }
+
+    /// The key, unless there is none.
+    pub(crate) fn key(self) -> Option<Bytes> {
+        self.key
+    }
+}
+
+/// A number that nobody can foretell.
+pub(crate) fn random() -> u64 {
+    RandomState::new().build_hasher().finish()
+}
+
+fn everything() -> Scan {
+    Scan {
+        from: Bytes::new(),
+        to: None,
+        limit: None,
+    }
+}
+
+fn is_match(glob: Option<&Glob>, key: &[u8]) -> bool {
+    glob.is_none_or(|glob| glob.matches(key))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{Command, Condition, Moment, SetAnswer, SetExpiry, Store};
+    use crate::node::{Feeds, Views};
+
+    fn drawn(store: &Store, random: u64) -> Option<Bytes> {
+        let mut draw = Draw::new(Views::default().take(store, &Feeds::new(0)), random);
+        while draw.walk() {}
+        draw.key()
+    }
+
+    #[test]
+    fn every_number_draws_a_key_and_every_key_is_drawn() {
+        let mut store = Store::new();
+        assert_eq!(drawn(&store, 7), None);
+        for n in 0..1200u64 {
+            // Two of three expire, and nothing has removed them when the view is taken.
+            let at = if n % 3 == 0 { i64::MAX } else { 1000 };
+            let set = Command::Set {
+                key: n.to_string().into(),
+                value: Bytes::new(),
+                condition: Condition::Always,
+                expiry: SetExpiry::At(Moment::At(at)),
+                answer: SetAnswer::Status,
+            };
+            store.apply(n + 1, 0, &set);
+        }
+        store.apply(1201, 1000, &Command::ExpireDue { limit: 0 });
+        let mut keys: Vec<Bytes> = (0..1200).map(|random| drawn(&store, random).unwrap()).collect();
+        keys.sort();
+        keys.dedup();
+        assert_eq!(keys.len(), 400);
+        assert!(
+            keys.iter()
+                .all(|key| std::str::from_utf8(key).unwrap().parse::<u64>().unwrap() % 3 == 0)
+        );
+    }
+}

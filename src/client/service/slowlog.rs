@@ -1,0 +1,222 @@
+//! The last commands that took long: SLOWLOG.
+
+use std::collections::VecDeque;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+
+use super::registry::Client;
+use crate::client::protocol::reply::{Response, value};
+use crate::kv::Reply;
+
+/// How many words of a command are kept, and how many bytes of each; Redis's bounds.
+const WORDS_MAX: usize = 32;
+const WORD_MAX_BYTES: usize = 128;
+
+/// The most that `slowlog-max-len` may be set to: with the bounds above, some 20 MiB.
+pub(crate) const LEN_MAX: usize = 4096;
+
+/// The most commands that are kept in a second. Where all are slow, to read each of them again would make them slower,
+/// and whoever reads the log sees the last few.
+const SECOND_MAX: usize = 1000;
+
+/// The log. Bounded by `len_max`.
+#[derive(Debug)]
+pub(crate) struct Slowlog {
+    /// How many are kept, at most [`LEN_MAX`].
+    len_max: usize,
+    next_id: u64,
+    /// A second, from 1970 on, and how many commands were kept in it.
+    second: (u64, usize),
+    /// Newest first.
+    entries: VecDeque<Entry>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    id: u64,
+    time_s: u64,
+    micros: u64,
+    words: Vec<Bytes>,
+    address: String,
+    name: String,
+}
+
+impl Slowlog {
+    /// An empty log of Redis's length: 128 commands.
+    pub(crate) fn new() -> Slowlog {
+        Slowlog {
+            len_max: 128,
+            next_id: 0,
+            second: (0, 0),
+            entries: VecDeque::new(),
+        }
+    }
+
+    /// Keeps a command that took so long, unless none of its words may be kept.
+    pub(crate) fn keep(&mut self, words: impl FnOnce() -> Vec<Bytes>, micros: u64, client: &Client) {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let time_s = now.as_secs();
+        if self.second.0 != time_s {
+            self.second = (time_s, 0);
+        }
+        if self.second.1 == SECOND_MAX {
+            return;
+        }
+        let words = words();
+        if words.is_empty() {
+            return;
+        }
+        self.second.1 += 1;
+        self.entries.push_front(Entry {
+            id: self.next_id,
+            time_s,
+            micros,
+            words: words.iter().map(excerpt).collect(),
+            address: client.address.clone(),
+            name: client.details().name.clone(),
+        });
+        self.next_id += 1;
+        self.entries.truncate(self.len_max);
+    }
+
+    /// How many are kept.
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// `slowlog-max-len`.
+    pub(crate) fn len_max(&self) -> usize {
+        self.len_max
+    }
+
+    /// CONFIG SET slowlog-max-len.
+    pub(crate) fn set_len_max(&mut self, len: usize) {
+        self.len_max = len.min(LEN_MAX);
+        self.entries.truncate(self.len_max);
+    }
+
+    /// SLOWLOG RESET.
+    pub(crate) fn clear(&mut self) {
+        self.entries.clear();
+    }
+
+    /// SLOWLOG GET: the newest ones.
+    pub(crate) fn newest(&self, count: usize) -> Response {
+        let entries = self.entries.iter().take(count).map(|entry| {
+            Reply::List(vec![
+                Reply::Integer(entry.id as i64),
+                Reply::Integer(entry.time_s as i64),
+                Reply::Integer(i64::try_from(entry.micros).unwrap_or(i64::MAX)),
+                Reply::List(entry.words.iter().cloned().map(Reply::Value).collect()),
+                value(entry.address.clone()),
+                value(entry.name.clone()),
+            ])
+        });
+        Reply::List(entries.collect()).into()
+    }
+}
+
+/// What may be kept of a command's words. What has a password among them is not kept.
+pub(crate) fn words_to_keep(mut words: Vec<Bytes>) -> Vec<Bytes> {
+    let is = |name: &str| {
+        words
+            .first()
+            .is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
+    };
+    if is("AUTH") || is("HELLO") {
+        return Vec::new();
+    }
+    if words.len() <= WORDS_MAX {
+        return words;
+    }
+    let more = words.len() - (WORDS_MAX - 1);
+    words.truncate(WORDS_MAX - 1);
+    words.push(Bytes::from(format!("... ({more} more arguments)")));
+    words
+}
+
+/// A copy, so that the log holds on to no buffer.
+fn excerpt(word: &Bytes) -> Bytes {
+    match word.get(..WORD_MAX_BYTES) {
+        Some(start) if word.len() > WORD_MAX_BYTES => {
+            let more = format!("... ({} more bytes)", word.len() - WORD_MAX_BYTES);
+            Bytes::from([start, more.as_bytes()].concat())
+        }
+        _ => Bytes::copy_from_slice(word),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures::future::AbortHandle;
+
+    use super::*;
+    use crate::client::service::registry::Registry;
+    use crate::node::ReadMode;
+
+    #[test]
+    fn slow_commands_are_kept_cut_and_counted() {
+        let registry = Arc::new(Registry::default());
+        let client = registry.register(
+            "a:1".into(),
+            String::new(),
+            ReadMode::Quorum,
+            AbortHandle::new_pair().0,
+        );
+        let mut log = Slowlog::new();
+        log.set_len_max(2);
+        let words = [Bytes::from_static(b"SET"), Bytes::from(vec![b'x'; 200])];
+        for micros in [10_000, 20_000, 30_000] {
+            log.keep(|| words.to_vec(), micros, client.client());
+        }
+        assert_eq!(log.len(), 2);
+        let Response::Reply(Reply::List(entries)) = log.newest(1) else {
+            panic!()
+        };
+        let Reply::List(newest) = &entries[0] else {
+            panic!()
+        };
+        assert_eq!(
+            (&newest[0], &newest[2]),
+            (&Reply::Integer(2), &Reply::Integer(30_000))
+        );
+        let cut = format!("{}... (72 more bytes)", "x".repeat(128));
+        assert_eq!(newest[3], Reply::List(vec![value("SET"), value(cut)]));
+        log.clear();
+        assert_eq!(log.len(), 0);
+    }
+
+    #[test]
+    fn where_all_are_slow_few_are_read_again() {
+        let registry = Arc::new(Registry::default());
+        let client = registry.register(
+            "a:1".into(),
+            String::new(),
+            ReadMode::Quorum,
+            AbortHandle::new_pair().0,
+        );
+        let (mut log, mut read) = (Slowlog::new(), 0);
+        let began = SystemTime::now();
+        for _ in 0..10 * SECOND_MAX {
+            let words = || {
+                read += 1;
+                vec![Bytes::from_static(b"PING")]
+            };
+            log.keep(words, 1, client.client());
+        }
+        let seconds = 2 + began.elapsed().unwrap().as_secs() as usize;
+        assert!((SECOND_MAX..=seconds * SECOND_MAX).contains(&read), "{read}");
+    }
+
+    #[test]
+    fn passwords_are_not_kept_and_long_commands_are_cut() {
+        let words = |line: &str| line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
+        assert!(words_to_keep(words("auth secret")).is_empty());
+        assert!(words_to_keep(words("HELLO 3 AUTH me secret")).is_empty());
+        let kept = words_to_keep(words(&["DEL"; 40].join(" ")));
+        assert_eq!((kept.len(), &kept[31][..]), (32, &b"... (9 more arguments)"[..]));
+    }
+}

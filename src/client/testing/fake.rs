@@ -1,0 +1,162 @@
+//! A node for tests: a task that owns a `kv::Store` and answers submissions, without Raft, disk or peers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use crate::kv::{Reply, Store, Write};
+use crate::node::{
+    Answer, Feeds, Member, MemberProgress, Node, Operation, Outcome, Queue, ReadMode, Role, Stamp, Status,
+    Task, Views,
+};
+use crate::raft::{Index, NodeId, Term};
+
+use crate::client::Ends;
+use crate::client::Options;
+use crate::client::Service;
+use crate::client::serve_connection;
+
+/// The time of all entries: 2026-01-01.
+const NOW_MS: u64 = 1_767_225_600_000;
+
+/// What tests can see and steer.
+#[derive(Debug)]
+pub(crate) struct Fake {
+    pub(crate) service: Arc<Service>,
+    pub(crate) shutdown: CancellationToken,
+    /// The sizes of the submissions, in their order.
+    pub(crate) batches: mpsc::UnboundedReceiver<usize>,
+}
+
+impl Fake {
+    /// A node that answers each submission after `delay`, the requests of one in reverse order.
+    pub(crate) fn start(options: Options, delay: Duration) -> Fake {
+        let (node, queue) = Node::channel(16);
+        // Bounded by what one test sends.
+        let (seen, batches) = mpsc::unbounded_channel();
+        tokio::spawn(drive(queue, seen, delay));
+        let service = Service::new(node, options);
+        Fake {
+            service,
+            shutdown: CancellationToken::new(),
+            batches,
+        }
+    }
+
+    /// A new client.
+    pub(crate) fn connect(&self) -> DuplexStream {
+        self.connect_with(1 << 16)
+    }
+
+    /// A new client over a pipe that holds so many bytes.
+    pub(crate) fn connect_with(&self, pipe_bytes: usize) -> DuplexStream {
+        let (client, server) = duplex(pipe_bytes);
+        let (service, shutdown) = (self.service.clone(), self.shutdown.clone());
+        let ends = Ends {
+            client: "test:1".into(),
+            local: "test:2".into(),
+        };
+        tokio::spawn(serve_connection(service, server, ends, shutdown));
+        client
+    }
+
+    /// What a client gets that sends this, closes its sending half, and reads to the end.
+    pub(crate) async fn talk(&self, input: impl AsRef<[u8]>) -> String {
+        let (mut reader, mut writer) = tokio::io::split(self.connect());
+        let input = input.as_ref().to_vec();
+        tokio::spawn(async move {
+            writer.write_all(&input).await.ok();
+            writer.shutdown().await.ok();
+        });
+        let mut output = Vec::new();
+        reader.read_to_end(&mut output).await.unwrap();
+        String::from_utf8_lossy(&output).into_owned()
+    }
+}
+
+async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Duration) {
+    let (mut store, feeds) = (Store::at_latest_level(), Feeds::new(0));
+    while let Some(submission) = queue.recv_tasks().await {
+        seen.send(submission.requests.len()).ok();
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+        let answers = submission.requests.into_iter().map(|(ticket, task)| Answer {
+            ticket,
+            at: if task.is_write() {
+                Stamp::now()
+            } else {
+                Stamp::default()
+            },
+            outcome: match task {
+                Task::Write(write) => apply(&mut store, &feeds, &write),
+                Task::Read(read, user, _) => Outcome::Reply(store.read(&read, &user, NOW_MS)),
+                Task::SyncTime => Outcome::Reply(Reply::Ok),
+                Task::Base(operation) => outcome(&mut store, &feeds, operation),
+            },
+        });
+        let answers: Vec<Answer> = answers.collect();
+        feeds.tell();
+        for answer in answers.into_iter().rev() {
+            submission.answers.send(answer).ok();
+        }
+    }
+}
+
+fn apply(store: &mut Store, feeds: &Feeds, write: &Write) -> Outcome {
+    let reply = store.apply_write(store.applied() + 1, NOW_MS, write);
+    feeds.record(store);
+    Outcome::Reply(reply)
+}
+
+fn outcome(store: &mut Store, feeds: &Feeds, operation: Operation) -> Outcome {
+    match operation {
+        Operation::Write(command) => apply(store, feeds, &command.into()),
+        Operation::Query(query, _) => Outcome::Reply(store.query(&query, NOW_MS)),
+        Operation::View(ReadMode::Quorum | ReadMode::Lease | ReadMode::Stale) => {
+            Outcome::View(Views::default().take(store, feeds))
+        }
+        Operation::Feed { prefix, from, .. } => match feeds.start(prefix, from) {
+            Ok(feed) => Outcome::Feed(feed),
+            Err(error) => Outcome::Reply(Reply::Error(error)),
+        },
+        Operation::Transfer(_)
+        | Operation::Snapshot
+        | Operation::Change(_)
+        | Operation::Verify
+        | Operation::Rebuild => Outcome::Reply(Reply::Ok),
+        Operation::Status => Outcome::Status(Box::new(status(store))),
+    }
+}
+
+fn status(store: &Store) -> Status {
+    let member = |id, progress| Member {
+        id: NodeId(id),
+        voter: id < 3,
+        peer: format!("10.0.0.{id}:7239"),
+        client: format!("10.0.0.{id}:7238"),
+        progress,
+    };
+    let progress = MemberProgress {
+        match_index: Index(7),
+        ..MemberProgress::default()
+    };
+    Status {
+        cluster: "test".into(),
+        node: NodeId(1),
+        role: Role::Leader,
+        term: Term(3),
+        leader: Some(NodeId(1)),
+        applied: Index(store.applied()),
+        keys: store.len() as u64,
+        bytes: store.bytes(),
+        expiring_keys: store.expiring_len() as u64,
+        expired_keys: store.expired(),
+        members: vec![member(1, Some(progress)), member(2, None), member(3, None)],
+        problems: vec!["the disk is slow; buy a faster one".into()],
+        ..Status::default()
+    }
+}
