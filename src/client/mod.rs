@@ -49,8 +49,9 @@ use std::time::{Duration, Instant};
 use crate::net::Tls;
 use crate::node::{Node, ReadMode};
 
-pub use acl::auth::{PasswordHash, User};
+pub use acl::auth::User;
 pub use acl::permissions::Rule;
+pub use commands::login::PasswordHash;
 pub use connection::{Ends, serve_connection};
 pub use listener::serve;
 pub(crate) use listener::serve_bounded;

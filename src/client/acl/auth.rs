@@ -7,23 +7,16 @@
 //! sees another number than its own looks itself up again before its next request. Who stands in the new configuration
 //! as in the old one notices nothing.
 
-use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-
-use bytes::Bytes;
-use sha2::{Digest, Sha256};
-use subtle::ConstantTimeEq;
 
 use crate::kv::{self, Code, Error};
 
 use super::permissions::{Permissions, Rule};
+use crate::client::commands::login::{DEFAULT_USER, Login, PasswordHash};
 use crate::client::commands::{self, Action, Flag, Place, err};
 use crate::client::lock;
 use crate::client::protocol::words::Words;
-
-/// The user of whom AUTH gives the password alone, and who everybody is where there are no users.
-pub(crate) const DEFAULT_USER: &str = "default";
 
 /// A user, as the configuration says it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,10 +30,6 @@ pub struct User {
     /// What it may do. Of the rules that concern a command the last one counts; without one it is refused.
     pub commands: Vec<Rule>,
 }
-
-/// The SHA-256 of a password. To compare two takes the same time, whatever they are.
-#[derive(Clone, Copy)]
-pub struct PasswordHash([u8; 32]);
 
 /// The users of a node, as all its connections see them.
 #[derive(Debug)]
@@ -73,49 +62,6 @@ enum Standing {
     /// Nothing but to log in.
     Stranger,
     Known(Arc<Account>),
-}
-
-/// What AUTH says.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Login {
-    pub(crate) user: Bytes,
-    /// The user was named, and is not `default` for want of a name.
-    pub(crate) is_named: bool,
-    pub(crate) password: PasswordHash,
-}
-
-impl PasswordHash {
-    /// Of a password.
-    pub fn of(password: &[u8]) -> PasswordHash {
-        PasswordHash(Sha256::digest(password).into())
-    }
-
-    /// From 64 hex digits, as sha256sum prints them and Redis keeps them.
-    pub fn parse(text: &str) -> Option<PasswordHash> {
-        let mut hash = [0; 32];
-        if text.len() != 2 * hash.len() || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return None;
-        }
-        for (at, byte) in hash.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok()?;
-        }
-        Some(PasswordHash(hash))
-    }
-}
-
-impl PartialEq for PasswordHash {
-    fn eq(&self, other: &PasswordHash) -> bool {
-        self.0.ct_eq(&other.0).into()
-    }
-}
-
-impl Eq for PasswordHash {}
-
-/// Whoever has the hash of a weak password soon has the password: it belongs in no log.
-impl fmt::Debug for PasswordHash {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("PasswordHash(…)")
-    }
 }
 
 impl Users {

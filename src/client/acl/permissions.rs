@@ -12,8 +12,8 @@ use crate::base::glob::Glob;
 use crate::kv::{self, Command, Error, Mutation, Query, Read, prefix_end};
 
 use super::auth::User;
+use crate::client::commands::administration::Administration;
 use crate::client::commands::{self, Action, Flag, Place, Repeat, Row, TransactionAction};
-use crate::client::introspection::administration::Administration;
 use crate::client::protocol::words::Words;
 
 /// `+read`, `-flushall`: whether these commands are allowed.
@@ -256,7 +256,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::client::acl::auth::PasswordHash;
+    use crate::client::commands::login::PasswordHash;
 
     fn permissions(commands: &[&str], keys: &[&str]) -> Permissions {
         Permissions::new(&User {

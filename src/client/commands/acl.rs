@@ -1,6 +1,6 @@
 //! ACL: who may do what. Users are made in the configuration file.
 
-use crate::client::introspection::administration::Administration;
+use super::administration::Administration;
 use crate::kv::Error;
 
 use super::connection::connection;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::client::introspection::administration::Administration;
-use crate::client::service::registry::Filter;
+use super::administration::Administration;
+use super::administration::Filter;
 use crate::kv::{Error, Reply};
 
 use super::connection::{client_text, connection};

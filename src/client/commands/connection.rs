@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::client::acl::auth::{DEFAULT_USER, Login, PasswordHash};
+use super::login::{DEFAULT_USER, Login, PasswordHash};
 use crate::kv::{Code, Error, Reply};
 use crate::node::ReadMode;
 

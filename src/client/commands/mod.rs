@@ -6,6 +6,7 @@
 
 mod absent;
 mod acl;
+pub(super) mod administration;
 mod client;
 mod command;
 mod connection;
@@ -13,6 +14,7 @@ mod expiry;
 mod feeds;
 mod keys;
 mod leases;
+pub(super) mod login;
 mod node;
 mod once;
 mod scans;
@@ -30,10 +32,10 @@ use crate::base::escape;
 use crate::kv::{Code, Command, Error, KEY_MAX_BYTES, Mutation, Query, Read, Reply, Scan, parse_integer};
 use crate::node::{Operation, ReadMode, Task};
 
-use crate::client::acl::auth::Login;
-use crate::client::introspection::administration::Administration;
 use crate::client::protocol::reply::Response;
 use crate::client::protocol::words::Words;
+use administration::Administration;
+use login::Login;
 
 /// One command.
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! Commands about the process: what operators and the tools written for Redis ask of a server.
 
-use crate::client::introspection::administration::Administration;
+use super::administration::Administration;
 use crate::client::protocol::reply::{Response, value};
 use crate::kv::{Error, Query, Reply};
 use crate::node::Operation;

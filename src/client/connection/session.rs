@@ -6,7 +6,8 @@ use std::time::Duration;
 use crate::kv::{Error, Reply};
 use crate::node::{Node, ReadMode};
 
-use crate::client::acl::auth::{Access, Login, no_auth};
+use crate::client::acl::auth::{Access, no_auth};
+use crate::client::commands::login::Login;
 use crate::client::commands::{ConnectionAction, LibraryField};
 use crate::client::protocol::reply::{Response, value};
 use crate::client::service::registry::Client;

@@ -5,48 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::client::Service;
+use crate::client::commands::administration::{Administration, Filter};
 use crate::client::commands::err;
 use crate::client::protocol::reply::Response;
-use crate::client::service::registry::{Client, Filter};
+use crate::client::service::registry::Client;
 use crate::client::service::settings;
 use crate::kv::{Error, Reply};
 use crate::node::{Operation, Outcome};
-
-/// One thing that is asked.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Administration {
-    /// CLIENT LIST.
-    ListClients(Filter),
-    /// CLIENT KILL, in its new form: answers how many.
-    KillClients {
-        /// Whom.
-        filter: Filter,
-        /// SKIPME: not the one who asks.
-        skip_me: bool,
-    },
-    /// CLIENT KILL address: answers OK, or an error if there is no such client.
-    KillClient(String),
-    /// ACL LIST.
-    ListUsers,
-    /// ACL USERS.
-    UserNames,
-    /// CONFIG GET, with patterns in small letters.
-    ConfigGet(Vec<Vec<u8>>),
-    /// CONFIG SET, with names in small letters.
-    ConfigSet(Vec<(String, String)>),
-    /// CONFIG RESETSTAT.
-    ResetStat,
-    /// SLOWLOG GET with the most that are wanted.
-    SlowlogGet(usize),
-    /// SLOWLOG LEN.
-    SlowlogLen,
-    /// SLOWLOG RESET.
-    SlowlogReset,
-    /// LATENCY HISTOGRAM of these commands, in small letters; of all that were sent if there is none.
-    LatencyHistogram(Vec<String>),
-    /// BGSAVE.
-    SaveInBackground,
-}
 
 /// What BGSAVE began and how it ended.
 #[derive(Debug, Default)]

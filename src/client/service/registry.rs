@@ -1,6 +1,6 @@
 //! The clients that are connected: what CLIENT LIST shows of each, and how CLIENT KILL reaches it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use futures::future::AbortHandle;
 
+use crate::client::commands::administration::Filter;
 use crate::client::lock;
 use crate::node::ReadMode;
 
@@ -60,22 +61,6 @@ pub(crate) struct Details {
     pub(crate) bytes_out: u64,
     /// Bytes that arrived and make no whole request yet.
     pub(crate) input_bytes: usize,
-}
-
-/// Which clients CLIENT LIST and CLIENT KILL mean: those for which everything holds that is given.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Filter {
-    /// One of these.
-    pub(crate) ids: Option<BTreeSet<u64>>,
-    pub(crate) address: Option<String>,
-    pub(crate) local_address: Option<String>,
-    /// Connected for at least so many seconds.
-    pub(crate) age_min_s: Option<u64>,
-    pub(crate) user: Option<String>,
-    /// None at all: a type that no client here has.
-    pub(crate) nobody: bool,
-    /// Not this one.
-    pub(crate) skip: Option<u64>,
 }
 
 impl Registry {
@@ -280,7 +265,7 @@ mod tests {
             }),
             [2]
         );
-        let other = Some(BTreeSet::from([1, 3]));
+        let other = Some([1, 3].into());
         assert!(
             ids(&Filter {
                 ids: other,
