@@ -5,9 +5,8 @@
 //! cargo run --release --example simulate -- --seeds 1000 --nodes 5 --first 4711
 //! ```
 //!
-//! The worlds are those of `tests/simulation`. It ends with the first seed that fails, and says how to see it again and
-//! in which file the story of that world is; with `--keep-going` it runs them all, and lists those that failed at the
-//! end.
+//! Stops at the first failing seed, and prints the command that replays it and the path of its trace. With
+//! `--keep-going` it runs every seed and lists the failures at the end.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -23,24 +22,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-
-#[path = "../tests/simulation/checker.rs"]
-mod checker;
-#[path = "../tests/simulation/clients.rs"]
-mod clients;
-#[path = "../tests/simulation/disk.rs"]
-mod disk;
-#[path = "../tests/simulation/elections.rs"]
-mod elections;
-#[allow(dead_code)] // The other users need more of it.
-#[path = "../tests/cluster/linearizable.rs"]
-mod linearizable;
-#[path = "../tests/simulation/network.rs"]
-mod network;
-#[path = "../tests/simulation/node.rs"]
-mod node;
-#[path = "../tests/simulation/world.rs"]
-mod world;
+use support::simulation::world;
 
 // As in the program. Half of the time goes into small allocations.
 #[global_allocator]
@@ -68,7 +50,7 @@ struct Arguments {
     jobs: usize,
 }
 
-/// As many as `tests/simulation` has tests for, which replay a seed.
+/// As many as `tests/simulation.rs` has tests for, which replay a seed.
 fn nodes(text: &str) -> Result<u64, &'static str> {
     let nodes = text.parse().ok().filter(|nodes| [3, 5, 7].contains(nodes));
     nodes.ok_or("3, 5 or 7")

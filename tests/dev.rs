@@ -14,11 +14,8 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-
-use waiting::wait_for;
-
-#[path = "common/waiting.rs"]
-mod waiting;
+use support::tools::require_tool;
+use support::wait::wait_for;
 
 const NODES: u16 = 3;
 
@@ -129,17 +126,10 @@ fn the_line_to_paste_works_and_sigterm_stops_all_nodes_and_removes_the_folder() 
         .find(|line| line.contains("| nc "))
         .unwrap()
         .trim();
-    if Command::new("nc")
-        .arg("-h")
-        .stderr(Stdio::null())
-        .status()
-        .is_ok()
-    {
+    if require_tool("nc") {
         let output = Command::new("sh").args(["-c", line]).output().unwrap();
         let replies = String::from_utf8(output.stdout).unwrap().replace("\r\n", "\n");
         assert_eq!(replies, "+OK\n+world\n+OK\n", "{line}");
-    } else {
-        println!("skipped: there is no nc to paste the line to");
     }
     dev.signal(Signal::TERM);
     dev.read_until("stopped");

@@ -1,9 +1,7 @@
-//! Whole clusters of real nodes under a seed, on a simulated network, simulated disks and simulated clocks.
+//! Runs a fixed set of seeds through the simulator in `tests/support`.
 //!
-//! Each node is the node of production: `raftline::node::Machine` on `raftline::storage::Storage`. `world` has the
-//! events and the faults, `network`, `disk` and `node` what the nodes run on, `clients` those who use them, and
-//! `checker` what must hold. A world is made by its seed alone: `SEED=… NODES=…` runs that one and nothing else,
-//! `TRACE=1` tells what happens in it, and `SEEDS=n` runs so many. `examples/simulate.rs` runs many more.
+//! `SEED=… NODES=…` replays one run, `TRACE=1` prints its events, and `SEEDS=n` runs the first n seeds.
+//! `examples/simulate.rs` is for longer searches.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -11,20 +9,9 @@
     clippy::indexing_slicing
 )]
 
-mod checker;
-mod clients;
-mod disk;
-mod elections;
-#[path = "../cluster/linearizable.rs"]
-#[allow(dead_code)] // The other users need more of it.
-mod linearizable;
-mod network;
-mod node;
-mod world;
-
 use std::ops::Range;
 
-use world::Report;
+use support::simulation::world::{self, Report};
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name)

@@ -1,8 +1,7 @@
 //! The unit under a real systemd: a container over this machine's own /usr, with the unit, its user, and a
 //! cluster of one node. And what a node says to a service manager, without one.
 //!
-//! The container needs root and systemd-nspawn. Without them its tests say so and pass, unless
-//! RAFTLINE_REQUIRE_SYSTEMD=1.
+//! The container needs root and systemd-nspawn.
 
 #![allow(
     clippy::unwrap_used,
@@ -27,6 +26,7 @@ use raftline::node::write_snapshot;
 use raftline::raft::Index;
 use raftline::storage::{seed, seed_header};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
+use support::tools::{require_tool, skip, which};
 use tempfile::TempDir;
 
 const SOON: Duration = Duration::from_secs(120);
@@ -226,14 +226,14 @@ fn one_that_is_alone(data: &Path) -> String {
 #[test]
 fn the_sandbox_is_tight() {
     let unit = folder("systemd/raftline.service");
-    let Ok(output) = Command::new("systemd-analyze")
+    if !require_tool("systemd-analyze") {
+        return;
+    }
+    let output = Command::new("systemd-analyze")
         .args(["security", "--offline=true"])
         .arg(&unit)
         .output()
-    else {
-        println!("skipped: there is no systemd-analyze");
-        return;
-    };
+        .unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     let level = text.split("Overall exposure level for raftline.service: ").nth(1);
     let level: f64 = level
@@ -244,37 +244,13 @@ fn the_sandbox_is_tight() {
     assert!(level < 2.0, "exposure level {level}:\n{text}");
 }
 
-/// Says so if not.
+/// Whether a container can run here. If not, the test is reported as skipped.
 fn can_run() -> bool {
-    let Some(why) = cannot_run() else {
-        return true;
-    };
-    assert!(
-        std::env::var_os("RAFTLINE_REQUIRE_SYSTEMD").is_none_or(|value| value != "1"),
-        "RAFTLINE_REQUIRE_SYSTEMD is set, but {why}"
-    );
-    println!("skipped: {why}");
-    false
-}
-
-/// What is missing for a container here.
-fn cannot_run() -> Option<String> {
     if !geteuid().is_root() {
-        return Some("this is not root".into());
+        skip("a container needs root");
+        return false;
     }
-    let needed = ["systemd-nspawn", "nsenter", "nc"];
-    let missing = needed.into_iter().find(|program| which(program).is_none());
-    missing.map(|program| format!("there is no {program}"))
-}
-
-/// Where a shell finds a program.
-fn which(program: &str) -> Option<PathBuf> {
-    let output = Command::new("sh")
-        .args(["-c", &format!("command -v {program}")])
-        .output()
-        .ok()?;
-    let path = String::from_utf8(output.stdout).ok()?;
-    output.status.success().then(|| path.trim_end().into())
+    ["systemd-nspawn", "nsenter", "nc"].into_iter().all(require_tool)
 }
 
 /// A running container. It goes with this value, and its folder too.
@@ -366,7 +342,7 @@ impl Machine {
     /// What netcat prints for these lines, its line ends as LF.
     fn talk(&self, lines: &str) -> String {
         // The container has this machine's /usr, but not the /etc/alternatives that `nc` may point into.
-        let path = fs::canonicalize(which("nc").expect("cannot_run has looked")).unwrap();
+        let path = fs::canonicalize(which("nc").expect("checked by can_run")).unwrap();
         let mut nc = self
             .start(path.to_str().unwrap(), &["-w", "10", "127.0.0.1", "7238"])
             .expect("the container runs");

@@ -1,6 +1,5 @@
-//! Conversations with a real node as text, in both dialects: `tests/transcripts/*.txt`. How they are written
-//! is said in `tests/transcripts/runner.rs`. The unit tests of `client` play the same ones with a node that
-//! has neither disk nor peers.
+//! Plays `tests/transcripts/*.txt` against real nodes, in both protocols. `support::transcript` describes the format.
+//! The unit tests of `client` play the same files against a node without disk or peers.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -8,28 +7,25 @@
     clippy::indexing_slicing
 )]
 
-#[path = "common/nodes.rs"]
-mod nodes;
-#[path = "transcripts/runner.rs"]
-mod runner;
-#[path = "common/waiting.rs"]
-mod waiting;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::TcpStream;
 use std::path::Path;
 
-use nodes::{Cluster, ask_all, flush};
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::transcript;
 
 /// Every conversation is held with each node: one of the two leads, the other one follows.
 #[test]
 fn transcripts() {
-    let cluster = Cluster::start(2);
+    let cluster = Cluster::builder(2).like_the_manual().start().flushed();
     for (name, text) in conversations() {
-        for client in &cluster.clients {
-            flush(*client, "").expect("FLUSHALL between two conversations");
-            runner::play(&name, &text, || TcpStream::connect(client).unwrap());
+        for id in cluster.ids() {
+            assert_eq!(cluster.call(id, "FLUSHALL"), Reply::ok());
+            transcript::play(&name, &text, || {
+                TcpStream::connect(cluster.client_address(id)).unwrap()
+            });
         }
     }
 }
@@ -37,7 +33,7 @@ fn transcripts() {
 /// Every row of the command table is said in each dialect.
 #[test]
 fn every_command_is_said_in_both_dialects() {
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::builder(1).like_the_manual().start().flushed();
     let (mut lines, mut arrays) = (BTreeSet::new(), BTreeSet::new());
     for (_, text) in conversations() {
         for line in text.lines() {
@@ -57,7 +53,7 @@ fn every_command_is_said_in_both_dialects() {
             arrays.extend(arrays_here.map(|parts| parts[2].to_lowercase()));
         }
     }
-    let names = ask_all(cluster.clients[0], "COMMAND LIST");
+    let names = cluster.call(1, "COMMAND LIST").into_texts();
     let missing = |said: &BTreeSet<String>| -> Vec<String> {
         names
             .iter()

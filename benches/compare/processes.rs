@@ -2,9 +2,9 @@
 
 use std::net::{TcpListener, TcpStream};
 use std::process::Child;
-use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
+use support::wait::{SOON, wait_until};
 
 /// A process that ends with its owner.
 pub struct Process(pub Child);
@@ -23,12 +23,9 @@ pub fn free_ports() -> u16 {
     (21_000..29_000).step_by(30).find(all_free).expect("free ports")
 }
 
-/// Until somebody listens there, for at most half a minute.
+/// Waits until a local port accepts connections.
 pub fn wait_for_listener(port: u16) {
-    const PAUSE: Duration = Duration::from_millis(10);
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while TcpStream::connect(("127.0.0.1", port)).is_err() {
-        assert!(Instant::now() < deadline, "nobody listens on port {port}");
-        std::thread::sleep(PAUSE);
-    }
+    wait_until(&format!("a listener on port {port}"), SOON, || {
+        TcpStream::connect(("127.0.0.1", port))
+    });
 }

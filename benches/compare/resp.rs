@@ -1,14 +1,16 @@
 //! `raftline bench` on one server.
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
+
+use support::bench;
+use support::tools::which;
 
 use crate::{Load, Run, WARM_UP};
 
 /// One load on one server, with more arguments for what is particular about it.
 pub fn run(address: &str, load: Load, duration: Duration, more: &[&str]) -> Run {
     let options = [
-        ("--addr", address.to_string()),
         ("--connections", load.connections.to_string()),
         ("--pipeline", load.depth.to_string()),
         ("--reads", if load.reads { "100" } else { "0" }.to_string()),
@@ -17,15 +19,11 @@ pub fn run(address: &str, load: Load, duration: Duration, more: &[&str]) -> Run 
         ("--warmup", format!("{}ms", WARM_UP.as_millis())),
         ("--duration", format!("{}ms", duration.as_millis())),
     ];
-    let output = program(load)
-        .args(["bench", "--json"])
-        .args(options.iter().flat_map(|(name, value)| [*name, value.as_str()]))
-        .args(more)
-        .stderr(Stdio::inherit())
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "the load did not run");
-    let json: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let options = options.map(|(name, value)| format!("{name} {value}"));
+    let arguments = format!("{} {}", options.join(" "), more.join(" "));
+    let json = bench::Load::start_with(program(load), address.parse().unwrap(), &arguments)
+        .end()
+        .0;
     assert_eq!((&json["failed"], &json["lost"]), (&0.into(), &0.into()), "{json}");
     let number = |value: &serde_json::Value| value.as_f64().unwrap();
     Run {
@@ -40,8 +38,7 @@ pub fn run(address: &str, load: Load, duration: Duration, more: &[&str]) -> Run 
 /// server after each answer. With one connection every wake-up is a part of what is measured.
 fn program(load: Load) -> Command {
     let program = env!("CARGO_BIN_EXE_raftline");
-    let is_there = || Command::new("chrt").arg("--version").output().is_ok();
-    if load.connections == 1 || !is_there() {
+    if load.connections == 1 || which("chrt").is_none() {
         return Command::new(program);
     }
     let mut command = Command::new("chrt");

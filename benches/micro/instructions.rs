@@ -82,11 +82,11 @@ fn check() -> ExitCode {
             eprintln!(
                 "{name}: {count} instructions a request are more than {bound}, its bound. Find what has become dearer \
                  (callgrind_annotate shows it); if it is worth that, write `{name} {next}` into \
-                 benches/instructions.txt and say in the commit what it is worth."
+                 benches/micro/instructions.txt and say in the commit what it is worth."
             );
         } else if next < bound - bound / 20 {
             println!(
-                "    it has become cheaper: write `{name} {next}` into benches/instructions.txt, so that it stays so"
+                "    now cheaper: write `{name} {next}` into benches/micro/instructions.txt to keep the gain"
             );
         }
     }

@@ -3,8 +3,10 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Output, Stdio};
 
-use crate::client::{Client, Reply};
-use crate::harness::{Cluster, SOON, wait_for};
+use support::client::{Client, Reply};
+use support::cluster::Cluster;
+use support::tools::raftline;
+use support::wait::{SOON, wait_for};
 
 /// The passwords are `secret`, `root` and `new`, by `printf %s secret | sha256sum`.
 const SECRET: &str = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
@@ -88,7 +90,7 @@ fn a_load_logs_in_on_each_connection() {
     let bench = |password: &str, user: &str| {
         let address = cluster.client_address(1).to_string();
         let load = ["--warmup", "0s", "--duration", "1s", "--to", "leader", "--stages"];
-        let Output { status, stderr, .. } = Command::new(crate::raftline())
+        let Output { status, stderr, .. } = Command::new(raftline())
             .args([
                 "bench",
                 "--addr",
@@ -117,7 +119,7 @@ fn the_cli_logs_in_also_on_its_next_connection() {
     cluster.reconfigure(1, "[cluster]", &section(Some(SECRET)));
     cluster.reload(1);
     let cli = |password: Option<&str>, arguments: &[&str]| -> (Option<i32>, String, String) {
-        let mut command = Command::new(crate::raftline());
+        let mut command = Command::new(raftline());
         command
             .arg("cli")
             .arg("--addr")
@@ -154,7 +156,7 @@ fn the_cli_logs_in_also_on_its_next_connection() {
     let (code, _, err) = cli(None, &as_app);
     assert!(code == Some(2) && err.contains("RAFTLINE_PASSWORD"), "{err}");
 
-    let mut child = Command::new(crate::raftline())
+    let mut child = Command::new(raftline())
         .args([
             "cli",
             "--user",

@@ -3,11 +3,12 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::client::Reply;
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::tools::raftline;
+use support::workload::{Writers, meanwhile, put};
+
 use crate::damage::damage_log;
-use crate::harness::Cluster;
-use crate::snapshots::put;
-use crate::workload::{Writers, meanwhile};
 
 /// What `raftline` says to these arguments, and its exit code.
 pub fn tool(arguments: &[&str]) -> (Option<i32>, String) {
@@ -15,7 +16,7 @@ pub fn tool(arguments: &[&str]) -> (Option<i32>, String) {
         status,
         stdout,
         stderr,
-    } = Command::new(crate::raftline()).args(arguments).output().unwrap();
+    } = Command::new(raftline()).args(arguments).output().unwrap();
     (
         status.code(),
         String::from_utf8([stdout, stderr].concat()).unwrap(),

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::process::{Command, Output};
 
 use serde_json::Value;
-
-use crate::client::Reply;
-use crate::harness::{Cluster, SOON, wait_until};
-use crate::raftline;
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::tools::raftline;
+use support::wait::{SOON, wait_until};
 
 /// So long that something is carried out also while other tests write their first segments to the same disk.
 const DURATION: &str = "1s";

@@ -6,8 +6,11 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use crate::client::Reply;
-use crate::harness::{Cluster, SOON, wait_for};
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::tools::raftline;
+use support::wait::{SOON, wait_for};
+
 use crate::terminal::Person;
 
 /// An address where nobody listens: port 1 of a host that is no cluster's.
@@ -21,7 +24,7 @@ struct Run {
 }
 
 fn command(addresses: &str, arguments: &[&str]) -> Command {
-    let mut command = Command::new(crate::raftline());
+    let mut command = Command::new(raftline());
     command.arg("cli").args(arguments).env("RAFTLINE_ADDR", addresses);
     command
         .stdin(Stdio::piped())

@@ -5,8 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::client::Reply;
-use crate::harness::{Cluster, skip};
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::tools::{raftline, skip};
+
 use crate::membership::wait_for_page;
 
 /// The file from which a node reads the offset of its wall clock.
@@ -20,7 +22,7 @@ impl FakeClock {
             std::env::consts::ARCH
         );
         if !fs::exists(&library).unwrap() {
-            skip("RAFTLINE_REQUIRE_CLIENTS", "libfaketime is not installed");
+            skip("libfaketime is not installed");
             return None;
         }
         let clock = FakeClock(cluster.folder().join("offset"));
@@ -30,7 +32,7 @@ impl FakeClock {
             "#!/bin/sh\nexport FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_NO_CACHE=1 FAKETIME_TIMESTAMP_FILE={:?}\n\
              LD_PRELOAD={library} exec {:?} \"$@\"\n",
             clock.0,
-            crate::raftline()
+            raftline()
         );
         fs::write(&wrapper, script).unwrap();
         fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).unwrap();

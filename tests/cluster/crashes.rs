@@ -3,12 +3,14 @@
 use std::time::{Duration, Instant};
 
 use raftline::base::rng::Rng;
+use support::client::{Client, Reply};
+use support::cluster::Cluster;
+use support::history::assert_linearizable;
+use support::tools::raftline;
+use support::wait::{ANSWERED, SOON, wait_for};
+use support::workload::{Recorders, Writers, meanwhile};
 
-use crate::client::{Client, Reply};
-use crate::harness::{Cluster, SOON, wait_for};
-use crate::history::assert_linearizable;
 use crate::with_three_and_five_nodes;
-use crate::workload::{Recorders, Writers, meanwhile};
 
 with_three_and_five_nodes!(
     a_killed_leader_is_replaced_within_two_seconds,
@@ -148,11 +150,7 @@ fn a_minority_is_not_missed_and_a_majority_is(nodes: u64) {
             reply.code().is_some(),
             "{request} was answered {reply:?} without a majority"
         );
-        assert!(
-            start.elapsed() < crate::harness::ANSWERED,
-            "{request}: {:?}",
-            start.elapsed()
-        );
+        assert!(start.elapsed() < ANSWERED, "{request}: {:?}", start.elapsed());
     }
     for id in &victims[..=minority] {
         cluster.restart(*id);
@@ -224,7 +222,7 @@ fn a_node_may_be_killed_at_any_moment_of_its_start() {
 fn a_data_folder_belongs_to_one_process() {
     let cluster = Cluster::start(3);
     let config = cluster.folder().join("node1.toml");
-    let mut second = std::process::Command::new(crate::raftline());
+    let mut second = std::process::Command::new(raftline());
     second.arg("serve").arg("--config").arg(config);
     let mut process = second.stderr(std::process::Stdio::piped()).spawn().unwrap();
     let status = wait_for("the second process to give up", SOON, || {

@@ -9,12 +9,13 @@ use raftline::kv::{Command, decode_entry, encode_entry};
 use raftline::raft::{Batch, NodeId, Payload};
 use raftline::storage::fs::RealFs;
 use raftline::storage::{Options, Storage};
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::wait::{SOON, let_pass, wait_for, wait_until};
+use support::workload::{Writers, meanwhile, put};
 
-use crate::client::Reply;
-use crate::harness::{Cluster, SOON, let_pass, wait_for, wait_until};
 use crate::membership::{assert_not_ready, change, wait_for_page};
-use crate::snapshots::{churn, put, small_log};
-use crate::workload::{Writers, meanwhile};
+use crate::snapshots::{churn, small_log};
 
 const LOST_DATA: &str = "this node has lost data and is resyncing from the other nodes";
 
@@ -53,7 +54,7 @@ fn write_one_by_one(cluster: &Cluster, count: usize) {
     }
 }
 
-/// Two of three nodes run, and one of them is recovering: that one's vote would be the second (trap 3.31).
+/// Two of three nodes run, and one of them is recovering: that one's vote would be the second.
 fn assert_no_vote_of(cluster: &Cluster, recovering: u64, other: u64) {
     const TIME: Duration = Duration::from_secs(3); // several election timeouts
     wait_for_page(cluster, recovering, LOST_DATA);

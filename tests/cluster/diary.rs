@@ -13,10 +13,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::client::{Client, Reply};
-use crate::harness::{self, ANSWERED, Cluster, SOON, Status, let_pass, wait_for, wait_until};
-use crate::workload::{Roaming, Writers, meanwhile};
+use support::client::{Client, Reply};
+use support::cluster::{Cluster, Status};
+use support::process::{cpu_time, process_stat, wakeups};
+use support::tools::raftline;
+use support::wait::{ANSWERED, SOON, let_pass, wait_for, wait_until};
+use support::workload::{Roaming, Writers, meanwhile};
 
 /// One node stopped answering, and a missing reply ended every other process.
 #[test]
@@ -100,7 +102,7 @@ impl Drop for Rubbish {
 ///
 /// A loop that polls wakes up often, and one that spins never sleeps; heartbeats alone need some sixty wake-ups a
 /// second. Counted, not timed, but for the one that spins: how much of a core that is depends on the machine. On an
-/// ordinary one an idle node uses under 1 % (`examples/measure.rs`, `idle`).
+/// ordinary one an idle node uses under 1 % (`--example measure`, `idle`).
 #[test]
 fn diary_idle_costs_nothing() {
     const WINDOW: Duration = Duration::from_secs(5);
@@ -109,8 +111,7 @@ fn diary_idle_costs_nothing() {
     cluster.whole();
     let used = || {
         let pids = cluster.ids().into_iter().map(|id| cluster.pid(id));
-        pids.map(|pid| (harness::wakeups(pid), harness::cpu_time(pid)))
-            .collect::<Vec<_>>()
+        pids.map(|pid| (wakeups(pid), cpu_time(pid))).collect::<Vec<_>>()
     };
     let before = used();
     let_pass(WINDOW);
@@ -155,7 +156,7 @@ fn diary_connections_are_kept() {
 /// Sending and counting only at every tick gave 50 operations a second.
 ///
 /// Here nothing ticks: heartbeats are ten minutes apart and elections an hour away, so a single write that waits for
-/// a tick fails, however fast or slow this machine is. How long the writes take, `examples/measure.rs` says.
+/// a tick fails, however fast or slow this machine is. How long the writes take, `--example measure` says.
 #[test]
 fn diary_writes_do_not_wait_for_the_tick() {
     let mut cluster = Cluster::builder(3)
@@ -333,7 +334,7 @@ fn diary_slow_motion() {
     drop(dev);
     for node in nodes {
         let gone = || {
-            harness::process_stat(node.as_raw_nonzero().get() as u32)
+            process_stat(node.as_raw_nonzero().get() as u32)
                 .is_none()
                 .then_some(())
         };
@@ -352,7 +353,7 @@ impl Dev {
     fn start(slow: u32) -> Dev {
         let folder = tempfile::TempDir::with_prefix("raftline-test-").unwrap();
         let base_port = free_base_port();
-        let mut command = Command::new(crate::raftline());
+        let mut command = Command::new(raftline());
         command.args([
             "dev",
             "--slow",
@@ -395,9 +396,9 @@ impl Dev {
         let all = fs::read_dir("/proc")
             .unwrap()
             .filter_map(|entry| entry.unwrap().file_name().into_string().ok());
-        let mut children = all.filter_map(|name| name.parse::<u32>().ok()).filter(|pid| {
-            harness::process_stat(*pid).is_some_and(|stat| stat[1] == dev) && node_of(*pid) == Some(id)
-        });
+        let mut children = all
+            .filter_map(|name| name.parse::<u32>().ok())
+            .filter(|pid| process_stat(*pid).is_some_and(|stat| stat[1] == dev) && node_of(*pid) == Some(id));
         let pid = children
             .next()
             .unwrap_or_else(|| panic!("dev has no child that is node {id}"));

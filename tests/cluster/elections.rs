@@ -2,10 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use crate::client::Reply;
-use crate::harness::{ANSWERED, Cluster, SOON, wait_for, wait_until};
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::wait::{ANSWERED, SOON, wait_for, wait_until};
+use support::workload::{Writers, meanwhile};
+
 use crate::with_three_and_five_nodes;
-use crate::workload::{Writers, meanwhile};
 
 with_three_and_five_nodes!(
     set_and_get_through_each_node,

@@ -1,7 +1,9 @@
 //! Change feeds: the same events from every node, whatever becomes of the leader.
 
-use crate::client::{Client, Reply};
-use crate::harness::{Cluster, REQUEST_TIMEOUT, SOON, wait_for};
+use support::client::{Client, Reply};
+use support::cluster::Cluster;
+use support::wait::{REQUEST_TIMEOUT, SOON, wait_for};
+
 use crate::with_three_and_five_nodes;
 
 with_three_and_five_nodes!(a_feed_goes_on_while_the_leader_is_killed_and_resumes_on_any_node);

@@ -2,8 +2,9 @@
 
 use std::net::TcpStream;
 
-use crate::harness::{Cluster, raise_file_limit};
-use crate::snapshots::put;
+use support::cluster::Cluster;
+use support::process::raise_file_limit;
+use support::workload::put;
 
 #[test]
 fn idle_connections_on_every_port_do_not_starve_the_log() {

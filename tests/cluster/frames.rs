@@ -6,9 +6,10 @@ use std::net::TcpStream;
 use bytes::BytesMut;
 use raftline::raft::{Index, NodeId, Term};
 use raftline::wire::peer::{Frame, Hello, decode, encode};
-
-use crate::client::Reply;
-use crate::harness::{self, Cluster, SOON, wait_for};
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::process::memory_bytes;
+use support::wait::{SOON, wait_for};
 
 fn corrupt_frames(cluster: &Cluster) -> u64 {
     let count = |id| {
@@ -104,7 +105,7 @@ fn with_length(prefix: &[u8], contents: &[u8]) -> Vec<u8> {
 fn lists_of_empty_elements_are_rejected_before_they_use_memory() {
     let cluster = Cluster::start(1);
     assert_eq!(cluster.call(cluster.leader(), "SET k v"), Reply::ok());
-    let peak = || harness::memory_bytes(cluster.pid(1), "VmHWM");
+    let peak = || memory_bytes(cluster.pid(1), "VmHWM");
     let before = peak();
     // A membership of 4 Mi empty servers, in an entry and in a snapshot header.
     for path in [[5, 6, 5, 5], [5, 13, 2, 3]] {

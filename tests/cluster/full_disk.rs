@@ -1,11 +1,12 @@
 //! Real full disks: writes get READONLY, reads and deletes continue, and no node exits.
 
 use raftline::base::rng::Rng;
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::wait::{SOON, wait_until};
+use support::workload::put;
 
-use crate::client::Reply;
-use crate::harness::{Cluster, SOON, wait_until};
 use crate::membership::wait_for_page;
-use crate::snapshots::put;
 use crate::tmpfs::Tmpfs;
 
 const DISK_MIB: u64 = 24;

@@ -5,10 +5,11 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use raftline::base::rng::Rng;
-
-use crate::client::{Client, Reply};
-use crate::harness::{self, Cluster, SOON};
-use crate::workload::{Writers, meanwhile};
+use support::client::{Client, Reply};
+use support::cluster::Cluster;
+use support::process::{raise_file_limit, resident_bytes};
+use support::wait::SOON;
+use support::workload::{Writers, meanwhile};
 
 const MIB: u64 = 1024 * 1024;
 
@@ -16,7 +17,7 @@ const MIB: u64 = 1024 * 1024;
 /// through all nodes. They must not fail once, nobody may end, and the memory of no node may grow by more than
 /// `growth_bytes` while it lasts. The connections that `attack` returns stay open meanwhile.
 fn withstand(growth_bytes: u64, attack: impl Fn(SocketAddr) -> Vec<TcpStream>) {
-    harness::raise_file_limit();
+    raise_file_limit();
     // Alone: what another test's cluster takes from this machine is nothing that the attack did.
     let cluster = Cluster::builder(3).alone().steady().start();
     let leader = cluster.leader();
@@ -27,11 +28,11 @@ fn withstand(growth_bytes: u64, attack: impl Fn(SocketAddr) -> Vec<TcpStream>) {
         || {
             writers.wait_for_more(100);
             for id in [leader, cluster.ids_without(leader)[0]] {
-                let before = harness::resident_bytes(cluster.pid(id));
+                let before = resident_bytes(cluster.pid(id));
                 let mut held = attack(cluster.client_address(id));
                 held.extend(attack(cluster.peer_address(id)));
                 writers.wait_for_more(100);
-                let grown = harness::resident_bytes(cluster.pid(id)).saturating_sub(before);
+                let grown = resident_bytes(cluster.pid(id)).saturating_sub(before);
                 assert!(
                     grown < growth_bytes,
                     "node {id} has grown by {} KiB",
@@ -128,7 +129,7 @@ fn half_a_request_and_then_silence() {
 #[test]
 fn five_thousand_idle_connections() {
     // On both ports at once: for each there is one end here and one in the node, which inherits the limit.
-    let count = 5000.min((harness::raise_file_limit() as usize - 2000) / 2);
+    let count = 5000.min((raise_file_limit() as usize - 2000) / 2);
     if count < 5000 {
         println!("the system allows no more than {count} connections here");
     }
@@ -145,7 +146,7 @@ fn a_client_that_does_not_read_its_answers() {
     let value = "v".repeat(100_000);
     assert_eq!(cluster.call(leader, &format!("SET large {value}")), Reply::ok());
     let mut streams: Vec<TcpStream> = (0..4).map(|_| connect(cluster.client_address(leader))).collect();
-    let before = harness::resident_bytes(cluster.pid(leader));
+    let before = resident_bytes(cluster.pid(leader));
     let requests = b"GET large\n".repeat(1000);
     for stream in &mut streams {
         // 40,000 answers of 100 kB would be 4 GB. The node stops reading at some point, and a write times out.
@@ -155,7 +156,7 @@ fn a_client_that_does_not_read_its_answers() {
     for n in 0..100 {
         assert_eq!(other.call(&format!("SET other {n}")).unwrap(), Reply::ok());
     }
-    let grown = harness::resident_bytes(cluster.pid(leader)).saturating_sub(before);
+    let grown = resident_bytes(cluster.pid(leader)).saturating_sub(before);
     assert!(grown < 256 * MIB, "grown by {} MiB", grown / MIB);
     // Who reads after all gets what it asked for.
     let mut start = [0; 8];

@@ -2,10 +2,12 @@
 
 use std::fs;
 
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::wait::{SOON, wait_for};
+use support::workload::put;
+
 use crate::backup::tool;
-use crate::client::Reply;
-use crate::harness::{Cluster, SOON, wait_for};
-use crate::snapshots::put;
 
 const MARK: &str = "log/end-mark.tmp";
 

@@ -1,8 +1,6 @@
-//! Clusters of real `raftline serve` processes: they are killed, stopped, cut off from each other and talked
-//! to by strangers, while clients write down what they see.
+//! Tests on clusters of real `raftline serve` processes, under kills, pauses, partitions and hostile input.
 //!
-//! `harness` starts and ends processes, `proxy` is the network between them, `client` speaks the line
-//! dialect, `history` writes down what was seen and `linearizable` judges it. The tests are in the other files.
+//! The launcher, clients and checkers are in `tests/support`.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -10,15 +8,10 @@
     clippy::indexing_slicing
 )]
 
-mod client;
-mod harness;
-mod history;
-mod linearizable;
-mod proxy;
 mod terminal;
 mod terminal_client;
+mod threads;
 mod tmpfs;
-mod workload;
 
 mod auth;
 mod backup;
@@ -50,11 +43,6 @@ mod strangers;
 mod telnet;
 mod tls;
 mod walks;
-
-/// The binary under test.
-fn raftline() -> std::path::PathBuf {
-    env!("CARGO_BIN_EXE_raftline").into()
-}
 
 /// A test for three nodes and one for five of a function that takes the number of nodes.
 macro_rules! with_three_and_five_nodes {

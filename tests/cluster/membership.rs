@@ -3,9 +3,10 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::client::{Client, Reply};
-use crate::harness::{ANSWERED, Cluster, SOON, let_pass, wait_for, wait_until};
-use crate::workload::{Writers, meanwhile};
+use support::client::{Client, Reply};
+use support::cluster::Cluster;
+use support::wait::{ANSWERED, SOON, let_pass, wait_for, wait_until};
+use support::workload::{Writers, meanwhile};
 
 /// `RAFT ADD … VOTER` waits for at least so long.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(70);

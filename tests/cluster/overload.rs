@@ -1,7 +1,9 @@
 //! More load than a cluster can bear.
 
-use crate::client::{Client, Reply};
-use crate::harness::{Cluster, SOON, memory_bytes, raise_file_limit, wait_for};
+use support::client::{Client, Reply};
+use support::cluster::Cluster;
+use support::process::{memory_bytes, raise_file_limit};
+use support::wait::{SOON, wait_for};
 
 const REQUESTS: usize = 2000;
 

@@ -2,8 +2,10 @@
 
 use std::process::Command;
 
-use crate::client::{Client, Reply};
-use crate::harness::{Cluster, SOON, wait_for};
+use support::client::{Client, Reply};
+use support::cluster::Cluster;
+use support::tools::raftline;
+use support::wait::{SOON, wait_for};
 
 /// The SHA-256 of `secret`.
 const HASH: &str = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
@@ -106,7 +108,7 @@ fn users_are_separated_through_a_follower() {
     );
     assert_eq!(ops.call("RAFT VERIFY"), Reply::ok());
 
-    let cli = Command::new(crate::raftline())
+    let cli = Command::new(raftline())
         .args([
             "cli",
             "--user",

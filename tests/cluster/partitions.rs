@@ -3,13 +3,14 @@
 use std::time::{Duration, Instant};
 
 use raftline::base::rng::Rng;
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::history::assert_linearizable;
+use support::proxy::Proxy;
+use support::wait::{ANSWERED, SOON, let_pass, wait_for};
+use support::workload::{Recorders, Writers, meanwhile};
 
-use crate::client::Reply;
-use crate::harness::{ANSWERED, Cluster, SOON, let_pass, wait_for};
-use crate::history::assert_linearizable;
-use crate::proxy::Proxy;
 use crate::with_three_and_five_nodes;
-use crate::workload::{Recorders, Writers, meanwhile};
 
 with_three_and_five_nodes!(
     an_isolated_leader_steps_down_and_acknowledges_nothing,
@@ -83,7 +84,7 @@ fn a_minority_with_the_leader_serves_nothing_and_heals(nodes: u64) {
     assert_eq!(cluster.call(old, "GET key"), Reply::text("majority"));
 }
 
-/// It sends and is heard, so nobody else campaigns; it must see by itself that it is of no use (trap 3.6).
+/// It sends and is heard, so nobody else campaigns; it must see by itself that it is of no use.
 fn a_leader_that_hears_nobody_steps_down(nodes: u64) {
     let cluster = Cluster::builder(nodes).proxied().start();
     let old = cluster.leader();

@@ -3,12 +3,13 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::client::{Client, Reply};
-use crate::harness::{Builder, Cluster, SOON, wait_for, wait_until};
-use crate::history::assert_linearizable;
-use crate::snapshots::put;
+use support::client::{Client, Reply};
+use support::cluster::{Builder, Cluster};
+use support::history::assert_linearizable;
+use support::wait::{SOON, wait_for, wait_until};
+use support::workload::{Recorders, Roaming, Writers, meanwhile, put};
+
 use crate::with_three_and_five_nodes;
-use crate::workload::{Recorders, Roaming, Writers, meanwhile};
 
 with_three_and_five_nodes!(
     leases_leave_a_linearizable_history_while_leaders_stop_and_go,

@@ -7,14 +7,16 @@ mod state;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::tools::{raftline, skip};
+use support::wait::{SOON, wait_until};
+use support::workload::{Writers, meanwhile, put};
+
 use self::state::State;
-use crate::client::Reply;
-use crate::harness::{Cluster, SOON, skip, wait_until};
 use crate::membership::change;
-use crate::raftline;
-use crate::snapshots::{churn, put, small_log};
+use crate::snapshots::{churn, small_log};
 use crate::terminal_client::TerminalClient;
-use crate::workload::{Writers, meanwhile};
 
 const UNPINNED: &str = "[cluster]\n";
 const PINNED: &str = "[cluster]\nmax_feature_level = 1\n";
@@ -22,10 +24,7 @@ const PINNED: &str = "[cluster]\nmax_feature_level = 1\n";
 fn old_binary() -> Option<PathBuf> {
     let path = std::env::var_os("RAFTLINE_OLD_BINARY");
     if path.is_none() {
-        skip(
-            "RAFTLINE_REQUIRE_OLD_BINARY",
-            "needs the 0.1.0 binary; run .ci/release-checks",
-        );
+        skip("needs the 0.1.0 binary; run .ci/release-checks");
     }
     path.map(PathBuf::from)
 }

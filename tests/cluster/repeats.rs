@@ -5,9 +5,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::client::Reply;
-use crate::harness::{Cluster, SOON, let_pass, wait_for};
-use crate::workload::{Roaming, meanwhile};
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::wait::{SOON, let_pass, wait_for};
+use support::workload::{Roaming, meanwhile};
 
 /// Clients that count up one number, each step under a token or a number of its session.
 struct Counters {
@@ -130,7 +131,7 @@ fn two_at_once_on_two_nodes_have_one_effect_and_equal_answers() {
     assert_eq!(cluster.call(leader, "GET counter"), Reply::text("100"));
 }
 
-/// The holder keeps its lease alive through the nodes that are left; nobody takes it away (trap 3.48).
+/// The holder keeps its lease alive through the nodes that are left; nobody takes it away.
 #[test]
 fn a_lease_that_is_kept_alive_outlives_its_leader_and_then_goes() {
     let mut cluster = Cluster::start(3);

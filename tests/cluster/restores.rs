@@ -3,11 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::wait::{SOON, wait_for};
+use support::workload::put;
+
 use crate::backup::tool;
-use crate::client::Reply;
-use crate::harness::{Cluster, SOON, wait_for};
 use crate::membership::wait_for_page;
-use crate::snapshots::put;
 
 const OTHER_CLUSTER: &str = "two clusters";
 

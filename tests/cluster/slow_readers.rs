@@ -1,9 +1,9 @@
 //! Clients that do not read their replies cannot exhaust a node's memory.
 
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
-
-use crate::client::{Client, Reply};
-use crate::harness::{Cluster, SOON, wait_for};
+use support::client::{Client, Reply};
+use support::cluster::Cluster;
+use support::wait::{SOON, wait_for};
 
 const KEYS: usize = 400;
 const VALUE_BYTES: usize = 60_000;

@@ -6,11 +6,12 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
 use raftline::base::rng::Rng;
+use support::client::Reply;
+use support::cluster::{Builder, Cluster};
+use support::wait::{SOON, wait_for, wait_until};
+use support::workload::{Writers, meanwhile, put, write_all};
 
-use crate::client::{Client, Reply};
-use crate::harness::{Builder, Cluster, SOON, wait_for, wait_until};
 use crate::with_three_and_five_nodes;
-use crate::workload::{Writers, meanwhile};
 
 with_three_and_five_nodes!(
     the_log_stays_small_and_a_restart_reads_snapshot_and_log,
@@ -31,25 +32,7 @@ pub fn churn(cluster: &Cluster, by: u64, count: usize, length: usize) {
     let mut client = cluster.client(by);
     let value = "v".repeat(length);
     let line = |n: usize| format!("SET churned:{} {value}{n}", n % 50);
-    for n in 0..count {
-        client.send(&line(n)).unwrap();
-    }
-    let replies: Vec<Reply> = (0..count).map(|_| client.receive().unwrap()).collect();
-    for (n, _) in replies
-        .iter()
-        .enumerate()
-        .filter(|(_, reply)| **reply != Reply::ok())
-    {
-        put(&mut client, &line(n));
-    }
-}
-
-/// Writes until it is done.
-pub fn put(client: &mut Client, line: &str) {
-    wait_until("a write", SOON, || match client.call(line).unwrap() {
-        reply if reply == Reply::ok() => Ok(()),
-        reply => Err(reply),
-    });
+    write_all(&mut client, (0..count).map(line));
 }
 
 /// Waits until every node has a snapshot of so much.

@@ -2,21 +2,18 @@
 //! call.
 
 use std::fs;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use crate::harness::{Cluster, SOON, wait_for};
+use support::cluster::Cluster;
+use support::process::KillOnDrop;
+use support::tools::skip;
+use support::wait::{SOON, wait_for};
+use support::workload::{Writers, meanwhile};
+
 use crate::membership::wait_for_page;
-use crate::workload::{Writers, meanwhile};
 
 /// The value dropped, the disk goes on.
-struct HungDisk(Child);
-
-impl Drop for HungDisk {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+struct HungDisk(KillOnDrop);
 
 impl HungDisk {
     /// The node's next write to its log does not end. `None` where there is no strace, or it may not do that.
@@ -29,11 +26,11 @@ impl HungDisk {
             .args(["-e", &format!("inject={WRITES}:delay_enter=600s")])
             .stderr(Stdio::null())
             .spawn();
-        let mut hung = HungDisk(strace.ok()?);
+        let mut hung = HungDisk(KillOnDrop(strace.ok()?));
         wait_for("strace", SOON, || {
             let status = fs::read_to_string(format!("/proc/{pid}/task/{thread}/status")).unwrap();
             let is_held = !status.contains("TracerPid:\t0\n");
-            (is_held || hung.0.try_wait().unwrap().is_some()).then_some(is_held)
+            (is_held || hung.0.0.try_wait().unwrap().is_some()).then_some(is_held)
         })
         .then_some(hung)
     }
@@ -54,7 +51,7 @@ fn trap_3_28_a_leader_whose_disk_hangs_is_replaced() {
     let leader = cluster.leader();
     let others = cluster.ids_without(leader);
     let Some(hung) = HungDisk::of(cluster.pid(leader)) else {
-        println!("skipped: there is no strace here, or it may not hold a thread");
+        skip("strace is not installed, or may not attach to a thread");
         return;
     };
     let addresses: Vec<_> = others.iter().map(|id| cluster.client_address(*id)).collect();

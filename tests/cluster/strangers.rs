@@ -1,17 +1,19 @@
 //! Clients that others have written, each with its default settings, in RESP2 and RESP3.
 //!
 //! The libraries are talked to by the scripts in `tests/clients`; RAFTLINE_CLIENTS names the folder in which
-//! `.ci/run` has installed them. Without it the tests say so and pass.
+//! `.ci/run` has installed them. Without it the tests are skipped.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io::Read;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use serde::Deserialize;
-
-use crate::client::{Client, Reply};
-use crate::harness::{self, Cluster, Host, SOON, wait_for};
+use support::client::{Client, Reply, http_get};
+use support::cluster::{Cluster, Host, Status};
+use support::process::KillOnDrop;
+use support::tools::{require_tool, skip};
+use support::wait::{SOON, wait_for};
 
 /// A client library, as its script names its keys.
 const LIBRARIES: [&str; 5] = ["redis", "valkey", "ioredis", "node-redis", "redis-rs"];
@@ -32,7 +34,7 @@ struct Told {
 fn installed() -> Option<PathBuf> {
     let folder = std::env::var_os("RAFTLINE_CLIENTS").map(PathBuf::from);
     if folder.is_none() {
-        println!("skipped: RAFTLINE_CLIENTS names no folder with client libraries");
+        skip("RAFTLINE_CLIENTS does not name the directory of the client libraries");
     }
     folder
 }
@@ -163,19 +165,15 @@ fn wait_for_more(cluster: &Cluster, keys: &[String]) {
 
 /// What a program of redis-tools prints; `None` where there is no such program.
 fn redis_tool(name: &str, arguments: &[&str], address: SocketAddr) -> Option<String> {
+    if !require_tool(name) {
+        return None;
+    }
     let output = Command::new(name)
         .args(["-h", &address.ip().to_string(), "-p", &address.port().to_string()])
         .args(arguments)
         .stdin(Stdio::null())
-        .output();
-    let Ok(output) = output else {
-        assert!(
-            std::env::var_os("RAFTLINE_CLIENTS").is_none(),
-            "RAFTLINE_CLIENTS is set, but there is no {name}"
-        );
-        println!("skipped: there is no {name}");
-        return None;
-    };
+        .output()
+        .unwrap();
     let error = String::from_utf8_lossy(&output.stderr);
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{name} {arguments:?}: {said}{error}");
@@ -262,35 +260,18 @@ fn role(client: &mut Client) -> String {
     lines.into_iter().find_map(text).expect("a role")
 }
 
-/// A program that runs until this value goes.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// Starts a program of the system; says so if there is none.
-fn system_program(name: &str, arguments: &[String]) -> Option<Running> {
+fn system_program(name: &str, arguments: &[String]) -> Option<KillOnDrop> {
+    if !require_tool(name) {
+        return None;
+    }
     let started = Command::new(name)
         .args(arguments)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
-    match started {
-        Ok(child) => Some(Running(child)),
-        Err(error) => {
-            assert!(
-                std::env::var_os("RAFTLINE_CLIENTS").is_none(),
-                "RAFTLINE_CLIENTS is set, but {name} does not start: {error}"
-            );
-            println!("skipped: there is no {name}");
-            None
-        }
-    }
+    Some(KillOnDrop(started.unwrap()))
 }
 
 /// The real redis_exporter, at each node: it is up, scrapes without an error, and sees keys and roles.
@@ -384,20 +365,10 @@ fn told_node(client: &mut Client) -> Option<u64> {
     let Reply::Text(json) = client.call("RAFT STATUS").ok()? else {
         return None;
     };
-    let status: harness::Status = serde_json::from_str(&json).ok()?;
+    let status: Status = serde_json::from_str(&json).ok()?;
     Some(status.node)
 }
 
-/// What an HTTP server answers, if it does.
 fn http(address: SocketAddr, path: &str) -> Option<String> {
-    let mut stream = TcpStream::connect(address).ok()?;
-    stream.set_read_timeout(Some(SOON)).ok()?;
-    write!(
-        stream,
-        "GET {path} HTTP/1.0\r\nHost: test\r\nConnection: close\r\n\r\n"
-    )
-    .ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    Some(answer)
+    http_get(address, path, "HTTP/1.0").ok()
 }

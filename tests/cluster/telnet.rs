@@ -1,18 +1,16 @@
-//! The real `telnet` on a pseudo-terminal. Skipped if it is not installed, unless RAFTLINE_REQUIRE_CLIENTS is set.
+//! The real `telnet` on a pseudo-terminal.
 
 use std::process::Command;
 
-use crate::client::Reply;
-use crate::harness::{Cluster, SOON, wait_for};
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::tools::require_tool;
+use support::wait::{SOON, wait_for};
+
 use crate::terminal::Person;
 
 fn connect() -> Option<(Cluster, Person)> {
-    if let Err(error) = Command::new("telnet").arg("--version").output() {
-        assert!(
-            std::env::var_os("RAFTLINE_REQUIRE_CLIENTS").is_none(),
-            "telnet: {error}"
-        );
-        println!("skipped: telnet: {error}");
+    if !require_tool("telnet") {
         return None;
     }
     let cluster = Cluster::start(1);

@@ -5,8 +5,7 @@ use std::io::{Read, Write};
 use std::process::{Child, Command};
 
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
-
-use crate::harness::{SOON, wait_for, wait_until};
+use support::wait::{SOON, wait_for, wait_until};
 
 /// A person at a terminal.
 pub struct Person {

@@ -9,8 +9,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::client::Reply;
-use crate::harness::{Cluster, REQUEST_TIMEOUT, SOON, let_pass, wait_for};
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::wait::{REQUEST_TIMEOUT, SOON, let_pass, wait_for};
 
 /// Writes numbered keys through a program, and moves on to the next node after any failure.
 pub struct TerminalClient {

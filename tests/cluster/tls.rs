@@ -5,11 +5,12 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use support::cluster::{Cluster, Host};
+use support::wait::{SOON, wait_for, wait_until};
+use support::workload::put;
 use tempfile::TempDir;
 
 use crate::backup::tool;
-use crate::harness::{Cluster, Host, SOON, wait_for, wait_until};
-use crate::snapshots::put;
 
 /// An authority, and files of what it has signed.
 struct Authority {

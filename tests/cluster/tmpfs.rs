@@ -5,7 +5,8 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::harness::{Cluster, skip};
+use support::cluster::Cluster;
+use support::tools::skip;
 
 /// A mounted tmpfs, unmounted on drop.
 pub struct Tmpfs {
@@ -18,12 +19,7 @@ impl Tmpfs {
         let dir = tempfile::tempdir().unwrap();
         let mounted = Tmpfs::mount(dir.path(), 1);
         mounted
-            .map_err(|error| {
-                skip(
-                    "RAFTLINE_REQUIRE_TMPFS",
-                    &format!("cannot mount a tmpfs: {error}"),
-                )
-            })
+            .map_err(|error| skip(&format!("cannot mount a tmpfs: {error}")))
             .is_ok()
     }
 

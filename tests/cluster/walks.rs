@@ -4,8 +4,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::client::{Client, Reply};
-use crate::harness::{Cluster, SOON, resident_bytes, wait_for};
+use support::client::{Client, Reply};
+use support::cluster::Cluster;
+use support::process::resident_bytes;
+use support::wait::{SOON, wait_for};
+use support::workload::put;
 
 const KEYS: usize = 1_000_000;
 const VALUE_BYTES: usize = 100;
@@ -96,9 +99,7 @@ fn load(client: &mut Client) {
             .map(|n| format!("{} {value}", key(n)))
             .collect();
         // The log is full now and then, until a snapshot makes room.
-        wait_for("a write", SOON, || {
-            (client.call(&format!("MSET {}", pairs.join(" "))).unwrap() == Reply::ok()).then_some(())
-        });
+        put(client, &format!("MSET {}", pairs.join(" ")));
     }
 }
 

@@ -14,7 +14,7 @@
 //!
 //! Port 7238 is replaced by the test node's port. A reply of the form `:47xx` stands for a number chosen by the node.
 //!
-//! Examples that need a missing program are skipped, unless `RAFTLINE_REQUIRE_CLIENTS` is set.
+//! Examples that need a missing program are skipped, unless `RAFTLINE_REQUIRE_TOOLS` is set.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -22,28 +22,20 @@
     clippy::indexing_slicing
 )]
 
-#[path = "docs/links.rs"]
 mod links;
-#[path = "common/nodes.rs"]
-mod nodes;
-#[path = "docs/page.rs"]
 mod page;
-#[path = "docs/programs.rs"]
 mod programs;
-#[path = "docs/reference.rs"]
 mod reference;
-#[path = "transcripts/runner.rs"]
-mod runner;
-#[path = "common/waiting.rs"]
-mod waiting;
 
 use std::cell::LazyCell;
 use std::net::TcpStream;
 
-use nodes::Cluster;
+use raftline::config::Config;
+use support::cluster::Cluster;
+use support::transcript;
+
 use page::{Block, blocks, pages};
 use programs::Shell;
-use raftline::config::Config;
 
 #[test]
 fn examples_work() {
@@ -53,13 +45,17 @@ fn examples_work() {
 
 /// Runs the examples of one page and returns their number.
 fn play(blocks: &[Block]) -> usize {
-    let cluster = LazyCell::new(|| Cluster::start(1));
+    let cluster = LazyCell::new(|| Cluster::builder(1).like_the_manual().start().flushed());
     let with_users = LazyCell::new(|| {
         let users = blocks.iter().find(|block| block.lines[0] == "[[auth.users]]");
         let users = users.expect("the page defines no users");
-        Cluster::start_with(1, &users.lines.join("\n"), "AUTH ops root")
+        Cluster::builder(1)
+            .like_the_manual()
+            .users(&users.lines.join("\n"), "AUTH ops root")
+            .start()
+            .flushed()
     });
-    let shell = LazyCell::new(|| Shell::new(cluster.clients[0]));
+    let shell = LazyCell::new(|| Shell::new(cluster.client_address(1)));
     let mut played = 0;
     for block in blocks {
         match block.kind.as_str() {
@@ -79,6 +75,6 @@ fn play(blocks: &[Block]) -> usize {
 }
 
 fn play_transcript(block: &Block, cluster: &Cluster) {
-    let connect = || TcpStream::connect(cluster.clients[0]).unwrap();
-    runner::play(&block.page, &block.conversation(), connect);
+    let connect = || TcpStream::connect(cluster.client_address(1)).unwrap();
+    transcript::play(&block.page, &block.conversation(), connect);
 }

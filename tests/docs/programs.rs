@@ -10,11 +10,12 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
+use support::tools::{skip, which};
+use support::transcript;
+use support::wait::wait_for;
 use tempfile::TempDir;
 
 use crate::page::Block;
-use crate::runner;
-use crate::waiting::wait_for;
 
 /// How long the commands of one block may take.
 const BLOCK_MAX: Duration = Duration::from_secs(60);
@@ -23,7 +24,7 @@ const BLOCK_MAX: Duration = Duration::from_secs(60);
 const MARK: &str = "@@ next @@";
 
 /// Programs that may not be installed.
-const STRANGERS: [&str; 3] = ["nc", "telnet", "redis-cli"];
+const OPTIONAL_TOOLS: [&str; 3] = ["nc", "telnet", "redis-cli"];
 
 /// Where the blocks of one page are played.
 pub struct Shell {
@@ -60,15 +61,13 @@ impl Shell {
         let is_dialog = commands.len() == 1 && ["nc", "telnet"].contains(&program);
         let missing = self.missing(&commands);
         for program in &missing {
-            let text = format!("{}: {program} is not installed", block.place());
-            assert!(env::var_os("RAFTLINE_REQUIRE_CLIENTS").is_none(), "{text}");
-            eprintln!("{text}: not played through it");
+            skip(&format!("{}: {program} is not installed", block.place()));
         }
         match is_dialog {
             true if missing.is_empty() => self.talk(commands[0], block),
             // The examples that follow build on it.
             true if program == "nc" => {
-                runner::play(&block.page, &block.dialog(), || {
+                transcript::play(&block.page, &block.dialog(), || {
                     TcpStream::connect(self.node).unwrap()
                 });
             }
@@ -90,14 +89,10 @@ impl Shell {
             .split(|c: char| c.is_whitespace() || "()|;&".contains(c))
             .collect();
         let is_needed = |program: &&str| words.contains(program);
-        let is_there = |program: &&str| {
-            let mut folders = env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect::<Vec<_>>();
-            folders.iter_mut().any(|folder| folder.join(program).is_file())
-        };
-        STRANGERS
+        OPTIONAL_TOOLS
             .into_iter()
             .filter(is_needed)
-            .filter(|program| !is_there(program))
+            .filter(|program| which(program).is_none())
             .collect()
     }
 
@@ -113,7 +108,7 @@ impl Shell {
     /// A conversation through a program.
     fn talk(&self, command: &str, block: &Block) {
         let programs = Programs(Mutex::new(Vec::new()));
-        runner::play(&block.page, &block.dialog(), || {
+        transcript::play(&block.page, &block.dialog(), || {
             programs.start(&self.here(command))
         });
     }

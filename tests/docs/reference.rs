@@ -1,13 +1,10 @@
 //! Compares the reference tables with the server's commands, error codes, configuration, metrics and problems.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::time::Duration;
 
 use raftline::config::{ConfigError, Settings};
+use support::cluster::Cluster;
 
-use crate::nodes::{Cluster, ask_all};
 use crate::page::{code_spans, files, read, report, rows};
 
 const CONFIGURATION: &str = "docs/configuration.md";
@@ -41,11 +38,10 @@ fn keywords(syntax: &str) -> String {
 
 #[test]
 fn commands_and_their_options_match_help() {
-    let cluster = Cluster::start(1);
-    let node = cluster.clients[0];
+    let cluster = Cluster::builder(1).like_the_manual().start().flushed();
     let mut actual = BTreeSet::new();
-    for name in ask_all(node, "COMMAND LIST") {
-        let help = ask_all(node, &format!("HELP {name}"));
+    for name in cluster.call(1, "COMMAND LIST").into_texts() {
+        let help = cluster.call(1, &format!("HELP {name}")).into_texts();
         let forms = help
             .iter()
             .map(|line| keywords(line.split(" - ").next().unwrap()));
@@ -141,12 +137,8 @@ fn configuration_defaults_and_ranges_match_the_parser() {
 
 #[test]
 fn metrics_and_their_types_match_the_endpoint() {
-    let cluster = Cluster::start(1);
-    let mut stream = TcpStream::connect(cluster.admins[0]).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
+    let cluster = Cluster::builder(1).like_the_manual().start().flushed();
+    let response = cluster.http(1, "/metrics");
     let actual = response.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     let rows = rows("docs/metrics.md", "Metric");
     let documented = rows

@@ -1,6 +1,7 @@
 //! When two replies are the same.
 
-use crate::Reply;
+use support::resp::Reply;
+
 use crate::generate::Request;
 
 /// How far two times that are told may be apart, in seconds: the two servers were not asked at the same moment.

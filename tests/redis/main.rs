@@ -3,7 +3,7 @@
 //!
 //! `SEED=7 cargo test --test redis` replays a run; `CONVERSATIONS=100000` makes it longer.
 //!
-//! Needs `redis-server`, version 7. Without it it says so and passes, unless RAFTLINE_REQUIRE_REDIS=1.
+//! Needs `redis-server`, version 7.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -11,23 +11,22 @@
     clippy::indexing_slicing
 )]
 
-#[path = "redis/compare.rs"]
 mod compare;
-#[path = "redis/generate.rs"]
 mod generate;
-#[path = "redis/server.rs"]
 mod server;
-#[path = "common/waiting.rs"]
-mod waiting;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::process::Command;
 use std::time::SystemTime;
 
+use support::cluster::Cluster;
+use support::resp::Connection;
+use support::tools::require_tool;
+
 use compare::{alike, shown};
 use generate::{Generator, Step};
-use server::{Connection, Reply, Server};
+use server::Redis;
 
 /// How many conversations a run has, each of about thirty commands.
 const CONVERSATIONS: u64 = 2000;
@@ -39,23 +38,16 @@ const DIFFERENCES_MAX: usize = 20;
 struct Pair {
     redis: [Connection; 2],
     raftline: [Connection; 2],
-    _servers: [Server; 2],
+    _servers: (Redis, Cluster),
 }
 
 #[test]
 fn what_redis_knows_too_is_answered_as_redis_does() {
-    let found = Command::new("redis-server").arg("--version").output();
-    let Some(version) = found
-        .ok()
-        .map(|out| String::from_utf8_lossy(&out.stdout).into_owned())
-    else {
-        assert!(
-            std::env::var_os("RAFTLINE_REQUIRE_REDIS").is_none(),
-            "there is no redis-server"
-        );
-        eprintln!("there is no redis-server, so nothing was compared with it");
+    if !require_tool("redis-server") {
         return;
-    };
+    }
+    let version = Command::new("redis-server").arg("--version").output().unwrap();
+    let version = String::from_utf8_lossy(&version.stdout);
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
     let (seed, count) = (number("SEED", now), number("CONVERSATIONS", CONVERSATIONS));
     eprintln!("SEED={seed}, against {version}");
@@ -85,12 +77,12 @@ fn number(variable: &str, default: u64) -> u64 {
 
 impl Pair {
     fn start() -> Pair {
-        let servers = [Server::redis(), Server::raftline()];
-        let connect = |server: &Server| [(); 2].map(|()| server.connect().unwrap());
+        let redis = Redis::start();
+        let cluster = Cluster::builder(1).like_the_manual().start().flushed();
         Pair {
-            redis: connect(&servers[0]),
-            raftline: connect(&servers[1]),
-            _servers: servers,
+            redis: [(); 2].map(|()| redis.connect()),
+            raftline: [(); 2].map(|()| Connection::tcp(cluster.client_address(1)).unwrap()),
+            _servers: (redis, cluster),
         }
     }
 

@@ -4,8 +4,10 @@ use std::io::Read;
 use std::net::TcpStream;
 use std::time::Instant;
 
-use crate::client::{Client, Reply};
-use crate::harness::{Cluster, SOON, raise_file_limit, resident_bytes};
+use support::client::{Client, Reply};
+use support::cluster::Cluster;
+use support::process::{raise_file_limit, resident_bytes};
+use support::wait::{SOON, wait_for};
 
 const CONNECTIONS: usize = 10_000;
 
@@ -42,7 +44,7 @@ pub fn connections() {
     }
     println!("PING on each: {:.1} s", start.elapsed().as_secs_f64());
     drop(clients.pop());
-    crate::wait_for("a place for a new client", SOON, || {
+    wait_for("a place for a new client", SOON, || {
         let reply = Client::connect(address, SOON).ok()?.call("PING").ok()?;
         (reply == Reply::text("PONG")).then_some(())
     });

@@ -5,10 +5,12 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use support::bench::bench;
+use support::cluster::Cluster;
+use support::process::{cpu_time, wakeups};
+use support::wait::{SOON, let_pass, wait_for};
 
-use crate::harness::{Cluster, cpu_time, let_pass, wakeups};
-use crate::load::bench;
-use crate::{SOON, cluster, wait_for};
+use crate::cluster;
 
 /// Writes for a second. After its first writes a node fills the file of its next segment with zeroes: waits until that
 /// is done, for it would be counted, and keeps the disk busy.

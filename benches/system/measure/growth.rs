@@ -4,10 +4,10 @@ use std::path::Path;
 
 use raftline::base::units;
 use raftline::cmd::chart::{self, Area, Chart, DrawError, Scale};
+use support::bench::bench;
+use support::process::{raise_file_limit, resident_bytes};
 
 use crate::costs::warm_up;
-use crate::harness::{raise_file_limit, resident_bytes};
-use crate::load::bench;
 use crate::{builder, cluster, load, ready_again_after, take_snapshot};
 
 const KEYS: [usize; 4] = [1_000, 10_000, 100_000, 1_000_000];

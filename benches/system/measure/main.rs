@@ -39,39 +39,24 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use raftline::base::rng::Rng;
+use support::client::{Client, Reply};
+use support::cluster::{Builder, Cluster};
+use support::process::{cpu_time, resident_bytes};
+use support::tools::raftline;
+use support::wait::{SOON, let_pass, wait_for};
+use support::workload::write_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use client::{Client, Reply};
-use harness::{Builder, Cluster, SOON, cpu_time, let_pass, wait_for};
-use raftline::base::rng::Rng;
-
-#[allow(dead_code)]
-#[path = "../tests/cluster/client.rs"]
-mod client;
-#[path = "measure/connections.rs"]
 mod connections;
-#[path = "measure/costs.rs"]
 mod costs;
-#[path = "measure/feeds.rs"]
+mod disk;
 mod feeds;
-#[path = "measure/growth.rs"]
 mod growth;
-#[allow(dead_code)]
-#[path = "../tests/cluster/harness.rs"]
-mod harness;
-#[path = "measure/load.rs"]
-mod load;
-#[path = "measure/members.rs"]
 mod members;
-#[path = "measure/overload.rs"]
 mod overload;
-#[allow(dead_code)]
-#[path = "../tests/cluster/proxy.rs"]
-mod proxy;
-#[path = "measure/scale.rs"]
 mod scale;
-#[path = "measure/tails.rs"]
 mod tails;
 
 const VALUE_BYTES: usize = 128;
@@ -112,16 +97,6 @@ fn main() {
         "what? There are: {}",
         measurements.map(|(known, _)| known).join(", ")
     );
-}
-
-/// The release binary beside this example.
-fn raftline() -> PathBuf {
-    let example = std::env::current_exe().unwrap();
-    example
-        .parent()
-        .and_then(|examples| examples.parent())
-        .unwrap()
-        .join("raftline")
 }
 
 /// An example does not bring the binary up to date by itself. Not run by cargo: what is there is measured.
@@ -435,7 +410,7 @@ fn restart() {
         "{KEYS} keys of {VALUE_BYTES} bytes: {:.1} s to load",
         start.elapsed().as_secs_f64()
     );
-    let resident = |cluster: &Cluster| harness::resident_bytes(cluster.pid(leader)) >> 20;
+    let resident = |cluster: &Cluster| resident_bytes(cluster.pid(leader)) >> 20;
     println!("memory of the leader: {} MiB", resident(&cluster));
     let quiet = longest_gap(&cluster, leader, || let_pass(Duration::from_secs(3)));
     let mut taken = Duration::ZERO;
@@ -496,29 +471,6 @@ fn load(client: &mut Client, keys: usize) {
         client,
         (0..keys as u64).map(|n| format!("SET {} {}", key(n), value(n))),
     );
-}
-
-/// Sends all these writes, and not one of them is left out.
-fn write_all(client: &mut Client, mut lines: impl Iterator<Item = String>) {
-    const PIPELINE: usize = 2000;
-    loop {
-        let batch: Vec<String> = lines.by_ref().take(PIPELINE).collect();
-        if batch.is_empty() {
-            return;
-        }
-        client.send(&batch.join("\n")).unwrap();
-        let replies: Vec<Reply> = batch.iter().map(|_| client.receive().unwrap()).collect();
-        // A busy machine may change the leader meanwhile; what is refused then is written again.
-        for (line, _) in batch
-            .iter()
-            .zip(replies)
-            .filter(|(_, reply)| *reply != Reply::ok())
-        {
-            wait_for("a write", SOON, || {
-                (client.call(line).unwrap() == Reply::ok()).then_some(())
-            });
-        }
-    }
 }
 
 /// How long it takes until there is a snapshot of what is applied now.

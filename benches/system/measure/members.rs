@@ -6,8 +6,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::client::{Client, Reply};
-use crate::harness::{Cluster, SOON, cpu_time, let_pass, memory_bytes, resident_bytes, wait_for, wait_until};
+use support::client::{Client, Reply};
+use support::cluster::Cluster;
+use support::process::{cpu_time, memory_bytes, resident_bytes};
+use support::wait::{SOON, let_pass, wait_for, wait_until};
+use support::workload::Stop;
+
 use crate::{VALUE_BYTES, key, load, median, ready_again_after, take_snapshot, wait_for_log_after};
 
 const CLIENTS: usize = 16;
@@ -33,15 +37,6 @@ impl Seen {
         *gap = Some((now, longest));
         let slowest = &mut *self.slowest.lock().unwrap();
         *slowest = took.max(*slowest);
-    }
-}
-
-/// The value dropped, the work ends, also when a check has failed.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::SeqCst);
     }
 }
 

@@ -3,9 +3,11 @@
 use std::process::Command;
 
 use serde_json::Value;
+use support::bench::Load;
+use support::cluster::Cluster;
+use support::tools::raftline;
 
-use crate::harness::Cluster;
-use crate::{cluster, median, raftline};
+use crate::{cluster, median};
 
 const CONNECTIONS: &str = "256";
 const TIMES: f64 = 3.0;
@@ -52,11 +54,9 @@ pub fn overload() {
 }
 
 fn round(cluster: &Cluster, leader: u64) -> f64 {
-    let best = bench(cluster, leader, &["--pipeline", "16"])["rate"]
-        .as_f64()
-        .unwrap();
+    let best = bench(cluster, leader, "--pipeline 16")["rate"].as_f64().unwrap();
     let offered = (TIMES * best) as u64;
-    let outcome = bench(cluster, leader, &["--rate", &offered.to_string()]);
+    let outcome = bench(cluster, leader, &format!("--rate {offered}"));
     let number = |path: &str| outcome.pointer(path).and_then(Value::as_f64).unwrap_or(f64::NAN);
     let done = number("/rate");
     println!(
@@ -72,25 +72,12 @@ fn round(cluster: &Cluster, leader: u64) -> f64 {
     done / best
 }
 
-/// A load on a node; what it has measured.
-fn bench(cluster: &Cluster, id: u64, arguments: &[&str]) -> Value {
-    let address = cluster.client_address(id).to_string();
-    let output = Command::new("taskset")
-        .args(["-c", LOAD_ON])
-        .arg(raftline())
-        .args([
-            "bench",
-            "--addr",
-            &address,
-            "--json",
-            "--connections",
-            CONNECTIONS,
-        ])
-        .args(["--warmup", "3s", "--duration", "8s"])
-        .args(arguments)
-        .output()
-        .unwrap();
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{told}");
-    serde_json::from_slice(&output.stdout).unwrap()
+/// Runs a load on its own CPU against node `id`, and returns the report.
+fn bench(cluster: &Cluster, id: u64, arguments: &str) -> Value {
+    let mut pinned = Command::new("taskset");
+    pinned.args(["-c", LOAD_ON]).arg(raftline());
+    let arguments = format!("--connections {CONNECTIONS} --warmup 3s --duration 8s {arguments}");
+    Load::start_with(pinned, cluster.client_address(id), &arguments)
+        .end()
+        .0
 }

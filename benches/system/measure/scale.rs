@@ -5,9 +5,13 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::client::Client;
-use crate::harness::{Cluster, SOON, let_pass, resident_bytes, wait_for};
-use crate::load::{bench, floor};
+use support::bench::bench;
+use support::client::Client;
+use support::cluster::Cluster;
+use support::process::resident_bytes;
+use support::wait::{SOON, let_pass, wait_for};
+
+use crate::disk::floor;
 use crate::{
     VALUE_BYTES, builder, cluster, load, longest_gap, median, members, ready_again_after, take_snapshot,
 };

@@ -4,10 +4,13 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use raftline::base::units::{duration, parse_duration};
+use support::bench::{Load, Measured, bench};
+use support::cluster::Cluster;
+use support::wait::let_pass;
+use support::workload::write_all;
 
-use crate::harness::{Cluster, let_pass};
-use crate::load::{Load, Measured, bench, floor};
-use crate::{VALUE_BYTES, cluster, median, percentile, take_snapshot, write_all};
+use crate::disk::floor;
+use crate::{VALUE_BYTES, cluster, median, percentile, take_snapshot};
 
 const EXPIRING: usize = 100_000;
 const WARM_UP: Duration = Duration::from_secs(2);

@@ -11,9 +11,6 @@ use super::fake::Fake;
 use crate::client::Options;
 use crate::client::serve;
 
-#[path = "../../../tests/transcripts/runner.rs"]
-mod runner;
-
 #[tokio::test(flavor = "current_thread")]
 async fn transcripts() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/transcripts");
@@ -29,7 +26,7 @@ async fn transcripts() {
         let play = move || {
             let name = path.file_name().unwrap().to_string_lossy();
             let text = fs::read_to_string(&path).unwrap();
-            runner::play(&format!("tests/transcripts/{name}"), &text, || {
+            support::transcript::play(&format!("tests/transcripts/{name}"), &text, || {
                 TcpStream::connect(address).unwrap()
             });
         };

@@ -1,7 +1,7 @@
 //! Every kind of state that release 0.1.0 stores, written through node 1 and checked there later.
 
-use crate::client::Reply;
-use crate::harness::Cluster;
+use support::client::Reply;
+use support::cluster::Cluster;
 
 /// `@` stands for a key prefix.
 const WRITES: &str = r#"SET @plain value

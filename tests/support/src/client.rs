@@ -1,10 +1,12 @@
-//! A blocking client of the line dialect, as small as netcat and as strict as a program.
+//! A small, strict, blocking client for the line protocol, and an HTTP GET.
 
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// One reply, its escapes undone.
+use crate::wait::SOON;
+
+/// A reply, unescaped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// `+text`
@@ -13,9 +15,9 @@ pub enum Reply {
     Integer(i64),
     /// `-CODE sentence`
     Error {
-        /// The first word: what programs look at.
+        /// The error code.
         code: String,
-        /// The rest: what people read.
+        /// The human-readable message.
         message: String,
     },
     /// `_`
@@ -26,7 +28,7 @@ pub enum Reply {
     Event(Vec<Reply>),
 }
 
-/// A connection. After an I/O error (a timeout included) it is of no more use: a reply may be half read.
+/// A connection. Discard it after an I/O error or timeout, because a reply may be partly read.
 pub struct Client {
     reader: BufReader<TcpStream>,
 }
@@ -60,7 +62,7 @@ impl Client {
         self.reply(&text)
     }
 
-    /// The head of a list: so many replies follow, for who does not want them all at once.
+    /// Reads only the length of a list, so that the caller can stream its elements.
     pub fn receive_count(&mut self) -> io::Result<usize> {
         let line = self.receive_line()?;
         let count = line.strip_prefix('*').and_then(|count| count.parse().ok());
@@ -118,6 +120,18 @@ impl Reply {
         Reply::Text(text.into())
     }
 
+    /// The items of a list of strings. Panics on any other reply.
+    pub fn into_texts(self) -> Vec<String> {
+        let Reply::List(items) = self else {
+            panic!("expected a list, got {self:?}")
+        };
+        let text = |item| match item {
+            Reply::Text(text) => text,
+            other => panic!("expected a string, got {other:?}"),
+        };
+        items.into_iter().map(text).collect()
+    }
+
     /// The code of an error reply.
     pub fn code(&self) -> Option<&str> {
         match self {
@@ -126,10 +140,21 @@ impl Reply {
         }
     }
 
-    /// Whether this is an error that says that nothing was done (interface, section 3, "Errors").
+    /// Whether this is an error that guarantees that the command had no effect.
     pub fn refused(&self) -> bool {
         self.code().is_some_and(|code| code != "UNKNOWNRESULT")
     }
+}
+
+/// Sends an HTTP GET and returns the whole response, including its headers. HTTP/1.0 rules out a chunked body.
+pub fn http_get(address: SocketAddr, path: &str, version: &str) -> io::Result<String> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(SOON))?;
+    stream
+        .write_all(format!("GET {path} {version}\r\nHost: test\r\nConnection: close\r\n\r\n").as_bytes())?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
 }
 
 fn bad(line: &str) -> io::Error {
@@ -162,9 +187,7 @@ mod tests {
     use std::net::TcpListener;
     use std::thread;
 
-    const SOON: Duration = Duration::from_secs(5);
-
-    /// A server that says `replies` to whoever connects, whatever they say.
+    /// A server that sends `replies` to its first client.
     fn parrot(replies: &'static [u8]) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();

@@ -1,4 +1,4 @@
-//! What clients did and saw, written down while they do it; `linearizable` judges it.
+//! Records the operations of concurrent clients for the linearizability checker.
 
 use std::sync::Mutex;
 use std::time::Instant;
@@ -13,7 +13,7 @@ pub struct History {
 }
 
 impl Action {
-    /// The request in the line dialect.
+    /// The request in the line protocol.
     pub fn request(self, key: &str) -> String {
         match self {
             Action::Set(value) => format!("SET {key} {value}"),
@@ -48,6 +48,12 @@ impl Action {
     }
 }
 
+impl Default for History {
+    fn default() -> History {
+        History::new()
+    }
+}
+
 impl History {
     /// An empty history that begins now.
     pub fn new() -> History {
@@ -57,7 +63,7 @@ impl History {
         }
     }
 
-    /// Does one operation and records it. `Err`: the connection is of no more use.
+    /// Runs and records one operation. After an `Err`, discard the connection.
     pub fn run(&self, client: &mut Client, key: &str, action: Action) -> std::io::Result<Outcome> {
         let start = self.now();
         let result = client.call(&action.request(key));

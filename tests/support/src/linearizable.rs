@@ -1,4 +1,4 @@
-//! Whether one copy of the data could have answered clients so.
+//! A linearizability checker for histories of register operations.
 //!
 //! A history is linearizable when each operation can be given one moment between its start and its end such
 //! that the operations, in the order of those moments, are what a single register would have answered. Keys

@@ -1,4 +1,4 @@
-//! A network between the nodes that can be slow, cut, one-way or confused.
+//! A TCP proxy between nodes that injects delays, partitions, duplicate connections and corruption.
 //!
 //! Every node is told the proxy's address of every other node. Who dials is learnt from the handshake, the
 //! first frame of a connection, so that all nodes can have the same list of members. Each connection has two
@@ -401,7 +401,7 @@ fn varint(bytes: &mut &[u8]) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::harness;
+    use crate::cluster::Host;
 
     const SOON: Duration = Duration::from_secs(5);
 
@@ -414,7 +414,7 @@ mod tests {
 
     /// A proxy in front of node 2, which is a listener of the test.
     fn proxied() -> (Proxy, SocketAddr, TcpListener) {
-        let host = harness::Host::reserve();
+        let host = Host::reserve();
         let (door, target) = (host.address(0), host.address(1));
         let listener = TcpListener::bind(target).unwrap();
         (Proxy::start(&[(2, door, target)]), door, listener)

@@ -1,4 +1,4 @@
-//! Plays a conversation with a server and compares what it says.
+//! Plays a transcript against a server and checks the replies.
 //!
 //! | a line begins with | it is |
 //! | --- | --- |
@@ -15,10 +15,10 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// What nothing that comes may take longer than.
+/// The timeout for each read.
 const SOON: Duration = Duration::from_secs(20);
 
-/// Plays the conversation, which stands in the file `name`; each connection comes from `connect`.
+/// Plays `conversation`, opening connections with `connect`. Failures cite `name` and the line number.
 pub fn play(name: &str, conversation: &str, connect: impl Fn() -> TcpStream) {
     let connect = || {
         let stream = connect();

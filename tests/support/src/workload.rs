@@ -1,4 +1,4 @@
-//! Clients that work while something happens to the cluster.
+//! Client loops that run while a test injects faults.
 
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -9,11 +9,37 @@ use std::time::{Duration, Instant};
 use raftline::base::rng::Rng;
 
 use crate::client::{Client, Reply};
-use crate::harness::{Cluster, REQUEST_TIMEOUT, SOON, let_pass, wait_for};
+use crate::cluster::Cluster;
 use crate::history::{Action, History, Operation, Outcome};
+use crate::wait::{REQUEST_TIMEOUT, SOON, let_pass, wait_for, wait_until};
 
-/// Runs `work` in `clients` threads, again and again, until `events` has ended. Each call of `work` gets the
-/// number of its thread, from 0.
+/// Retries a write until it replies OK.
+pub fn put(client: &mut Client, line: &str) {
+    wait_until("a write", SOON, || match client.call(line).unwrap() {
+        reply if reply == Reply::ok() => Ok(()),
+        reply => Err(reply),
+    });
+}
+
+/// Pipelines writes, and retries those that are rejected, for example during a leader change.
+pub fn write_all(client: &mut Client, mut lines: impl Iterator<Item = String>) {
+    const PIPELINE: usize = 2000;
+    loop {
+        let batch: Vec<String> = lines.by_ref().take(PIPELINE).collect();
+        if batch.is_empty() {
+            return;
+        }
+        client.send(&batch.join("\n")).unwrap();
+        let replies: Vec<Reply> = batch.iter().map(|_| client.receive().unwrap()).collect();
+        for (line, reply) in batch.iter().zip(replies) {
+            if reply != Reply::ok() {
+                put(client, line);
+            }
+        }
+    }
+}
+
+/// Calls `work` repeatedly on `clients` threads until `events` returns. Its argument is the thread's index.
 pub fn meanwhile<R>(clients: usize, work: impl Fn(usize) + Sync, events: impl FnOnce() -> R) -> R {
     let stopped = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -30,8 +56,8 @@ pub fn meanwhile<R>(clients: usize, work: impl Fn(usize) + Sync, events: impl Fn
     })
 }
 
-/// Ends all the threads of `meanwhile` when one of them ends, be it by a failed assertion.
-struct Stop<'a>(&'a AtomicBool);
+/// Sets a stop flag on drop, so that worker threads also end when an assertion fails.
+pub struct Stop<'a>(pub &'a AtomicBool);
 
 impl Stop<'_> {
     /// A method, so that the thread's closure takes the whole value with it and not only the reference in it.
@@ -63,7 +89,7 @@ impl Roaming {
         }
     }
 
-    /// A connection; `None` when the node whose turn it is takes none.
+    /// The connection, or `None` if the next node does not accept one.
     pub fn client(&mut self) -> Option<&mut Client> {
         if self.client.is_none() {
             self.at += 1;
@@ -121,7 +147,7 @@ impl Writers {
             self.acknowledged.lock().unwrap().push(n);
         } else {
             self.failed.fetch_add(1, Ordering::Relaxed);
-            // Nobody is there to answer, or there is no leader: not worth a busy loop.
+            // The node is down or has no leader: avoid a busy loop.
             let_pass(Duration::from_millis(2));
         }
     }
@@ -136,7 +162,7 @@ impl Writers {
         self.failed.load(Ordering::Relaxed)
     }
 
-    /// Waits for this many more acknowledgements; how long it took.
+    /// Waits for `count` more acknowledgements, and returns the time taken.
     pub fn wait_for_more(&self, count: usize) -> Duration {
         let (start, before) = (Instant::now(), self.acknowledged());
         wait_for("acknowledged writes", SOON, || {
@@ -164,7 +190,7 @@ impl Writers {
     }
 }
 
-/// Clients that do everything to few keys, and write down what they saw.
+/// Clients that run mixed operations on a few keys and record a history.
 pub struct Recorders {
     clients: Vec<Mutex<Recorder>>,
     history: History,
@@ -179,10 +205,10 @@ struct Recorder {
 }
 
 impl Recorders {
-    /// More clients at one key, and judging the history may take long.
+    /// With more clients per key, the linearizability check can become slow.
     pub const COUNT: usize = 8;
     const KEYS: u64 = 3;
-    /// After so many operations a client goes on to fresh keys, which keeps each key's history short.
+    /// A client moves to new keys after this many operations, to keep each key's history short.
     const OPERATIONS_PER_KEYS: u64 = 100;
 
     /// [`COUNT`](Self::COUNT) clients, spread over the nodes.

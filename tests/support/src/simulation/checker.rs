@@ -12,10 +12,10 @@ use raftline::kv::{self, Command, SetExpiry, Step};
 use raftline::raft::invariants::Invariants;
 use raftline::raft::{Entry, EntryId, Envelope, Index, Membership, Message, NodeId, Payload, Raft, Status};
 
-use crate::disk::Durable;
-use crate::elections::Elections;
 use crate::linearizable::{Action, Operation, Outcome, by_key, describe, linearizable_within};
-use crate::node::Node;
+use crate::simulation::disk::Durable;
+use crate::simulation::elections::Elections;
+use crate::simulation::node::Node;
 
 #[derive(Default)]
 pub struct Checker {

@@ -14,9 +14,9 @@ use raftline::node::{self, Answer, ReadMode, Request, Stamp, Submission};
 use raftline::raft::{Index, NodeId};
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
-use crate::checker::certainly_written;
 use crate::linearizable::{Action, Operation, Outcome};
-use crate::world::Theme;
+use crate::simulation::checker::certainly_written;
+use crate::simulation::world::Theme;
 
 /// What a client waits for.
 pub struct Waiting {

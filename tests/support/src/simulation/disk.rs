@@ -23,7 +23,7 @@ use raftline::raft::{
 use raftline::storage::fs::{Fs, SimFs};
 use raftline::storage::{Committed, Options, SnapshotWriter, Storage, Superfluous};
 
-use crate::node::Setup;
+use crate::simulation::node::Setup;
 
 /// What a disk is asked for.
 pub enum Job {

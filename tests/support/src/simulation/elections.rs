@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftline::raft::{Envelope, Message, NodeId, Raft, Term};
 
-use crate::node::Node;
+use crate::simulation::node::Node;
 
 /// What was promised to a leader: no vote for anybody else before that time.
 struct Promise {

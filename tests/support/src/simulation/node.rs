@@ -18,8 +18,8 @@ use raftline::raft::{
 use raftline::storage::Committed;
 use raftline::transport::{CallError, Claim, Members, Refusal, Release, Report};
 
-use crate::disk::{Disk, Done, Job, Taking};
-use crate::world::Theme;
+use crate::simulation::disk::{Disk, Done, Job, Taking};
+use crate::simulation::world::Theme;
 
 /// How the nodes of one world are set up.
 #[derive(Clone, Debug)]

@@ -14,31 +14,22 @@ use raftline::node::{SnapshotEvent, Submission};
 use raftline::raft::{Envelope, Message, NodeId, RoleName, Term};
 use raftline::transport::{CallError, Members, Refusal, Release};
 
-use crate::checker::{self, Checker};
-use crate::clients::Clients;
-use crate::disk::{Done, End, Job, Lane};
-use crate::elections::Elections;
 use crate::linearizable::Outcome;
-use crate::network::{Body, Closed, Network, Packet};
-use crate::node::{self, CallId, Effect, Input, Node, Setup, Version};
+use crate::simulation::checker::{self, Checker};
+use crate::simulation::clients::Clients;
+use crate::simulation::disk::{Done, End, Job, Lane};
+use crate::simulation::elections::Elections;
+use crate::simulation::network::{Body, Closed, Network, Packet};
+use crate::simulation::node::{self, CallId, Effect, Input, Node, Setup, Version};
 
-#[path = "faults.rs"]
 mod faults;
-
-#[path = "feeds.rs"]
 mod feeds;
-
-#[path = "operator.rs"]
 mod operator;
-
-#[path = "twists.rs"]
 mod twists;
-
-#[path = "uneven.rs"]
 mod uneven;
 
 use faults::Fault;
-pub use faults::Theme;
+pub(super) use faults::Theme;
 use feeds::Readers;
 use operator::Operator;
 use twists::Twists;
@@ -121,19 +112,26 @@ enum Mark {
     Message,
 }
 
-/// What came of a world.
+/// Statistics of one run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Report {
+    /// Simulated time.
     pub simulated_us: u64,
+    /// Requests that succeeded.
     pub done: usize,
+    /// Requests that had no effect.
     pub failed: usize,
+    /// Requests with an unknown outcome.
     pub unknown: usize,
+    /// Raft terms.
     pub terms: u64,
+    /// Log entries.
     pub entries: u64,
     /// Changes of the membership that were committed.
     pub changes: usize,
-    /// Snapshots that were installed, and nodes that had to fetch everything again.
+    /// Snapshots installed.
     pub installed: u64,
+    /// Nodes that had to fetch all their data again.
     pub recoveries: u64,
     /// Keys whose history is too tangled to be judged.
     pub undecided: usize,
@@ -141,7 +139,7 @@ pub struct Report {
     pub digest: u64,
 }
 
-pub struct World {
+struct World {
     setup: Setup,
     now: u64,
     rng: Rng,

@@ -5,8 +5,8 @@ use raftline::node::{Operation, Request, Stamp, Submission};
 use raftline::raft::{Membership, NodeId};
 
 use super::{Event, MS, Mark, World};
-use crate::disk::{End, LANES, Lane};
-use crate::node::Node;
+use crate::simulation::disk::{End, LANES, Lane};
+use crate::simulation::node::Node;
 
 /// What can go wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

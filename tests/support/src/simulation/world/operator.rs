@@ -11,8 +11,8 @@ use raftline::raft::{Membership, NodeId};
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
 use super::{Event, MS, Mark, World};
-use crate::disk::{Disk, End};
-use crate::node::{self, Node};
+use crate::simulation::disk::{Disk, End};
+use crate::simulation::node::{self, Node};
 
 /// Nodes in a world, members or not.
 const NODES_MAX: usize = 10;

@@ -6,8 +6,8 @@ use raftline::node::APPLY_WRITTEN_BYTES;
 use raftline::raft::NodeId;
 
 use super::{Event, MS, Mark, World};
-use crate::disk::End;
-use crate::node::Version;
+use crate::simulation::disk::End;
+use crate::simulation::node::Version;
 
 /// How often is looked whether a data folder may be put back.
 const FOLDERS_US: u64 = 10 * MS;
@@ -141,7 +141,7 @@ impl World {
     }
 
     /// Each disk keeps a copy of what it holds, and now and then one gets it back, because it has lied about what was
-    /// synced, or because somebody has mended the node with a backup (trap 3.38).
+    /// synced, or because somebody has mended the node with a backup.
     pub(super) fn on_folders(&mut self) {
         if self.is_calm {
             return;

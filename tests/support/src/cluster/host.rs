@@ -1,0 +1,51 @@
+//! Allocates loopback addresses.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use socket2::{Domain, Socket, Type};
+
+const PORTS: u16 = 64;
+
+/// 64 unused ports on one loopback address.
+pub struct Host(Vec<SocketAddr>);
+
+impl Host {
+    /// Derives the IP address from the process ID and the ports from a counter, so that neither other tests nor
+    /// outgoing connections from 127.0.0.1 take a port while its node is down.
+    pub fn reserve() -> Host {
+        static NEXT_PORT: AtomicU16 = AtomicU16::new(10_000);
+        let [_, high, middle, low] = std::process::id().to_be_bytes();
+        let ip = Ipv4Addr::new(127, 64 + high % 64, middle, low);
+        loop {
+            let first = NEXT_PORT.fetch_add(PORTS, Ordering::Relaxed);
+            if let Some(host) = Host::probe(ip, first..first + PORTS) {
+                return host;
+            }
+        }
+    }
+
+    /// Ephemeral ports on 127.0.0.1. Another process can take one while its node is down.
+    pub(super) fn localhost() -> Host {
+        Host::probe(Ipv4Addr::LOCALHOST, (0..PORTS).map(|_| 0)).expect("no free ports")
+    }
+
+    /// Binds all ports at once, without listening. A child that another thread is spawning briefly inherits these
+    /// sockets, and a listening one would keep its port busy.
+    fn probe(ip: Ipv4Addr, ports: impl Iterator<Item = u16>) -> Option<Host> {
+        let bind = |port| {
+            let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+            socket.bind(&SocketAddr::from((ip, port)).into()).ok()?;
+            socket.set_reuse_address(true).unwrap();
+            Some(socket)
+        };
+        let sockets: Vec<Socket> = ports.map(bind).collect::<Option<_>>()?;
+        let address = |socket: &Socket| socket.local_addr().unwrap().as_socket().unwrap();
+        Some(Host(sockets.iter().map(address).collect()))
+    }
+
+    /// Address number `n`, from 0.
+    pub fn address(&self, n: u64) -> SocketAddr {
+        self.0[n as usize]
+    }
+}

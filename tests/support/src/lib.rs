@@ -1,0 +1,31 @@
+//! Code shared by raftline's tests and benchmarks. Helpers report failure by panicking.
+//!
+//! | To | Use |
+//! | --- | --- |
+//! | Run real nodes and inject faults | [`cluster`], [`proxy`], [`process`] |
+//! | Talk to a node | [`client`] (line protocol), [`resp`], [`transcript`] |
+//! | Generate load | [`workload`], [`mod@bench`] |
+//! | Check what clients saw | [`history`], [`linearizable`] |
+//! | Run a deterministic cluster from a seed | [`simulation`] |
+//! | Wait for a state | [`wait`] |
+//! | Find a program, or skip a test without it | [`tools`] |
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing
+)]
+
+pub mod bench;
+pub mod client;
+pub mod cluster;
+pub mod history;
+pub mod linearizable;
+pub mod process;
+pub mod proxy;
+pub mod resp;
+pub mod simulation;
+pub mod tools;
+pub mod transcript;
+pub mod wait;
+pub mod workload;
