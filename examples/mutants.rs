@@ -26,24 +26,7 @@ use std::time::Instant;
 
 use clap::Parser;
 use raftline::base::mutant::{self, Mutant};
-
-#[path = "../tests/simulation/checker.rs"]
-mod checker;
-#[path = "../tests/simulation/clients.rs"]
-mod clients;
-#[path = "../tests/simulation/disk.rs"]
-mod disk;
-#[path = "../tests/simulation/elections.rs"]
-mod elections;
-#[allow(dead_code)] // The other users need more of it.
-#[path = "../tests/cluster/linearizable.rs"]
-mod linearizable;
-#[path = "../tests/simulation/network.rs"]
-mod network;
-#[path = "../tests/simulation/node.rs"]
-mod node;
-#[path = "../tests/simulation/world.rs"]
-mod world;
+use support::simulation::world;
 
 #[derive(Parser)]
 struct Arguments {
