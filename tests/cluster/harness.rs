@@ -501,7 +501,7 @@ impl Cluster {
         fs::write(&node.config, self.builder.config(&node, "")).unwrap();
         node.spawn(self.builder.files);
         self.nodes.push(node);
-        self.client(id);
+        self.answering(id);
         id
     }
 
