@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
-use raftline::client::measuring::{Requests, write};
+use bytes::BytesMut;
+use raftline::client::measuring::{Requests, reply_to_all, write};
 use raftline::client::{Ends, Options, Service, serve_connection};
 use raftline::kv::Reply;
-use raftline::node::{Answer, Node, Outcome, Queue, Stamp};
+use raftline::node::Node;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
@@ -76,22 +76,11 @@ fn connect(runtime: &Runtime) -> DuplexStream {
         client: String::new(),
         local: String::new(),
     };
-    runtime.spawn(answer(queue, value()));
+    runtime.spawn(reply_to_all(queue, value()));
     runtime.spawn(serve(service, server, ends));
     client
 }
 
 async fn serve(service: Arc<Service>, stream: DuplexStream, ends: Ends) {
     serve_connection(service, stream, ends, CancellationToken::new()).await;
-}
-
-async fn answer(mut queue: Queue, value: Bytes) {
-    while let Some(submission) = queue.recv().await {
-        for request in submission.requests {
-            let outcome = Outcome::Reply(Reply::Value(value.clone()));
-            let ticket = request.ticket;
-            let at = Stamp::default();
-            submission.answers.send(Answer { ticket, outcome, at }).unwrap();
-        }
-    }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raftline::base::rng::Rng;
-use raftline::kv::{Reply, Store, decode_entry};
+use raftline::kv::{LogEntry, Reply, Store};
 
 use super::{BATCH, Round, entries};
 
@@ -24,6 +24,6 @@ pub fn apply() -> Round {
 }
 
 fn apply_to(store: &mut Store, entry: &Bytes) {
-    let (time_ms, command) = decode_entry(entry.clone()).unwrap();
-    assert_eq!(store.apply(store.applied() + 1, time_ms, &command), Reply::Ok);
+    let (time_ms, entry) = LogEntry::decode(entry.clone()).unwrap();
+    assert_eq!(store.apply_entry(store.applied() + 1, time_ms, &entry), Reply::Ok);
 }

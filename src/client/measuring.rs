@@ -50,3 +50,14 @@ impl Requests {
 pub fn write(reply: &Reply, out: &mut BytesMut) {
     Encoding::Resp2.put(reply, out);
 }
+
+/// Stands in for a node: reads the queue as a node does, and replies to every request with this value.
+pub async fn reply_to_all(mut queue: crate::node::Queue, value: bytes::Bytes) {
+    use crate::node::{Answer, Outcome, Stamp};
+    while let Some(tasks) = queue.recv_tasks().await {
+        for (ticket, _) in tasks.requests {
+            let (outcome, at) = (Outcome::Reply(Reply::Value(value.clone())), Stamp::default());
+            let _ = tasks.answers.send(Answer { ticket, outcome, at });
+        }
+    }
+}
