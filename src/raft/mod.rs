@@ -37,7 +37,6 @@ mod log;
 mod membership;
 mod message;
 mod node;
-mod pace;
 mod progress;
 mod quorum;
 mod read;
@@ -45,6 +44,7 @@ mod ready;
 mod reconfigure;
 mod recovering;
 mod snapshot;
+mod throttle;
 mod types;
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::pace::Pace;
+use super::throttle::Pace;
 use super::types::{EntryId, Index, SnapshotHeader, Ticks};
 
 /// What a leader knows of one follower.

@@ -7,10 +7,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::datadir::identity::is_inhabited;
 use super::error::{DiskError, OpenError};
 use super::fs::{FrozenFs, Fs, RealFs, parent_of};
-use super::identity::is_inhabited;
-use super::opening::{list, must_be_new};
+use super::recovery::{list, must_be_new};
 use super::snapshot::{self, Committed, SnapshotReader, SnapshotWriter, Snapshots};
 use super::{LOCK_NAME, LOG_DIR_NAME, SNAPSHOTS_DIR_NAME};
 use crate::raft::{EntryId, Index, Membership, SnapshotHeader, Term};

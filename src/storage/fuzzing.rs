@@ -7,7 +7,7 @@ use crate::wire::disk::{
     encode_snapshot_header,
 };
 
-use super::format::{
+use super::wal::format::{
     Header, Record, begin_batch, finish_batch, put_base, put_entry, put_hard_state, put_seal, read_batch,
     read_sector, write_sectors,
 };

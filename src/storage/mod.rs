@@ -23,53 +23,36 @@
 pub mod fs;
 
 mod backup;
-mod ballast;
-mod end_mark;
+mod datadir;
 mod error;
-mod format;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
-mod history;
-mod identity;
-mod opening;
 mod recovery;
-mod salvage;
-mod segment;
-mod set_aside;
 mod snapshot;
 mod space;
-mod spares;
-mod terms;
 mod wal;
 
 #[cfg(test)]
-mod crash_tests;
-#[cfg(test)]
-mod damage_tests;
-#[cfg(test)]
-mod end_mark_tests;
-#[cfg(test)]
-mod snapshot_tests;
-#[cfg(test)]
-mod space_tests;
+mod tests;
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use self::datadir::identity;
 use self::fs::{Fs, RealFs};
-use self::opening::Folder;
+use self::recovery::Folder;
 use self::wal::Wal;
 use crate::raft::{Batch, Entry, EntryId, HardState, Membership, NodeId};
 
 pub use self::backup::{BackupWriter, open_backup, seed, seed_header, seed_in};
+pub use self::datadir::identity::{Identity, LogState, is_in_use, is_inhabited, owner};
 pub use self::error::{Damage, DiskError, OpenError, PersistError};
-pub(crate) use self::history::HistoryFiles;
-pub use self::identity::{Identity, LogState, is_in_use, is_inhabited, owner};
-pub use self::opening::{Examined, examine};
-pub use self::recovery::Torn;
+pub use self::recovery::{Examined, examine};
+pub(crate) use self::snapshot::history::HistoryFiles;
 pub use self::snapshot::{CHUNK_MAX_BYTES, Committed, SnapshotReader, SnapshotWriter, Snapshots};
-pub use self::spares::SparePreparer;
+pub use self::wal::replay::Torn;
+pub use self::wal::spares::SparePreparer;
 
 const LOCK_NAME: &str = "lock";
 const LOG_DIR_NAME: &str = "log";

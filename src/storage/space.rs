@@ -3,9 +3,10 @@
 //! The log may use all of it. A snapshot may use most of the reserve, because it lets the log be dropped. A spare is
 //! only an optimisation and never touches the reserve. Redundant files are given up as soon as space is tight.
 
+use super::datadir::ballast;
 use super::error::{DiskError, PersistError};
 use super::fs::Fs;
-use super::{Committed, Storage, Superfluous, ballast, snapshot};
+use super::{Committed, Storage, Superfluous, snapshot};
 
 /// A snapshot leaves a quarter of the reserve to the log, within these bounds.
 const LOG_SHARE_MIN_BYTES: u64 = 1 << 20;

@@ -1,21 +1,23 @@
 //! Opens a data folder: whose it is, what is in it, and what to do where that is damaged.
 
+pub(super) mod quarantine;
+pub(super) mod salvage;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use self::salvage::Salvaged;
 use super::backup;
-use super::end_mark::EndMark;
+use super::datadir::identity::{self, Identity, LogState};
 use super::error::{Damage, DiskError, OpenError, PersistError};
-use super::format;
 use super::fs::{File, FrozenFs, Fs};
-use super::identity::{self, Identity, LogState};
-use super::recovery::{self, Covered};
-use super::salvage::{self, Salvaged};
-use super::segment::{self, Name};
-use super::set_aside;
 use super::snapshot::{self, Snapshots};
-use super::spares::{self, SparePreparer};
+use super::wal::end_mark::EndMark;
+use super::wal::format;
+use super::wal::replay::{self, Covered};
+use super::wal::segment::{self, Name};
+use super::wal::spares::{self, SparePreparer};
 use super::wal::{self, Place, Wal};
 use super::{LOCK_NAME, LOG_DIR_NAME, Options, Recovered, SNAPSHOTS_DIR_NAME, Storage};
 use crate::raft::{Batch, HardState, Membership};
@@ -69,10 +71,10 @@ impl<'a, F: Fs> Folder<'a, F> {
                     Err(OpenError::Damage(_) | OpenError::Senseless(_)) => self.salvage(&identity)?.known,
                     opened => opened?.1.hard_state,
                 };
-                set_aside::begin(self, &mut identity, known)?;
-                set_aside::finish(self, &mut identity)?;
+                quarantine::begin(self, &mut identity, known)?;
+                quarantine::finish(self, &mut identity)?;
             }
-            LogState::Leaving => set_aside::finish(self, &mut identity)?,
+            LogState::Leaving => quarantine::finish(self, &mut identity)?,
             LogState::Whole | LogState::Refetching => {}
         }
         if identity.log == LogState::Refetching {
@@ -84,12 +86,12 @@ impl<'a, F: Fs> Folder<'a, F> {
         };
         let salvaged = self.salvage(&identity)?;
         let is_copy = identity.log == LogState::Refetching;
-        if is_copy && set_aside::is_any(self)? {
-            set_aside::discard(self, &mut identity, salvaged.known)?;
+        if is_copy && quarantine::is_any(self)? {
+            quarantine::discard(self, &mut identity, salvaged.known)?;
         } else if is_copy || !identity.fsync_was_off && has_others(salvaged.membership.as_ref()) {
             // Without fsync a power failure looks like this on all nodes at once, and nobody would be left to ask.
-            set_aside::begin(self, &mut identity, salvaged.known)?;
-            set_aside::finish(self, &mut identity)?;
+            quarantine::begin(self, &mut identity, salvaged.known)?;
+            quarantine::finish(self, &mut identity)?;
         } else {
             return Err(damage.into());
         }
@@ -153,7 +155,7 @@ impl<'a, F: Fs> Folder<'a, F> {
             self.fs
                 .create_dir_all(dir)
                 .map_err(DiskError::with("create", dir))?;
-            set_aside::remove_useless(&self.fs, dir)?;
+            quarantine::remove_useless(&self.fs, dir)?;
             wal::create(&self.fs, &self.place, identity)?;
         }
         Ok(())
@@ -177,7 +179,7 @@ impl<'a, F: Fs> Folder<'a, F> {
         };
         let names = list(fs, &place.dir)?;
         let ids = segment_ids(&names);
-        let recovery = recovery::recover(fs, &place.dir, &ids, &identity, covered, options.fsync)?;
+        let recovery = replay::recover(fs, &place.dir, &ids, &identity, covered, options.fsync)?;
         let newest = covered.snapshot;
         let pool = spares::find(fs, &place.dir, place.segment_size_bytes, &names)?;
         fs.create_dir_all(&snapshots_dir)
@@ -232,7 +234,7 @@ impl<'a, F: Fs> Folder<'a, F> {
         if identity.fsync_was_off {
             snapshot::sync_all(fs, snapshots_dir, names, fsync)?;
             // A power failure may have left in spares what was written to the segments that they had become.
-            set_aside::remove_spares(fs, &self.place.dir)?;
+            quarantine::remove_spares(fs, &self.place.dir)?;
         }
         Ok(())
     }

@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::crash_tests::{SEGMENT_BYTES, entry, in_term, log_path, open, options};
-use super::fs::{File, Fs, SimFs};
-use super::opening::segment_ids;
-use super::*;
+use super::crash::{SEGMENT_BYTES, entry, in_term, log_path, open, options};
 use crate::base::rng::Rng;
 use crate::raft::{Index, Membership, SnapshotHeader, Term};
+use crate::storage::fs::{File, Fs, SimFs};
+use crate::storage::recovery::segment_ids;
+use crate::storage::wal::format;
+use crate::storage::*;
 
 const SNAPSHOTS: &str = "data/snapshots";
 

@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::error::DiskError;
-use super::fs::{File, Fs};
+use super::Place;
 use super::segment::{Name, sync_dir, write};
-use super::wal::Place;
+use crate::storage::error::DiskError;
+use crate::storage::fs::{File, Fs};
 
 /// How much is zeroed before the next sync, which an append may have to wait behind: the least, and the most, beside a
 /// log that takes large steps itself.
@@ -39,7 +39,7 @@ const RECYCLED_MAX: usize = 6;
 
 /// The spares of one log, shared between the log and the thread that makes them.
 #[derive(Debug, Default)]
-pub(super) struct Pool {
+pub(crate) struct Pool {
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -58,7 +58,7 @@ struct State {
 
 impl Pool {
     /// A pool of these files.
-    pub(super) fn new(ready: Vec<PathBuf>, next: u32) -> Arc<Pool> {
+    pub(crate) fn new(ready: Vec<PathBuf>, next: u32) -> Arc<Pool> {
         let state = State {
             ready,
             next,
@@ -75,14 +75,14 @@ impl Pool {
     }
 
     /// A file of its own for the caller, if one is ready.
-    pub(super) fn take(&self) -> Option<PathBuf> {
+    pub(crate) fn take(&self) -> Option<PathBuf> {
         let taken = self.state().ready.pop();
         self.changed.notify_all();
         taken
     }
 
     /// A name that no spare has, nor an unfinished one.
-    pub(super) fn reserve(&self, dir: &Path) -> PathBuf {
+    pub(crate) fn reserve(&self, dir: &Path) -> PathBuf {
         let mut state = self.state();
         let number = state.next;
         state.next = number.saturating_add(1);
@@ -91,26 +91,26 @@ impl Pool {
 
     /// A name for a segment that the log gives back: of a spare that is to be [`Pool::put`], or `None` where
     /// there are enough.
-    pub(super) fn reserve_for_recycled(&self, dir: &Path) -> Option<PathBuf> {
+    pub(crate) fn reserve_for_recycled(&self, dir: &Path) -> Option<PathBuf> {
         let enough = self.state().ready.len() >= RECYCLED_MAX;
         (!enough).then(|| self.reserve(dir))
     }
 
     /// Adds a spare, durable under its name.
-    pub(super) fn put(&self, spare: PathBuf) {
+    pub(crate) fn put(&self, spare: PathBuf) {
         self.state().ready.push(spare);
         self.changed.notify_all();
     }
 
     /// Gives up all spares but as many as are kept ready anyway.
-    pub(super) fn release(&self) -> Vec<PathBuf> {
+    pub(crate) fn release(&self) -> Vec<PathBuf> {
         let mut state = self.state();
         let kept = WANTED.min(state.ready.len());
         state.ready.split_off(kept)
     }
 
     /// The log has written, and has so much room left before it needs a spare.
-    pub(super) fn note_room(&self, room_bytes: u64) {
+    pub(crate) fn note_room(&self, room_bytes: u64) {
         let mut state = self.state();
         state.room_bytes = room_bytes;
         if state.wake_at_room_bytes.take_if(|at| room_bytes <= *at).is_some() {
@@ -132,7 +132,7 @@ impl Pool {
     }
 
     /// Ends the thread that makes spares, at its next step.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.state().closed = true;
         self.changed.notify_all();
     }
@@ -152,7 +152,7 @@ pub struct SparePreparer<F: Fs> {
 }
 
 impl<F: Fs> SparePreparer<F> {
-    pub(super) fn new(fs: F, place: &Place, pool: Arc<Pool>, lock: Arc<F::Lock>) -> Self {
+    pub(crate) fn new(fs: F, place: &Place, pool: Arc<Pool>, lock: Arc<F::Lock>) -> Self {
         SparePreparer {
             fs,
             dir: place.dir.clone(),
@@ -165,7 +165,7 @@ impl<F: Fs> SparePreparer<F> {
     }
 
     /// Makes no spare that would leave less than `bytes` free.
-    pub(super) fn leave_free(&mut self, bytes: u64) {
+    pub(crate) fn leave_free(&mut self, bytes: u64) {
         self.reserve_bytes = bytes;
     }
 
@@ -248,7 +248,7 @@ fn has_room<F: Fs>(fs: &F, dir: &Path, bytes: u64) -> bool {
 }
 
 /// Makes a spare now, for one who cannot wait for the preparer. Not put into the pool.
-pub(super) fn make_now<F: Fs>(
+pub(crate) fn make_now<F: Fs>(
     fs: &F,
     dir: &Path,
     size_bytes: u64,
@@ -311,7 +311,7 @@ fn write_zeroes<F: Fs>(
 }
 
 /// Finds the spares that an earlier process left and removes what is of no use.
-pub(super) fn find<F: Fs>(
+pub(crate) fn find<F: Fs>(
     fs: &F,
     dir: &Path,
     size_bytes: u64,
@@ -347,8 +347,8 @@ mod tests {
     use std::thread::{self, JoinHandle};
     use std::time::Instant;
 
-    use super::super::fs::SimFs;
     use super::*;
+    use crate::storage::fs::SimFs;
 
     fn preparer(fs: &SimFs) -> SparePreparer<SimFs> {
         let dir = Path::new("log");

@@ -8,23 +8,23 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::error::{DiskError, OpenError};
-use super::format::{self, Header, Record, SECTOR_BYTES, Sector};
-use super::fs::{File, Fs};
-use super::identity::Identity;
-use super::opening::{list, segment_ids};
-use super::recovery::{Reader, read_batch};
-use super::segment::{Name, Segment, sectors_in};
-use super::snapshot::{self, SnapshotReader};
+use super::{list, segment_ids};
 use crate::raft::{EntryId, HardState, Index, Membership, Payload, Term};
+use crate::storage::datadir::identity::Identity;
+use crate::storage::error::{DiskError, OpenError};
+use crate::storage::fs::{File, Fs};
+use crate::storage::snapshot::{self, SnapshotReader};
+use crate::storage::wal::format::{self, Header, Record, SECTOR_BYTES, Sector};
+use crate::storage::wal::replay::{Reader, read_batch};
+use crate::storage::wal::segment::{Name, Segment, sectors_in};
 
 /// What is known of a log.
 #[derive(Debug, Default)]
-pub(super) struct Salvaged {
+pub(crate) struct Salvaged {
     /// The highest term, and the vote in it where that was found.
-    pub(super) known: HardState,
+    pub(crate) known: HardState,
     /// The latest membership that was found.
-    pub(super) membership: Option<Membership>,
+    pub(crate) membership: Option<Membership>,
     /// All that were found, by the indexes of their entries.
     memberships: BTreeMap<Index, Membership>,
 }
@@ -33,7 +33,7 @@ pub(super) struct Salvaged {
 ///
 /// # Errors
 /// The operating system's.
-pub(super) fn read<F: Fs>(
+pub(crate) fn read<F: Fs>(
     fs: &F,
     log: &Path,
     snapshots: &Path,
@@ -95,7 +95,7 @@ fn read_header<F: File>(segment: &Segment<F>) -> Result<Option<Header>, DiskErro
 
 impl Salvaged {
     /// Takes notice of a term and a vote in it.
-    pub(super) fn know(&mut self, found: HardState) {
+    pub(crate) fn know(&mut self, found: HardState) {
         if found.term > self.known.term {
             self.known = found;
         } else if found.term == self.known.term {

@@ -6,11 +6,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::Options;
-use super::error::{Damage, DiskError, OpenError};
-use super::fs::Fs;
-use super::snapshot::{CHUNK_MAX_BYTES, SnapshotReader, Snapshots};
+use super::{CHUNK_MAX_BYTES, SnapshotReader, Snapshots};
 use crate::raft::{Index, SnapshotHeader};
+use crate::storage::Options;
+use crate::storage::error::{Damage, DiskError, OpenError};
+use crate::storage::fs::Fs;
 
 const TEMPORARY_NAME: &str = "feed-history.tmp";
 

@@ -5,14 +5,14 @@
 
 use std::path::Path;
 
-use super::error::DiskError;
-use super::fs::{File, Fs};
+use crate::storage::error::DiskError;
+use crate::storage::fs::{File, Fs};
 
 const NAME: &str = "ballast";
 const SIZE_BYTES: u64 = 320 * 1024;
 
 /// Creates the ballast in a data directory, unless it exists or would take space that it has just released.
-pub(super) fn ensure<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError> {
+pub(crate) fn ensure<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError> {
     let path = dir.join(NAME);
     let exists = fs
         .open(&path)
@@ -28,7 +28,7 @@ pub(super) fn ensure<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError> {
 }
 
 /// Runs `write`. If the disk is full, deletes the ballast of the data directory `dir` and runs it once more.
-pub(super) fn spend_on<F: Fs, T>(
+pub(crate) fn spend_on<F: Fs, T>(
     fs: &F,
     dir: &Path,
     mut write: impl FnMut() -> Result<T, DiskError>,

@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::fs::{File, Fs, RealFs, SimFs};
-use super::segment::Name;
-use super::snapshot_tests::{id, write};
-use super::*;
+use super::snapshots::{id, write};
 use crate::base::rng::Rng;
 use crate::raft::{EntryId, Index, Payload, Term};
+use crate::storage::fs::{File, Fs, RealFs, SimFs};
+use crate::storage::wal::format;
+use crate::storage::wal::segment::Name;
+use crate::storage::*;
 
 pub(super) const SEGMENT_BYTES: u64 = 8 * 1024;
 

@@ -15,16 +15,18 @@
 //! A file is written under a temporary name, synced, renamed, and its folder synced. So a file that has a
 //! snapshot's name was whole once, and is damaged if it is not.
 
+pub(super) mod history;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::ballast;
+use super::datadir::ballast;
 use super::error::{Damage, DiskError, OpenError};
 use super::fs::{File, Fs, RealFs, parent_of};
-use super::segment::{sync, sync_dir};
+use super::wal::segment::{sync, sync_dir};
 use crate::raft::{EntryId, Index, SnapshotHeader, Term};
 use crate::wire::disk::{decode_snapshot_header, encode_snapshot_header};
 

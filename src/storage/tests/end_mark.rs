@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
-use super::crash_tests::{SEGMENT_BYTES, entry, in_term, log_path, open, options};
-use super::fs::{File, SimFs};
-use super::snapshot_tests::{Model, log_of_30, run, segments};
-use super::*;
+use super::crash::{SEGMENT_BYTES, entry, in_term, log_path, open, options};
+use super::snapshots::{Model, log_of_30, run, segments};
 use crate::base::rng::Rng;
 use crate::raft::Term;
+use crate::storage::fs::{File, SimFs};
+use crate::storage::wal::end_mark;
+use crate::storage::*;
 
 const VOTE: HardState = HardState {
     term: Term(9),

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use super::crash_tests::{entry, in_term, options};
-use super::fs::SimFs;
-use super::snapshot_tests::{header, id, take};
-use super::*;
+use super::crash::{entry, in_term, options};
+use super::snapshots::{header, id, take};
 use crate::base::rng::Rng;
+use crate::storage::fs::SimFs;
+use crate::storage::*;
 
 const MIB: u64 = 1 << 20;
 

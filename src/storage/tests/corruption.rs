@@ -6,14 +6,15 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::crash_tests::{SEGMENT_BYTES, entry, in_term, log_path, open, options};
-use super::fs::{File, Fs, SimFs};
-use super::snapshot_tests::{
+use super::crash::{SEGMENT_BYTES, entry, in_term, log_path, open, options};
+use super::snapshots::{
     Model, check_content, header, id, indexes, log_of_30, run, segments, snapshot_path, take, write,
 };
-use super::*;
 use crate::base::rng::Rng;
 use crate::raft::{Payload, Term};
+use crate::storage::fs::{File, Fs, SimFs};
+use crate::storage::wal::format;
+use crate::storage::*;
 
 const ASIDE: &str = "data/damaged";
 

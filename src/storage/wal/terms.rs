@@ -5,7 +5,7 @@ use crate::raft::{EntryId, Index, Term};
 /// Invariants: the first indexes of the runs grow; `last` is not before the last of them. The first run may
 /// begin with an entry that is not in the log: the one before its first.
 #[derive(Clone, Debug)]
-pub(super) struct Terms {
+pub(crate) struct Terms {
     /// From this index on, up to the next run, entries are of this term.
     runs: Vec<(Index, Term)>,
     last: Index,
@@ -13,7 +13,7 @@ pub(super) struct Terms {
 
 impl Terms {
     /// Of a log that is empty and begins after this entry.
-    pub(super) fn after(base: EntryId) -> Terms {
+    pub(crate) fn after(base: EntryId) -> Terms {
         Terms {
             runs: vec![(base.index, base.term)],
             last: base.index,
@@ -21,21 +21,21 @@ impl Terms {
     }
 
     /// The term of the entry at this index; `None` behind the last one, and where it is not known any more.
-    pub(super) fn term(&self, index: Index) -> Option<Term> {
+    pub(crate) fn term(&self, index: Index) -> Option<Term> {
         let run = self.runs.partition_point(|(first, _)| *first <= index);
         let (_, term) = self.runs.get(run.checked_sub(1)?)?;
         (index <= self.last).then_some(*term)
     }
 
     /// The entry before this index, where it is known.
-    pub(super) fn before(&self, index: Index) -> Option<EntryId> {
+    pub(crate) fn before(&self, index: Index) -> Option<EntryId> {
         let before = index.prev();
         let term = self.term(before).filter(|_| before < index)?;
         Some(EntryId { term, index: before })
     }
 
     /// The last entry, or the one that the log begins after.
-    pub(super) fn last(&self) -> EntryId {
+    pub(crate) fn last(&self) -> EntryId {
         EntryId {
             term: self.runs.last().map_or(Term(0), |(_, term)| *term),
             index: self.last,
@@ -43,12 +43,12 @@ impl Terms {
     }
 
     /// Whether the log holds this entry, or held it when its head was dropped: that was committed.
-    pub(super) fn holds(&self, id: EntryId) -> bool {
+    pub(crate) fn holds(&self, id: EntryId) -> bool {
         id.index <= self.last && self.term(id.index).is_none_or(|term| term == id.term)
     }
 
     /// Puts an entry in the place of the one of its index and all after it.
-    pub(super) fn put(&mut self, id: EntryId) {
+    pub(crate) fn put(&mut self, id: EntryId) {
         while self.runs.last().is_some_and(|(first, _)| *first >= id.index) {
             self.runs.pop();
         }
@@ -59,7 +59,7 @@ impl Terms {
     }
 
     /// Forgets terms of entries before this one.
-    pub(super) fn forget_before(&mut self, index: Index) {
+    pub(crate) fn forget_before(&mut self, index: Index) {
         let gone = self.runs.partition_point(|(first, _)| *first <= index);
         self.runs.drain(..gone.saturating_sub(1));
     }

@@ -15,31 +15,31 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf, BufMut};
 
-use super::error::{Damage, DiskError};
-use super::fs::{File, Fs, parent_of};
 use super::segment::{self, Segment};
 use crate::raft::{HardState, Index, NodeId, Term};
+use crate::storage::error::{Damage, DiskError};
+use crate::storage::fs::{File, Fs, parent_of};
 
 /// The file's name in the log directory. The extension makes release 0.1.0 delete it at start-up. That release does not
 /// maintain the mark and may replace the log, so a mark that survived a rollback could describe a different log.
-pub(super) const NAME: &str = "end-mark.tmp";
+pub(crate) const NAME: &str = "end-mark.tmp";
 
 const MAGIC: &[u8; 8] = b"raftend\n";
 const RECORD_BYTES: usize = 52;
 
 /// The end of the log at some moment when all of it was durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct EndMark {
-    pub(super) incarnation: u64,
-    pub(super) next_batch: u64,
-    pub(super) last_index: Index,
+pub(crate) struct EndMark {
+    pub(crate) incarnation: u64,
+    pub(crate) next_batch: u64,
+    pub(crate) last_index: Index,
     /// Lets a node that lost its tail remember the term and vote that were in it.
-    pub(super) hard_state: HardState,
+    pub(crate) hard_state: HardState,
 }
 
 impl EndMark {
     /// Reads the mark of the log in `dir`. Returns `None` if it is missing, invalid or from another data directory.
-    pub(super) fn read<F: Fs>(fs: &F, dir: &Path, incarnation: u64) -> Result<Option<EndMark>, DiskError> {
+    pub(crate) fn read<F: Fs>(fs: &F, dir: &Path, incarnation: u64) -> Result<Option<EndMark>, DiskError> {
         let path = dir.join(NAME);
         let mut record = [0; RECORD_BYTES];
         match fs.open(&path).and_then(|file| file.read_at(&mut record, 0)) {
@@ -56,7 +56,7 @@ impl EndMark {
     }
 
     /// Fails if a log that ends in `segment`, before batch `next_batch`, is shorter than the mark says.
-    pub(super) fn check<F: File>(
+    pub(crate) fn check<F: File>(
         &self,
         segment: &Segment<F>,
         next_batch: u64,
@@ -104,20 +104,20 @@ impl EndMark {
 }
 
 /// Writes the mark. The file is opened, or created, on first use.
-pub(super) struct MarkWriter<F: Fs> {
+pub(crate) struct MarkWriter<F: Fs> {
     path: PathBuf,
     file: Option<F::File>,
 }
 
 impl<F: Fs> MarkWriter<F> {
-    pub(super) fn new(dir: &Path) -> MarkWriter<F> {
+    pub(crate) fn new(dir: &Path) -> MarkWriter<F> {
         MarkWriter {
             path: dir.join(NAME),
             file: None,
         }
     }
 
-    pub(super) fn write(&mut self, fs: &F, mark: &EndMark, sync: bool) -> Result<(), DiskError> {
+    pub(crate) fn write(&mut self, fs: &F, mark: &EndMark, sync: bool) -> Result<(), DiskError> {
         let file = match &mut self.file {
             Some(file) => file,
             closed => {

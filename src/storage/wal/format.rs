@@ -28,22 +28,22 @@ use crate::raft::{Entry, EntryId, HardState, Index, NodeId, Term};
 use crate::wire::disk::{Malformed, decode_entry, decode_hard_state, encode_entry, encode_hard_state};
 
 /// The version of this format, in every header and in the identity file.
-pub(super) const VERSION: u32 = 3;
+pub(crate) const VERSION: u32 = 3;
 
 /// The first version, which is read too.
-pub(super) const VERSION_MIN: u32 = 1;
+pub(crate) const VERSION_MIN: u32 = 1;
 
 /// What a disk writes whole or not at all.
-pub(super) const SECTOR_BYTES: usize = 512;
+pub(crate) const SECTOR_BYTES: usize = 512;
 
 /// What a write is padded to where there is room: whole pages are written without reading them first.
-pub(super) const PAGE_SECTORS: u32 = 8;
+pub(crate) const PAGE_SECTORS: u32 = 8;
 
 /// The largest batch, in bytes of its records. Far above anything the core makes.
-pub(super) const BATCH_MAX_BYTES: usize = 256 * 1024 * 1024;
+pub(crate) const BATCH_MAX_BYTES: usize = 256 * 1024 * 1024;
 
 /// The smallest segment: a header, a batch and a seal fit.
-pub(super) const SEGMENT_MIN_BYTES: u64 = 8 * 1024;
+pub(crate) const SEGMENT_MIN_BYTES: u64 = 8 * 1024;
 
 const DATA_BYTES: usize = 492;
 const CHECKED_BYTES: usize = 508;
@@ -56,7 +56,7 @@ const TYPE_BASE: u8 = 4;
 
 /// What a sector turns out to be, for one who reads it as a part of a certain segment.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Sector<'a> {
+pub(crate) enum Sector<'a> {
     /// All zeroes.
     Unwritten,
     /// A sector of this segment.
@@ -77,7 +77,7 @@ pub(super) enum Sector<'a> {
 }
 
 /// Reads the sector that has this number in the file of this segment.
-pub(super) fn read_sector(bytes: &[u8; SECTOR_BYTES], segment: u32, number: u32) -> Sector<'_> {
+pub(crate) fn read_sector(bytes: &[u8; SECTOR_BYTES], segment: u32, number: u32) -> Sector<'_> {
     if bytes == &[0; SECTOR_BYTES] {
         return Sector::Unwritten;
     }
@@ -101,12 +101,12 @@ pub(super) fn read_sector(bytes: &[u8; SECTOR_BYTES], segment: u32, number: u32)
 }
 
 /// How many sectors a batch of so many bytes takes.
-pub(super) fn sectors_for(batch_bytes: usize) -> u32 {
+pub(crate) fn sectors_for(batch_bytes: usize) -> u32 {
     u32::try_from(batch_bytes.div_ceil(DATA_BYTES)).unwrap_or(u32::MAX)
 }
 
 /// Appends the sectors of a batch to `out`; the first one has this number in the file of this segment.
-pub(super) fn write_sectors(batch_bytes: &[u8], segment: u32, first: u32, batch: u64, out: &mut Vec<u8>) {
+pub(crate) fn write_sectors(batch_bytes: &[u8], segment: u32, first: u32, batch: u64, out: &mut Vec<u8>) {
     let count = sectors_for(batch_bytes.len());
     out.reserve(count as usize * SECTOR_BYTES);
     for (position, data) in (0..count).zip(batch_bytes.chunks(DATA_BYTES)) {
@@ -124,7 +124,7 @@ pub(super) fn write_sectors(batch_bytes: &[u8], segment: u32, first: u32, batch:
 
 /// One thing that a batch says.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Record {
+pub(crate) enum Record {
     /// Term and vote from here on.
     HardState(HardState),
     /// An entry; it replaces the one of its index and all after that.
@@ -136,30 +136,30 @@ pub(super) enum Record {
 }
 
 /// Starts a batch in `out`, which is emptied.
-pub(super) fn begin_batch(out: &mut BytesMut) {
+pub(crate) fn begin_batch(out: &mut BytesMut) {
     out.clear();
     out.put_u32_le(0);
 }
 
 /// Appends term and vote to the batch.
-pub(super) fn put_hard_state(hard_state: &HardState, out: &mut BytesMut) {
+pub(crate) fn put_hard_state(hard_state: &HardState, out: &mut BytesMut) {
     put_record(TYPE_HARD_STATE, out, |out| {
         encode_hard_state(hard_state, out);
     });
 }
 
 /// Appends an entry to the batch.
-pub(super) fn put_entry(entry: &Entry, out: &mut BytesMut) {
+pub(crate) fn put_entry(entry: &Entry, out: &mut BytesMut) {
     put_record(TYPE_ENTRY, out, |out| encode_entry(entry, out));
 }
 
 /// Appends the end of the segment to the batch.
-pub(super) fn put_seal(next_segment: u32, out: &mut BytesMut) {
+pub(crate) fn put_seal(next_segment: u32, out: &mut BytesMut) {
     put_record(TYPE_SEAL, out, |out| out.put_u32_le(next_segment));
 }
 
 /// Appends to the batch that the log begins anew after this entry.
-pub(super) fn put_base(base: EntryId, out: &mut BytesMut) {
+pub(crate) fn put_base(base: EntryId, out: &mut BytesMut) {
     put_record(TYPE_BASE, out, |out| {
         out.put_u64_le(base.index.0);
         out.put_u64_le(base.term.0);
@@ -167,7 +167,7 @@ pub(super) fn put_base(base: EntryId, out: &mut BytesMut) {
 }
 
 /// Ends the batch: its length is known now.
-pub(super) fn finish_batch(out: &mut BytesMut) {
+pub(crate) fn finish_batch(out: &mut BytesMut) {
     put_length_at(0, out);
 }
 
@@ -188,7 +188,7 @@ fn put_length_at(at: usize, out: &mut BytesMut) {
 }
 
 /// Reads the records of a batch, given the data of its sectors.
-pub(super) fn read_batch(mut bytes: Bytes) -> Result<Vec<Record>, Malformed> {
+pub(crate) fn read_batch(mut bytes: Bytes) -> Result<Vec<Record>, Malformed> {
     let short = |_| Malformed::new("a truncated batch");
     let length = bytes.try_get_u32_le().map_err(short)? as usize;
     if length > bytes.len() {
@@ -223,7 +223,7 @@ pub(super) fn read_batch(mut bytes: Bytes) -> Result<Vec<Record>, Malformed> {
 }
 
 /// Term and vote that a batch begins with, from the data of its first sector alone: the others may be damaged.
-pub(super) fn first_hard_state(mut data: &[u8]) -> Option<HardState> {
+pub(crate) fn first_hard_state(mut data: &[u8]) -> Option<HardState> {
     data.try_get_u32_le().ok()?;
     let kind = data.try_get_u8().ok()?;
     let length = data.try_get_u32_le().ok()? as usize;
@@ -233,24 +233,24 @@ pub(super) fn first_hard_state(mut data: &[u8]) -> Option<HardState> {
 
 /// What the first sector of a segment says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Header {
+pub(crate) struct Header {
     /// The length of the file.
-    pub(super) size_bytes: u64,
+    pub(crate) size_bytes: u64,
     /// Whose log it is.
-    pub(super) node_id: NodeId,
+    pub(crate) node_id: NodeId,
     /// Of which data folder of that node.
-    pub(super) incarnation: u64,
+    pub(crate) incarnation: u64,
     /// The number of the segment's first batch.
-    pub(super) first_batch: u64,
+    pub(crate) first_batch: u64,
     /// Term and vote before that batch: the segments before this one are not needed for them.
-    pub(super) hard_state: HardState,
+    pub(crate) hard_state: HardState,
     /// The last entry before that batch.
-    pub(super) last: EntryId,
+    pub(crate) last: EntryId,
 }
 
 /// Why a header was not read.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum HeaderError {
+pub(crate) enum HeaderError {
     /// Another version of the format.
     Version(u32),
     /// No header of this segment.
@@ -259,7 +259,7 @@ pub(super) enum HeaderError {
 
 impl Header {
     /// The header's sector.
-    pub(super) fn write(&self, segment: u32) -> Vec<u8> {
+    pub(crate) fn write(&self, segment: u32) -> Vec<u8> {
         let mut data = Vec::with_capacity(DATA_BYTES);
         data.put_slice(MAGIC);
         data.put_u32_le(VERSION);
@@ -277,7 +277,7 @@ impl Header {
     }
 
     /// Reads a header's sector.
-    pub(super) fn read(bytes: &[u8; SECTOR_BYTES], segment: u32) -> Result<Header, HeaderError> {
+    pub(crate) fn read(bytes: &[u8; SECTOR_BYTES], segment: u32) -> Result<Header, HeaderError> {
         let Sector::Current { batch, data, .. } = read_sector(bytes, segment, 0) else {
             return Err(HeaderError::Malformed(format!(
                 "the header of segment {segment} is missing or has an invalid checksum"

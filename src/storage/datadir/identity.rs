@@ -21,11 +21,12 @@ use std::fmt::Write;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::error::{Damage, DiskError, OpenError};
-use super::format::{VERSION, VERSION_MIN};
-use super::fs::{File, FrozenFs, Fs, UNREADABLE};
-use super::{LOCK_NAME, ballast};
+use super::ballast;
 use crate::raft::{HardState, NodeId, Term};
+use crate::storage::LOCK_NAME;
+use crate::storage::error::{Damage, DiskError, OpenError};
+use crate::storage::fs::{File, FrozenFs, Fs, UNREADABLE};
+use crate::storage::wal::format::{VERSION, VERSION_MIN};
 
 const NAME: &str = "raftline.identity";
 const SIZE_MAX_BYTES: u64 = 4096;
@@ -108,12 +109,12 @@ pub struct Identity {
 }
 
 /// The identity file of a data folder.
-pub(super) fn path(dir: &Path) -> PathBuf {
+pub(crate) fn path(dir: &Path) -> PathBuf {
     dir.join(NAME)
 }
 
 /// Reads the identity and the format it says; `None` where there is none.
-pub(super) fn read<F: Fs>(fs: &F, dir: &Path) -> Result<Option<(Identity, u32)>, OpenError> {
+pub(crate) fn read<F: Fs>(fs: &F, dir: &Path) -> Result<Option<(Identity, u32)>, OpenError> {
     let path = path(dir);
     let file = match fs.open(&path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -150,14 +151,14 @@ pub(super) fn read<F: Fs>(fs: &F, dir: &Path) -> Result<Option<(Identity, u32)>,
 
 /// Writes the identity so that a crash leaves the old one or the new one. `tmp` of an earlier crash is
 /// replaced.
-pub(super) fn write<F: Fs>(fs: &F, dir: &Path, identity: &Identity) -> Result<(), DiskError> {
+pub(crate) fn write<F: Fs>(fs: &F, dir: &Path, identity: &Identity) -> Result<(), DiskError> {
     let path = path(dir);
     let tmp = path.with_extension("tmp");
     let text = format(identity, VERSION);
     let written = ballast::spend_on(fs, dir, || write_new(fs, &tmp, &text));
     let mut file = written.map_err(DiskError::retryable_if_full)?;
     file.sync_data().map_err(DiskError::with("sync", &tmp))?;
-    super::fs::durable_rename(fs, &tmp, &path).map_err(DiskError::with("rename into place", &tmp))
+    crate::storage::fs::durable_rename(fs, &tmp, &path).map_err(DiskError::with("rename into place", &tmp))
 }
 
 fn write_new<F: Fs>(fs: &F, path: &Path, text: &str) -> Result<F::File, DiskError> {
@@ -171,7 +172,7 @@ fn write_new<F: Fs>(fs: &F, path: &Path, text: &str) -> Result<F::File, DiskErro
     Ok(file)
 }
 
-pub(super) fn format(identity: &Identity, version: u32) -> String {
+pub(crate) fn format(identity: &Identity, version: u32) -> String {
     let cluster_id = match identity.cluster_id {
         Some(id) => format!("{:032x}", u128::from_be_bytes(id)),
         None => UNKNOWN.to_owned(),
@@ -246,8 +247,8 @@ fn parse(bytes: &[u8], version: u32) -> Option<Identity> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fs::SimFs;
     use super::*;
+    use crate::storage::fs::SimFs;
 
     fn identity() -> Identity {
         Identity {

@@ -5,13 +5,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::end_mark;
-use super::error::{Damage, DiskError, OpenError};
 use super::format::{Header, HeaderError, PAGE_SECTORS, SECTOR_BYTES, VERSION};
-use super::fs::{File, Fs};
+use crate::storage::error::{Damage, DiskError, OpenError};
+use crate::storage::fs::{File, Fs};
 
 /// What a file is called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Name {
+pub(crate) enum Name {
     /// A segment of the log.
     Segment(u32),
     /// A file ready to become one.
@@ -23,7 +23,7 @@ pub(super) enum Name {
 }
 
 impl Name {
-    pub(super) fn parse(name: &str) -> Option<Name> {
+    pub(crate) fn parse(name: &str) -> Option<Name> {
         let (stem, kind) = name.rsplit_once('.')?;
         let number = stem.parse().ok();
         match kind {
@@ -35,34 +35,34 @@ impl Name {
         }
     }
 
-    pub(super) fn segment(dir: &Path, id: u32) -> PathBuf {
+    pub(crate) fn segment(dir: &Path, id: u32) -> PathBuf {
         dir.join(format!("{id:010}.log"))
     }
 
-    pub(super) fn spare(dir: &Path, number: u32) -> PathBuf {
+    pub(crate) fn spare(dir: &Path, number: u32) -> PathBuf {
         dir.join(format!("{number:010}.spare"))
     }
 }
 
 /// An open segment.
-pub(super) struct Segment<F: File> {
-    pub(super) file: F,
-    pub(super) path: PathBuf,
+pub(crate) struct Segment<F: File> {
+    pub(crate) file: F,
+    pub(crate) path: PathBuf,
     /// Its number: 1, 2, 3, ... without gaps. What an earlier use of the file left has a smaller one.
-    pub(super) id: u32,
+    pub(crate) id: u32,
     /// The file's length.
-    pub(super) sectors: u32,
+    pub(crate) sectors: u32,
     /// Where the next batch goes. Starts at 1, behind the header.
-    pub(super) next: u32,
+    pub(crate) next: u32,
 }
 
 /// The offset of a sector.
-pub(super) fn offset(sector: u32) -> u64 {
+pub(crate) fn offset(sector: u32) -> u64 {
     u64::from(sector) * SECTOR_BYTES as u64
 }
 
 /// Writes, durably unless the node runs without fsync.
-pub(super) fn write<F: File>(file: &mut F, bytes: &[u8], at: u64, fsync: bool) -> io::Result<()> {
+pub(crate) fn write<F: File>(file: &mut F, bytes: &[u8], at: u64, fsync: bool) -> io::Result<()> {
     if fsync {
         file.write_durably_at(bytes, at)
     } else {
@@ -71,7 +71,7 @@ pub(super) fn write<F: File>(file: &mut F, bytes: &[u8], at: u64, fsync: bool) -
 }
 
 /// Makes what was written durable, unless the node runs without fsync.
-pub(super) fn sync<F: File>(file: &mut F, path: &Path, fsync: bool) -> Result<(), DiskError> {
+pub(crate) fn sync<F: File>(file: &mut F, path: &Path, fsync: bool) -> Result<(), DiskError> {
     if fsync {
         file.sync_data().map_err(DiskError::with("sync", path))?;
     }
@@ -79,7 +79,7 @@ pub(super) fn sync<F: File>(file: &mut F, path: &Path, fsync: bool) -> Result<()
 }
 
 /// As [`sync`], for names.
-pub(super) fn sync_dir<F: Fs>(fs: &F, dir: &Path, fsync: bool) -> Result<(), DiskError> {
+pub(crate) fn sync_dir<F: Fs>(fs: &F, dir: &Path, fsync: bool) -> Result<(), DiskError> {
     if fsync {
         fs.sync_dir(dir).map_err(DiskError::with("sync", dir))?;
     }
@@ -89,7 +89,7 @@ pub(super) fn sync_dir<F: Fs>(fs: &F, dir: &Path, fsync: bool) -> Result<(), Dis
 impl<F: File> Segment<F> {
     /// Turns the file at `from`, which is full of zeroes or of an earlier segment, into an empty segment.
     /// When this returns it will be found after any crash.
-    pub(super) fn begin<S: Fs<File = F>>(
+    pub(crate) fn begin<S: Fs<File = F>>(
         fs: &S,
         from: &Path,
         dir: &Path,
@@ -117,7 +117,7 @@ impl<F: File> Segment<F> {
     }
 
     /// Opens a segment and reads its header.
-    pub(super) fn open<S: Fs<File = F>>(
+    pub(crate) fn open<S: Fs<File = F>>(
         fs: &S,
         dir: &Path,
         id: u32,
@@ -161,17 +161,17 @@ impl<F: File> Segment<F> {
     }
 
     /// How much of it is not written yet.
-    pub(super) fn room_bytes(&self) -> u64 {
+    pub(crate) fn room_bytes(&self) -> u64 {
         offset(self.sectors.saturating_sub(self.next))
     }
 
     /// Whether a batch of so many sectors fits, and a seal after it.
-    pub(super) fn has_room(&self, sectors: u32) -> bool {
+    pub(crate) fn has_room(&self, sectors: u32) -> bool {
         u64::from(self.next) + u64::from(sectors) < u64::from(self.sectors)
     }
 
     /// Writes a batch's sectors behind the last batch, in one write, and makes them durable.
-    pub(super) fn append(&mut self, bytes: &mut Vec<u8>, fsync: bool) -> Result<(), DiskError> {
+    pub(crate) fn append(&mut self, bytes: &mut Vec<u8>, fsync: bool) -> Result<(), DiskError> {
         let sectors = u32::try_from(bytes.len() / SECTOR_BYTES).unwrap_or(u32::MAX);
         let end = self.next.saturating_add(sectors);
         // A page that is written whole need not be read first; in a recycled file it often is not in memory.
@@ -187,6 +187,6 @@ impl<F: File> Segment<F> {
 }
 
 /// Whole sectors in a file; one too long for 32 bits is used as far as they go.
-pub(super) fn sectors_in(size_bytes: u64) -> u32 {
+pub(crate) fn sectors_in(size_bytes: u64) -> u32 {
     u32::try_from(size_bytes / SECTOR_BYTES as u64).unwrap_or(u32::MAX)
 }

@@ -17,13 +17,13 @@ use std::path::{Path, PathBuf};
 use bytes::{Bytes, BytesMut};
 
 use super::end_mark::EndMark;
-use super::error::{Damage, DiskError, OpenError};
 use super::format::{self, Header, Record, SECTOR_BYTES, Sector};
-use super::fs::{File, Fs};
-use super::identity::Identity;
 use super::segment::{self, Segment};
 use super::terms::Terms;
 use crate::raft::{Entry, EntryId, HardState, Index};
+use crate::storage::datadir::identity::Identity;
+use crate::storage::error::{Damage, DiskError, OpenError};
+use crate::storage::fs::{File, Fs};
 
 /// How much is read at once.
 const WINDOW_SECTORS: u32 = 2048;
@@ -54,19 +54,19 @@ impl fmt::Display for Torn {
 
 /// One segment, as the log sees it.
 #[derive(Clone, Debug)]
-pub(super) struct Part {
+pub(crate) struct Part {
     /// Its number.
-    pub(super) id: u32,
+    pub(crate) id: u32,
     /// The length of its file.
-    pub(super) size_bytes: u64,
+    pub(crate) size_bytes: u64,
     /// The last entry before it; what is in it comes after that or replaces something.
-    pub(super) after: EntryId,
+    pub(crate) after: EntryId,
     /// No entry in it that may be needed has a larger index.
-    pub(super) max: Index,
+    pub(crate) max: Index,
 }
 
 impl Part {
-    pub(super) fn new(id: u32, header: &Header) -> Part {
+    pub(crate) fn new(id: u32, header: &Header) -> Part {
         Part {
             id,
             size_bytes: header.size_bytes,
@@ -77,7 +77,7 @@ impl Part {
 }
 
 /// Notes that the log begins anew after `base`, in the last of these parts: nothing before is needed.
-pub(super) fn restart_parts(parts: &mut [Part], base: EntryId) {
+pub(crate) fn restart_parts(parts: &mut [Part], base: EntryId) {
     if let Some((current, before)) = parts.split_last_mut() {
         before.iter_mut().for_each(|part| part.max = Index(0));
         (current.after, current.max) = (base, base.index);
@@ -86,9 +86,9 @@ pub(super) fn restart_parts(parts: &mut [Part], base: EntryId) {
 
 /// The newest snapshot that can be read, and what is wrong with newer ones.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Covered<'a> {
-    pub(super) snapshot: Option<EntryId>,
-    pub(super) damaged: &'a [Damage],
+pub(crate) struct Covered<'a> {
+    pub(crate) snapshot: Option<EntryId>,
+    pub(crate) damaged: &'a [Damage],
 }
 
 impl Covered<'_> {
@@ -102,16 +102,16 @@ impl Covered<'_> {
 /// Invariants: the indexes of `entries` have no holes, and all are above the snapshot's; their terms never
 /// fall; none is above `hard_state`'s.
 #[derive(Debug)]
-pub(super) struct Replay {
-    pub(super) hard_state: HardState,
+pub(crate) struct Replay {
+    pub(crate) hard_state: HardState,
     /// The entries behind the snapshot.
-    pub(super) entries: Vec<Entry>,
+    pub(crate) entries: Vec<Entry>,
     /// The terms of all entries that the log holds.
-    pub(super) terms: Terms,
+    pub(crate) terms: Terms,
     /// The number of the batch that comes next; the first is 1.
-    pub(super) next_batch: u64,
+    pub(crate) next_batch: u64,
     /// The segments read so far.
-    pub(super) parts: Vec<Part>,
+    pub(crate) parts: Vec<Part>,
     /// The log holds all entries after this index, up to its end.
     begin: Index,
     /// What the snapshot covers: entries up to here are not kept.
@@ -120,14 +120,14 @@ pub(super) struct Replay {
 
 /// What is known of the log's end; enough to check what is appended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct End {
-    pub(super) hard_state: HardState,
-    pub(super) last: EntryId,
+pub(crate) struct End {
+    pub(crate) hard_state: HardState,
+    pub(crate) last: EntryId,
 }
 
 impl End {
     /// Takes a new term and vote, or says why they cannot follow (Raft figure 2, 5.2).
-    pub(super) fn accept_hard_state(&mut self, new: HardState) -> Result<(), String> {
+    pub(crate) fn accept_hard_state(&mut self, new: HardState) -> Result<(), String> {
         let old = self.hard_state;
         if new.term < old.term {
             return Err(format!("term {} after term {}", new.term, old.term));
@@ -140,7 +140,7 @@ impl End {
     }
 
     /// Takes it that the log is empty and goes on after this entry, or says why it cannot.
-    pub(super) fn accept_base(&mut self, base: EntryId) -> Result<(), String> {
+    pub(crate) fn accept_base(&mut self, base: EntryId) -> Result<(), String> {
         if base.index == Index(0) || base.term > self.hard_state.term {
             return Err(format!(
                 "a log after entry {base} in term {}",
@@ -153,7 +153,7 @@ impl End {
 
     /// Takes an entry that replaces the one of its index and all after it, or says why it cannot.
     /// `prev` is the entry before it, where the caller knows it.
-    pub(super) fn accept_entry(&mut self, id: EntryId, prev: Option<EntryId>) -> Result<(), String> {
+    pub(crate) fn accept_entry(&mut self, id: EntryId, prev: Option<EntryId>) -> Result<(), String> {
         if id.index == Index(0) || id.index > self.last.index.next() {
             return Err(format!("entry {id} after entry {}", self.last));
         }
@@ -192,7 +192,7 @@ impl Replay {
         replay
     }
 
-    pub(super) fn end(&self) -> End {
+    pub(crate) fn end(&self) -> End {
         End {
             hard_state: self.hard_state,
             last: self.terms.last(),
@@ -251,11 +251,11 @@ impl Replay {
 }
 
 /// A log that was read to its end.
-pub(super) struct Recovery<F: File> {
+pub(crate) struct Recovery<F: File> {
     /// The last segment, ready for the next batch.
-    pub(super) active: Segment<F>,
-    pub(super) replay: Replay,
-    pub(super) torn: Option<Torn>,
+    pub(crate) active: Segment<F>,
+    pub(crate) replay: Replay,
+    pub(crate) torn: Option<Torn>,
 }
 
 /// How a segment ends.
@@ -267,7 +267,7 @@ enum Tail {
 }
 
 /// Reads the segments of these numbers, in their order, and makes the last one ready to be written.
-pub(super) fn recover<F: Fs>(
+pub(crate) fn recover<F: Fs>(
     fs: &F,
     dir: &Path,
     ids: &[u32],
@@ -481,7 +481,7 @@ fn finish_interrupted<F: File>(
 }
 
 /// Writes that a segment ends here. One sector: it is there whole or not at all.
-pub(super) fn seal<F: File>(
+pub(crate) fn seal<F: File>(
     segment: &mut Segment<F>,
     next_segment: u32,
     batch: u64,
@@ -538,7 +538,7 @@ fn read_segment<F: File>(segment: &mut Segment<F>, replay: &mut Replay) -> Resul
 
 /// The data of the batch of this number at this sector, and how many sectors it takes; `None` unless all
 /// of it is there.
-pub(super) fn read_batch<F: File>(
+pub(crate) fn read_batch<F: File>(
     reader: &mut Reader<'_, F>,
     at: u32,
     number: u64,
@@ -615,7 +615,7 @@ fn read_tail<F: File>(reader: &mut Reader<'_, F>, at: u32, number: u64) -> Resul
 }
 
 /// Reads a segment's sectors, many at a time.
-pub(super) struct Reader<'a, F: File> {
+pub(crate) struct Reader<'a, F: File> {
     segment: &'a Segment<F>,
     window: Vec<u8>,
     /// The first sector in the window.
@@ -623,7 +623,7 @@ pub(super) struct Reader<'a, F: File> {
 }
 
 impl<'a, F: File> Reader<'a, F> {
-    pub(super) fn new(segment: &'a Segment<F>) -> Reader<'a, F> {
+    pub(crate) fn new(segment: &'a Segment<F>) -> Reader<'a, F> {
         Reader {
             segment,
             window: Vec::new(),
@@ -632,7 +632,7 @@ impl<'a, F: File> Reader<'a, F> {
     }
 
     /// What this sector is. It must be one of the file's.
-    pub(super) fn sector(&mut self, number: u32) -> Result<Sector<'_>, DiskError> {
+    pub(crate) fn sector(&mut self, number: u32) -> Result<Sector<'_>, DiskError> {
         let in_window = |start: u32, window: &[u8]| {
             let at = number.checked_sub(start)? as usize * SECTOR_BYTES;
             window.get(at..at + SECTOR_BYTES).map(|_| at)

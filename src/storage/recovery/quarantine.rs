@@ -7,14 +7,14 @@
 
 use std::path::{Path, PathBuf};
 
-use super::ballast;
-use super::error::DiskError;
-use super::fs::Fs;
-use super::identity::{self, Identity, LogState};
-use super::opening::{Folder, list};
-use super::segment::Name;
-use super::snapshot;
+use super::{Folder, list};
 use crate::raft::HardState;
+use crate::storage::datadir::ballast;
+use crate::storage::datadir::identity::{self, Identity, LogState};
+use crate::storage::error::DiskError;
+use crate::storage::fs::Fs;
+use crate::storage::snapshot;
+use crate::storage::wal::segment::Name;
 
 /// Where damaged logs and snapshots go, in the data folder.
 const DIR_NAME: &str = "damaged";
@@ -24,7 +24,7 @@ fn dir<F: Fs>(folder: &Folder<'_, F>) -> PathBuf {
 }
 
 /// Notes that log and snapshots are to leave. What was set aside earlier is removed.
-pub(super) fn begin<F: Fs>(
+pub(crate) fn begin<F: Fs>(
     folder: &Folder<'_, F>,
     identity: &mut Identity,
     known: HardState,
@@ -41,7 +41,7 @@ pub(super) fn begin<F: Fs>(
 }
 
 /// Moves what is still there. When this returns, the folder has no log and no snapshots, and knows why.
-pub(super) fn finish<F: Fs>(folder: &Folder<'_, F>, identity: &mut Identity) -> Result<(), DiskError> {
+pub(crate) fn finish<F: Fs>(folder: &Folder<'_, F>, identity: &mut Identity) -> Result<(), DiskError> {
     let (fs, aside) = (&folder.fs, dir(folder));
     fs.create_dir_all(&aside)
         .map_err(DiskError::with("create", &aside))?;
@@ -62,13 +62,13 @@ pub(super) fn finish<F: Fs>(folder: &Folder<'_, F>, identity: &mut Identity) -> 
 }
 
 /// Whether anything is set aside. Somebody may have put it back where it was.
-pub(super) fn is_any<F: Fs>(folder: &Folder<'_, F>) -> Result<bool, DiskError> {
+pub(crate) fn is_any<F: Fs>(folder: &Folder<'_, F>) -> Result<bool, DiskError> {
     Ok(list(&folder.fs, &dir(folder))?.iter().any(|name| is_data(name)))
 }
 
 /// Removes log and snapshots of a node that is recovering: they are copies, and what was set aside first is more
 /// worth keeping.
-pub(super) fn discard<F: Fs>(
+pub(crate) fn discard<F: Fs>(
     folder: &Folder<'_, F>,
     identity: &mut Identity,
     known: HardState,
@@ -85,7 +85,7 @@ pub(super) fn discard<F: Fs>(
 
 /// Removes what must not outlive a log: unfinished files, its end mark, and its spares, which hold sectors with larger
 /// segment numbers than those of a new log.
-pub(super) fn remove_useless<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError> {
+pub(crate) fn remove_useless<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError> {
     remove(fs, dir, |name| {
         matches!(
             Name::parse(name),
@@ -95,7 +95,7 @@ pub(super) fn remove_useless<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError>
 }
 
 /// Removes the spares of a log that stays.
-pub(super) fn remove_spares<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError> {
+pub(crate) fn remove_spares<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError> {
     remove(fs, dir, |name| matches!(Name::parse(name), Some(Name::Spare(_))))
 }
 

@@ -1,20 +1,27 @@
 //! The log: a sequence of segments of which the last one is written.
 
+pub(super) mod end_mark;
+pub(super) mod format;
+pub(super) mod replay;
+pub(super) mod segment;
+pub(super) mod spares;
+pub(super) mod terms;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::BytesMut;
 
-use super::ballast;
-use super::end_mark::{EndMark, MarkWriter};
+use self::end_mark::{EndMark, MarkWriter};
+use self::format::{BATCH_MAX_BYTES, Header, SECTOR_BYTES};
+use self::replay::{End, Part, Replay, restart_parts, seal};
+use self::segment::{Name, Segment};
+use self::spares::Pool;
+use self::terms::Terms;
+use super::datadir::ballast;
+use super::datadir::identity::Identity;
 use super::error::{DiskError, PersistError};
-use super::format::{self, BATCH_MAX_BYTES, Header, SECTOR_BYTES};
 use super::fs::{File, Fs, parent_of};
-use super::identity::Identity;
-use super::recovery::{End, Part, Replay, restart_parts, seal};
-use super::segment::{self, Name, Segment};
-use super::spares::{self, Pool};
-use super::terms::Terms;
 use crate::raft::{Batch, EntryId, HardState, Index};
 
 /// The log's length at first: made while the node starts, so short.

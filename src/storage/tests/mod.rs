@@ -1,0 +1,7 @@
+//! Tests of the whole data directory, mostly on the simulated file system.
+
+mod corruption;
+mod crash;
+mod end_mark;
+mod snapshots;
+mod space;
