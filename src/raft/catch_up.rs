@@ -1,26 +1,26 @@
-//! How a learner catches up (Diss. 4.2.1): in rounds, each of which brings it what the log held when the round began.
-//! A round that was shorter than an election timeout shows that the cluster would not wait long for it as a voter.
+//! Tracks a learner's catch-up in rounds (Diss. 4.2.1). Each round replicates what the log held when it began. A round
+//! shorter than an election timeout shows that the learner would not delay commits as a voter.
 //!
-//! A learner that never gets there stays a learner (trap 3.43); the status says so.
+//! A learner that never catches up remains a learner, and its status reports that.
 
 use super::types::{Index, Ticks};
 
-/// After how many rounds a learner counts as one that may never catch up (Diss. 4.2.1 has ten).
+/// The number of rounds after which a learner is reported as overdue (Diss. 4.2.1 suggests ten).
 const ROUNDS_EXPECTED: u32 = 10;
 
 /// A learner's rounds as its leader sees them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CatchUp {
-    /// The last index when the round under way began.
+    /// The last log index when the current round began.
     round_end: Index,
     round_began: Ticks,
     /// How long the last full round took, in milliseconds.
     last_round_ms: Option<u64>,
-    /// Full rounds.
+    /// Completed rounds.
     rounds: u32,
 }
 
-/// How a learner gets on.
+/// A learner's catch-up progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CatchUpStatus {
     /// How many entries it lacks.
@@ -29,15 +29,14 @@ pub struct CatchUpStatus {
     pub rounds: u32,
     /// How long the last full round took, in milliseconds.
     pub last_round_ms: Option<u64>,
-    /// Whether it would be made a voter, were nothing else in the way.
+    /// Whether it is close enough to be promoted.
     pub is_caught_up: bool,
-    /// Whether it has had all the rounds in which a server is expected to catch up, and has not. It stays a learner and
-    /// is still made a voter when it does.
+    /// Whether it has failed to catch up in the expected number of rounds. It is still promoted if it does later.
     pub is_overdue: bool,
 }
 
 impl CatchUp {
-    /// The first round begins.
+    /// Starts the first round.
     pub fn new(last_index: Index, now: Ticks) -> CatchUp {
         CatchUp {
             round_end: last_index,
@@ -47,7 +46,7 @@ impl CatchUp {
         }
     }
 
-    /// The learner holds the log up to `match_index`, which ends at `last_index`.
+    /// Starts the next round if the learner has completed the current one.
     pub fn observe(&mut self, match_index: Index, last_index: Index, now: Ticks) {
         if match_index >= self.round_end {
             *self = CatchUp {
@@ -58,13 +57,13 @@ impl CatchUp {
         }
     }
 
-    /// Whether the last round was short enough, and the one under way may still be.
+    /// Whether both the last round and the current one are shorter than an election timeout.
     pub fn is_caught_up(&self, now: Ticks, election_timeout_ms: u64) -> bool {
         let is_short = |ms: u64| ms < election_timeout_ms;
         self.last_round_ms.is_some_and(is_short) && is_short(now.since(self.round_began))
     }
 
-    /// For the status.
+    /// Reports progress for a learner that is `lacks` entries behind.
     pub fn status(&self, lacks: u64, now: Ticks, election_timeout_ms: u64) -> CatchUpStatus {
         let is_caught_up = self.is_caught_up(now, election_timeout_ms);
         CatchUpStatus {

@@ -1,12 +1,11 @@
-//! Elections (Raft 5.2, 5.4.1): pre-vote, votes, the election timeout, and the hand-over of leadership as its
-//! receiver sees it (Diss. 3.10, 4.2.3, 9.6).
+//! Leader election (Raft 5.2, 5.4.1), with pre-vote and the target's side of a transfer (Diss. 3.10, 4.2.3, 9.6).
 //!
-//! A server first asks whether it would win (`PreVote`), which changes nothing anywhere. A voter that hears a
-//! leader grants neither pre-vote nor vote (stickiness), unless the leader itself asked for the election.
+//! A server first checks with `PreVote` whether it would win, which changes no state. A voter with a live leader grants
+//! neither pre-votes nor votes (leader stickiness), unless the leader requested the election.
 //!
-//! Beyond the paper (`docs/internals/divergence.md`): when the leader's own kernel closes its connection, the
-//! process is gone, so its followers forget it at once and one of them asks after a short random wait instead
-//! of a whole election timeout. A voter that still has its connection keeps refusing.
+//! Beyond the paper (`docs/internals/divergence.md`): if the leader's kernel closes its connection, the process has
+//! exited. Its followers then campaign after a short random delay instead of a full election timeout. A voter that is
+//! still connected keeps rejecting them.
 
 use std::collections::BTreeMap;
 
@@ -15,16 +14,16 @@ use super::node::{Raft, Role};
 use super::quorum::{self, VoteResult};
 use super::types::{EntryId, HardState, Index, NodeId, Term, Ticks};
 
-/// A server that asks for votes.
+/// Volatile state on candidates.
 #[derive(Debug)]
 pub(super) struct Candidate {
-    /// What it asks for.
+    /// Whether it is collecting pre-votes or votes.
     pub phase: Phase,
-    /// This election's number; answers of another one are dropped (trap 3.8).
+    /// Identifies this election, so that delayed responses from an earlier one are not counted.
     pub round: u64,
-    /// Who has answered what.
+    /// The responses so far.
     pub votes: BTreeMap<NodeId, bool>,
-    /// When to start over.
+    /// When the election times out.
     pub deadline: Ticks,
 }
 
@@ -35,23 +34,21 @@ pub(super) enum Phase {
 }
 
 impl Raft {
-    /// A wait drawn from `[1x, 2x)` of the election timeout (Raft 5.2), anew each time (trap 3.7).
+    /// Draws from `[1x, 2x)` of the election timeout (Raft 5.2). A fresh draw each time prevents repeated split votes.
     pub(super) fn random_election_timeout_ms(&mut self) -> u64 {
         let timeout_ms = self.options.election_timeout_ms;
         timeout_ms + self.rng.below(timeout_ms)
     }
 
-    /// How long a candidate waits for votes. A voter writes its vote first, and one that comes when the candidate asks
-    /// anew is in vain, and so is the next: so an election that ended undecided leaves the next one twice the time, up
-    /// to twice that after which a disk counts as stalled.
-    fn vote_patience_ms(&mut self) -> u64 {
+    /// How long a candidate waits for votes. Voters persist their vote first, so with slow disks every vote could
+    /// arrive too late. Each undecided election therefore doubles the wait, up to twice the disk stall timeout.
+    fn vote_timeout_ms(&mut self) -> u64 {
         let timeout_ms = self.random_election_timeout_ms();
-        let most_ms = timeout_ms.max(2 * self.options.disk_stall_timeout_ms);
-        (timeout_ms << self.undecided_elections.min(10)).min(most_ms)
+        let max_ms = timeout_ms.max(2 * self.options.disk_stall_timeout_ms);
+        (timeout_ms << self.undecided_elections.min(10)).min(max_ms)
     }
 
-    /// A short wait, long enough for the other voters to notice the same thing, and random so that two
-    /// candidates seldom start together.
+    /// A delay long enough for the other voters to notice the same event, randomized to avoid split votes.
     fn random_short_wait_ms(&mut self) -> u64 {
         let unit = self.options.election_timeout_ms / 50;
         unit + self.rng.below(6 * unit + 1)
@@ -73,7 +70,7 @@ impl Raft {
             && !self.is_disk_stalled()
             && !self.has_promised_other(id)
             && self.is_up_to_date(self.log.last())
-            // While a vote is being written, the election that it is for goes on: another one would only end it.
+            // A vote that is still being written belongs to an election in progress, which a new one would abort.
             && self.durability.hard_state_is_durable();
         if may_campaign && self.own_membership().is_some_and(|own| own.is_voter(id)) {
             if let Role::Candidate(Candidate {
@@ -88,7 +85,8 @@ impl Raft {
         }
     }
 
-    /// The peer's own kernel closed or reset a connection: its process is gone. If it led, there is no leader now.
+    /// Reports that the peer's kernel closed or reset a connection. If the peer was the leader, an election starts
+    /// early.
     pub fn peer_closed(&mut self, peer: NodeId) {
         let wait_ms = self.random_short_wait_ms();
         let deadline = self.now.after(wait_ms);
@@ -100,16 +98,16 @@ impl Raft {
         {
             follower.leader = None;
             follower.election_deadline = follower.election_deadline.min(deadline);
-            self.reads.ask_again();
+            self.reads.retry();
         }
     }
 
-    /// Starts an election: asks first whether it would be won, or, in phase `Vote`, for votes of a new term.
+    /// Starts a pre-vote or, in phase `Vote`, an election for the next term.
     fn campaign(&mut self, phase: Phase, leadership_transfer: bool) {
         let round = self.next_number();
-        let patience_ms = match phase {
+        let wait_ms = match phase {
             Phase::PreVote => self.random_election_timeout_ms(),
-            Phase::Vote => self.vote_patience_ms(),
+            Phase::Vote => self.vote_timeout_ms(),
         };
         if phase == Phase::Vote {
             let term = self.hard_state.term.next();
@@ -119,14 +117,14 @@ impl Raft {
             };
             self.durability.hard_state_changed();
         }
-        let deadline = self.now.after(patience_ms);
+        let deadline = self.now.after(wait_ms);
         self.role = Role::Candidate(Candidate {
             phase,
             round,
             votes: BTreeMap::new(),
             deadline,
         });
-        self.reads.ask_again();
+        self.reads.retry();
         tracing::debug!(term = %self.hard_state.term, ?phase, "campaigning");
         let request = RequestVote {
             round,
@@ -158,7 +156,7 @@ impl Raft {
     pub(super) fn on_pre_vote(&mut self, from: NodeId, term: Term, request_id: u64, request: RequestVote) {
         let vote_granted = term >= self.hard_state.term
             && self.is_up_to_date(request.last_log)
-            && !self.hears_leader(from)
+            && !self.has_live_leader(from)
             && !self.is_disk_stalled()
             && !self.awaits_candidate(from)
             && self.may_vote();
@@ -169,7 +167,7 @@ impl Raft {
         self.send(from, request_id, Message::PreVoteResponse(response));
     }
 
-    /// Whether a candidate whose log ends so has everything that may be committed (Raft 5.4.1).
+    /// The election restriction (Raft 5.4.1): whether the candidate's log is at least as up-to-date as this one.
     fn is_up_to_date(&self, last_log: EntryId) -> bool {
         if self.is_refused && last_log.index == Index(0) {
             return false;
@@ -177,27 +175,27 @@ impl Raft {
         last_log >= self.log.last()
     }
 
-    /// Whether this server leads, or has heard a leader, other than the one who asks, within the shortest
+    /// Whether this server is the leader, or has heard from a leader other than the candidate within the minimum
     /// election timeout (Diss. 4.2.3).
-    fn hears_leader(&self, asker: NodeId) -> bool {
-        if self.has_promised_other(asker) {
+    fn has_live_leader(&self, candidate: NodeId) -> bool {
+        if self.has_promised_other(candidate) {
             return true;
         }
         match &self.role {
             Role::Leader(_) => true,
             Role::Candidate(_) => false,
             Role::Follower(follower) => {
-                follower.leader.is_some_and(|leader| leader != asker)
+                follower.leader.is_some_and(|leader| leader != candidate)
                     && self.now.since(follower.last_heard) < self.options.election_timeout_ms
             }
         }
     }
 
-    /// Whether this server has just voted for another one than the asker, which gets the time to win. What the disk
-    /// held back goes to all who asked at the same moment: they would all campaign then, against the one that has the
-    /// vote, and, where nobody can be elected without a slow disk, for ever.
-    fn awaits_candidate(&self, asker: NodeId) -> bool {
-        let is_another = |voted_for| voted_for != asker && voted_for != self.options.id;
+    /// Whether this server has just voted for another candidate, which needs time to win. Pre-votes delayed by the disk
+    /// are released together with the vote. If granted, they would start rival elections, forever if every quorum
+    /// includes a slow disk.
+    fn awaits_candidate(&self, candidate: NodeId) -> bool {
+        let is_another = |voted_for| voted_for != candidate && voted_for != self.options.id;
         let is_recent = |written| self.now.since(written) < self.options.election_timeout_ms;
         self.hard_state.vote.is_some_and(is_another)
             && (!self.durability.hard_state_is_durable() || self.vote_written.is_some_and(is_recent))
@@ -214,13 +212,13 @@ impl Raft {
         request_id: u64,
         request: RequestVote,
     ) {
-        let sticks = !request.leadership_transfer && self.hears_leader(from);
-        if term > self.hard_state.term && !sticks {
+        let is_sticky = !request.leadership_transfer && self.has_live_leader(from);
+        if term > self.hard_state.term && !is_sticky {
             self.become_follower(term, None);
         }
         let HardState { term: current, vote } = self.hard_state;
         let vote_granted = term == current
-            && !sticks
+            && !is_sticky
             && self.may_vote()
             && vote.is_none_or(|voted_for| voted_for == from)
             && self.is_up_to_date(request.last_log);
@@ -265,10 +263,10 @@ impl Raft {
             (VoteResult::Pending, _) => {}
             (VoteResult::Won, Phase::PreVote) => self.campaign(Phase::Vote, false),
             (VoteResult::Won, Phase::Vote) => self.become_leader(),
-            // Somebody hears a leader or has a better log: wait for them.
+            // The others have a live leader or more up-to-date logs.
             (VoteResult::Lost, Phase::PreVote) => self.become_follower(self.hard_state.term, None),
-            // There was no leader, or the pre-vote had not been won: two have split the votes. Whoever
-            // waits less starts over; a whole election timeout would be lost time.
+            // The pre-vote succeeded, so there is no leader and the vote was split. Retry after a short random delay
+            // instead of a full election timeout.
             (VoteResult::Lost, Phase::Vote) => {
                 let wait_ms = self.random_short_wait_ms();
                 let deadline = self.now.after(wait_ms);
@@ -280,9 +278,9 @@ impl Raft {
         }
     }
 
-    /// The leader hands over (Diss. 3.10): no pre-vote, and no stickiness at the voters. It says with which entry
-    /// its log ends, and appends nothing until it has given up: a server whose log ends otherwise, or that does not
-    /// know itself a voter, stays (trap 3.9).
+    /// Leadership transfer (Diss. 3.10): campaigns at once, bypassing pre-vote and stickiness. The leader appends
+    /// nothing during a transfer, so a request that does not name this log's last entry is stale and is ignored. A
+    /// server that does not know itself to be a voter ignores it too.
     pub(super) fn on_timeout_now(&mut self, from: NodeId, request: TimeoutNow) {
         let Role::Follower(follower) = &self.role else {
             return;
@@ -295,11 +293,11 @@ impl Raft {
         }
     }
 
-    /// Tells the sender of an outdated request the current term, so that it steps down or asks anew
-    /// (Raft 5.1, trap 3.3).
-    pub(super) fn tell_term(&mut self, to: NodeId, request_id: u64, outdated: &Message) {
-        if let Some(answer) = super::follower::refusal(outdated) {
-            self.send(to, request_id, answer);
+    /// Responds with the current term, so that the sender steps down or retries (Raft 5.1). Without a response, it
+    /// might never learn of that term.
+    pub(super) fn reject_stale_request(&mut self, to: NodeId, request_id: u64, outdated: &Message) {
+        if let Some(response) = super::follower::stale_term_response(outdated) {
+            self.send(to, request_id, response);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A follower (Raft 5.3): accepts or refuses entries, and learns what is committed.
+//! Rules for followers (Raft 5.3): accepting or rejecting entries, and advancing the commit index.
 
 use super::message::{
     AppendEntries, AppendEntriesResponse, Conflict, Heartbeat, HeartbeatResponse, InstallSnapshotResponse,
@@ -8,28 +8,27 @@ use super::node::{Raft, Role};
 use super::ready::Needs;
 use super::types::{Entry, Index, NodeId, Payload, Term, Ticks};
 
-/// A server that follows a leader, or waits for one.
+/// Volatile state on followers.
 #[derive(Debug, Default)]
 pub(super) struct Follower {
-    /// The leader of the term, once heard.
+    /// The leader of the current term, if known.
     pub leader: Option<NodeId>,
-    /// When the leader was last heard.
+    /// When the leader's last message arrived.
     pub last_heard: Ticks,
-    /// When to ask for votes.
+    /// When to start an election.
     pub election_deadline: Ticks,
-    /// The log is known to be the leader's up to here; what lies beyond may be replaced, and is not committed
-    /// on the word of a commit index alone (trap 3.16). Starts at 0 with each leader.
+    /// The log is known to match the leader's up to here. Later entries may yet be replaced, so the leader's commit
+    /// index does not apply to them. Starts at 0 with each leader.
     pub matched: Index,
-    /// The last chunk of a snapshot that this leader has sent: session and request, to answer when it is installed.
+    /// Session and request ID of this leader's latest snapshot chunk, for the response after installation.
     pub snapshot_request: (u64, u64),
-    /// The greatest commit index that this leader has named. What it covers is committed as soon as it is known to
-    /// match, also when the entries come after the commit index.
+    /// The highest commit index received from this leader. It also applies to matching entries that arrive later.
     pub leader_commit: Index,
 }
 
-/// The answer to a request of an earlier term; its envelope carries the current one. It names no session and
-/// no round, for those of that term are over: it tells the term and confirms nothing (trap 3.15).
-pub(super) fn refusal(request: &Message) -> Option<Message> {
+/// Builds the response to a request from an earlier term. It has no session or read round, so it conveys the current
+/// term in its envelope and cannot be mistaken for an acknowledgement.
+pub(super) fn stale_term_response(request: &Message) -> Option<Message> {
     match request {
         Message::AppendEntries(request) => Some(Message::AppendEntriesResponse(AppendEntriesResponse {
             conflict: Some(Conflict {
@@ -39,7 +38,7 @@ pub(super) fn refusal(request: &Message) -> Option<Message> {
             }),
             session: 0,
             read_round: 0,
-            ..answer_to(request)
+            ..response_to(request)
         })),
         Message::Heartbeat(_) => Some(Message::HeartbeatResponse(HeartbeatResponse {
             session: 0,
@@ -65,8 +64,8 @@ pub(super) fn refusal(request: &Message) -> Option<Message> {
     }
 }
 
-/// "Your request is stored", with everything by which the leader knows which one.
-fn answer_to(request: &AppendEntries) -> AppendEntriesResponse {
+/// Builds a successful response that identifies its request.
+fn response_to(request: &AppendEntries) -> AppendEntriesResponse {
     AppendEntriesResponse {
         session: request.session,
         sequence: request.sequence,
@@ -82,9 +81,9 @@ fn answer_to(request: &AppendEntries) -> AppendEntriesResponse {
 }
 
 impl Raft {
-    /// A message of this term's leader arrived. `false` if this server leads the term itself: two leaders of
-    /// one term would break Election Safety (Raft 5.2), so nothing is believed.
-    pub(super) fn hear_leader(&mut self, from: NodeId) -> bool {
+    /// Records a message from this term's leader. Returns `false`, and the message must be dropped, if the term already
+    /// has another leader: that would violate Election Safety (Raft 5.2).
+    pub(super) fn accept_leader(&mut self, from: NodeId) -> bool {
         match &mut self.role {
             Role::Leader(_) => {
                 tracing::error!(%from, term = %self.hard_state.term, "another leader in this term; message dropped");
@@ -95,7 +94,7 @@ impl Raft {
                 follower.leader = Some(from);
                 follower.last_heard = self.now;
                 if is_new {
-                    self.reads.ask_again();
+                    self.reads.retry();
                 }
             }
             Role::Follower(follower) => {
@@ -111,35 +110,35 @@ impl Raft {
     }
 
     pub(super) fn on_append_entries(&mut self, from: NodeId, request_id: u64, request: AppendEntries) {
-        if !self.hear_leader(from) {
+        if !self.accept_leader(from) {
             return;
         }
-        let answer = AppendEntriesResponse {
+        let response = AppendEntriesResponse {
             recovering: self.is_recovering(),
-            ..answer_to(&request)
+            ..response_to(&request)
         };
         if !self.log.holds(request.prev_log) {
             let conflict = Some(self.log.conflict_at(request.prev_log.index));
-            let refused = AppendEntriesResponse { conflict, ..answer };
-            self.send(from, request_id, Message::AppendEntriesResponse(refused));
+            let rejected = AppendEntriesResponse { conflict, ..response };
+            self.send(from, request_id, Message::AppendEntriesResponse(rejected));
             return;
         }
         if self.is_full_for(&request) {
-            // No answer: what is committed is all that this request is good for, and it comes again.
+            // Use only the commit index. Without a response, the leader resends the entries.
             self.learn_commit_index(request.prev_log.index, request.leader_commit);
             return;
         }
-        if !self.take_entries(request.entries) {
+        if !self.append_entries(request.entries) {
             return;
         }
-        self.learn_commit_index(answer.last_index, request.leader_commit);
-        let envelope = self.envelope(from, request_id, Message::AppendEntriesResponse(answer));
-        let needs = Needs::Log(answer.last_index);
+        self.learn_commit_index(response.last_index, request.leader_commit);
+        let envelope = self.envelope(from, request_id, Message::AppendEntriesResponse(response));
+        let needs = Needs::Log(response.last_index);
         self.durability.send_when_durable(needs, envelope);
     }
 
-    /// Whether there is no room for these entries. Those that are held already need none, and those that replace
-    /// others are taken, or a full log could never become another.
+    /// Whether the log lacks capacity for these entries. Duplicates need none, and entries that replace others are
+    /// always accepted, or a full log could never be repaired.
     fn is_full_for(&self, request: &AppendEntries) -> bool {
         let (entries, last_index) = (&request.entries, self.log.last().index);
         (!self.append_policy.allows(request) || self.log_is_full())
@@ -149,7 +148,7 @@ impl Raft {
                 .all(|entry| entry.id.index > last_index || self.log.holds(entry.id))
     }
 
-    fn take_entries(&mut self, entries: Vec<Entry>) -> bool {
+    fn append_entries(&mut self, entries: Vec<Entry>) -> bool {
         match self.log.merge(entries, self.commit_index) {
             Err(conflict) => {
                 tracing::error!(
@@ -178,7 +177,7 @@ impl Raft {
         }
     }
 
-    /// The log is the leader's up to `matched`, and the leader has committed up to `leader_commit`.
+    /// Advances the commit index, given that the log matches the leader's up to `matched`.
     pub(super) fn learn_commit_index(&mut self, matched: Index, leader_commit: Index) {
         if let Role::Follower(follower) = &mut self.role {
             follower.matched = follower.matched.max(matched);
@@ -189,13 +188,13 @@ impl Raft {
     }
 
     pub(super) fn on_heartbeat(&mut self, from: NodeId, request_id: u64, request: Heartbeat) {
-        if !self.hear_leader(from) {
+        if !self.accept_leader(from) {
             return;
         }
         let named = request.leader_commit;
         self.notice_lost_entries(named);
-        // Where it holds the entry that the leader names, the log is the leader's up to there (Raft 5.3), also where
-        // `matched` was forgotten: after a restart, or an election that came to nothing.
+        // If the log has the named entry, it matches up to there (Raft 5.3). This restores `matched` after a restart or
+        // a failed election.
         let matched = match self.log.holds(named) {
             true => named.index,
             false => Index(0),
@@ -210,7 +209,7 @@ impl Raft {
         self.send(from, request_id, Message::HeartbeatResponse(response));
     }
 
-    /// The leader's commit index, learned on the way.
+    /// Advances the commit index from a ReadIndex response.
     pub(super) fn learn_read_index(&mut self, from: NodeId, read_index: Index) {
         if matches!(&self.role, Role::Follower(follower) if follower.leader == Some(from)) {
             self.learn_commit_index(Index(0), read_index);

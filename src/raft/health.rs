@@ -79,19 +79,19 @@ impl Raft {
         let Role::Leader(leader) = &self.role else {
             return None;
         };
-        let patience_ms = 3 * self.options.heartbeat_interval_ms;
+        let wait_ms = 3 * self.options.heartbeat_interval_ms;
         let voters = self.memberships.latest().voters.iter();
         voters
-            .filter_map(|id| Some((*id, leader.counting(*id)?)))
+            .filter_map(|id| Some((*id, leader.quorum_progress(*id)?)))
             .max_by_key(|(id, progress)| {
-                let responds = self.now.since(progress.last_answer) <= patience_ms;
+                let responds = self.now.since(progress.last_response) <= wait_ms;
                 let (health, matched) = (self.peer_health(*id), progress.match_index);
                 let fitness = (
                     responds,
                     health != Health::Unhealthy,
                     matched >= self.commit_index,
                 );
-                (fitness, health, matched, progress.last_answer)
+                (fitness, health, matched, progress.last_response)
             })
             .map(|(id, _)| id)
     }
@@ -102,8 +102,8 @@ impl Raft {
             return false;
         };
         let silence_ms = leader
-            .counting(peer)
-            .map(|progress| self.now.since(progress.last_answer));
+            .quorum_progress(peer)
+            .map(|progress| self.now.since(progress.last_response));
         silence_ms.is_some_and(|ms| ms < self.options.election_timeout_ms)
     }
 
@@ -114,7 +114,7 @@ impl Raft {
             Role::Candidate(_) => None,
             Role::Leader(leader) => self.quorum_value(|id| match id == self.options.id {
                 true => self.now,
-                false => leader.last_answer(id),
+                false => leader.last_response(id),
             }),
         }
     }

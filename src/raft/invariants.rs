@@ -1,18 +1,16 @@
-//! The safety properties of Raft (Raft figure 3) as a checker, for scripts and simulation.
+//! Checks Raft's safety properties (Raft figure 3) in tests and simulations.
 //!
-//! An [`Invariants`] watches a whole cluster from outside. It is shown a server after everything that happens to
-//! it ([`observe`](Invariants::observe)) and remembers who led which term, what was ever committed, and every
-//! entry that was ever seen, so that it also notices what no single moment shows.
+//! [`Invariants`] [observes](Invariants::observe) each server of a cluster after every event. It remembers each term's
+//! leader and every entry ever seen or committed, so it also detects violations that span time.
 //!
-//! Beside the five properties of the paper it checks what our own code promises: terms and commit indexes never
-//! fall, a vote is not changed within its term, a leader counts only entries of its own term (Raft 5.4.2), its
-//! `match_index` never falls and its `next_index` stays above it, nothing is believed of a follower that says that it
-//! has lost its log, the membership in force is one of the log, and the log drops only what the disk was given.
+//! It checks this implementation's invariants as well: terms, commit indexes and `match_index` never decrease; a vote
+//! does not change within a term; a leader counts replicas only for its own term's entries (Raft 5.4.2); `next_index`
+//! exceeds `match_index`; a recovering follower's progress is reset; the current membership is in the log; and only
+//! entries submitted to the disk are compacted.
 //!
-//! Of a log that begins after a snapshot it sees the end of what was dropped: that must be the entry that is committed
-//! there, and then, by Log Matching, so is all before.
+//! For a compacted log, it checks that the last dropped entry is the committed one. Log Matching covers the rest.
 //!
-//! It looks only at what has changed since the last look, so a look costs little. What it cannot see is the disk.
+//! Checks are incremental and therefore cheap. They do not inspect the disk.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -20,38 +18,38 @@ use std::fmt;
 use super::node::{Raft, RoleName, Status};
 use super::types::{EntryId, HardState, Index, NodeId, Payload, Term};
 
-/// What a cluster has shown of itself so far.
+/// The observed history of a cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Invariants {
-    /// Who has led which term.
+    /// The leader of each term.
     leaders: BTreeMap<Term, NodeId>,
-    /// Every entry ever seen in a log: what it says, and the entry before it.
+    /// The payload and predecessor of every entry ever seen in a log.
     entries: BTreeMap<EntryId, (Payload, EntryId)>,
-    /// What is committed, and the term in which it was. Without holes, and from index 1 on unless the servers began
-    /// with snapshots.
+    /// Committed entries and the term in which each was committed. Contiguous from index 1, unless the servers started
+    /// from snapshots.
     committed: BTreeMap<Index, (EntryId, Term)>,
-    /// The last look at each server.
+    /// The latest observation of each server.
     servers: BTreeMap<NodeId, Seen>,
 }
 
-/// One server when last looked at.
+/// A server's state when it was last observed.
 #[derive(Clone, Debug, Default)]
 struct Seen {
     hard_state: HardState,
     is_leader: bool,
     commit_index: Index,
-    /// By follower, and its data folder where it is a member.
+    /// Keyed by follower and, for a member, its incarnation.
     match_index: BTreeMap<(NodeId, Option<Option<u64>>), Index>,
-    /// The followers that recover, as it knows.
+    /// The followers that it knows to be recovering.
     recovering: BTreeSet<NodeId>,
     /// The entry after which the log begins.
     base: EntryId,
-    /// The names of all entries of the log.
+    /// The IDs of all entries in the log.
     log: VecDeque<EntryId>,
 }
 
 impl Seen {
-    /// The entry at an index; `None` where there is none, or only in a snapshot.
+    /// The entry at an index, unless it is missing or compacted.
     fn at(&self, index: Index) -> Option<EntryId> {
         match index.0.checked_sub(self.base.index.0)? {
             0 => Some(self.base),
@@ -65,10 +63,10 @@ impl Seen {
     }
 }
 
-/// A property that does not hold, and where.
+/// A violated property.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The property's name, for the five of Raft figure 3 as the paper has it.
+    /// The property's name; for those in Raft figure 3, as in the paper.
     pub property: &'static str,
     /// What was seen.
     pub detail: String,
@@ -93,15 +91,15 @@ fn ensure(holds: bool, property: &'static str, detail: impl FnOnce() -> String) 
 }
 
 impl Invariants {
-    /// Looks at a server. To be called after every single thing that happens to it.
+    /// Checks a server. Call this after every event on it.
     ///
     /// # Errors
     /// The first property that does not hold.
     pub fn observe(&mut self, raft: &Raft) -> Result<(), Violation> {
         let (id, status) = (raft.id(), raft.status());
-        let last_look = self.servers.remove(&id);
-        let is_first = last_look.is_none();
-        let mut seen = last_look.unwrap_or_default();
+        let previous = self.servers.remove(&id);
+        let is_first = previous.is_none();
+        let mut seen = previous.unwrap_or_default();
         check_hard_state(id, &seen, status.hard_state)?;
         let leads = status.role == RoleName::Leader;
         let led = seen.is_leader && seen.hard_state.term == status.hard_state.term;
@@ -146,7 +144,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// The server's process has ended. What it had only in memory may be gone, so the next look at it is a first.
+    /// Records that a server stopped and lost its volatile state.
     pub fn stopped(&mut self, id: NodeId) {
         self.servers.remove(&id);
     }
@@ -168,17 +166,17 @@ impl Invariants {
             .map_or(Index(0), |(index, _)| *index)
     }
 
-    /// A snapshot covers what is committed and nothing else (Raft 7): its last entry, and the one after which the log
-    /// begins, are the committed ones. A log begins ever later, and a leader's is not replaced.
+    /// A snapshot covers only committed entries (Raft 7), and so does compaction. The start of a log only advances, and
+    /// a leader's log is never replaced.
     fn check_snapshot(
         &mut self,
         raft: &Raft,
         is_first: bool,
-        leads_on: bool,
+        still_leads: bool,
         seen: &mut Seen,
     ) -> Result<(), Violation> {
         let (id, base, last) = (raft.id(), raft.log().base(), raft.snapshot().last);
-        let applied = raft.handed_index;
+        let applied = raft.last_applied;
         ensure(
             seen.base.index <= base.index && base.index <= applied,
             "a log begins ever later, and never after what is applied",
@@ -196,7 +194,7 @@ impl Invariants {
             )?;
         }
         ensure(
-            !leads_on || seen.at(base.index) == Some(base),
+            !still_leads || seen.at(base.index) == Some(base),
             "Leader Append-Only",
             || format!("the log of leader {id} begins after {base}, which it did not hold"),
         )?;
@@ -214,9 +212,9 @@ impl Invariants {
         Ok(())
     }
 
-    /// Log Matching: "if two logs contain an entry with the same index and term, then the logs are identical in
-    /// all entries up through the given index". It is enough that the same name always means the same content
-    /// and the same entry before.
+    /// Log Matching: "if two logs contain an entry with the same index and term, then the logs are identical in all
+    /// entries up through the given index". By induction, it suffices that an ID always has the same payload and
+    /// predecessor.
     fn take_new_entries(&mut self, raft: &Raft, seen: &mut Seen) -> Result<(), Violation> {
         let mut before = seen.log.back().copied().unwrap_or(seen.base);
         while let Some(entry) = raft.log().entry(before.index.next()) {
@@ -283,8 +281,8 @@ impl Invariants {
         })
     }
 
-    /// Election Safety: "at most one leader can be elected in a given term". Leader Completeness, for a leader
-    /// that has just been elected. And the two indexes of each follower.
+    /// Election Safety: "at most one leader can be elected in a given term". Also checks Leader Completeness for a
+    /// newly elected leader, and its followers' progress.
     fn check_leader(
         &mut self,
         status: &Status<'_>,
@@ -310,18 +308,19 @@ impl Invariants {
     }
 }
 
-/// The two indexes of each follower: they grow, and of one that begins anew nothing is known.
+/// Each follower's `match_index` only grows, except that it is reset for a new incarnation or after data loss.
 fn check_followers(status: &Status<'_>, id: NodeId, seen: &mut Seen) -> Result<(), Violation> {
-    let last_look = std::mem::take(&mut seen.match_index);
+    let previous = std::mem::take(&mut seen.match_index);
     let members = status.membership;
     for follower in &status.followers {
         let (matched, next) = (follower.match_index, follower.next_index);
-        let folder = members.incarnations.get(&follower.id).copied();
-        let key = (follower.id, members.contains(follower.id).then_some(folder));
+        let incarnation = members.incarnations.get(&follower.id).copied();
+        let key = (follower.id, members.contains(follower.id).then_some(incarnation));
         seen.match_index.insert(key, matched);
-        let other_folder = |known: &&(NodeId, Option<Option<u64>>)| known.0 == follower.id && **known != key;
+        let other_incarnation =
+            |known: &&(NodeId, Option<Option<u64>>)| known.0 == follower.id && **known != key;
         ensure(
-            matched == Index(0) || key.1.is_none() || !last_look.keys().any(|known| other_folder(&known)),
+            matched == Index(0) || key.1.is_none() || !previous.keys().any(|known| other_incarnation(&known)),
             "nothing is known of a new data folder",
             || format!("leader {id}, follower {}: {matched} at once", follower.id),
         )?;
@@ -335,9 +334,9 @@ fn check_followers(status: &Status<'_>, id: NodeId, seen: &mut Seen) -> Result<(
                 )
             },
         )?;
-        // Of a server that is no member any more it is not known which data folder it has.
-        let may_begin_anew = follower.is_recovering || key.1.is_none();
-        let before = last_look.get(&key).copied().filter(|_| !may_begin_anew);
+        // A removed server's incarnation is unknown.
+        let may_reset = follower.is_recovering || key.1.is_none();
+        let before = previous.get(&key).copied().filter(|_| !may_reset);
         let before = before.unwrap_or_default();
         ensure(
             before <= matched && matched < next && next <= status.last_log.index.next(),
@@ -355,7 +354,7 @@ fn check_followers(status: &Status<'_>, id: NodeId, seen: &mut Seen) -> Result<(
     Ok(())
 }
 
-/// Terms never fall, and a vote is given once (Raft 5.1, 5.2).
+/// Terms never decrease, and a server votes once per term (Raft 5.1, 5.2).
 fn check_hard_state(id: NodeId, seen: &Seen, now: HardState) -> Result<(), Violation> {
     let before = seen.hard_state;
     let keeps_vote = before.term != now.term || before.vote.is_none() || before.vote == now.vote;
@@ -366,12 +365,12 @@ fn check_hard_state(id: NodeId, seen: &Seen, now: HardState) -> Result<(), Viola
     )
 }
 
-/// A membership changes by steps (Diss. 4.3), and a leader begins none before the last one is committed (trap 3.1).
-/// Looks at the entries after `known`.
+/// Checks the entries after `known`: membership changes go through joint consensus (Diss. 4.3), and a leader starts one
+/// only after the previous one is committed.
 fn check_memberships(
     raft: &Raft,
     status: &Status<'_>,
-    leads_on: bool,
+    still_leads: bool,
     known: Index,
 ) -> Result<(), Violation> {
     let membership_at = |index: Index| match &raft.log().entry(index)?.payload {
@@ -386,7 +385,7 @@ fn check_memberships(
             continue;
         };
         ensure(
-            !leads_on || status.has_committed_in_term,
+            !still_leads || status.has_committed_in_term,
             "a change waits for an entry of the leader's term",
             || format!("leader {} of term {} appended {index}", raft.id(), raft.term()),
         )?;
@@ -394,7 +393,7 @@ fn check_memberships(
             format!("server {}: {before:?} became {next:?} at {index}", raft.id())
         })?;
         ensure(
-            !leads_on || before_index <= status.commit_index,
+            !still_leads || before_index <= status.commit_index,
             "one change of the membership at a time",
             || {
                 format!(
@@ -407,7 +406,7 @@ fn check_memberships(
     Ok(())
 }
 
-/// The membership in force is that of its entry, as long as the log has it (Diss. 4.1, trap 3.2).
+/// The current membership matches its log entry, so truncation must have reverted it (Diss. 4.1).
 fn check_membership_in_force(raft: &Raft, status: &Status<'_>) -> Result<(), Violation> {
     let index = status.membership_index;
     if index <= raft.log().base().index {
@@ -428,9 +427,9 @@ fn check_membership_in_force(raft: &Raft, status: &Status<'_>) -> Result<(), Vio
     )
 }
 
-/// What the log drops for a snapshot, the disk has or is about to have: what it was never given can't be written later.
+/// Compaction drops only entries submitted to the disk, since dropped entries cannot be written later.
 fn check_dropped(raft: &Raft) -> Result<(), Violation> {
-    let (base, handed) = (raft.log().base(), raft.durability.log_handed());
+    let (base, handed) = (raft.log().base(), raft.durability.log_submitted());
     ensure(
         base.index <= handed,
         "only what the disk was given is dropped",
@@ -443,7 +442,7 @@ fn check_dropped(raft: &Raft) -> Result<(), Violation> {
     )
 }
 
-/// How many entries of the log are still those seen last time, by name.
+/// The number of entries whose IDs are unchanged since the last observation.
 fn kept_length(raft: &Raft, seen: &Seen) -> usize {
     let is_kept = |entry: &EntryId| raft.log().term_at(entry.index) == Some(entry.term);
     seen.log.iter().rposition(is_kept).map_or(0, |last| last + 1)

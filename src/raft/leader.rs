@@ -1,5 +1,4 @@
-//! A leader (Raft 5.3, 5.4): appends, replicates, counts, commits, steps down when it has lost its quorum,
-//! and hands over when asked to.
+//! Rules for leaders (Raft 5.3, 5.4): replication, commitment, check-quorum and leadership transfer.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -15,64 +14,64 @@ use super::read::Rounds;
 use super::reconfigure::Reconfiguration;
 use super::types::{EntryId, Index, NodeId, Payload, Ticks};
 
-/// What the slowest way between two nodes carries, about. On a slower one, long entries may be sent twice.
+/// The assumed minimum bandwidth between nodes. On a slower link, large entries may be sent twice.
 const SLOW_BYTES_PER_MS: u64 = 4 << 10;
 
-/// A server that leads its term.
+/// Volatile state on leaders.
 #[derive(Debug)]
 pub(super) struct Leader {
-    /// The others.
+    /// The replication state of every other server.
     pub progress: BTreeMap<NodeId, Progress>,
-    /// The entry with which the term began; once it is committed, the commit index is known (Raft 8).
+    /// The index of this term's no-op entry. Once it is committed, the commit index is known (Raft 8).
     pub term_start: Index,
     /// When the next heartbeat is due.
     pub heartbeat_due: Ticks,
-    /// When to see whether a quorum still answers.
+    /// When to check that a quorum still responds.
     pub quorum_check_due: Ticks,
     /// The size of the entries after the commit index.
     pub uncommitted_bytes: usize,
     /// ReadIndex.
     pub rounds: Rounds,
-    /// What lets it read without asking.
+    /// Permits reads without a quorum round trip.
     pub lease: Lease,
-    /// The hand-over under way.
+    /// The leadership transfer in progress.
     pub transfer: Option<Transfer>,
-    /// Servers that come, go or recover.
+    /// Servers that are joining, leaving or recovering.
     pub reconfiguration: Reconfiguration,
 }
 
-/// A hand-over of leadership (Diss. 3.10). While it lasts, nothing is proposed and no round of reads begins.
+/// A leadership transfer (Diss. 3.10). It blocks proposals and new read rounds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Transfer {
     target: NodeId,
-    /// When it is given up.
+    /// When it is aborted.
     deadline: Ticks,
-    /// TimeoutNow is on its way.
+    /// Whether TimeoutNow has been sent.
     is_sent: bool,
 }
 
 impl Leader {
-    /// When this leader, whose log ends at `last_index`, has something to do next.
+    /// When this leader's next timer expires.
     pub fn deadline(&self, now: Ticks, last_index: Index) -> Ticks {
-        let rests = self
+        let pauses = self
             .progress
             .values()
-            .filter_map(|progress| progress.pace.rest_ends(now));
-        // What has gathered for long enough was sent in this turn, if nothing else keeps it back.
-        let gatherings = self
+            .filter_map(|progress| progress.throttle.paused_until(now));
+        // A batch that is already due has been sent, or is waiting for something other than time.
+        let batches = self
             .progress
             .values()
-            .filter_map(|progress| progress.gathers_until(last_index))
+            .filter_map(|progress| progress.batch_deadline(last_index))
             .filter(|until| *until > now);
         let transfer = self.transfer.map(|transfer| transfer.deadline);
         let due = self.heartbeat_due.min(self.quorum_check_due);
-        rests.chain(gatherings).chain(transfer).fold(due, Ticks::min)
+        pauses.chain(batches).chain(transfer).fold(due, Ticks::min)
     }
 }
 
 impl Raft {
-    /// The election is won (Raft 5.2). The term begins with an entry of its own, because only such an entry
-    /// lets the leader learn what is committed (Raft 5.4.2, 8).
+    /// Takes office after winning an election (Raft 5.2). Appends a no-op, because a leader learns the commit index
+    /// only by committing an entry of its own term (Raft 5.4.2, 8).
     pub(super) fn become_leader(&mut self) {
         let now = self.now;
         let next_index = self.log.last().index.next();
@@ -89,15 +88,15 @@ impl Raft {
             transfer: None,
             reconfiguration: Reconfiguration::default(),
         }));
-        self.begin_progress();
+        self.init_progress();
         tracing::info!(term = %self.hard_state.term, last_index = %self.log.last().index, "became leader");
         self.append_unchecked(Payload::Noop);
-        self.reads.ask_again();
+        self.reads.retry();
         self.tick_leader();
     }
 
-    /// Appends an entry to the leader's log, if there is room.
-    pub(super) fn lead_append(&mut self, payload: Payload) -> Result<EntryId, ProposeError> {
+    /// Appends an entry to the leader's log, subject to the size limits.
+    pub(super) fn leader_append(&mut self, payload: Payload) -> Result<EntryId, ProposeError> {
         match &self.role {
             Role::Leader(leader) if leader.transfer.is_some() => Err(ProposeError::Transferring),
             Role::Leader(leader) if leader.uncommitted_bytes > self.options.max_uncommitted_bytes => {
@@ -134,8 +133,8 @@ impl Raft {
         }
     }
 
-    /// A leader that no quorum answers may already be replaced, so it stops (check-quorum, Diss. 6.2). Only
-    /// answers count: a leader that can send but not receive must go too (trap 3.6).
+    /// Steps down if no quorum responds, since there may be a new leader (Diss. 6.2). Only responses count: a leader
+    /// that can send but not receive would otherwise suppress elections forever.
     fn check_quorum(&mut self) {
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -144,8 +143,14 @@ impl Raft {
             return;
         }
         let (id, now, timeout_ms) = (self.options.id, self.now, self.options.election_timeout_ms);
-        let last_answer = |peer| if peer == id { now } else { leader.last_answer(peer) };
-        let heard = quorum::majority_value(self.memberships.latest(), last_answer).unwrap_or(now);
+        let last_response = |peer| {
+            if peer == id {
+                now
+            } else {
+                leader.last_response(peer)
+            }
+        };
+        let heard = quorum::majority_value(self.memberships.latest(), last_response).unwrap_or(now);
         if now.since(heard) >= timeout_ms {
             tracing::warn!(term = %self.hard_state.term, timeout_ms, "no response from a quorum; stepping down");
             self.become_follower(self.hard_state.term, None);
@@ -173,34 +178,34 @@ impl Raft {
         self.become_follower(self.hard_state.term, None);
     }
 
-    /// A request that stays without answer was lost: send it again (Raft 5.3, "retries indefinitely").
-    fn probe_the_silent(&mut self) {
+    /// Resends requests that got no response (Raft 5.3, "retries indefinitely").
+    fn retry_timed_out_requests(&mut self) {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         for progress in leader.progress.values_mut() {
-            let patience_ms = match progress.state {
-                State::Probe { in_vain, .. } => {
-                    // One that answers nothing is not sent the same more and more often.
-                    let patience_ms = self.options.heartbeat_interval_ms << in_vain.min(10);
-                    patience_ms.min(self.options.election_timeout_ms)
+            let wait_ms = match progress.state {
+                State::Probe { retries, .. } => {
+                    // Exponential backoff.
+                    let wait_ms = self.options.heartbeat_interval_ms << retries.min(10);
+                    wait_ms.min(self.options.election_timeout_ms)
                 }
                 State::Replicate { .. } | State::Snapshot(_) => self.options.election_timeout_ms,
             };
-            // A long entry takes its time on a slow way, and a second copy behind it would take as much again.
-            let patience_ms = patience_ms + progress.bytes_under_way() as u64 / SLOW_BYTES_PER_MS;
+            // Allow for transmission time: on a slow link, a second copy would only double the delay.
+            let wait_ms = wait_ms + progress.bytes_in_flight() as u64 / SLOW_BYTES_PER_MS;
             if progress
                 .waits_since()
-                .is_some_and(|since| self.now.since(since) >= patience_ms)
+                .is_some_and(|since| self.now.since(since) >= wait_ms)
             {
-                progress.ask_again();
+                progress.retry();
             }
         }
     }
 
     pub(super) fn broadcast_heartbeat(&mut self) {
-        // Here, because each round of reads puts the next regular heartbeat off, and there may always be another one.
-        self.probe_the_silent();
+        // Retry here, because a steady stream of read rounds can postpone the heartbeat timer indefinitely.
+        self.retry_timed_out_requests();
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -233,7 +238,7 @@ impl Raft {
         let mut last = NodeId(0);
         while let Some(peer) = self.follower_after(last) {
             self.choose_log_or_snapshot(peer);
-            if !self.rests(peer) {
+            if !self.should_pause(peer) {
                 while self.send_append_entries(peer) {}
                 while self.send_chunk(peer) {}
             }
@@ -249,7 +254,7 @@ impl Raft {
         leader.progress.range(after).next().map(|(id, _)| *id)
     }
 
-    /// Sends one AppendEntries, if there is something to send and room for it.
+    /// Sends one AppendEntries, if there is something to send and the window allows it.
     fn send_append_entries(&mut self, peer: NodeId) -> bool {
         let Some(mut request) = self.next_append_entries(peer) else {
             return false;
@@ -274,7 +279,7 @@ impl Raft {
         true
     }
 
-    /// What comes next, without its number.
+    /// Builds the next request, without its sequence number.
     fn next_append_entries(&self, peer: NodeId) -> Option<AppendEntries> {
         let Role::Leader(leader) = &self.role else {
             return None;
@@ -286,7 +291,7 @@ impl Raft {
         if !progress.may_send(self.options.window, waiting_bytes, self.now) || !progress.lacks(last_index) {
             return None;
         }
-        // Dropped for a snapshot, where it is not held, and there is no snapshot to send.
+        // Absent if the entry was compacted and no snapshot is available to send.
         let prev_term = self.log.term_at(prev_index)?;
         Some(AppendEntries {
             session: progress.session,
@@ -303,8 +308,8 @@ impl Raft {
         })
     }
 
-    /// How much of the log a follower is sent. One that is no member any more: what is committed. With the entry that
-    /// removes it, it neither campaigns nor votes, and until that is committed the others may still need it.
+    /// The last index to replicate to a peer. A removed server gets only committed entries: once it has its removal it
+    /// stops voting and campaigning, and the others may need it until that entry is committed.
     fn last_index_for(&self, peer: NodeId) -> Index {
         let last_index = self.log.last().index;
         if self.memberships.latest().contains(peer) {
@@ -313,31 +318,31 @@ impl Raft {
         last_index.min(self.commit_index)
     }
 
-    /// Whatever was under way on the old connection is lost, and answers that still come are not believed.
+    /// Starts a new session. Requests in flight are considered lost, and late responses are ignored.
     pub(super) fn reset_progress(&mut self, peer: NodeId) {
         let (session, next_index) = (self.next_number(), self.log.last().index.next());
         let is_member = self.memberships.latest().contains(peer);
         if let Role::Leader(leader) = &mut self.role
             && let Some(progress) = leader.progress.get_mut(&peer)
         {
-            // Of one that is no member nothing says any more which data folder was meant, and this may be a new one
-            // (trap 3.37); one that recovers may have lost again what it has fetched so far (trap 3.31).
+            // A non-member has no recorded incarnation and may have been wiped. A recovering server may have lost its
+            // data again.
             if !is_member || leader.reconfiguration.recovering.contains(&peer) {
                 *progress = Progress::new(next_index, session, self.now);
             }
             progress.session = session;
-            progress.has_answered = false;
+            progress.has_responded = false;
             // It may be another process, with another configuration.
             progress.promises_lease = false;
             progress.restart();
             leader.heartbeat_due = self.now;
         }
-        // A member with another data folder counts for nothing, until the membership names that one.
-        self.note_recovering(peer, self.has_other_folder(peer));
+        // A member with a different incarnation is excluded from quorums until the membership records it.
+        self.note_recovering(peer, self.has_other_incarnation(peer));
     }
 
-    /// The follower's progress, if the answer belongs to the present session.
-    pub(super) fn answering(&mut self, from: NodeId, session: u64) -> Option<&mut Progress> {
+    /// Records a response and returns the follower's progress, unless the session is stale.
+    pub(super) fn accept_response(&mut self, from: NodeId, session: u64) -> Option<&mut Progress> {
         let (now, silence_ms) = (self.now, 3 * self.options.heartbeat_interval_ms);
         let Role::Leader(leader) = &mut self.role else {
             return None;
@@ -346,7 +351,7 @@ impl Raft {
             .progress
             .get_mut(&from)
             .filter(|progress| progress.session == session)?;
-        progress.answered(now, silence_ms);
+        progress.record_response(now, silence_ms);
         Some(progress)
     }
 
@@ -355,13 +360,13 @@ impl Raft {
         let agreement = response
             .conflict
             .map(|conflict| self.log.agreement_with(conflict));
-        self.note_answer_of_recovering(from, response.session, response.recovering);
-        let Some(progress) = self.answering(from, response.session) else {
+        self.update_recovery_status(from, response.session, response.recovering);
+        let Some(progress) = self.accept_response(from, response.session) else {
             return;
         };
         progress.read_round = progress.read_round.max(response.read_round);
         match agreement {
-            // A follower can't hold more than it was sent: nonsense, not an answer.
+            // Invalid: a follower cannot have more than the leader sent.
             None if response.last_index > last_index => return,
             None => progress.accepted(response.sequence, response.last_index),
             Some(agreement) => {
@@ -376,20 +381,20 @@ impl Raft {
     }
 
     pub(super) fn on_heartbeat_response(&mut self, from: NodeId, response: HeartbeatResponse) {
-        self.note_answer_of_recovering(from, response.session, response.recovering);
+        self.update_recovery_status(from, response.session, response.recovering);
         let lease_ms = self.options.election_timeout_ms;
-        if let Some(progress) = self.answering(from, response.session) {
+        if let Some(progress) = self.accept_response(from, response.session) {
             progress.read_round = progress.read_round.max(response.read_round);
-            // A shorter promise than the lease is none: the voter may have another election timeout.
+            // A voter with a shorter election timeout promises too little to support the lease.
             progress.promises_lease = response.promised_ms >= lease_ms;
             self.confirm_reads();
-            // One that says for the first time that it has recovered counts from here on.
+            // The follower may have just finished recovering, and now counts toward the quorum.
             self.advance_commit_index();
         }
     }
 
-    /// The commit rule (Raft 5.3, 5.4.2): a majority holds it durably, and it is of this term; what comes
-    /// before it is then committed too (figure 8, trap 3.23).
+    /// The commit rule (Raft 5.3, 5.4.2): an entry of the current term is committed once it is durable on a majority.
+    /// Entries of earlier terms are committed only indirectly (figure 8).
     pub(super) fn advance_commit_index(&mut self) {
         let Role::Leader(leader) = &self.role else {
             return;
@@ -405,8 +410,8 @@ impl Raft {
         let Some(index) = quorum::majority_value(self.memberships.latest(), match_index) else {
             return;
         };
-        let is_own = self.log.term_at(index) == Some(self.hard_state.term);
-        if index <= self.commit_index || !is_own {
+        let is_current_term = self.log.term_at(index) == Some(self.hard_state.term);
+        if index <= self.commit_index || !is_current_term {
             return;
         }
         let bytes = self.log.size_bytes(self.commit_index, index);
@@ -421,9 +426,9 @@ impl Raft {
         matches!(&self.role, Role::Leader(leader) if self.commit_index >= leader.term_start)
     }
 
-    /// Hands leadership to this voter, or to the one best suited to lead. Done when another leader is heard;
-    /// given up after an election timeout. Nothing is written meanwhile, so asking again, for the same or for
-    /// another voter, gives it no more time.
+    /// Transfers leadership to `target`, or to the best-suited voter. The transfer completes when a new leader is heard
+    /// from, and aborts after an election timeout. It blocks writes, so calling this again does not extend the
+    /// deadline, even for another target.
     ///
     /// # Errors
     /// See [`TransferError`]; nothing has changed.
@@ -455,7 +460,7 @@ impl Raft {
 
     pub(super) fn continue_transfer(&mut self) {
         let last_log = self.log.last();
-        // One that is no member any more hears nothing afterwards: it waits until it knows what came of everything.
+        // A removed leader gets no messages afterwards, so it first waits for all its entries to commit.
         let is_member = self.memberships.latest().contains(self.options.id);
         if !is_member && self.commit_index < last_log.index {
             return;
@@ -491,29 +496,30 @@ impl Raft {
 }
 
 impl Leader {
-    /// The follower's progress, unless it counts for nothing: it recovers what it once acknowledged (trap 3.31).
-    pub(super) fn counting(&self, peer: NodeId) -> Option<&Progress> {
+    /// The follower's progress, unless it is recovering lost data and so excluded from quorums.
+    pub(super) fn quorum_progress(&self, peer: NodeId) -> Option<&Progress> {
         let recovering = &self.reconfiguration.recovering;
         self.progress.get(&peer).filter(|_| !recovering.contains(&peer))
     }
 
-    pub(super) fn last_answer(&self, peer: NodeId) -> Ticks {
-        self.counting(peer)
-            .map_or(Ticks(0), |progress| progress.last_answer)
+    pub(super) fn last_response(&self, peer: NodeId) -> Ticks {
+        self.quorum_progress(peer)
+            .map_or(Ticks(0), |progress| progress.last_response)
     }
 
     fn match_index(&self, peer: NodeId) -> Index {
-        self.counting(peer)
+        self.quorum_progress(peer)
             .map_or(Index(0), |progress| progress.match_index)
     }
 
-    /// Begins a round of reads.
+    /// Starts a ReadIndex round.
     pub(super) fn start_round(&mut self, now: Ticks) {
         self.rounds.start_next();
         self.lease.round_started(self.rounds.latest(), now);
     }
 
     pub(super) fn confirmed_round(&self, peer: NodeId) -> u64 {
-        self.counting(peer).map_or(0, |progress| progress.read_round)
+        self.quorum_progress(peer)
+            .map_or(0, |progress| progress.read_round)
     }
 }

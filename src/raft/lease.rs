@@ -1,14 +1,13 @@
-//! Lease reads (Diss. 6.4.1): a leader that a quorum has promised not to vote for anybody else reads its own state,
-//! without asking. The one place where safety rests on clocks, so it is off unless every voter is configured for it.
+//! Lease reads (Diss. 6.4.1): while a quorum has promised not to vote for another server, the leader reads locally.
+//! This is the only place where safety depends on clocks, so it is off unless every voter is configured for it.
 //!
-//! **The promise.** A voter that promises votes for nobody else within an election timeout of hearing its leader,
-//! whatever term it learns of meanwhile, and for nobody within an election timeout of its own start, because it may
-//! have promised before (trap 3.4). It says so in its answers to heartbeats; only such answers count.
+//! **The promise.** A voter grants no vote to another server for an election timeout after hearing from its leader,
+//! even in a later term. It also grants none for an election timeout after starting, since it may have forgotten a
+//! promise. Heartbeat responses carry the promise, and only those extend the lease.
 //!
-//! **The lease** runs from the moment when a round was *sent* that a quorum has confirmed, and is shorter than the
-//! promise by `max_clock_drift_percent` (trap 3.12). From the first TimeoutNow of a term on there is none in that
-//! term: it tells voters to break their promise, however late it arrives (trap 3.9). With other voters it begins anew:
-//! those who promised may soon not be needed to elect another leader.
+//! **The lease** starts when a quorum-confirmed round was *sent*, and is `max_clock_drift_percent` shorter than the
+//! promise. TimeoutNow revokes it for the rest of the term, because that message overrides promises however late it
+//! arrives. A change of voters restarts it, because a new quorum may not include those that promised.
 
 use std::collections::VecDeque;
 
@@ -19,28 +18,27 @@ use super::types::{Index, NodeId, Ticks};
 /// What a voter has promised to its leader.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Promise {
-    /// The leader; nobody after a start, when whom it was is forgotten.
+    /// The leader; `None` after a restart, when it is unknown.
     pub to: Option<NodeId>,
-    /// Until when.
+    /// When the promise expires.
     pub until: Ticks,
 }
 
-/// A leader's lease. As many rounds are remembered as begin within the time that voters promise: an older one could not
-/// extend the lease any more. Where this server promises nothing that is one: there may be no lease to speak of, and
-/// nobody to confirm the others.
+/// A leader's lease. It tracks only rounds started within the promised duration, since older ones cannot extend it.
+/// With leases disabled, that is a single round.
 #[derive(Debug)]
 pub(super) struct Lease {
     promised_ms: u64,
     /// Rounds that a quorum has not confirmed, and when each began.
     started: VecDeque<(u64, Ticks)>,
-    /// When the latest round began that a quorum with promises has confirmed.
+    /// The start of the latest round that a quorum confirmed with promises.
     held_from: Option<Ticks>,
     /// A TimeoutNow was sent.
     is_revoked: bool,
 }
 
 impl Lease {
-    /// None yet.
+    /// Creates a lease that is not yet held.
     pub fn new(promised_ms: u64) -> Lease {
         Lease {
             promised_ms,
@@ -50,7 +48,7 @@ impl Lease {
         }
     }
 
-    /// A round begins.
+    /// Records the start of a round.
     pub fn round_started(&mut self, round: u64, now: Ticks) {
         while let Some((_, began)) = self.started.front()
             && now.since(*began) >= self.promised_ms
@@ -60,13 +58,13 @@ impl Lease {
         self.started.push_back((round, now));
     }
 
-    /// Nobody has confirmed anything.
+    /// Discards all confirmations.
     pub fn restart(&mut self) {
         self.started.clear();
         self.held_from = None;
     }
 
-    /// No lease in this term any more.
+    /// Disables the lease for the rest of the term.
     pub fn revoke(&mut self) {
         self.is_revoked = true;
     }
@@ -82,31 +80,31 @@ impl Lease {
 }
 
 impl Raft {
-    /// From which index on this server may answer a read at once: where it leads and holds a lease at the time that it
-    /// was last told. Otherwise [`Raft::read`] is the way.
+    /// Returns the read index if this server holds a lease as of the latest time it was given. Otherwise use
+    /// [`Raft::read`].
     pub fn lease_read(&self) -> Option<Index> {
         let is_held = self.lease_until().is_some_and(|until| self.now < until);
         is_held.then_some(self.commit_index)
     }
 
-    /// Until when this server, which leads, may read without asking: nobody else is elected before. `None` without a
-    /// lease; one that has run out is still told.
+    /// When this leader's lease expires, which may be in the past. No other leader can be elected before then. Returns
+    /// `None` without a lease.
     pub fn lease_until(&self) -> Option<Ticks> {
         let Role::Leader(leader) = &self.role else {
             return None;
         };
         let kept_percent = 100_u64.saturating_sub(self.options.max_clock_drift_percent);
-        // Two clocks that count whole milliseconds may be nearly two apart at the end.
+        // Rounding to whole milliseconds can put two clocks almost 2 ms apart.
         let length_ms = (self.options.election_timeout_ms * kept_percent / 100).saturating_sub(2);
-        let is_left = leader.lease.is_revoked || leader.transfer.is_some();
+        let is_suspended = leader.lease.is_revoked || leader.transfer.is_some();
         let held_from = leader
             .lease
             .held_from
-            .filter(|_| !is_left && self.has_committed_in_term());
+            .filter(|_| !is_suspended && self.has_committed_in_term());
         held_from.map(|from| from.after(length_ms))
     }
 
-    /// A voter hears its leader.
+    /// Renews the promise on a message from the leader.
     pub(super) fn renew_promise(&mut self, leader: NodeId) {
         self.promise = Promise {
             to: Some(leader),
@@ -114,7 +112,7 @@ impl Raft {
         };
     }
 
-    /// For how long after hearing its leader this server votes for nobody else.
+    /// How long this server withholds its vote after hearing from its leader.
     pub(super) fn promised_ms(&self) -> u64 {
         if self.options.promises_lease {
             self.options.election_timeout_ms
@@ -128,7 +126,7 @@ impl Raft {
         self.options.promises_lease && self.promise.to != Some(than) && self.now < self.promise.until
     }
 
-    /// Which round a quorum has confirmed, of voters that promise.
+    /// Extends the lease to the latest round that a quorum confirmed with promises.
     pub(super) fn extend_lease(&mut self) {
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -141,7 +139,7 @@ impl Raft {
             if peer == own.0 {
                 return own.1;
             }
-            let progress = leader.counting(peer);
+            let progress = leader.quorum_progress(peer);
             progress
                 .filter(|progress| progress.promises_lease)
                 .map_or(0, |progress| progress.read_round)

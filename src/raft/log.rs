@@ -1,11 +1,10 @@
-//! The log in memory: its newest entries.
+//! The in-memory suffix of the log.
 //!
-//! The core reads its log from here and never from the disk, so that it cannot fail. What is durable is
-//! tracked beside it, in `ready`.
+//! The core never reads the log from disk, so log access cannot fail. `ready` tracks what is durable.
 //!
-//! Invariants: indexes are consecutive from `base.index + 1`; terms never fall; an entry at or below the
-//! commit index is never replaced. What is applied may be dropped from the front ([`Log::compact`]); a leader's
-//! snapshot takes the place of what it covers, or with it of all that does not follow it ([`Log::install`]).
+//! Invariants: indexes are consecutive from `base.index + 1`; terms never decrease; a committed entry is never
+//! replaced. [`Log::compact`] drops applied entries. [`Log::install`] replaces the entries that a leader's snapshot
+//! covers, and any that conflict with it.
 
 use super::message::Conflict;
 use super::types::{Entry, EntryId, Index, Payload, Term};
@@ -14,12 +13,12 @@ use crate::base::blocks::Blocks;
 /// The entries of the log, in memory.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
-    /// The entry before the first one held, which is committed; 0@0 where that is the first of all.
+    /// The committed entry before the first one held; 0@0 if nothing was compacted.
     base: EntryId,
     held: Blocks<Held>,
     /// `Held::end` at `base`.
     base_end: u64,
-    /// The last entry held, or `base`, and `Held::end` there. Each entry is asked for them a dozen times.
+    /// The last entry, or `base`, and its `Held::end`. Cached because both are read many times per entry.
     last: EntryId,
     end: u64,
 }
@@ -28,17 +27,17 @@ pub struct Log {
 #[derive(Clone, Debug)]
 struct Held {
     entry: Entry,
-    /// The size of all that were ever held up to and with it; so that the size of any part is a difference.
+    /// The cumulative size up to and including this entry, so that the size of a range is a subtraction.
     end: u64,
 }
 
-/// An AppendEntries that would replace a committed entry: a leader that breaks Leader Completeness
-/// (Raft 5.4.3), so nothing of it is taken.
+/// An AppendEntries would replace a committed entry, which violates Leader Completeness (Raft 5.4.3). None of its
+/// entries are appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommittedConflict {
     /// The committed entry.
     pub ours: EntryId,
-    /// The entry that was to take its place.
+    /// The conflicting entry.
     pub theirs: EntryId,
 }
 
@@ -83,7 +82,7 @@ impl Log {
         self.base
     }
 
-    /// The index of the first entry held, or of the next one where none is.
+    /// The index of the first entry held, or of the next entry if the log is empty.
     pub fn first_index(&self) -> Index {
         self.base.index.next()
     }
@@ -100,7 +99,7 @@ impl Log {
             .map(|offset| offset as usize)
     }
 
-    /// The entry at an index, where it is held.
+    /// The entry at an index, if it is in memory.
     pub fn entry(&self, index: Index) -> Option<&Entry> {
         Some(&self.held.get(self.position(index)?)?.entry)
     }
@@ -114,13 +113,12 @@ impl Log {
         }
     }
 
-    /// Whether the log holds this entry. What was dropped is committed and so matches by definition
-    /// (trap 3.19).
+    /// Whether the log contains this entry. Compacted entries are committed, so they match by definition.
     pub fn holds(&self, id: EntryId) -> bool {
         id.index < self.base.index || self.term_at(id.index) == Some(id.term)
     }
 
-    /// Appends a leader's own entry and names it.
+    /// Appends a leader's own entry and returns its ID.
     pub fn append(&mut self, term: Term, payload: Payload) -> EntryId {
         let id = EntryId {
             term,
@@ -130,9 +128,9 @@ impl Log {
         id
     }
 
-    /// Takes over a leader's entries, which follow an entry that this log holds (Raft 5.3, receiver's steps
-    /// 3 and 4): nothing changes up to the first true conflict, everything from there on is replaced
-    /// (traps 3.17, 3.18). Returns the first index that changed.
+    /// Merges a leader's entries, which must follow an entry in this log (Raft figure 2, AppendEntries steps 3 and 4).
+    /// Truncates only at a conflict, so a delayed or duplicate request cannot remove acknowledged entries. Returns the
+    /// first index that changed.
     ///
     /// # Errors
     /// If that would replace an entry at or below `commit_index`; the log is then as before.
@@ -160,18 +158,17 @@ impl Log {
         Ok(Some(first.index))
     }
 
-    /// Consecutive entries from `from` on, up to `to`: at least one where there is one, then as many as
-    /// `max_bytes` allows.
+    /// Returns the entries in `from..=to` that fit in `max_bytes`, but at least one if there is any.
     pub fn slice(&self, from: Index, to: Index, max_bytes: usize) -> Vec<Entry> {
         let to = to.min(self.last().index);
         let Some(start) = self.position(from).filter(|_| from <= to) else {
             return Vec::new();
         };
-        let most = self.end(from.prev()).saturating_add(max_bytes as u64);
-        let last = if self.end(to) <= most {
+        let limit = self.end(from.prev()).saturating_add(max_bytes as u64);
+        let last = if self.end(to) <= limit {
             to
         } else {
-            self.last_index_within(most).max(from)
+            self.last_index_within(limit).max(from)
         };
         let count = (last.0 + 1 - from.0) as usize;
         let mut entries = Vec::with_capacity(count);
@@ -190,7 +187,7 @@ impl Log {
         self.size_bytes(self.base.index, self.last().index)
     }
 
-    /// The size of all entries up to this one, dropped ones included; of the nearest one held, where it is not.
+    /// The cumulative size up to this index, including compacted entries. The index is clamped to the log.
     pub fn end(&self, index: Index) -> u64 {
         if index >= self.last.index {
             return self.end;
@@ -199,20 +196,20 @@ impl Log {
         held.map_or(self.base_end, |held| held.end)
     }
 
-    /// The last index with at least `bytes` of entries between it and `to`; `base` where there are fewer.
+    /// The last index with at least `bytes` of entries between it and `to`; `base` if there are fewer.
     pub fn index_before_last_bytes(&self, to: Index, bytes: usize) -> Index {
         let to = to.min(self.last().index);
-        let most = self.end(to).saturating_sub(bytes as u64);
-        self.last_index_within(most)
+        let limit = self.end(to).saturating_sub(bytes as u64);
+        self.last_index_within(limit)
     }
 
-    /// The last index up to which all entries that were ever held take no more than this; at least `base`.
-    fn last_index_within(&self, most_bytes: u64) -> Index {
-        let fits = self.held.partition_point(|held| held.end <= most_bytes);
+    /// The last index whose cumulative size is at most `max_bytes`; at least `base`.
+    fn last_index_within(&self, max_bytes: u64) -> Index {
+        let fits = self.held.partition_point(|held| held.end <= max_bytes);
         Index(self.base.index.0 + fits as u64)
     }
 
-    /// Drops the entries up to `upto`, which are applied. What is not held is not dropped.
+    /// Drops the applied entries up to `upto`. Does nothing if that entry is not in memory.
     pub fn compact(&mut self, upto: Index) {
         let Some(base) = self.entry(upto).map(|entry| entry.id) else {
             return;
@@ -223,8 +220,8 @@ impl Log {
         self.held.drop_front(dropped);
     }
 
-    /// A snapshot takes the place of everything up to `last`. If the log holds that entry, what follows it stays;
-    /// if not, nothing does (Raft figure 13, receiver's steps 6 and 7). Says whether it stayed.
+    /// Replaces the log up to `last` with a snapshot. Later entries are retained only if the log contains `last` (Raft
+    /// figure 13, steps 6 and 7). Returns whether they were.
     pub fn install(&mut self, last: EntryId) -> bool {
         if self.term_at(last.index) == Some(last.term) {
             self.compact(last.index);
@@ -234,7 +231,7 @@ impl Log {
         false
     }
 
-    /// Where this log, which does not hold `prev_log`, might agree with the asker's (trap 3.21).
+    /// Builds the hint for a failed consistency check, which lets the leader backtrack a term at a time.
     pub fn conflict_at(&self, prev_log_index: Index) -> Conflict {
         let last_index = prev_log_index.min(self.last().index);
         let term = self.term_at(last_index).unwrap_or_default();
@@ -261,7 +258,7 @@ impl Log {
         index.min(conflict.first_index.prev())
     }
 
-    /// The last entry for which this holds, which is so for all before it; at least `base`.
+    /// The last index of the prefix that satisfies the predicate; at least `base`.
     fn last_before(&self, holds: impl Fn(EntryId) -> bool) -> Index {
         let count = self.held.partition_point(|held| holds(held.entry.id));
         Index(self.base.index.0 + count as u64)
@@ -331,8 +328,8 @@ mod tests {
     #[test]
     fn merge_never_replaces_a_committed_entry() {
         let mut log = log(&[1, 1, 2]);
-        let refused = log.merge(entries(2, &[3]), Index(2)).unwrap_err();
-        assert_eq!((refused.ours.term, refused.theirs.term), (Term(1), Term(3)));
+        let rejected = log.merge(entries(2, &[3]), Index(2)).unwrap_err();
+        assert_eq!((rejected.ours.term, rejected.theirs.term), (Term(1), Term(3)));
         assert_eq!(terms(&log), [1, 1, 2]);
     }
 

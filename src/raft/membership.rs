@@ -1,5 +1,5 @@
-//! Which servers there are, as the log says: a membership is in force from the moment its entry is appended
-//! and out of force when the entry is replaced (Diss. 4.1, trap 3.2).
+//! Cluster membership as recorded in the log. A membership takes effect when its entry is appended, and is reverted if
+//! that entry is replaced (Diss. 4.1).
 
 use std::collections::BTreeSet;
 
@@ -34,13 +34,12 @@ impl Memberships {
         self.history.last().map_or(Index(0), |(index, _)| *index)
     }
 
-    /// Another number whenever another membership may be in force, also one at the same index.
+    /// A counter that changes whenever the membership may have changed, even at the same index.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// The newest membership that has this server, of those that may be in force: the last one up to `commit_index`,
-    /// and all that may still be replaced.
+    /// The newest membership that includes this server, among the last committed one and all uncommitted ones.
     pub fn newest_with(&self, id: NodeId, commit_index: Index) -> Option<&Membership> {
         let is_old = |(at, _): &(Index, Membership)| *at <= commit_index;
         let committed = self.history.iter().rposition(is_old).unwrap_or(0);
@@ -49,21 +48,20 @@ impl Memberships {
         found.map(|(_, membership)| membership)
     }
 
-    /// Whether a membership up to `index`, of those that are still known, has this server.
+    /// Whether any retained membership up to `index` includes this server.
     pub fn had(&self, id: NodeId, index: Index) -> bool {
         let mut before = self.history.iter().take_while(|(at, _)| *at <= index);
         before.any(|(_, membership)| membership.contains(id))
     }
 
-    /// The membership in force when the entry at `index` was the last one, and the index of the entry that brought it;
-    /// `None` where that is forgotten.
+    /// The membership in effect at `index` and the index of its entry, if still retained.
     pub fn at(&self, index: Index) -> Option<(Index, &Membership)> {
         let found = self.history.iter().rev().find(|(at, _)| *at <= index);
         found.map(|(at, membership)| (*at, membership))
     }
 
-    /// A snapshot takes the place of the log up to `last`: what was known up to there is forgotten for what the
-    /// snapshot says (trap 3.41), and what came later too unless the log after `last` stays.
+    /// Replaces the memberships that a snapshot covers with the snapshot's. Later ones are kept only if the log after
+    /// the snapshot is.
     pub fn install(&mut self, header: &SnapshotHeader, log_stays: bool) {
         self.history
             .retain(|(at, _)| log_stays && *at > header.last.index);
@@ -77,14 +75,14 @@ impl Memberships {
         self.history.last().is_some_and(|(index, _)| *index > Index(0))
     }
 
-    /// An entry with a membership was appended.
+    /// Records an appended membership entry.
     pub fn append(&mut self, index: Index, membership: Membership) {
         self.truncate(index);
         self.history.push((index, membership));
         self.version += 1;
     }
 
-    /// The log was cut: entries from `index` on are gone.
+    /// Reverts the memberships from `index` on, after log truncation.
     pub fn truncate(&mut self, index: Index) {
         while self.history.len() > 1 && self.history.last().is_some_and(|(at, _)| *at >= index) {
             self.history.pop();
@@ -92,8 +90,7 @@ impl Memberships {
         }
     }
 
-    /// Entries up to `index` are committed, and no snapshot of less will be taken: what was in force before is no
-    /// longer needed.
+    /// Drops the memberships superseded at `index`, which is committed. No earlier snapshot may be taken afterwards.
     pub fn commit(&mut self, index: Index) {
         let committed = self.history.iter().rposition(|(at, _)| *at <= index).unwrap_or(0);
         self.history.drain(..committed);
@@ -115,12 +112,12 @@ impl Membership {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
-    /// Whether the server is one of the cluster, voter or not.
+    /// Whether the server is a voter or a learner.
     pub fn contains(&self, id: NodeId) -> bool {
         self.is_voter(id) || self.learners.contains(&id)
     }
 
-    /// Whether all others together can decide something.
+    /// Whether the other voters can form a quorum.
     pub fn has_quorum_without(&self, id: NodeId) -> bool {
         let suffice = |voters: &BTreeSet<NodeId>| {
             let others = voters.iter().filter(|voter| **voter != id).count();
@@ -129,12 +126,12 @@ impl Membership {
         suffice(&self.voters) && (self.outgoing.is_empty() || suffice(&self.outgoing))
     }
 
-    /// Whether it is a joint configuration (Diss. 4.3), which does not stay.
+    /// Whether this is a transitional joint configuration, C(old,new) (Diss. 4.3).
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// The end of a joint configuration.
+    /// The configuration C(new) that follows this joint one.
     #[must_use]
     pub fn without_outgoing(&self) -> Membership {
         let mut next = self.clone();
@@ -143,15 +140,15 @@ impl Membership {
         next
     }
 
-    /// Drops what is known of servers that are no members any more.
+    /// Drops the addresses and incarnations of non-members.
     pub fn forget_strangers(&mut self) {
         let members = self.clone();
         self.addresses.retain(|id, _| members.contains(*id));
         self.incarnations.retain(|id, _| members.contains(*id));
     }
 
-    /// Whether `next` may come after this one: the voters change only by way of a joint configuration, one server at a
-    /// time, and a joint one is followed by its own end (Diss. 4.3).
+    /// Whether `next` is a valid successor: voters change one at a time through a joint configuration, and C(old,new)
+    /// is followed by C(new) (Diss. 4.3).
     pub fn may_become(&self, next: &Membership) -> bool {
         if self.is_joint() || !next.is_joint() {
             return next.voters == self.voters && !next.is_joint();
@@ -159,7 +156,7 @@ impl Membership {
         next.outgoing == self.voters && next.voters.symmetric_difference(&self.voters).count() == 1
     }
 
-    /// Every server but this one, in the order of their numbers.
+    /// All members except the given one, ordered by ID.
     pub fn others(&self, than: NodeId) -> impl Iterator<Item = NodeId> + '_ {
         let mut all: Vec<NodeId> = self
             .voters

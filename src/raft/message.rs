@@ -1,14 +1,13 @@
-//! What servers say to each other: one variant for each RPC of the paper and each answer, with the
-//! paper's field names.
+//! The RPCs of the paper and their responses, with the paper's field names.
 //!
-//! An answer says for itself which request it answers, so that answers may come late, twice, in any order
-//! or from an earlier connection and are still understood or dropped (traps 3.8, 3.11, 3.14, 3.15).
+//! Each response identifies its request, so responses may safely be delayed, duplicated, reordered or delivered from an
+//! earlier connection.
 
 use bytes::Bytes;
 
 use super::types::{Entry, EntryId, Index, NodeId, SnapshotHeader, Term};
 
-/// A message on its way from one server to another.
+/// A message with its sender, receiver and term.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     /// The sender.
@@ -17,17 +16,17 @@ pub struct Envelope {
     pub to: NodeId,
     /// The sender's current term (Raft 5.1).
     pub term: Term,
-    /// The transport's number for a request, which the core copies into the answer and otherwise ignores.
-    /// 0 in a request that the core makes: the transport fills it in.
+    /// The transport's request ID, which the core only copies into the response. The core's own requests have 0, for
+    /// the transport to fill in.
     pub request_id: u64,
-    /// What is said.
+    /// The request or response.
     pub message: Message,
 }
 
-/// What is said.
+/// An RPC request or response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// "Would you vote for me in the term after mine?" Changes nothing at the receiver (Diss. 9.6).
+    /// Asks whether the receiver would grant a vote in the sender's next term. Changes no state (Diss. 9.6).
     PreVote(RequestVote),
     /// The answer to `PreVote`.
     PreVoteResponse(VoteResponse),
@@ -35,11 +34,11 @@ pub enum Message {
     RequestVote(RequestVote),
     /// The answer to `RequestVote`.
     RequestVoteResponse(VoteResponse),
-    /// AppendEntries (Raft 5.3). Never a mere heartbeat: see `Heartbeat` and trap 3.22.
+    /// AppendEntries (Raft 5.3). Heartbeats are separate, and perform no consistency check.
     AppendEntries(AppendEntries),
     /// The answer to `AppendEntries`, sent when the entries are durable.
     AppendEntriesResponse(AppendEntriesResponse),
-    /// The leader's sign of life; carries the commit index and a round of ReadIndex (Diss. 6.4).
+    /// Maintains leadership, and carries the commit index and a ReadIndex round (Diss. 6.4).
     Heartbeat(Heartbeat),
     /// The answer to `Heartbeat`.
     HeartbeatResponse(HeartbeatResponse),
@@ -49,7 +48,7 @@ pub enum Message {
     InstallSnapshotResponse(InstallSnapshotResponse),
     /// Leadership transfer: "start an election now" (Diss. 3.10).
     TimeoutNow(TimeoutNow),
-    /// A follower's question: "from which index on may I answer a read?" (Diss. 6.4).
+    /// A follower's request for the index that it must apply before serving a read (Diss. 6.4).
     ReadIndex(ReadIndex),
     /// The answer to `ReadIndex`.
     ReadIndexResponse(ReadIndexResponse),
@@ -58,12 +57,11 @@ pub enum Message {
 /// The arguments of `PreVote` and `RequestVote`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestVote {
-    /// The sender's number for this election; an answer of another round is dropped (trap 3.8).
+    /// Identifies the election, so that delayed responses from an earlier one are not counted.
     pub round: u64,
     /// The candidate's last entry: `lastLogIndex`, `lastLogTerm`.
     pub last_log: EntryId,
-    /// The election was asked for by the leader: voters do not hold it against the candidate that they
-    /// still hear that leader (Diss. 3.10, 4.2.3).
+    /// The leader requested this election, so voters ignore leader stickiness (Diss. 3.10, 4.2.3).
     pub leadership_transfer: bool,
 }
 
@@ -79,9 +77,9 @@ pub struct VoteResponse {
 /// The arguments of `AppendEntries`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppendEntries {
-    /// The leader's session with this follower: new with every connection and every term (trap 3.15).
+    /// Changes with every connection and term, so that the leader can ignore stale responses.
     pub session: u64,
-    /// The leader's number for this request, growing by one with each (trap 3.14).
+    /// An increasing sequence number, which matches reordered responses to their requests.
     pub sequence: u64,
     /// The entry before `entries`: `prevLogIndex`, `prevLogTerm`.
     pub prev_log: EntryId,
@@ -106,15 +104,15 @@ pub struct AppendEntriesResponse {
     pub last_index: Index,
     /// The ReadIndex round of the request.
     pub read_round: u64,
-    /// `None`: the log holds everything up to `last_index`, durably. `Some`: the log does not hold
-    /// `prev_log`, and this is where it might agree.
+    /// `None` on success: the log is durable up to `last_index`. Otherwise the log lacks `prev_log`, and this tells the
+    /// leader where to retry.
     pub conflict: Option<Conflict>,
     /// As in [`HeartbeatResponse`].
     pub recovering: bool,
 }
 
-/// Where a follower's log, which does not hold `prev_log`, might agree with the leader's (Raft 5.3, the
-/// remark on fewer rejected requests; trap 3.21).
+/// A follower's hint after a failed consistency check. It lets the leader skip a whole term per rejection (end of Raft
+/// 5.3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Conflict {
     /// The term of the follower's entry at `prev_log.index`; of its last entry, where it has none there.
@@ -125,16 +123,15 @@ pub struct Conflict {
     pub last_index: Index,
 }
 
-/// The leader's sign of life.
+/// The arguments of `Heartbeat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
     /// The leader's session with this follower.
     pub session: u64,
-    /// The latest ReadIndex round; strictly increasing (trap 3.11).
+    /// The latest ReadIndex round. It only increases, so an old response cannot confirm a newer read.
     pub read_round: u64,
-    /// The entry at the smaller of the leader's commit index and this follower's match index (trap 3.16): by its term
-    /// too, for a log that has lost writes may hold another one there (trap 3.38). Of term 0 where the leader's log
-    /// begins behind it.
+    /// The entry at the leader's commit index, capped at this follower's match index because later entries may differ.
+    /// Its term lets a follower detect that it lost writes, and is 0 if the leader has compacted the entry.
     pub leader_commit: EntryId,
 }
 
@@ -145,20 +142,20 @@ pub struct HeartbeatResponse {
     pub session: u64,
     /// The round of the request.
     pub read_round: u64,
-    /// The follower has lost what it once acknowledged and fetches it anew: it counts for nothing, and what was
-    /// known to match no longer is (trap 3.31).
+    /// The follower lost acknowledged entries and is resyncing. It is excluded from quorums, and its earlier match
+    /// index is invalid.
     pub recovering: bool,
-    /// The follower will vote for nobody else within so many milliseconds of this request: the leader may hold a
-    /// lease on its word (Diss. 6.4.1). 0: it promises nothing.
+    /// How long after this request the follower will not vote for another server, which supports the leader's lease
+    /// (Diss. 6.4.1). 0 means no promise.
     pub promised_ms: u64,
 }
 
-/// The arguments of `InstallSnapshot`. Chunks are numbered; what a chunk holds is the state machine's.
+/// The arguments of `InstallSnapshot`. Chunks are numbered, and their content is opaque to the core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstallSnapshot {
     /// The leader's session with this follower.
     pub session: u64,
-    /// What the snapshot says of itself: `lastIncludedIndex`, `lastIncludedTerm`, the membership.
+    /// `lastIncludedIndex`, `lastIncludedTerm` and the membership.
     pub header: SnapshotHeader,
     /// The number of the chunk, from 0 on: `offset`.
     pub chunk: u64,
@@ -169,7 +166,7 @@ pub struct InstallSnapshot {
 }
 
 impl InstallSnapshot {
-    /// How many bytes the chunk counts for in every bound: its data and the addresses of the members.
+    /// The size charged against limits: the data and the members' addresses.
     pub fn size_bytes(&self) -> usize {
         let addresses = self.header.membership.addresses.values();
         self.data.len()
@@ -186,14 +183,13 @@ pub struct InstallSnapshotResponse {
     pub session: u64,
     /// The snapshot's last entry.
     pub last: EntryId,
-    /// The chunk that the follower wants next: all before it are stored. After a broken connection the transfer goes
-    /// on from here.
+    /// The next chunk that the follower expects. All earlier ones are stored, so an interrupted transfer resumes here.
     pub next_chunk: u64,
-    /// The last chunk is stored; what remains is the follower's work.
+    /// All chunks are stored, and only installation remains.
     pub complete: bool,
     /// The follower has everything up to `last`, durably.
     pub installed: bool,
-    /// As in [`HeartbeatResponse`]; only said with `installed`.
+    /// As in [`HeartbeatResponse`]; valid only with `installed`.
     pub recovering: bool,
 }
 
@@ -207,24 +203,24 @@ pub struct TimeoutNow {
 /// The arguments of `ReadIndex`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadIndex {
-    /// The follower's number for its question; never used twice by one process.
+    /// Identifies the request; unique within the follower's process.
     pub id: u64,
-    /// As in [`HeartbeatResponse`]. The answer to a server that recovers names what may be committed without it, so the
-    /// leader has to know before it answers.
+    /// As in [`HeartbeatResponse`]. A recovering server needs an index confirmed without it, so the leader must know
+    /// before responding.
     pub recovering: bool,
 }
 
 /// The answer to `ReadIndex`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadIndexResponse {
-    /// The number of the question.
+    /// The ID of the request.
     pub id: u64,
-    /// The reads may be answered once this index is applied; `None`: the receiver does not lead.
+    /// The index to apply before serving the reads; `None` if the responder is not the leader.
     pub read_index: Option<Index>,
 }
 
 impl Message {
-    /// Whether this is a request; the others are answers, and go back the way their request came.
+    /// Whether this is a request. A response returns on the connection that carried its request.
     pub fn is_request(&self) -> bool {
         match self {
             Message::PreVote(_)

@@ -1,30 +1,28 @@
-//! The Raft protocol as a value that is stepped: no clock, thread, socket, file or global randomness, and
-//! nothing that can fail.
+//! The Raft consensus algorithm, deterministic and free of I/O: no clocks, threads, sockets, files or global
+//! randomness.
 //!
-//! One [`Raft`] is one server. It is told what happens ([`tick`](Raft::tick), [`step`](Raft::step),
-//! [`propose`](Raft::propose), [`read`](Raft::read), [`persisted`](Raft::persisted)) and asked what there is to
-//! do ([`ready`](Raft::ready)). The same calls give the same results, which is what the simulation rests on.
+//! A [`Raft`] is one server. Its caller, the *driver*, feeds it events ([`tick`](Raft::tick), [`step`](Raft::step),
+//! [`propose`](Raft::propose), [`read`](Raft::read), [`persisted`](Raft::persisted)) and performs the work returned by
+//! [`ready`](Raft::ready). The [crate documentation](crate) has an example.
 //!
-//! The protocol, by the sections of the paper ("Raft") and the dissertation ("Diss."):
+//! Comments cite the extended Raft paper ("Raft") and Ongaro's dissertation ("Diss."):
 //!
-//! - **Elections** (Raft 5.2, 5.4.1; `election`). A follower that hears no leader for a random time asks for
-//!   pre-votes, then for votes of a new term. Voters that hear a leader refuse. The leader of a term begins it
-//!   with an entry of its own.
-//! - **Replication** (Raft 5.3; `leader`, `follower`, `progress`, `pace`). The leader sends what each follower lacks,
-//!   many requests at a time; answers may come in any order. A follower whose log differs says where it might
-//!   agree, and the leader starts from there.
-//! - **Commitment** (Raft 5.4; `leader`, `quorum`). An entry of the current term that is durable on a majority
-//!   is committed, and with it all before it.
-//! - **Reads** (Diss. 6.4; `read`, `lease`). A server asks the leader for its commit index, the leader makes sure that
-//!   it still leads, and the reader waits until it has applied that much.
-//! - **Snapshots** (Raft 7; `snapshot`, `log`, `progress`). The log behind a snapshot is dropped. A follower that needs
-//!   what was dropped is sent the snapshot in chunks; installing it replaces log and membership at once.
-//! - **Membership** (Diss. 4; `reconfigure`, `catch_up`, `membership`). Voters change by joint consensus, one change at
-//!   a time; a new server is a learner until it has caught up. In force from the entry's append on.
-//! - **Recovery** (`recovering`). A server that lost its log counts for nothing until it has fetched it anew.
-//! - **Effects** (`ready`). What a message says about the disk is said when it is true.
+//! - **Leader election** (Raft 5.2, 5.4.1; `election`). After a randomized timeout, a follower requests pre-votes and
+//!   then votes. Voters with a live leader reject both. A new leader appends a no-op.
+//! - **Log replication** (Raft 5.3; `leader`, `follower`, `progress`, `throttle`). Requests are pipelined, and
+//!   responses may arrive in any order. A follower with a conflicting log tells the leader where to retry.
+//! - **Commitment** (Raft 5.4; `leader`, `quorum`). An entry of the current term that is durable on a majority is
+//!   committed, along with all earlier entries.
+//! - **Reads** (Diss. 6.4; `read`, `lease`). The leader confirms its leadership and returns its commit index. The
+//!   reader waits until it has applied that index.
+//! - **Log compaction** (Raft 7; `snapshot`, `log`, `progress`). A follower that needs compacted entries receives a
+//!   snapshot in chunks. Installing it replaces log and membership together.
+//! - **Membership changes** (Diss. 4; `reconfigure`, `catch_up`, `membership`). Voters change by joint consensus, one
+//!   change at a time, effective on append. A new server is a learner until it has caught up.
+//! - **Recovery** (`recovering`). A server that lost its log is excluded from quorums until it has resynced.
+//! - **Durability** (`ready`). A message is sent only after the state that it describes is durable.
 //!
-//! Where this differs from the paper, `docs/internals/divergence.md` says why.
+//! `docs/internals/divergence.md` explains the differences from the paper.
 
 mod catch_up;
 mod election;
@@ -37,6 +35,7 @@ mod log;
 mod membership;
 mod message;
 mod node;
+mod options;
 mod progress;
 mod quorum;
 mod read;
@@ -57,7 +56,8 @@ pub use message::{
     AppendEntries, AppendEntriesResponse, Conflict, Envelope, Heartbeat, HeartbeatResponse, InstallSnapshot,
     InstallSnapshotResponse, Message, ReadIndex, ReadIndexResponse, RequestVote, TimeoutNow, VoteResponse,
 };
-pub use node::{FollowerStatus, Options, ProposeError, Raft, Recovered, RoleName, Status, TransferError};
+pub use node::{FollowerStatus, ProposeError, Raft, Recovered, RoleName, Status, TransferError};
+pub use options::Options;
 pub use progress::Window;
 pub use ready::{ReadReady, Ready};
 pub use reconfigure::{Change, ChangeError};

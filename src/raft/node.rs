@@ -1,5 +1,5 @@
-//! `Raft`: the state of one server, and the dispatch of what happens to it. What happens then is in
-//! `election`, `leader`, `follower`, `snapshot` and `read`.
+//! The state of one server and the rules for all servers (Raft figure 2). Events are dispatched to `election`,
+//! `leader`, `follower`, `snapshot` and `read`.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::lease::Promise;
 use super::log::Log;
 use super::membership::Memberships;
 use super::message::{Envelope, Message};
-use super::progress::Window;
+use super::options::Options;
 use super::quorum::majority_value;
 use super::read::Reads;
 use super::ready::{Durability, Needs, ReadReady, Ready};
@@ -25,62 +25,23 @@ use super::types::{
 };
 use crate::base::rng::Rng;
 
-/// How one server behaves.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// This server.
-    pub id: NodeId,
-    /// The shortest wait for a leader; each wait is drawn from `[1x, 2x)` (Raft 5.2). Milliseconds.
-    pub election_timeout_ms: u64,
-    /// The time between two heartbeats; well below the election timeout. Milliseconds.
-    pub heartbeat_interval_ms: u64,
-    /// Entries of one AppendEntries, in bytes; one entry may be larger.
-    pub max_append_bytes: usize,
-    /// Entries of one write to the disk, in bytes; one entry may be larger.
-    pub max_batch_bytes: usize,
-    /// AppendEntries under way to one follower.
-    pub window: Window,
-    /// Entries that a leader has accepted and not yet committed, in bytes; proposals beyond are refused
-    /// (trap 3.26).
-    pub max_uncommitted_bytes: usize,
-    /// Committed entries given out in one [`Ready`], in bytes; one entry may be larger.
-    pub max_apply_bytes: usize,
-    /// The randomness of the timeouts, and of the number from which elections, sessions and questions are
-    /// counted: another one with each start, so that no number of the process before is used again.
-    pub seed: u64,
-    /// Whether this server promises to vote for nobody else within an election timeout of hearing its leader, so that
-    /// a leader may hold a lease on it (Diss. 6.4.1): it then withholds its vote after a start too, and an election
-    /// never begins early.
-    pub promises_lease: bool,
-    /// By how much one clock may run faster than another: 20 is a fifth. A lease is shorter by so much.
-    pub max_clock_drift_percent: u64,
-    /// A write to the disk that takes so long makes a leader step down, and this server does not campaign until it is
-    /// done (trap 3.28). Milliseconds; 0: never.
-    pub disk_stall_timeout_ms: u64,
-    /// The committed part of the log, after the newest snapshot or in memory, beyond which a leader refuses proposals
-    /// and a follower takes no entries, in bytes: room for snapshots that take long, and no more. The rest is bounded
-    /// by `max_uncommitted_bytes`; it does not count here, because no snapshot can free it, and a log full of it could
-    /// never commit.
-    pub max_log_bytes: usize,
-}
-
-/// What a server starts from.
+/// The persistent state from which a server starts.
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
     /// Term and vote.
     pub hard_state: HardState,
-    /// The last entry that the snapshot covers, and with it committed and applied; 0@0 without one.
+    /// The last entry that the snapshot covers, which is committed and applied; 0@0 without a snapshot.
     pub snapshot: EntryId,
-    /// The membership at the snapshot; of the bootstrap, without one.
+    /// The snapshot's membership, or the bootstrap membership.
     pub membership: Membership,
     /// The index of the entry that brought it; 0 for that of the bootstrap.
     pub membership_index: Index,
-    /// What this server acknowledged before may be lost: it neither votes nor counts until it has fetched everything
-    /// anew (trap 3.31).
+    /// Acknowledged entries may have been lost. The server neither votes nor counts toward quorums until it has
+    /// resynced.
     pub recovering: bool,
     /// The entries after the snapshot.
     pub entries: Vec<Entry>,
-    /// The number that was made with the data folder; 0 where there is none.
+    /// The random ID assigned to the data directory at creation; 0 if there is none.
     pub incarnation: u64,
 }
 
@@ -97,7 +58,7 @@ pub enum ProposeError {
     LogFull,
 }
 
-/// Why leadership can't be handed over.
+/// Why a leadership transfer cannot start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferError {
     /// This server does not lead.
@@ -106,7 +67,7 @@ pub enum TransferError {
     NoSuchVoter,
 }
 
-/// What a server is at the moment (Raft figure 4).
+/// The server states of Raft figure 4.
 #[derive(Debug)]
 pub(super) enum Role {
     Follower(Follower),
@@ -116,27 +77,27 @@ pub(super) enum Role {
 
 /// One server of the cluster.
 ///
-/// A deterministic value: the same calls in the same order give the same results. After any number of calls
-/// of the other methods, call [`ready`](Raft::ready) until it is empty, and [`tick`](Raft::tick) again no
-/// later than [`deadline`](Raft::deadline) says.
+/// It is deterministic: the same calls in the same order give the same results. After any number of other calls, call
+/// [`ready`](Raft::ready) until it is empty, and call [`tick`](Raft::tick) again no later than
+/// [`deadline`](Raft::deadline).
 #[derive(Debug)]
 pub struct Raft {
     pub(super) options: Options,
     pub(super) rng: Rng,
     pub(super) now: Ticks,
-    /// The data folder's number; 0 where there is none.
+    /// The data directory's ID; 0 if there is none.
     pub(super) incarnation: u64,
     pub(super) hard_state: HardState,
     pub(super) log: Log,
     pub(super) memberships: Memberships,
-    /// The data folder behind the latest connection to each peer. Bounded by who was ever a member.
-    pub(super) folders: BTreeMap<NodeId, u64>,
-    /// Whether this server was in a committed membership, ever, as far as is known here.
+    /// The incarnation on the latest connection to each peer. Bounded by the number of past and present members.
+    pub(super) peer_incarnations: BTreeMap<NodeId, u64>,
+    /// Whether this server is known to have ever been in a committed membership.
     pub(super) was_member: bool,
     /// `commitIndex`: the greatest index known to be committed; in `[snapshot, last_index]`.
     pub(super) commit_index: Index,
-    /// Entries up to here were given out for application; at most `commit_index`.
-    pub(super) handed_index: Index,
+    /// `lastApplied`: the last entry given to the driver to apply; at most `commit_index`.
+    pub(super) last_applied: Index,
     /// The newest snapshot.
     pub(super) snapshot: SnapshotHeader,
     /// Where it ends in the log: [`Log::end`].
@@ -153,20 +114,20 @@ pub struct Raft {
     pub(super) is_refused: bool,
     /// Set while this server may lack what it once acknowledged.
     pub(super) recovering: Option<Recovering>,
-    /// It was noticed while running that acknowledged entries are gone; the driver is still to be told.
+    /// Acknowledged entries were found missing at runtime, and the driver has not been told yet.
     pub(super) has_lost_entries: bool,
-    /// When the term and vote in force came on the disk; `None` before, and once a leader was heard.
+    /// When the current term and vote became durable; cleared once a leader is heard from.
     pub(super) vote_written: Option<Ticks>,
-    /// So many elections of this server have ended undecided since there was a leader.
+    /// The number of this server's elections that timed out since it last knew a leader.
     pub(super) undecided_elections: u32,
-    /// Not to vote for others while a leader may hold a lease.
+    /// The promise not to vote while a leader may hold a lease.
     pub(super) promise: Promise,
-    /// Since when the disk works on the batch that it was given.
+    /// When the batch in flight was submitted to the disk.
     pub(super) disk_busy_since: Option<Ticks>,
     /// See [`Raft::set_peer_health`].
     pub(super) peer_health: BTreeMap<NodeId, Health>,
     pub(super) append_policy: AppendPolicy,
-    /// Elections, sessions and questions are numbered; no number is used twice, also over restarts.
+    /// The last ID assigned to an election, session or request. IDs are not reused, even across restarts.
     pub(super) numbers: u64,
 }
 
@@ -199,9 +160,9 @@ impl Raft {
             log,
             was_member: false,
             memberships,
-            folders: BTreeMap::new(),
+            peer_incarnations: BTreeMap::new(),
             commit_index: recovered.snapshot.index,
-            handed_index: recovered.snapshot.index,
+            last_applied: recovered.snapshot.index,
             snapshot,
             snapshot_end: 0,
             snapshot_is_lost: false,
@@ -228,14 +189,13 @@ impl Raft {
         raft
     }
 
-    /// The time has come to `now`; it never goes back. Timers that start from here on start from it. None runs
-    /// out: what has arrived meanwhile is to be heard first, or a process that was held up would take the answers
-    /// that wait for it for silence.
+    /// Advances the clock, never backward, without firing timers. Deliver queued messages between this and the next
+    /// tick, or a process that was paused would time out on responses that have already arrived.
     pub fn advance(&mut self, now: Ticks) {
         self.now = self.now.max(now);
     }
 
-    /// As [`advance`](Raft::advance), and timers run out.
+    /// Like [`advance`](Raft::advance), and also fires expired timers.
     pub fn tick(&mut self, now: Ticks) {
         self.advance(now);
         match &self.role {
@@ -247,9 +207,9 @@ impl Raft {
         self.retry_reads();
     }
 
-    /// Whether a member of the membership that this server knows is in a cluster that does not take it (yet). While its
-    /// log is empty it neither asks for votes then nor gives one to another server with an empty log, or such servers
-    /// would found a second cluster beside the first.
+    /// Sets whether a known member belongs to a cluster that has not admitted this server. If so, while its log is
+    /// empty, it neither campaigns nor votes for a server with an empty log. Otherwise such servers could bootstrap a
+    /// second cluster.
     pub fn set_refused(&mut self, is_refused: bool) {
         self.is_refused = is_refused;
     }
@@ -269,7 +229,7 @@ impl Raft {
         self.reads.deadline().map_or(role, |reads| reads.min(role))
     }
 
-    /// A message arrived.
+    /// Handles a message from a peer.
     pub fn step(&mut self, envelope: Envelope) {
         if envelope.to != self.options.id || envelope.from == self.options.id {
             tracing::warn!(from = %envelope.from, to = %envelope.to, "message is not for this node; dropped");
@@ -302,13 +262,13 @@ impl Raft {
         }
     }
 
-    /// The rule for all servers (Raft 5.1): a greater term is taken over, a message of a smaller one does
-    /// nothing but tell its sender. Votes have rules of their own, for stickiness (Diss. 4.2.3, 9.6).
+    /// The rule for all servers (Raft 5.1): adopt a higher term, and reject messages from a lower one. Vote requests
+    /// have their own rules because of leader stickiness (Diss. 4.2.3, 9.6).
     fn accepts_term(&mut self, from: NodeId, term: Term, request_id: u64, message: &Message) -> bool {
         let current = self.hard_state.term;
         match message {
             Message::PreVote(_) | Message::RequestVote(_) => true,
-            // Granted by a server of any term: the term that counts is the one asked for, by its round.
+            // The voter's term is irrelevant: the round identifies the proposed term.
             Message::PreVoteResponse(response) if response.vote_granted => true,
             _ if term > current => {
                 let leads = matches!(
@@ -326,14 +286,14 @@ impl Raft {
             Message::PreVoteResponse(_) => true,
             Message::RequestVoteResponse(response) if !response.vote_granted => true,
             _ if term < current => {
-                self.tell_term(from, request_id, message);
+                self.reject_stale_request(from, request_id, message);
                 false
             }
             _ => true,
         }
     }
 
-    /// Follows `leader`, or nobody yet, in this term (Raft 5.1).
+    /// Converts to follower in `term` (Raft 5.1).
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         if term > self.hard_state.term {
             self.hard_state = HardState { term, vote: None };
@@ -349,10 +309,10 @@ impl Raft {
             election_deadline: self.now.after(timeout_ms),
             ..Follower::default()
         });
-        self.reads.ask_again();
+        self.reads.retry();
     }
 
-    /// When the write under way will have taken too long (trap 3.28).
+    /// When the write in flight will count as stalled.
     pub(super) fn disk_stall_at(&self) -> Ticks {
         match (self.disk_busy_since, self.options.disk_stall_timeout_ms) {
             (None, _) | (_, 0) => Ticks(u64::MAX),
@@ -360,34 +320,33 @@ impl Raft {
         }
     }
 
-    /// Whether the disk has been at work on one write for too long: this server does not lead or campaign until that
-    /// is done (trap 3.28).
+    /// Whether a disk write has exceeded the stall timeout. The server does not lead or campaign until it completes.
     pub fn is_disk_stalled(&self) -> bool {
         self.disk_stall_at() <= self.now
     }
 
-    /// A new connection to this peer is open, and this is its data folder: what was under way on the last one is lost.
+    /// Reports a new connection to a peer. Requests in flight on the previous one are considered lost.
     pub fn peer_connected(&mut self, peer: NodeId, incarnation: u64) {
-        self.folders.insert(peer, incarnation);
+        self.peer_incarnations.insert(peer, incarnation);
         self.reset_progress(peer);
-        self.reads.ask_again();
+        self.reads.retry();
     }
 
-    /// Appends a command to the log if this server leads (Raft 5.3). Whether it is committed shows when the
-    /// entry of this name, or another one in its place, comes out of [`ready`](Raft::ready).
+    /// Appends a command to the leader's log (Raft 5.3). It is committed if [`ready`](Raft::ready) delivers an entry
+    /// with the returned ID, and lost if it delivers another entry at that index.
     ///
     /// # Errors
     /// See [`ProposeError`]; nothing was appended.
     pub fn propose(&mut self, command: Bytes) -> Result<EntryId, ProposeError> {
-        self.lead_append(Payload::Command(command))
+        self.leader_append(Payload::Command(command))
     }
 
-    /// Appends the membership in force, unless the log or the snapshot names one already. So the membership of
-    /// the bootstrap becomes part of the log, and what the configuration says later no longer matters.
+    /// Appends the bootstrap membership, unless the log or snapshot already records one. From then on, the configured
+    /// membership is ignored.
     ///
     /// # Errors
-    /// See [`ProposeError`]; nothing was appended. Before an entry of this term is committed, this server does
-    /// not count as leading (trap 3.1).
+    /// See [`ProposeError`]; nothing was appended. Like any membership change, this fails with `NotLeader` until the
+    /// leader has committed an entry in its term.
     pub fn record_membership(&mut self) -> Result<(), ProposeError> {
         if self.memberships.is_recorded() {
             return Ok(());
@@ -395,11 +354,11 @@ impl Raft {
         if !self.has_committed_in_term() {
             return Err(ProposeError::NotLeader);
         }
-        self.lead_append(self.memberships.latest().clone().into())
+        self.leader_append(self.memberships.latest().clone().into())
             .map(|_| ())
     }
 
-    /// The batch that [`ready`](Raft::ready) gave out is durable.
+    /// Reports that the last batch from [`ready`](Raft::ready) is durable.
     pub fn persisted(&mut self) {
         let was_written = self.durability.hard_state_is_durable();
         self.durability.persisted();
@@ -409,12 +368,12 @@ impl Raft {
         let since = self.disk_busy_since.take();
         let took_ms = since.map_or(0, |since| self.now.since(since));
         match &mut self.role {
-            // The time that the disk took is not the leader's silence (trap 3.7).
+            // Time spent waiting for the local disk must not count as leader silence.
             Role::Follower(follower) if follower.leader.is_some() => self.restart_election_timer(),
             Role::Follower(_) => {}
             Role::Candidate(candidate) => {
                 if candidate.phase == Phase::Vote {
-                    // It asks only now, and the voters' disks may take as long as this one did, unless that hung.
+                    // The vote requests go out only now, and the voters' disks may be just as slow, short of a stall.
                     let took_ms = took_ms.min(4 * self.options.election_timeout_ms);
                     candidate.deadline = candidate.deadline.after(2 * took_ms);
                 }
@@ -424,7 +383,7 @@ impl Raft {
         }
     }
 
-    /// What there is to do now.
+    /// Returns the pending work for the driver.
     pub fn ready(&mut self) -> Ready {
         self.continue_change();
         self.flush_reads();
@@ -448,35 +407,35 @@ impl Raft {
         }
     }
 
-    /// Whether [`ready`](Raft::ready) has more to give out at once: committed entries that were too many for one time,
-    /// or what has come of applying the last ones.
+    /// Whether [`ready`](Raft::ready) has more work at once: committed entries beyond the size limit, or effects of
+    /// applying the previous ones.
     pub fn has_more(&self) -> bool {
-        self.handed_index < self.commit_index
+        self.last_applied < self.commit_index
             || !self.ready_reads.is_empty()
             || self.durability.has_more(&self.log)
     }
 
     fn take_committed(&mut self) -> Vec<Entry> {
         let committed = self.log.slice(
-            self.handed_index.next(),
+            self.last_applied.next(),
             self.commit_index,
             self.options.max_apply_bytes,
         );
         if let Some(last) = committed.last() {
-            // What was given out before this is applied by now.
-            self.memberships.commit(self.handed_index);
-            self.handed_index = last.id.index;
+            // The driver has applied all previously delivered entries.
+            self.memberships.commit(self.last_applied);
+            self.last_applied = last.id.index;
         }
         committed
     }
 
-    /// Of the entries that [`ready`](Raft::ready) gave out last, those after this one were not applied, because that
-    /// took long: they are given out once more.
+    /// Reports that the driver ran out of time and applied entries only up to `upto`. [`ready`](Raft::ready) delivers
+    /// the rest again.
     pub fn applied_only(&mut self, upto: Index) {
-        self.handed_index = self.handed_index.min(upto);
+        self.last_applied = self.last_applied.min(upto);
     }
 
-    /// The commit index moves on, never back.
+    /// Advances the commit index, which never decreases.
     pub(super) fn commit_to(&mut self, index: Index) {
         let index = index.min(self.log.last().index);
         if index > self.commit_index {
@@ -484,7 +443,7 @@ impl Raft {
         }
     }
 
-    /// A number that was not used before.
+    /// Returns an unused ID.
     pub(super) fn next_number(&mut self) -> u64 {
         self.numbers += 1;
         self.numbers
@@ -500,13 +459,13 @@ impl Raft {
         }
     }
 
-    /// Sends what speaks of nothing but the term, once that is durable.
+    /// Sends a message once the current term and vote are durable.
     pub(super) fn send(&mut self, to: NodeId, request_id: u64, message: Message) {
         let envelope = self.envelope(to, request_id, message);
         self.durability.send_when_durable(Needs::HardState, envelope);
     }
 
-    /// What this server is and knows at the moment.
+    /// Returns the current status.
     pub fn status(&self) -> Status<'_> {
         let (role, leader) = match &self.role {
             Role::Follower(follower) => (RoleName::Follower, follower.leader),
@@ -544,15 +503,15 @@ impl Raft {
             match_index: progress.match_index,
             next_index: progress.next_index,
             inflight: progress.inflight(),
-            silent_ms: self.now.since(progress.last_answer),
+            silent_ms: self.now.since(progress.last_response),
             is_recovering: leader.reconfiguration.recovering.contains(id),
             catch_up: self.catch_up_status(*id),
-            snapshot: progress.sending().map(|sending| sending.last().index),
+            snapshot: progress.snapshot_transfer().map(|transfer| transfer.last().index),
         };
         leader.progress.iter().map(status).collect()
     }
 
-    /// This server's number.
+    /// This server's ID.
     pub fn id(&self) -> NodeId {
         self.options.id
     }
@@ -567,8 +526,8 @@ impl Raft {
         self.memberships.latest_index()
     }
 
-    /// The entry that brought it; 0@0 for that of the bootstrap. Where the log no longer has it, the term is that of
-    /// the last entry that was dropped: up to there it is the latest.
+    /// The ID of the current membership's entry; 0@0 for the bootstrap membership. If the entry was compacted, the term
+    /// is that of the last compacted entry, at which the membership was still current.
     pub fn membership_entry(&self) -> EntryId {
         let index = self.memberships.latest_index();
         if index == Index(0) {
@@ -578,7 +537,7 @@ impl Raft {
         EntryId { term, index }
     }
 
-    /// Another number whenever another membership may be in force, also one at the same index.
+    /// A counter that changes whenever the membership may have changed, even at the same index.
     pub fn membership_version(&self) -> u64 {
         self.memberships.version()
     }
@@ -588,8 +547,8 @@ impl Raft {
         self.commit_index
     }
 
-    /// On the leader: the greatest index up to which so many others are known to hold the log durably that they and
-    /// this server would be a majority; every index where it needs no other. 0 on all others.
+    /// On the leader, the highest index that is durable on enough followers to form a majority with it, or the maximum
+    /// index if it needs none. 0 on other servers.
     pub fn replicated_index(&self) -> Index {
         let Role::Leader(leader) = &self.role else {
             return Index(0);
@@ -598,7 +557,7 @@ impl Raft {
             if peer == self.options.id {
                 Index(u64::MAX)
             } else {
-                let progress = leader.counting(peer);
+                let progress = leader.quorum_progress(peer);
                 progress.map_or(Index(0), |progress| progress.match_index)
             }
         };
@@ -610,7 +569,7 @@ impl Raft {
         self.hard_state.term
     }
 
-    /// The leader, where known; this server itself where it leads.
+    /// The current leader, if known. It may be this server.
     pub fn leader(&self) -> Option<NodeId> {
         match &self.role {
             Role::Follower(follower) => follower.leader,
@@ -635,10 +594,10 @@ impl Raft {
     }
 }
 
-/// What a server is and knows at one moment.
+/// A point-in-time view of a server.
 #[derive(Clone, Debug)]
 pub struct Status<'a> {
-    /// What it is.
+    /// Its role.
     pub role: RoleName,
     /// The leader of its term, where known.
     pub leader: Option<NodeId>,
@@ -646,11 +605,11 @@ pub struct Status<'a> {
     pub hard_state: HardState,
     /// `commitIndex`.
     pub commit_index: Index,
-    /// The first index of the log, as far as it is in memory or behind the newest snapshot.
+    /// The first index that is in memory or after the newest snapshot.
     pub first_index: Index,
     /// The last entry that the newest snapshot covers; 0 without one. The log may begin earlier.
     pub snapshot_index: Index,
-    /// What the log takes in memory.
+    /// The size of the log in memory.
     pub log_bytes: usize,
     /// The last entry of the log.
     pub last_log: EntryId,
@@ -666,15 +625,15 @@ pub struct Status<'a> {
     pub is_changing: bool,
     /// [`Raft::is_removed`].
     pub is_removed: bool,
-    /// Whether the membership in force lacks this server and an earlier one had it, committed or not: what a removed
-    /// server that starts again has left to go by, for nobody tells it a commit index any more.
+    /// Whether the current membership, committed or not, has dropped this server. After a restart this is a removed
+    /// server's only evidence, since it no longer receives a commit index.
     pub is_struck_out: bool,
-    /// Whether this server neither votes nor counts until it has fetched anew what it lost (trap 3.31).
+    /// Whether this server is resyncing lost entries, and meanwhile neither votes nor counts toward quorums.
     pub is_recovering: bool,
     /// Whether this server leads and has committed an entry of its term: only then does it know the commit
     /// index (Raft 8).
     pub has_committed_in_term: bool,
-    /// On the leader: what it knows of the others.
+    /// On the leader, the progress of the other servers.
     pub followers: Vec<FollowerStatus>,
 }
 
@@ -689,17 +648,17 @@ pub struct FollowerStatus {
     pub next_index: Index,
     /// AppendEntries under way.
     pub inflight: usize,
-    /// For how long it has not answered, in milliseconds.
+    /// Milliseconds since its last response.
     pub silent_ms: u64,
-    /// Whether it has lost what it once acknowledged and fetches it anew: it counts for nothing (trap 3.31).
+    /// Whether it is resyncing lost entries and so excluded from quorums.
     pub is_recovering: bool,
-    /// For a learner: how it gets on.
+    /// Its catch-up progress, if it is a learner.
     pub catch_up: Option<CatchUpStatus>,
     /// The last entry of the snapshot that it is being sent.
     pub snapshot: Option<Index>,
 }
 
-/// What a server is (Raft figure 4).
+/// A server's role (Raft figure 4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoleName {
     /// Leads its term.

@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
-use super::throttle::Pace;
+use super::throttle::CatchUpThrottle;
 use super::types::{EntryId, Index, SnapshotHeader, Ticks};
 
-/// What a leader knows of one follower.
+/// A leader's replication state for one follower.
 ///
-/// Always `match_index < next_index`; `match_index` only grows while the leader leads (trap 3.14).
+/// Invariants: `match_index < next_index`, and `match_index` never decreases, even if responses are reordered.
 #[derive(Clone, Debug)]
 pub struct Progress {
     /// The greatest index up to which the follower is known to hold the leader's log durably; in
@@ -17,79 +17,78 @@ pub struct Progress {
     pub next_index: Index,
     /// How entries are sent.
     pub state: State,
-    /// The current session: an answer of another one is dropped (trap 3.15).
+    /// The current session. Responses from other sessions are stale and ignored.
     pub session: u64,
-    /// When an answer of this follower last arrived; the start of the leadership at first. For check-quorum.
-    pub last_answer: Ticks,
+    /// When the follower last responded, for check-quorum; initially when leadership began.
+    pub last_response: Ticks,
     /// Whether the follower has answered on the present connection.
-    pub has_answered: bool,
+    pub has_responded: bool,
     /// When an answer last made `match_index` grow.
     grew_at: Ticks,
     /// The latest ReadIndex round that the follower has confirmed.
     pub read_round: u64,
-    /// Whether the follower votes for nobody else while it hears this leader.
+    /// Whether the follower's vote promise supports this leader's lease.
     pub promises_lease: bool,
-    /// How it is spared while it lacks much.
-    pub pace: Pace,
-    /// Whether it has got a snapshot, and lacks much of what has come since.
+    /// Limits the catch-up rate while the follower lags.
+    pub throttle: CatchUpThrottle,
+    /// Whether it has installed a snapshot and is still catching up on later entries.
     pub follows_snapshot: bool,
 }
 
 /// How entries are sent to a follower.
 #[derive(Clone, Debug)]
 pub enum State {
-    /// Where the logs agree is not known: one request at a time.
+    /// The match point is unknown, so one request is sent at a time.
     Probe {
         /// The request under way.
         outstanding: Option<Sent>,
-        /// How often it was asked before, on this connection, and not answered.
-        in_vain: u32,
+        /// The number of earlier probes on this connection that timed out.
+        retries: u32,
     },
     /// The logs agree up to `next_index - 1` unless something was lost: requests are pipelined.
     Replicate {
         /// The requests under way, oldest first; bounded by the options' window.
         inflight: VecDeque<Sent>,
     },
-    /// What the follower needs next is not in the log any more: it gets the snapshot (Raft 7).
-    Snapshot(Box<Sending>),
+    /// The entries that the follower needs are compacted, so it receives a snapshot (Raft 7).
+    Snapshot(Box<SnapshotTransfer>),
 }
 
 impl State {
-    /// Nothing was asked yet.
+    /// Probing, with no request sent yet.
     const PROBE: State = State::Probe {
         outstanding: None,
-        in_vain: 0,
+        retries: 0,
     };
 }
 
-/// A snapshot on its way to a follower.
+/// A snapshot transfer to one follower.
 ///
-/// Chunks go out in order, several at a time, and the answers say which one is wanted next. In
-/// `[acked, acked + CHUNKS_UNDER_WAY]` lies `next_chunk`.
+/// Chunks are pipelined in order, and each response names the next one expected. `next_chunk` stays within `[acked,
+/// acked + MAX_CHUNKS_IN_FLIGHT]`.
 #[derive(Clone, Debug)]
-pub struct Sending {
+pub struct SnapshotTransfer {
     /// The snapshot.
     pub header: SnapshotHeader,
-    /// The follower wants this chunk next: it has stored all before.
+    /// The number of chunks that the follower has stored.
     acked: u64,
     /// The next chunk to send.
     next_chunk: u64,
-    /// The follower has stored the last chunk, and works on it.
+    /// The follower has all chunks and is installing the snapshot.
     is_complete: bool,
-    /// What the follower has is not known, as after a silence or with a new connection: one chunk goes out, and the
-    /// answer says where to go on, be it further back.
-    is_asking: bool,
-    /// What is under way was sent again, because the chunk that is wanted was lost. Once only for each that is wanted.
+    /// The follower's position is unknown after a timeout or reconnect. One chunk is sent, and the response says where
+    /// to resume, possibly further back.
+    is_probing: bool,
+    /// The chunks in flight were resent because the expected one was lost. This happens once per expected chunk.
     is_rewound: bool,
-    /// When the follower last came further, or was asked.
+    /// When the follower last made progress or was probed.
     at: Ticks,
 }
 
-/// So many chunks may be under way to one follower: enough to keep a connection busy while a disk writes, and few
-/// enough that heartbeats do not wait long behind them.
-const CHUNKS_UNDER_WAY: u64 = 4;
+/// Per follower: enough to keep the connection busy during disk writes, and few enough not to delay heartbeats.
+const MAX_CHUNKS_IN_FLIGHT: u64 = 4;
 
-/// An AppendEntries that was sent and not answered.
+/// An AppendEntries in flight.
 #[derive(Clone, Copy, Debug)]
 pub struct Sent {
     /// Its number.
@@ -102,117 +101,114 @@ pub struct Sent {
     pub at: Ticks,
 }
 
-/// How much may be under way to one follower.
+/// Limits on the AppendEntries in flight to one follower.
 #[derive(Clone, Copy, Debug)]
 pub struct Window {
-    /// Requests.
+    /// Maximum number of requests.
     pub max_requests: usize,
-    /// Bytes of entries; one request may always be under way.
+    /// Maximum size of their entries. One request is always allowed.
     pub max_bytes: usize,
-    /// While one is under way, the next one waits until it has so many bytes of entries, or until all are answered; but
-    /// no longer than `GATHER_MS`.
+    /// While a request is in flight, the next waits until it has this many bytes of entries, but at most 2 ms.
     pub gather_bytes: usize,
 }
 
-/// So much time may pass between two requests while few entries wait. Where an answer takes less, entries would wait
-/// for the follower's disk just as well as here, where their request may still grow: fewer and larger ones cost both
-/// sides less. Where the way is long, several are under way, each with what has come in between.
-const GATHER_MS: u64 = 2;
+/// The maximum delay for batching entries. On a fast link they would wait for the follower's disk anyway, and fewer,
+/// larger requests are cheaper for both sides. On a high-latency link, requests are pipelined at this interval.
+const BATCH_DELAY_MS: u64 = 2;
 
-/// So many requests may be under way to a follower that is spared: what is under way is worked on in the rest.
-const SPARED_REQUESTS: usize = 2;
+/// The window of a throttled follower, which still processes requests in flight during a pause.
+const THROTTLED_MAX_REQUESTS: usize = 2;
 
 impl Progress {
-    /// A follower of which nothing is known but where to try first.
+    /// Creates the state for a follower whose log is unknown, to be probed at `next_index`.
     pub fn new(next_index: Index, session: u64, now: Ticks) -> Progress {
         Progress {
             match_index: Index(0),
             next_index,
             state: State::PROBE,
             session,
-            last_answer: now,
-            has_answered: false,
+            last_response: now,
+            has_responded: false,
             grew_at: now,
             read_round: 0,
             promises_lease: false,
-            pace: Pace::default(),
+            throttle: CatchUpThrottle::default(),
             follows_snapshot: false,
         }
     }
 
-    /// Starts over from what is certain: after a rejection, a silence or a new connection.
+    /// Returns to probing after a rejection, timeout or reconnect.
     pub fn probe_from(&mut self, next_index: Index) {
         self.next_index = next_index.max(self.match_index.next());
         self.state = State::PROBE;
     }
 
-    /// An answer came. After a silence in which it was asked in vain, the follower is asked again at once.
-    pub fn answered(&mut self, now: Ticks, silence_ms: u64) {
-        let was_in_vain = matches!(self.state, State::Probe { in_vain: 1.., .. });
-        if was_in_vain && now.since(self.last_answer) >= silence_ms {
+    /// Records a response. If it ends a silence, the backoff is reset and the follower is probed at once.
+    pub fn record_response(&mut self, now: Ticks, silence_ms: u64) {
+        let has_retried = matches!(self.state, State::Probe { retries: 1.., .. });
+        if has_retried && now.since(self.last_response) >= silence_ms {
             self.state = State::PROBE;
         }
-        self.last_answer = now;
-        self.has_answered = true;
+        self.last_response = now;
+        self.has_responded = true;
     }
 
-    /// Nothing has come of what is under way for too long. A question is asked more and more seldom.
-    pub fn ask_again(&mut self) {
-        let asked = match self.state {
-            State::Probe { in_vain, .. } => in_vain.saturating_add(1),
+    /// Handles a timeout. Repeated probes back off.
+    pub fn retry(&mut self) {
+        let attempts = match self.state {
+            State::Probe { retries, .. } => retries.saturating_add(1),
             State::Replicate { .. } | State::Snapshot(_) => 0,
         };
         self.restart();
-        if let State::Probe { in_vain, .. } = &mut self.state {
-            *in_vain = asked;
+        if let State::Probe { retries, .. } = &mut self.state {
+            *retries = attempts;
         }
     }
 
-    /// What was under way is lost. Where the logs agree is tried again where it was tried, or, once it was
-    /// known, from there.
+    /// Treats requests in flight as lost: repeats the probe, or probes from the known match point.
     pub fn restart(&mut self) {
         match self.state {
             State::Probe { .. } => self.probe_from(self.next_index),
             State::Replicate { .. } => self.probe_from(self.match_index.next()),
-            State::Snapshot(ref mut sending) => sending.ask(),
+            State::Snapshot(ref mut transfer) => transfer.probe(),
         }
     }
 
-    /// What comes after `match_index` is not in the log: the snapshot goes out instead.
+    /// Switches to sending a snapshot, because the entries after `match_index` are compacted.
     pub fn send_snapshot(&mut self, header: SnapshotHeader, now: Ticks) {
-        self.state = State::Snapshot(Box::new(Sending::new(header, now)));
+        self.state = State::Snapshot(Box::new(SnapshotTransfer::new(header, now)));
     }
 
-    /// The snapshot on its way to this follower.
-    pub fn sending(&self) -> Option<&Sending> {
+    /// The snapshot transfer in progress.
+    pub fn snapshot_transfer(&self) -> Option<&SnapshotTransfer> {
         match &self.state {
-            State::Snapshot(sending) => Some(sending),
+            State::Snapshot(transfer) => Some(transfer),
             State::Probe { .. } | State::Replicate { .. } => None,
         }
     }
 
-    /// The same.
-    pub fn sending_mut(&mut self) -> Option<&mut Sending> {
+    /// The snapshot transfer in progress, mutably.
+    pub fn snapshot_transfer_mut(&mut self) -> Option<&mut SnapshotTransfer> {
         match &mut self.state {
-            State::Snapshot(sending) => Some(sending),
+            State::Snapshot(transfer) => Some(transfer),
             State::Probe { .. } | State::Replicate { .. } => None,
         }
     }
 
-    /// The follower holds everything up to `index` durably, from a snapshot or otherwise.
-    pub fn holds_up_to(&mut self, index: Index) {
+    /// Records that the follower has everything up to `index` durably, from entries or a snapshot.
+    pub fn advance_match_index(&mut self, index: Index) {
         let greatest = self.match_index.max(index);
         if greatest > self.match_index {
-            self.grew_at = self.last_answer;
+            self.grew_at = self.last_response;
         }
         self.match_index = greatest;
         self.next_index = self.next_index.max(self.match_index.next());
     }
 
-    /// A snapshot that the follower has is no longer sent. If the log, which begins after `base`, has what comes next,
-    /// the follower gets entries again.
+    /// Ends the transfer once the follower has the snapshot. Replication resumes if the log, which starts after `base`,
+    /// has the next entry.
     pub fn end_snapshot(&mut self, base: Index) {
-        let Some(last) = self.sending().map(Sending::last) else {
+        let Some(last) = self.snapshot_transfer().map(SnapshotTransfer::last) else {
             return;
         };
         if self.match_index >= base {
@@ -226,51 +222,52 @@ impl Progress {
         }
     }
 
-    /// A follower that has been silent, and is being sent a snapshot after which the log no longer goes on, gets
-    /// nothing more of it: it would need the next one all the same.
+    /// Abandons a stalled transfer if the log no longer continues from its snapshot, since the follower would need a
+    /// newer one anyway.
     pub fn leave_snapshot_before(&mut self, base: Index) {
         if self
-            .sending()
-            .is_some_and(|sending| sending.is_asking && sending.last().index < base)
+            .snapshot_transfer()
+            .is_some_and(|transfer| transfer.is_probing && transfer.last().index < base)
         {
             self.probe_from(self.next_index);
         }
     }
 
     /// Whether the log in memory, which begins after `base`, lacks what the follower needs next.
-    pub fn is_cut_off(&self, base: Index) -> bool {
+    pub fn needs_compacted_entries(&self, base: Index) -> bool {
         self.next_index <= base
     }
 
-    /// Whether there is something to send to a follower while the log ends at `last_index`: entries, or the
-    /// question whether it still holds what it was sent.
+    /// Whether there are entries or a probe to send, given that the log ends at `last_index`.
     pub fn lacks(&self, last_index: Index) -> bool {
-        (self.next_index <= last_index && self.sending().is_none())
+        (self.next_index <= last_index && self.snapshot_transfer().is_none())
             || (matches!(self.state, State::Probe { .. }) && self.match_index < last_index)
     }
 
-    /// Whether another request may be sent now, if so many bytes of entries wait for it.
+    /// Whether flow control allows another request, with `waiting_bytes` of entries unsent.
     pub fn may_send(&self, window: Window, waiting_bytes: usize, now: Ticks) -> bool {
         match &self.state {
             State::Probe { outstanding, .. } => outstanding.is_none(),
-            State::Replicate { inflight } if self.pace.is_spared() => inflight.len() < SPARED_REQUESTS,
+            State::Replicate { inflight } if self.throttle.is_throttled() => {
+                inflight.len() < THROTTLED_MAX_REQUESTS
+            }
             State::Replicate { inflight } => {
                 let Some(last) = inflight.back() else {
                     return true;
                 };
                 inflight.len() < window.max_requests
                     && inflight.iter().map(|sent| sent.bytes).sum::<usize>() < window.max_bytes
-                    && (waiting_bytes >= window.gather_bytes || now.since(last.at) >= GATHER_MS)
+                    && (waiting_bytes >= window.gather_bytes || now.since(last.at) >= BATCH_DELAY_MS)
             }
             State::Snapshot(_) => false,
         }
     }
 
-    /// Until when entries gather for the next request while the log ends at `last_index`, if they do.
-    pub fn gathers_until(&self, last_index: Index) -> Option<Ticks> {
+    /// When the entries being batched must be sent, if there are any.
+    pub fn batch_deadline(&self, last_index: Index) -> Option<Ticks> {
         match &self.state {
             State::Replicate { inflight } if self.next_index <= last_index => {
-                inflight.back().map(|sent| sent.at.after(GATHER_MS))
+                inflight.back().map(|sent| sent.at.after(BATCH_DELAY_MS))
             }
             _ => None,
         }
@@ -288,10 +285,10 @@ impl Progress {
         }
     }
 
-    /// The follower holds everything up to `last_index`. True whenever it arrives, late or twice, as long as
-    /// the session is the same: a follower takes nothing back within a term.
+    /// Records a successful AppendEntries. Late and duplicate responses are valid within a session, because a follower
+    /// retracts nothing within a term.
     pub fn accepted(&mut self, sequence: u64, last_index: Index) {
-        self.holds_up_to(last_index);
+        self.advance_match_index(last_index);
         match &mut self.state {
             State::Probe { .. } => {
                 self.state = State::Replicate {
@@ -305,9 +302,8 @@ impl Progress {
         }
     }
 
-    /// Whether the rejection of a request with this `prev_log` says something new: of the question that is being
-    /// asked, whichever copy of it was answered, or of a pipelined request. What is known to match is never
-    /// given up for it (trap 3.14).
+    /// Whether a rejection is current: it concerns any copy of the current probe, or a pipelined request. A rejection
+    /// at or below `match_index` is a reordered, stale response.
     pub fn is_rejected_by(&self, prev_log_index: Index) -> bool {
         prev_log_index > self.match_index
             && match &self.state {
@@ -317,18 +313,18 @@ impl Progress {
             }
     }
 
-    /// Since when nothing has come of what is under way. A slow follower that works off a long queue is not silent:
-    /// sent everything again, it would only fall further behind.
+    /// When the requests in flight last made progress. A slow follower that is working through its queue must not time
+    /// out, since resending would put it further behind.
     pub fn waits_since(&self) -> Option<Ticks> {
         match &self.state {
             State::Probe { outstanding, .. } => outstanding.map(|sent| sent.at),
             State::Replicate { inflight } => inflight.front().map(|sent| sent.at.max(self.grew_at)),
-            State::Snapshot(sending) => Some(sending.at),
+            State::Snapshot(transfer) => Some(transfer.at),
         }
     }
 
     /// The size of the entries under way.
-    pub fn bytes_under_way(&self) -> usize {
+    pub fn bytes_in_flight(&self) -> usize {
         match &self.state {
             State::Probe { outstanding, .. } => outstanding.map_or(0, |sent| sent.bytes),
             State::Replicate { inflight } => inflight.iter().map(|sent| sent.bytes).sum(),
@@ -341,19 +337,19 @@ impl Progress {
         match &self.state {
             State::Probe { outstanding, .. } => usize::from(outstanding.is_some()),
             State::Replicate { inflight } => inflight.len(),
-            State::Snapshot(sending) => sending.next_chunk.saturating_sub(sending.acked) as usize,
+            State::Snapshot(transfer) => transfer.next_chunk.saturating_sub(transfer.acked) as usize,
         }
     }
 }
 
-impl Sending {
-    fn new(header: SnapshotHeader, now: Ticks) -> Sending {
-        Sending {
+impl SnapshotTransfer {
+    fn new(header: SnapshotHeader, now: Ticks) -> SnapshotTransfer {
+        SnapshotTransfer {
             header,
             acked: 0,
             next_chunk: 0,
             is_complete: false,
-            is_asking: true,
+            is_probing: true,
             is_rewound: false,
             at: now,
         }
@@ -364,11 +360,11 @@ impl Sending {
         self.header.last
     }
 
-    /// The next chunk to send, if there is room for one; counted as sent. Where there are fewer chunks, nothing
-    /// comes of it.
+    /// Returns the next chunk number and counts it as sent, if the window allows. The driver ignores numbers past the
+    /// end.
     pub fn take_chunk(&mut self, now: Ticks) -> Option<u64> {
-        let most = if self.is_asking { 1 } else { CHUNKS_UNDER_WAY };
-        if self.is_complete || self.next_chunk >= self.acked.saturating_add(most) {
+        let limit = if self.is_probing { 1 } else { MAX_CHUNKS_IN_FLIGHT };
+        if self.is_complete || self.next_chunk >= self.acked.saturating_add(limit) {
             return None;
         }
         if self.next_chunk == self.acked {
@@ -379,29 +375,27 @@ impl Sending {
         Some(chunk)
     }
 
-    /// What was under way is lost, or nothing has come back: sends the chunk that is wanted once more, or the last
-    /// one where the follower has them all, to hear how far it is. If that was asked in vain, the first one, which
-    /// there is whatever the follower has said.
-    fn ask(&mut self) {
-        if self.is_asking {
+    /// Probes the follower's position by resending the expected chunk, or the last one if it has them all. If that
+    /// probe also times out, falls back to chunk 0, which always exists.
+    fn probe(&mut self) {
+        if self.is_probing {
             self.acked = 0;
         } else if self.is_complete {
             self.acked = self.acked.saturating_sub(1);
         }
         self.is_complete = false;
         self.next_chunk = self.acked;
-        self.is_asking = true;
+        self.is_probing = true;
         self.is_rewound = false;
     }
 
-    /// The follower wants `next_chunk`, or, if `complete`, has that many and all.
+    /// Records that the follower expects `next_chunk` or, if `complete`, has all chunks.
     ///
-    /// An answer that wants less than is known to be stored is an old one, unless that was the question: a follower
-    /// may have lost what it had stored. One that wants just what is known, while that is under way, shows that it
-    /// was lost, for chunks arrive in the order in which they were sent.
-    pub fn wants(&mut self, next_chunk: u64, complete: bool, now: Ticks) {
-        if self.is_asking || next_chunk > self.acked || complete && !self.is_complete {
-            let starts_here = self.is_asking || complete;
+    /// A position below `acked` is stale, except in response to a probe: the follower may have lost its chunks. A
+    /// duplicate acknowledgement means that the expected chunk was lost, because chunks arrive in order.
+    pub fn on_chunk_response(&mut self, next_chunk: u64, complete: bool, now: Ticks) {
+        if self.is_probing || next_chunk > self.acked || complete && !self.is_complete {
+            let starts_here = self.is_probing || complete;
             self.next_chunk = if starts_here {
                 next_chunk
             } else {
@@ -409,7 +403,7 @@ impl Sending {
             };
             self.acked = next_chunk;
             self.is_complete = complete;
-            self.is_asking = false;
+            self.is_probing = false;
             self.is_rewound = false;
             self.at = now;
         } else if next_chunk == self.acked && !self.is_complete && !self.is_rewound {
@@ -439,17 +433,17 @@ mod tests {
             let mut rng = Rng::new(seed);
             let mut progress = Progress::new(Index(1), 1, Ticks(0));
             progress.accepted(0, Index(0));
-            let mut answers: Vec<u64> = (1..=20).collect();
+            let mut responds: Vec<u64> = (1..=20).collect();
             for i in 1..=20 {
                 progress.sent(sent(i, i));
             }
             let mut highest = 0;
-            while !answers.is_empty() {
-                let pick = rng.below(answers.len() as u64) as usize;
+            while !responds.is_empty() {
+                let pick = rng.below(responds.len() as u64) as usize;
                 let i = if rng.one_in(3) {
-                    answers[pick]
+                    responds[pick]
                 } else {
-                    answers.remove(pick)
+                    responds.remove(pick)
                 };
                 progress.accepted(i, Index(i));
                 highest = highest.max(i);
@@ -467,10 +461,10 @@ mod tests {
         let (mut progress, _) = gathering();
         (1..=3).for_each(|i| progress.sent(sent(i, i)));
         assert_eq!(progress.waits_since(), Some(Ticks(0)));
-        progress.last_answer = Ticks(900);
+        progress.last_response = Ticks(900);
         progress.accepted(1, Index(1));
         assert_eq!(progress.waits_since(), Some(Ticks(900)));
-        progress.last_answer = Ticks(1000);
+        progress.last_response = Ticks(1000);
         progress.accepted(1, Index(1));
         assert_eq!(progress.waits_since(), Some(Ticks(900)), "nothing new");
     }
@@ -498,52 +492,52 @@ mod tests {
         assert!(!progress.is_rejected_by(Index(12)));
     }
 
-    fn sending() -> Sending {
-        Sending::new(SnapshotHeader::default(), Ticks(0))
+    fn snapshot_transfer() -> SnapshotTransfer {
+        SnapshotTransfer::new(SnapshotHeader::default(), Ticks(0))
     }
 
-    fn chunks(sending: &mut Sending) -> Vec<u64> {
-        std::iter::from_fn(|| sending.take_chunk(Ticks(0))).collect()
+    fn chunks(transfer: &mut SnapshotTransfer) -> Vec<u64> {
+        std::iter::from_fn(|| transfer.take_chunk(Ticks(0))).collect()
     }
 
     #[test]
     fn a_snapshot_begins_with_a_question_and_goes_on_with_a_window() {
-        let mut sending = sending();
-        assert_eq!(chunks(&mut sending), [0]);
-        sending.wants(5, false, Ticks(0));
-        assert_eq!(chunks(&mut sending), [5, 6, 7, 8], "some were stored before");
-        sending.wants(7, false, Ticks(0));
-        assert_eq!(chunks(&mut sending), [9, 10]);
-        sending.wants(6, false, Ticks(0));
-        assert_eq!(chunks(&mut sending), [0; 0], "an old answer");
-        sending.wants(7, false, Ticks(0));
-        sending.wants(7, false, Ticks(0));
+        let mut transfer = snapshot_transfer();
+        assert_eq!(chunks(&mut transfer), [0]);
+        transfer.on_chunk_response(5, false, Ticks(0));
+        assert_eq!(chunks(&mut transfer), [5, 6, 7, 8], "some were stored before");
+        transfer.on_chunk_response(7, false, Ticks(0));
+        assert_eq!(chunks(&mut transfer), [9, 10]);
+        transfer.on_chunk_response(6, false, Ticks(0));
+        assert_eq!(chunks(&mut transfer), [0; 0], "an old answer");
+        transfer.on_chunk_response(7, false, Ticks(0));
+        transfer.on_chunk_response(7, false, Ticks(0));
         assert_eq!(
-            chunks(&mut sending),
+            chunks(&mut transfer),
             [7, 8, 9, 10],
             "it was lost, and is sent again once"
         );
-        sending.wants(11, true, Ticks(0));
-        assert_eq!(chunks(&mut sending), [0; 0]);
+        transfer.on_chunk_response(11, true, Ticks(0));
+        assert_eq!(chunks(&mut transfer), [0; 0]);
     }
 
     #[test]
     fn a_silent_follower_is_asked_for_what_it_has() {
-        let mut sending = sending();
-        chunks(&mut sending);
-        sending.wants(5, false, Ticks(0));
-        chunks(&mut sending);
-        sending.ask();
-        assert_eq!(chunks(&mut sending), [5]);
-        sending.wants(2, false, Ticks(0));
-        assert_eq!(chunks(&mut sending), [2, 3, 4, 5], "it has lost some");
-        sending.wants(6, true, Ticks(0));
-        sending.ask();
-        assert_eq!(chunks(&mut sending), [5], "the last one");
-        sending.ask();
-        assert_eq!(chunks(&mut sending), [0], "the one that there always is");
-        sending.wants(u64::MAX, false, Ticks(0));
-        assert!(chunks(&mut sending).len() <= 1, "nonsense ends somewhere");
+        let mut transfer = snapshot_transfer();
+        chunks(&mut transfer);
+        transfer.on_chunk_response(5, false, Ticks(0));
+        chunks(&mut transfer);
+        transfer.probe();
+        assert_eq!(chunks(&mut transfer), [5]);
+        transfer.on_chunk_response(2, false, Ticks(0));
+        assert_eq!(chunks(&mut transfer), [2, 3, 4, 5], "it has lost some");
+        transfer.on_chunk_response(6, true, Ticks(0));
+        transfer.probe();
+        assert_eq!(chunks(&mut transfer), [5], "the last one");
+        transfer.probe();
+        assert_eq!(chunks(&mut transfer), [0], "the one that there always is");
+        transfer.on_chunk_response(u64::MAX, false, Ticks(0));
+        assert!(chunks(&mut transfer).len() <= 1, "nonsense ends somewhere");
     }
 
     #[test]
@@ -598,8 +592,8 @@ mod tests {
     fn on_a_long_way_requests_follow_each_other() {
         let (mut progress, window) = gathering();
         progress.sent(sent(1, 1));
-        assert_eq!(progress.gathers_until(Index(1)), None, "nothing waits");
-        let until = progress.gathers_until(Index(2)).unwrap();
+        assert_eq!(progress.batch_deadline(Index(1)), None, "nothing waits");
+        let until = progress.batch_deadline(Index(2)).unwrap();
         assert!(!progress.may_send(window, 10, Ticks(until.0 - 1)));
         assert!(progress.may_send(window, 10, until));
     }

@@ -1,10 +1,10 @@
-//! Majorities. Dumb on purpose: every value is tried and every voter counted (trap 3.24).
+//! Quorum arithmetic. Deliberately naive, to rule out off-by-one errors: it tries every value and counts every voter.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::types::{Membership, NodeId};
 
-/// How an election stands.
+/// The state of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoteResult {
     /// A majority has granted.
@@ -15,7 +15,7 @@ pub enum VoteResult {
     Pending,
 }
 
-/// How an election stands; in a joint configuration both majorities are needed (Diss. 4.3).
+/// Tallies the votes. A joint configuration needs both majorities (Diss. 4.3).
 pub fn vote_result(membership: &Membership, votes: &BTreeMap<NodeId, bool>) -> VoteResult {
     let results = configurations(membership).map(|voters| majority_vote(voters, votes));
     results.fold(VoteResult::Won, |all, one| match (all, one) {
@@ -25,10 +25,8 @@ pub fn vote_result(membership: &Membership, votes: &BTreeMap<NodeId, bool>) -> V
     })
 }
 
-/// The greatest value that a majority has reached or passed, each voter's own given by `value`; the smaller
-/// one of both configurations while they are joint. With match indexes this is the commit rule of Raft 5.3.
-///
-/// `None` without voters: nothing is decided by nobody.
+/// The highest `value` that a majority of the voters has reached, in both configurations if joint. Applied to match
+/// indexes, this is the commit rule of Raft 5.3. Returns `None` if there are no voters.
 pub fn majority_value<T: Ord + Copy>(membership: &Membership, value: impl Fn(NodeId) -> T) -> Option<T> {
     let mut least = None;
     for voters in configurations(membership) {
@@ -68,7 +66,7 @@ mod tests {
         range.map(NodeId).collect()
     }
 
-    /// The twin sorts and picks; the real one counts. Every assignment of four values to up to seven voters.
+    /// Compares with a sorting implementation for every assignment of four values to up to seven voters.
     #[test]
     fn trap_3_24_majority_value_agrees_with_a_sorting_twin() {
         for n in 1..=7u32 {

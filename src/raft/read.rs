@@ -1,12 +1,12 @@
-//! Linearizable reads by ReadIndex (Diss. 6.4), on any server.
+//! Linearizable reads on any server, using ReadIndex (Diss. 6.4).
 //!
-//! Reads gather while a question is under way; then one question is asked for all of them: to the leader, or,
-//! on the leader, to itself. The leader notes its commit index, starts a round, and answers once a quorum has
-//! confirmed that round or a later one: then no other leader had committed anything when the question came.
-//! Questions that come while a round is under way share the next one.
+//! A server has one request in flight to the leader, which may be itself, and batches new reads for the next. The
+//! leader records its commit index, starts a heartbeat round, and responds once a quorum confirms that round or a later
+//! one. This proves that no newer leader had committed anything when the request arrived. Requests that arrive during a
+//! round share the next one.
 //!
-//! Rounds and questions have numbers that are never used twice (trap 3.11). A read has no effect, so one whose
-//! answer is lost is simply asked again, also of another leader; the caller decides when to give up.
+//! Round and request IDs are never reused, so an old response cannot confirm a newer read. Reads have no side effects,
+//! so they are retried, across leaders, until the caller cancels them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,30 +19,30 @@ use super::types::{Index, NodeId, Ticks};
 /// This server's own reads. Bounded by the caller's own bound on reads under way.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    /// Not asked for yet.
+    /// Tickets for the next request.
     waiting: Vec<u64>,
-    asked: Option<Asked>,
+    in_flight: Option<PendingRequest>,
 }
 
-/// The question under way.
+/// The ReadIndex request in flight.
 #[derive(Debug)]
-struct Asked {
+struct PendingRequest {
     id: u64,
-    /// When to ask again.
+    /// When to retry.
     deadline: Ticks,
     tickets: Vec<u64>,
 }
 
 impl Reads {
-    /// The question under way will not be answered, or not soon: ask again.
-    pub fn ask_again(&mut self) {
-        if let Some(asked) = self.asked.take() {
-            self.waiting.extend(asked.tickets);
+    /// Abandons the request in flight and queues its reads again.
+    pub fn retry(&mut self) {
+        if let Some(in_flight) = self.in_flight.take() {
+            self.waiting.extend(in_flight.tickets);
         }
     }
 
     pub fn deadline(&self) -> Option<Ticks> {
-        self.asked.as_ref().map(|asked| asked.deadline)
+        self.in_flight.as_ref().map(|in_flight| in_flight.deadline)
     }
 }
 
@@ -51,8 +51,8 @@ impl Reads {
 pub(super) struct Rounds {
     /// The last round started.
     latest: u64,
-    /// Questions that wait for a round: the last one of each server, which has only one under way.
-    fresh: BTreeMap<NodeId, Question>,
+    /// Each server's latest request that is waiting for a round. A server has only one in flight.
+    queued: BTreeMap<NodeId, ReadRequest>,
     /// Rounds under way, oldest first.
     pending: VecDeque<Round>,
 }
@@ -61,21 +61,21 @@ pub(super) struct Rounds {
 struct Round {
     number: u64,
     read_index: Index,
-    questions: BTreeMap<NodeId, Question>,
+    requests: BTreeMap<NodeId, ReadRequest>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Question {
+struct ReadRequest {
     request_id: u64,
     id: u64,
 }
 
 impl Rounds {
-    /// Rounds of a new leader, numbered on from here.
+    /// Creates a new leader's state, with round numbers above `latest`.
     pub fn starting_after(latest: u64) -> Rounds {
         Rounds {
             latest,
-            fresh: BTreeMap::new(),
+            queued: BTreeMap::new(),
             pending: VecDeque::new(),
         }
     }
@@ -84,54 +84,53 @@ impl Rounds {
         self.latest
     }
 
-    /// Starts a round with no questions, whose answers confirm the earlier ones too.
+    /// Starts a round without requests. Responses to it also confirm earlier rounds.
     pub fn start_next(&mut self) {
         self.latest += 1;
     }
 }
 
 impl Raft {
-    /// Asks from which index on a read may be answered. The answer comes out of [`ready`](Raft::ready) with
-    /// this ticket, however often the leader changes meanwhile;
-    /// [`forget_reads_below`](Raft::forget_reads_below) gives up.
+    /// Requests a read index. [`ready`](Raft::ready) delivers it with this ticket, even across leader changes, unless
+    /// [`forget_reads_below`](Raft::forget_reads_below) cancels it.
     pub fn read(&mut self, ticket: u64) {
         self.reads.waiting.push(ticket);
     }
 
-    /// The reads with tickets below this one are no longer wanted.
+    /// Cancels the reads with lower tickets.
     pub fn forget_reads_below(&mut self, ticket: u64) {
         self.reads.waiting.retain(|waiting| *waiting >= ticket);
-        if let Some(asked) = &mut self.reads.asked {
-            asked.tickets.retain(|waiting| *waiting >= ticket);
+        if let Some(in_flight) = &mut self.reads.in_flight {
+            in_flight.tickets.retain(|waiting| *waiting >= ticket);
         }
     }
 
-    /// Asks for the reads that wait, and starts a round for the questions that wait.
+    /// Sends a request for the waiting reads and, on the leader, starts a round for the queued requests.
     pub(super) fn flush_reads(&mut self) {
-        self.ask_leader();
+        self.request_read_index();
         let is_ready = self.has_committed_in_term();
         let commit_index = self.commit_index;
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        // A leader that has not committed in its term does not know what is committed (trap 3.10); one that
-        // hands over may already be replaced (trap 3.9). Questions wait.
+        // Requests wait until the leader has committed in its term and so knows the commit index. They also wait during
+        // a transfer, when it may already have been replaced.
         let rounds = &leader.rounds;
-        if is_ready && leader.transfer.is_none() && rounds.pending.is_empty() && !rounds.fresh.is_empty() {
+        if is_ready && leader.transfer.is_none() && rounds.pending.is_empty() && !rounds.queued.is_empty() {
             leader.start_round(self.now);
             let rounds = &mut leader.rounds;
-            let questions = std::mem::take(&mut rounds.fresh);
+            let requests = std::mem::take(&mut rounds.queued);
             rounds.pending.push_back(Round {
                 number: rounds.latest,
                 read_index: commit_index,
-                questions,
+                requests,
             });
             self.broadcast_heartbeat();
         }
     }
 
-    fn ask_leader(&mut self) {
-        if self.reads.waiting.is_empty() || self.reads.asked.is_some() {
+    fn request_read_index(&mut self) {
+        if self.reads.waiting.is_empty() || self.reads.in_flight.is_some() {
             return;
         }
         let Some(leader) = self.leader() else {
@@ -139,45 +138,45 @@ impl Raft {
         };
         let id = self.next_number();
         let deadline = self.now.after(self.options.election_timeout_ms / 2);
-        self.reads.asked = Some(Asked {
+        self.reads.in_flight = Some(PendingRequest {
             id,
             deadline,
             tickets: std::mem::take(&mut self.reads.waiting),
         });
-        self.put_question(leader, id);
+        self.send_read_request(leader, id);
     }
 
-    fn put_question(&mut self, leader: NodeId, id: u64) {
+    fn send_read_request(&mut self, leader: NodeId, id: u64) {
         if leader == self.options.id {
-            self.note_question(leader, Question { request_id: 0, id });
+            self.queue_read_request(leader, ReadRequest { request_id: 0, id });
         } else {
             let recovering = self.is_recovering();
             self.send(leader, 0, Message::ReadIndex(ReadIndex { id, recovering }));
         }
     }
 
-    /// A question that may be lost is asked again under its number: the answer to the first one may be on a long way.
+    /// Resends an overdue request with the same ID, so that a slow response to the original still counts.
     pub(super) fn retry_reads(&mut self) {
         let next = self.now.after(self.options.election_timeout_ms / 2);
         let overdue = self
             .reads
-            .asked
+            .in_flight
             .as_mut()
-            .filter(|asked| asked.deadline <= self.now);
-        let Some(asked) = overdue else { return };
-        asked.deadline = next;
-        let id = asked.id;
+            .filter(|in_flight| in_flight.deadline <= self.now);
+        let Some(in_flight) = overdue else { return };
+        in_flight.deadline = next;
+        let id = in_flight.id;
         if let Some(leader) = self.leader() {
-            self.put_question(leader, id);
+            self.send_read_request(leader, id);
         }
     }
 
     pub(super) fn on_read_index(&mut self, from: NodeId, request_id: u64, request: ReadIndex) {
         if matches!(self.role, Role::Leader(_)) {
             self.note_recovering(from, request.recovering);
-            self.note_question(
+            self.queue_read_request(
                 from,
-                Question {
+                ReadRequest {
                     request_id,
                     id: request.id,
                 },
@@ -191,14 +190,14 @@ impl Raft {
         }
     }
 
-    fn note_question(&mut self, from: NodeId, question: Question) {
+    fn queue_read_request(&mut self, from: NodeId, request: ReadRequest) {
         if let Role::Leader(leader) = &mut self.role {
-            leader.rounds.fresh.insert(from, question);
+            leader.rounds.queued.insert(from, request);
         }
     }
 
-    /// Answers the questions of all rounds that a quorum has confirmed. A server has confirmed a round when it
-    /// answered something that was sent after the round began.
+    /// Responds to the requests of all rounds that a quorum has confirmed. A server confirms a round by responding to a
+    /// message sent after the round began.
     pub(super) fn confirm_reads(&mut self) {
         self.extend_lease();
         let Role::Leader(leader) = &mut self.role else {
@@ -224,27 +223,26 @@ impl Raft {
             .count();
         let rounds: Vec<Round> = leader.rounds.pending.drain(..done).collect();
         for round in rounds {
-            for (peer, question) in round.questions {
-                self.answer_question(peer, question, round.read_index);
+            for (peer, request) in round.requests {
+                self.respond_to_read(peer, request, round.read_index);
             }
         }
     }
 
-    fn answer_question(&mut self, peer: NodeId, question: Question, read_index: Index) {
+    fn respond_to_read(&mut self, peer: NodeId, request: ReadRequest, read_index: Index) {
         if peer == self.options.id {
-            self.reads_confirmed(question.id, read_index);
+            self.reads_confirmed(request.id, read_index);
         } else {
             let response = ReadIndexResponse {
-                id: question.id,
+                id: request.id,
                 read_index: Some(read_index),
             };
-            self.send(peer, question.request_id, Message::ReadIndexResponse(response));
+            self.send(peer, request.request_id, Message::ReadIndexResponse(response));
         }
     }
 
     pub(super) fn on_read_index_response(&mut self, from: NodeId, response: ReadIndexResponse) {
-        // Without an index the other does not lead; the question is asked again when its time is up, or as
-        // soon as another leader is heard.
+        // No index means that the peer is not the leader. The request is retried on timeout or on a leader change.
         if let Some(read_index) = response.read_index {
             self.learn_read_index(from, read_index);
             self.reads_confirmed(response.id, read_index);
@@ -252,8 +250,8 @@ impl Raft {
     }
 
     fn reads_confirmed(&mut self, id: u64, read_index: Index) {
-        if let Some(asked) = self.reads.asked.take_if(|asked| asked.id == id) {
-            let tickets = self.take_recovery_ticket(asked.tickets, read_index);
+        if let Some(in_flight) = self.reads.in_flight.take_if(|in_flight| in_flight.id == id) {
+            let tickets = self.take_recovery_ticket(in_flight.tickets, read_index);
             let confirmed = tickets.into_iter().map(|ticket| ReadReady { ticket, read_index });
             self.ready_reads.extend(confirmed);
         }

@@ -1,44 +1,41 @@
-//! What the driver has to do next, and in which order.
+//! The core's output, and the ordering of messages after disk writes.
 //!
-//! The order of effects is what Raft's safety rests on. A follower or candidate may say something only when
-//! what it says is durable (Raft figure 2: "respond after updating stable storage"): each such message waits
-//! here for the part of the disk that it speaks of. A leader sends its entries at once and counts itself when
-//! they are durable (Diss. 10.2.1).
+//! Safety requires followers and candidates to update stable storage before responding (Raft figure 2), so each of
+//! their messages is held until the state that it describes is durable. A leader sends entries at once, and counts
+//! itself toward the quorum when they are durable locally (Diss. 10.2.1).
 //!
-//! One batch is with the disk at a time; what gathers meanwhile is the next one.
+//! One batch is in flight at a time. Changes made meanwhile form the next.
 
 use super::log::Log;
 use super::message::Envelope;
 use super::types::{Batch, Entry, EntryId, HardState, Index};
 
-/// What the driver has to do next. The fields may be worked on in any order, and at the same time: what must
-/// wait for the disk is not in `messages` yet.
+/// Work for the driver. The fields may be processed in any order or concurrently, because messages that depend on a
+/// disk write are withheld until it completes.
 #[derive(Debug, Default)]
 pub struct Ready {
-    /// To be sent. Losing them is allowed.
+    /// Messages to send. They may be lost.
     pub messages: Vec<Envelope>,
-    /// To be made durable, then reported with [`Raft::persisted`](super::Raft::persisted). `None` while the
-    /// batch before is with the disk.
+    /// State to persist and then report with [`Raft::persisted`](super::Raft::persisted). `None` while the previous
+    /// batch is in flight.
     pub batch: Option<Batch>,
     /// Committed entries, to be applied in this order.
     pub committed: Vec<Entry>,
     /// Reads that are confirmed.
     pub reads: Vec<ReadReady>,
-    /// What this server had lost is here again: it counts from now on, and what was noted of its loss is to be
-    /// forgotten, durably (trap 3.31).
+    /// The resync is complete and this server counts toward quorums again. Durably clear its recovering flag.
     pub recovered: bool,
-    /// This server has noticed that it lacks what it once acknowledged: it is recovering from now on, which is to be
-    /// written down (trap 3.38).
+    /// This server found that it has lost acknowledged entries. Durably set its recovering flag.
     pub recovering: bool,
-    /// InstallSnapshot without its chunk: to be filled in from the file of the snapshot that it names, and sent. One
-    /// with a chunk past the end is dropped. May be lost.
+    /// InstallSnapshot requests to fill in from the named snapshot and send. Drop any whose chunk is past the end. They
+    /// may be lost.
     pub chunks_to_send: Vec<Envelope>,
-    /// InstallSnapshot that came from the leader, to be stored and answered with
-    /// [`Raft::chunk_stored`](super::Raft::chunk_stored). May be lost.
+    /// InstallSnapshot requests from the leader, to store and acknowledge with
+    /// [`Raft::chunk_stored`](super::Raft::chunk_stored). They may be lost.
     pub chunks_to_store: Vec<Envelope>,
 }
 
-/// Reads that may be answered once `read_index` is applied.
+/// A read that may be served once `read_index` is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadReady {
     /// The number given to [`Raft::read`](super::Raft::read).
@@ -61,7 +58,7 @@ impl Ready {
     }
 }
 
-/// What a message says about this server's disk, and so has to wait for.
+/// The state that must be durable before a message is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Needs {
     /// Term and vote as they are now.
@@ -70,25 +67,25 @@ pub(super) enum Needs {
     Log(Index),
 }
 
-/// How many messages may wait for the disk. One that hangs must not fill the memory with answers to heartbeats; what
-/// is dropped here is asked for again.
+/// The maximum number of messages waiting for the disk, so that heartbeat responses cannot fill memory during a stall.
+/// Peers retry the requests whose responses are dropped.
 const WAITING_MAX: usize = 4096;
 
-/// What of the core's state is durable, and the messages that wait for it.
+/// Tracks which state is durable, and holds the messages that wait for it.
 #[derive(Debug, Default)]
 pub(super) struct Durability {
-    /// Versions of the hard state: each change is a new one.
-    hard_now: u64,
-    hard_handed: u64,
+    /// The current, submitted and durable versions of the hard state. Every change is a new version.
+    hard_version: u64,
+    hard_submitted: u64,
     hard_durable: u64,
-    /// The log is with the disk up to here, or already on it.
-    log_handed: Index,
+    /// The last index submitted to the disk, durable or not.
+    log_submitted: Index,
     /// The log is durable up to here.
     log_durable: Index,
     /// The next batch installs the snapshot up to this entry.
     install: Option<EntryId>,
     in_flight: Option<InFlight>,
-    /// Messages for now, and those that wait with the hard state version that they need.
+    /// Messages ready to send, and those waiting for a hard state version and log index.
     messages: Vec<Envelope>,
     waiting: Vec<(u64, Index, Envelope)>,
 }
@@ -104,15 +101,15 @@ impl Durability {
     pub fn new(log: &Log) -> Durability {
         let last = log.last().index;
         Durability {
-            log_handed: last,
+            log_submitted: last,
             log_durable: last,
             ..Durability::default()
         }
     }
 
-    /// The log is with the disk up to here, or already on it.
-    pub fn log_handed(&self) -> Index {
-        self.log_handed
+    /// The last index submitted to the disk, durable or not.
+    pub fn log_submitted(&self) -> Index {
+        self.log_submitted
     }
 
     /// The greatest index up to which the log is durable here.
@@ -122,38 +119,37 @@ impl Durability {
 
     /// Whether term and vote are durable as they are now.
     pub fn hard_state_is_durable(&self) -> bool {
-        self.hard_durable == self.hard_now
+        self.hard_durable == self.hard_version
     }
 
-    /// Term or vote changed. Messages that wait speak for an earlier term or vote, when entries may have been
-    /// acknowledged that are no longer here: they are dropped.
+    /// Records a new term or vote. Waiting messages are dropped, since they may acknowledge entries that the new term's
+    /// leader replaces.
     pub fn hard_state_changed(&mut self) {
-        self.hard_now += 1;
+        self.hard_version += 1;
         self.waiting.clear();
     }
 
     /// Entries from `index` on were replaced in memory; whatever the disk holds there no longer counts.
     pub fn log_changed_from(&mut self, index: Index) {
         let kept = index.prev();
-        self.log_handed = self.log_handed.min(kept);
+        self.log_submitted = self.log_submitted.min(kept);
         self.log_durable = self.log_durable.min(kept);
         if let Some(in_flight) = &mut self.in_flight {
             in_flight.log = in_flight.log.min(kept);
         }
     }
 
-    /// A snapshot, durable as a file, takes the place of the log up to `last`, with the next batch. If the log went
-    /// on after that entry in memory, then what is with the disk of that is there to stay. If not, nothing on the
-    /// disk counts any more but what was committed before: what was with the disk is not the log, and after `last`
-    /// there is nothing.
+    /// Schedules a durable snapshot to replace the log up to `last` in the next batch. If the log after it is retained,
+    /// submitted entries remain valid. Otherwise only previously committed entries still count as durable, and the log
+    /// ends at `last`.
     pub fn installs(&mut self, last: EntryId, log_stays: bool, was_committed: Index) {
         self.install = Some(last);
         if log_stays {
-            self.log_handed = self.log_handed.max(last.index);
+            self.log_submitted = self.log_submitted.max(last.index);
             return;
         }
         self.log_changed_from(was_committed.next());
-        self.log_handed = last.index;
+        self.log_submitted = last.index;
     }
 
     /// Sends at once.
@@ -161,7 +157,7 @@ impl Durability {
         self.messages.push(envelope);
     }
 
-    /// Sends when that is durable, at once if it is.
+    /// Sends as soon as the required state is durable.
     pub fn send_when_durable(&mut self, needs: Needs, envelope: Envelope) {
         let log = match needs {
             Needs::HardState => Index(0),
@@ -170,47 +166,47 @@ impl Durability {
         if self.hard_state_is_durable() && log <= self.log_durable {
             self.messages.push(envelope);
         } else if self.waiting.len() < WAITING_MAX {
-            self.waiting.push((self.hard_now, log, envelope));
+            self.waiting.push((self.hard_version, log, envelope));
         }
     }
 
-    /// Whether there are messages to be sent, or entries for a disk that has nothing to do.
+    /// Whether there are messages to send, or unwritten entries while the disk is idle.
     pub fn has_more(&self, log: &Log) -> bool {
-        !self.messages.is_empty() || (self.in_flight.is_none() && self.log_handed < log.last().index)
+        !self.messages.is_empty() || (self.in_flight.is_none() && self.log_submitted < log.last().index)
     }
 
     pub fn take_messages(&mut self) -> Vec<Envelope> {
         std::mem::take(&mut self.messages)
     }
 
-    /// What is to be written next, unless a batch is with the disk. A single entry may exceed `max_bytes`.
+    /// Returns the next batch, unless one is in flight. A single entry may exceed `max_bytes`.
     pub fn take_batch(&mut self, hard_state: HardState, log: &Log, max_bytes: usize) -> Option<Batch> {
         if self.in_flight.is_some() {
             return None;
         }
         let batch = Batch {
             install: self.install.take(),
-            hard_state: (self.hard_now > self.hard_handed).then_some(hard_state),
-            entries: log.slice(self.log_handed.next(), log.last().index, max_bytes),
+            hard_state: (self.hard_version > self.hard_submitted).then_some(hard_state),
+            entries: log.slice(self.log_submitted.next(), log.last().index, max_bytes),
         };
         if batch.is_empty() {
             return None;
         }
         if batch.hard_state.is_some() {
-            self.hard_handed = self.hard_now;
+            self.hard_submitted = self.hard_version;
         }
-        self.log_handed = batch
+        self.log_submitted = batch
             .entries
             .last()
-            .map_or(self.log_handed, |entry| entry.id.index);
+            .map_or(self.log_submitted, |entry| entry.id.index);
         self.in_flight = Some(InFlight {
-            hard: self.hard_handed,
-            log: self.log_handed,
+            hard: self.hard_submitted,
+            log: self.log_submitted,
         });
         Some(batch)
     }
 
-    /// The batch with the disk is durable: what waited for it may go.
+    /// Marks the batch in flight as durable and releases the messages that waited for it.
     pub fn persisted(&mut self) {
         let Some(in_flight) = self.in_flight.take() else {
             return;
@@ -297,8 +293,7 @@ mod tests {
         assert_eq!(durability.take_messages().len(), WAITING_MAX);
     }
 
-    /// The log was replaced by a snapshot while a batch of it was with the disk: that batch counts for nothing, and
-    /// nothing counts until the one that installs is durable.
+    /// A snapshot replaces the log while a batch is in flight. Nothing is durable until the installing batch is.
     #[test]
     fn a_replaced_log_is_durable_with_the_batch_that_installs() {
         let last = EntryId {
@@ -325,7 +320,7 @@ mod tests {
         assert!(take(&mut durability, &installed).is_none(), "installed once");
     }
 
-    /// The log goes on after the snapshot: what the disk has of it stays, and what it has not is written behind it.
+    /// The log continues after the snapshot: written entries stay durable, and the rest are appended.
     #[test]
     fn a_log_that_stays_is_as_durable_as_before() {
         let last = EntryId {

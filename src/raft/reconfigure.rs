@@ -1,16 +1,16 @@
-//! Changes of the membership (Diss. 4): joint consensus for every change of voters, learners first.
+//! Membership changes by joint consensus (Diss. 4).
 //!
-//! - A new server is added as a **learner**: one entry, no joint configuration, for no quorum changes. When it has
-//!   caught up (`catch_up`) the leader makes it a voter by itself.
-//! - **Voters** change by two entries (Diss. 4.3): the joint configuration, and, when that is committed, its end, which
-//!   the leader appends, also one that finds a joint configuration of its predecessor's (trap 3.46).
-//! - One change at a time, and only after an entry of the leader's own term is committed (trap 3.1).
-//! - A member that was **wiped** is another server with the same number (trap 3.37): it leaves the voters, its data
-//!   folder is forgotten, and it comes back as a learner. What was known of its log is forgotten whenever its
-//!   incarnation changes; and as long as its data folder is not known it is not made a voter, for what it acknowledges
-//!   could be another folder's.
-//! - A server that **leaves** is sent the log until it knows that it is gone, or for some time (trap 3.5). A leader
-//!   that leaves leads to the end of the change, hands over, and steps down (trap 3.47).
+//! - A new server joins as a **learner**. This takes one entry, since no quorum changes. The leader promotes it
+//!   automatically when it has caught up (`catch_up`).
+//! - **Voters** change in two entries (Diss. 4.3): C(old,new) and, once that is committed, C(new). A new leader
+//!   completes a change that its predecessor started.
+//! - Changes happen one at a time, and only after the leader has committed in its term. Otherwise, changes by
+//!   successive leaders could have disjoint quorums.
+//! - A **wiped** member has forgotten its votes and log, so it is demoted to learner and its incarnation is cleared.
+//!   Its progress is reset whenever its incarnation changes. It is not promoted until the new one is recorded, since
+//!   its acknowledgements could come from another incarnation.
+//! - A **removed** server receives the log until it learns of its removal or times out, so that it does not keep
+//!   campaigning. A removed leader completes the change, transfers leadership and steps down.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,29 +19,29 @@ use super::node::{ProposeError, Raft, Role};
 use super::progress::Progress;
 use super::types::{Addresses, Index, Membership, NodeId, Ticks};
 
-/// For how many election timeouts a leader goes on telling a server that it is no member any more.
-const FAREWELL_TIMEOUTS: u64 = 4;
+/// How many election timeouts a leader spends trying to notify a removed server.
+const REMOVAL_NOTICE_TIMEOUTS: u64 = 4;
 
 /// A change of the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A new server, as a learner that is promoted when it has caught up (Diss. 4.2.1). For a member that was wiped or
-    /// does not answer: it begins anew, with another data folder.
+    /// Adds a learner, which is promoted when it has caught up (Diss. 4.2.1). An existing member that is wiped or
+    /// unresponsive rejoins with a new incarnation.
     Add {
-        /// Its number.
+        /// Its ID.
         id: NodeId,
         /// Where it listens.
         addresses: Addresses,
-        /// A server of this number was turned away because it had lost its data folder (trap 3.37): unless the member
-        /// is heard, it is gone.
+        /// A server with this ID was rejected for having lost its data directory. The old member is presumed gone
+        /// unless it responds.
         is_wiped: bool,
     },
-    /// A learner that has caught up becomes a voter.
+    /// Promotes a caught-up learner to voter.
     Promote(NodeId),
-    /// A member goes.
+    /// Removes a member.
     Remove(NodeId),
-    /// This is the member's data folder, by the number that was made with it. If it had another one, it begins anew, as
-    /// with `Add`, and this is to be said again.
+    /// Records a member's incarnation. If it had a different one, it is reset as by `Add`, and this change must be
+    /// repeated.
     Bind(NodeId, u64),
 }
 
@@ -58,44 +58,44 @@ pub enum ChangeError {
     TooMuchUncommitted,
     /// The log is full until the next snapshot.
     LogFull,
-    /// It would not do, and why: a sentence with the arithmetic.
+    /// The change is invalid or unsafe, for the given reason.
     Refused(String),
 }
 
-/// What a leader knows of servers that come, go or recover.
+/// A leader's state for servers that are joining, leaving or recovering.
 #[derive(Debug, Default)]
 pub(super) struct Reconfiguration {
-    /// Followers that count for nothing: until they have fetched what they lost (trap 3.31), or until the membership
-    /// names the data folder with which they are connected (trap 3.37).
+    /// Followers excluded from quorums until they have resynced lost entries, or until the membership records the
+    /// incarnation with which they connected.
     pub recovering: BTreeSet<NodeId>,
     /// The learners.
     catch_up: BTreeMap<NodeId, CatchUp>,
-    /// Servers that are no members any more and may not know it yet.
+    /// Removed servers that may not know of their removal yet.
     leaving: BTreeMap<NodeId, Leaving>,
-    /// No learner is made a voter before: a refusal does not change from one moment to the next.
+    /// The earliest time to retry a rejected promotion.
     promotion_due: Ticks,
-    /// The leader is no voter any more and has tried to hand over.
+    /// The leader is no longer a voter and has attempted a transfer.
     is_retiring: bool,
 }
 
-/// A server that is no member any more.
+/// A removed server that is being notified.
 #[derive(Clone, Copy, Debug)]
 struct Leaving {
-    /// The entry without it.
+    /// The entry that removes it.
     index: Index,
-    /// Set when that is committed: when it is left alone in any case.
+    /// When to stop trying; set once that entry is committed.
     until: Option<Ticks>,
-    /// Set when it holds that entry: a round in which it is told that the entry is committed.
+    /// The heartbeat round that tells it of the commit; set once it has the entry.
     round: Option<u64>,
 }
 
-fn refused<T>(why: impl Into<String>) -> Result<T, ChangeError> {
+fn rejected<T>(why: impl Into<String>) -> Result<T, ChangeError> {
     Err(ChangeError::Refused(why.into()))
 }
 
 impl Raft {
-    /// Begins a change of the membership. It is done when [`Raft::is_changing`] is false and the membership is as
-    /// wanted; a leader that follows finishes what it finds (trap 3.46). Nothing is appended where it is so already.
+    /// Starts a membership change. It is complete when [`Raft::is_changing`] is false and the membership is as
+    /// requested. A later leader finishes an interrupted change. Appends nothing if there is nothing to change.
     ///
     /// # Errors
     /// See [`ChangeError`].
@@ -129,7 +129,7 @@ impl Raft {
             ..
         } = &next;
         tracing::info!(?voters, ?outgoing, ?learners, "changing the membership");
-        match self.lead_append(next.into()) {
+        match self.leader_append(next.into()) {
             Ok(_) => Ok(()),
             Err(ProposeError::NotLeader) => Err(ChangeError::NotLeader),
             Err(ProposeError::Transferring) => Err(ChangeError::Transferring),
@@ -138,16 +138,15 @@ impl Raft {
         }
     }
 
-    /// Whether a change of the membership is not committed to its end, as far as this server knows.
+    /// Whether a membership change is in progress, as far as this server knows.
     pub fn is_changing(&self) -> bool {
         self.memberships.latest_index() > self.commit_index || self.memberships.latest().is_joint()
     }
 
-    /// Whether this server was a member, is none any more as far as is committed, and hears of no leader. Not for ever:
-    /// a server that is added again under its old number passes through its own removal while it fetches the log, and
-    /// hears its leader meanwhile.
+    /// Whether this server's removal is committed and it has no live leader. The second condition matters because a
+    /// server that is added again under its old ID replays its own removal while catching up.
     pub fn is_removed(&self) -> bool {
-        let hears_leader = match &self.role {
+        let has_live_leader = match &self.role {
             Role::Follower(follower) => {
                 follower.leader.is_some()
                     && self.now.since(follower.last_heard) < self.options.election_timeout_ms
@@ -156,7 +155,7 @@ impl Raft {
         };
         let id = self.options.id;
         let is_member = self.committed_membership().contains(id) || self.memberships.latest().contains(id);
-        self.was_member && !is_member && !hears_leader
+        self.was_member && !is_member && !has_live_leader
     }
 
     /// See [`Status::is_struck_out`](super::node::Status::is_struck_out).
@@ -172,7 +171,7 @@ impl Raft {
         known.map_or(&NONE, |(_, membership)| membership)
     }
 
-    /// A new server, or a member that begins anew.
+    /// The membership after adding a server or resetting a member.
     fn membership_with(
         &self,
         id: NodeId,
@@ -185,33 +184,33 @@ impl Raft {
             Role::Follower(_) | Role::Candidate(_) => None,
         };
         let is_late =
-            |progress: &Progress| self.now.since(progress.last_answer) >= self.options.election_timeout_ms;
-        let has_answered = progress.is_none_or(|progress| progress.has_answered);
-        // A leader that has just begun has heard nobody yet, and takes a member for one that answers; not one that is
-        // known to be wiped, or leaders that follow each other quickly would never let it in.
-        let answers = !progress.is_some_and(is_late) && (has_answered || !is_wiped);
-        if latest.contains(id) && answers && !self.has_other_folder(id) {
-            let how = if has_answered {
+            |progress: &Progress| self.now.since(progress.last_response) >= self.options.election_timeout_ms;
+        let has_responded = progress.is_none_or(|progress| progress.has_responded);
+        // A new leader has had no responses yet, so it presumes that members are alive. Wiped members are the
+        // exception, or frequent leader changes could keep them out forever.
+        let responds = !progress.is_some_and(is_late) && (has_responded || !is_wiped);
+        if latest.contains(id) && responds && !self.has_other_incarnation(id) {
+            let how = if has_responded {
                 "and is responding"
             } else {
                 "and may be about to respond"
             };
-            return refused(format!("node {id} is already a member, {how}"));
+            return rejected(format!("node {id} is already a member, {how}"));
         }
         let is_taken = |other: &Addresses| other.peer == addresses.peer || other.client == addresses.client;
         let mut others = latest.addresses.iter().filter(|(other, _)| **other != id);
         if let Some((other, _)) = others.find(|(_, theirs)| is_taken(theirs)) {
-            // Two members behind one address: messages for one would reach the other (trap 3.45).
-            return refused(format!("node {other} already has one of these addresses"));
+            // With a shared address, messages for one member would reach the other.
+            return rejected(format!("node {other} already has one of these addresses"));
         }
         let mut next = latest.clone();
         next.addresses.insert(id, addresses);
-        self.begin_anew(id, &mut next)?;
+        self.reset_to_learner(id, &mut next)?;
         Ok(next)
     }
 
-    /// The server is a learner whose data folder is not known yet, whatever it was.
-    fn begin_anew(&self, id: NodeId, next: &mut Membership) -> Result<(), ChangeError> {
+    /// Makes the server a learner with no recorded incarnation.
+    fn reset_to_learner(&self, id: NodeId, next: &mut Membership) -> Result<(), ChangeError> {
         next.learners.insert(id);
         next.incarnations.remove(&id);
         if next.voters.remove(&id) {
@@ -223,20 +222,20 @@ impl Raft {
     fn membership_promoting(&self, id: NodeId) -> Result<Membership, ChangeError> {
         let latest = self.memberships.latest();
         if latest.voters.contains(&id) {
-            // Perhaps since a moment ago: the leader promotes learners by itself.
+            // The leader may have just promoted it automatically.
             return Ok(latest.clone());
         }
         if !latest.learners.contains(&id) {
-            return refused(format!("node {id} is not a member"));
+            return rejected(format!("node {id} is not a member"));
         }
         if !latest.incarnations.contains_key(&id) {
-            return refused(format!("node {id} has not been connected since it was added"));
+            return rejected(format!("node {id} has not been connected since it was added"));
         }
         if let Some(why) = self.why_not_up_to_date(id) {
-            return refused(format!("node {id} {why}"));
+            return rejected(format!("node {id} {why}"));
         }
         if !self.knows_its_membership(id) {
-            return refused(format!("node {id} has not replicated the current membership yet"));
+            return rejected(format!("node {id} has not replicated the current membership yet"));
         }
         let mut next = latest.clone();
         next.learners.remove(&id);
@@ -248,12 +247,12 @@ impl Raft {
     fn membership_without(&self, id: NodeId) -> Result<Membership, ChangeError> {
         let latest = self.memberships.latest();
         if !latest.contains(id) {
-            return refused(format!("node {id} is not a member"));
+            return rejected(format!("node {id} is not a member"));
         }
         let mut next = latest.clone();
         if next.voters.remove(&id) {
             if next.voters.is_empty() {
-                return refused(format!("node {id} is the last voter"));
+                return rejected(format!("node {id} is the last voter"));
             }
             self.make_joint(&mut next)?;
         } else {
@@ -263,39 +262,42 @@ impl Raft {
         Ok(next)
     }
 
-    /// A member takes part with its first data folder. One that comes with another begins anew, and that one is bound
-    /// when it is no voter any more, as after `Add`.
+    /// Records a member's first incarnation. A member with a different one is reset as by `Add`, and is bound once it
+    /// is no longer a voter.
     fn membership_binding(&self, id: NodeId, incarnation: u64) -> Result<Membership, ChangeError> {
         let latest = self.memberships.latest();
         if !latest.contains(id) {
-            return refused(format!("node {id} is not a member"));
+            return rejected(format!("node {id} is not a member"));
         }
         let mut next = latest.clone();
         match latest.incarnations.get(&id) {
-            Some(bound) if *bound != incarnation => self.begin_anew(id, &mut next)?,
+            Some(bound) if *bound != incarnation => self.reset_to_learner(id, &mut next)?,
             _ => drop(next.incarnations.insert(id, incarnation)),
         }
         Ok(next)
     }
 
-    /// A member, and its data folder, where the membership names none or another one. Only one that has answered on its
-    /// latest connection: others may be a dead process's, with a folder that was given up since (trap 3.37).
+    /// Returns a member whose incarnation is unrecorded or has changed, with that incarnation. The member must have
+    /// responded on its latest connection, which could otherwise belong to a dead process with a discarded directory.
     pub fn unbound(&self) -> Option<(NodeId, u64)> {
         let Role::Leader(leader) = &self.role else {
             return None;
         };
         let latest = self.memberships.latest();
         latest.voters.iter().chain(&latest.learners).find_map(|id| {
-            let folder = match leader.progress.get(id) {
-                Some(progress) => self.folders.get(id).filter(|_| progress.has_answered)?,
+            let incarnation = match leader.progress.get(id) {
+                Some(progress) => self
+                    .peer_incarnations
+                    .get(id)
+                    .filter(|_| progress.has_responded)?,
                 None => &self.incarnation,
             };
-            (latest.incarnations.get(id) != Some(folder)).then_some((*id, *folder))
+            (latest.incarnations.get(id) != Some(incarnation)).then_some((*id, *incarnation))
         })
     }
 
-    /// The present voters are left by way of a joint configuration. Refused where the one or the other could not commit
-    /// it, or nothing after it: a majority must answer and be up to date (traps 3.43, 3.44).
+    /// Turns `next` into C(old,new). Fails unless a majority of both voter sets is responsive and up to date, since the
+    /// cluster could not commit otherwise.
     fn make_joint(&self, next: &mut Membership) -> Result<(), ChangeError> {
         next.outgoing = self.memberships.latest().voters.clone();
         for (voters, which) in [(&next.outgoing, "present"), (&next.voters, "new")] {
@@ -308,7 +310,7 @@ impl Raft {
                     .into_iter()
                     .filter_map(|id| Some(format!("node {id} {}", self.why_not_up_to_date(id)?)))
                     .collect();
-                return refused(format!(
+                return rejected(format!(
                     "the {which} voters are {}, a majority is {majority}, and only {} are available: {}",
                     voters.len(),
                     able.len(),
@@ -319,7 +321,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Why the voters do not suffice without this one, for a while; `None` if they do.
+    /// Explains why the cluster cannot tolerate the temporary loss of this server; `None` if it can.
     pub fn why_not_spared(&self, id: NodeId) -> Option<String> {
         if !self.has_committed_in_term() || self.is_changing() {
             return Some("a membership change is in progress, or the leader was only just elected".into());
@@ -337,7 +339,7 @@ impl Raft {
         })
     }
 
-    /// Whether a follower has the membership in force: one that doesn't find itself there grants no votes.
+    /// Whether a follower has the current membership. It grants no votes until it finds itself in one.
     fn knows_its_membership(&self, id: NodeId) -> bool {
         let Role::Leader(leader) = &self.role else {
             return false;
@@ -346,7 +348,7 @@ impl Raft {
         held.is_some_and(|held| held >= self.memberships.latest_index())
     }
 
-    /// Why a quorum should not rest on a server; `None` if it may.
+    /// Explains why a quorum should not depend on this server; `None` if it can.
     fn why_not_up_to_date(&self, id: NodeId) -> Option<String> {
         let Role::Leader(leader) = &self.role else {
             return Some("is not a follower of this node".to_string());
@@ -360,7 +362,7 @@ impl Raft {
         if leader.reconfiguration.recovering.contains(&id) {
             return Some("is recovering lost data".to_string());
         }
-        let silent_ms = self.now.since(progress.last_answer);
+        let silent_ms = self.now.since(progress.last_response);
         if silent_ms > 3 * self.options.heartbeat_interval_ms {
             return Some(format!("has not responded for {silent_ms} ms"));
         }
@@ -374,17 +376,17 @@ impl Raft {
         Some(format!("holds entries up to {held} of {last}"))
     }
 
-    /// Goes on with what a leader does about the membership by itself, when there is something to go on with.
+    /// Performs the leader's automatic membership steps.
     pub(super) fn continue_change(&mut self) {
         self.was_member |= self.memberships.had(self.options.id, self.commit_index);
         self.observe_learners();
-        self.take_leave();
+        self.notify_removed_servers();
         if !self.has_committed_in_term() || self.is_transferring() {
             return;
         }
         let latest = self.memberships.latest();
         if self.memberships.latest_index() > self.commit_index {
-            // Wait for it.
+            // Wait for the latest membership to commit.
         } else if latest.is_joint() {
             let next = latest.without_outgoing();
             tracing::info!(voters = ?next.voters, learners = ?next.learners, "leaving the joint configuration");
@@ -396,7 +398,7 @@ impl Raft {
         }
     }
 
-    /// This leader is no voter any more, as is committed: it hands over and goes, and goes also if nobody takes over.
+    /// After its removal is committed, the leader transfers leadership, and steps down even if that fails.
     fn retire(&mut self) {
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -446,11 +448,11 @@ impl Raft {
         }
     }
 
-    /// Servers that are no members any more are told so: they are sent the entry and a round of heartbeats that says
-    /// that it is committed. Then, or when they do not answer for long, nothing more (trap 3.5).
-    fn take_leave(&mut self) {
+    /// Sends removed servers their removal entry and a heartbeat that commits it, so that they stop campaigning.
+    /// Replication to them ends when they confirm or time out.
+    fn notify_removed_servers(&mut self) {
         let (now, commit_index) = (self.now, self.commit_index);
-        let until = now.after(FAREWELL_TIMEOUTS * self.options.election_timeout_ms);
+        let until = now.after(REMOVAL_NOTICE_TIMEOUTS * self.options.election_timeout_ms);
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -458,7 +460,7 @@ impl Raft {
             return;
         }
         let next_round = leader.rounds.latest() + 1;
-        let (mut is_told_now, mut gone) = (false, Vec::new());
+        let (mut should_notify, mut gone) = (false, Vec::new());
         for (id, leaving) in &mut leader.reconfiguration.leaving {
             let Some(progress) = leader.progress.get(id) else {
                 gone.push(*id);
@@ -472,7 +474,7 @@ impl Raft {
                 gone.push(*id);
             } else if leaving.round.is_none() && progress.match_index >= leaving.index {
                 leaving.round = Some(next_round);
-                is_told_now = true;
+                should_notify = true;
             }
         }
         for id in gone {
@@ -480,13 +482,13 @@ impl Raft {
             leader.reconfiguration.leaving.remove(&id);
             leader.reconfiguration.recovering.remove(&id);
         }
-        if is_told_now {
+        if should_notify {
             leader.start_round(now);
             self.broadcast_heartbeat();
         }
     }
 
-    /// A leader appends an entry with a membership: in force from now on (Diss. 4.1).
+    /// Puts a membership into effect as the leader appends it (Diss. 4.1).
     pub(super) fn enter_membership(&mut self, index: Index, next: Membership) {
         let before = self.memberships.latest().clone();
         self.memberships.append(index, next);
@@ -503,22 +505,21 @@ impl Raft {
                 self.renew_progress(id);
             }
         }
-        self.sort_followers(&latest);
+        self.classify_followers(&latest);
     }
 
-    /// A leader begins: with all servers of the membership in force, and with those that it takes out, if that may
-    /// not be known yet.
-    pub(super) fn begin_progress(&mut self) {
+    /// Initializes a new leader's progress for all members, and for servers whose removal is uncommitted.
+    pub(super) fn init_progress(&mut self) {
         let (latest, id) = (self.memberships.latest().clone(), self.options.id);
         let before = self.committed_membership().others(id);
         let all: BTreeSet<NodeId> = before.chain(latest.others(id)).collect();
         for id in all {
             self.renew_progress(id);
         }
-        self.sort_followers(&latest);
+        self.classify_followers(&latest);
     }
 
-    /// The number of the present session with a follower, on its leader: another one with each connection.
+    /// On the leader, the current session with a follower. It changes with each connection.
     pub fn session_with(&self, id: NodeId) -> Option<u64> {
         let Role::Leader(leader) = &self.role else {
             return None;
@@ -526,8 +527,8 @@ impl Raft {
         leader.progress.get(&id).map(|progress| progress.session)
     }
 
-    /// A follower with which this session still goes on has to answer anew before a quorum may rest on it: what is
-    /// still on its way belongs to an earlier session then.
+    /// If `session` is still current, starts a new one and treats the follower as unresponsive until it responds again.
+    /// Responses already in flight are ignored.
     pub fn doubt(&mut self, id: NodeId, session: u64) {
         if self.session_with(id) != Some(session) {
             return;
@@ -538,12 +539,12 @@ impl Raft {
         if let Role::Leader(leader) = &mut self.role
             && let Some(progress) = leader.progress.get_mut(&id)
         {
-            progress.last_answer = progress.last_answer.min(long_ago);
+            progress.last_response = progress.last_response.min(long_ago);
         }
     }
 
-    /// Nothing is known of a follower: another data folder, or one that has lost something. Answers that are still
-    /// under way are another session's (traps 3.15, 3.37).
+    /// Forgets a follower's progress after a new incarnation or data loss. The new session invalidates acknowledgements
+    /// still in flight.
     pub(super) fn renew_progress(&mut self, id: NodeId) {
         let (next_index, session) = (self.log.last().index.next(), self.next_number());
         if let Role::Leader(leader) = &mut self.role {
@@ -556,8 +557,8 @@ impl Raft {
         }
     }
 
-    /// Who learns, and who leaves.
-    fn sort_followers(&mut self, latest: &Membership) {
+    /// Updates which followers are learners and which are leaving.
+    fn classify_followers(&mut self, latest: &Membership) {
         let (last_index, now) = (self.log.last().index, self.now);
         let index = self.memberships.latest_index();
         let Role::Leader(leader) = &mut self.role else {

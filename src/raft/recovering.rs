@@ -1,25 +1,24 @@
-//! A server that has lost part of what it once acknowledged, and knows it (trap 3.31).
+//! Recovery of a server that has lost acknowledged entries.
 //!
-//! What was committed on its word may be missing here, so until it has fetched everything anew it grants no vote, does
-//! not campaign, and its answers say that it counts for nothing. Everything: what a leader had committed, without this
-//! server's word, when this server asked. So it asks for a read index, and has recovered when its log holds the
-//! leader's up to there, durably. Its term and vote it must still have: a server that has lost those too is another one
-//! (Diss. 3.8), see `reconfigure`.
+//! Entries may have been committed on the strength of its acknowledgement. Until it has resynced, it neither votes nor
+//! campaigns, and its responses exclude it from quorums. It requests a read index, which the leader confirms without
+//! it, and has recovered once its log durably matches up to that index. It must still have its term and vote: a server
+//! that lost those is a new incarnation (Diss. 3.8, `reconfigure`).
 //!
-//! The leader, from the first sign on, forgets what was known to match and begins a new session: an acknowledgement of
-//! the earlier process that is still under way is not believed. It learns this from the question itself at the latest,
-//! before it notes the index to answer with.
+//! At the first sign of recovery, the leader resets the follower's progress and session, so that delayed
+//! acknowledgements from the old process are ignored. The ReadIndex request itself is such a sign, so this happens
+//! before the leader chooses the index.
 
 use super::node::{Raft, Role};
 use super::types::{EntryId, Index, Membership, NodeId, Term};
 
-/// The question of a server that recovers, among those of its reads; no caller comes to that number.
+/// The read ticket reserved for recovery. Callers' tickets never reach it.
 const TICKET: u64 = u64::MAX;
 
 /// What a recovering server waits for.
 #[derive(Debug, Default)]
 pub(super) struct Recovering {
-    /// Everything up to here is to be fetched; `None` before a leader has said.
+    /// The index to resync up to; `None` until a leader provides it.
     until: Option<Index>,
 }
 
@@ -29,25 +28,27 @@ impl Raft {
         self.recovering.is_some()
     }
 
-    /// Whether a vote of this server can mean anything: it lacks nothing that it acknowledged, and finds itself in its
-    /// membership, be it as a learner whose data folder is bound (trap 3.43). Whoever counts on its vote has seen it
-    /// hold such a membership; one that does not may be a member whose disk was wiped, asked by a server that does not
-    /// know it yet, or as one of the voters that are being left (trap 3.37).
+    /// Whether this server may vote: it has lost nothing, and it is in its own membership, at least as a learner with a
+    /// recorded incarnation. Promotion requires that much. A server without it may be a wiped member, asked by a
+    /// candidate that is unaware of the wipe or counts it as an outgoing voter.
     pub(super) fn may_vote(&self) -> bool {
-        !self.is_recovering() && self.own_membership().is_some_and(|own| self.is_meant_by(own))
+        !self.is_recovering()
+            && self
+                .own_membership()
+                .is_some_and(|own| self.matches_incarnation(own))
     }
 
-    /// The membership in force. A leader that is being removed has appended the one without it, perhaps nowhere else:
-    /// as long as that is not known to be committed, the others may be unable to elect anybody without the vote, or
-    /// the log, of this server, so that the one before counts (Diss. 4.2.2, trap 3.47).
+    /// The newest membership that includes this server and may still be in effect. A leader may be the only server with
+    /// the entry that removes it. Until that entry is committed, an election may need its vote or its log, so the
+    /// previous membership applies (Diss. 4.2.2).
     pub(super) fn own_membership(&self) -> Option<&Membership> {
         self.memberships.newest_with(self.options.id, self.commit_index)
     }
 
-    /// Whether the member of this number is this data folder, as far as the log here says. A server that was wiped or
-    /// removed and came back passes through its own past while it fetches the log: there it is a voter, and is not the
-    /// one who was meant. A server that lags behind could win an election with such votes (trap 3.37).
-    fn is_meant_by(&self, membership: &Membership) -> bool {
+    /// Whether the membership refers to this incarnation. A server that rejoins after a wipe or removal replays old
+    /// memberships in which its ID was a voter. Voting on that basis could elect a candidate that lacks committed
+    /// entries.
+    fn matches_incarnation(&self, membership: &Membership) -> bool {
         let id = self.options.id;
         match membership.incarnations.get(&id) {
             Some(bound) => self.incarnation == 0 || *bound == self.incarnation,
@@ -61,9 +62,8 @@ impl Raft {
         }
     }
 
-    /// A leader's heartbeat names no entry that this server has not acknowledged to it, in the same term. Where the log
-    /// ends before it, or has another one there, the data folder is an older copy of itself, and other promises are
-    /// lost with it (trap 3.38).
+    /// A heartbeat names only an entry that this server acknowledged in the current term. If the log lacks it, the data
+    /// directory was rolled back, and other persistent state may be lost too.
     pub(super) fn notice_lost_entries(&mut self, acknowledged: EntryId) {
         let is_held = match acknowledged.term {
             Term(0) => acknowledged.index <= self.log.last().index,
@@ -74,15 +74,15 @@ impl Raft {
         }
     }
 
-    /// The same, of a term that this server has not heard of: it was durable here before anything was acknowledged.
+    /// Likewise for an unknown term, which must have been durable here before anything was acknowledged in it.
     pub(super) fn notice_lost_term(&mut self, acknowledged: Index) {
         if acknowledged > Index(0) {
             self.has_lost(acknowledged);
         }
     }
 
-    /// It recovers also where, as far as it knows, the others can decide nothing without it: what it knows of the
-    /// membership may be as old as the rest, and then its vote could help somebody who lacks the same entry.
+    /// Enters recovery even if the others seem to have no quorum without this server. Its membership may be stale too,
+    /// and its vote could elect a candidate that lacks the same entry.
     fn has_lost(&mut self, acknowledged: Index) {
         if !self.is_recovering() {
             tracing::error!(
@@ -96,7 +96,7 @@ impl Raft {
         }
     }
 
-    /// A question with these tickets was answered. Takes out the one that is no caller's.
+    /// Handles and removes the recovery ticket, if it is among these confirmed tickets.
     pub(super) fn take_recovery_ticket(&mut self, mut tickets: Vec<u64>, read_index: Index) -> Vec<u64> {
         if let Some(recovering) = self.recovering.as_mut()
             && tickets.contains(&TICKET)
@@ -107,7 +107,7 @@ impl Raft {
         tickets
     }
 
-    /// Whether this server has recovered just now.
+    /// Ends recovery if the resync is complete, and returns whether it did.
     pub(super) fn end_recovery(&mut self) -> bool {
         let until = self.recovering.as_ref().and_then(|recovering| recovering.until);
         let held = self.commit_index.min(self.durability.log_durable());
@@ -119,8 +119,8 @@ impl Raft {
         true
     }
 
-    /// The vote of this term may be what was lost, so it counts as given: to the leader, or to this server itself.
-    /// Whether that is durable.
+    /// This term's vote may have been lost, so records one for the leader or this server. Returns whether the vote is
+    /// durable.
     fn spend_vote(&mut self) -> bool {
         if self.hard_state.vote.is_none() {
             self.hard_state.vote = self.leader().or(Some(self.options.id));
@@ -129,9 +129,9 @@ impl Raft {
         self.durability.hard_state_is_durable()
     }
 
-    /// An answer of a follower in its present session says whether it is recovering.
-    pub(super) fn note_answer_of_recovering(&mut self, from: NodeId, session: u64, is_recovering: bool) {
-        let counts = !is_recovering && !self.has_other_folder(from);
+    /// Updates whether a follower counts toward quorums, from a response in its current session.
+    pub(super) fn update_recovery_status(&mut self, from: NodeId, session: u64, is_recovering: bool) {
+        let counts = !is_recovering && !self.has_other_incarnation(from);
         if let Role::Leader(leader) = &mut self.role
             && let Some(progress) = leader.progress.get(&from)
             && progress.session == session
@@ -144,16 +144,15 @@ impl Raft {
         }
     }
 
-    /// Whether the peer is a member with another data folder than the one that it is connected with: what the member
-    /// once promised and acknowledged, this one has forgotten (trap 3.37). It was let in by a membership that was
-    /// replaced since.
-    pub(super) fn has_other_folder(&self, peer: NodeId) -> bool {
+    /// Whether the peer connected with an incarnation other than the recorded one, and so lacks the member's votes and
+    /// log. It was admitted under a membership that has since been replaced.
+    pub(super) fn has_other_incarnation(&self, peer: NodeId) -> bool {
         let bound = self.memberships.latest().incarnations.get(&peer);
-        let folder = self.folders.get(&peer);
-        bound.is_some_and(|bound| folder.is_some_and(|folder| folder != bound))
+        let incarnation = self.peer_incarnations.get(&peer);
+        bound.is_some_and(|bound| incarnation.is_some_and(|incarnation| incarnation != bound))
     }
 
-    /// A follower says that it is recovering: the first time, what it has acknowledged before is forgotten.
+    /// Resets a follower's progress when it first reports that it is recovering.
     pub(super) fn note_recovering(&mut self, from: NodeId, is_recovering: bool) {
         if let Role::Leader(leader) = &mut self.role
             && is_recovering

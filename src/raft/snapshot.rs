@@ -1,16 +1,14 @@
-//! Snapshots (Raft 7): they take the place of the log up to their last entry, and a follower that needs what is no
-//! longer in memory gets one.
+//! Log compaction and InstallSnapshot (Raft 7).
 //!
-//! The disk keeps the log from the newest snapshot on; the memory keeps what followers that lag a little may need, and
-//! that may be less. So the newest snapshot may end before the log in memory begins. When a follower needs what lies
-//! between, the core wants another one ([`Raft::wants_snapshot`]), and keeps the log after that.
+//! The disk keeps the log after the newest snapshot. Memory keeps only what slightly lagging followers need, so there
+//! can be a gap between the snapshot and the in-memory log. If a follower needs entries in that gap, the core requests
+//! a new snapshot ([`Raft::wants_snapshot`]) and retains the log after it.
 //!
-//! The core knows what a snapshot covers and which chunk a follower wants next; the bytes are the driver's. The
-//! leader's core asks for chunks to be sent (`Ready::chunks_to_send`), the follower's for chunks to be stored
-//! (`Ready::chunks_to_store`). The driver stores them in order and answers each with the one that it wants next
-//! ([`Raft::chunk_stored`]), so a transfer goes on where it was, whatever was lost. When the last one is stored and
-//! the whole is durable and read, the driver offers it ([`Raft::install_snapshot`]): log, memberships and commit index
-//! change in that moment, and the disk follows with the next batch (`Batch::install`).
+//! The core tracks snapshot metadata and transfer progress, and the driver handles the bytes (`Ready::chunks_to_send`,
+//! `Ready::chunks_to_store`). The receiving driver stores chunks in order and responds with the next one it expects
+//! ([`Raft::chunk_stored`]), so transfers resume after any loss. When the snapshot is durable and loaded, the driver
+//! calls [`Raft::install_snapshot`]. Log, membership and commit index change at once, and the disk follows in the next
+//! batch (`Batch::install`).
 
 use super::message::{Envelope, InstallSnapshot, InstallSnapshotResponse, Message};
 use super::node::{Raft, Role};
@@ -18,7 +16,7 @@ use super::progress::{Progress, State};
 use super::ready::Needs;
 use super::types::{EntryId, Index, NodeId, SnapshotHeader};
 
-/// Chunks on their way between the core and the driver.
+/// Snapshot chunks waiting for the driver.
 #[derive(Debug, Default)]
 pub(super) struct Chunks {
     /// Bounded by the window of each follower.
@@ -27,15 +25,14 @@ pub(super) struct Chunks {
     pub to_store: Vec<Envelope>,
 }
 
-/// So many chunks may wait for the driver: more than an honest leader has under way. What is dropped is sent again.
+/// The maximum number of queued chunks, more than a correct leader has in flight. Dropped chunks are resent.
 const CHUNKS_TO_STORE_MAX: usize = 16;
 
-/// A follower that was silent for so many election timeouts is away: the log is not kept for it, and no snapshot taken.
-const PATIENCE_TIMEOUTS: u64 = 20;
+/// After this many election timeouts of silence, no log is retained and no snapshot is taken for a follower.
+const UNRESPONSIVE_TIMEOUTS: u64 = 20;
 
 impl Raft {
-    /// What a snapshot of the state after `applied` says of itself; `None` if the core does not know that entry any
-    /// more, or not yet as committed.
+    /// The header for a snapshot at `applied`; `None` if that entry is compacted or not known to be committed.
     pub fn snapshot_header(&self, applied: Index) -> Option<SnapshotHeader> {
         if applied == Index(0) || applied > self.commit_index {
             return None;
@@ -54,15 +51,14 @@ impl Raft {
         &self.snapshot
     }
 
-    /// What the log takes in memory, in bytes.
+    /// The size of the log in memory, in bytes.
     pub fn log_bytes(&self) -> usize {
         self.log.size_bytes_held()
     }
 
-    /// The size of what was given out for application after the newest snapshot: how much of the log another one would
-    /// replace.
+    /// The size of the entries applied since the newest snapshot, which a new snapshot would replace.
     pub fn log_bytes_after_snapshot(&self) -> usize {
-        self.log.end(self.handed_index).saturating_sub(self.snapshot_end) as usize
+        self.log.end(self.last_applied).saturating_sub(self.snapshot_end) as usize
     }
 
     /// How many bytes of entries may be under way to a follower.
@@ -81,17 +77,15 @@ impl Raft {
         self.log.end(self.log.last().index) - self.snapshot_end > self.options.max_log_bytes as u64 / 8 * 7
     }
 
-    /// The last index at which the log after it, as far as committed, is at least `bytes` long; for
-    /// [`Raft::drop_log`].
+    /// The index to pass to [`Raft::drop_log`] to retain at least `bytes` of committed entries.
     pub fn index_before_last_bytes(&self, bytes: usize) -> Index {
         self.log.index_before_last_bytes(self.commit_index, bytes)
     }
 
-    /// A snapshot of this server's own state is durable: [`Raft::drop_log`] may follow. One that is older than the
-    /// newest changes nothing.
+    /// Reports that a local snapshot is durable, so [`Raft::drop_log`] may follow. An outdated snapshot is ignored.
     pub fn snapshot_taken(&mut self, header: SnapshotHeader) {
         let last = header.last;
-        if last.index > self.handed_index || !self.log.holds(last) {
+        if last.index > self.last_applied || !self.log.holds(last) {
             tracing::error!(%last, commit_index = %self.commit_index, "ignoring a snapshot of unapplied entries");
             return;
         }
@@ -106,49 +100,52 @@ impl Raft {
         self.snapshot_is_lost = false;
     }
 
-    /// Drops the log in memory up to this index, as far as it was given out for application and no follower needs it.
+    /// Compacts the in-memory log up to this index, except for entries that are unapplied or that a follower needs.
     pub fn drop_log(&mut self, upto: Index) {
-        let applied = self.handed_index;
-        // What was applied need not be on this disk yet: the log keeps what is still to be written.
-        let written = self.durability.log_handed();
+        let applied = self.last_applied;
+        // An entry can be applied before it is written locally, and must be kept until then.
+        let written = self.durability.log_submitted();
         let upto = upto.min(applied).min(written);
         self.log.compact(upto.min(self.needed_by_followers()));
     }
 
-    /// A follower that is being sent a snapshot needs the log after it, until it has nearly all of that: or the
-    /// snapshot would be useless when it is there, and a follower of a busy cluster would never arrive. With less than
-    /// half of the room free it is the log after the newest snapshot, at most.
+    /// The compaction limit. A follower receiving a snapshot needs the log after it until it has nearly caught up, or
+    /// it would never catch up in a busy cluster. Once the log is half full, only entries after the newest snapshot are
+    /// retained.
     fn needed_by_followers(&self) -> Index {
         let all = Index(u64::MAX);
         let Role::Leader(leader) = &self.role else {
             return all;
         };
         let (base, newest) = (self.log.base().index, self.snapshot.last.index);
-        let needed = |progress: &Progress| match progress.sending() {
-            Some(sending) => sending.last().index,
-            None if progress.is_cut_off(base) => newest,
+        let needed = |progress: &Progress| match progress.snapshot_transfer() {
+            Some(transfer) => transfer.last().index,
+            None if progress.needs_compacted_entries(base) => newest,
             None if progress.follows_snapshot => progress.match_index,
             None => all,
         };
         let followers = leader.progress.values();
-        let answering = followers.filter(|progress| self.is_answering(progress));
-        let needed = answering.map(needed).min().unwrap_or(all);
+        let responsive = followers.filter(|progress| self.is_responsive(progress));
+        let needed = responsive.map(needed).min().unwrap_or(all);
         match self.log.size_bytes_held() <= self.options.max_log_bytes / 2 {
             true => needed,
             false => needed.max(newest),
         }
     }
 
-    fn is_answering(&self, progress: &Progress) -> bool {
-        self.now.since(progress.last_answer) < PATIENCE_TIMEOUTS * self.options.election_timeout_ms
+    fn is_responsive(&self, progress: &Progress) -> bool {
+        self.now.since(progress.last_response) < UNRESPONSIVE_TIMEOUTS * self.options.election_timeout_ms
     }
 
-    /// The snapshot up to `last` can't be read for being sent: followers get a newer one, or none until there is one.
+    /// Reports that the snapshot ending at `last` is unreadable. Followers receive a newer one when it exists.
     pub fn snapshot_lost(&mut self, last: EntryId) {
         self.snapshot_is_lost |= self.snapshot.last == last;
         if let Role::Leader(leader) = &mut self.role {
             for progress in leader.progress.values_mut() {
-                if progress.sending().is_some_and(|sending| sending.last() == last) {
+                if progress
+                    .snapshot_transfer()
+                    .is_some_and(|transfer| transfer.last() == last)
+                {
                     progress.probe_from(progress.next_index);
                 }
             }
@@ -162,8 +159,8 @@ impl Raft {
         };
         for (peer, progress) in &mut leader.progress {
             if progress
-                .sending()
-                .is_some_and(|sending| sending.last() != self.snapshot.last)
+                .snapshot_transfer()
+                .is_some_and(|transfer| transfer.last() != self.snapshot.last)
                 && is_chosen(*peer)
             {
                 progress.probe_from(progress.next_index);
@@ -171,17 +168,18 @@ impl Raft {
         }
     }
 
-    /// Whether a snapshot is needed whatever the size of the log: the newest one can't be read, or ends before the log
-    /// in memory begins, and a follower waits for what lies between. One of the same state will do.
+    /// Whether a snapshot is needed regardless of log size: the newest is unreadable, or a follower needs entries
+    /// between it and the in-memory log. A new snapshot of the same state suffices.
     pub fn wants_snapshot(&self) -> bool {
         let base = self.log.base().index;
-        let waits = |progress: &Progress| progress.is_cut_off(base) && self.is_answering(progress);
+        let waits =
+            |progress: &Progress| progress.needs_compacted_entries(base) && self.is_responsive(progress);
         let is_too_old = self.snapshot.last.index < base;
         self.snapshot_is_lost
             || is_too_old && matches!(&self.role, Role::Leader(leader) if leader.progress.values().any(waits))
     }
 
-    /// Whether this follower gets entries or, because what it needs next is not in the log, the snapshot (trap 3.20).
+    /// Switches a follower between entries and a snapshot, depending on whether its next entry is compacted.
     pub(super) fn choose_log_or_snapshot(&mut self, peer: NodeId) {
         let (base, last_index) = (self.log.base().index, self.log.last().index);
         let Role::Leader(leader) = &mut self.role else {
@@ -192,7 +190,7 @@ impl Raft {
         };
         progress.end_snapshot(base);
         progress.leave_snapshot_before(base);
-        let needs_snapshot = progress.is_cut_off(base)
+        let needs_snapshot = progress.needs_compacted_entries(base)
             && progress.may_send(self.options.window, usize::MAX, self.now)
             && progress.lacks(last_index);
         if needs_snapshot && !self.snapshot_is_lost && self.snapshot.last.index >= base {
@@ -201,7 +199,7 @@ impl Raft {
         }
     }
 
-    /// Asks the driver to send one chunk, if there is one to send and room for it.
+    /// Asks the driver to send the next chunk, if the window allows it.
     pub(super) fn send_chunk(&mut self, peer: NodeId) -> bool {
         let Role::Leader(leader) = &mut self.role else {
             return false;
@@ -210,15 +208,15 @@ impl Raft {
             return false;
         };
         let (session, now) = (progress.session, self.now);
-        let State::Snapshot(sending) = &mut progress.state else {
+        let State::Snapshot(transfer) = &mut progress.state else {
             return false;
         };
-        let Some(chunk) = sending.take_chunk(now) else {
+        let Some(chunk) = transfer.take_chunk(now) else {
             return false;
         };
         let request = InstallSnapshot {
             session,
-            header: sending.header.clone(),
+            header: transfer.header.clone(),
             chunk,
             data: bytes::Bytes::new(),
             done: false,
@@ -228,19 +226,19 @@ impl Raft {
         true
     }
 
-    /// A chunk of the leader's snapshot. What this server has anyway it need not store.
+    /// Queues a snapshot chunk for the driver, unless this server already has the entries that the snapshot covers.
     pub(super) fn on_install_snapshot(&mut self, from: NodeId, request_id: u64, request: InstallSnapshot) {
         let last = request.header.last;
-        if !self.hear_leader(from) || self.contradicts(last) {
+        if !self.accept_leader(from) || self.contradicts(last) {
             return;
         }
         if let Role::Follower(follower) = &mut self.role {
             follower.snapshot_request = (request.session, request_id);
         }
         if last.index <= self.commit_index || self.log.term_at(last.index) == Some(last.term) {
-            // Committed here or in the log: then all before is as at the leader, for whom it is committed.
+            // By Log Matching, the log equals the leader's up to `last`, which is committed.
             self.learn_commit_index(last.index, last.index);
-            self.tell_installed(last);
+            self.acknowledge_snapshot(last);
         } else if self.chunks.to_store.len() < CHUNKS_TO_STORE_MAX {
             let envelope = self.envelope(from, request_id, Message::InstallSnapshot(request));
             self.chunks.to_store.push(Envelope {
@@ -251,8 +249,8 @@ impl Raft {
         }
     }
 
-    /// Whether a snapshot up to `last` can't be one of this log, because something else is committed here, or because
-    /// nobody can have written that entry yet (trap 3.42).
+    /// Whether a snapshot ending at `last` conflicts with committed entries or comes from a future term, and so cannot
+    /// belong to this log.
     fn contradicts(&self, last: EntryId) -> bool {
         let committed = self.log.term_at(self.commit_index).unwrap_or_default();
         let here = self.log.term_at(last.index).unwrap_or(last.term);
@@ -269,7 +267,7 @@ impl Raft {
     }
 
     /// Tells the leader that everything up to `last` is here, as soon as it is durable.
-    fn tell_installed(&mut self, last: EntryId) {
+    fn acknowledge_snapshot(&mut self, last: EntryId) {
         let Role::Follower(follower) = &self.role else {
             return;
         };
@@ -289,7 +287,7 @@ impl Raft {
             .send_when_durable(Needs::Log(last.index), envelope);
     }
 
-    /// The driver has stored a chunk of `chunks_to_store`, or knows already what comes next: tells the leader.
+    /// Sends the driver's response to a chunk from `chunks_to_store`, which names the next chunk expected.
     pub fn chunk_stored(&mut self, to: NodeId, request_id: u64, response: InstallSnapshotResponse) {
         let response = InstallSnapshotResponse {
             installed: false,
@@ -298,9 +296,9 @@ impl Raft {
         self.send(to, request_id, Message::InstallSnapshotResponse(response));
     }
 
-    /// The leader's snapshot is here: durable as a file, and read into a state. `true`: it takes the place of the log
-    /// up to its last entry, and the caller has to take its state over at once; a batch that says so follows, and when
-    /// that is durable the leader is told. `false`: what is here is as new, and the snapshot is to be forgotten.
+    /// Offers the leader's snapshot, once it is durable and loaded. On `true`, it replaces the log up to its last entry
+    /// and the caller must switch to its state at once. The leader is notified after the next batch is durable. On
+    /// `false`, the snapshot is not needed and should be discarded.
     #[must_use]
     pub fn install_snapshot(&mut self, header: SnapshotHeader) -> bool {
         let last = header.last;
@@ -309,7 +307,7 @@ impl Raft {
         }
         let is_old = last.index <= self.commit_index;
         if matches!(self.role, Role::Leader(_)) || is_old {
-            self.tell_installed(last);
+            self.acknowledge_snapshot(last);
             return false;
         }
         let was_committed = self.commit_index;
@@ -319,35 +317,35 @@ impl Raft {
         self.memberships.install(&header, log_stays);
         self.replace_snapshot(header);
         self.commit_index = last.index;
-        self.handed_index = last.index;
+        self.last_applied = last.index;
         self.learn_commit_index(last.index, last.index);
-        self.tell_installed(last);
+        self.acknowledge_snapshot(last);
         true
     }
 
     pub(super) fn on_install_snapshot_response(&mut self, from: NodeId, response: InstallSnapshotResponse) {
         let (now, last_index) = (self.now, self.log.last().index);
         if response.installed {
-            // It may have lost what it acknowledged, and be sent the snapshot since before that.
-            self.note_answer_of_recovering(from, response.session, response.recovering);
+            // The follower may have lost acknowledged entries since the transfer began.
+            self.update_recovery_status(from, response.session, response.recovering);
         }
-        let Some(progress) = self.answering(from, response.session) else {
+        let Some(progress) = self.accept_response(from, response.session) else {
             return;
         };
         if response.installed && response.last.index <= last_index {
-            // True of every snapshot that was sent in this session, whichever is being sent now.
-            progress.holds_up_to(response.last.index);
-            self.followed_up(from);
-        } else if let Some(sending) = progress.sending_mut()
-            && sending.last() == response.last
+            // Valid for any snapshot sent in this session, not only the current one.
+            progress.advance_match_index(response.last.index);
+            self.on_match_advanced(from);
+        } else if let Some(transfer) = progress.snapshot_transfer_mut()
+            && transfer.last() == response.last
             && !response.installed
         {
-            sending.wants(response.next_chunk, response.complete, now);
+            transfer.on_chunk_response(response.next_chunk, response.complete, now);
         }
     }
 
-    /// The follower holds more than was known.
-    fn followed_up(&mut self, peer: NodeId) {
+    /// Reacts to an increase in the follower's match index.
+    fn on_match_advanced(&mut self, peer: NodeId) {
         self.choose_log_or_snapshot(peer);
         self.advance_commit_index();
         self.continue_transfer();

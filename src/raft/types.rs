@@ -1,11 +1,11 @@
-//! The numbers of Raft, each a type of its own, so that a term is never passed where an index is meant.
+//! Raft's basic types. Each kind of number has its own, so that a term cannot be passed as an index.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
 
-/// A server's number: at least 1, never reused in a cluster.
+/// A server's ID: at least 1, never reused in a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
@@ -13,7 +13,7 @@ pub struct NodeId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Term(pub u64);
 
-/// A place in the log (Raft 5.3): the first entry has index 1; 0 is the place before it.
+/// A log index (Raft 5.3). The first entry has index 1, and 0 precedes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Index(pub u64);
 
@@ -22,15 +22,14 @@ pub struct Index(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticks(pub u64);
 
-/// One entry's name. Two logs that hold an entry of the same name hold the same entry, and the same
-/// entries before it (the Log Matching property, Raft 5.3).
+/// Identifies an entry. Two logs that contain the same ID are identical up to it (Log Matching, Raft 5.3).
 ///
-/// The order compares the term first and the index second, which is the "more up-to-date" of Raft 5.4.1.
+/// IDs are ordered by term and then index, which is the "more up-to-date" relation of Raft 5.4.1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntryId {
     /// The term of the leader that created the entry.
     pub term: Term,
-    /// The entry's place in the log.
+    /// The entry's position in the log.
     pub index: Index,
 }
 
@@ -39,19 +38,18 @@ pub struct EntryId {
 pub struct Entry {
     /// Term and index.
     pub id: EntryId,
-    /// What the entry says.
+    /// The entry's content.
     pub payload: Payload,
 }
 
-/// What an entry says.
+/// The content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload {
     /// The entry with which every leader begins its term (Raft 8, Diss. 6.4).
     Noop,
-    /// A command of the state machine; the core never looks into it.
+    /// A state machine command, opaque to the core.
     Command(Bytes),
-    /// A change of the membership (Diss. 4.3); in force from the moment it is appended.
-    /// Boxed, since nearly all entries are commands, and each entry of the log takes as much as the largest kind.
+    /// A membership change (Diss. 4.3), effective when appended. Boxed to keep the far more common commands small.
     Membership(Box<Membership>),
 }
 
@@ -65,16 +63,16 @@ impl From<Membership> for Payload {
 /// decision needs a majority of `voters` and a majority of `outgoing`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// The voters; of the new configuration, where one is being entered.
+    /// The voters; in a joint configuration, those of C(new).
     pub voters: BTreeSet<NodeId>,
-    /// The voters of the configuration being left; empty outside a joint configuration.
+    /// The voters of C(old); empty outside a joint configuration.
     pub outgoing: BTreeSet<NodeId>,
     /// Servers that receive the log and do not vote (Diss. 4.2.1).
     pub learners: BTreeSet<NodeId>,
-    /// Where each server of the three sets is found.
+    /// The addresses of all members.
     pub addresses: BTreeMap<NodeId, Addresses>,
-    /// The data folder of each server, by the random number that was made with it, once it is known. A server
-    /// that comes with another one was wiped, and has forgotten its votes and its log (Diss. 3.8, trap 3.37).
+    /// The random ID of each server's data directory, once known. A server that presents a different one was wiped, and
+    /// has forgotten its votes and its log (Diss. 3.8).
     pub incarnations: BTreeMap<NodeId, u64>,
 }
 
@@ -87,25 +85,25 @@ pub struct Addresses {
     pub client: String,
 }
 
-/// What a snapshot says of itself, before the state (Raft figure 13).
+/// A snapshot's metadata (Raft figure 13).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotHeader {
     /// The last entry that the snapshot covers; index and term at least 1.
     pub last: EntryId,
-    /// The latest committed membership up to there (trap 3.41).
+    /// The membership as of `last`. A later one could still be reverted.
     pub membership: Membership,
     /// The index of the entry that brought it; 0 when there was none.
     pub membership_index: Index,
 }
 
 impl SnapshotHeader {
-    /// Whether it belongs to no cluster: a backup, with which a new one may begin.
+    /// Whether this is a backup, which belongs to no cluster and can seed a new one.
     pub fn is_seed(&self) -> bool {
         self.membership == Membership::default()
     }
 }
 
-/// What a server must not forget over a restart, beside its log (Raft figure 2, "persistent state").
+/// A server's persistent state other than its log (Raft figure 2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The latest term this server has seen: `currentTerm`.
@@ -114,21 +112,20 @@ pub struct HardState {
     pub vote: Option<NodeId>,
 }
 
-/// One write to the disk, all of it durable or none of it acknowledged.
+/// One disk write. Nothing in it is acknowledged until all of it is durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
-    /// The snapshot up to this entry, which came from the leader and is durable as a file, takes the place of the
-    /// log up to there, and of all of the log if that does not hold this entry. Done before the rest.
+    /// First, replace the log up to this entry with the leader's snapshot, which is already durable. If the log lacks
+    /// this entry, discard the whole log.
     pub install: Option<EntryId>,
-    /// Term and vote, where they changed. Written before the entries (trap 3.33).
+    /// Term and vote, if changed. Written before the entries, so that no stored entry is ahead of the stored term.
     pub hard_state: Option<HardState>,
-    /// Consecutive entries. The first one may have an index that the log already holds: it and all after
-    /// it are then replaced by these.
+    /// Consecutive entries. If the log already has the first index, it is truncated from there.
     pub entries: Vec<Entry>,
 }
 
 impl Entry {
-    /// How many bytes the entry counts for in every bound: its payload and a fixed share for the rest.
+    /// The size charged against limits: the payload plus a fixed overhead.
     pub fn size_bytes(&self) -> usize {
         const OVERHEAD_BYTES: usize = 32;
         OVERHEAD_BYTES
