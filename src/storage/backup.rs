@@ -7,12 +7,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::datadir::identity::is_inhabited;
+use super::datadir::identity::has_node_data;
+use super::datadir::{LOCK_NAME, LOG_DIR_NAME, SNAPSHOTS_DIR_NAME, list};
 use super::error::{DiskError, OpenError};
 use super::fs::{FrozenFs, Fs, RealFs, parent_of};
-use super::recovery::{list, must_be_new};
+use super::recovery::must_be_new;
 use super::snapshot::{self, Committed, SnapshotReader, SnapshotWriter, Snapshots};
-use super::{LOCK_NAME, LOG_DIR_NAME, SNAPSHOTS_DIR_NAME};
 use crate::raft::{EntryId, Index, Membership, SnapshotHeader, Term};
 
 /// What such a snapshot says of itself: the state as of this index, in a cluster's first term.
@@ -91,7 +91,7 @@ pub fn seed(dir: &Path) -> Result<Snapshots, OpenError> {
     fs.create_dir_all(dir).map_err(DiskError::with("create", dir))?;
     let snapshots = dir.join(SNAPSHOTS_DIR_NAME);
     let has_log = !list(&fs, &dir.join(LOG_DIR_NAME))?.is_empty();
-    if is_inhabited(dir) || has_log || any_snapshot(&snapshots)?.is_some() {
+    if has_node_data(dir) || has_log || any_snapshot(&snapshots)?.is_some() {
         return Err(OpenError::NotEmpty { dir: dir.into() });
     }
     let lock_path = dir.join(LOCK_NAME);
@@ -105,7 +105,7 @@ pub fn seed(dir: &Path) -> Result<Snapshots, OpenError> {
 /// The snapshot that [`seed`] has put into a data folder whose node has not begun with it yet. A folder that has lost
 /// its identity is none.
 pub fn seed_in(dir: &Path) -> Option<PathBuf> {
-    let may_begin = !is_inhabited(dir) && must_be_new(&FrozenFs, dir).is_ok();
+    let may_begin = !has_node_data(dir) && must_be_new(&FrozenFs, dir).is_ok();
     let found = any_snapshot(&dir.join(SNAPSHOTS_DIR_NAME)).ok()?;
     found.filter(|_| may_begin)
 }
@@ -114,16 +114,6 @@ fn any_snapshot(dir: &Path) -> Result<Option<PathBuf>, DiskError> {
     let names = list(&RealFs, dir)?;
     let found = names.iter().find(|name| snapshot::parse(name).is_some());
     Ok(found.map(|name| dir.join(name)))
-}
-
-/// Whether a folder of snapshots is one that a new node may begin with: there is none in it, or none of a cluster.
-pub(super) fn is_seed<F: Fs>(fs: &F, dir: &Path) -> Result<bool, OpenError> {
-    for last in list(fs, dir)?.iter().filter_map(|name| snapshot::parse(name)) {
-        if !SnapshotReader::open(fs, dir, last)?.header().is_seed() {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }
 
 #[cfg(test)]
@@ -144,15 +134,15 @@ mod tests {
     #[test]
     fn a_new_node_begins_with_a_snapshot_of_no_cluster_and_of_no_other() {
         for voters in [vec![], vec![NodeId(1)]] {
-            let folder = tempfile::tempdir().unwrap();
-            let dir = folder.path().join("data");
+            let data_dir = tempfile::tempdir().unwrap();
+            let dir = data_dir.path().join("data");
             let mut header = seed_header(Index(70));
             header.membership.voters.extend(&voters);
             let _ = seed(&dir).unwrap().begin(&header).unwrap().commit().unwrap();
             assert!(matches!(seed(&dir), Err(OpenError::NotEmpty { .. })));
             assert_eq!(seed_in(&dir).is_some(), voters.is_empty());
             // A first start that is interrupted leaves a log without an identity.
-            let other = folder.path().join("other");
+            let other = data_dir.path().join("other");
             drop(Storage::open(RealFs, &options(&other), 7).unwrap());
             std::fs::rename(other.join(LOG_DIR_NAME), dir.join(LOG_DIR_NAME)).unwrap();
             assert_eq!(seed_in(&dir).is_some(), voters.is_empty());
@@ -172,18 +162,18 @@ mod tests {
 
     #[test]
     fn a_backup_has_its_name_when_it_is_whole() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("monday");
+        let data_dir = tempfile::tempdir().unwrap();
+        let path = data_dir.path().join("monday");
         let mut writer = BackupWriter::begin(path.clone(), Index(5)).unwrap();
         writer.write_chunk(b"state").unwrap();
         drop(writer);
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+        assert_eq!(std::fs::read_dir(data_dir.path()).unwrap().count(), 0);
         let mut writer = BackupWriter::begin(path.clone(), Index(5)).unwrap();
         writer.write_chunk(b"state").unwrap();
         let _ = writer.commit().unwrap();
         let mut reader = open_backup(&path).unwrap();
         assert_eq!(reader.header(), &seed_header(Index(5)));
         assert_eq!(reader.next_chunk().unwrap().as_deref(), Some(&b"state"[..]));
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(std::fs::read_dir(data_dir.path()).unwrap().count(), 1);
     }
 }

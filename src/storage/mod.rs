@@ -41,22 +41,19 @@ use std::sync::Arc;
 
 use self::datadir::identity;
 use self::fs::{Fs, RealFs};
-use self::recovery::Folder;
+use self::recovery::DataDir;
 use self::wal::Wal;
 use crate::raft::{Batch, Entry, EntryId, HardState, Membership, NodeId};
 
 pub use self::backup::{BackupWriter, open_backup, seed, seed_header, seed_in};
-pub use self::datadir::identity::{Identity, LogState, is_in_use, is_inhabited, owner};
+pub use self::datadir::identity::{Identity, LogState, has_node_data, is_in_use, owner};
 pub use self::error::{Damage, DiskError, OpenError, PersistError};
 pub use self::recovery::{Examined, examine};
 pub(crate) use self::snapshot::history::HistoryFiles;
 pub use self::snapshot::{CHUNK_MAX_BYTES, Committed, SnapshotReader, SnapshotWriter, Snapshots};
 pub use self::wal::replay::Torn;
 pub use self::wal::spares::SparePreparer;
-
-const LOCK_NAME: &str = "lock";
-const LOG_DIR_NAME: &str = "log";
-const SNAPSHOTS_DIR_NAME: &str = "snapshots";
+pub use self::{ObsoleteFiles as Superfluous, has_node_data as is_inhabited};
 
 /// How a data folder is opened.
 #[derive(Clone, Debug)]
@@ -147,7 +144,7 @@ impl<F: Fs> Storage<F> {
         new_incarnation: u64,
         has_others: impl FnOnce(Option<&Membership>) -> bool,
     ) -> Result<(Storage<F>, Recovered<F>), OpenError> {
-        Folder::lock(fs, options)?.open(new_incarnation, has_others)
+        DataDir::lock(fs, options)?.open(new_incarnation, has_others)
     }
 
     /// Makes a batch durable: all of it, or the node has to end. An entry whose index the log already holds
@@ -315,9 +312,9 @@ impl<F: Fs> Storage<F> {
     ///
     /// # Errors
     /// As of [`Storage::drop_segment`].
-    pub fn drop_head(&mut self, upto: EntryId) -> Result<Superfluous<F>, PersistError> {
+    pub fn drop_head(&mut self, upto: EntryId) -> Result<ObsoleteFiles<F>, PersistError> {
         while self.drop_segment(upto)? {}
-        let mut files = self.wal.take_useless();
+        let mut files = self.wal.take_obsolete();
         let (begin, newest) = (self.wal.begin().index, self.newest.unwrap_or_default());
         let older = |known: &&EntryId| known.index >= begin && known.index < newest.index;
         let older = self.known.iter().rev().find(older).copied();
@@ -331,7 +328,7 @@ impl<F: Fs> Storage<F> {
         });
         let damaged = self.damaged.drain(..);
         files.extend(damaged.map(|last| snapshot::path(dir, last)));
-        Ok(Superfluous {
+        Ok(ObsoleteFiles {
             fs: self.fs.clone(),
             files,
         })
@@ -340,8 +337,8 @@ impl<F: Fs> Storage<F> {
     /// Gives up the files that are kept to be used again by the log, but for the next one. They are what can be
     /// given to a snapshot that found no room ([`DiskError::is_full`]), so that the log behind it can be dropped and
     /// the disk has room again (trap 3.34).
-    pub fn release_spares(&mut self) -> Superfluous<F> {
-        Superfluous {
+    pub fn release_spares(&mut self) -> ObsoleteFiles<F> {
+        ObsoleteFiles {
             fs: self.fs.clone(),
             files: self.wal.release_spares(),
         }
@@ -412,12 +409,12 @@ impl<F: Fs> Storage<F> {
 
 /// Files that nothing needs any more.
 #[must_use = "unless they are removed, the files use disk space until the next start or snapshot"]
-pub struct Superfluous<F: Fs = RealFs> {
+pub struct ObsoleteFiles<F: Fs = RealFs> {
     fs: F,
     files: Vec<PathBuf>,
 }
 
-impl<F: Fs> Superfluous<F> {
+impl<F: Fs> ObsoleteFiles<F> {
     /// Removes them. For a thread that nobody waits for.
     ///
     /// # Errors
@@ -436,7 +433,7 @@ impl<F: Fs> Superfluous<F> {
     }
 }
 
-impl<F: Fs> std::fmt::Debug for Superfluous<F> {
+impl<F: Fs> std::fmt::Debug for ObsoleteFiles<F> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Superfluous")
             .field("files", &self.files)

@@ -6,7 +6,7 @@
 use super::datadir::ballast;
 use super::error::{DiskError, PersistError};
 use super::fs::Fs;
-use super::{Committed, Storage, Superfluous, snapshot};
+use super::{Committed, ObsoleteFiles, Storage, snapshot};
 
 /// A snapshot leaves a quarter of the reserve to the log, within these bounds.
 const LOG_SHARE_MIN_BYTES: u64 = 1 << 20;
@@ -64,16 +64,16 @@ impl<F: Fs> Storage<F> {
 
     /// Gives up everything that a restart does not need: the segments that the newest snapshot covers, older
     /// snapshots, and all spares but one.
-    pub(crate) fn release_redundant(&mut self) -> Result<Superfluous<F>, PersistError> {
+    pub(crate) fn release_redundant(&mut self) -> Result<ObsoleteFiles<F>, PersistError> {
         let mut files = Vec::new();
         if let Some(newest) = self.newest {
             while self.drop_segment(newest)? {}
             let older = self.known.extract_if(.., |known| known.index < newest.index);
             files.extend(older.map(|last| snapshot::path(&self.snapshots.dir, last)));
         }
-        files.extend(self.wal.take_useless());
+        files.extend(self.wal.take_obsolete());
         files.extend(self.wal.release_spares());
-        Ok(Superfluous {
+        Ok(ObsoleteFiles {
             fs: self.fs.clone(),
             files,
         })

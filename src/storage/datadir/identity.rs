@@ -21,12 +21,10 @@ use std::fmt::Write;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::ballast;
+use super::{LOCK_NAME, VERSION, VERSION_MIN, ballast};
 use crate::raft::{HardState, NodeId, Term};
-use crate::storage::LOCK_NAME;
 use crate::storage::error::{Damage, DiskError, OpenError};
 use crate::storage::fs::{File, FrozenFs, Fs, UNREADABLE};
-use crate::storage::wal::format::{VERSION, VERSION_MIN};
 
 const NAME: &str = "raftline.identity";
 const SIZE_MAX_BYTES: u64 = 4096;
@@ -39,7 +37,7 @@ const NO_VOTE: &str = "none";
 const WITH_LOG_STATE: u32 = 3;
 
 /// Whether a node's state is in this folder, as far as can be seen.
-pub fn is_inhabited(dir: &Path) -> bool {
+pub fn has_node_data(dir: &Path) -> bool {
     path(dir).exists()
 }
 

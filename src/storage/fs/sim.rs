@@ -431,8 +431,8 @@ impl Fs for SimFs {
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let mut disk = self.disk();
-        for folder in dir.ancestors().filter(|path| !path.as_os_str().is_empty()) {
-            disk.dirs.insert(folder.to_path_buf());
+        for data_dir in dir.ancestors().filter(|path| !path.as_os_str().is_empty()) {
+            disk.dirs.insert(data_dir.to_path_buf());
         }
         Ok(())
     }

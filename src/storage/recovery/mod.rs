@@ -8,46 +8,46 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use self::salvage::Salvaged;
-use super::backup;
 use super::datadir::identity::{self, Identity, LogState};
+use super::datadir::{LOCK_NAME, LOG_DIR_NAME, SNAPSHOTS_DIR_NAME, VERSION, list, sync_dir};
 use super::error::{Damage, DiskError, OpenError, PersistError};
 use super::fs::{File, FrozenFs, Fs};
-use super::snapshot::{self, Snapshots};
+use super::snapshot::{self, SnapshotReader, Snapshots};
 use super::wal::end_mark::EndMark;
 use super::wal::format;
 use super::wal::replay::{self, Covered};
-use super::wal::segment::{self, Name};
+use super::wal::segment::Name;
 use super::wal::spares::{self, SparePreparer};
-use super::wal::{self, Place, Wal};
-use super::{LOCK_NAME, LOG_DIR_NAME, Options, Recovered, SNAPSHOTS_DIR_NAME, Storage};
+use super::wal::{self, Wal, WalOptions};
+use super::{Options, Recovered, Storage};
 use crate::raft::{Batch, HardState, Membership};
 
 /// A data folder that is locked.
-pub(super) struct Folder<'a, F: Fs> {
+pub(super) struct DataDir<'a, F: Fs> {
     pub(super) fs: F,
     pub(super) options: &'a Options,
-    pub(super) place: Place,
+    pub(super) wal_options: WalOptions,
     lock: Arc<F::Lock>,
 }
 
 type Opened<F> = (Storage<F>, Recovered<F>);
 
-impl<'a, F: Fs> Folder<'a, F> {
-    pub(super) fn lock(fs: F, options: &'a Options) -> Result<Folder<'a, F>, OpenError> {
+impl<'a, F: Fs> DataDir<'a, F> {
+    pub(super) fn lock(fs: F, options: &'a Options) -> Result<DataDir<'a, F>, OpenError> {
         let dir = &options.dir;
         fs.create_dir_all(dir).map_err(DiskError::with("create", dir))?;
         let lock_path = dir.join(LOCK_NAME);
         let lock = fs.lock(&lock_path).map_err(DiskError::with("lock", &lock_path))?;
         let lock = lock.ok_or_else(|| OpenError::Locked { dir: dir.clone() })?;
-        let place = Place {
+        let wal_options = WalOptions {
             dir: dir.join(LOG_DIR_NAME),
             segment_size_bytes: segment_size(options.segment_size_bytes),
             fsync: options.fsync,
         };
-        Ok(Folder {
+        Ok(DataDir {
             fs,
             options,
-            place,
+            wal_options,
             lock: Arc::new(lock),
         })
     }
@@ -96,7 +96,7 @@ impl<'a, F: Fs> Folder<'a, F> {
             return Err(damage.into());
         }
         self.begin_log(&identity)?;
-        let (storage, mut recovered) = self.recover_and_settle(&identity, format::VERSION)?;
+        let (storage, mut recovered) = self.recover_and_settle(&identity, VERSION)?;
         recovered.set_aside = Some(damage);
         Ok((storage, recovered))
     }
@@ -117,7 +117,7 @@ impl<'a, F: Fs> Folder<'a, F> {
     /// What is read next comes from the disk, as far as that can be had: what the kernel keeps of it in memory may be
     /// what is damaged.
     fn forget_cached(&self) {
-        for dir in [&self.place.dir, &self.snapshots_dir()] {
+        for dir in [&self.wal_options.dir, &self.snapshots_dir()] {
             for name in self.fs.list(dir).unwrap_or_default() {
                 let _ = self.fs.open(&dir.join(name)).and_then(|file| file.drop_cache());
             }
@@ -126,7 +126,7 @@ impl<'a, F: Fs> Folder<'a, F> {
 
     fn recover_once(&self, identity: &Identity, version: u32) -> Result<Opened<F>, OpenError> {
         let (storage, recovered) = self.recover(identity.clone())?;
-        if version < format::VERSION {
+        if version < VERSION {
             // Before anything that the older version cannot read is written.
             identity::write(&self.fs, &self.options.dir, identity)?;
         }
@@ -135,9 +135,9 @@ impl<'a, F: Fs> Folder<'a, F> {
 
     /// What can be known of a damaged log's term and vote.
     fn salvage(&self, identity: &Identity) -> Result<Salvaged, DiskError> {
-        let mut salvaged = salvage::read(&self.fs, &self.place.dir, &self.snapshots_dir(), identity)?;
+        let mut salvaged = salvage::read(&self.fs, &self.wal_options.dir, &self.snapshots_dir(), identity)?;
         salvaged.know(identity.known);
-        if let Some(mark) = EndMark::read(&self.fs, &self.place.dir, identity.incarnation)? {
+        if let Some(mark) = EndMark::read(&self.fs, &self.wal_options.dir, identity.incarnation)? {
             salvaged.know(mark.hard_state);
         }
         // The vote of that term may have been in what is damaged: it counts as given, to nobody else.
@@ -150,23 +150,23 @@ impl<'a, F: Fs> Folder<'a, F> {
 
     /// Makes a log where there is none, because it was set aside.
     fn begin_log(&self, identity: &Identity) -> Result<(), OpenError> {
-        let dir = &self.place.dir;
+        let dir = &self.wal_options.dir;
         if segment_ids(&list(&self.fs, dir)?).is_empty() {
             self.fs
                 .create_dir_all(dir)
                 .map_err(DiskError::with("create", dir))?;
-            quarantine::remove_useless(&self.fs, dir)?;
-            wal::create(&self.fs, &self.place, identity)?;
+            quarantine::remove_obsolete(&self.fs, dir)?;
+            wal::create(&self.fs, &self.wal_options, identity)?;
         }
         Ok(())
     }
 
     /// Reads everything, and makes the log's end ready to be written.
     fn recover(&self, identity: Identity) -> Result<Opened<F>, OpenError> {
-        let Folder {
+        let DataDir {
             fs,
             options,
-            place,
+            wal_options,
             lock,
         } = self;
         let snapshots_dir = self.snapshots_dir();
@@ -177,21 +177,21 @@ impl<'a, F: Fs> Folder<'a, F> {
             snapshot: found.newest.as_ref().map(|reader| reader.header().last),
             damaged: &found.damage,
         };
-        let names = list(fs, &place.dir)?;
+        let names = list(fs, &wal_options.dir)?;
         let ids = segment_ids(&names);
-        let recovery = replay::recover(fs, &place.dir, &ids, &identity, covered, options.fsync)?;
+        let recovery = replay::recover(fs, &wal_options.dir, &ids, &identity, covered, options.fsync)?;
         let newest = covered.snapshot;
-        let pool = spares::find(fs, &place.dir, place.segment_size_bytes, &names)?;
+        let pool = spares::find(fs, &wal_options.dir, wal_options.segment_size_bytes, &names)?;
         fs.create_dir_all(&snapshots_dir)
             .map_err(DiskError::with("create", &snapshots_dir))?;
         for path in &found.leftovers {
             fs.remove(path).map_err(DiskError::with("remove", path))?;
         }
-        let preparer = SparePreparer::new(fs.clone(), place, pool.clone(), Arc::clone(lock));
+        let preparer = SparePreparer::new(fs.clone(), wal_options, pool.clone(), Arc::clone(lock));
         let mut replay = recovery.replay;
         let owner = identity.clone();
-        let (active, place) = (recovery.active, place.clone());
-        let wal = Wal::new(fs.clone(), place, owner, &mut replay, active, pool);
+        let (active, wal_options) = (recovery.active, wal_options.clone());
+        let wal = Wal::new(fs.clone(), wal_options, owner, &mut replay, active, pool);
         let recovered = Recovered {
             recovering: identity.log != LogState::Whole,
             identity: identity.clone(),
@@ -229,12 +229,12 @@ impl<'a, F: Fs> Folder<'a, F> {
         let (fs, fsync) = (&self.fs, self.options.fsync);
         if !names.is_empty() {
             // A name that a killed process gave may not be durable yet.
-            segment::sync_dir(fs, snapshots_dir, fsync)?;
+            sync_dir(fs, snapshots_dir, fsync)?;
         }
         if identity.fsync_was_off {
             snapshot::sync_all(fs, snapshots_dir, names, fsync)?;
             // A power failure may have left in spares what was written to the segments that they had become.
-            quarantine::remove_spares(fs, &self.place.dir)?;
+            quarantine::remove_spares(fs, &self.wal_options.dir)?;
         }
         Ok(())
     }
@@ -243,10 +243,10 @@ impl<'a, F: Fs> Folder<'a, F> {
     fn open_identity(&self, new_incarnation: u64) -> Result<(Identity, u32), OpenError> {
         let dir = &self.options.dir;
         let Some((mut identity, version)) = identity::read(&self.fs, dir)? else {
-            return Ok((self.initialise(new_incarnation)?, format::VERSION));
+            return Ok((self.initialise(new_incarnation)?, VERSION));
         };
         // The name that a killed process gave it may not be durable yet, and what follows relies on it.
-        segment::sync_dir(&self.fs, dir, self.options.fsync)?;
+        sync_dir(&self.fs, dir, self.options.fsync)?;
         if identity.node_id != self.options.node_id {
             return Err(OpenError::WrongNode {
                 dir: dir.clone(),
@@ -264,8 +264,11 @@ impl<'a, F: Fs> Folder<'a, F> {
     /// Makes the log first and the identity last: an identity without a log is damage, and a log without an
     /// identity is a start that did not finish if nothing was ever written to it.
     fn initialise(&self, new_incarnation: u64) -> Result<Identity, OpenError> {
-        let Folder {
-            fs, options, place, ..
+        let DataDir {
+            fs,
+            options,
+            wal_options,
+            ..
         } = self;
         must_be_new(fs, &options.dir)?;
         let identity = Identity {
@@ -276,14 +279,14 @@ impl<'a, F: Fs> Folder<'a, F> {
             log: LogState::Whole,
             known: HardState::default(),
         };
-        fs.create_dir_all(&place.dir)
-            .map_err(DiskError::with("create", &place.dir))?;
-        let names = list(fs, &place.dir)?;
+        fs.create_dir_all(&wal_options.dir)
+            .map_err(DiskError::with("create", &wal_options.dir))?;
+        let names = list(fs, &wal_options.dir)?;
         for name in names.iter().filter(|name| Name::parse(name).is_some()) {
-            let path = place.dir.join(name);
+            let path = wal_options.dir.join(name);
             fs.remove(&path).map_err(DiskError::with("remove", &path))?;
         }
-        wal::create(fs, place, &identity)?;
+        wal::create(fs, wal_options, &identity)?;
         identity::write(fs, &options.dir, &identity)?;
         Ok(identity)
     }
@@ -321,12 +324,22 @@ pub(super) fn must_be_new<F: Fs>(fs: &F, dir: &Path) -> Result<(), OpenError> {
     let segments = segment_ids(&list(fs, &log_dir)?);
     let found = if !segments.is_empty() && !wal::is_unused(fs, &log_dir, &segments)? {
         "this file is missing, but the directory contains a log"
-    } else if !backup::is_seed(fs, &dir.join(SNAPSHOTS_DIR_NAME))? {
+    } else if !is_seed(fs, &dir.join(SNAPSHOTS_DIR_NAME))? {
         "this file is missing, but the directory contains a cluster's snapshot"
     } else {
         return Ok(());
     };
     Err(Damage::new(&identity::path(dir), 0, found).into())
+}
+
+/// Whether a folder of snapshots is one that a new node may begin with: there is none in it, or none of a cluster.
+fn is_seed<F: Fs>(fs: &F, dir: &Path) -> Result<bool, OpenError> {
+    for last in list(fs, dir)?.iter().filter_map(|name| snapshot::parse(name)) {
+        if !SnapshotReader::open(fs, dir, last)?.header().is_seed() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// What a look at a data folder shows.
@@ -367,8 +380,7 @@ pub fn examine(dir: &Path) -> Result<Option<Examined>, OpenError> {
     let (_, mut recovered) = Storage::open(FrozenFs, &options, identity.incarnation)?;
     // A start is content with the newest.
     let snapshots = dir.join(SNAPSHOTS_DIR_NAME);
-    recovered.damaged_snapshots =
-        snapshot::damage_of_all(&FrozenFs, &snapshots, &list(&FrozenFs, &snapshots)?)?;
+    recovered.damaged_snapshots = snapshot::verify_all(&FrozenFs, &snapshots, &list(&FrozenFs, &snapshots)?)?;
     Ok(Some(Examined {
         identity,
         recovered: Some(recovered),
@@ -380,13 +392,6 @@ fn at_start(path: &Path) -> impl FnOnce(PersistError) -> OpenError {
     move |error| match error {
         PersistError::Disk(error) => OpenError::Disk(error),
         other => Damage::new(path, 0, other.to_string()).into(),
-    }
-}
-
-pub(super) fn list<F: Fs>(fs: &F, dir: &Path) -> Result<Vec<String>, DiskError> {
-    match fs.list(dir) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        other => other.map_err(DiskError::with("list", dir)),
     }
 }
 

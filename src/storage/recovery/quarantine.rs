@@ -7,10 +7,10 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{Folder, list};
+use super::DataDir;
 use crate::raft::HardState;
-use crate::storage::datadir::ballast;
 use crate::storage::datadir::identity::{self, Identity, LogState};
+use crate::storage::datadir::{ballast, list};
 use crate::storage::error::DiskError;
 use crate::storage::fs::Fs;
 use crate::storage::snapshot;
@@ -19,73 +19,76 @@ use crate::storage::wal::segment::Name;
 /// Where damaged logs and snapshots go, in the data folder.
 const DIR_NAME: &str = "damaged";
 
-fn dir<F: Fs>(folder: &Folder<'_, F>) -> PathBuf {
-    folder.options.dir.join(DIR_NAME)
+fn dir<F: Fs>(data_dir: &DataDir<'_, F>) -> PathBuf {
+    data_dir.options.dir.join(DIR_NAME)
 }
 
 /// Notes that log and snapshots are to leave. What was set aside earlier is removed.
 pub(crate) fn begin<F: Fs>(
-    folder: &Folder<'_, F>,
+    data_dir: &DataDir<'_, F>,
     identity: &mut Identity,
     known: HardState,
 ) -> Result<(), DiskError> {
-    let (fs, aside) = (&folder.fs, dir(folder));
-    ballast::spend_on(fs, &folder.options.dir, || {
-        fs.create_dir_all(&aside)
-            .map_err(DiskError::with("create", &aside))
+    let (fs, quarantine_dir) = (&data_dir.fs, dir(data_dir));
+    ballast::spend_on(fs, &data_dir.options.dir, || {
+        fs.create_dir_all(&quarantine_dir)
+            .map_err(DiskError::with("create", &quarantine_dir))
     })?;
-    remove(fs, &aside, is_data)?;
+    remove(fs, &quarantine_dir, is_data)?;
     identity.log = LogState::Leaving;
     identity.known = known;
-    identity::write(fs, &folder.options.dir, identity)
+    identity::write(fs, &data_dir.options.dir, identity)
 }
 
 /// Moves what is still there. When this returns, the folder has no log and no snapshots, and knows why.
-pub(crate) fn finish<F: Fs>(folder: &Folder<'_, F>, identity: &mut Identity) -> Result<(), DiskError> {
-    let (fs, aside) = (&folder.fs, dir(folder));
-    fs.create_dir_all(&aside)
-        .map_err(DiskError::with("create", &aside))?;
-    for from in [&folder.place.dir, &folder.snapshots_dir()] {
-        remove_useless(fs, from)?;
+pub(crate) fn finish<F: Fs>(data_dir: &DataDir<'_, F>, identity: &mut Identity) -> Result<(), DiskError> {
+    let (fs, quarantine_dir) = (&data_dir.fs, dir(data_dir));
+    fs.create_dir_all(&quarantine_dir)
+        .map_err(DiskError::with("create", &quarantine_dir))?;
+    for from in [&data_dir.wal_options.dir, &data_dir.snapshots_dir()] {
+        remove_obsolete(fs, from)?;
         for name in list(fs, from)?.iter().filter(|name| is_data(name)) {
             let path = from.join(name);
-            fs.rename(&path, &aside.join(name))
+            fs.rename(&path, &quarantine_dir.join(name))
                 .map_err(DiskError::with("move aside", &path))?;
         }
-        fs.sync_dir(&aside).map_err(DiskError::with("sync", &aside))?;
+        fs.sync_dir(&quarantine_dir)
+            .map_err(DiskError::with("sync", &quarantine_dir))?;
         sync(fs, from)?;
     }
     identity.log = LogState::Refetching;
     // Nothing is left that was written without it.
-    identity.fsync_was_off = !folder.options.fsync;
-    identity::write(fs, &folder.options.dir, identity)
+    identity.fsync_was_off = !data_dir.options.fsync;
+    identity::write(fs, &data_dir.options.dir, identity)
 }
 
 /// Whether anything is set aside. Somebody may have put it back where it was.
-pub(crate) fn is_any<F: Fs>(folder: &Folder<'_, F>) -> Result<bool, DiskError> {
-    Ok(list(&folder.fs, &dir(folder))?.iter().any(|name| is_data(name)))
+pub(crate) fn is_any<F: Fs>(data_dir: &DataDir<'_, F>) -> Result<bool, DiskError> {
+    Ok(list(&data_dir.fs, &dir(data_dir))?
+        .iter()
+        .any(|name| is_data(name)))
 }
 
 /// Removes log and snapshots of a node that is recovering: they are copies, and what was set aside first is more
 /// worth keeping.
 pub(crate) fn discard<F: Fs>(
-    folder: &Folder<'_, F>,
+    data_dir: &DataDir<'_, F>,
     identity: &mut Identity,
     known: HardState,
 ) -> Result<(), DiskError> {
     identity.known = known;
-    identity::write(&folder.fs, &folder.options.dir, identity)?;
-    for from in [&folder.snapshots_dir(), &folder.place.dir] {
-        remove_useless(&folder.fs, from)?;
-        remove(&folder.fs, from, is_data)?;
+    identity::write(&data_dir.fs, &data_dir.options.dir, identity)?;
+    for from in [&data_dir.snapshots_dir(), &data_dir.wal_options.dir] {
+        remove_obsolete(&data_dir.fs, from)?;
+        remove(&data_dir.fs, from, is_data)?;
     }
-    identity.fsync_was_off = !folder.options.fsync;
-    identity::write(&folder.fs, &folder.options.dir, identity)
+    identity.fsync_was_off = !data_dir.options.fsync;
+    identity::write(&data_dir.fs, &data_dir.options.dir, identity)
 }
 
 /// Removes what must not outlive a log: unfinished files, its end mark, and its spares, which hold sectors with larger
 /// segment numbers than those of a new log.
-pub(crate) fn remove_useless<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError> {
+pub(crate) fn remove_obsolete<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError> {
     remove(fs, dir, |name| {
         matches!(
             Name::parse(name),

@@ -8,9 +8,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::{list, segment_ids};
+use super::segment_ids;
 use crate::raft::{EntryId, HardState, Index, Membership, Payload, Term};
 use crate::storage::datadir::identity::Identity;
+use crate::storage::datadir::list;
 use crate::storage::error::{DiskError, OpenError};
 use crate::storage::fs::{File, Fs};
 use crate::storage::snapshot::{self, SnapshotReader};

@@ -23,10 +23,9 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::datadir::ballast;
+use super::datadir::{ballast, sync, sync_dir};
 use super::error::{Damage, DiskError, OpenError};
 use super::fs::{File, Fs, RealFs, parent_of};
-use super::wal::segment::{sync, sync_dir};
 use crate::raft::{EntryId, Index, SnapshotHeader, Term};
 use crate::wire::disk::{decode_snapshot_header, encode_snapshot_header};
 
@@ -636,7 +635,7 @@ pub(super) fn find<F: Fs>(fs: &F, dir: &Path, names: &[String]) -> Result<Found<
 }
 
 /// What is wrong with any of the snapshots.
-pub(super) fn damage_of_all<F: Fs>(fs: &F, dir: &Path, names: &[String]) -> Result<Vec<Damage>, OpenError> {
+pub(super) fn verify_all<F: Fs>(fs: &F, dir: &Path, names: &[String]) -> Result<Vec<Damage>, OpenError> {
     let mut damage = Vec::new();
     for last in names.iter().filter_map(|name| parse(name)) {
         match SnapshotReader::open(fs, dir, last).and_then(SnapshotReader::verify) {

@@ -169,12 +169,8 @@ fn act(storage: &mut Storage<SimFs>, model: &Model, rng: &mut Rng) -> (Model, Re
         }
         3 | 4 if model.snapshot.index > Index(0) => {
             let dropped = storage.drop_head(model.snapshot);
-            let done = dropped.map_err(|e| text(&e)).and_then(|superfluous| {
-                let removed = if rng.one_in(4) {
-                    Ok(())
-                } else {
-                    superfluous.remove()
-                };
+            let done = dropped.map_err(|e| text(&e)).and_then(|obsolete| {
+                let removed = if rng.one_in(4) { Ok(()) } else { obsolete.remove() };
                 removed.map_err(|e| text(&e))
             });
             (model.clone(), done)
@@ -335,12 +331,12 @@ fn more_segments_than_are_of_use_are_removed() {
         storage.persist(&in_term(1, vec![entry(index, 1, 3000)])).unwrap();
     }
     take(&mut storage, id(40, 1));
-    let superfluous = storage.drop_head(id(40, 1)).unwrap();
+    let obsolete = storage.drop_head(id(40, 1)).unwrap();
     let names = || fs.list(Path::new("data/log")).unwrap();
     assert_eq!(segments(&fs).len(), 1);
     assert!(names().len() > 10);
     let again = fs.copy();
-    superfluous.remove().unwrap();
+    obsolete.remove().unwrap();
     assert_eq!(names().len(), 7, "one segment, six spares");
     open(&again).unwrap();
     assert_eq!(
@@ -499,14 +495,14 @@ fn a_folder_of_version_1_is_read_and_becomes_one_of_version_3() {
     }
     let path = identity::path(Path::new("data"));
     let (identity, version) = identity::read(&fs, Path::new("data")).unwrap().unwrap();
-    assert_eq!(version, format::VERSION);
+    assert_eq!(version, datadir::VERSION);
     fs.remove(&path).unwrap();
     let old = identity::format(&identity, 1);
     fs.create(&path).unwrap().write_at(old.as_bytes(), 0).unwrap();
     let (_, recovered) = open(&fs).unwrap();
     assert_eq!((recovered.entries.len(), recovered.identity), (30, identity));
     let (_, version) = identity::read(&fs, Path::new("data")).unwrap().unwrap();
-    assert_eq!(version, format::VERSION);
+    assert_eq!(version, datadir::VERSION);
     assert_eq!(open(&fs).unwrap().1.entries.len(), 30);
 }
 

@@ -17,6 +17,7 @@ use bytes::{Buf, BufMut};
 
 use super::segment::{self, Segment};
 use crate::raft::{HardState, Index, NodeId, Term};
+use crate::storage::datadir;
 use crate::storage::error::{Damage, DiskError};
 use crate::storage::fs::{File, Fs, parent_of};
 
@@ -126,7 +127,7 @@ impl<F: Fs> MarkWriter<F> {
         };
         file.write_at(&mark.encode(), 0)
             .map_err(DiskError::with("write", &self.path))?;
-        segment::sync(file, &self.path, sync)
+        datadir::sync(file, &self.path, sync)
     }
 }
 

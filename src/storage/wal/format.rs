@@ -25,13 +25,8 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::raft::{Entry, EntryId, HardState, Index, NodeId, Term};
+use crate::storage::datadir::{VERSION, VERSION_MIN};
 use crate::wire::disk::{Malformed, decode_entry, decode_hard_state, encode_entry, encode_hard_state};
-
-/// The version of this format, in every header and in the identity file.
-pub(crate) const VERSION: u32 = 3;
-
-/// The first version, which is read too.
-pub(crate) const VERSION_MIN: u32 = 1;
 
 /// What a disk writes whole or not at all.
 pub(crate) const SECTOR_BYTES: usize = 512;
@@ -182,8 +177,8 @@ fn put_record(kind: u8, out: &mut BytesMut, payload: impl FnOnce(&mut BytesMut))
 /// Fills the length at `at` with the number of bytes that follow it. `BATCH_MAX_BYTES` keeps it in 32 bits.
 fn put_length_at(at: usize, out: &mut BytesMut) {
     let length = u32::try_from(out.len() - at - 4).unwrap_or(u32::MAX);
-    if let Some(mut place) = out.get_mut(at..at + 4) {
-        place.put_u32_le(length);
+    if let Some(mut options) = out.get_mut(at..at + 4) {
+        options.put_u32_le(length);
     }
 }
 

@@ -14,12 +14,12 @@ use bytes::BytesMut;
 
 use self::end_mark::{EndMark, MarkWriter};
 use self::format::{BATCH_MAX_BYTES, Header, SECTOR_BYTES};
-use self::replay::{End, Part, Replay, restart_parts, seal};
+use self::replay::{End, Replay, SegmentInfo, rebase_segments, seal};
 use self::segment::{Name, Segment};
 use self::spares::Pool;
 use self::terms::Terms;
-use super::datadir::ballast;
 use super::datadir::identity::Identity;
+use super::datadir::{ballast, sync_dir};
 use super::error::{DiskError, PersistError};
 use super::fs::{File, Fs, parent_of};
 use crate::raft::{Batch, EntryId, HardState, Index};
@@ -35,7 +35,7 @@ const HEADROOM_MAX_BYTES: u64 = 64 * 1024;
 
 /// What a segment needs to know of the folder it is in.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct WalOptions {
     /// The folder of the segments.
     pub(super) dir: PathBuf,
     /// The length of a segment, unless a batch needs a longer one.
@@ -43,7 +43,7 @@ pub(super) struct Place {
     pub(super) fsync: bool,
 }
 
-impl Place {
+impl WalOptions {
     /// The end of a segment is used only if the next one cannot be allocated. On a full disk it takes the votes and the
     /// new leader's entry that reads depend on, and the deletes that free space.
     fn headroom_sectors(&self) -> u32 {
@@ -54,7 +54,7 @@ impl Place {
 /// The log, open for writing.
 pub(super) struct Wal<F: Fs> {
     fs: F,
-    place: Place,
+    options: WalOptions,
     identity: Identity,
     active: Segment<F::File>,
     /// The number of the next batch.
@@ -63,10 +63,10 @@ pub(super) struct Wal<F: Fs> {
     mark: MarkWriter<F>,
     terms: Terms,
     /// The segments, the active one last.
-    parts: Vec<Part>,
+    parts: Vec<SegmentInfo>,
     pool: Arc<Pool>,
     /// Files that were segments and are no spares.
-    useless: Vec<PathBuf>,
+    obsolete: Vec<PathBuf>,
     /// The batch being encoded; kept for its room.
     records: BytesMut,
     /// The same in sectors.
@@ -74,25 +74,26 @@ pub(super) struct Wal<F: Fs> {
 }
 
 /// Makes the first segment of a new log. A crash leaves none, or an empty one.
-pub(super) fn create<F: Fs>(fs: &F, place: &Place, identity: &Identity) -> Result<(), DiskError> {
+pub(super) fn create<F: Fs>(fs: &F, options: &WalOptions, identity: &Identity) -> Result<(), DiskError> {
     let pool = Pool::new(Vec::new(), 1);
     let sizes =
-        [FIRST_SEGMENT_MAX_BYTES, FIRST_SEGMENT_MIN_BYTES].map(|size| size.min(place.segment_size_bytes));
-    let (spare, size_bytes) =
-        ballast::spend_on(fs, parent_of(&place.dir), || allocate(fs, place, &pool, sizes))?;
+        [FIRST_SEGMENT_MAX_BYTES, FIRST_SEGMENT_MIN_BYTES].map(|size| size.min(options.segment_size_bytes));
+    let (spare, size_bytes) = ballast::spend_on(fs, parent_of(&options.dir), || {
+        allocate(fs, options, &pool, sizes)
+    })?;
     let header = header(size_bytes, identity, 1, End::default());
-    Segment::begin(fs, &spare, &place.dir, 1, &header, place.fsync)?;
+    Segment::begin(fs, &spare, &options.dir, 1, &header, options.fsync)?;
     Ok(())
 }
 
 /// Makes a file for a segment, of the preferred length or on a full disk of the minimal one. Returns it and its length.
 fn allocate<F: Fs>(
     fs: &F,
-    place: &Place,
+    options: &WalOptions,
     pool: &Pool,
     [preferred, minimal]: [u64; 2],
 ) -> Result<(PathBuf, u64), DiskError> {
-    let make = |size| spares::make_now(fs, &place.dir, size, place.fsync, pool).map(|path| (path, size));
+    let make = |size| spares::make_now(fs, &options.dir, size, options.fsync, pool).map(|path| (path, size));
     match make(preferred) {
         Err(error) if error.is_retryable() && minimal < preferred => make(minimal),
         made => made,
@@ -130,16 +131,16 @@ fn header(size_bytes: u64, identity: &Identity, first_batch: u64, end: End) -> H
 impl<F: Fs> Wal<F> {
     pub(super) fn new(
         fs: F,
-        place: Place,
+        options: WalOptions,
         identity: Identity,
         replay: &mut Replay,
         active: Segment<F::File>,
         pool: Arc<Pool>,
     ) -> Wal<F> {
         Wal {
-            mark: MarkWriter::new(&place.dir),
+            mark: MarkWriter::new(&options.dir),
             fs,
-            place,
+            options,
             identity,
             end: replay.end(),
             terms: std::mem::take(&mut replay.terms),
@@ -147,7 +148,7 @@ impl<F: Fs> Wal<F> {
             next_batch: replay.next_batch,
             active,
             pool,
-            useless: Vec::new(),
+            obsolete: Vec::new(),
             records: BytesMut::new(),
             sectors: Vec::new(),
         }
@@ -188,21 +189,21 @@ impl<F: Fs> Wal<F> {
         self.write()?;
         self.end = end;
         self.terms = Terms::after(base);
-        restart_parts(&mut self.parts, base);
+        rebase_segments(&mut self.parts, base);
         Ok(())
     }
 
     /// Gives the first segment away if it holds nothing behind this index; whether it did. The header of the next one
     /// says what is to be known of it.
     pub(super) fn drop_first(&mut self, upto: Index) -> Result<bool, DiskError> {
-        let Place { dir, fsync, .. } = &self.place;
+        let WalOptions { dir, fsync, .. } = &self.options;
         let [part, after, ..] = self.parts.as_slice() else {
             return Ok(false);
         };
         if part.max > upto {
             return Ok(false);
         }
-        let usual = part.size_bytes == self.place.segment_size_bytes;
+        let usual = part.size_bytes == self.options.segment_size_bytes;
         let recycled = usual.then(|| self.pool.reserve_for_recycled(dir)).flatten();
         let from = Name::segment(dir, part.id);
         let to = match &recycled {
@@ -213,20 +214,20 @@ impl<F: Fs> Wal<F> {
         // hole. And a spare must not be written to while a crash can make it a segment again.
         let renamed = self.fs.rename(&from, &to);
         renamed.map_err(DiskError::with("rename", &from))?;
-        segment::sync_dir(&self.fs, dir, *fsync)?;
+        sync_dir(&self.fs, dir, *fsync)?;
         // What is behind the snapshot may still be replaced.
         self.terms.forget_before(after.after.index.min(upto));
         self.parts.remove(0);
         match recycled {
             Some(spare) => self.pool.put(spare),
-            None => self.useless.push(to),
+            None => self.obsolete.push(to),
         }
         Ok(true)
     }
 
     /// The files of dropped segments that nobody needs: of temporary names, to be removed where nobody waits.
-    pub(super) fn take_useless(&mut self) -> Vec<PathBuf> {
-        std::mem::take(&mut self.useless)
+    pub(super) fn take_obsolete(&mut self) -> Vec<PathBuf> {
+        std::mem::take(&mut self.obsolete)
     }
 
     /// Takes the spares that are not needed next out of use.
@@ -282,7 +283,7 @@ impl<F: Fs> Wal<F> {
         if !is_covered || segment::offset(self.active.next) <= SHORT_BYTES {
             return Ok(false);
         }
-        self.begin_segment(self.place.headroom_sectors())?;
+        self.begin_segment(self.options.headroom_sectors())?;
         Ok(true)
     }
 
@@ -290,10 +291,10 @@ impl<F: Fs> Wal<F> {
     fn write(&mut self) -> Result<(), DiskError> {
         let count = format::sectors_for(self.records.len());
         // A batch never spans segments, so that a torn one is looked for in one file only.
-        let wanted = count.saturating_add(self.place.headroom_sectors());
-        if !self.active.has_room(wanted) {
+        let wanted = count.saturating_add(self.options.headroom_sectors());
+        if !self.active.has_space(wanted) {
             match self.begin_segment(wanted) {
-                Err(error) if error.is_retryable() && self.active.has_room(count) => {}
+                Err(error) if error.is_retryable() && self.active.has_space(count) => {}
                 begun => begun?,
             }
         }
@@ -305,10 +306,10 @@ impl<F: Fs> Wal<F> {
             self.next_batch,
             &mut self.sectors,
         );
-        self.active.append(&mut self.sectors, self.place.fsync)?;
+        self.active.append(&mut self.sectors, self.options.fsync)?;
         self.next_batch += 1;
-        self.pool.note_room(self.active.room_bytes());
-        self.give_back_room();
+        self.pool.note_free_space(self.active.free_bytes());
+        self.release_space();
         Ok(())
     }
 
@@ -334,10 +335,10 @@ impl<F: Fs> Wal<F> {
     /// Goes on in a new segment with room for a batch of so many sectors. The order is what recovery relies
     /// on: the new segment is durable and empty, then the old one is sealed, then the new one is written.
     fn begin_segment(&mut self, sectors: u32) -> Result<(), DiskError> {
-        let Place { dir, fsync, .. } = &self.place;
+        let WalOptions { dir, fsync, .. } = &self.options;
         // The header, the batch, the seal.
         let needed_bytes = (u64::from(sectors) + 2) * SECTOR_BYTES as u64;
-        let usual_bytes = self.place.segment_size_bytes;
+        let usual_bytes = self.options.segment_size_bytes;
         let ready = (needed_bytes <= usual_bytes).then(|| self.pool.take());
         let (spare, size_bytes) = match ready.flatten() {
             Some(path) => (path, usual_bytes),
@@ -348,7 +349,7 @@ impl<F: Fs> Wal<F> {
         let segment = Segment::begin(&self.fs, &spare, dir, id, &header, *fsync)?;
         seal(&mut self.active, id, self.next_batch, *fsync)?;
         self.next_batch += 1;
-        self.parts.push(Part::new(id, &header));
+        self.parts.push(SegmentInfo::new(id, &header));
         self.active = segment;
         Ok(())
     }
@@ -356,16 +357,16 @@ impl<F: Fs> Wal<F> {
     /// A file for the next segment, now, and its length. All writes wait for it, so it is short, unless the batch needs
     /// more: that does until a spare is ready, or on a full disk until a snapshot has freed the log before it.
     fn make_spare(&self, needed_bytes: u64) -> Result<(PathBuf, u64), DiskError> {
-        let short_bytes = SHORT_BYTES.min(self.place.segment_size_bytes);
+        let short_bytes = SHORT_BYTES.min(self.options.segment_size_bytes);
         // Twice the headroom, or every further batch would start a segment of its own.
-        let minimal_bytes = needed_bytes + segment::offset(self.place.headroom_sectors());
+        let minimal_bytes = needed_bytes + segment::offset(self.options.headroom_sectors());
         let sizes = [needed_bytes.max(short_bytes), minimal_bytes]
             .map(|size| size.max(format::SEGMENT_MIN_BYTES).next_multiple_of(4096));
-        allocate(&self.fs, &self.place, &self.pool, sizes)
+        allocate(&self.fs, &self.options, &self.pool, sizes)
     }
 
     /// One giant batch must not hold its room for ever.
-    fn give_back_room(&mut self) {
+    fn release_space(&mut self) {
         const KEPT_BYTES: usize = 8 * 1024 * 1024;
         if self.sectors.capacity() > KEPT_BYTES {
             self.sectors = Vec::new();

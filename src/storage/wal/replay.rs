@@ -21,6 +21,7 @@ use super::format::{self, Header, Record, SECTOR_BYTES, Sector};
 use super::segment::{self, Segment};
 use super::terms::Terms;
 use crate::raft::{Entry, EntryId, HardState, Index};
+use crate::storage::datadir;
 use crate::storage::datadir::identity::Identity;
 use crate::storage::error::{Damage, DiskError, OpenError};
 use crate::storage::fs::{File, Fs};
@@ -54,7 +55,7 @@ impl fmt::Display for Torn {
 
 /// One segment, as the log sees it.
 #[derive(Clone, Debug)]
-pub(crate) struct Part {
+pub(crate) struct SegmentInfo {
     /// Its number.
     pub(crate) id: u32,
     /// The length of its file.
@@ -65,9 +66,9 @@ pub(crate) struct Part {
     pub(crate) max: Index,
 }
 
-impl Part {
-    pub(crate) fn new(id: u32, header: &Header) -> Part {
-        Part {
+impl SegmentInfo {
+    pub(crate) fn new(id: u32, header: &Header) -> SegmentInfo {
+        SegmentInfo {
             id,
             size_bytes: header.size_bytes,
             after: header.last,
@@ -77,7 +78,7 @@ impl Part {
 }
 
 /// Notes that the log begins anew after `base`, in the last of these parts: nothing before is needed.
-pub(crate) fn restart_parts(parts: &mut [Part], base: EntryId) {
+pub(crate) fn rebase_segments(parts: &mut [SegmentInfo], base: EntryId) {
     if let Some((current, before)) = parts.split_last_mut() {
         before.iter_mut().for_each(|part| part.max = Index(0));
         (current.after, current.max) = (base, base.index);
@@ -111,7 +112,7 @@ pub(crate) struct Replay {
     /// The number of the batch that comes next; the first is 1.
     pub(crate) next_batch: u64,
     /// The segments read so far.
-    pub(crate) parts: Vec<Part>,
+    pub(crate) parts: Vec<SegmentInfo>,
     /// The log holds all entries after this index, up to its end.
     begin: Index,
     /// What the snapshot covers: entries up to here are not kept.
@@ -218,7 +219,7 @@ impl Replay {
         self.begin = base.index;
         self.terms = Terms::after(base);
         self.entries.clear();
-        restart_parts(&mut self.parts, base);
+        rebase_segments(&mut self.parts, base);
     }
 
     /// Takes the records of the next batch. The segment that follows, where they say that this one ends.
@@ -277,7 +278,7 @@ pub(crate) fn recover<F: Fs>(
 ) -> Result<Recovery<F::File>, OpenError> {
     check_numbers(dir, ids, covered)?;
     // Names that a killed process gave may not be durable yet, and what follows relies on them.
-    segment::sync_dir(fs, dir, fsync)?;
+    datadir::sync_dir(fs, dir, fsync)?;
     let mut begun: Option<Replay> = None;
     let mut previous: Option<(Segment<F::File>, Tail)> = None;
     for (left, &id) in (0..ids.len()).rev().zip(ids) {
@@ -286,7 +287,7 @@ pub(crate) fn recover<F: Fs>(
         if left < 2 || identity.fsync_was_off {
             // The last batch went to one of these. What is read of it must be what the disk holds: a killed
             // process may have left it in memory only (trap 3.13), and so may a failed sync (trap 3.29).
-            segment::sync(&mut segment.file, &segment.path, fsync)?;
+            datadir::sync(&mut segment.file, &segment.path, fsync)?;
             let dropped = segment.file.drop_cache();
             dropped.map_err(DiskError::with("read again", &segment.path))?;
         }
@@ -295,11 +296,11 @@ pub(crate) fn recover<F: Fs>(
             check_interrupted(&before, &tail, &mut segment, left, replay.next_batch)?;
             check_covered(dir, replay, covered)?;
             check_end(fs, dir, identity, &before, replay)?;
-            replay.parts.push(Part::new(id, &header));
+            replay.parts.push(SegmentInfo::new(id, &header));
             return finish_interrupted(before, segment, begun, fsync);
         }
         check_header(&segment, &header, identity, replay, 0)?;
-        replay.parts.push(Part::new(id, &header));
+        replay.parts.push(SegmentInfo::new(id, &header));
         let tail = read_segment(&mut segment, replay)?;
         previous = Some((segment, tail));
     }
@@ -308,7 +309,7 @@ pub(crate) fn recover<F: Fs>(
             check_covered(dir, &replay, covered)?;
             check_end(fs, dir, identity, &active, &replay)?;
             if torn.is_some() {
-                neutralise(&mut active, until, fsync)?;
+                erase_torn_tail(&mut active, until, fsync)?;
             }
             Ok(Recovery { active, replay, torn })
         }
@@ -497,7 +498,7 @@ pub(crate) fn seal<F: File>(
 
 /// Overwrites a torn batch, durably. Its sectors would otherwise be there beside those of the next batch,
 /// which gets the same number.
-fn neutralise<F: File>(segment: &mut Segment<F>, until: u32, fsync: bool) -> Result<(), DiskError> {
+fn erase_torn_tail<F: File>(segment: &mut Segment<F>, until: u32, fsync: bool) -> Result<(), DiskError> {
     let zeroes = vec![0; WINDOW_SECTORS as usize * SECTOR_BYTES];
     let mut at = segment.next;
     while at < until {
@@ -507,7 +508,7 @@ fn neutralise<F: File>(segment: &mut Segment<F>, until: u32, fsync: bool) -> Res
         written.map_err(DiskError::with("write", &segment.path))?;
         at += count;
     }
-    segment::sync(&mut segment.file, &segment.path, fsync)
+    datadir::sync(&mut segment.file, &segment.path, fsync)
 }
 
 /// Replays a segment's batches and sets where the next one goes.

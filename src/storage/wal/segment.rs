@@ -5,7 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::end_mark;
-use super::format::{Header, HeaderError, PAGE_SECTORS, SECTOR_BYTES, VERSION};
+use super::format::{Header, HeaderError, PAGE_SECTORS, SECTOR_BYTES};
+use crate::storage::datadir::{VERSION, sync, sync_dir};
 use crate::storage::error::{Damage, DiskError, OpenError};
 use crate::storage::fs::{File, Fs};
 
@@ -68,22 +69,6 @@ pub(crate) fn write<F: File>(file: &mut F, bytes: &[u8], at: u64, fsync: bool) -
     } else {
         file.write_at(bytes, at)
     }
-}
-
-/// Makes what was written durable, unless the node runs without fsync.
-pub(crate) fn sync<F: File>(file: &mut F, path: &Path, fsync: bool) -> Result<(), DiskError> {
-    if fsync {
-        file.sync_data().map_err(DiskError::with("sync", path))?;
-    }
-    Ok(())
-}
-
-/// As [`sync`], for names.
-pub(crate) fn sync_dir<F: Fs>(fs: &F, dir: &Path, fsync: bool) -> Result<(), DiskError> {
-    if fsync {
-        fs.sync_dir(dir).map_err(DiskError::with("sync", dir))?;
-    }
-    Ok(())
 }
 
 impl<F: File> Segment<F> {
@@ -161,12 +146,12 @@ impl<F: File> Segment<F> {
     }
 
     /// How much of it is not written yet.
-    pub(crate) fn room_bytes(&self) -> u64 {
+    pub(crate) fn free_bytes(&self) -> u64 {
         offset(self.sectors.saturating_sub(self.next))
     }
 
     /// Whether a batch of so many sectors fits, and a seal after it.
-    pub(crate) fn has_room(&self, sectors: u32) -> bool {
+    pub(crate) fn has_space(&self, sectors: u32) -> bool {
         u64::from(self.next) + u64::from(sectors) < u64::from(self.sectors)
     }
 

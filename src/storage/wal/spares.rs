@@ -13,8 +13,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::Place;
-use super::segment::{Name, sync_dir, write};
+use super::WalOptions;
+use super::segment::{Name, write};
+use crate::storage::datadir::sync_dir;
 use crate::storage::error::DiskError;
 use crate::storage::fs::{File, Fs};
 
@@ -51,9 +52,9 @@ struct State {
     next: u32,
     closed: bool,
     /// What is left of the log's segment, in bytes; 0 until the log has said it.
-    room_bytes: u64,
+    free_bytes: u64,
     /// The preparer rests, and is to be woken when no more than this is left.
-    wake_at_room_bytes: Option<u64>,
+    wake_at_free_bytes: Option<u64>,
 }
 
 impl Pool {
@@ -110,21 +111,21 @@ impl Pool {
     }
 
     /// The log has written, and has so much room left before it needs a spare.
-    pub(crate) fn note_room(&self, room_bytes: u64) {
+    pub(crate) fn note_free_space(&self, free_bytes: u64) {
         let mut state = self.state();
-        state.room_bytes = room_bytes;
-        if state.wake_at_room_bytes.take_if(|at| room_bytes <= *at).is_some() {
+        state.free_bytes = free_bytes;
+        if state.wake_at_free_bytes.take_if(|at| free_bytes <= *at).is_some() {
             self.changed.notify_all();
         }
     }
 
     /// Waits for as long as the log has more than so much room, and no longer than `most`. The room it has then.
-    fn rest(&self, room_bytes: u64, most: Duration) -> u64 {
+    fn rest(&self, free_bytes: u64, most: Duration) -> u64 {
         let mut state = self.state();
-        state.wake_at_room_bytes = Some(room_bytes);
-        let has_time = |state: &mut State| !state.closed && state.room_bytes > room_bytes;
+        state.wake_at_free_bytes = Some(free_bytes);
+        let has_time = |state: &mut State| !state.closed && state.free_bytes > free_bytes;
         let waited = self.changed.wait_timeout_while(state, most, has_time);
-        waited.unwrap_or_else(PoisonError::into_inner).0.room_bytes
+        waited.unwrap_or_else(PoisonError::into_inner).0.free_bytes
     }
 
     fn is_closed(&self) -> bool {
@@ -152,13 +153,13 @@ pub struct SparePreparer<F: Fs> {
 }
 
 impl<F: Fs> SparePreparer<F> {
-    pub(crate) fn new(fs: F, place: &Place, pool: Arc<Pool>, lock: Arc<F::Lock>) -> Self {
+    pub(crate) fn new(fs: F, options: &WalOptions, pool: Arc<Pool>, lock: Arc<F::Lock>) -> Self {
         SparePreparer {
             fs,
-            dir: place.dir.clone(),
-            size_bytes: place.segment_size_bytes,
+            dir: options.dir.clone(),
+            size_bytes: options.segment_size_bytes,
             reserve_bytes: 0,
-            fsync: place.fsync,
+            fsync: options.fsync,
             pool,
             _lock: lock,
         }
@@ -206,11 +207,11 @@ impl<F: Fs> SparePreparer<F> {
         }
         // The last room is for the log itself, and for a snapshot that frees some.
         let left_bytes = self.size_bytes.max(self.reserve_bytes);
-        if !has_room(&self.fs, &self.dir, self.size_bytes.saturating_add(left_bytes)) {
+        if !has_space(&self.fs, &self.dir, self.size_bytes.saturating_add(left_bytes)) {
             let full = io::Error::from(io::ErrorKind::StorageFull);
             return Err(DiskError::with("create a spare segment in", &self.dir)(full));
         }
-        let mut room_before = self.pool.state().room_bytes;
+        let mut room_before = self.pool.state().free_bytes;
         let next_step = |done_bytes: u64| {
             let room = self.pool.rest(self.size_bytes - done_bytes / LEAD, rest);
             step_beside(std::mem::replace(&mut room_before, room).saturating_sub(room))
@@ -243,7 +244,7 @@ fn step_beside(logged_bytes: u64) -> u64 {
 }
 
 /// Whether so much is free: to begin without it would fill the disk for nothing, and others write to it too.
-fn has_room<F: Fs>(fs: &F, dir: &Path, bytes: u64) -> bool {
+fn has_space<F: Fs>(fs: &F, dir: &Path, bytes: u64) -> bool {
     fs.free_space_bytes(dir).is_ok_and(|free| free >= bytes)
 }
 
@@ -353,12 +354,12 @@ mod tests {
     fn preparer(fs: &SimFs) -> SparePreparer<SimFs> {
         let dir = Path::new("log");
         fs.create_dir_all(dir).unwrap();
-        let place = Place {
+        let options = WalOptions {
             dir: dir.into(),
             segment_size_bytes: 1 << 20,
             fsync: true,
         };
-        SparePreparer::new(fs.clone(), &place, Pool::new(Vec::new(), 1), Arc::new(()))
+        SparePreparer::new(fs.clone(), &options, Pool::new(Vec::new(), 1), Arc::new(()))
     }
 
     #[test]
@@ -404,7 +405,7 @@ mod tests {
     fn resting() -> (Arc<Pool>, JoinHandle<Result<bool, DiskError>>) {
         let preparer = preparer(&SimFs::new());
         let pool = Arc::clone(&preparer.pool);
-        pool.note_room(1 << 20);
+        pool.note_free_space(1 << 20);
         (
             pool,
             thread::spawn(move || preparer.prepare_resting(Duration::MAX)),
@@ -422,10 +423,10 @@ mod tests {
     #[test]
     fn a_spare_grows_with_the_log_and_is_ready_before_half_of_the_segment_is_used() {
         let (pool, thread) = resting();
-        for room_bytes in [896 << 10, 768 << 10, 640 << 10] {
-            wait_until("it rests", || pool.state().wake_at_room_bytes == Some(room_bytes));
+        for free_bytes in [896 << 10, 768 << 10, 640 << 10] {
+            wait_until("it rests", || pool.state().wake_at_free_bytes == Some(free_bytes));
             assert!(pool.state().ready.is_empty());
-            pool.note_room(room_bytes);
+            pool.note_free_space(free_bytes);
         }
         wait_until("it is done", || thread.is_finished());
         assert!(pool.take().is_some());
@@ -446,7 +447,7 @@ mod tests {
     #[test]
     fn a_rest_ends_with_the_storage() {
         let (pool, thread) = resting();
-        wait_until("it rests", || pool.state().wake_at_room_bytes == Some(896 << 10));
+        wait_until("it rests", || pool.state().wake_at_free_bytes == Some(896 << 10));
         pool.close();
         wait_until("it ends", || thread.is_finished());
         assert!(thread.join().unwrap().is_err());
