@@ -1,7 +1,54 @@
-//! raftline: a Raft-replicated key-value store.
+//! A Raft-replicated key-value store, and the Raft library that it is built on.
 //!
-//! The modules are layers, lowest first; each uses only those before it. `docs/internals/architecture.md` says what
-//! each one must not know, follows a write through them, and gives the order in which to read them.
+//! # Embedding
+//!
+//! | Module | Provides |
+//! | --- | --- |
+//! | [`raft`] | Consensus over opaque commands, without I/O. You supply time, storage, network and state machine. |
+//! | [`storage`] | A crash-safe write-ahead log and snapshot files for that core. |
+//! | [`wire`] | A Protobuf encoding of its messages and entries. |
+//! | [`kv`] | The deterministic key-value state machine. |
+//!
+//! The other modules make up the `raftline` server and are not designed for reuse. In particular, [`node`] works only
+//! with [`kv`]. `docs/internals/architecture.md` describes the layers.
+//!
+//! # Example
+//!
+//! Three servers elect a leader and replicate a command. `examples/embed_raft.rs` adds restarts and snapshots.
+//!
+//! ```
+//! use raftline::raft::{NodeId, Options, Payload, Raft, Recovered, Ticks};
+//!
+//! let ids = [1, 2, 3].map(NodeId);
+//! let mut servers = ids.map(|id| {
+//!     let mut initial = Recovered::default();
+//!     initial.membership.voters = ids.into();
+//!     Raft::new(Options::new(id, id.0), initial, Ticks(0))
+//! });
+//! let (mut proposed, mut applied) = (false, Vec::new());
+//!
+//! for now in 0..2000 {
+//!     let mut network = Vec::new();
+//!     for server in &mut servers {
+//!         server.tick(Ticks(now));
+//!         proposed = proposed || server.propose("hello".into()).is_ok(); // Only the leader accepts.
+//!         let ready = server.ready();
+//!         network.extend(ready.messages);
+//!         if let Some(_batch) = ready.batch {
+//!             server.persisted(); // A real server writes and syncs the batch first.
+//!         }
+//!         for entry in ready.committed {
+//!             if let Payload::Command(command) = entry.payload {
+//!                 applied.push(command);
+//!             }
+//!         }
+//!     }
+//!     for message in network {
+//!         servers[message.to.0 as usize - 1].step(message);
+//!     }
+//! }
+//! assert_eq!(applied, ["hello"; 3]);
+//! ```
 
 pub mod base;
 pub mod kv;
