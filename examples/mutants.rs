@@ -1,15 +1,15 @@
-//! Puts one known bug after the other into the nodes, and lets simulated worlds run until one of them shows it:
+//! Checks that the simulation catches every bug in `tests/mutants/`.
 //!
 //! ```sh
-//! cargo run --release --features mutants --example mutants    # writes docs/internals/mutation-table.md
-//! cargo run --release --features mutants --example mutants -- --only ReadWithoutQuorum
+//! cargo run --release --features mutants --example mutants    # updates docs/internals/mutation-table.md
 //! cargo run --release --features mutants --example mutants -- --resume --seconds 60
+//! cargo run --features mutants --example mutants -- --only ReadWithoutQuorum --baseline 0
 //! ```
 //!
-//! The table is written after each bug. With `--resume` what it says was found is not looked for again, so it can be
-//! made in several goes. First some worlds run without a bug: they must not show one.
+//! The program injects the bugs into a copy of the source tree and runs itself from there. For each bug it tries the
+//! seed recorded in the table, then seeds from 0 upward. The table is saved after each bug.
 //!
-//! It fails if the worlds of `--seeds` seeds do not show a bug: then the simulation is too kind, or the bug is none.
+//! It fails if a bug is missed, which means that the simulation is too gentle or that the bug is harmless.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -28,27 +28,30 @@ use clap::Parser;
 use raftline::base::mutant::{self, Mutant};
 use support::simulation::world;
 
+#[path = "../tests/mutants/patch.rs"]
+mod patch;
+
 #[derive(Parser)]
 struct Arguments {
-    /// How many worlds a bug may need.
+    /// Maximum number of seeds to search per bug.
     #[arg(long, default_value_t = 5000)]
     seeds: u64,
-    /// How many bugs are looked for at the same time.
+    /// Number of bugs to search for in parallel.
     #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
     jobs: usize,
-    /// No bug is looked for longer than this.
+    /// Time limit per bug.
     #[arg(long, default_value_t = 3600)]
     seconds: u64,
-    /// Keep the rows of the table whose bug was found.
+    /// Number of seeds that must first pass without any bug.
+    #[arg(long, default_value_t = 300)]
+    baseline: u64,
+    /// Skip the bugs that the table lists as caught.
     #[arg(long)]
     resume: bool,
-    /// Only the bugs whose name contains one of these, with commas between; no table is written without `--resume`.
+    /// Comma-separated parts of bug names to search for. The table is then updated only with `--resume`.
     #[arg(long)]
     only: Option<String>,
 }
-
-/// Worlds that run without a bug.
-const SOUND_WORLDS: u64 = 300;
 
 /// The rows of the table, by bug.
 type Rows = BTreeMap<String, String>;
@@ -56,135 +59,147 @@ type Rows = BTreeMap<String, String>;
 const TABLE: &str = "docs/internals/mutation-table.md";
 
 thread_local! {
-    /// What the last panic said.
-    static SAID: RefCell<String> = const { RefCell::new(String::new()) };
+    static LAST_PANIC: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    std::panic::set_hook(Box::new(|info| {
-        SAID.set(text_of(info.payload()));
-    }));
-    for seed in 0..SOUND_WORLDS {
-        assert!(
-            run(seed).is_none(),
-            "seed {seed} fails without a bug: {}",
-            SAID.take()
-        );
-    }
-    let rows = if arguments.resume {
-        rows_found()
+    let passed = if option_env!("RAFTLINE_PATCHED").is_some() {
+        check(&arguments)
     } else {
-        Rows::new()
+        let status = patch::cargo("run")
+            .arg("--")
+            .args(std::env::args_os().skip(1))
+            .status();
+        status.expect("failed to start cargo").success()
     };
-    let is_wanted = |mutant: &&Mutant| {
-        let only = arguments.only.as_deref().unwrap_or("");
-        let name = format!("{mutant:?}");
-        only.split(',').any(|part| name.contains(part)) && !rows.contains_key(&name)
-    };
-    let wanted: Vec<Mutant> = Mutant::ALL.iter().filter(is_wanted).copied().collect();
-    let begin = Instant::now();
-    let missed = search(&wanted, rows, &arguments);
-    println!(
-        "{} of {} bugs found in {:.0} s",
-        wanted.len() - missed,
-        wanted.len(),
-        begin.elapsed().as_secs_f64()
-    );
-    if missed > 0 {
-        return ExitCode::FAILURE;
+    if passed {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     }
-    ExitCode::SUCCESS
 }
 
-/// The rows of the table that is there, but for the bugs that were missed.
-fn rows_found() -> Rows {
-    let text = std::fs::read_to_string(TABLE).unwrap_or_default();
-    let row = |line: &str| {
-        let name = line.strip_prefix("| ")?.split(' ').next()?.to_string();
-        let is_one = Mutant::ALL.iter().any(|mutant| format!("{mutant:?}") == name);
-        (is_one && !line.contains("| missed")).then(|| (name, line.to_string()))
+fn check(arguments: &Arguments) -> bool {
+    std::panic::set_hook(Box::new(|info| LAST_PANIC.set(text_of(info.payload()))));
+    (0..arguments.baseline).for_each(require_pass_without_bug);
+    let rows = read_rows();
+    let is_wanted = |mutant: &Mutant| {
+        let only = arguments.only.as_deref().unwrap_or("");
+        let is_done = arguments.resume && recorded_seed(&rows, *mutant).is_some();
+        !is_done && only.split(',').any(|part| format!("{mutant:?}").contains(part))
     };
+    let wanted: Vec<Mutant> = Mutant::ALL.iter().copied().filter(is_wanted).collect();
+    let start = Instant::now();
+    let rows = search(&wanted, rows, arguments);
+    let found = wanted
+        .iter()
+        .filter_map(|mutant| recorded_seed(&rows, *mutant))
+        .count();
+    let seconds = start.elapsed().as_secs_f64();
+    println!("{found} of {} bugs found in {seconds:.0} s", wanted.len());
+    found == wanted.len()
+}
+
+/// A seed that fails on its own proves nothing about a mutant.
+fn require_pass_without_bug(seed: u64) {
+    mutant::choose(None);
+    if let Some(property) = run(seed) {
+        eprintln!("seed {seed} fails without a bug: {property}");
+        std::process::exit(1);
+    }
+}
+
+fn read_rows() -> Rows {
+    let text = std::fs::read_to_string(TABLE).unwrap_or_default();
+    let row = |line: &str| Some((line.split('|').nth(1)?.trim().to_string(), line.to_string()));
     text.lines().filter_map(row).collect()
 }
 
-/// Looks for each bug, some at a time, and writes the table after each. How many were missed.
-fn search(wanted: &[Mutant], rows: Rows, arguments: &Arguments) -> usize {
+fn recorded_seed(rows: &Rows, mutant: Mutant) -> Option<u64> {
+    let row = rows.get(&format!("{mutant:?}"))?;
+    row.rsplit('|').nth(1)?.trim().parse().ok()
+}
+
+/// Searches for the bugs in parallel and returns the updated rows.
+fn search(wanted: &[Mutant], rows: Rows, arguments: &Arguments) -> Rows {
     let next = AtomicUsize::new(0);
-    let missed = AtomicUsize::new(0);
     let rows = Mutex::new(rows);
-    let writes = arguments.resume || arguments.only.is_none();
+    let work = || {
+        while let Some(&mutant) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let start = Instant::now();
+            let recorded = recorded_seed(&rows.lock().unwrap(), mutant);
+            let (property, seed) = match find(mutant, recorded, arguments) {
+                Ok((property, seed)) => (property, seed.to_string()),
+                Err(runs) => (String::new(), format!("missed in {runs}")),
+            };
+            println!(
+                "{mutant:?}: {seed}, {:.1} s: {property}",
+                start.elapsed().as_secs_f64()
+            );
+            let (area, description) = mutant.describe();
+            let row = format!("| {mutant:?} | `{area}` | {description} | {property} | {seed} |");
+            let mut rows = rows.lock().unwrap();
+            rows.insert(format!("{mutant:?}"), row);
+            if arguments.resume || arguments.only.is_none() {
+                std::fs::write(TABLE, table(&rows)).expect("failed to write the table");
+            }
+        }
+    };
     std::thread::scope(|scope| {
-        for _ in 0..arguments.jobs {
-            scope.spawn(|| {
-                while let Some(mutant) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let begin = Instant::now();
-                    let (found, seeds) = find(*mutant, arguments);
-                    let seconds = begin.elapsed().as_secs_f64();
-                    let (property, needed) = match found {
-                        Some(property) => (property, seeds.to_string()),
-                        None => {
-                            missed.fetch_add(1, Ordering::Relaxed);
-                            (String::new(), format!("missed in {seeds}"))
-                        }
-                    };
-                    println!("{mutant:?}: {needed}, {seconds:.1} s: {property}");
-                    let (area, what) = mutant.describe();
-                    let row = format!("| {mutant:?} | `{area}` | {what} | {property} | {needed} |");
-                    let mut rows = rows.lock().expect("nobody panics with it");
-                    rows.insert(format!("{mutant:?}"), row);
-                    if writes {
-                        std::fs::write(TABLE, table(&rows, arguments.seeds))
-                            .expect("the table can be written");
-                    }
-                }
-            });
+        for _ in 0..arguments.jobs.max(1) {
+            scope.spawn(work);
         }
     });
-    missed.into_inner()
+    rows.into_inner().unwrap()
 }
 
-/// Which property the bug breaks, and after how many worlds; or in how many it was not seen.
-fn find(mutant: Mutant, arguments: &Arguments) -> (Option<String>, u64) {
+/// Returns the check that caught the bug and the seed, or else the number of runs tried.
+fn find(mutant: Mutant, recorded: Option<u64>, arguments: &Arguments) -> Result<(String, u64), u64> {
     mutant::choose(Some(mutant));
-    let begin = Instant::now();
-    for seed in 0..arguments.seeds {
-        if begin.elapsed().as_secs() >= arguments.seconds {
-            return (None, seed);
-        }
+    let start = Instant::now();
+    let others = (0..arguments.seeds)
+        .filter(|seed| Some(*seed) != recorded)
+        .take_while(|_| start.elapsed().as_secs() < arguments.seconds);
+    let mut runs = 0;
+    for seed in recorded.into_iter().chain(others) {
         if let Some(property) = run(seed) {
-            return (Some(property), seed + 1);
+            if seed >= arguments.baseline {
+                require_pass_without_bug(seed);
+            }
+            return Ok((property, seed));
         }
+        runs += 1;
     }
-    (None, arguments.seeds)
+    Err(runs)
 }
 
-/// Runs one world, and says which property did not hold.
+/// Runs one simulation and returns the check that failed, if any.
 fn run(seed: u64) -> Option<String> {
     let nodes = [3, 5, 7][(seed % 3) as usize];
     let result = world::run_named(seed, nodes, false);
-    result.is_err().then(|| property(&SAID.take()))
+    result.is_err().then(|| property(&LAST_PANIC.take()))
 }
 
-/// The name of the property that did not hold; of an assertion of the nodes themselves, what it says.
-fn property(said: &str) -> String {
+/// Extracts the name of the failed check, or the text of a node's own assertion, from a panic message.
+fn property(message: &str) -> String {
     const CHARS_MAX: usize = 80;
-    let line = said.lines().next().unwrap_or_default();
+    let line = message.lines().next().unwrap_or_default();
     let name = line.split_once(':').map_or(line, |(name, _)| name);
     name.chars().take(CHARS_MAX).collect()
 }
 
-fn table(rows: &Rows, seeds: u64) -> String {
+fn table(rows: &Rows) -> String {
     let version = env!("CARGO_PKG_VERSION");
     let mut text = format!(
         "# Mutation table\n\n\
-         Each row is a deliberate bug from `src/base/mutant.rs`, the check that caught it, and the number of\n\
-         simulation runs needed (at most {seeds}, with 3, 5 and 7 nodes in turn). Generated on {version} by:\n\n\
+         Each row is a deliberate bug from `tests/mutants/`, the check that caught it, and the seed of\n\
+         the simulation run, which the next search tries first. Generated on {version} by:\n\n\
          ```sh\n\
          cargo run --release --features mutants --example mutants\n\
          ```\n\n\
          `--resume --seconds 60` searches only for the missing bugs, for a minute each.\n\n\
-         | Bug | Module | Description | Failed check | Runs |\n\
+         | Bug | Module | Description | Failed check | Seed |\n\
          | --- | --- | --- | --- | --- |\n"
     );
     for row in Mutant::ALL

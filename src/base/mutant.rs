@@ -1,9 +1,7 @@
-//! Known bugs, to be put in on purpose: does the simulation find them?
+//! The catalog of deliberate bugs that test the simulator, and the switch that selects one.
 //!
-//! Each is a condition `mutant::is(Mutant::…)` at the place where the mistake would be made. Without the feature
-//! `mutants` that is the constant `false`, and nothing is left of it in the program; with it a thread may say which
-//! bug it wants. `examples/mutants.rs` runs simulated worlds with each of them until one fails, and writes
-//! `docs/internals/mutation-table.md`. The binary refuses to be built with the feature.
+//! The bugs themselves are in `tests/mutants/`. `examples/mutants.rs` injects them into a copy of the source tree, each
+//! guarded by [`is`]. Selecting a bug affects only that copy, and only with the `mutants` feature.
 
 macro_rules! mutants {
     ($($name:ident $area:literal $what:literal,)*) => {
@@ -14,10 +12,10 @@ macro_rules! mutants {
         }
 
         impl Mutant {
-            /// All of them.
+            /// Every mutant.
             pub const ALL: &[Mutant] = &[$(Mutant::$name),*];
 
-            /// Where it is, and what is wrong then.
+            /// Returns the affected module and a description of the bug.
             pub const fn describe(self) -> (&'static str, &'static str) {
                 match self {
                     $(Mutant::$name => ($area, $what),)*
@@ -106,7 +104,7 @@ mutants! {
 mod chosen {
     use super::Mutant;
 
-    /// Whether this bug was put in: never, without the feature `mutants`.
+    /// Whether this bug is selected: always false without the feature `mutants`.
     #[inline(always)]
     pub const fn is(_: Mutant) -> bool {
         false
@@ -123,7 +121,7 @@ mod chosen {
         static CHOSEN: Cell<Option<Mutant>> = Cell::new(named_in_environment());
     }
 
-    /// `MUTANT=VoteTwice cargo test --lib --features mutants`: does a test notice?
+    /// Supports `MUTANT=VoteTwice cargo test --lib --features mutants` in the patched copy.
     fn named_in_environment() -> Option<Mutant> {
         let name = std::env::var("MUTANT").ok()?;
         Mutant::ALL
@@ -132,13 +130,13 @@ mod chosen {
             .find(|mutant| format!("{mutant:?}") == name)
     }
 
-    /// Whether this bug was put in, on this thread.
+    /// Whether this bug is selected on this thread.
     #[inline]
     pub fn is(mutant: Mutant) -> bool {
         CHOSEN.get() == Some(mutant)
     }
 
-    /// Puts a bug in, for what this thread runs from now on; `None` for none.
+    /// Selects a bug for the current thread, or none.
     pub fn choose(mutant: Option<Mutant>) {
         CHOSEN.set(mutant);
     }
@@ -148,7 +146,7 @@ mod chosen {
 pub use chosen::choose;
 pub use chosen::is;
 
-/// `right`, or with this bug `wrong`.
+/// Returns `wrong` if this bug is selected, otherwise `right`.
 #[inline(always)]
 pub fn pick<T>(mutant: Mutant, right: T, wrong: T) -> T {
     if is(mutant) { wrong } else { right }

@@ -1,0 +1,43 @@
+//! Checks that the mutants still fit the source. `examples/mutants.rs` checks that the simulation catches them.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+mod patch;
+
+use std::collections::BTreeSet;
+
+use raftline::base::mutant::Mutant;
+
+#[test]
+fn every_mutant_applies() {
+    let sources: Vec<u8> = patch::patched_tree().into_values().flatten().collect();
+    let sources = String::from_utf8_lossy(&sources);
+    for mutant in Mutant::ALL {
+        assert!(
+            sources.contains(&format!("Mutant::{mutant:?})")),
+            "{mutant:?} has no replacement"
+        );
+    }
+}
+
+#[test]
+fn every_replacement_is_switched_by_a_known_mutant() {
+    let known: BTreeSet<String> = Mutant::ALL.iter().map(|mutant| format!("{mutant:?}")).collect();
+    for patch::Replacement { mutant, template, .. } in patch::replacements() {
+        assert!(known.contains(mutant), "{mutant} is unknown");
+        assert!(template.contains("$ON"), "{mutant} is always active");
+    }
+}
+
+#[test]
+fn anchors_ignore_formatting() {
+    assert_eq!(
+        patch::find(b"f(a, b); f(\n a,\n b,\n); f(a)", "f(a, b)"),
+        [0..7, 9..21]
+    );
+}
+
+#[test]
+#[ignore = "runs the compiler; .ci/run includes it"]
+fn the_patched_copy_compiles() {
+    assert!(patch::cargo("check").status().unwrap().success());
+}
