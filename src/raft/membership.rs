@@ -22,14 +22,14 @@ impl Memberships {
         }
     }
 
-    /// The membership in force.
+    /// The membership in effect.
     pub fn latest(&self) -> &Membership {
         // The history is never empty; an empty membership decides nothing and so is safe.
         static NONE: Membership = Membership::NONE;
         self.history.last().map_or(&NONE, |(_, membership)| membership)
     }
 
-    /// The index of the entry that brought the membership in force; 0 for that of the bootstrap.
+    /// The index of the entry that brought the membership in effect; 0 for the bootstrap membership.
     pub fn latest_index(&self) -> Index {
         self.history.last().map_or(Index(0), |(index, _)| *index)
     }
@@ -70,7 +70,7 @@ impl Memberships {
         self.version += 1;
     }
 
-    /// Whether the log or the snapshot names the membership in force; `false` for that of the bootstrap.
+    /// Whether the log or the snapshot names the membership in effect; `false` for the bootstrap membership.
     pub fn is_recorded(&self) -> bool {
         self.history.last().is_some_and(|(index, _)| *index > Index(0))
     }

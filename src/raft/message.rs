@@ -28,29 +28,29 @@ pub struct Envelope {
 pub enum Message {
     /// Asks whether the receiver would grant a vote in the sender's next term. Changes no state (Diss. 9.6).
     PreVote(RequestVote),
-    /// The answer to `PreVote`.
+    /// The response to `PreVote`.
     PreVoteResponse(VoteResponse),
     /// RequestVote (Raft 5.2, 5.4.1); the envelope's term is the term voted on.
     RequestVote(RequestVote),
-    /// The answer to `RequestVote`.
+    /// The response to `RequestVote`.
     RequestVoteResponse(VoteResponse),
     /// AppendEntries (Raft 5.3). Heartbeats are separate, and perform no consistency check.
     AppendEntries(AppendEntries),
-    /// The answer to `AppendEntries`, sent when the entries are durable.
+    /// The response to `AppendEntries`, sent when the entries are durable.
     AppendEntriesResponse(AppendEntriesResponse),
     /// Maintains leadership, and carries the commit index and a ReadIndex round (Diss. 6.4).
     Heartbeat(Heartbeat),
-    /// The answer to `Heartbeat`.
+    /// The response to `Heartbeat`.
     HeartbeatResponse(HeartbeatResponse),
     /// InstallSnapshot (Raft figure 13): one chunk of the leader's snapshot.
     InstallSnapshot(InstallSnapshot),
-    /// The answer to `InstallSnapshot`.
+    /// The response to `InstallSnapshot`.
     InstallSnapshotResponse(InstallSnapshotResponse),
     /// Leadership transfer: "start an election now" (Diss. 3.10).
     TimeoutNow(TimeoutNow),
     /// A follower's request for the index that it must apply before serving a read (Diss. 6.4).
     ReadIndex(ReadIndex),
-    /// The answer to `ReadIndex`.
+    /// The response to `ReadIndex`.
     ReadIndexResponse(ReadIndexResponse),
 }
 
@@ -65,7 +65,7 @@ pub struct RequestVote {
     pub leadership_transfer: bool,
 }
 
-/// The answer to `PreVote` and `RequestVote`.
+/// The response to `PreVote` and `RequestVote`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VoteResponse {
     /// The round of the request.
@@ -91,7 +91,7 @@ pub struct AppendEntries {
     pub read_round: u64,
 }
 
-/// The answer to `AppendEntries`.
+/// The response to `AppendEntries`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppendEntriesResponse {
     /// The session of the request.
@@ -135,7 +135,7 @@ pub struct Heartbeat {
     pub leader_commit: EntryId,
 }
 
-/// The answer to `Heartbeat`.
+/// The response to `Heartbeat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeartbeatResponse {
     /// The session of the request.
@@ -176,7 +176,7 @@ impl InstallSnapshot {
     }
 }
 
-/// The answer to `InstallSnapshot`.
+/// The response to `InstallSnapshot`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InstallSnapshotResponse {
     /// The session of the request.
@@ -196,7 +196,7 @@ pub struct InstallSnapshotResponse {
 /// The arguments of `TimeoutNow`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeoutNow {
-    /// The leader's last entry. The receiver campaigns only if it holds this entry durably (trap 3.9).
+    /// The leader's last entry. The receiver campaigns only if it holds this entry durably.
     pub last_log: EntryId,
 }
 
@@ -210,7 +210,7 @@ pub struct ReadIndex {
     pub recovering: bool,
 }
 
-/// The answer to `ReadIndex`.
+/// The response to `ReadIndex`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadIndexResponse {
     /// The ID of the request.

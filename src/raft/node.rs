@@ -34,7 +34,7 @@ pub struct Recovered {
     pub snapshot: EntryId,
     /// The snapshot's membership, or the bootstrap membership.
     pub membership: Membership,
-    /// The index of the entry that brought it; 0 for that of the bootstrap.
+    /// The index of the entry that introduced it; 0 for the bootstrap membership.
     pub membership_index: Index,
     /// Acknowledged entries may have been lost. The server neither votes nor counts toward quorums until it has
     /// resynced.
@@ -50,7 +50,7 @@ pub struct Recovered {
 pub enum ProposeError {
     /// This server does not lead.
     NotLeader,
-    /// Leadership is being handed over.
+    /// Leadership is being transferred.
     Transferring,
     /// Too much is uncommitted: `max_uncommitted_bytes`.
     TooMuchUncommitted,
@@ -282,7 +282,7 @@ impl Raft {
                 }
                 true
             }
-            // A refusal counts whatever the voter's term, a vote only in the term for which it was given.
+            // A rejection counts whatever the voter's term, a vote only in the term for which it was given.
             Message::PreVoteResponse(_) => true,
             Message::RequestVoteResponse(response) if !response.vote_granted => true,
             _ if term < current => {
@@ -516,12 +516,12 @@ impl Raft {
         self.options.id
     }
 
-    /// The membership in force: the latest in the log, committed or not.
+    /// The membership in effect: the latest in the log, committed or not.
     pub fn membership(&self) -> &Membership {
         self.memberships.latest()
     }
 
-    /// The index of the entry that brought it; 0 for that of the bootstrap.
+    /// The index of the entry that introduced it; 0 for the bootstrap membership.
     pub fn membership_index(&self) -> Index {
         self.memberships.latest_index()
     }
@@ -599,7 +599,7 @@ impl Raft {
 pub struct Status<'a> {
     /// Its role.
     pub role: RoleName,
-    /// The leader of its term, where known.
+    /// The leader of its term, if known.
     pub leader: Option<NodeId>,
     /// Term and vote.
     pub hard_state: HardState,
@@ -615,9 +615,9 @@ pub struct Status<'a> {
     pub last_log: EntryId,
     /// The log is durable here up to this index.
     pub log_durable: Index,
-    /// The membership in force: the latest in the log, committed or not.
+    /// The membership in effect: the latest in the log, committed or not.
     pub membership: &'a Membership,
-    /// The index of the entry that brought it; 0 for that of the bootstrap.
+    /// The index of the entry that introduced it; 0 for the bootstrap membership.
     pub membership_index: Index,
     /// The latest membership that is committed.
     pub committed_membership: &'a Membership,
@@ -646,7 +646,7 @@ pub struct FollowerStatus {
     pub match_index: Index,
     /// `nextIndex`.
     pub next_index: Index,
-    /// AppendEntries under way.
+    /// AppendEntries in flight.
     pub inflight: usize,
     /// Milliseconds since its last response.
     pub silent_ms: u64,

@@ -23,7 +23,7 @@ pub struct Progress {
     pub last_response: Ticks,
     /// Whether the follower has answered on the present connection.
     pub has_responded: bool,
-    /// When an answer last made `match_index` grow.
+    /// When a response last made `match_index` grow.
     grew_at: Ticks,
     /// The latest ReadIndex round that the follower has confirmed.
     pub read_round: u64,
@@ -40,14 +40,14 @@ pub struct Progress {
 pub enum State {
     /// The match point is unknown, so one request is sent at a time.
     Probe {
-        /// The request under way.
+        /// The request in flight.
         outstanding: Option<Sent>,
         /// The number of earlier probes on this connection that timed out.
         retries: u32,
     },
     /// The logs agree up to `next_index - 1` unless something was lost: requests are pipelined.
     Replicate {
-        /// The requests under way, oldest first; bounded by the options' window.
+        /// The requests in flight, oldest first; bounded by the options' window.
         inflight: VecDeque<Sent>,
     },
     /// The entries that the follower needs are compacted, so it receives a snapshot (Raft 7).
@@ -323,7 +323,7 @@ impl Progress {
         }
     }
 
-    /// The size of the entries under way.
+    /// The size of the entries in flight.
     pub fn bytes_in_flight(&self) -> usize {
         match &self.state {
             State::Probe { outstanding, .. } => outstanding.map_or(0, |sent| sent.bytes),
@@ -332,7 +332,7 @@ impl Progress {
         }
     }
 
-    /// How many requests are under way.
+    /// How many requests are in flight.
     pub fn inflight(&self) -> usize {
         match &self.state {
             State::Probe { outstanding, .. } => usize::from(outstanding.is_some()),

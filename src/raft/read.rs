@@ -16,7 +16,7 @@ use super::quorum;
 use super::ready::ReadReady;
 use super::types::{Index, NodeId, Ticks};
 
-/// This server's own reads. Bounded by the caller's own bound on reads under way.
+/// This server's own reads. Bounded by the caller's own bound on reads in flight.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     /// Tickets for the next request.
@@ -53,7 +53,7 @@ pub(super) struct Rounds {
     latest: u64,
     /// Each server's latest request that is waiting for a round. A server has only one in flight.
     queued: BTreeMap<NodeId, ReadRequest>,
-    /// Rounds under way, oldest first.
+    /// Rounds in flight, oldest first.
     pending: VecDeque<Round>,
 }
 

@@ -48,9 +48,9 @@ pub enum Change {
 /// Why a change was not begun. Nothing was appended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeError {
-    /// This server does not lead, or does not know yet what is committed (trap 3.1).
+    /// This server does not lead, or does not know yet what is committed.
     NotLeader,
-    /// Leadership is being handed over.
+    /// Leadership is being transferred.
     Transferring,
     /// Another change is not finished: its last entry is not committed.
     InProgress,

@@ -46,7 +46,7 @@ impl Raft {
         })
     }
 
-    /// The newest snapshot: of this server's own state, or the leader's; `last` is 0@0 where there is none.
+    /// The newest snapshot: of this server's own state, or the leader's; `last` is 0@0 if there is none.
     pub fn snapshot(&self) -> &SnapshotHeader {
         &self.snapshot
     }
@@ -61,7 +61,7 @@ impl Raft {
         self.log.end(self.last_applied).saturating_sub(self.snapshot_end) as usize
     }
 
-    /// How many bytes of entries may be under way to a follower.
+    /// How many bytes of entries may be in flight to a follower.
     pub fn max_bytes_under_way(&self) -> usize {
         self.options.window.max_bytes
     }

@@ -92,7 +92,7 @@ pub struct SnapshotHeader {
     pub last: EntryId,
     /// The membership as of `last`. A later one could still be reverted.
     pub membership: Membership,
-    /// The index of the entry that brought it; 0 when there was none.
+    /// The index of the entry that introduced it; 0 when there was none.
     pub membership_index: Index,
 }
 

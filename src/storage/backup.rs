@@ -1,4 +1,4 @@
-//! Snapshots without a membership: a backup, and the data folder that begins with one.
+//! Snapshots without a membership: a backup, and the data directory that begins with one.
 //!
 //! A backup is a snapshot file like any other. What it lacks is the membership, for it belongs to no cluster: the nodes
 //! that begin with it have the one of their configuration, as new ones do.
@@ -15,7 +15,7 @@ use super::recovery::must_be_new;
 use super::snapshot::{self, Committed, SnapshotReader, SnapshotWriter, Snapshots};
 use crate::raft::{EntryId, Index, Membership, SnapshotHeader, Term};
 
-/// What such a snapshot says of itself: the state as of this index, in a cluster's first term.
+/// The header of a backup: the state at `applied`, in a new cluster's first term.
 pub fn seed_header(applied: Index) -> SnapshotHeader {
     SnapshotHeader {
         last: EntryId {
@@ -35,11 +35,11 @@ pub struct BackupWriter {
 }
 
 impl BackupWriter {
-    /// Begins a backup of the state as of this index. Until it is whole it has `.tmp` behind its name, and takes the
-    /// place of one that was never finished.
+    /// Starts a backup of the state at `applied`. It has a `.tmp` suffix until committed, and replaces any unfinished
+    /// one.
     ///
     /// # Errors
-    /// The operating system's; there is something of that name that is no file.
+    /// An I/O error; there is something of that name that is no file.
     pub fn begin(path: PathBuf, applied: Index) -> Result<BackupWriter, DiskError> {
         if path.exists() && !path.is_file() {
             let error = io::Error::new(io::ErrorKind::AlreadyExists, "not a file");
@@ -59,7 +59,7 @@ impl BackupWriter {
     /// Appends a chunk of the state.
     ///
     /// # Errors
-    /// As of [`SnapshotWriter::write_chunk`].
+    /// See [`SnapshotWriter::write_chunk`].
     pub fn write_chunk(&mut self, chunk: &[u8]) -> Result<(), DiskError> {
         self.writer.write_chunk(chunk)
     }
@@ -67,7 +67,7 @@ impl BackupWriter {
     /// Makes the backup durable under its name; what had that name is replaced.
     ///
     /// # Errors
-    /// The operating system's.
+    /// An I/O error.
     pub fn commit(self) -> Result<Committed, DiskError> {
         self.writer.commit_as(&self.path)
     }
@@ -76,13 +76,13 @@ impl BackupWriter {
 /// Opens a backup.
 ///
 /// # Errors
-/// It is not there, or is none.
+/// The file is missing or is not a backup.
 pub fn open_backup(path: &Path) -> Result<SnapshotReader<FrozenFs>, OpenError> {
     SnapshotReader::open_file(&FrozenFs, path.into())
 }
 
-/// The folder of snapshots of a new data folder, for a first one with [`seed_header`]. The node's first start makes the
-/// rest, and has the state of that snapshot.
+/// The directory of snapshots of a new data directory, for a first one with [`seed_header`]. The node's first start
+/// makes the rest, and has the state of that snapshot.
 ///
 /// # Errors
 /// [`OpenError::NotEmpty`], [`OpenError::Locked`], or the operating system's.
@@ -102,8 +102,8 @@ pub fn seed(dir: &Path) -> Result<Snapshots, OpenError> {
     Ok(Snapshots::new(fs, snapshots, true, Some(Arc::new(lock))))
 }
 
-/// The snapshot that [`seed`] has put into a data folder whose node has not begun with it yet. A folder that has lost
-/// its identity is none.
+/// The snapshot that [`seed`] has put into a data directory whose node has not begun with it yet. A directory that has
+/// lost its identity is none.
 pub fn seed_in(dir: &Path) -> Option<PathBuf> {
     let may_begin = !has_node_data(dir) && must_be_new(&FrozenFs, dir).is_ok();
     let found = any_snapshot(&dir.join(SNAPSHOTS_DIR_NAME)).ok()?;

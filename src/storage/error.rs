@@ -1,17 +1,17 @@
-//! What can go wrong with the disk, in words for the person who is woken by it.
+//! Storage errors, worded for operators.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::raft::NodeId;
 
-/// An operation that the operating system refused or failed.
+/// An operation that the operating system rejected or failed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {}: {error}", path.display())]
 pub struct DiskError {
     /// What was tried: "write", "sync".
     pub action: &'static str,
-    /// With which file or folder.
+    /// With which file or directory.
     pub path: PathBuf,
     /// What the operating system said.
     pub error: io::Error,
@@ -51,41 +51,41 @@ impl DiskError {
     }
 }
 
-/// Why a data folder was not opened. Nothing of it was changed, but for [`OpenError::Disk`].
+/// Why a data directory was not opened. Nothing of it was changed, but for [`OpenError::Disk`].
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The operating system failed or refused.
+    /// The operating system failed or rejected.
     #[error(transparent)]
     Disk(#[from] DiskError),
 
-    /// Another process has the folder.
+    /// Another process has the directory.
     #[error(
         "the data directory {} is in use by another process: stop that one first, or give this node a data_dir \
          of its own", dir.display()
     )]
     Locked {
-        /// The data folder.
+        /// The data directory.
         dir: PathBuf,
     },
 
-    /// The folder is to be new, and something is in it.
+    /// The directory is to be new, and something is in it.
     #[error(
         "{} already contains a node's data: restore into a new directory, so that nothing is overwritten",
         dir.display()
     )]
     NotEmpty {
-        /// The data folder.
+        /// The data directory.
         dir: PathBuf,
     },
 
-    /// The folder was made by another node.
+    /// The directory was made by another node.
     #[error(
         "the data directory {} belongs to node {found}, but this is node {configured}: correct node.id or \
          node.data_dir in the configuration. A node must never run with another node's data",
         dir.display()
     )]
     WrongNode {
-        /// The data folder.
+        /// The data directory.
         dir: PathBuf,
         /// Whose it is.
         found: NodeId,
@@ -93,7 +93,7 @@ pub enum OpenError {
         configured: NodeId,
     },
 
-    /// The folder is of a version that this program cannot read.
+    /// The directory is of a version that this program cannot read.
     #[error(
         "{} has format {found}, but this raftline reads format {supported}: start the version of raftline that \
          wrote it", path.display()
@@ -107,15 +107,15 @@ pub enum OpenError {
         supported: u32,
     },
 
-    /// The checksums are right, so raftline has written this, and it makes no sense to this program. It is no damage:
-    /// all nodes may have it, and none may set its log aside for it.
+    /// The checksums are valid but the content is not understood. This is not corruption: every node may have the same
+    /// data, so none may quarantine its log.
     #[error(
         "{0}. Cannot start: the checksums are valid, so a newer version of raftline wrote this data, or this is \
          a bug. No files were modified. Start the version that wrote it"
     )]
     Senseless(Damage),
 
-    /// What is there cannot be trusted, and there is nobody to fetch it from again.
+    /// The data is corrupt, and there are no peers to resync from.
     #[error(
         "{0}. Cannot start: the data directory is corrupt (this is not a torn write). No files were modified. \
          Acknowledged entries and votes may be missing, and running without them could lose writes. Check the \
@@ -135,8 +135,8 @@ impl From<Damage> for OpenError {
     }
 }
 
-/// Data that was durable once and is not what it was: not the trace of a crash, and therefore never
-/// repaired by cutting it off. Entries that this node has acknowledged may be missing (trap 3.31).
+/// Corruption of data that was once durable. Unlike a torn write, it is never repaired by truncation, because
+/// acknowledged entries may be affected.
 #[derive(Debug, thiserror::Error)]
 #[error("{}, byte {offset}: {found}", path.display())]
 pub struct Damage {

@@ -1,4 +1,4 @@
-//! Fuzz target: what is read from a disk. The checksums, which guessing does not get past, are made right.
+//! Fuzz target for the on-disk decoders. It supplies valid checksums, which a fuzzer could not guess.
 
 use bytes::{Bytes, BytesMut};
 

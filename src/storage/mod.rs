@@ -1,24 +1,19 @@
-//! The log on disk: what a node promised to remember, and how it is found again after any crash.
+//! Crash-safe storage for a node's term, vote, log and snapshots.
 //!
-//! A [`Storage`] is the data folder of one node. [`Storage::open`] reads it and says what the node was; after
-//! that [`Storage::persist`] makes one batch of term, vote and entries durable, in one write and one sync.
-//! Everything blocks; one thread owns it. Terms, votes and entries are one serial log (trap 3.33), cut into
-//! segments that are made full length before they are used, so that an append changes no metadata. The next
-//! segment is made ready beside it, by a [`SparePreparer`] on another thread.
+//! A [`Storage`] is one node's data directory. [`Storage::open`] recovers it, and [`Storage::persist`] makes a batch
+//! durable with one write and one sync. All calls block, and one thread owns it. Terms, votes and entries share one
+//! log, so they cannot be reordered. A [`SparePreparer`] on another thread preallocates its segments, so an append
+//! changes no metadata.
 //!
-//! **Snapshots** are files of their own, written beside the log by a [`SnapshotWriter`] on any thread. Taken
-//! here: [`Storage::adopt_snapshot`], then [`Storage::drop_head`]. Sent by the leader:
-//! [`Storage::install_snapshot`]. Either way the file is durable first and the log follows, so that every
-//! crash leaves a snapshot and all that comes after it.
+//! **Snapshots** are separate files, written by a [`SnapshotWriter`] on any thread. For a local snapshot, call
+//! [`Storage::adopt_snapshot`] and then [`Storage::drop_head`]; for the leader's, [`Storage::install_snapshot`]. The
+//! file is durable before the log changes, so any crash leaves a snapshot and all later entries.
 //!
-//! **Damage.** Where log or snapshots are damaged, [`Storage::open`] refuses, and [`Storage::open_or_set_aside`]
-//! moves them away and says that the node is recovering: it has forgotten what it acknowledged, and gets it from
-//! the other nodes again. It stays so over restarts until [`Storage::clear_recovering`].
+//! **Corruption** makes [`Storage::open`] fail. [`Storage::open_or_set_aside`] instead quarantines the files and marks
+//! the node as recovering, so that it resyncs from its peers. The mark persists until [`Storage::clear_recovering`].
 //!
-//! In the order of reading: `format` (bytes), `segment` (one file), `wal` (the sequence), `snapshot`,
-//! `recovery` (what a crash may leave, told apart from damage), `opening`, `set_aside`, `salvage`, `spares`,
-//! `end_mark`, `space`, `ballast`, `terms`, `identity`, `backup`.
-//! `docs/internals/disk-format.md` has the whole story.
+//! The submodules, lowest first, are `fs`, `datadir`, `wal` and `snapshot`, and `recovery`.
+//! `docs/internals/disk-format.md` specifies the formats.
 
 pub mod fs;
 
@@ -55,46 +50,46 @@ pub use self::wal::replay::Torn;
 pub use self::wal::spares::SparePreparer;
 pub use self::{ObsoleteFiles as Superfluous, has_node_data as is_inhabited};
 
-/// How a data folder is opened.
+/// How a data directory is opened.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The data folder; made where it is missing.
+    /// The data directory, which is created if missing.
     pub dir: PathBuf,
-    /// Whose it is.
+    /// The node that owns it.
     pub node_id: NodeId,
     /// The length of a segment of the log: rounded up to 4 KiB, and at least 8 KiB. May change between
     /// starts.
     pub segment_size_bytes: u64,
-    /// Whether a batch is durable before [`Storage::persist`] returns. Without it a power failure loses
-    /// acknowledged writes or damages the log; the identity then says so for ever (trap 3.32).
+    /// Whether a batch is durable before [`Storage::persist`] returns. Without this, a power failure can lose
+    /// acknowledged writes or corrupt the log, so the identity records that it was off.
     pub fsync: bool,
 }
 
-/// What a data folder holds.
+/// What a data directory holds.
 #[derive(Debug)]
 pub struct Recovered<F: Fs = RealFs> {
-    /// Whose it is. `cluster_id` is `None` until [`Storage::set_cluster_id`].
+    /// The directory's identity. `cluster_id` is `None` until [`Storage::set_cluster_id`].
     pub identity: Identity,
-    /// The latest term and vote; the default for a new folder.
+    /// The latest term and vote; the default for a new directory.
     pub hard_state: HardState,
     /// The newest snapshot, ready to be read; every byte of it has been checked once.
     pub snapshot: Option<SnapshotReader<F>>,
-    /// The log after the snapshot, or the whole one: indexes without holes from the snapshot's, or 0, on.
-    /// Terms never fall, and none is above `hard_state.term`.
+    /// The consecutive entries after the snapshot, or the whole log. Their terms never decrease or exceed
+    /// `hard_state.term`.
     pub entries: Vec<Entry>,
-    /// Newer snapshots that are damaged: nothing is lost, for `snapshot` and `entries` cover all, but the
-    /// disk is not to be trusted, and that is worth a line in the log.
+    /// Newer snapshots that are corrupt. Nothing is lost, since `snapshot` and `entries` cover them, but the caller
+    /// should log that the disk is unreliable.
     pub damaged_snapshots: Vec<Damage>,
-    /// The batch that a crash interrupted, where it did: dropped, and worth a line in the log.
+    /// The torn batch that was dropped, if any, for the caller to log.
     pub torn: Option<Torn>,
-    /// Whether the node has lost what it acknowledged, or is to replace it, and has not yet got it back from the
-    /// others: until [`Storage::clear_recovering`] it must not vote, and what it acknowledges must not be counted.
+    /// Whether the node must resync lost or discarded data. Until [`Storage::clear_recovering`], it must not vote or
+    /// count toward quorums.
     pub recovering: bool,
-    /// The damage for which log and snapshots were set aside just now: worth a line in the log.
+    /// The corruption that caused a quarantine during this open, for the caller to log.
     pub set_aside: Option<Damage>,
 }
 
-/// The data folder of one node, locked.
+/// The data directory of one node, locked.
 pub struct Storage<F: Fs = RealFs> {
     fs: F,
     options: Options,
@@ -102,11 +97,11 @@ pub struct Storage<F: Fs = RealFs> {
     wal: Wal<F>,
     preparer: Option<SparePreparer<F>>,
     snapshots: Snapshots<F>,
-    /// The newest snapshot that is whole.
+    /// The newest valid snapshot.
     newest: Option<EntryId>,
-    /// All snapshots that there are, by index, but for damaged ones.
+    /// All snapshots not known to be corrupt, by index.
     known: Vec<EntryId>,
-    /// Those.
+    /// The corrupt snapshots.
     damaged: Vec<EntryId>,
     /// The free space below which the node rejects writes.
     reserve_bytes: u64,
@@ -116,7 +111,7 @@ pub struct Storage<F: Fs = RealFs> {
 }
 
 impl<F: Fs> Storage<F> {
-    /// Opens a data folder, or makes it where there is none: then `new_incarnation`, a random number, becomes
+    /// Opens a data directory, or makes it if there is none: then `new_incarnation`, a random number, becomes
     /// its incarnation. The log's entries are read into memory.
     ///
     /// # Errors
@@ -130,14 +125,13 @@ impl<F: Fs> Storage<F> {
         Storage::open_or_set_aside(fs, options, new_incarnation, |_| false)
     }
 
-    /// As [`Storage::open`]; but where log or snapshots are damaged and the cluster has other voters to fetch them
-    /// from again, they are moved into the folder `damaged`, in the place of what was moved there before, and the
-    /// folder opens empty and [`Recovered::recovering`] (trap 3.31). It keeps its identity and the highest term and
-    /// the vote that can be read; where that vote can't be known, it counts as given. `has_others` is asked when
-    /// there is damage, with the latest membership that can still be read of it.
+    /// Like [`Storage::open`], but quarantines a corrupt log or snapshots if there are other voters to resync from. The
+    /// files replace the contents of the `damaged` subdirectory, and the storage opens empty and
+    /// [`Recovered::recovering`]. It keeps its identity and the highest readable term and vote; an unknown vote counts
+    /// as cast. On corruption, `has_others` is called with the latest readable membership.
     ///
     /// # Errors
-    /// As of [`Storage::open`]. Damage of the identity is always one.
+    /// See [`Storage::open`]. A corrupt identity is always an error.
     pub fn open_or_set_aside(
         fs: F,
         options: &Options,
@@ -190,12 +184,11 @@ impl<F: Fs> Storage<F> {
         self.wal.mark_end(sync)
     }
 
-    /// Notes durably that log and snapshots are to be set aside at the next start, and fetched from the others again
-    /// (RAFT REBUILD). Whatever happens from now on, the node is [`Recovered::recovering`] then. The caller makes
-    /// sure that there are others.
+    /// Durably schedules a quarantine and resync for the next start (RAFT REBUILD), which will then be
+    /// [`Recovered::recovering`]. The caller must ensure that there are peers to resync from.
     ///
     /// # Errors
-    /// As of [`Storage::persist`].
+    /// See [`Storage::persist`].
     pub fn mark_recovering(&mut self) -> Result<(), PersistError> {
         let identity = Identity {
             log: LogState::Rejected,
@@ -204,11 +197,11 @@ impl<F: Fs> Storage<F> {
         self.replace_identity(identity)
     }
 
-    /// Notes durably that the node has got back all that it ever acknowledged: the next start is not
-    /// [`Recovered::recovering`]. Nothing where it was not; [`Storage::mark_recovering`] stays.
+    /// Durably records that the resync is complete, so the next start is not [`Recovered::recovering`]. Does nothing if
+    /// the node was not recovering, and does not undo [`Storage::mark_recovering`].
     ///
     /// # Errors
-    /// As of [`Storage::persist`].
+    /// See [`Storage::persist`].
     pub fn clear_recovering(&mut self) -> Result<(), PersistError> {
         if self.identity.log != LogState::Refetching {
             return self.refuse_if_poisoned();
@@ -221,10 +214,10 @@ impl<F: Fs> Storage<F> {
         self.replace_identity(identity)
     }
 
-    /// Writes down the cluster that this node belongs to, durably. Saying the same again changes nothing.
+    /// Durably records the node's cluster. Idempotent.
     ///
     /// # Errors
-    /// As of [`Storage::persist`]; [`PersistError::Refused`] when the folder belongs to another cluster.
+    /// See [`Storage::persist`]; [`PersistError::Refused`] when the directory belongs to another cluster.
     pub fn set_cluster_id(&mut self, cluster_id: [u8; 16]) -> Result<(), PersistError> {
         self.refuse_if_poisoned()?;
         match self.identity.cluster_id {
@@ -246,13 +239,12 @@ impl<F: Fs> Storage<F> {
         self.replace_identity(identity)
     }
 
-    /// The folder of snapshots: to write one, on any thread, or to read one.
+    /// The directory of snapshots: to write one, on any thread, or to read one.
     pub fn snapshots(&self) -> Snapshots<F> {
         self.snapshots.clone()
     }
 
-    /// Takes notice of a snapshot of this node's own state, which agrees with its log. The log stays as it
-    /// is: see [`Storage::drop_head`].
+    /// Registers a local snapshot, which agrees with the log. [`Storage::drop_head`] compacts the log.
     pub fn adopt_snapshot(&mut self, committed: Committed) {
         let last = committed.last;
         if self.newest.is_none_or(|newest| newest.index <= last.index) {
@@ -264,16 +256,14 @@ impl<F: Fs> Storage<F> {
         self.known.sort_by_key(|known| (known.index, known.term));
     }
 
-    /// Takes notice of a snapshot that the leader sent (Raft figure 13). If the log holds the snapshot's last
-    /// entry, it and what follows it stay; if not, nothing in the log counts any more, and it begins anew
-    /// after that entry, durably. Says whether it did. A crash before that is completed at the next start.
+    /// Registers the leader's snapshot (Raft figure 13). If the log lacks the snapshot's last entry, it is durably
+    /// discarded and restarts after that entry. Returns whether it was. Recovery completes this after a crash.
     ///
-    /// A term above the log's becomes the node's, without a vote.
+    /// A term above the log's is adopted, without a vote.
     ///
     /// # Errors
-    /// As of [`Storage::persist`]; [`PersistError::Refused`] for one older than the newest (trap 3.42) for which the
-    /// log would have to begin anew, unless it has not come to the newest yet: then that was taken after this one was
-    /// received.
+    /// See [`Storage::persist`]. [`PersistError::Refused`] if the log would restart from a snapshot older than the
+    /// newest, unless the log has not reached the newest yet, which was then taken after this one arrived.
     pub fn install_snapshot(&mut self, committed: Committed) -> Result<bool, PersistError> {
         self.refuse_if_poisoned()?;
         let last = committed.last;
@@ -291,12 +281,12 @@ impl<F: Fs> Storage<F> {
         Ok(!held)
     }
 
-    /// Drops the first segment if it holds nothing behind `upto`, which a snapshot must cover, and gives it to the pool
-    /// of spares; whether it did. One rename and one sync of the folder, so that a batch can go between two of them:
-    /// there may be thousands. [`Storage::drop_head`] completes it.
+    /// Recycles the first segment if it has no entry after `upto`, which a snapshot must cover. Returns whether it did.
+    /// This costs one rename and one directory sync, so batches can be interleaved with thousands of calls. Finish with
+    /// [`Storage::drop_head`].
     ///
     /// # Errors
-    /// As of [`Storage::persist`]; [`PersistError::Refused`] when no snapshot covers `upto`.
+    /// See [`Storage::persist`]; [`PersistError::Refused`] when no snapshot covers `upto`.
     pub fn drop_segment(&mut self, upto: EntryId) -> Result<bool, PersistError> {
         self.refuse_if_poisoned()?;
         if self.newest.is_none_or(|newest| newest.index < upto.index) {
@@ -307,11 +297,11 @@ impl<F: Fs> Storage<F> {
         dropped.map_err(|error| self.failed(error))
     }
 
-    /// Drops all those segments. Snapshots that the log does not reach back to any more become superfluous, and all but
-    /// the two newest. What is to be removed is given back: a large file takes a while.
+    /// Drops all segments up to `upto`. Snapshots become obsolete if the log no longer reaches them or two newer ones
+    /// exist. Returns the files to remove, since that can be slow.
     ///
     /// # Errors
-    /// As of [`Storage::drop_segment`].
+    /// See [`Storage::drop_segment`].
     pub fn drop_head(&mut self, upto: EntryId) -> Result<ObsoleteFiles<F>, PersistError> {
         while self.drop_segment(upto)? {}
         let mut files = self.wal.take_obsolete();
@@ -334,9 +324,8 @@ impl<F: Fs> Storage<F> {
         })
     }
 
-    /// Gives up the files that are kept to be used again by the log, but for the next one. They are what can be
-    /// given to a snapshot that found no room ([`DiskError::is_full`]), so that the log behind it can be dropped and
-    /// the disk has room again (trap 3.34).
+    /// Releases all spares but one. On a full disk ([`DiskError::is_full`]), this makes space for a snapshot, which in
+    /// turn lets the log be compacted.
     pub fn release_spares(&mut self) -> ObsoleteFiles<F> {
         ObsoleteFiles {
             fs: self.fs.clone(),
@@ -350,13 +339,12 @@ impl<F: Fs> Storage<F> {
         self.newest
     }
 
-    /// Whose folder this is, as it is on disk.
+    /// The identity as stored on disk.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// How much may still be written on the data folder's disk. Appends need room only when a new segment
-    /// has to be made; a spare that is ready needs none.
+    /// Free space on the data directory's disk. Appends consume it only when they need a segment and no spare is ready.
     ///
     /// # Errors
     /// The operating system does not say.
@@ -367,8 +355,8 @@ impl<F: Fs> Storage<F> {
             .map_err(DiskError::with("measure the free space for", &identity))
     }
 
-    /// What makes the next segment ready, to be run on a thread of its own; `None` from the second call on.
-    /// Without it the log makes its segments itself, and an append waits for that now and then.
+    /// Returns the preallocator, to run on its own thread; `None` after the first call. Without it, appends
+    /// occasionally wait for allocation.
     pub fn take_preparer(&mut self) -> Option<SparePreparer<F>> {
         self.preparer.take()
     }
@@ -378,7 +366,7 @@ impl<F: Fs> Storage<F> {
         let write = || identity::write(&self.fs, &self.options.dir, &identity);
         let mut written = write();
         if written.as_ref().is_err_and(DiskError::is_full) && self.wal.remove_spare() {
-            // Without these few bytes the node would forget with its next start that it can't be relied on.
+            // Without this write, the node would forget on restart that it has lost data.
             written = write();
         }
         self.remember_failure(written.map_err(PersistError::from))?;
@@ -407,7 +395,7 @@ impl<F: Fs> Storage<F> {
     }
 }
 
-/// Files that nothing needs any more.
+/// Files that are no longer needed. Also exported as `Superfluous`.
 #[must_use = "unless they are removed, the files use disk space until the next start or snapshot"]
 pub struct ObsoleteFiles<F: Fs = RealFs> {
     fs: F,
@@ -415,10 +403,10 @@ pub struct ObsoleteFiles<F: Fs = RealFs> {
 }
 
 impl<F: Fs> ObsoleteFiles<F> {
-    /// Removes them. For a thread that nobody waits for.
+    /// Removes the files. Call it on a background thread.
     ///
     /// # Errors
-    /// The first of the operating system's; no harm but the space.
+    /// The first I/O error. The only consequence is wasted space.
     pub fn remove(self) -> Result<(), DiskError> {
         let mut result = Ok(());
         for path in self.files {

@@ -11,7 +11,7 @@ fn id(index: u64, term: u64) -> EntryId {
     }
 }
 
-/// An AppendEntries of server 1, with the part of a log, given by terms, that follows `prev`; and the answer.
+/// An AppendEntries of server 1, with the part of a log, given by terms, that follows `prev`; and the response.
 fn append(world: &mut World, term: u64, prev: u64, log: &[u64], leader_commit: u64) -> Option<Envelope> {
     let message = Message::AppendEntries(AppendEntries {
         session: 1,
@@ -104,7 +104,7 @@ fn diary_matching_old_append_changes_nothing() {
     }
 }
 
-/// Raft 5.1: who leads an earlier term is refused with the current one, and steps down.
+/// Raft 5.1: who leads an earlier term is rejected with the current one, and steps down.
 #[test]
 fn diary_lower_term_append_is_refused() {
     let mut world = World::with_leader(3);

@@ -7,11 +7,11 @@ use bytes::Bytes;
 
 use super::super::{Batch, Entry, EntryId, HardState, Index, InstallSnapshot, SnapshotHeader, Term};
 
-/// What is durable, and the write under way.
+/// What is durable, and the write in flight.
 #[derive(Clone, Default)]
 pub struct Disk {
     pub hard_state: HardState,
-    /// What was acknowledged before may be lost (trap 3.31).
+    /// What was acknowledged before may be lost.
     pub recovering: bool,
     /// The log begins after this entry.
     pub base: EntryId,
@@ -125,7 +125,7 @@ impl Disk {
         );
     }
 
-    /// The log stays if it holds this entry, and begins anew after it if not.
+    /// The log stays if it holds this entry, and starts over after it if not.
     fn restart_after(&mut self, last: EntryId) {
         if self.holds(last) {
             return;

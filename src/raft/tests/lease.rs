@@ -196,7 +196,7 @@ fn a_lease_does_not_outlive_the_voters_that_granted_it() {
     assert!(world.raft(1).lease_read().is_some(), "they have promised now");
 }
 
-/// The voter's next process may be configured otherwise: no answer of it counts before one has promised.
+/// The voter's next process may be configured otherwise: no response from it counts before one has promised.
 #[test]
 fn a_promise_of_the_process_before_extends_no_lease() {
     let mut world = with_leases(3);

@@ -1,4 +1,4 @@
-//! Changes of the membership, and servers that recover: by traps, and by the sentences of the dissertation.
+//! Membership changes and recovery, checked against known failures and the dissertation.
 
 use std::collections::BTreeSet;
 
@@ -12,12 +12,12 @@ fn ids(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId).collect()
 }
 
-/// The membership in force at a server.
+/// The membership in effect at a server.
 fn members(world: &World, id: u64) -> Membership {
     world.raft(id).status().membership.clone()
 }
 
-/// A cluster of `n` led by server 1, whose data folders are bound.
+/// A cluster of `n` led by server 1, whose data directories are bound.
 fn bound(n: u64) -> World {
     let mut world = World::with_leader(n);
     world.finish_changes();
@@ -42,7 +42,7 @@ fn why(result: Result<(), ChangeError>) -> String {
     }
 }
 
-/// Names of servers to which this message is under way.
+/// Names of servers to which this message is in flight.
 fn receivers(world: &World, name: &str) -> BTreeSet<NodeId> {
     let sent = world
         .network
@@ -82,7 +82,7 @@ fn trap_3_1_no_change_before_the_term_has_committed_and_one_at_a_time() {
     assert_eq!(world.change(1, add(5)), Err(ChangeError::NotLeader));
 }
 
-/// A membership is in force when it is appended and out of force when it is replaced, also at the leader that appended
+/// A membership is in effect when it is appended and out of force when it is replaced, also at the leader that appended
 /// it: its votes are then counted without it.
 #[test]
 fn trap_3_2_a_change_that_is_replaced_leaves_nothing() {
@@ -212,7 +212,7 @@ fn recovering() -> World {
 }
 
 /// What was committed on the word of a server that has lost it must not be lost: it votes for nobody, is counted for
-/// nothing, and is as good as any when it has fetched everything anew.
+/// nothing, and is as good as any when it has fetched everything again.
 #[test]
 fn trap_3_31_a_recovering_server_votes_for_nobody_and_then_recovers() {
     let mut world = with_lost_log();
@@ -296,7 +296,7 @@ fn trap_3_31_a_log_that_is_lost_twice_is_fetched_twice() {
     assert_eq!(world.terms(3), world.terms(1));
 }
 
-/// An acknowledgement of the process before, still under way, is not believed once the server has asked what it has
+/// An acknowledgement of the previous process, still in flight, is not believed once the server has asked what it has
 /// to fetch: or it would be told too little.
 #[test]
 fn trap_3_31_late_acknowledgements_of_the_process_before_do_not_count() {
@@ -315,7 +315,7 @@ fn trap_3_31_late_acknowledgements_of_the_process_before_do_not_count() {
     world.damaged = Some(3);
     world.lose_log(3);
     world.restart(3);
-    // The leader hears the question first, and then the acknowledgement.
+    // The leader hears the request first, and then the acknowledgement.
     let question = Message::ReadIndex(super::super::ReadIndex {
         id: 1,
         recovering: true,
@@ -370,7 +370,7 @@ fn trap_3_37_a_wiped_member_begins_anew() {
             .match_index
     };
     assert_eq!(match_index(&world), Index(0), "that was another data folder's");
-    // As long as its data folder is not bound it stays a learner, though it has caught up.
+    // As long as its data directory is not bound it stays a learner, though it has caught up.
     world.pass(4 * ELECTION_TIMEOUT_MS);
     assert_eq!(match_index(&world), world.raft(1).status().last_log.index);
     assert_eq!(members(&world, 1).learners, ids(&[3]));
@@ -409,7 +409,7 @@ fn trap_3_37_a_new_leader_lets_a_wiped_member_in_at_once() {
 }
 
 /// A leader lets the wiped member in by an entry that another leader then replaces: it is connected, and the membership
-/// names the folder of before. What it says counts for nothing, and it begins anew without a command.
+/// names the directory of before. What it says is excluded from quorums, and it starts over without a command.
 #[test]
 fn trap_3_37_a_member_with_another_folder_counts_for_nothing_and_begins_anew() {
     let mut world = wiped(5);
@@ -537,7 +537,7 @@ fn trap_3_37_a_server_that_knows_no_membership_grants_no_vote() {
 }
 
 /// A wiped member that is let in again is still one of the voters that are being left. It may have voted before, so it
-/// does not vote for them: nobody counts on its vote before its new data folder is bound.
+/// does not vote for them: nobody counts on its vote before its new data directory is bound.
 #[test]
 fn trap_3_37_a_wiped_member_votes_for_no_configuration_that_it_leaves() {
     let mut world = wiped(3);
@@ -571,7 +571,7 @@ fn trap_3_37_a_wiped_member_votes_for_no_configuration_that_it_leaves() {
 }
 
 /// Servers 3 and 4 do not hear how 5 is removed, wiped and added again. While 5 fetches the log it passes through the
-/// membership in which it, with its old data folder, was a voter: what it says there would be the third vote.
+/// membership in which it, with its old data directory, was a voter: what it says there would be the third vote.
 #[test]
 fn trap_3_37_a_server_that_passes_through_its_own_past_grants_no_vote() {
     let mut world = bound(5);
@@ -608,7 +608,7 @@ fn trap_3_37_a_server_that_passes_through_its_own_past_grants_no_vote() {
     assert!(world.network.is_empty(), "nor does it ask for votes");
 }
 
-/// A learner is made a voter when it has caught up, by itself; before, it is refused with the reason, and what is
+/// A learner is made a voter when it has caught up, by itself; before, it is rejected with the reason, and what is
 /// committed does not wait for it.
 #[test]
 fn trap_3_43_a_learner_is_promoted_when_it_has_caught_up() {
@@ -646,7 +646,7 @@ fn trap_3_43_a_learner_is_promoted_when_it_has_caught_up() {
     assert_eq!(world.raft(1).log().last(), last, "it is a voter already");
 }
 
-/// A change that leaves no quorum, or that the present voters can't commit, is refused, with the arithmetic.
+/// A change that leaves no quorum, or that the present voters can't commit, is rejected, with the arithmetic.
 #[test]
 fn trap_3_44_changes_without_a_quorum_are_refused() {
     let mut world = bound(2);
@@ -720,8 +720,8 @@ fn trap_3_46_every_leader_finishes_the_change_it_finds() {
     }
 }
 
-/// A leader that is removed leads the change to its end, without counting itself, hands over, and goes; also when
-/// nobody takes over in time.
+/// A leader that is removed leads the change to its end, without counting itself, transfers leadership, and goes; also
+/// when nobody takes over in time.
 #[test]
 fn trap_3_47_a_removed_leader_hands_over_and_goes() {
     for takes_over in [true, false] {
@@ -789,7 +789,7 @@ fn trap_3_47_a_removed_leader_leads_again_if_only_it_has_the_whole_log() {
     }
 }
 
-/// A member is wiped, removed, and connects before the leader has given up telling it so: what the old data folder
+/// A member is wiped, removed, and connects before the leader has given up telling it so: what the old data directory
 /// acknowledged says nothing about this one.
 #[test]
 fn trap_3_37_a_wiped_server_that_is_being_removed_has_lost_nothing() {

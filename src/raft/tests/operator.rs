@@ -1,5 +1,5 @@
-//! Changes of the membership in `world`: what an operator does, what the node does by itself (data folders are bound),
-//! and what the transport refuses.
+//! Changes of the membership in `world`: what an operator does, what the node does by itself (data directories are
+//! bound), and what the transport refuses.
 
 use super::super::{Addresses, Change, ChangeError, Membership, NodeId};
 use super::disk::Disk;
@@ -31,7 +31,7 @@ impl World {
         self.change(leader, add(id)).expect("the leader adds a learner");
     }
 
-    /// The leader binds the data folder of one member, if there is one that is not bound.
+    /// The leader binds the data directory of one member, if there is one that is not bound.
     pub fn bind(&mut self, leader: u64) {
         let members = self.raft(leader).status().membership.clone();
         let unbound = self.ids().into_iter().find(|id| {
@@ -44,7 +44,7 @@ impl World {
         }
     }
 
-    /// Binds whatever there is to bind, and waits until no change is under way.
+    /// Binds whatever there is to bind, and waits until no change is in flight.
     pub fn finish_changes(&mut self) {
         for _ in 0..500 {
             self.pass(10);
@@ -70,7 +70,7 @@ impl World {
         }
     }
 
-    /// The process ends, and its data folder is emptied.
+    /// The process ends, and its data directory is emptied.
     pub fn wipe(&mut self, id: u64) {
         self.crash(id);
         let server = self.server(id);
@@ -82,7 +82,7 @@ impl World {
             .retain(|envelope| !is_dead(&envelope.to, &envelope.from));
     }
 
-    /// The process ends, its log is damaged, and what remains is that it knows (trap 3.31).
+    /// The process ends, its log is corrupt, and what remains is that it knows.
     pub fn lose_log(&mut self, id: u64) {
         self.crash(id);
         let disk = &mut self.server(id).disk;
@@ -93,7 +93,7 @@ impl World {
         };
     }
 
-    /// Whether one side of a connection refuses the other: its data folder is not the one of the member. A server
+    /// Whether one side of a connection refuses the other: its data directory is not the one of the member. A server
     /// whose membership is older refuses nobody.
     pub fn is_refused(&self, from: u64, to: u64) -> bool {
         let refuses = |one: u64, other: u64| {
@@ -112,7 +112,7 @@ impl World {
         refuses(from, to) || refuses(to, from)
     }
 
-    /// The leader of the highest term of all, if it knows what is committed and no change is under way.
+    /// The leader of the highest term of all, if it knows what is committed and no change is in flight.
     fn settled_leader(&self) -> Option<u64> {
         let id = self.leader()?;
         let status = self.raft(id).status();
@@ -178,7 +178,7 @@ impl World {
         };
         let membership = self.raft(leader).status().membership.clone();
         let is_bound = membership.incarnations.get(&NodeId(id)) == Some(&self.servers[&id].incarnation);
-        // A member that does not know yet which data folder belongs to a number can be deceived.
+        // A member that does not know yet which data directory belongs to a number can be deceived.
         let knows = |other: &u64| {
             self.is_up(*other)
                 && self

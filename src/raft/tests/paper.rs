@@ -32,8 +32,8 @@ fn an_idle_leader_s_heartbeats_tell_what_is_committed() {
 }
 
 /// Raft 5.3: "after a rejection, the leader decrements nextIndex and retries [...] Eventually nextIndex will reach a
-/// point where the leader and follower logs match". Also where an answer takes longer than a heartbeat interval, so
-/// that the same question is under way several times.
+/// point where the leader and follower logs match". Also where a response takes longer than a heartbeat interval, so
+/// that the same request is in flight several times.
 #[test]
 fn logs_come_to_agree_also_where_answers_are_slow() {
     let mut world = World::new(3, 0);

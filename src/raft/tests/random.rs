@@ -1,6 +1,6 @@
 //! Whole clusters under a seed: loss, duplication, reordering, crashes that lose what was not durable, slow disks,
-//! partitions of one or both ways, closed connections, hand-overs and reads. The world checks safety after every
-//! step; when the faults stop, the cluster must come back to life.
+//! partitions of one or both ways, closed connections, leadership transfers and reads. The world checks safety after
+//! every step; when the faults stop, the cluster must come back to life.
 //!
 //! A seed that fails prints itself; `SEED=…` runs it alone.
 
@@ -149,7 +149,7 @@ impl Chaos {
         }
     }
 
-    /// Everything under way is lost, and time goes on until somebody asks for votes; some of those who had lost
+    /// Everything in flight is lost, and time goes on until somebody asks for votes; some of those who had lost
     /// their leader before lead now, with logs that end differently.
     fn silence(&mut self) {
         let slow = self.world.leader().filter(|_| self.rng.one_in(2));
@@ -260,7 +260,7 @@ impl Chaos {
         }
     }
 
-    /// What is under way to this server is lost, the others go on, and its leader drops what it would need; its disk
+    /// What is in flight to this server is lost, the others go on, and its leader drops what it would need; its disk
     /// may be slow and what arrives may have to wait, while another leader, with another log, comes.
     fn lag(&mut self, id: u64) {
         self.end_faults();

@@ -1,5 +1,5 @@
-//! The stories of `testscripts/`: commands after `>`, each with the recorded output below it, `#` comments between.
-//! The output tells what changed. `UPDATE=1 cargo test scripts` records anew; then read the difference.
+//! The scenarios of `testscripts/`: commands after `>`, each with the recorded output below it, `#` comments between.
+//! The output tells what changed. `UPDATE=1 cargo test scripts` records again; then read the difference.
 
 use std::fmt::Write;
 use std::{env, fs, path::Path};

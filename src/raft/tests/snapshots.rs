@@ -51,7 +51,7 @@ fn lagging_with(max_log_bytes: usize, commands: u64) -> World {
     world
 }
 
-/// The numbers of the chunks under way to server 3.
+/// The numbers of the chunks in flight to server 3.
 fn chunks(world: &World) -> Vec<u64> {
     let chunk = |envelope: &Envelope| match &envelope.message {
         Message::InstallSnapshot(request) => Some(request.chunk),
@@ -65,7 +65,7 @@ fn is_there(world: &World) -> bool {
     leader.applied == follower.applied
 }
 
-/// Delivers until `done`, with time going on when nothing is under way.
+/// Delivers until `done`, with time going on when nothing is in flight.
 fn deliver_until(world: &mut World, done: impl Fn(&World) -> bool) {
     for _ in 0..10_000 {
         if done(world) {
@@ -164,7 +164,7 @@ fn a_transfer_begins_anew_with_a_new_process() {
     deliver_until(&mut world, is_there);
 }
 
-/// Chunks and answers in any order, twice or not at all; also over several connections.
+/// Chunks and responses in any order, twice or not at all; also over several connections.
 #[test]
 fn lost_repeated_and_reordered_chunks_do_no_harm() {
     for seed in 0..100 {
@@ -372,7 +372,7 @@ fn trap_3_41_the_membership_of_a_snapshot_is_the_committed_one() {
     }
 }
 
-/// A snapshot that contradicts what is committed is refused; one of what is committed already is ignored.
+/// A snapshot that contradicts what is committed is rejected; one of what is committed already is ignored.
 #[test]
 fn trap_3_42_a_snapshot_never_replaces_what_is_committed() {
     let mut raft = follower(&[1, 2, 2], 2);
@@ -427,7 +427,7 @@ fn the_log_after_a_snapshot_under_way_is_kept() {
     assert_eq!(world.raft(3).log().base(), sent, "one snapshot was enough");
 }
 
-/// With little room the log after the newest snapshot is still kept, or that would be of no use to anybody.
+/// With little capacity the log after the newest snapshot is still kept, or that would be of no use to anybody.
 #[test]
 fn the_log_after_a_snapshot_under_way_is_kept_when_there_is_little_room() {
     let mut world = lagging_with(1000, 10);
@@ -441,7 +441,7 @@ fn the_log_after_a_snapshot_under_way_is_kept_when_there_is_little_room() {
 }
 
 /// The newest snapshot ends before the log in memory begins, and the memory lets go of all but a few entries again and
-/// again, while others write: much during the transfer. With little room it takes more than one snapshot.
+/// again, while others write: much during the transfer. With little capacity it takes more than one snapshot.
 #[test]
 fn a_follower_arrives_though_the_log_leaves_the_memory() {
     for (max_log_bytes, writes, snapshots) in [(usize::MAX, 9, 1..2), (4000, 1, 1..9)] {
@@ -485,7 +485,7 @@ fn a_follower_arrives_though_the_log_leaves_the_memory() {
     }
 }
 
-/// While others commit, a follower that lacks much is fed with rests in between, and arrives; else without rests.
+/// A lagging follower is throttled only while writes commit, and still catches up.
 #[test]
 fn a_follower_that_lacks_much_rests_while_others_write() {
     let rests = |others_write: bool| {

@@ -1,6 +1,5 @@
-//! One test for each trap of production systems that the core can fall into. Those that a part can show alone
-//! are with the part: 3.2 in `membership`, 3.14 in `progress`, 3.19 and 3.21 in `log`, 3.24 in `quorum`, 3.33 in
-//! `ready`; 3.41 and 3.42 are in `snapshots`. Many are stories in `testscripts/`, too.
+//! Regression tests for failures seen in other Raft implementations. Those that concern a single module are in
+//! `membership`, `progress`, `log`, `quorum`, `ready` and `snapshots`. Many also have a scenario in `testscripts/`.
 
 use std::collections::BTreeMap;
 
@@ -79,7 +78,7 @@ fn follower(log: &[u64], term: u64) -> World {
     world
 }
 
-/// A pre-vote changes nothing where it is refused or granted; the asker learns a higher term from a refusal; and
+/// A pre-vote changes nothing where it is rejected or granted; the candidate learns a higher term from a rejection; and
 /// those who still name a restarted leader grant it its own pre-vote.
 #[test]
 fn trap_3_3_pre_votes_end_in_an_election() {
@@ -169,7 +168,7 @@ fn trap_3_6_the_server_that_reaches_a_quorum_wins() {
     }
 }
 
-/// The time that a follower's disk takes is not its leader's silence, and each wait is drawn anew.
+/// The time that a follower's disk takes is not its leader's silence, and each wait is drawn again.
 #[test]
 fn trap_3_7_the_timer_restarts_when_the_write_ends() {
     let mut world = World::with_leader(3);
@@ -293,7 +292,7 @@ fn trap_3_8_a_vote_of_an_earlier_term_does_not_count() {
     assert!(!world.raft(1).is_leader());
 }
 
-/// A question for a read index is not confused with one of the process before.
+/// A request for a read index is not confused with one of the previous process.
 #[test]
 fn trap_3_11_an_answer_to_the_process_before_confirms_nothing() {
     let mut world = World::with_leader(3);
@@ -313,7 +312,7 @@ fn trap_3_11_an_answer_to_the_process_before_confirms_nothing() {
     assert_eq!(world.reads, [(2, 2, Index(2))]);
 }
 
-/// A refusal tells the term and confirms no session: the same server may lead again, after a restart, with the same
+/// A rejection tells the term and confirms no session: the same server may lead again, after a restart, with the same
 /// numbers.
 #[test]
 fn trap_3_15_a_refusal_of_an_earlier_term_confirms_nothing() {
@@ -353,8 +352,8 @@ fn trap_3_9_leadership_is_not_handed_to_the_dead() {
     }
 }
 
-/// During a hand-over nothing is proposed and no read begun; the target campaigns only with everything durable; and
-/// when it does not, the leader goes on after an election timeout.
+/// During a leadership transfer nothing is proposed and no read begun; the target campaigns only with everything
+/// durable; and when it does not, the leader goes on after an election timeout.
 #[test]
 fn trap_3_9_a_transfer_waits_for_the_target_and_not_for_ever() {
     let mut world = World::with_leader(3);
@@ -438,7 +437,7 @@ fn trap_3_13_a_single_voter_counts_itself_when_durable() {
     assert_eq!((world.commit_index(1), world.server(1).applied.len()), (2, 2));
 }
 
-/// After a reconnect answers of the old session are not believed, and the follower is probed with one request.
+/// After a reconnect responses from the old session are not believed, and the follower is probed with one request.
 #[test]
 fn trap_3_15_a_new_connection_is_a_new_session() {
     let mut world = World::with_leader(3);
@@ -685,9 +684,9 @@ fn trap_3_25_batches_are_bounded_and_contiguous() {
     }
 }
 
-/// A data folder that was put back to an earlier state, or whose disk has lost writes, has forgotten what it
+/// A data directory that was put back to an earlier state, or whose disk has lost writes, has forgotten what it
 /// acknowledged: it ends too early, is of an earlier term than the leader's acknowledgement, or holds what a dead
-/// leader never committed. Nothing of it is committed, and it counts for nothing until it has everything again.
+/// leader never committed. Nothing of it is committed, and it is excluded from quorums until it has everything again.
 #[test]
 fn trap_3_38_a_data_folder_that_was_put_back_is_noticed() {
     for (copy, term) in [

@@ -24,7 +24,7 @@ pub struct World {
     pub invariants: Invariants,
     /// Reads that were confirmed: server, ticket, index; taken by whoever looks at them.
     pub reads: Vec<(u64, u64, Index)>,
-    /// For each read under way, what was committed anywhere when it was asked.
+    /// For each read in flight, what was committed anywhere when it was asked.
     asked: BTreeMap<u64, Index>,
     /// Whom a server told that it has its vote, ever.
     votes: BTreeMap<(u64, Term), NodeId>,
@@ -47,7 +47,7 @@ pub struct World {
 pub struct Server {
     /// What its configuration says about the members; empty for one that joins.
     pub bootstrap: Membership,
-    /// The number of its data folder.
+    /// The number of its data directory.
     pub incarnation: u64,
     /// `None` while the process is down.
     pub raft: Option<Raft>,
@@ -481,7 +481,7 @@ impl World {
         );
     }
 
-    /// The write under way ends well.
+    /// The write in flight ends well.
     pub fn persist(&mut self, id: u64) {
         if self.servers[&id].disk.in_flight.is_some() && self.is_up(id) {
             let server = self.server(id);
@@ -586,7 +586,7 @@ impl World {
         self.with(id, |raft| raft.read(ticket));
     }
 
-    /// The `i`-th message under way arrives.
+    /// The `i`-th message in flight arrives.
     pub fn deliver(&mut self, i: usize) {
         let envelope = self.network.remove(i);
         self.arrive(envelope);
@@ -600,7 +600,7 @@ impl World {
         }
     }
 
-    /// Delivers everything, and what is sent meanwhile, until nothing is under way.
+    /// Delivers everything, and what is sent meanwhile, until nothing is in flight.
     pub fn settle(&mut self) {
         for _ in 0..100_000 {
             if self.network.is_empty() {
@@ -646,7 +646,7 @@ impl World {
         }
     }
 
-    /// Nothing gets from `a` to `b` any more, what is under way included.
+    /// Nothing gets from `a` to `b` any more, what is in flight included.
     pub fn cut(&mut self, a: u64, b: u64) {
         self.cut.insert((a, b));
         self.network

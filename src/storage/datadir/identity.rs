@@ -1,4 +1,4 @@
-//! Whose data a folder holds, and whether its log can be relied on: a small text file, replaced as a whole.
+//! Whose data a directory holds, and whether its log can be relied on: a small text file, replaced as a whole.
 //!
 //! ```text
 //! raftline data folder, format 3
@@ -13,8 +13,8 @@
 //! ```
 //!
 //! `cluster_id` is `unknown` until the first leader's first entry is committed. `fsync` is `was off` from the
-//! first start without fsync on: such a folder has been exposed to losing acknowledged writes (trap 3.32).
-//! `log` is a [`LogState`]; `term` and `vote` are what the node knew when its log was set aside. The checksum is
+//! first start without fsync on: such a directory has been exposed to losing acknowledged writes.
+//! `log` is a [`LogState`]; `term` and `vote` are what the node knew when its log was quarantined. The checksum is
 //! the crc32c of all bytes before its line. Formats 1 and 2 do not have the lines from `log` to `vote`.
 
 use std::fmt::Write;
@@ -33,39 +33,39 @@ const UNKNOWN: &str = "unknown";
 const FSYNC_ALWAYS: &str = "always";
 const FSYNC_WAS_OFF: &str = "was off";
 const NO_VOTE: &str = "none";
-/// The first format that says what the log is.
+/// The first format that records the log's state.
 const WITH_LOG_STATE: u32 = 3;
 
-/// Whether a node's state is in this folder, as far as can be seen.
+/// Whether this directory appears to contain a node's state. Also exported as `is_inhabited`.
 pub fn has_node_data(dir: &Path) -> bool {
     path(dir).exists()
 }
 
-/// The node whose state is in this folder, as far as can be seen.
+/// The node whose state is in this directory, as far as can be seen.
 pub fn owner(dir: &Path) -> Option<NodeId> {
     let (identity, _) = read(&FrozenFs, dir).ok()??;
     Some(identity.node_id)
 }
 
-/// Whether a node runs with this folder.
+/// Whether a node runs with this directory.
 pub fn is_in_use(dir: &Path) -> bool {
     FrozenFs
         .lock(&dir.join(LOCK_NAME))
         .is_ok_and(|lock| lock.is_none())
 }
 
-/// Whether the log and the snapshots of a folder can be relied on. Any other than [`LogState::Whole`] says that the
-/// node is recovering: what it once acknowledged may be missing (trap 3.31), or is wrong and is to be replaced.
+/// Whether the log and the snapshots of a directory can be relied on. Any other than [`LogState::Whole`] says that the
+/// node is recovering: what it once acknowledged may be missing, or is wrong and is to be replaced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogState {
-    /// They hold all that the node promised to remember.
+    /// They contain everything that the node acknowledged.
     #[default]
     Whole,
-    /// They are to be set aside at the next start.
+    /// They are to be quarantined at the next start.
     Rejected,
-    /// They are being set aside: a part of them may be elsewhere already.
+    /// They are being quarantined: a part of them may be elsewhere already.
     Leaving,
-    /// They were set aside. What is here now came after that, from the other nodes.
+    /// They were quarantined. What is here now came after that, from the other nodes.
     Refetching,
 }
 
@@ -88,30 +88,30 @@ impl LogState {
     }
 }
 
-/// Who made a data folder.
+/// The owner and state of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster; `None` until it is known. Never changes after that.
     pub cluster_id: Option<[u8; 16]>,
     /// The node. Never changes.
     pub node_id: NodeId,
-    /// A random number made with the folder: tells it from another folder of the same node.
+    /// A random number made with the directory: tells it from another directory of the same node.
     pub incarnation: u64,
-    /// Whether this folder was ever written without fsync.
+    /// Whether this directory was ever written without fsync.
     pub fsync_was_off: bool,
     /// Whether the log can be relied on.
     pub log: LogState,
-    /// Term and vote that the node must not forget although its log was set aside. The default where the log is
+    /// Term and vote that the node must not forget although its log was quarantined. The default where the log is
     /// whole.
     pub known: HardState,
 }
 
-/// The identity file of a data folder.
+/// The identity file of a data directory.
 pub(crate) fn path(dir: &Path) -> PathBuf {
     dir.join(NAME)
 }
 
-/// Reads the identity and the format it says; `None` where there is none.
+/// Reads the identity and the format it says; `None` if there is none.
 pub(crate) fn read<F: Fs>(fs: &F, dir: &Path) -> Result<Option<(Identity, u32)>, OpenError> {
     let path = path(dir);
     let file = match fs.open(&path) {
@@ -200,8 +200,7 @@ pub(crate) fn format(identity: &Identity, version: u32) -> String {
     text
 }
 
-/// The format in the title; as an error where it is not ours. Looked at first: a later format may sum
-/// differently.
+/// Parses the format version; an error if unsupported. Checked first, since a later format may use another checksum.
 fn title(bytes: &[u8]) -> Option<Result<u32, String>> {
     let line = bytes.split(|b| *b == b'\n').next()?;
     let version = std::str::from_utf8(line).ok()?.strip_prefix(TITLE)?;
@@ -239,7 +238,7 @@ fn parse(bytes: &[u8], version: u32) -> Option<Identity> {
         log,
         known,
     };
-    // The one text that says this, checksum included: nothing else passes.
+    // Accept only the canonical text, which includes the checksum.
     (format(&identity, version) == text).then_some(identity)
 }
 
@@ -285,7 +284,7 @@ mod tests {
         }
     }
 
-    /// When this fails, folders can no longer be read.
+    /// When this fails, directories can no longer be read.
     #[test]
     fn the_bytes_of_versions_1_to_3() {
         let old = "raftline data folder, format 2\nnode_id = 3\n\

@@ -13,10 +13,10 @@ pub(super) const LOCK_NAME: &str = "lock";
 pub(super) const LOG_DIR_NAME: &str = "log";
 pub(super) const SNAPSHOTS_DIR_NAME: &str = "snapshots";
 
-/// The version of this format, in every header and in the identity file.
+/// The disk format version, in every segment header and in the identity file.
 pub(super) const VERSION: u32 = 3;
 
-/// The first version, which is read too.
+/// The oldest readable version.
 pub(super) const VERSION_MIN: u32 = 1;
 
 /// Makes what was written durable, unless the node runs without fsync.
@@ -27,7 +27,7 @@ pub(super) fn sync<F: File>(file: &mut F, path: &Path, fsync: bool) -> Result<()
     Ok(())
 }
 
-/// As [`sync`], for names.
+/// Like [`sync`], for directory entries.
 pub(super) fn sync_dir<F: Fs>(fs: &F, dir: &Path, fsync: bool) -> Result<(), DiskError> {
     if fsync {
         fs.sync_dir(dir).map_err(DiskError::with("sync", dir))?;

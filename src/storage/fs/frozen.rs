@@ -1,4 +1,4 @@
-//! The operating system's files, of which none changes: for looking at a data folder as a start would.
+//! A read-only view of the real file system, for inspecting a data directory as startup would.
 
 use std::fs;
 use std::io;
@@ -7,7 +7,7 @@ use std::path::Path;
 use super::real::{RealLock, lock_if_free, read_at};
 use super::{File, Fs, RealFs};
 
-/// The operating system's file system, but what is written, renamed or removed stays as it was.
+/// The real file system, except that writes, renames and removals are ignored.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FrozenFs;
 
@@ -17,7 +17,7 @@ pub struct FrozenFile(Option<fs::File>);
 
 impl Fs for FrozenFs {
     type File = FrozenFile;
-    /// `None` where the folder was never locked: a copy may lack that file.
+    /// `None` where the directory was never locked: a copy may lack that file.
     type Lock = Option<RealLock>;
 
     fn open(&self, path: &Path) -> io::Result<FrozenFile> {

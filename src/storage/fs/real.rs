@@ -10,7 +10,7 @@ use rustix::fs::{Advice, FlockOperation, OFlags};
 
 use super::{File, Fs, UNREADABLE, parent_of};
 
-/// The operating system's files. What it makes can be read by its own user only: values are in there.
+/// The real file system. New files are readable only by their owner, because they contain user data.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealFs;
 
@@ -26,13 +26,13 @@ pub struct RealFile {
 #[derive(Debug)]
 enum Direct {
     Untried,
-    /// With room for an aligned copy of what is written.
+    /// With a buffer for an aligned copy of the data.
     Open(fs::File, Vec<u8>),
-    /// The file system does not do it.
+    /// The file system does not support direct I/O.
     Unavailable,
 }
 
-/// What a direct write's place, length and memory must be multiples of, for any disk there is.
+/// The alignment of a direct write's offset, length and memory.
 const SECTOR_BYTES: usize = 512;
 const MEMORY_ALIGN_BYTES: usize = 4096;
 /// The kernel reads no less at once.
@@ -128,7 +128,7 @@ impl RealFile {
         }
     }
 
-    /// Writes past the page cache, durably. `false` if that can't be had here; any part may have been written then.
+    /// Writes durably, bypassing the page cache. Returns `false` if unsupported, possibly after a partial write.
     fn write_direct_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<bool> {
         if let Direct::Untried = self.direct {
             self.direct = open_direct(&self.file).unwrap_or(Direct::Unavailable);
@@ -155,7 +155,7 @@ impl RealFile {
     }
 }
 
-/// Whether the disk says that it has lost something. Some file systems say so of each bit that is not as it was.
+/// Whether the error reports lost data. Checksumming file systems report any flipped bit this way.
 fn is_unreadable(error: &io::Error) -> bool {
     error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
 }
@@ -171,8 +171,8 @@ fn open_direct(file: &fs::File) -> io::Result<Direct> {
     Ok(Direct::Open(file, Vec::new()))
 }
 
-/// Fills `buf` from `offset` on. What the disk can't read is not what was written: it is given as bytes that no
-/// checksum agrees with, so that it is found to be damaged, and where, and is treated so.
+/// Fills `buf` from `offset`. Unreadable ranges are filled with bytes that fail every checksum, so they are located and
+/// handled as corruption.
 pub(super) fn read_at(file: &fs::File, buf: &mut [u8], offset: u64) -> io::Result<()> {
     match file.read_exact_at(buf, offset) {
         Err(error) if is_unreadable(&error) => {

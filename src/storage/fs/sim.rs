@@ -3,7 +3,7 @@
 //! What was written and not synced can be read back, and a crash loses any part of it: each sector of 512
 //! bytes on its own, so that a write may arrive with holes. Names not made durable by `sync_dir` go
 //! likewise, the last ones first. A failed sync loses what it should have saved although it can still be
-//! read, and the next sync says all is well: that is what Linux does (trap 3.29). Not simulated: folders
+//! read, and the next sync says all is well: that is what Linux does. Not simulated: directories
 //! themselves, which are durable at once, and locks, which are always free.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::{File, Fs};
 use crate::base::rng::Rng;
 
-/// What a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
 /// A simulated file system; clones are handles to the same one.
@@ -110,7 +110,7 @@ impl SimFs {
         self.disk().free_space_bytes = bytes;
     }
 
-    /// How many changes there were: writes, syncs of files and folders, and changes of names.
+    /// How many changes there were: writes, syncs of files and directories, and changes of names.
     pub fn operations(&self) -> u64 {
         self.disk().operations
     }
@@ -157,7 +157,7 @@ impl SimFs {
             .then_some((path, offset))
     }
 
-    /// Cuts a file, on the disk and in memory. `false` when there is no such file.
+    /// Truncates a file, on disk and in memory. Returns `false` if it does not exist.
     pub fn truncate(&self, path: &Path, size_bytes: usize) -> bool {
         let mut disk = self.disk();
         let Some(content) = disk.content_at(path) else {
@@ -203,7 +203,7 @@ impl SimFs {
 }
 
 impl Disk {
-    /// Counts a change. `Err` when the power fails during it: it is recorded as under way, and may or may
+    /// Counts a change. `Err` when the power fails during it: it is recorded as in flight, and may or may
     /// not survive.
     fn operation(&mut self) -> io::Result<()> {
         if self.powerless {
@@ -242,7 +242,7 @@ impl Disk {
         }
     }
 
-    /// In each folder the first few changes survive: a journal keeps their order.
+    /// In each directory the first few changes survive: a journal keeps their order.
     fn lose_names(&mut self, rng: &mut Rng) {
         let changes = std::mem::take(&mut self.unsynced_names);
         let mut lost: BTreeSet<PathBuf> = BTreeSet::new();

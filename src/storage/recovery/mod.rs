@@ -1,4 +1,4 @@
-//! Opens a data folder: whose it is, what is in it, and what to do where that is damaged.
+//! Opens a data directory: checks its identity, recovers its contents and handles corruption.
 
 pub(super) mod quarantine;
 pub(super) mod salvage;
@@ -22,7 +22,7 @@ use super::wal::{self, Wal, WalOptions};
 use super::{Options, Recovered, Storage};
 use crate::raft::{Batch, HardState, Membership};
 
-/// A data folder that is locked.
+/// A data directory that is locked.
 pub(super) struct DataDir<'a, F: Fs> {
     pub(super) fs: F,
     pub(super) options: &'a Options,
@@ -52,13 +52,13 @@ impl<'a, F: Fs> DataDir<'a, F> {
         })
     }
 
-    /// The folder of the snapshots.
+    /// The directory of the snapshots.
     pub(super) fn snapshots_dir(&self) -> PathBuf {
         self.options.dir.join(SNAPSHOTS_DIR_NAME)
     }
 
-    /// Opens the folder; goes on with what an earlier start began. Damage is set aside where there are others to
-    /// fetch from again, as `has_others` says, or where nothing here counts anyway.
+    /// Opens the directory and completes any interrupted startup. Corrupt data is quarantined if `has_others` reports
+    /// peers to resync from, or if the node is already recovering.
     pub(super) fn open(
         &self,
         new_incarnation: u64,
@@ -89,7 +89,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
         if is_copy && quarantine::is_any(self)? {
             quarantine::discard(self, &mut identity, salvaged.known)?;
         } else if is_copy || !identity.fsync_was_off && has_others(salvaged.membership.as_ref()) {
-            // Without fsync a power failure looks like this on all nodes at once, and nobody would be left to ask.
+            // Without fsync, a power failure can corrupt all nodes at once and leave none to resync from.
             quarantine::begin(self, &mut identity, salvaged.known)?;
             quarantine::finish(self, &mut identity)?;
         } else {
@@ -101,8 +101,8 @@ impl<'a, F: Fs> DataDir<'a, F> {
         Ok((storage, recovered))
     }
 
-    /// Reads the log and the snapshots, once more where they seem to be damaged: a disk that was out of reach for a
-    /// moment looks the same, and is believed when it takes a write.
+    /// Reads the log and snapshots. A briefly unreachable disk looks corrupt, so this retries once after the disk has
+    /// accepted a write.
     fn recover_and_settle(&self, identity: &Identity, version: u32) -> Result<Opened<F>, OpenError> {
         match self.recover_once(identity, version) {
             Err(OpenError::Damage(_)) => {
@@ -114,8 +114,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
         }
     }
 
-    /// What is read next comes from the disk, as far as that can be had: what the kernel keeps of it in memory may be
-    /// what is damaged.
+    /// Drops the page cache where possible, since the corruption may be only in memory.
     fn forget_cached(&self) {
         for dir in [&self.wal_options.dir, &self.snapshots_dir()] {
             for name in self.fs.list(dir).unwrap_or_default() {
@@ -133,14 +132,14 @@ impl<'a, F: Fs> DataDir<'a, F> {
         storage.settle(recovered)
     }
 
-    /// What can be known of a damaged log's term and vote.
+    /// What can be known of a corrupt log's term and vote.
     fn salvage(&self, identity: &Identity) -> Result<Salvaged, DiskError> {
         let mut salvaged = salvage::read(&self.fs, &self.wal_options.dir, &self.snapshots_dir(), identity)?;
         salvaged.know(identity.known);
         if let Some(mark) = EndMark::read(&self.fs, &self.wal_options.dir, identity.incarnation)? {
             salvaged.know(mark.hard_state);
         }
-        // The vote of that term may have been in what is damaged: it counts as given, to nobody else.
+        // That term's vote may have been lost, so treat it as cast.
         salvaged.know(HardState {
             term: salvaged.known.term,
             vote: Some(identity.node_id),
@@ -148,7 +147,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
         Ok(salvaged)
     }
 
-    /// Makes a log where there is none, because it was set aside.
+    /// Makes a log if there is none, because it was quarantined.
     fn begin_log(&self, identity: &Identity) -> Result<(), OpenError> {
         let dir = &self.wal_options.dir;
         if segment_ids(&list(&self.fs, dir)?).is_empty() {
@@ -219,7 +218,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
         Ok((storage, recovered))
     }
 
-    /// What follows relies on what a process before may not have synced.
+    /// Syncs whatever the previous process may have left unsynced.
     fn make_durable(
         &self,
         identity: &Identity,
@@ -228,7 +227,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
     ) -> Result<(), DiskError> {
         let (fs, fsync) = (&self.fs, self.options.fsync);
         if !names.is_empty() {
-            // A name that a killed process gave may not be durable yet.
+            // A killed process may have left directory entries unsynced.
             sync_dir(fs, snapshots_dir, fsync)?;
         }
         if identity.fsync_was_off {
@@ -239,13 +238,13 @@ impl<'a, F: Fs> DataDir<'a, F> {
         Ok(())
     }
 
-    /// Reads who the folder belongs to, and in which format; makes log and identity where the folder is empty.
+    /// Reads the identity and format version, initializing the directory if it is empty.
     fn open_identity(&self, new_incarnation: u64) -> Result<(Identity, u32), OpenError> {
         let dir = &self.options.dir;
         let Some((mut identity, version)) = identity::read(&self.fs, dir)? else {
             return Ok((self.initialise(new_incarnation)?, VERSION));
         };
-        // The name that a killed process gave it may not be durable yet, and what follows relies on it.
+        // A killed process may have left the identity's directory entry unsynced.
         sync_dir(&self.fs, dir, self.options.fsync)?;
         if identity.node_id != self.options.node_id {
             return Err(OpenError::WrongNode {
@@ -261,8 +260,8 @@ impl<'a, F: Fs> DataDir<'a, F> {
         Ok((identity, version))
     }
 
-    /// Makes the log first and the identity last: an identity without a log is damage, and a log without an
-    /// identity is a start that did not finish if nothing was ever written to it.
+    /// Creates the log before the identity. An identity without a log is then corruption, while an unused log without
+    /// an identity is an interrupted first start.
     fn initialise(&self, new_incarnation: u64) -> Result<Identity, OpenError> {
         let DataDir {
             fs,
@@ -293,18 +292,18 @@ impl<'a, F: Fs> DataDir<'a, F> {
 }
 
 impl<F: Fs> Storage<F> {
-    /// Does what a crash kept the last process from doing.
+    /// Completes operations that a crash interrupted.
     fn settle(mut self, mut recovered: Recovered<F>) -> Result<Opened<F>, OpenError> {
         let snapshot = self.newest.filter(|last| !self.wal.holds(*last));
         if let Some(last) = snapshot {
-            // It was being installed: the log was to begin anew after it.
+            // The snapshot was being installed, and the log must restart after it.
             let path = snapshot::path(&self.snapshots.dir, last);
             self.wal.restart_after(last).map_err(at_start(&path))?;
             recovered.entries.clear();
         }
         let (found, known) = (self.wal.hard_state(), self.identity.known);
         if (known.term, known.vote.is_some()) > (found.term, found.vote.is_some()) {
-            // The log that was set aside knew more than the one that took its place.
+            // The quarantined log had a newer term or vote than its replacement.
             let batch = Batch {
                 hard_state: Some(known),
                 ..Batch::default()
@@ -317,8 +316,8 @@ impl<F: Fs> Storage<F> {
     }
 }
 
-/// Refuses a folder without an identity that has been a node's. A first start that did not finish leaves a log into
-/// which nothing was ever written, and the backup that the node was to begin with.
+/// Rejects a directory that has node data but no identity. An interrupted first start leaves at most an unused log and
+/// a restored backup.
 pub(super) fn must_be_new<F: Fs>(fs: &F, dir: &Path) -> Result<(), OpenError> {
     let log_dir = dir.join(LOG_DIR_NAME);
     let segments = segment_ids(&list(fs, &log_dir)?);
@@ -332,7 +331,7 @@ pub(super) fn must_be_new<F: Fs>(fs: &F, dir: &Path) -> Result<(), OpenError> {
     Err(Damage::new(&identity::path(dir), 0, found).into())
 }
 
-/// Whether a folder of snapshots is one that a new node may begin with: there is none in it, or none of a cluster.
+/// Whether a new node may start from this snapshot directory: no snapshot in it belongs to a cluster.
 fn is_seed<F: Fs>(fs: &F, dir: &Path) -> Result<bool, OpenError> {
     for last in list(fs, dir)?.iter().filter_map(|name| snapshot::parse(name)) {
         if !SnapshotReader::open(fs, dir, last)?.header().is_seed() {
@@ -342,20 +341,20 @@ fn is_seed<F: Fs>(fs: &F, dir: &Path) -> Result<bool, OpenError> {
     Ok(true)
 }
 
-/// What a look at a data folder shows.
+/// The result of inspecting a data directory.
 #[derive(Debug)]
 pub struct Examined {
-    /// Whose it is.
+    /// The directory's identity.
     pub identity: Identity,
-    /// What a start would find; `None` where the log was set aside, or is being so, and nothing has come in its place.
+    /// What startup would recover; `None` if the log is partly or fully quarantined and not yet replaced.
     pub recovered: Option<Recovered<FrozenFs>>,
 }
 
-/// Reads the data folder of a stopped node as a start would, and changes nothing. `None`: its first start was
-/// interrupted, and the next one begins anew.
+/// Reads the data directory of a stopped node as a start would, and changes nothing. `None`: its first start was
+/// interrupted, and the next one starts over.
 ///
 /// # Errors
-/// As of [`Storage::open`]; no node was ever started there.
+/// See [`Storage::open`]; no node was ever started there.
 pub fn examine(dir: &Path) -> Result<Option<Examined>, OpenError> {
     let Some((identity, _)) = identity::read(&FrozenFs, dir)? else {
         // A start makes the lock before anything else.
@@ -378,7 +377,7 @@ pub fn examine(dir: &Path) -> Result<Option<Examined>, OpenError> {
         fsync: true,
     };
     let (_, mut recovered) = Storage::open(FrozenFs, &options, identity.incarnation)?;
-    // A start is content with the newest.
+    // Startup verifies only the newest snapshot.
     let snapshots = dir.join(SNAPSHOTS_DIR_NAME);
     recovered.damaged_snapshots = snapshot::verify_all(&FrozenFs, &snapshots, &list(&FrozenFs, &snapshots)?)?;
     Ok(Some(Examined {
@@ -387,7 +386,7 @@ pub fn examine(dir: &Path) -> Result<Option<Examined>, OpenError> {
     }))
 }
 
-/// What a write that fails at the start means; one that is refused contradicts what this file says.
+/// Maps a write error during startup. A rejected write means that the file at `path` is inconsistent.
 fn at_start(path: &Path) -> impl FnOnce(PersistError) -> OpenError {
     move |error| match error {
         PersistError::Disk(error) => OpenError::Disk(error),

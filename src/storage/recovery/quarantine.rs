@@ -1,9 +1,7 @@
-//! Sets a log and its snapshots aside that can't be relied on, so that the node can fetch them from the others
-//! again (trap 3.31).
+//! Quarantines an unreliable log and its snapshots, so that the node can resync from its peers.
 //!
-//! Before the first file moves, the identity says durably that the node is recovering, and what it knew of terms
-//! and votes. So a crash at any moment leaves a node that claims to remember nothing of the log, rather than one
-//! that has forgotten and does not know it.
+//! Before any file moves, the identity durably records that the node is recovering, with its known term and vote. A
+//! crash can therefore never leave a node that has lost entries without knowing it.
 
 use std::path::{Path, PathBuf};
 
@@ -16,14 +14,14 @@ use crate::storage::fs::Fs;
 use crate::storage::snapshot;
 use crate::storage::wal::segment::Name;
 
-/// Where damaged logs and snapshots go, in the data folder.
+/// Where corrupt logs and snapshots go, in the data directory.
 const DIR_NAME: &str = "damaged";
 
 fn dir<F: Fs>(data_dir: &DataDir<'_, F>) -> PathBuf {
     data_dir.options.dir.join(DIR_NAME)
 }
 
-/// Notes that log and snapshots are to leave. What was set aside earlier is removed.
+/// Records that the quarantine has started, and removes any earlier one.
 pub(crate) fn begin<F: Fs>(
     data_dir: &DataDir<'_, F>,
     identity: &mut Identity,
@@ -40,7 +38,7 @@ pub(crate) fn begin<F: Fs>(
     identity::write(fs, &data_dir.options.dir, identity)
 }
 
-/// Moves what is still there. When this returns, the folder has no log and no snapshots, and knows why.
+/// Moves the remaining log and snapshot files, and records that in the identity.
 pub(crate) fn finish<F: Fs>(data_dir: &DataDir<'_, F>, identity: &mut Identity) -> Result<(), DiskError> {
     let (fs, quarantine_dir) = (&data_dir.fs, dir(data_dir));
     fs.create_dir_all(&quarantine_dir)
@@ -57,20 +55,19 @@ pub(crate) fn finish<F: Fs>(data_dir: &DataDir<'_, F>, identity: &mut Identity) 
         sync(fs, from)?;
     }
     identity.log = LogState::Refetching;
-    // Nothing is left that was written without it.
+    // No data written without fsync remains.
     identity.fsync_was_off = !data_dir.options.fsync;
     identity::write(fs, &data_dir.options.dir, identity)
 }
 
-/// Whether anything is set aside. Somebody may have put it back where it was.
+/// Whether any files are in quarantine. An operator may have moved them back.
 pub(crate) fn is_any<F: Fs>(data_dir: &DataDir<'_, F>) -> Result<bool, DiskError> {
     Ok(list(&data_dir.fs, &dir(data_dir))?
         .iter()
         .any(|name| is_data(name)))
 }
 
-/// Removes log and snapshots of a node that is recovering: they are copies, and what was set aside first is more
-/// worth keeping.
+/// Deletes a recovering node's log and snapshots. They are only copies, so the original quarantine is kept instead.
 pub(crate) fn discard<F: Fs>(
     data_dir: &DataDir<'_, F>,
     identity: &mut Identity,
@@ -115,7 +112,7 @@ fn remove<F: Fs>(fs: &F, dir: &Path, which: impl Fn(&str) -> bool) -> Result<(),
     sync(fs, dir)
 }
 
-/// Makes a folder's names durable, where there is such a folder. Also without fsync: this happens once.
+/// Syncs a directory if it exists. This is rare, so it is done even with fsync disabled.
 fn sync<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError> {
     match fs.sync_dir(dir) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(()),

@@ -1,9 +1,8 @@
-//! Reads what can be read of a damaged log, to learn what the node must not forget: the highest term, its vote in
-//! that term, and who the members were. Nothing else is taken from it: no entry of a damaged log counts.
+//! Salvages the highest term, its vote and the membership from a corrupt log. No entries are kept.
 //!
-//! A sector by itself says which batch it belongs to and how many follow, not whether it is the batch's first. And a
-//! batch read from its middle could say anything, for clients choose the bytes. So a batch is read only where its
-//! beginning is certain: where the one before it ends, or where as many sectors are unreadable as batches are missing.
+//! A sector records its batch and how many sectors follow, but not whether it is the first. Parsing from the middle of
+//! a batch would interpret client data as records. A batch is therefore read only if its start is certain: it follows
+//! the previous batch, or the number of unreadable sectors equals the number of missing batches.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,7 +18,7 @@ use crate::storage::wal::format::{self, Header, Record, SECTOR_BYTES, Sector};
 use crate::storage::wal::replay::{Reader, read_batch};
 use crate::storage::wal::segment::{Name, Segment, sectors_in};
 
-/// What is known of a log.
+/// The state salvaged from a log.
 #[derive(Debug, Default)]
 pub(crate) struct Salvaged {
     /// The highest term, and the vote in it where that was found.
@@ -33,7 +32,7 @@ pub(crate) struct Salvaged {
 /// Reads the segments and the heads of the snapshots. Changes nothing.
 ///
 /// # Errors
-/// The operating system's.
+/// An I/O error.
 pub(crate) fn read<F: Fs>(
     fs: &F,
     log: &Path,
@@ -44,7 +43,7 @@ pub(crate) fn read<F: Fs>(
     for id in segment_ids(&list(fs, log)?) {
         salvaged.read_segment(&open(fs, log, id)?, identity)?;
     }
-    // After the log, where each entry shows that what was known of later ones was replaced.
+    // Read snapshots last, because each log entry invalidates the memberships after it.
     for last in list(fs, snapshots)?
         .iter()
         .filter_map(|name| snapshot::parse(name))
@@ -54,7 +53,7 @@ pub(crate) fn read<F: Fs>(
                 let header = reader.header();
                 salvaged.know_term(header.last.term);
                 let (at, membership) = (header.membership_index, header.membership.clone());
-                // It shows that what the log has between the two was replaced.
+                // The snapshot proves that any membership between these indexes was replaced.
                 salvaged
                     .memberships
                     .retain(|index, _| *index < at || *index > header.last.index);
@@ -68,7 +67,7 @@ pub(crate) fn read<F: Fs>(
     Ok(salvaged)
 }
 
-/// Opens a segment whatever is in it.
+/// Opens a segment without validating it.
 fn open<F: Fs>(fs: &F, dir: &Path, id: u32) -> Result<Segment<F::File>, DiskError> {
     let path = Name::segment(dir, id);
     let file = fs.open(&path).map_err(DiskError::with("open", &path))?;
@@ -95,7 +94,7 @@ fn read_header<F: File>(segment: &Segment<F>) -> Result<Option<Header>, DiskErro
 }
 
 impl Salvaged {
-    /// Takes notice of a term and a vote in it.
+    /// Merges a term and vote into the known state.
     pub(crate) fn know(&mut self, found: HardState) {
         if found.term > self.known.term {
             self.known = found;
@@ -146,7 +145,7 @@ impl Salvaged {
                 None
             };
             at += whole.map_or(1, |(data, length)| {
-                // Where it can't be read, a mistake wrote it.
+                // Only a bug can have written a batch that does not parse.
                 let records = format::read_batch(data).unwrap_or_default();
                 records.into_iter().for_each(|record| self.take(record));
                 length

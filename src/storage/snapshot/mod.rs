@@ -12,8 +12,8 @@
 //! left out, doubled or exchanged, and the last one says that all are there. What a chunk holds is not
 //! looked at here.
 //!
-//! A file is written under a temporary name, synced, renamed, and its folder synced. So a file that has a
-//! snapshot's name was whole once, and is damaged if it is not.
+//! A file is written under a temporary name, synced, renamed, and its directory synced. So a file that has a
+//! snapshot's name was whole once, and is corrupt if it is not.
 
 pub(super) mod history;
 
@@ -40,7 +40,7 @@ pub const CHUNK_MAX_BYTES: usize = 4 << 20;
 /// Far above a header of hundreds of servers.
 const HEADER_MAX_BYTES: usize = 1 << 20;
 
-/// How much is gathered for one write.
+/// The size of the write buffer.
 const WRITE_BYTES: usize = 256 * 1024;
 
 /// How much is written before the next sync: an append to the log waits behind no more than this.
@@ -51,14 +51,14 @@ const CHUNK_HEAD_BYTES: usize = 8;
 const END_BYTES: usize = 20;
 const CRC_BYTES: usize = 4;
 
-/// The folder of a node's snapshots. Clones are handles to the same one; for any thread.
+/// The directory of a node's snapshots. Clones are handles to the same one; for any thread.
 pub struct Snapshots<F: Fs = RealFs> {
     fs: F,
     pub(super) dir: PathBuf,
     fsync: bool,
     /// The free space that a snapshot must leave to the log; `None` outside a running node.
     log_share_bytes: Option<u64>,
-    /// The data folder, if it is in one, stays locked until nothing writes to it any more.
+    /// The data directory, if it is in one, stays locked until nothing writes to it any more.
     _lock: Option<Arc<F::Lock>>,
 }
 
@@ -114,17 +114,16 @@ impl<F: Fs> Snapshots<F> {
         }
     }
 
-    /// Begins a snapshot file, under a temporary name.
+    /// Starts a snapshot file under a temporary name.
     ///
     /// # Errors
-    /// The operating system's. Nothing is left of the file then, nor has the log been harmed: the node may
-    /// go on and try again later.
+    /// An I/O error. No file remains and the log is unaffected, so the call may be retried.
     pub fn begin(&self, header: &SnapshotHeader) -> Result<SnapshotWriter<F>, DiskError> {
         let (file, path) = self.with_ballast(|| self.create(header.last))?;
         Ok(self.begin_in(file, path, header))
     }
 
-    /// The same in a file that is there, with nothing in it.
+    /// Starts a snapshot in an existing empty file.
     pub(super) fn begin_in(
         &self,
         file: F::File,
@@ -158,12 +157,12 @@ impl<F: Fs> Snapshots<F> {
     /// Opens the snapshot that ends with this entry.
     ///
     /// # Errors
-    /// It is not there, or its header is damaged.
+    /// It is not there, or its header is corrupt.
     pub fn open(&self, last: EntryId) -> Result<SnapshotReader<F>, OpenError> {
         SnapshotReader::open(&self.fs, &self.dir, last)
     }
 
-    /// A temporary file of its own: a snapshot of the same entry may just be arriving from the leader.
+    /// Creates a unique temporary file, since a snapshot of the same entry may be arriving from the leader.
     fn create(&self, last: EntryId) -> Result<(F::File, PathBuf), DiskError> {
         let mut number = 1;
         loop {
@@ -190,12 +189,12 @@ pub struct SnapshotWriter<F: Fs = RealFs> {
     last: EntryId,
     file: F::File,
     path: PathBuf,
-    /// What the file does not have yet.
+    /// Bytes not yet written.
     buffer: Vec<u8>,
     compressed: Vec<u8>,
     written: u64,
     unsynced: u64,
-    /// Of the part written last.
+    /// The checksum of the last part written.
     crc: u32,
     chunks: u64,
     raw_bytes: u64,
@@ -206,7 +205,7 @@ impl<F: Fs> SnapshotWriter<F> {
     /// Appends a chunk of 1 to [`CHUNK_MAX_BYTES`] bytes. After an error the writer is of no use.
     ///
     /// # Errors
-    /// The operating system's, or a chunk of another length.
+    /// An I/O error, or a chunk of another length.
     pub fn write_chunk(&mut self, chunk: &[u8]) -> Result<(), DiskError> {
         if chunk.is_empty() || chunk.len() > CHUNK_MAX_BYTES {
             let text = format!("a chunk of {} bytes", chunk.len());
@@ -237,7 +236,7 @@ impl<F: Fs> SnapshotWriter<F> {
     /// by `adopt_snapshot` or `install_snapshot`. One that has this name already is replaced.
     ///
     /// # Errors
-    /// The operating system's. The snapshot may be there or not; it counts from the next start on if it is.
+    /// An I/O error. The snapshot may be there or not; it counts from the next start on if it is.
     ///
     /// [`Storage`]: super::Storage
     pub fn commit(self) -> Result<Committed, DiskError> {
@@ -245,7 +244,7 @@ impl<F: Fs> SnapshotWriter<F> {
         self.commit_as(&path)
     }
 
-    /// The same under another name in the same folder.
+    /// Commits under another name in the same directory.
     pub(super) fn commit_as(mut self, path: &Path) -> Result<Committed, DiskError> {
         let at = self.buffer.len();
         self.buffer.put_u32_le(0);
@@ -265,7 +264,7 @@ impl<F: Fs> SnapshotWriter<F> {
         })
     }
 
-    /// How many chunks there are so far: where to go on after a broken connection.
+    /// The number of chunks written, which is where an interrupted transfer resumes.
     pub fn chunks(&self) -> u64 {
         self.chunks
     }
@@ -317,7 +316,7 @@ impl<F: Fs> std::fmt::Debug for SnapshotWriter<F> {
     }
 }
 
-/// A snapshot that is durable and that [`Storage`](super::Storage) is to hear of.
+/// A durable snapshot that must be reported to [`Storage`](super::Storage).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Committed {
@@ -335,7 +334,7 @@ pub struct SnapshotReader<F: Fs = RealFs> {
     size_bytes: u64,
     /// Where the next part begins.
     at: u64,
-    /// Of the part before.
+    /// The checksum of the previous part.
     crc: u32,
     chunks: u64,
     raw_bytes: u64,
@@ -377,7 +376,7 @@ impl<F: Fs> SnapshotReader<F> {
         Ok(reader)
     }
 
-    /// What the snapshot says of itself.
+    /// The snapshot's metadata.
     pub fn header(&self) -> &SnapshotHeader {
         &self.header
     }
@@ -387,7 +386,7 @@ impl<F: Fs> SnapshotReader<F> {
         self.size_bytes
     }
 
-    /// How many chunks were read or passed over.
+    /// The number of chunks read or skipped.
     pub fn chunks(&self) -> u64 {
         self.chunks
     }
@@ -395,7 +394,7 @@ impl<F: Fs> SnapshotReader<F> {
     /// The next chunk, checked; `None` at the end, which is checked too.
     ///
     /// # Errors
-    /// The operating system's, or damage.
+    /// An I/O error, or corruption.
     pub fn next_chunk(&mut self) -> Result<Option<Bytes>, OpenError> {
         let offset = self.at;
         let Some((part, raw_length)) = self.next_part()? else {
@@ -405,17 +404,16 @@ impl<F: Fs> SnapshotReader<F> {
             .ok()
             .filter(|raw| raw.len() == raw_length);
         let raw = raw.ok_or_else(|| {
-            // The checksum is right, so this was written so: by a mistake.
+            // The checksum is valid, so the writer had a bug.
             Damage::new(&self.path, offset, "cannot decompress this chunk")
         })?;
         Ok(Some(raw.into()))
     }
 
-    /// Passes over a chunk, without reading more than its length; `false` at the end. What is passed over
-    /// is checked as far as the next chunk's checksum starts from this one's.
+    /// Skips a chunk without reading its data; `false` at the end. It is verified only through the checksum chain.
     ///
     /// # Errors
-    /// As of [`SnapshotReader::next_chunk`].
+    /// See [`SnapshotReader::next_chunk`].
     pub fn skip_chunk(&mut self) -> Result<bool, OpenError> {
         let offset = self.at;
         if self.ended || self.bytes_at(offset, CRC_BYTES)?.as_ref() == [0; 4] {
@@ -433,7 +431,7 @@ impl<F: Fs> SnapshotReader<F> {
     /// Goes back to the first chunk. Works also when the file was removed meanwhile.
     ///
     /// # Errors
-    /// As of [`SnapshotReader::next_chunk`].
+    /// See [`SnapshotReader::next_chunk`].
     pub fn rewind(&mut self) -> Result<(), OpenError> {
         (self.at, self.crc, self.chunks, self.raw_bytes, self.ended) = (0, 0, 0, 0, false);
         self.read_head()
@@ -457,7 +455,7 @@ impl<F: Fs> SnapshotReader<F> {
             return Err(self.damage(0, "invalid header length").into());
         }
         let part = self.part(0, HEAD_BYTES, length)?;
-        // A version is believed only if it was written.
+        // Trust the version only after verifying the checksum.
         if version != VERSION {
             return Err(OpenError::Format {
                 path: self.path.clone(),
@@ -589,9 +587,9 @@ pub(super) fn parse(name: &str) -> Option<EntryId> {
     (path(Path::new(""), last) == Path::new(name)).then_some(last)
 }
 
-/// What the folder of snapshots holds at a start.
+/// What the directory of snapshots holds at a start.
 pub(super) struct Found<F: Fs> {
-    /// The newest snapshot of which every byte is right.
+    /// The newest snapshot that passes verification.
     pub(super) newest: Option<SnapshotReader<F>>,
     /// That one and the older ones, which were not read, by index.
     pub(super) known: Vec<EntryId>,
@@ -634,7 +632,7 @@ pub(super) fn find<F: Fs>(fs: &F, dir: &Path, names: &[String]) -> Result<Found<
     Ok(found)
 }
 
-/// What is wrong with any of the snapshots.
+/// Verifies every snapshot and returns the corruption found.
 pub(super) fn verify_all<F: Fs>(fs: &F, dir: &Path, names: &[String]) -> Result<Vec<Damage>, OpenError> {
     let mut damage = Vec::new();
     for last in names.iter().filter_map(|name| parse(name)) {

@@ -1,5 +1,4 @@
-//! Damage, and what a node does about it where it is not alone: its log is set aside, and however often it crashes
-//! meanwhile, it knows that it has forgotten something (trap 3.31).
+//! Corruption on a node that has peers. Its log is quarantined, and it remains recovering across any number of crashes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,7 +19,7 @@ const ASIDE: &str = "data/damaged";
 
 type Opened = Result<(Storage<SimFs>, Recovered<SimFs>), OpenError>;
 
-/// Opens a folder in a cluster with other voters.
+/// Opens a directory in a cluster with other voters.
 fn open_with_others(fs: &SimFs) -> Opened {
     Storage::open_or_set_aside(fs.clone(), &options(), 0xbeef, |_| true)
 }
@@ -40,7 +39,7 @@ fn voted(term: u64, id: u64, entries: Vec<Entry>) -> Batch {
     }
 }
 
-/// The files of a folder and what is in them, but for spares and unfinished ones.
+/// The files of a directory and what is in them, but for spares and unfinished ones.
 fn files(fs: &SimFs, dir: &str) -> BTreeMap<String, Vec<u8>> {
     let dir = Path::new(dir);
     let names = fs.list(dir).unwrap_or_default();
@@ -62,7 +61,7 @@ fn log_and_snapshots(fs: &SimFs) -> BTreeMap<String, Vec<u8>> {
     all
 }
 
-/// 30 entries and a snapshot in a folder that knows its cluster, the log damaged in its middle; where.
+/// 30 entries and a snapshot in a directory that knows its cluster, the log corrupt in its middle; where.
 fn damaged() -> (SimFs, PathBuf, usize) {
     let fs = SimFs::new();
     let mut storage = log_of_30(&fs);
@@ -152,7 +151,7 @@ fn trap_3_31_a_damaged_snapshot_without_which_entries_are_missing_is_set_aside()
     assert!(recovered.recovering && recovered.snapshot.is_none());
     // The vote of term 1 is not in what can be read: it counts as given.
     assert_eq!(recovered.hard_state, vote(1, Some(3)));
-    // A damaged one that nothing depends on costs nothing.
+    // A corrupt one that nothing depends on costs nothing.
     let fs = SimFs::new();
     let mut storage = log_of_30(&fs);
     take(&mut storage, id(4, 1));

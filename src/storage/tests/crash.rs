@@ -1,4 +1,4 @@
-//! Crashes and damage: whatever happens to the disk, what was acknowledged is there, or the node refuses.
+//! Crashes and corruption: either everything acknowledged survives, or opening fails.
 
 use std::path::{Path, PathBuf};
 
@@ -53,7 +53,7 @@ pub(super) fn in_term(term: u64, entries: Vec<Entry>) -> Batch {
     }
 }
 
-/// What a log should say: the naive twin of the whole module.
+/// What a log should say: the reference model of the whole module.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
     hard_state: HardState,

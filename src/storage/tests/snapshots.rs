@@ -1,5 +1,5 @@
-//! Crashes and damage where snapshots are taken and installed, the log's head is dropped and segments are
-//! used again: a snapshot and all that comes after it are there, or the node refuses.
+//! Crashes and corruption during snapshots, compaction and segment recycling. Either a snapshot and all later entries
+//! survive, or opening fails.
 
 use std::path::{Path, PathBuf};
 
@@ -65,7 +65,7 @@ pub(super) fn check_content(reader: &mut SnapshotReader<SimFs>) -> EntryId {
     last
 }
 
-/// What a folder should hold.
+/// What a directory should hold.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Model {
     pub(super) hard_state: HardState,
@@ -366,7 +366,7 @@ fn trap_3_42_a_snapshot_whose_last_entry_the_log_holds_keeps_what_follows() {
     let mut storage = log_of_30(&fs);
     let committed = write(&storage, id(20, 1)).unwrap();
     assert!(!storage.install_snapshot(committed).unwrap());
-    // An older one that the leader has sent changes nothing, and one for which the log would have to go is refused.
+    // An older one that the leader has sent changes nothing, and one for which the log would have to go is rejected.
     let older = write(&storage, id(19, 1)).unwrap();
     assert!(!storage.install_snapshot(older).unwrap());
     let older = write(&storage, id(19, 2)).unwrap();
@@ -452,7 +452,7 @@ fn trap_3_31_an_older_snapshot_and_the_log_take_the_place_of_a_damaged_one() {
     assert_eq!(recovered.damaged_snapshots.len(), 1);
     assert_eq!(check_content(recovered.snapshot.as_mut().unwrap()), id(20, 1));
     assert!(indexes(&recovered).into_iter().eq(21..=30));
-    // A new one sweeps the damaged one away.
+    // A new one sweeps the corrupt one away.
     take(&mut storage, id(30, 1));
     storage.drop_head(id(30, 1)).unwrap().remove().unwrap();
     assert_eq!(fs.list(Path::new(SNAPSHOTS)).unwrap().len(), 1);

@@ -28,10 +28,10 @@ use crate::raft::{Entry, EntryId, HardState, Index, NodeId, Term};
 use crate::storage::datadir::{VERSION, VERSION_MIN};
 use crate::wire::disk::{Malformed, decode_entry, decode_hard_state, encode_entry, encode_hard_state};
 
-/// What a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 pub(crate) const SECTOR_BYTES: usize = 512;
 
-/// What a write is padded to where there is room: whole pages are written without reading them first.
+/// Writes are padded to whole pages if possible, which avoids a read-modify-write.
 pub(crate) const PAGE_SECTORS: u32 = 8;
 
 /// The largest batch, in bytes of its records. Far above anything the core makes.
@@ -49,7 +49,7 @@ const TYPE_ENTRY: u8 = 2;
 const TYPE_SEAL: u8 = 3;
 const TYPE_BASE: u8 = 4;
 
-/// What a sector turns out to be, for one who reads it as a part of a certain segment.
+/// The classification of a sector, relative to the segment being read.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Sector<'a> {
     /// All zeroes.
@@ -65,7 +65,7 @@ pub(crate) enum Sector<'a> {
     },
     /// Left over from an earlier use of the file.
     Earlier,
-    /// A sector of a segment that comes after this one, which cannot be.
+    /// A sector of a later segment, which indicates corruption.
     Later(u32),
     /// Nothing that raftline writes.
     Unreadable,
@@ -95,7 +95,7 @@ pub(crate) fn read_sector(bytes: &[u8; SECTOR_BYTES], segment: u32, number: u32)
     }
 }
 
-/// How many sectors a batch of so many bytes takes.
+/// The number of sectors that a batch occupies.
 pub(crate) fn sectors_for(batch_bytes: usize) -> u32 {
     u32::try_from(batch_bytes.div_ceil(DATA_BYTES)).unwrap_or(u32::MAX)
 }
@@ -117,7 +117,7 @@ pub(crate) fn write_sectors(batch_bytes: &[u8], segment: u32, first: u32, batch:
     }
 }
 
-/// One thing that a batch says.
+/// One record of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Record {
     /// Term and vote from here on.
@@ -153,7 +153,7 @@ pub(crate) fn put_seal(next_segment: u32, out: &mut BytesMut) {
     put_record(TYPE_SEAL, out, |out| out.put_u32_le(next_segment));
 }
 
-/// Appends to the batch that the log begins anew after this entry.
+/// Appends to the batch that the log starts over after this entry.
 pub(crate) fn put_base(base: EntryId, out: &mut BytesMut) {
     put_record(TYPE_BASE, out, |out| {
         out.put_u64_le(base.index.0);
@@ -217,7 +217,7 @@ pub(crate) fn read_batch(mut bytes: Bytes) -> Result<Vec<Record>, Malformed> {
     Ok(records)
 }
 
-/// Term and vote that a batch begins with, from the data of its first sector alone: the others may be damaged.
+/// Term and vote that a batch begins with, from the data of its first sector alone: the others may be corrupt.
 pub(crate) fn first_hard_state(mut data: &[u8]) -> Option<HardState> {
     data.try_get_u32_le().ok()?;
     let kind = data.try_get_u8().ok()?;
@@ -226,14 +226,14 @@ pub(crate) fn first_hard_state(mut data: &[u8]) -> Option<HardState> {
     decode_hard_state(Bytes::copy_from_slice(payload)).ok()
 }
 
-/// What the first sector of a segment says.
+/// The first sector of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     /// The length of the file.
     pub(crate) size_bytes: u64,
-    /// Whose log it is.
+    /// The node that owns the log.
     pub(crate) node_id: NodeId,
-    /// Of which data folder of that node.
+    /// That node's incarnation.
     pub(crate) incarnation: u64,
     /// The number of the segment's first batch.
     pub(crate) first_batch: u64,

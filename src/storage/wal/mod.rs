@@ -1,4 +1,4 @@
-//! The log: a sequence of segments of which the last one is written.
+//! The write-ahead log: a sequence of segments, of which only the last is written.
 
 pub(super) mod end_mark;
 pub(super) mod format;
@@ -24,19 +24,19 @@ use super::error::{DiskError, PersistError};
 use super::fs::{File, Fs, parent_of};
 use crate::raft::{Batch, EntryId, HardState, Index};
 
-/// The log's length at first: made while the node starts, so short.
+/// The first segment is short, because startup waits for its allocation.
 const FIRST_SEGMENT_MAX_BYTES: u64 = 4 * 1024 * 1024;
-/// Of a segment for which no spare is ready.
+/// The length of a segment allocated when no spare is ready.
 const SHORT_BYTES: u64 = 1024 * 1024;
 /// The length of the first segment on a full disk.
 const FIRST_SEGMENT_MIN_BYTES: u64 = 128 * 1024;
-/// The upper bound of [`Place::headroom_sectors`].
+/// The upper bound of [`WalOptions::headroom_sectors`].
 const HEADROOM_MAX_BYTES: u64 = 64 * 1024;
 
-/// What a segment needs to know of the folder it is in.
+/// Where and how segments are written.
 #[derive(Clone, Debug)]
-pub(super) struct WalOptions {
-    /// The folder of the segments.
+pub(crate) struct WalOptions {
+    /// The directory of the segments.
     pub(super) dir: PathBuf,
     /// The length of a segment, unless a batch needs a longer one.
     pub(super) segment_size_bytes: u64,
@@ -65,9 +65,9 @@ pub(super) struct Wal<F: Fs> {
     /// The segments, the active one last.
     parts: Vec<SegmentInfo>,
     pool: Arc<Pool>,
-    /// Files that were segments and are no spares.
+    /// Dropped segments that were not recycled.
     obsolete: Vec<PathBuf>,
-    /// The batch being encoded; kept for its room.
+    /// A reusable buffer for the batch being encoded.
     records: BytesMut,
     /// The same in sectors.
     sectors: Vec<u8>,
@@ -159,7 +159,7 @@ impl<F: Fs> Wal<F> {
         let end = check(self.end, &self.terms, batch).map_err(PersistError::Refused)?;
         self.encode(batch)?;
         self.write()?;
-        // Our picture changes after the disk did.
+        // Update memory only after the write succeeds.
         self.end = end;
         for entry in &batch.entries {
             self.terms.put(entry.id);
@@ -170,9 +170,8 @@ impl<F: Fs> Wal<F> {
         Ok(())
     }
 
-    /// Begins the log anew after an entry that a durable snapshot covers: nothing it held counts any more.
-    /// A term that the log has not heard of becomes the node's, without a vote: none was given in it, for
-    /// that would have been written.
+    /// Discards the log and restarts it after an entry that a durable snapshot covers. A higher term is adopted without
+    /// a vote, since any vote in it would have been logged.
     pub(super) fn restart_after(&mut self, base: EntryId) -> Result<(), PersistError> {
         let mut end = self.end;
         format::begin_batch(&mut self.records);
@@ -193,8 +192,8 @@ impl<F: Fs> Wal<F> {
         Ok(())
     }
 
-    /// Gives the first segment away if it holds nothing behind this index; whether it did. The header of the next one
-    /// says what is to be known of it.
+    /// Drops the first segment if it has no entry after `upto`, and returns whether it did. The next segment's header
+    /// summarizes it.
     pub(super) fn drop_first(&mut self, upto: Index) -> Result<bool, DiskError> {
         let WalOptions { dir, fsync, .. } = &self.options;
         let [part, after, ..] = self.parts.as_slice() else {
@@ -210,12 +209,11 @@ impl<F: Fs> Wal<F> {
             Some(spare) => spare.clone(),
             None => self.pool.reserve(dir).with_extension("tmp"),
         };
-        // One after the other: a crash may only leave a log without its first segments, not one with a
-        // hole. And a spare must not be written to while a crash can make it a segment again.
+        // Sync each rename, so that a crash cannot leave a gap in the log or turn a reused spare back into a segment.
         let renamed = self.fs.rename(&from, &to);
         renamed.map_err(DiskError::with("rename", &from))?;
         sync_dir(&self.fs, dir, *fsync)?;
-        // What is behind the snapshot may still be replaced.
+        // Entries after the snapshot may still be replaced.
         self.terms.forget_before(after.after.index.min(upto));
         self.parts.remove(0);
         match recycled {
@@ -225,7 +223,7 @@ impl<F: Fs> Wal<F> {
         Ok(true)
     }
 
-    /// The files of dropped segments that nobody needs: of temporary names, to be removed where nobody waits.
+    /// Takes the dropped segments, now under temporary names, for removal in the background.
     pub(super) fn take_obsolete(&mut self) -> Vec<PathBuf> {
         std::mem::take(&mut self.obsolete)
     }
@@ -235,13 +233,13 @@ impl<F: Fs> Wal<F> {
         self.pool.release()
     }
 
-    /// Gives up one spare, be it the last one; whether that made room.
+    /// Deletes one spare, even the last. Returns whether that freed space.
     pub(super) fn remove_spare(&self) -> bool {
         let spare = self.pool.take();
         spare.is_some_and(|path| self.fs.remove(&path).is_ok())
     }
 
-    /// The log holds every entry behind this one, or a snapshot covers those that it does not hold.
+    /// Every entry after this one is in the log or covered by a snapshot.
     pub(super) fn begin(&self) -> EntryId {
         self.parts.first().map_or(EntryId::default(), |part| part.after)
     }
@@ -321,7 +319,7 @@ impl<F: Fs> Wal<F> {
             )));
         }
         format::begin_batch(&mut self.records);
-        // Before the entries: they may be of this term (trap 3.33).
+        // Before the entries: they may be of this term.
         if let Some(hard_state) = &batch.hard_state {
             format::put_hard_state(hard_state, &mut self.records);
         }
@@ -332,8 +330,8 @@ impl<F: Fs> Wal<F> {
         Ok(())
     }
 
-    /// Goes on in a new segment with room for a batch of so many sectors. The order is what recovery relies
-    /// on: the new segment is durable and empty, then the old one is sealed, then the new one is written.
+    /// Rotates to a new segment that fits `sectors`. Recovery relies on the order: make the new segment durable, seal
+    /// the old one, then write to the new one.
     fn begin_segment(&mut self, sectors: u32) -> Result<(), DiskError> {
         let WalOptions { dir, fsync, .. } = &self.options;
         // The header, the batch, the seal.
@@ -354,8 +352,8 @@ impl<F: Fs> Wal<F> {
         Ok(())
     }
 
-    /// A file for the next segment, now, and its length. All writes wait for it, so it is short, unless the batch needs
-    /// more: that does until a spare is ready, or on a full disk until a snapshot has freed the log before it.
+    /// Allocates the next segment synchronously and returns its path and length. Writes wait for this, so it is short
+    /// unless the batch needs more. It lasts until a spare is ready or a snapshot frees space.
     fn make_spare(&self, needed_bytes: u64) -> Result<(PathBuf, u64), DiskError> {
         let short_bytes = SHORT_BYTES.min(self.options.segment_size_bytes);
         // Twice the headroom, or every further batch would start a segment of its own.
@@ -365,7 +363,7 @@ impl<F: Fs> Wal<F> {
         allocate(&self.fs, &self.options, &self.pool, sizes)
     }
 
-    /// One giant batch must not hold its room for ever.
+    /// Shrinks the buffers after an unusually large batch.
     fn release_space(&mut self) {
         const KEPT_BYTES: usize = 8 * 1024 * 1024;
         if self.sectors.capacity() > KEPT_BYTES {
@@ -381,8 +379,7 @@ impl<F: Fs> Drop for Wal<F> {
     }
 }
 
-/// What the log's end is after this batch, or why the batch cannot follow. What would be damage when it is
-/// read is never written.
+/// Validates a batch and returns the log's new end, so that nothing is written that replay would reject.
 fn check(mut end: End, terms: &Terms, batch: &Batch) -> Result<End, String> {
     if let Some(hard_state) = batch.hard_state {
         end.accept_hard_state(hard_state)?;

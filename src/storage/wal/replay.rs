@@ -1,15 +1,13 @@
-//! Reads the log at start: what a crash may leave is told apart from damage.
+//! Replays the log at startup, distinguishing torn writes from corruption.
 //!
-//! One batch is in flight at a time, and it is written behind all others. So a crash can leave exactly one
-//! thing: some of that batch's sectors, the others being as they were before, unwritten or left over. That
-//! batch was never acknowledged and is dropped. Any other sector is damage, and the log is not cut there: that
-//! could drop what was acknowledged (trap 3.31, "Protocol-Aware Recovery", FAST '18). Whether the node then starts
-//! without its log, or not at all, is for `opening` to decide.
+//! Only one batch is in flight, at the end of the log. A crash can therefore leave only a subset of that batch's
+//! sectors, among unwritten or stale ones. That batch was never acknowledged and is dropped. Anything else is
+//! corruption, and truncating there could lose acknowledged entries ("Protocol-Aware Recovery", FAST '18). `recovery`
+//! decides whether the node then starts without its log.
 //!
 //! A log that ends before its end mark is corrupt too, even if what remains looks like the result of a crash.
 //!
-//! The log's head may be gone, if a snapshot covers it: then the first segment's header says what the log
-//! was before it.
+//! If a snapshot has replaced the start of the log, the first segment's header gives the state at that point.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -53,14 +51,14 @@ impl fmt::Display for Torn {
     }
 }
 
-/// One segment, as the log sees it.
+/// A segment's metadata.
 #[derive(Clone, Debug)]
 pub(crate) struct SegmentInfo {
     /// Its number.
     pub(crate) id: u32,
     /// The length of its file.
     pub(crate) size_bytes: u64,
-    /// The last entry before it; what is in it comes after that or replaces something.
+    /// The log's last entry when the segment was started. Its entries follow that one or replace earlier ones.
     pub(crate) after: EntryId,
     /// No entry in it that may be needed has a larger index.
     pub(crate) max: Index,
@@ -77,7 +75,7 @@ impl SegmentInfo {
     }
 }
 
-/// Notes that the log begins anew after `base`, in the last of these parts: nothing before is needed.
+/// Records that the log restarts after `base` in the last segment, which makes the earlier ones obsolete.
 pub(crate) fn rebase_segments(parts: &mut [SegmentInfo], base: EntryId) {
     if let Some((current, before)) = parts.split_last_mut() {
         before.iter_mut().for_each(|part| part.max = Index(0));
@@ -98,14 +96,13 @@ impl Covered<'_> {
     }
 }
 
-/// What the log says, from its beginning up to some batch.
+/// The state of the log after replaying some of its batches.
 ///
-/// Invariants: the indexes of `entries` have no holes, and all are above the snapshot's; their terms never
-/// fall; none is above `hard_state`'s.
+/// Invariants: `entries` are consecutive and follow the snapshot. Their terms never decrease or exceed `hard_state`'s.
 #[derive(Debug)]
 pub(crate) struct Replay {
     pub(crate) hard_state: HardState,
-    /// The entries behind the snapshot.
+    /// The entries after the snapshot.
     pub(crate) entries: Vec<Entry>,
     /// The terms of all entries that the log holds.
     pub(crate) terms: Terms,
@@ -127,7 +124,7 @@ pub(crate) struct End {
 }
 
 impl End {
-    /// Takes a new term and vote, or says why they cannot follow (Raft figure 2, 5.2).
+    /// Validates and records a new term and vote (Raft figure 2, 5.2).
     pub(crate) fn accept_hard_state(&mut self, new: HardState) -> Result<(), String> {
         let old = self.hard_state;
         if new.term < old.term {
@@ -140,7 +137,7 @@ impl End {
         Ok(())
     }
 
-    /// Takes it that the log is empty and goes on after this entry, or says why it cannot.
+    /// Validates and records that the log is empty and restarts after `base`.
     pub(crate) fn accept_base(&mut self, base: EntryId) -> Result<(), String> {
         if base.index == Index(0) || base.term > self.hard_state.term {
             return Err(format!(
@@ -152,8 +149,7 @@ impl End {
         Ok(())
     }
 
-    /// Takes an entry that replaces the one of its index and all after it, or says why it cannot.
-    /// `prev` is the entry before it, where the caller knows it.
+    /// Validates and records an entry, which replaces any at or after its index. `prev` is its predecessor, if known.
     pub(crate) fn accept_entry(&mut self, id: EntryId, prev: Option<EntryId>) -> Result<(), String> {
         if id.index == Index(0) || id.index > self.last.index.next() {
             return Err(format!("entry {id} after entry {}", self.last));
@@ -162,7 +158,7 @@ impl End {
             return Err(format!("entry {id} of an earlier term than the one before it"));
         }
         // Term, vote and entries are one serial log: an entry's term is durable before the entry is
-        // (trap 3.33).
+        //.
         if id.term > self.hard_state.term {
             return Err(format!("entry {id} while the term is {}", self.hard_state.term));
         }
@@ -172,8 +168,8 @@ impl End {
 }
 
 impl Replay {
-    /// Of a log whose first segment has this number and header. That of a log from the beginning is
-    /// checked against the defaults, as others are against what comes before them.
+    /// Starts at the first segment. The header of an uncompacted log is checked against the defaults, just as later
+    /// headers are checked against their predecessors.
     fn new(first_id: u32, first: &Header, covered: Index) -> Replay {
         let mut replay = Replay {
             hard_state: HardState::default(),
@@ -222,7 +218,7 @@ impl Replay {
         rebase_segments(&mut self.parts, base);
     }
 
-    /// Takes the records of the next batch. The segment that follows, where they say that this one ends.
+    /// Applies the records of a batch. Returns the next segment's number if they seal this one.
     fn apply(&mut self, records: Vec<Record>) -> Result<Option<u32>, String> {
         let mut sealed = None;
         for record in records {
@@ -277,7 +273,7 @@ pub(crate) fn recover<F: Fs>(
     fsync: bool,
 ) -> Result<Recovery<F::File>, OpenError> {
     check_numbers(dir, ids, covered)?;
-    // Names that a killed process gave may not be durable yet, and what follows relies on them.
+    // A killed process may have left directory entries unsynced.
     datadir::sync_dir(fs, dir, fsync)?;
     let mut begun: Option<Replay> = None;
     let mut previous: Option<(Segment<F::File>, Tail)> = None;
@@ -285,8 +281,8 @@ pub(crate) fn recover<F: Fs>(
         let (mut segment, header) = Segment::open(fs, dir, id)?;
         let replay = begun.get_or_insert_with(|| Replay::new(id, &header, covered.index()));
         if left < 2 || identity.fsync_was_off {
-            // The last batch went to one of these. What is read of it must be what the disk holds: a killed
-            // process may have left it in memory only (trap 3.13), and so may a failed sync (trap 3.29).
+            // The last batch is in one of these segments. Read it from the disk itself: a killed process or a failed
+            // sync may have left it only in the page cache.
             datadir::sync(&mut segment.file, &segment.path, fsync)?;
             let dropped = segment.file.drop_cache();
             dropped.map_err(DiskError::with("read again", &segment.path))?;
@@ -371,7 +367,7 @@ fn check_numbers(dir: &Path, ids: &[u32], covered: Covered<'_>) -> Result<(), Da
     Ok(())
 }
 
-/// The log must hold every entry behind the snapshot; without one, every entry.
+/// The log must contain every entry that the snapshot does not cover.
 fn check_covered(dir: &Path, replay: &Replay, covered: Covered<'_>) -> Result<(), Damage> {
     if replay.begin <= covered.index() {
         return Ok(());
@@ -389,7 +385,7 @@ fn check_covered(dir: &Path, replay: &Replay, covered: Covered<'_>) -> Result<()
     Err(not_covered(covered, gap))
 }
 
-/// Names the damaged snapshot that would have covered it, where there is one.
+/// Names the corrupt snapshot that would have covered it, where there is one.
 fn not_covered(covered: Covered<'_>, gap: Damage) -> Damage {
     match covered.damaged.first() {
         Some(newest) => {
@@ -439,8 +435,7 @@ fn check_header<F: File>(
     Ok(())
 }
 
-/// A segment that is not sealed although another follows: the node went down between beginning the new
-/// one and sealing the old one. Then nothing can have been written to the new one, and it is the last.
+/// An unsealed segment with a successor means a crash during rotation. The successor must then be empty and last.
 fn check_interrupted<F: File>(
     before: &Segment<F>,
     tail: &Tail,
@@ -464,7 +459,7 @@ fn check_interrupted<F: File>(
     }
 }
 
-/// Does what the interrupted process would have done next.
+/// Completes an interrupted rotation.
 fn finish_interrupted<F: File>(
     mut before: Segment<F>,
     active: Segment<F>,
@@ -481,7 +476,7 @@ fn finish_interrupted<F: File>(
     })
 }
 
-/// Writes that a segment ends here. One sector: it is there whole or not at all.
+/// Marks the end of a segment. A seal is one sector, so the write is atomic.
 pub(crate) fn seal<F: File>(
     segment: &mut Segment<F>,
     next_segment: u32,
@@ -537,8 +532,7 @@ fn read_segment<F: File>(segment: &mut Segment<F>, replay: &mut Replay) -> Resul
     Ok(tail)
 }
 
-/// The data of the batch of this number at this sector, and how many sectors it takes; `None` unless all
-/// of it is there.
+/// Returns the data and sector count of the given batch, or `None` if it is incomplete.
 pub(crate) fn read_batch<F: File>(
     reader: &mut Reader<'_, F>,
     at: u32,
@@ -561,7 +555,7 @@ pub(crate) fn read_batch<F: File>(
             return Ok(None);
         }
         if expected.is_none() {
-            // Entries keep this buffer alive: it has the size it needs. No segment holds more than that.
+            // Entries keep this buffer alive, so size it exactly, up to the size of the segment.
             bytes.reserve(remaining.saturating_add(1).min(most) as usize * data.len());
         }
         bytes.extend_from_slice(data);
@@ -574,8 +568,8 @@ pub(crate) fn read_batch<F: File>(
     Ok(None)
 }
 
-/// Looks at every sector from the end of the log to the end of the file. All must be unwritten, left over,
-/// or of the one batch that was in flight; its sectors name the same last sector, each by its distance.
+/// Scans the sectors after the end of the log. Each must be unwritten, stale, or part of the batch that was in flight,
+/// whose sectors must agree on where it ends.
 fn read_tail<F: File>(reader: &mut Reader<'_, F>, at: u32, number: u64) -> Result<Tail, OpenError> {
     let mut last = None;
     let mut count = 0;
@@ -632,7 +626,7 @@ impl<'a, F: File> Reader<'a, F> {
         }
     }
 
-    /// What this sector is. It must be one of the file's.
+    /// Classifies a sector, which must be within the file.
     pub(crate) fn sector(&mut self, number: u32) -> Result<Sector<'_>, DiskError> {
         let in_window = |start: u32, window: &[u8]| {
             let at = number.checked_sub(start)? as usize * SECTOR_BYTES;

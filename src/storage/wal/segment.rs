@@ -10,7 +10,7 @@ use crate::storage::datadir::{VERSION, sync, sync_dir};
 use crate::storage::error::{Damage, DiskError, OpenError};
 use crate::storage::fs::{File, Fs};
 
-/// What a file is called.
+/// The kind of file that a name denotes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Name {
     /// A segment of the log.
@@ -83,8 +83,8 @@ impl<F: File> Segment<F> {
         fsync: bool,
     ) -> Result<Segment<F>, DiskError> {
         let mut file = fs.open(from).map_err(DiskError::with("open", from))?;
-        // The header is durable before the name: a segment without a header is damage. A whole page, or the kernel
-        // would read the rest of it first, which may be what the disk can't do.
+        // Sync the header before renaming, since a segment without one is corrupt. Write a whole page, or the kernel
+        // would first read the rest, which may be unreadable.
         let mut page = header.write(id);
         page.resize(PAGE_SECTORS as usize * SECTOR_BYTES, 0);
         file.write_at(&page, 0).map_err(DiskError::with("write", from))?;
@@ -150,7 +150,7 @@ impl<F: File> Segment<F> {
         offset(self.sectors.saturating_sub(self.next))
     }
 
-    /// Whether a batch of so many sectors fits, and a seal after it.
+    /// Whether a batch of `sectors` fits, followed by a seal.
     pub(crate) fn has_space(&self, sectors: u32) -> bool {
         u64::from(self.next) + u64::from(sectors) < u64::from(self.sectors)
     }
@@ -165,13 +165,13 @@ impl<F: File> Segment<F> {
         bytes.resize(bytes.len() + padding, 0);
         let at = offset(self.next);
         write(&mut self.file, bytes, at, fsync).map_err(DiskError::with("write", &self.path))?;
-        // Our picture changes after the disk did.
+        // Update memory only after the write succeeds.
         self.next = end;
         Ok(())
     }
 }
 
-/// Whole sectors in a file; one too long for 32 bits is used as far as they go.
+/// The number of whole sectors in a file, capped at 32 bits.
 pub(crate) fn sectors_in(size_bytes: u64) -> u32 {
     u32::try_from(size_bytes / SECTOR_BYTES as u64).unwrap_or(u32::MAX)
 }

@@ -1,12 +1,11 @@
-//! The pool of files that are ready to become the next segment.
+//! A pool of preallocated files (spares) that become log segments.
 //!
-//! A segment is written through with zeroes before it is used, and that takes longer than an append may. So
-//! one file is kept ready: [`SparePreparer`] makes it on a thread of its own. A segment that the log no
-//! longer needs becomes a spare as it is: what it holds carries a smaller segment number and is told from new
-//! data by that, so nothing has to be erased.
+//! A segment is zero-filled before use, which takes too long for an append to wait, so [`SparePreparer`] keeps one
+//! ready on its own thread. Obsolete segments are recycled without erasure: their sectors carry a lower segment number,
+//! which marks them as stale.
 //!
-//! The zeroes share the disk with the log, and all nodes begin their segments at about the same entry. So they are
-//! written at the log's pace: with rests while they are well ahead of it, and in larger steps where it writes much.
+//! Preallocation shares the disk with the log, and all nodes switch segments at about the same entry. It is therefore
+//! paced by the log: it pauses when well ahead, and takes larger steps under heavy writes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,23 +18,21 @@ use crate::storage::datadir::sync_dir;
 use crate::storage::error::DiskError;
 use crate::storage::fs::{File, Fs};
 
-/// How much is zeroed before the next sync, which an append may have to wait behind: the least, and the most, beside a
-/// log that takes large steps itself.
+/// The minimum and maximum zeroed per sync. An append may have to wait behind one step.
 const STEP_BYTES: u64 = 256 * 1024;
 const STEP_MAX_BYTES: u64 = 4 * 1024 * 1024;
 
-/// The rest between two steps where there is no hurry: 64 MiB take 13 s.
+/// The pause between steps while ahead of the log: 64 MiB take 13 s.
 const REST: Duration = Duration::from_millis(50);
 
-/// A spare is to grow so many times as fast as the log uses its segment up.
+/// How many times faster a spare should grow than the log fills its segment.
 const LEAD: u64 = 2;
 
 /// How many files are kept ready.
 const WANTED: usize = 1;
 
-/// How many files that were segments are kept at most, so that a log that grows and is cut again uses the same ones. By
-/// default a snapshot frees four or five, while at least one is ready: fewer than six would have one removed after each
-/// snapshot, and another one filled with zeroes.
+/// The maximum number of recycled segments kept. By default a snapshot frees four or five while one spare is ready, so
+/// a lower limit would delete one file and zero-fill another after every snapshot.
 const RECYCLED_MAX: usize = 6;
 
 /// The spares of one log, shared between the log and the thread that makes them.
@@ -51,9 +48,9 @@ struct State {
     /// The number of the next spare, larger than that of any spare there is.
     next: u32,
     closed: bool,
-    /// What is left of the log's segment, in bytes; 0 until the log has said it.
+    /// Free space in the active segment; 0 until the log reports it.
     free_bytes: u64,
-    /// The preparer rests, and is to be woken when no more than this is left.
+    /// Wake the paused preparer when free space falls to this.
     wake_at_free_bytes: Option<u64>,
 }
 
@@ -75,14 +72,14 @@ impl Pool {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A file of its own for the caller, if one is ready.
+    /// Takes a spare, if one is ready.
     pub(crate) fn take(&self) -> Option<PathBuf> {
         let taken = self.state().ready.pop();
         self.changed.notify_all();
         taken
     }
 
-    /// A name that no spare has, nor an unfinished one.
+    /// Returns an unused spare name.
     pub(crate) fn reserve(&self, dir: &Path) -> PathBuf {
         let mut state = self.state();
         let number = state.next;
@@ -90,8 +87,7 @@ impl Pool {
         Name::spare(dir, number)
     }
 
-    /// A name for a segment that the log gives back: of a spare that is to be [`Pool::put`], or `None` where
-    /// there are enough.
+    /// Returns a name for a recycled segment, to pass to [`Pool::put`]; `None` if the pool is full.
     pub(crate) fn reserve_for_recycled(&self, dir: &Path) -> Option<PathBuf> {
         let enough = self.state().ready.len() >= RECYCLED_MAX;
         (!enough).then(|| self.reserve(dir))
@@ -103,14 +99,14 @@ impl Pool {
         self.changed.notify_all();
     }
 
-    /// Gives up all spares but as many as are kept ready anyway.
+    /// Removes and returns the spares beyond `WANTED`.
     pub(crate) fn release(&self) -> Vec<PathBuf> {
         let mut state = self.state();
         let kept = WANTED.min(state.ready.len());
         state.ready.split_off(kept)
     }
 
-    /// The log has written, and has so much room left before it needs a spare.
+    /// Reports the space left in the active segment after a write.
     pub(crate) fn note_free_space(&self, free_bytes: u64) {
         let mut state = self.state();
         state.free_bytes = free_bytes;
@@ -119,7 +115,7 @@ impl Pool {
         }
     }
 
-    /// Waits for as long as the log has more than so much room, and no longer than `most`. The room it has then.
+    /// Waits until the active segment's free space falls to `free_bytes`, or for `most`. Returns the free space.
     fn rest(&self, free_bytes: u64, most: Duration) -> u64 {
         let mut state = self.state();
         state.wake_at_free_bytes = Some(free_bytes);
@@ -139,7 +135,7 @@ impl Pool {
     }
 }
 
-/// Makes the next segment's file ready before it is needed. One of these per log; to be run beside it.
+/// Preallocates the next segment in the background. There is one per log.
 pub struct SparePreparer<F: Fs> {
     fs: F,
     dir: PathBuf,
@@ -148,7 +144,7 @@ pub struct SparePreparer<F: Fs> {
     reserve_bytes: u64,
     fsync: bool,
     pool: Arc<Pool>,
-    /// The folder stays locked until nothing writes to it any more.
+    /// The directory stays locked until nothing writes to it any more.
     _lock: Arc<F::Lock>,
 }
 
@@ -170,12 +166,12 @@ impl<F: Fs> SparePreparer<F> {
         self.reserve_bytes = bytes;
     }
 
-    /// Makes spares whenever one is missing, until the storage is dropped. Blocks: for a thread of its own,
-    /// to be joined before the folder is opened again in the same process: it is locked until then.
+    /// Keeps a spare ready until the storage is dropped. Run it on its own thread, and join that before reopening the
+    /// directory, because it holds the lock.
     ///
     /// # Errors
-    /// A spare could not be made; what there was of it is gone again. The log is not harmed: it makes its
-    /// own file, and waits for that, as long as no spare is ready. May be called again later.
+    /// Preallocation failed and the partial file was removed. The log is unaffected, and allocates synchronously while
+    /// no spare is ready. The call may be retried.
     pub fn run(&self) -> Result<(), DiskError> {
         loop {
             {
@@ -196,7 +192,7 @@ impl<F: Fs> SparePreparer<F> {
     /// Makes one spare if one is missing, and says whether it did. Takes as long as a segment takes to write.
     ///
     /// # Errors
-    /// As of [`SparePreparer::run`].
+    /// See [`SparePreparer::run`].
     pub fn prepare(&self) -> Result<bool, DiskError> {
         self.prepare_resting(Duration::ZERO)
     }
@@ -205,7 +201,7 @@ impl<F: Fs> SparePreparer<F> {
         if self.pool.state().ready.len() >= WANTED {
             return Ok(false);
         }
-        // The last room is for the log itself, and for a snapshot that frees some.
+        // Leave the remaining space to the log, and to a snapshot that frees more.
         let left_bytes = self.size_bytes.max(self.reserve_bytes);
         if !has_space(&self.fs, &self.dir, self.size_bytes.saturating_add(left_bytes)) {
             let full = io::Error::from(io::ErrorKind::StorageFull);
@@ -237,18 +233,18 @@ impl<F: Fs> std::fmt::Debug for SparePreparer<F> {
     }
 }
 
-/// The next step, where the log has written so much since the last one began. The disk serves both in turn, so with
-/// smaller steps than the log's a spare would never be ready in time.
+/// The next step's size, given what the log wrote during the last one. The disk alternates between the two, so smaller
+/// steps than the log's would never finish in time.
 fn step_beside(logged_bytes: u64) -> u64 {
     (LEAD * logged_bytes / STEP_BYTES * STEP_BYTES).clamp(STEP_BYTES, STEP_MAX_BYTES)
 }
 
-/// Whether so much is free: to begin without it would fill the disk for nothing, and others write to it too.
+/// Whether `bytes` are free. Trying without them would needlessly fill a shared disk.
 fn has_space<F: Fs>(fs: &F, dir: &Path, bytes: u64) -> bool {
     fs.free_space_bytes(dir).is_ok_and(|free| free >= bytes)
 }
 
-/// Makes a spare now, for one who cannot wait for the preparer. Not put into the pool.
+/// Creates a spare synchronously, without adding it to the pool.
 pub(crate) fn make_now<F: Fs>(
     fs: &F,
     dir: &Path,
@@ -260,7 +256,7 @@ pub(crate) fn make_now<F: Fs>(
     make(fs, dir, size_bytes, fsync, |_| STEP_MAX_BYTES, pool)
 }
 
-/// `next_step` is told how many bytes are written, and says how many more are to be at once.
+/// `next_step` maps the bytes written so far to the size of the next write.
 fn make<F: Fs>(
     fs: &F,
     dir: &Path,
@@ -270,7 +266,7 @@ fn make<F: Fs>(
     pool: &Pool,
 ) -> Result<PathBuf, DiskError> {
     let path = pool.reserve(dir);
-    // Under a name that says it is unfinished: after a crash it is removed.
+    // A temporary name, so that recovery removes a partial file.
     let tmp = path.with_extension("tmp");
     let made = write_zeroes(fs, &tmp, size_bytes, fsync, next_step, pool)
         .and_then(|()| fs.rename(&tmp, &path).map_err(DiskError::with("rename", &tmp)))
@@ -311,7 +307,7 @@ fn write_zeroes<F: Fs>(
     Ok(())
 }
 
-/// Finds the spares that an earlier process left and removes what is of no use.
+/// Finds reusable spares from an earlier process and removes the rest.
 pub(crate) fn find<F: Fs>(
     fs: &F,
     dir: &Path,
@@ -324,7 +320,7 @@ pub(crate) fn find<F: Fs>(
         let keep = match Name::parse(name) {
             Some(Name::Spare(number)) => {
                 next = next.max(number.saturating_add(1));
-                // Of another size: segment_size was changed. One that can't be read is of no use.
+                // Discard it if it is unreadable or segment_size has changed.
                 has_size(fs, &path, size_bytes).unwrap_or(false)
             }
             Some(Name::Temporary) => false,
@@ -401,7 +397,7 @@ mod tests {
         assert!(preparer.prepare().unwrap());
     }
 
-    /// A preparer whose rests never end by themselves, beside a log that has just begun a segment.
+    /// A preparer whose pauses never time out, and a log that has just started a segment.
     fn resting() -> (Arc<Pool>, JoinHandle<Result<bool, DiskError>>) {
         let preparer = preparer(&SimFs::new());
         let pool = Arc::clone(&preparer.pool);

@@ -12,7 +12,7 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    /// Of a log that is empty and begins after this entry.
+    /// An empty log that starts after `base`.
     pub(crate) fn after(base: EntryId) -> Terms {
         Terms {
             runs: vec![(base.index, base.term)],
@@ -20,7 +20,7 @@ impl Terms {
         }
     }
 
-    /// The term of the entry at this index; `None` behind the last one, and where it is not known any more.
+    /// The term at an index; `None` past the end or if compacted.
     pub(crate) fn term(&self, index: Index) -> Option<Term> {
         let run = self.runs.partition_point(|(first, _)| *first <= index);
         let (_, term) = self.runs.get(run.checked_sub(1)?)?;
@@ -47,7 +47,7 @@ impl Terms {
         id.index <= self.last && self.term(id.index).is_none_or(|term| term == id.term)
     }
 
-    /// Puts an entry in the place of the one of its index and all after it.
+    /// Appends an entry, replacing any at or after its index.
     pub(crate) fn put(&mut self, id: EntryId) {
         while self.runs.last().is_some_and(|(first, _)| *first >= id.index) {
             self.runs.pop();
