@@ -214,7 +214,7 @@ impl Access {
     }
 
     /// Whether AUTH must come first.
-    pub(crate) fn is_stranger(&self) -> bool {
+    pub(crate) fn needs_auth(&self) -> bool {
         matches!(self.standing, Standing::Stranger)
     }
 
@@ -290,7 +290,7 @@ mod tests {
         ])));
         let logged_in = |name, password| {
             let mut access = Access::new(Arc::clone(&users));
-            assert!(access.is_stranger() && access.user().is_empty());
+            assert!(access.needs_auth() && access.user().is_empty());
             access.log_in(&login(name, password)).unwrap();
             access
         };
@@ -303,12 +303,12 @@ mod tests {
         users.replace(Some(vec![may_write, user("a", "1"), user("c", "new")]));
         assert!(!a.refresh() && !stranger.refresh());
         assert!(b.refresh() && !b.refresh() && b.user() == "b");
-        assert!(c.refresh() && c.is_stranger(), "the password is another one");
+        assert!(c.refresh() && c.needs_auth(), "the password is another one");
         assert_eq!(c.log_in(&login("c", "3")).unwrap_err().code, Code::WrongPass);
         assert_eq!(a.log_in(&login("c", "3")).unwrap_err().code, Code::WrongPass);
         assert_eq!(a.user(), "a");
         users.replace(Some(vec![user("b", "2")]));
-        assert!(a.refresh() && a.is_stranger(), "the user is gone");
+        assert!(a.refresh() && a.needs_auth(), "the user is gone");
         users.replace(None);
         assert!(a.refresh() && stranger.refresh() && other.refresh());
         assert_eq!((a.user(), other.user()), ("default", "default"));

@@ -1,23 +1,22 @@
-//! Registers the memory that a connection's unsent replies pin, and closes the connection if it is evicted.
+//! Registers the memory that a connection's unsent replies pin.
 
 use std::collections::VecDeque;
-use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::timeout;
 
-use super::{Connection, Slot, State};
+use super::pipeline::{Pipeline, Slot};
+use super::request::State;
 use crate::client::protocol::reply::{Encoding, PIECE_BYTES, Response};
-use crate::client::service::pins::{Held, PinGuard};
-use crate::kv::{COPIED_MAX_BYTES, Code, Reply};
-use crate::node::{HeldView, Stamp};
+use crate::client::service::pins::{Held, PinGuard, Pins};
+use crate::client::service::registry::Client;
+use crate::kv::{COPIED_MAX_BYTES, Reply};
+use crate::node::Stamp;
 
-/// The registrations of queued replies. They are made only when the reply ahead of them takes a while.
-#[derive(Default)]
-pub(super) struct Pinning {
-    /// By ticket, oldest first.
+pub(super) struct Pinning<'a> {
+    pins: &'a Arc<Pins>,
+    client: Arc<Client>,
+    /// Queued replies by ticket, oldest first. They are registered only when the reply ahead of them takes a while.
     queued: VecDeque<(u64, PinGuard)>,
     /// The first ticket that has not been considered yet.
     next_ticket: u64,
@@ -25,8 +24,19 @@ pub(super) struct Pinning {
     error_encoding: Option<Encoding>,
 }
 
-impl Pinning {
+impl<'a> Pinning<'a> {
+    pub(super) fn new(pins: &'a Arc<Pins>, client: Arc<Client>) -> Pinning<'a> {
+        Pinning {
+            pins,
+            client,
+            queued: VecDeque::new(),
+            next_ticket: 0,
+            error_encoding: None,
+        }
+    }
+
     /// Ends the registration of a reply that has been encoded.
+    #[inline]
     pub(super) fn release(&mut self, ticket: u64) {
         if self.queued.front().is_some_and(|(first, _)| *first == ticket) {
             self.queued.pop_front();
@@ -38,20 +48,19 @@ impl Pinning {
     pub(super) fn set_missing_elements(&mut self, encoding: Encoding, missing: u64) {
         self.error_encoding = (missing > 1).then_some(encoding);
     }
-}
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
-    pub(super) fn pin(&self, held: Held) -> PinGuard {
-        self.service
-            .pins
-            .register(Arc::clone(self.session.client()), held)
+    /// Ends all registrations. Returns the encoding for an error, if one may be appended to the output.
+    pub(super) fn on_evicted(&mut self) -> Option<Encoding> {
+        self.queued.clear();
+        self.error_encoding
     }
 
-    /// Registers a view that is about to be read, and the replies that wait for it.
-    pub(super) fn pin_view(&mut self, view: &HeldView) -> PinGuard {
-        let guard = self.pin(Held::View(view.share()));
-        self.pin_queued();
-        guard
+    pub(super) fn pin(&self, held: Held) -> PinGuard {
+        self.pins.register(Arc::clone(&self.client), held)
+    }
+
+    pub(super) fn pin_value(&self, value: &Bytes) -> PinGuard {
+        self.pin(Held::values([value]))
     }
 
     /// Registers the values of a list that is about to be written, unless it is small.
@@ -60,46 +69,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         (bytes > PIECE_BYTES).then(|| self.pin(Held::values(values(replies))))
     }
 
-    /// Accounts for all replies that have arrived from the node.
-    pub(super) fn pin_queued(&mut self) {
-        while let Ok(answer) = self.inbox.try_recv() {
-            self.on_answer(answer);
-        }
-        self.settle();
-        let mut ticket = self.pinning.next_ticket.max(self.first_ticket);
-        while let Some(slot) = self.slots.get((ticket - self.first_ticket) as usize)
-            && !matches!(slot.state, State::Waiting(_))
-        {
+    pub(super) fn pin_queued(&mut self, pipeline: &Pipeline) {
+        self.next_ticket = self.next_ticket.max(pipeline.first_ticket());
+        while let Some(slot) = pipeline.ready(self.next_ticket) {
             if let Some(held) = held_by(slot) {
-                let guard = self.pin(held);
-                self.pinning.queued.push_back((ticket, guard));
+                self.queued.push_back((self.next_ticket, self.pin(held)));
             }
-            ticket += 1;
+            self.next_ticket += 1;
         }
-        self.pinning.next_ticket = ticket;
-    }
-
-    /// Releases all replies at once. Then sends the reason, where the protocol has a place for it.
-    pub(super) async fn close_evicted(&mut self) -> io::Result<()> {
-        const REASON: &str = "slow readers pin too much memory on this node and this is the oldest one; the reply is \
-                              incomplete and the connection closes: read faster or request fewer keys";
-        self.slots.clear();
-        (self.slots_bytes, self.feed) = (0, None);
-        self.inbox.close();
-        self.pin_queued();
-        self.pinning.queued.clear();
-        if let Some(encoding) = self.pinning.error_encoding {
-            encoding.put(&Reply::error(Code::Busy, REASON), &mut self.output);
-            timeout(self.service.options.stall_timeout, self.flush()).await??;
-            self.close().await?;
-        }
-        Err(io::Error::new(io::ErrorKind::ConnectionAborted, REASON))
     }
 }
 
 fn held_by(slot: &Slot) -> Option<Held> {
     match &slot.state {
-        State::Walk(view, _) | State::Scan(view, _) | State::Draw(view) | State::Backup(view) => {
+        State::Walk(view, _) | State::Scan(view, _) | State::RandomKey(view) | State::Backup(view) => {
             Some(Held::View(view.share()))
         }
         State::Slice(slice) => Some(Held::values([&slice.value])),

@@ -4,7 +4,7 @@
 //! both ways are full, each side would wait for the other for ever. So while a write has to wait, what the client still
 //! sends is taken in here, as if its way were longer; the connection reads it later, in its turns.
 //!
-//! **Bounds.** [`AHEAD_MAX_BYTES`] for a connection, nothing while all connections together hold half of what they may,
+//! **Bounds.** [`MAX_BYTES`] for a connection, nothing while all connections together hold half of what they may,
 //! and nothing of clients that have not logged in. What is beyond that waits in the socket, and the client is cut when
 //! it has read nothing for a time.
 
@@ -21,72 +21,72 @@ use tokio_util::io::poll_read_buf;
 use crate::client::service::budget::{Budget, Share};
 
 /// So much is taken in of one client.
-const AHEAD_MAX_BYTES: usize = 64 << 20;
+const MAX_BYTES: usize = 64 << 20;
 
-/// It is kept in pieces of this size, each of which goes when it has been read.
-const PIECE_BYTES: usize = 64 << 10;
+/// It is kept in chunks of this size, each of which goes when it has been read.
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// A stream, and what was read ahead of it.
 #[derive(Debug)]
-pub(super) struct Ahead<'a, S> {
+pub(super) struct ReadAhead<'a, S> {
     stream: S,
     budget: &'a Budget,
     share: Share<'a>,
-    pieces: VecDeque<BytesMut>,
-    /// The client has closed its half behind the last piece.
+    chunks: VecDeque<BytesMut>,
+    /// The client has closed its half behind the last chunk.
     has_ended: bool,
-    is_allowed: bool,
+    is_enabled: bool,
 }
 
-impl<'a, S: AsyncRead + Unpin> Ahead<'a, S> {
-    pub(super) fn new(stream: S, budget: &'a Budget) -> Ahead<'a, S> {
-        Ahead {
+impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
+    pub(super) fn new(stream: S, budget: &'a Budget) -> ReadAhead<'a, S> {
+        ReadAhead {
             stream,
             budget,
             share: budget.share(),
-            pieces: VecDeque::new(),
+            chunks: VecDeque::new(),
             has_ended: false,
-            is_allowed: false,
+            is_enabled: false,
         }
     }
 
     /// Whether the client may be read ahead from now on.
-    pub(super) fn allow(&mut self, is_allowed: bool) {
-        self.is_allowed = is_allowed;
+    pub(super) fn set_enabled(&mut self, is_enabled: bool) {
+        self.is_enabled = is_enabled;
     }
 
     /// Nobody wants what was read ahead any more.
-    pub(super) fn forget(&mut self) {
-        self.pieces.clear();
-        self.count();
+    pub(super) fn discard(&mut self) {
+        self.chunks.clear();
+        self.update_budget();
     }
 
-    fn count(&mut self) {
-        self.share.set(self.pieces.len() * PIECE_BYTES);
+    fn update_budget(&mut self) {
+        self.share.set(self.chunks.len() * CHUNK_BYTES);
     }
 
-    fn may_take_in(&self) -> bool {
-        let has_room = self.pieces.len() * PIECE_BYTES < AHEAD_MAX_BYTES;
-        let is_calm = self.budget.used() < self.budget.max_bytes() / 2;
-        self.is_allowed && !self.has_ended && has_room && is_calm
+    fn may_fill(&self) -> bool {
+        let has_capacity = self.chunks.len() * CHUNK_BYTES < MAX_BYTES;
+        let has_budget = self.budget.used() < self.budget.max_bytes() / 2;
+        self.is_enabled && !self.has_ended && has_capacity && has_budget
     }
 
     /// A write has to wait: takes in what is there, and has the task woken when more comes.
-    fn take_in(&mut self, context: &mut Context<'_>) {
-        while self.may_take_in() {
-            let mut piece = match self.pieces.pop_back() {
+    fn fill(&mut self, context: &mut Context<'_>) {
+        while self.may_fill() {
+            let mut chunk = match self.chunks.pop_back() {
                 Some(last) if last.len() < last.capacity() => last,
                 last => {
-                    self.pieces.extend(last);
-                    BytesMut::with_capacity(PIECE_BYTES)
+                    self.chunks.extend(last);
+                    BytesMut::with_capacity(CHUNK_BYTES)
                 }
             };
-            let room = piece.capacity() - piece.len();
-            let mut rest = (&mut piece).limit(room);
+            let spare = chunk.capacity() - chunk.len();
+            let mut rest = (&mut chunk).limit(spare);
             let read = poll_read_buf(Pin::new(&mut self.stream), context, &mut rest);
-            if !piece.is_empty() {
-                self.pieces.push_back(piece);
-                self.count();
+            if !chunk.is_empty() {
+                self.chunks.push_back(chunk);
+                self.update_budget();
             }
             match read {
                 Poll::Ready(Ok(1..)) => {}
@@ -98,14 +98,14 @@ impl<'a, S: AsyncRead + Unpin> Ahead<'a, S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Ahead<'_, S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<'_, S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let ahead = &mut *self;
-        let Some(piece) = ahead.pieces.front_mut() else {
+        let Some(chunk) = ahead.chunks.front_mut() else {
             return match ahead.has_ended {
                 true => Poll::Ready(Ok(())),
                 false => Pin::new(&mut ahead.stream).poll_read(context, buffer),
@@ -113,16 +113,16 @@ impl<S: AsyncRead + Unpin> AsyncRead for Ahead<'_, S> {
         };
         // As a socket does it, or a long backlog would keep the thread to itself.
         ready!(poll_proceed(context)).made_progress();
-        buffer.put_slice(&piece.split_to(piece.len().min(buffer.remaining())));
-        if piece.is_empty() {
-            ahead.pieces.pop_front();
-            ahead.count();
+        buffer.put_slice(&chunk.split_to(chunk.len().min(buffer.remaining())));
+        if chunk.is_empty() {
+            ahead.chunks.pop_front();
+            ahead.update_budget();
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Ahead<'_, S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ReadAhead<'_, S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -130,7 +130,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Ahead<'_, S> {
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
         if written.is_pending() {
-            self.take_in(context);
+            self.fill(context);
         }
         written
     }
@@ -138,7 +138,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Ahead<'_, S> {
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(context);
         if flushed.is_pending() {
-            self.take_in(context);
+            self.fill(context);
         }
         flushed
     }
@@ -158,18 +158,19 @@ mod tests {
     use super::*;
 
     /// Both ways hold 1000 bytes. How much of 100,000 bytes a client can send while it reads nothing.
-    async fn sent(budget: &Budget, is_allowed: bool) -> usize {
+    async fn sent(budget: &Budget, is_enabled: bool) -> usize {
         let (mut client, server) = duplex(1000);
-        let mut server = Ahead::new(server, budget);
-        server.allow(is_allowed);
+        let mut server = ReadAhead::new(server, budget);
+        server.set_enabled(is_enabled);
         let bytes: Vec<u8> = (0..100_000_u32).map(|n| n as u8).collect();
         let writing = server.write_all(&bytes);
         let sending = async {
             let mut sent = 0;
             while sent < bytes.len()
-                && let Ok(count) = timeout(Duration::from_millis(50), client.write(&bytes[sent..])).await
+                && let Ok(update_budget) =
+                    timeout(Duration::from_millis(50), client.write(&bytes[sent..])).await
             {
-                sent += count.unwrap();
+                sent += update_budget.unwrap();
             }
             sent
         };

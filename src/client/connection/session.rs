@@ -9,11 +9,9 @@ use crate::node::{Node, ReadMode};
 use crate::client::acl::auth::{Access, no_auth};
 use crate::client::commands::login::Login;
 use crate::client::commands::{ConnectionAction, LibraryField};
+use crate::client::protocol::REDIS_VERSION;
 use crate::client::protocol::reply::{Response, value};
 use crate::client::service::registry::Client;
-
-/// The Redis version that clients are told, by which they choose what to use.
-pub(crate) const REDIS_VERSION: &str = "7.4.0";
 
 /// The state of one connection; what others may see of it is in its [`Client`].
 #[derive(Debug)]
@@ -176,7 +174,7 @@ impl Session {
         if let Some(login) = login {
             self.log_in(&login)?;
         }
-        if self.access.is_stranger() {
+        if self.access.needs_auth() {
             return Err(no_auth(
                 "HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
                  <pass> option can be used to authenticate the client and select the RESP protocol version at the \

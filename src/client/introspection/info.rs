@@ -7,7 +7,7 @@ use crate::node::{Role, Status};
 
 use super::pages::{last_save, leader_address, replicas_online, split_address};
 use crate::client::Service;
-use crate::client::connection::session::REDIS_VERSION;
+use crate::client::protocol::REDIS_VERSION;
 
 /// The sections of INFO, in their order: name, title, lines.
 type Section = (&'static str, &'static str, fn(&Status, &Service) -> Vec<String>);
@@ -163,7 +163,7 @@ fn persistence(status: &Status, service: &Service) -> Vec<String> {
         format!("rdb_last_save_time:{}", last_save(status, service)),
         format!(
             "rdb_last_bgsave_status:{}",
-            if snapshots.last_is_well() { "ok" } else { "err" }
+            if snapshots.last_succeeded() { "ok" } else { "err" }
         ),
         "aof_enabled:1".into(),
         // A write to the disk that fails ends the process.

@@ -1,5 +1,6 @@
 //! Commands that inspect or administer this node: INFO, STATUS, CONFIG, CLIENT, SLOWLOG and others.
 
 pub(super) mod administration;
+mod config;
 pub(super) mod info;
 pub(super) mod pages;

@@ -17,9 +17,9 @@ use tokio_util::task::TaskTracker;
 
 use crate::net::{Accepted, Acceptor, SocketOptions, Stream};
 
-use crate::client::Service;
 use crate::client::connection::{Ends, serve_connection};
 use crate::client::protocol::codec::TLS;
+use crate::client::service::{Service, options::KEEPALIVE};
 use threads::Threads;
 
 /// How long a client may take over the handshake of TLS.
@@ -32,10 +32,6 @@ const REFUSE_MAX: Duration = Duration::from_millis(100);
 const REFUSED_MAX: usize = 64;
 
 const TOO_MANY_CLIENTS: &str = "max number of clients reached";
-
-/// After how much silence the kernel asks whether a client is still there; Redis's 300 s would keep the
-/// place of a dead one for long.
-pub(super) const KEEPALIVE: Duration = Duration::from_secs(60);
 
 /// So much is written ahead of what a client has room for. With more of it the kernel would take nothing for minutes
 /// where a client reads slowly, and that would look as if it did not read at all.

@@ -5,3 +5,6 @@ pub(crate) mod line;
 pub(super) mod reply;
 pub(crate) mod resp;
 pub(super) mod words;
+
+/// The Redis version that is reported to clients, which choose their features by it.
+pub(super) const REDIS_VERSION: &str = "7.4.0";

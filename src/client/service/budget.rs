@@ -65,7 +65,7 @@ impl Budget {
     }
 
     /// Waits until the sum is within the limit.
-    pub(crate) async fn room(&self) {
+    pub(crate) async fn available(&self) {
         loop {
             let freed = self.freed.notified();
             if !self.is_over() {
@@ -99,7 +99,7 @@ impl Share<'_> {
 
     /// Whether the connection may go on holding what it does: the sum is within the limit, or its part within the
     /// allowance.
-    pub(crate) fn is_welcome(&self) -> bool {
+    pub(crate) fn is_within_budget(&self) -> bool {
         self.held <= ALLOWANCE_BYTES || !self.budget.is_over()
     }
 
@@ -131,16 +131,16 @@ mod tests {
         first.set(ALLOWANCE_BYTES);
         assert_eq!(budget.used(), 0);
         first.set(ALLOWANCE_BYTES + 100);
-        assert!(!budget.is_over() && first.is_welcome());
+        assert!(!budget.is_over() && first.is_within_budget());
         second.set(ALLOWANCE_BYTES + 1);
-        assert!(budget.is_over() && !first.is_welcome() && !second.is_welcome());
+        assert!(budget.is_over() && !first.is_within_budget() && !second.is_within_budget());
         assert_eq!(second.may_read(5), 0);
         second.set(ALLOWANCE_BYTES - 3);
-        budget.room().await;
+        budget.available().await;
         first.set(ALLOWANCE_BYTES + 200);
-        assert!(second.is_welcome(), "the allowance is everybody's");
+        assert!(second.is_within_budget(), "the allowance is everybody's");
         assert_eq!((second.may_read(5), first.may_read(5)), (3, 0));
-        let (room, ()) = tokio::join!(budget.room(), async { drop(first) });
+        let (room, ()) = tokio::join!(budget.available(), async { drop(first) });
         assert_eq!((room, budget.used()), ((), 0));
         assert_eq!(second.may_read(5), 5);
     }

@@ -2,8 +2,97 @@
 
 pub(super) mod budget;
 pub(super) mod counters;
+pub(super) mod options;
 pub(super) mod pins;
 pub(super) mod registry;
+mod saves;
 pub(super) mod settings;
 pub(super) mod slowlog;
 pub(super) mod stats;
+
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use crate::client::acl::auth::{User, Users};
+use crate::client::{lock, scan};
+use crate::node::Node;
+use counters::Counters;
+use options::Options;
+
+/// What all connections of a node share.
+#[derive(Debug)]
+pub struct Service {
+    pub(super) node: Node,
+    pub(super) options: Options,
+    pub(super) counters: Counters,
+    pub(super) settings: settings::Settings,
+    pub(super) commands: stats::CommandStats,
+    pub(super) clients: Arc<registry::Registry>,
+    slowlog: Mutex<slowlog::Slowlog>,
+    pub(super) snapshots: saves::BackgroundSaves,
+    pub(super) budget: budget::Budget,
+    pub(super) users: Arc<Users>,
+    pub(super) cursors: Mutex<scan::Cursors>,
+    pub(super) pins: Arc<pins::Pins>,
+    pub(super) started: Instant,
+}
+
+impl Service {
+    /// The service of this node.
+    pub fn new(node: Node, mut options: Options) -> Arc<Service> {
+        Arc::new(Service {
+            users: Arc::new(Users::new(options.users.take())),
+            pins: pins::Pins::new(node.clone(), options.buffered_max_bytes / 2),
+            node,
+            settings: settings::Settings::new(&options),
+            budget: budget::Budget::new(options.buffered_max_bytes),
+            options,
+            counters: Counters::default(),
+            commands: stats::CommandStats::new(),
+            clients: Arc::default(),
+            slowlog: Mutex::new(slowlog::Slowlog::new()),
+            snapshots: saves::BackgroundSaves::default(),
+            cursors: Mutex::default(),
+            started: Instant::now(),
+        })
+    }
+
+    /// What has happened so far, for INFO and metrics.
+    pub fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    /// The options it was made with.
+    pub fn options(&self) -> &Options {
+        &self.options
+    }
+
+    /// What all connections together hold of requests and replies, beyond a small allowance for each, in bytes.
+    /// Includes the memory that unread replies pin.
+    pub fn buffered_bytes(&self) -> u64 {
+        self.budget.used() as u64 + self.pinned_bytes()
+    }
+
+    /// The bytes of old views and shared values that unread replies keep alive.
+    pub(crate) fn pinned_bytes(&self) -> u64 {
+        self.pins.bytes() as u64
+    }
+
+    /// The number of connections that were closed to release pinned memory.
+    pub(crate) fn evicted_readers(&self) -> u64 {
+        self.pins.evictions()
+    }
+
+    /// `[auth]` was read again: these are the users from now on, also for the connections that are there.
+    pub fn set_users(&self, users: Option<Vec<User>>) {
+        self.users.replace(users);
+    }
+
+    pub(super) fn uptime(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    pub(super) fn slowlog(&self) -> MutexGuard<'_, slowlog::Slowlog> {
+        lock(&self.slowlog)
+    }
+}

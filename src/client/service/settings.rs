@@ -1,21 +1,9 @@
-//! CONFIG GET and SET: what can be seen of the configuration by Redis's names and by those of the file, and what can be
-//! changed while the node runs. What is changed so holds until the node stops: the configuration is a file.
+//! The options that CONFIG SET can change.
 
-use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use super::slowlog;
-use crate::base::glob::Glob;
-use crate::base::units;
 use crate::client::Options;
-use crate::client::Service;
-use crate::client::commands::err;
-use crate::client::protocol::reply::{Response, value};
-use crate::kv::{Error, Reply};
-
-/// The longest idle timeout, Redis's.
-const TIMEOUT_MAX_S: i64 = i32::MAX as i64;
 
 /// From which time on a command is slow, at first; Redis's.
 const SLOW_MICROS: u64 = 10_000;
@@ -54,217 +42,16 @@ impl Settings {
     pub(crate) fn slow_micros(&self) -> u64 {
         self.slow_micros.load(Ordering::Relaxed)
     }
-}
 
-/// One setting.
-struct Setting {
-    /// Redis's name for it, or the section and key of the file.
-    name: &'static str,
-    /// What it is now.
-    get: Get,
-    /// `None`: it can't change while the node runs.
-    set: Option<Set>,
-}
-
-type Get = fn(&Service) -> String;
-
-/// How a setting is changed.
-#[derive(Clone, Copy)]
-struct Set {
-    /// What it may be.
-    range: fn(&Service) -> RangeInclusive<i64>,
-    /// What to say of anything else.
-    expected: &'static str,
-    /// The unit of a bare number, if the setting is a duration.
-    unit: Option<Duration>,
-    store: fn(&Service, i64),
-}
-
-impl Set {
-    /// Parses an integer, as Redis does, or a duration with a unit.
-    fn parse(&self, text: &str) -> Result<i64, String> {
-        const NOT_AN_INTEGER: &str = "argument couldn't be parsed into an integer";
-        if let Ok(number) = text.parse() {
-            return Ok(number);
-        }
-        let (unit, duration) = self.unit.zip(units::parse_duration(text)).ok_or(NOT_AN_INTEGER)?;
-        if !duration.as_nanos().is_multiple_of(unit.as_nanos()) {
-            return Err(format!(
-                "argument must be a multiple of {}",
-                units::duration(unit)
-            ));
-        }
-        i64::try_from(duration.as_nanos() / unit.as_nanos()).map_err(|_| NOT_AN_INTEGER.into())
+    pub(crate) fn set_max_connections(&self, count: usize) {
+        self.max_connections.store(count, Ordering::Relaxed);
     }
-}
 
-const fn fixed(name: &'static str, get: Get) -> Setting {
-    Setting { name, get, set: None }
-}
-
-/// In the order of CONFIG GET.
-const SETTINGS: &[Setting] = &[
-    fixed("appendfsync", |service| fsync(service, "always", "no")),
-    fixed("appendonly", |_| "yes".into()),
-    fixed("cluster-enabled", |_| "no".into()),
-    fixed("databases", |_| "1".into()),
-    fixed("latency-tracking", |_| "yes".into()),
-    fixed("limits.client_threads", |service| {
-        service.options.threads.to_string()
-    }),
-    fixed("limits.idle_timeout", |service| {
-        format!("{}ms", service.settings.idle_timeout().as_millis())
-    }),
-    fixed("limits.max_connections", |service| {
-        service.settings.max_connections().to_string()
-    }),
-    fixed("limits.max_memory", |service| {
-        service.options.max_memory_bytes.to_string()
-    }),
-    fixed("limits.max_pending", |service| {
-        service.options.max_pending.to_string()
-    }),
-    fixed("limits.max_request", |service| {
-        service.options.max_request_bytes.to_string()
-    }),
-    fixed("limits.request_timeout", |service| {
-        format!("{}ms", service.options.request_timeout.as_millis())
-    }),
-    Setting {
-        name: "maxclients",
-        get: |service| service.settings.max_connections().to_string(),
-        set: Some(Set {
-            // File descriptors were provided for as many as the file allowed.
-            range: |service| 1..=to_i64(service.options.max_connections),
-            expected: "argument must be between 1 and limits.max_connections of the configuration file",
-            unit: None,
-            store: |service, count| {
-                let max_connections = &service.settings.max_connections;
-                max_connections.store(count as usize, Ordering::Relaxed);
-            },
-        }),
-    },
-    fixed("maxmemory", |service| {
-        service.options.max_memory_bytes.to_string()
-    }),
-    fixed("maxmemory-policy", |_| "noeviction".into()),
-    fixed("port", |service| service.options.tcp_port.to_string()),
-    fixed("proto-max-bulk-len", |service| {
-        service.options.max_request_bytes.to_string()
-    }),
-    fixed("save", |_| String::new()),
-    Setting {
-        name: "slowlog-log-slower-than",
-        get: |service| match service.settings.slow_micros() {
-            u64::MAX => "-1".into(),
-            micros => micros.to_string(),
-        },
-        set: Some(Set {
-            range: |_| i64::MIN..=i64::MAX,
-            expected: "",
-            unit: Some(Duration::from_micros(1)),
-            store: |service, micros| {
-                let micros = u64::try_from(micros).unwrap_or(u64::MAX);
-                service.settings.slow_micros.store(micros, Ordering::Relaxed);
-            },
-        }),
-    },
-    Setting {
-        name: "slowlog-max-len",
-        get: |service| service.slowlog().len_max().to_string(),
-        set: Some(Set {
-            range: |_| 0..=to_i64(slowlog::LEN_MAX),
-            expected: "argument must be between 0 and 4096",
-            unit: None,
-            store: |service, len| service.slowlog().set_len_max(len as usize),
-        }),
-    },
-    fixed("storage.fsync", |service| fsync(service, "true", "false")),
-    fixed("tcp-keepalive", |_| {
-        crate::client::listener::KEEPALIVE.as_secs().to_string()
-    }),
-    Setting {
-        name: "timeout",
-        get: |service| service.settings.idle_timeout().as_secs().to_string(),
-        set: Some(Set {
-            range: |_| 0..=TIMEOUT_MAX_S,
-            expected: "argument must be between 0 and 2147483647",
-            unit: Some(Duration::from_secs(1)),
-            store: |service, seconds| {
-                let ms = &service.settings.idle_timeout_ms;
-                ms.store(seconds as u64 * 1000, Ordering::Relaxed);
-            },
-        }),
-    },
-];
-
-fn fsync(service: &Service, on: &str, off: &str) -> String {
-    if service.options.fsync { on } else { off }.into()
-}
-
-fn to_i64(count: usize) -> i64 {
-    i64::try_from(count).unwrap_or(i64::MAX)
-}
-
-/// CONFIG GET: the settings whose names match one of the patterns, which are in small letters.
-pub(crate) fn matching(service: &Service, patterns: &[Vec<u8>]) -> Response {
-    let globs: Vec<Glob> = patterns.iter().map(|pattern| Glob::new(pattern)).collect();
-    let is_asked = |setting: &&Setting| globs.iter().any(|glob| glob.matches(setting.name.as_bytes()));
-    let found = SETTINGS.iter().filter(is_asked);
-    Response::map(found.map(|setting| (setting.name, value((setting.get)(service)))))
-}
-
-/// CONFIG SET: all of them, or none.
-///
-/// # Errors
-/// As Redis says it: which setting could not be set, and why. None was.
-pub(crate) fn set(service: &Service, pairs: &[(String, String)]) -> Result<Reply, Error> {
-    let names = pairs.iter().map(|(name, _)| changeable(name));
-    let sets: Vec<Set> = names.collect::<Result<_, _>>()?;
-    let numbers = sets.iter().zip(pairs).map(|(set, (name, text))| {
-        let number = set.parse(text).map_err(|why| failure(name, &why))?;
-        let is_good = (set.range)(service).contains(&number);
-        is_good
-            .then_some(number)
-            .ok_or_else(|| failure(name, set.expected))
-    });
-    let numbers: Vec<i64> = numbers.collect::<Result<_, _>>()?;
-    for (set, number) in sets.iter().zip(numbers) {
-        (set.store)(service, number);
+    pub(crate) fn set_idle_timeout_ms(&self, ms: u64) {
+        self.idle_timeout_ms.store(ms, Ordering::Relaxed);
     }
-    Ok(Reply::Ok)
-}
 
-/// How the setting of this name is changed.
-fn changeable(name: &str) -> Result<Set, Error> {
-    let Some(setting) = SETTINGS.iter().find(|setting| setting.name == name) else {
-        let text = format!("Unknown option or number of arguments for CONFIG SET - '{name}'");
-        return Err(err(text));
-    };
-    let why = "this setting cannot be changed at runtime: edit the configuration file and restart the node";
-    setting.set.ok_or_else(|| failure(name, why))
-}
-
-fn failure(name: &str, why: &str) -> Error {
-    err(format!(
-        "CONFIG SET failed (possibly related to argument '{name}') - {why}"
-    ))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn durations_are_converted_to_the_unit_of_the_setting() {
-        let parse = |name, text| changeable(name).unwrap().parse(text);
-        assert_eq!(parse("timeout", "300"), Ok(300));
-        assert_eq!(parse("timeout", "1.5m"), Ok(90));
-        assert_eq!(parse("slowlog-log-slower-than", "10ms"), Ok(10_000));
-        assert_eq!(
-            parse("timeout", "500ms").unwrap_err(),
-            "argument must be a multiple of 1s"
-        );
-        assert!(parse("maxclients", "5m").is_err());
+    pub(crate) fn set_slow_micros(&self, micros: u64) {
+        self.slow_micros.store(micros, Ordering::Relaxed);
     }
 }

@@ -1,0 +1,425 @@
+//! Parses requests and starts them: each is executed locally, queued in the transaction, or submitted to the node.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::input::{Input, Phase};
+use super::output::Output;
+use super::pipeline::{Pipeline, Slot};
+use super::push::Push;
+use super::request::{Continuation, Request, State, Trace};
+use super::session::Session;
+use super::transaction::{Begun, Transaction, with_locals};
+use crate::client::commands::{self, Action, ConnectionAction, Kind, Repeat, err};
+use crate::client::introspection::administration;
+use crate::client::protocol::codec::{Dialect, Frame};
+use crate::client::protocol::reply::{Encoding, Response};
+use crate::client::scan::Cursor;
+use crate::client::service::Service;
+use crate::kv::{Code, Dedup, Error, Mutation, Query, Read, Reply, TRANSACTION_MAX_BYTES, User, Write};
+use crate::node::{Answer, Operation, Outcome, ReadMode, Stage, Stamp, Task, stopping};
+
+pub(super) struct Dispatcher<'a> {
+    service: &'a Arc<Service>,
+    session: Session,
+    transaction: Transaction,
+    /// The time of the last event. The clock is read once per batch.
+    now: Instant,
+    /// When the buffered requests arrived: nothing is read while a complete one is waiting.
+    last_read: Stamp,
+    /// The time of the last read or successful reply from the node, plus the time spent writing since.
+    last_progress: Instant,
+    /// The number of requests that INFO and CLIENT LIST do not show yet.
+    unpublished: u64,
+    last_command: Option<commands::Place>,
+}
+
+impl<'a> Dispatcher<'a> {
+    pub(super) fn new(service: &'a Arc<Service>, session: Session) -> Dispatcher<'a> {
+        Dispatcher {
+            service,
+            session,
+            transaction: Transaction::new(service.options.max_request_bytes.max(TRANSACTION_MAX_BYTES)),
+            now: Instant::now(),
+            last_read: Stamp::default(),
+            last_progress: Instant::now(),
+            unpublished: 0,
+            last_command: None,
+        }
+    }
+
+    pub(super) fn session(&self) -> &Session {
+        &self.session
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.transaction.memory_bytes()
+    }
+
+    pub(super) fn discard_transaction(&mut self) {
+        self.transaction.reset();
+    }
+
+    pub(super) fn now(&self) -> Instant {
+        self.now
+    }
+
+    pub(super) fn tick(&mut self) -> Instant {
+        self.now = Instant::now();
+        self.now
+    }
+
+    /// Records a socket read, and returns the current time.
+    pub(super) fn on_read(&mut self, bytes: usize) -> Instant {
+        let now = self.tick().into_std();
+        (self.last_read, self.last_progress) = (now.into(), self.now);
+        self.service.counters.on_read(bytes);
+        self.session.client().on_read(bytes, now);
+        self.now
+    }
+
+    /// Excludes the time that the client took to read its replies from the request timeout. Returns the current time.
+    pub(super) fn on_written(&mut self) -> Instant {
+        let ready_at = std::mem::replace(&mut self.now, Instant::now());
+        self.last_progress += self.now - ready_at;
+        self.now
+    }
+
+    pub(super) fn refresh_access(&mut self, input: &mut Input) {
+        if self.session.refresh_access() {
+            self.on_access_changed(input);
+        }
+    }
+
+    /// Fails an open transaction, because its commands were checked against the old permissions.
+    fn on_access_changed(&mut self, input: &mut Input) {
+        self.transaction.spoil();
+        input.set_limits(&self.service.options, self.session.access());
+    }
+
+    /// Makes the requests so far visible to INFO and CLIENT LIST.
+    pub(super) fn publish_stats(&mut self, input: &Input) {
+        let count = std::mem::take(&mut self.unpublished);
+        if count == 0 {
+            return;
+        }
+        let uptime = self.now.into_std().duration_since(self.service.started);
+        self.service.counters.on_commands(count, uptime);
+        let mut details = self.session.client().details();
+        details.commands += count;
+        details.input_bytes = input.len();
+        details.command = self
+            .last_command
+            .and_then(commands::at)
+            .map_or("", |spec| spec.name);
+    }
+
+    /// Returns the deferred request, or parses the next one.
+    #[inline]
+    pub(super) fn next_request(&mut self, input: &mut Input, output: &mut Output) -> Option<Request> {
+        if let Some(deferred) = input.take_deferred() {
+            return Some(*deferred);
+        }
+        let (before, mut arguments, mut command) = (input.len(), 0, None);
+        let (dialect, action, text) = loop {
+            break match input.decode().transpose()? {
+                Ok(Frame::Request(dialect, mut words)) => {
+                    if self.transaction.is_open() {
+                        // A queued command lives long, and a slice would keep the whole buffer alive.
+                        words.text = Bytes::copy_from_slice(&words.text);
+                    }
+                    (arguments, command) = (words.len(), commands::place_of(&words));
+                    let action = self.session.access().parse(command, &words);
+                    (dialect, action, input.codec().recycle(words))
+                }
+                Ok(Frame::Invalid(message)) => (Dialect::Line, Err(err(message)), Bytes::new()),
+                Ok(Frame::Negotiation(decline)) => {
+                    // This is not a request: it takes no slot and does not affect an open transaction.
+                    output.buffer().extend_from_slice(&decline.to_bytes());
+                    continue;
+                }
+                Ok(Frame::EndOfInput) => {
+                    input.stop();
+                    return None;
+                }
+                Err(error) => {
+                    self.service.counters.on_protocol_error();
+                    input.stop();
+                    (error.dialect, Err(err(error.message)), Bytes::new())
+                }
+            };
+        };
+        self.unpublished += 1;
+        self.last_command = command.or(self.last_command);
+        let bytes = before - input.len();
+        input.on_decoded(bytes);
+        Some(Request {
+            dialect,
+            bytes,
+            arguments,
+            action,
+            trace: Trace::new(command, text, self.now),
+        })
+    }
+
+    #[inline]
+    pub(super) fn must_wait(&self, action: &Action, pipeline: &Pipeline, push: &Push) -> bool {
+        pipeline.blocks(action)
+            || (pipeline.conflicts_with(action, push.is_active()) && !self.transaction.queues(action))
+    }
+
+    /// Appends a request to the pipeline, either complete or with a task for the node.
+    #[inline]
+    pub(super) fn start(
+        &mut self,
+        request: Request,
+        input: &mut Input,
+        pipeline: &mut Pipeline,
+        push: &Push,
+    ) {
+        let (is_valid, arguments, mut trace) = (request.action.is_ok(), request.arguments, request.trace);
+        let ends_feed = matches!(
+            request.action,
+            Ok(Action::Unfeed | Action::Connection(ConnectionAction::Reset))
+        );
+        // In RESP2 a client cannot distinguish a list from an event.
+        let has_resp2_feed = push.is_active()
+            && Encoding::of(request.dialect, self.session.resp3()) == Encoding::Resp2
+            && !(ends_feed || pipeline.will_end_feed());
+        let transaction_bytes = self.transaction.memory_bytes();
+        let started = match request.action {
+            Err(error) => Err(self.reject(error, &trace, arguments).into()),
+            Ok(action) if has_resp2_feed && (action.kind() != Kind::Local || stays_in_resp2(&action)) => {
+                self.transaction.on_fed(&action);
+                Err(feed_is_active().into())
+            }
+            Ok(action) if self.transaction.queues(&action) => {
+                Err(self.transaction.queue(action, request.bytes, arguments))
+            }
+            Ok(action) => self.route(action, input, pipeline),
+        };
+        let begins_feed = matches!(started, Ok(Continuation::Feed(_)));
+        let ends_feed = ends_feed && !matches!(started, Err(Response::Reply(Reply::Error(_))));
+        let mut bytes = request.bytes + arguments * (size_of::<Bytes>() + size_of::<Reply>());
+        let state = match started {
+            Ok(continuation) => {
+                if matches!(continuation, Continuation::Exec(_)) {
+                    bytes += transaction_bytes;
+                }
+                State::Waiting(continuation)
+            }
+            Err(mut response) => {
+                if has_resp2_feed && response.is_list() && !self.session.resp3() {
+                    response = feed_is_active().into();
+                }
+                // A local command is charged the time since the previous request.
+                let (now, client) = (self.tick(), self.session.client());
+                trace.finish(self.service, client, now, response.error(), is_valid);
+                bytes = response.bytes();
+                State::Ready(response)
+            }
+        };
+        pipeline.push(Slot {
+            // HELLO replies in the version that it selected.
+            encoding: Encoding::of(request.dialect, self.session.resp3()),
+            is_silent: self.session.is_silent(),
+            bytes,
+            state,
+            begins_feed,
+            ends_feed,
+            done_at: Stamp::default(),
+            trace,
+        });
+    }
+
+    /// Tells the transaction about a rejected request, and returns the error for the client.
+    fn reject(&mut self, error: Error, trace: &Trace, arguments: usize) -> Error {
+        self.transaction.spoil();
+        match trace.command_name() {
+            Some("EXEC") => return self.transaction.on_exec_refused(error),
+            Some("WATCH") if arguments > 1 => self.transaction.on_watch_refused(),
+            _ => {}
+        }
+        error
+    }
+
+    /// Adds the action's task to the batch. `Err` is an immediate reply, which need not be an error.
+    #[inline]
+    fn route(
+        &mut self,
+        action: Action,
+        input: &mut Input,
+        pipeline: &mut Pipeline,
+    ) -> Result<Continuation, Response> {
+        let mode = self.session.mode();
+        let view = |mode| Task::from(Operation::View(mode));
+        let (continuation, task) = match action {
+            Action::Answer(response) => return Err(response),
+            Action::Unfeed => return Err(Reply::Ok.into()),
+            Action::Connection(action) => return Err(self.update_session(action, input)),
+            Action::Administer(command) => {
+                self.publish_stats(input);
+                let result = administration::execute(self.service, command, self.session.client());
+                if self.session.client().is_leaving() {
+                    input.stop();
+                }
+                return Err(result?);
+            }
+            Action::Transaction(action) => match self.transaction.perform(action)? {
+                Begun::Watch(keys) => {
+                    let read = Read::Base(Query::Revisions(keys.clone()));
+                    (Continuation::Watch(keys), self.read(read, linearizable(mode)))
+                }
+                Begun::Exec(repeat, write, locals) => (Continuation::Exec(locals), self.write(repeat, write)),
+                Begun::Local(locals) => {
+                    let now = self.service.node.unix_time();
+                    return Err(with_locals(Reply::List(vec![]), locals, now));
+                }
+            },
+            Action::Write(write) => (Continuation::for_write(&write), self.write(Repeat::No, write)),
+            Action::Repeatable(id, write) => (Continuation::for_write(&write), self.write(id, *write)),
+            Action::Operate(task) => (Continuation::Write, task),
+            Action::Read(Read::Base(Query::Slice { key, start, end })) => (
+                Continuation::Slice(start, end),
+                self.read(Read::Base(Query::Get(key)), mode),
+            ),
+            Action::Read(read) => (Continuation::Read, self.read(read, mode)),
+            Action::OfValue(query, key, derive) => (
+                Continuation::Derive(Box::new((key, derive))),
+                self.read(Read::Base(query), mode),
+            ),
+            Action::Walk(walk) => (Continuation::Walk(Box::new(walk)), view(mode)),
+            Action::Scan(step) => {
+                let cursor = Cursor::parse(step.cursor)?;
+                (Continuation::Scan(Box::new((cursor, step))), view(mode))
+            }
+            Action::RandomKey => (Continuation::RandomKey, view(mode)),
+            Action::Backup => (Continuation::Backup, view(linearizable(mode))),
+            Action::Feed { prefix, from } => (
+                Continuation::Feed(Box::new(self.session.access().clone())),
+                Operation::Feed { prefix, from, mode }.into(),
+            ),
+            Action::Page(page) => (Continuation::Page(page), Operation::Status.into()),
+        };
+        if let Some(error) = self.admission_error(&task, input.phase()) {
+            return Err(match continuation {
+                Continuation::Watch(keys) => self.transaction.on_watched(keys, Reply::Error(error)),
+                _ => error.into(),
+            });
+        }
+        pipeline.add_task(task, &continuation);
+        Ok(continuation)
+    }
+
+    fn update_session(&mut self, action: ConnectionAction, input: &mut Input) -> Response {
+        self.publish_stats(input);
+        match action {
+            ConnectionAction::Quit => input.stop(),
+            ConnectionAction::Reset => self.transaction.reset(),
+            _ => {}
+        }
+        let response = self.session.perform(action, &self.service.node);
+        self.on_access_changed(input);
+        response
+    }
+
+    #[inline]
+    fn admission_error(&self, task: &Task, phase: Phase) -> Option<Error> {
+        if phase == Phase::Draining {
+            Some(stopping())
+        } else if !task.waits() {
+            None
+        } else if self.now.duration_since(self.last_progress) >= self.service.options.request_timeout {
+            Some(too_late())
+        } else {
+            self.service.node.refuses().then(busy)
+        }
+    }
+
+    #[inline]
+    fn write(&self, repeat: Repeat, mutation: Mutation) -> Task {
+        let dedup = match repeat {
+            Repeat::No => None,
+            Repeat::Once(token) => Some(Dedup::Once {
+                token,
+                window_ms: self.service.options.once_window.as_millis() as u64,
+            }),
+            Repeat::Seq { session, n } => Some(Dedup::Seq { session, n }),
+        };
+        Task::Write(Write::new(mutation, dedup).by(self.session.access().store_user()))
+    }
+
+    #[inline]
+    fn read(&self, read: Read, mode: ReadMode) -> Task {
+        let user = if read.depends_on_user() {
+            self.session.access().store_user().clone()
+        } else {
+            User::ANONYMOUS
+        };
+        Task::Read(read, user, mode)
+    }
+
+    /// Submits the pipeline's batch to the node.
+    pub(super) fn submit(&mut self, pipeline: &mut Pipeline) {
+        let Some(mut batch) = pipeline.take_batch() else {
+            return;
+        };
+        let node = &self.service.node;
+        let (stages, writes) = (node.stages(), batch.writes());
+        if writes > 0 {
+            batch.at = Stamp::now();
+            stages.record_n(Stage::Decode, self.last_read, batch.at, writes);
+        }
+        if let Err(rejected) = node.submit_tasks(batch) {
+            let error = if node.is_stopped() { stopping() } else { busy() };
+            for (ticket, _) in rejected.requests {
+                let (outcome, at) = (Outcome::Reply(Reply::Error(error.clone())), Stamp::default());
+                self.complete(pipeline, Answer { ticket, outcome, at });
+            }
+        }
+    }
+
+    pub(super) fn complete(&mut self, pipeline: &mut Pipeline, answer: Answer) {
+        let resume = |next: Continuation| next.resume(answer.outcome, self.service, &mut self.transaction);
+        if let Some((trace, response)) = pipeline.complete(answer.ticket, answer.at, resume) {
+            let error = response.and_then(Response::error);
+            if error.is_none() {
+                self.last_progress = self.now;
+            }
+            trace.finish(self.service, self.session.client(), self.now, error, true);
+        }
+    }
+}
+
+fn linearizable(mode: ReadMode) -> ReadMode {
+    match mode {
+        ReadMode::Quorum | ReadMode::Stale => ReadMode::Quorum,
+        ReadMode::Lease => ReadMode::Lease,
+    }
+}
+
+/// Whether this is a HELLO without RESP3. Its reply is a list, and it must be rejected before it has any effect.
+fn stays_in_resp2(action: &Action) -> bool {
+    matches!(action, Action::Connection(ConnectionAction::Hello { resp3, .. }) if *resp3 != Some(true))
+}
+
+fn feed_is_active() -> Error {
+    err(
+        "a change feed is active, and RESP2 cannot distinguish its events from replies; nothing was done: send \
+         UNFEED first, switch to HELLO 3, or use another connection",
+    )
+}
+
+fn busy() -> Error {
+    let text = "too many requests are waiting; nothing was done, try again later";
+    Error::new(Code::Busy, text)
+}
+
+/// The request timeout also covers the wait behind earlier requests, unless those keep succeeding.
+fn too_late() -> Error {
+    let text =
+        "the requests before this one took longer than limits.request_timeout; nothing was done, try again";
+    Error::new(Code::TryAgain, text)
+}

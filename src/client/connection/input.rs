@@ -1,0 +1,216 @@
+//! The receiving side of a connection: its read buffer, its decoder, and whether it still accepts requests.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::{Instant, timeout};
+use tokio_util::codec::Decoder;
+
+use super::read_ahead::ReadAhead;
+use super::request::Request;
+use crate::client::Options;
+use crate::client::acl::auth::Access;
+use crate::client::protocol::codec::{Codec, Dialect, Frame, Limits, ProtocolError};
+
+const ARGUMENTS_MAX: usize = 1 << 20;
+
+/// The maximum request size before AUTH.
+const LOGIN_MAX_BYTES: usize = 16 << 10;
+
+/// The bounds of one socket read. The size adapts to the traffic, so that ten thousand quiet clients cost little.
+const READ_MIN_BYTES: usize = 1 << 10;
+const READ_MAX_BYTES: usize = 64 << 10;
+
+/// How long a closing connection discards input, normally and during shutdown, and how much of it.
+const LINGER: Duration = Duration::from_secs(1);
+const LINGER_DRAINED: Duration = Duration::from_millis(100);
+const LINGER_MAX_BYTES: usize = 16 << 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Open,
+    /// The client has closed its sending half. Buffered requests are still served.
+    HalfClosed,
+    /// The node is shutting down. Requests in flight complete; new ones that need the node are rejected.
+    Draining,
+    /// After QUIT or a protocol error. No further request is decoded.
+    Closing,
+}
+
+pub(super) struct Input {
+    phase: Phase,
+    codec: Codec,
+    buffer: BytesMut,
+    read_bytes: usize,
+    /// A parsed request that waits for earlier ones to complete.
+    deferred: Option<Box<Request>>,
+    starved_since: Option<Instant>,
+}
+
+impl Input {
+    pub(super) fn new(options: &Options, access: &Access) -> Input {
+        Input {
+            phase: Phase::Open,
+            codec: Codec::new(limits(options, access)),
+            buffer: BytesMut::new(),
+            read_bytes: READ_MIN_BYTES,
+            deferred: None,
+            starved_since: None,
+        }
+    }
+
+    pub(super) fn set_limits(&mut self, options: &Options, access: &Access) {
+        self.codec.set_limits(limits(options, access));
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    pub(super) fn drain(&mut self) {
+        self.phase = Phase::Draining;
+    }
+
+    pub(super) fn stop(&mut self) {
+        self.phase = Phase::Closing;
+    }
+
+    /// The number of bytes that have not been decoded.
+    pub(super) fn len(&self) -> usize {
+        self.buffer.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.buffer.is_empty() && !self.has_deferred()
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        let bytes = |request: &Request| request.bytes + request.arguments * size_of::<Bytes>();
+        self.buffer.len() + self.deferred.as_deref().map_or(0, bytes)
+    }
+
+    /// Excludes requests that were split off the buffer, although they may still share its allocation.
+    pub(super) fn allocated_bytes(&self) -> usize {
+        self.buffer.capacity()
+    }
+
+    /// Frees the buffer, which must be empty.
+    pub(super) fn shrink(&mut self) {
+        (self.buffer, self.read_bytes) = (BytesMut::new(), READ_MIN_BYTES);
+    }
+
+    pub(super) fn defer(&mut self, request: Request) {
+        self.deferred = Some(Box::new(request));
+    }
+
+    pub(super) fn has_deferred(&self) -> bool {
+        self.deferred.is_some()
+    }
+
+    pub(super) fn take_deferred(&mut self) -> Option<Box<Request>> {
+        self.deferred.take()
+    }
+
+    pub(super) fn read_size(&self, limit: Option<usize>) -> usize {
+        self.read_bytes.min(limit.unwrap_or(READ_MAX_BYTES))
+    }
+
+    /// Requests in flight share the buffer, so growing it would allocate a new one. That is put off: most clients send
+    /// nothing until they have their replies, and then the old buffer can be reused.
+    pub(super) fn reserve(&mut self, bytes: usize, is_idle: bool) {
+        if is_idle || self.buffer.capacity() - self.buffer.len() <= bytes / 4 {
+            self.buffer.reserve(bytes);
+        }
+    }
+
+    /// Records whether the shared budget prevents reading, and returns since when it has.
+    pub(super) fn set_starved(&mut self, is_starved: bool) -> Option<Instant> {
+        self.starved_since = is_starved.then(|| self.starved_since.unwrap_or_else(Instant::now));
+        self.starved_since
+    }
+
+    pub(super) async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> io::Result<usize> {
+        stream.read_buf(&mut self.buffer).await
+    }
+
+    pub(super) fn on_read(&mut self, bytes: usize) {
+        if bytes == 0 {
+            self.phase = Phase::HalfClosed;
+        } else if bytes >= self.read_bytes {
+            self.read_bytes = (self.read_bytes * 2).min(READ_MAX_BYTES);
+        } else if bytes < self.read_bytes / 4 {
+            self.read_bytes = (self.read_bytes / 2).max(READ_MIN_BYTES);
+        }
+    }
+
+    #[inline]
+    pub(super) fn decode(&mut self) -> Result<Option<Frame>, ProtocolError> {
+        match self.phase {
+            Phase::Open | Phase::Draining => self.codec.decode(&mut self.buffer),
+            Phase::HalfClosed => self.codec.decode_eof(&mut self.buffer),
+            Phase::Closing => Ok(None),
+        }
+    }
+
+    pub(super) fn codec(&mut self) -> &mut Codec {
+        &mut self.codec
+    }
+
+    /// Copies the input that follows a large request, so that it does not keep that request's buffer alive.
+    #[inline]
+    pub(super) fn on_decoded(&mut self, request_bytes: usize) {
+        if request_bytes > READ_MAX_BYTES {
+            self.buffer = BytesMut::from(self.buffer.as_ref());
+        }
+    }
+
+    /// Discards an incomplete request and returns its protocol. Input stops: the start of the next request is unknown.
+    pub(super) fn abandon(&mut self) -> Dialect {
+        self.stop();
+        match std::mem::take(&mut self.buffer).first() {
+            Some(b'*') => Dialect::Resp,
+            _ => Dialect::Line,
+        }
+    }
+
+    /// Shuts the stream down and discards input for a while: closing with unread input could lose the last reply.
+    pub(super) async fn close<S>(&mut self, stream: &mut ReadAhead<'_, S>) -> io::Result<()>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        timeout(LINGER, stream.shutdown()).await??;
+        let linger = match self.phase {
+            Phase::HalfClosed => return Ok(()),
+            Phase::Draining => LINGER_DRAINED,
+            Phase::Open | Phase::Closing => LINGER,
+        };
+        stream.discard();
+        let mut left = LINGER_MAX_BYTES;
+        let discard = async {
+            while left > 0 {
+                self.buffer.clear();
+                self.buffer.reserve(READ_MIN_BYTES);
+                match stream.read_buf(&mut self.buffer).await? {
+                    0 => break,
+                    read => left = left.saturating_sub(read),
+                }
+            }
+            Ok(())
+        };
+        timeout(linger, discard).await.unwrap_or(Ok(()))
+    }
+}
+
+fn limits(options: &Options, access: &Access) -> Limits {
+    let (max_bytes, set_by) = match access.needs_auth() {
+        true => (LOGIN_MAX_BYTES, "the limit before AUTH"),
+        false => (usize::MAX, "limits.max_request"),
+    };
+    Limits {
+        request_max_bytes: options.max_request_bytes.min(max_bytes),
+        set_by,
+        words_max: ARGUMENTS_MAX,
+    }
+}

@@ -1,0 +1,243 @@
+//! The requests of a connection that are in flight. They complete in any order and leave in request order.
+
+use std::collections::VecDeque;
+
+use tokio::sync::mpsc;
+
+use super::request::{Continuation, State, Trace};
+use crate::client::commands::{Action, ConnectionAction, Kind};
+use crate::client::protocol::reply::{Encoding, Response};
+use crate::node::{Answer, Stamp, Task, Tasks};
+
+/// The limits on requests in flight. The last request may exceed the size limit.
+const REQUESTS_MAX: usize = 1024;
+const REQUESTS_MAX_BYTES: usize = 4 << 20;
+
+/// The limit on pending writes that return values. No budget counts a replaced value until its reply arrives.
+const EXCHANGES_MAX: usize = 64;
+
+pub(super) struct Slot {
+    pub(super) encoding: Encoding,
+    /// Whether CLIENT REPLY suppresses the reply.
+    pub(super) is_silent: bool,
+    pub(super) bytes: usize,
+    pub(super) state: State,
+    pub(super) begins_feed: bool,
+    pub(super) ends_feed: bool,
+    /// Set for an executed write; see [`Answer::at`].
+    pub(super) done_at: Stamp,
+    pub(super) trace: Trace,
+}
+
+pub(super) struct Pipeline {
+    /// Oldest first, with consecutive tickets from `first_ticket`.
+    slots: VecDeque<Slot>,
+    first_ticket: u64,
+    /// The size of the requests and replies in `slots`, without values that are shared with the store.
+    bytes: usize,
+    pending: Pending,
+    batch: Vec<(u64, Task)>,
+    /// The length of the last batch, which predicts the next.
+    batch_len: usize,
+    sender: mpsc::UnboundedSender<Answer>,
+    inbox: mpsc::UnboundedReceiver<Answer>,
+    received: Vec<Answer>,
+}
+
+/// The incomplete requests that later ones may have to wait for.
+#[derive(Default)]
+struct Pending {
+    /// At most one of `writes` and `reads` is nonzero.
+    writes: usize,
+    reads: usize,
+    exchanges: usize,
+    /// Reads after a WATCH must not see older data than it does.
+    watch: bool,
+    /// Whether a feed starts is known only when the reply to FEED is written.
+    feed: bool,
+}
+
+impl Pending {
+    fn count(&mut self, is_write: bool) -> &mut usize {
+        match is_write {
+            true => &mut self.writes,
+            false => &mut self.reads,
+        }
+    }
+}
+
+impl Pipeline {
+    pub(super) fn new() -> Pipeline {
+        // Bounded by REQUESTS_MAX: each request in flight has one reply.
+        let (sender, inbox) = mpsc::unbounded_channel();
+        Pipeline {
+            slots: VecDeque::new(),
+            first_ticket: 0,
+            bytes: 0,
+            pending: Pending::default(),
+            batch: Vec::new(),
+            batch_len: 0,
+            sender,
+            inbox,
+            received: Vec::new(),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    pub(super) fn has_capacity(&self) -> bool {
+        self.slots.len() < REQUESTS_MAX && self.bytes < REQUESTS_MAX_BYTES
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn allocated_bytes(&self) -> usize {
+        self.slots.capacity() * size_of::<Slot>() + self.received.capacity() * size_of::<Answer>()
+    }
+
+    /// Frees the queues, which must be empty.
+    pub(super) fn shrink(&mut self) {
+        (self.slots, self.received) = (VecDeque::new(), Vec::new());
+    }
+
+    /// Drops all requests and replies, and accepts no more replies.
+    pub(super) fn abort(&mut self) {
+        self.slots.clear();
+        self.bytes = 0;
+        self.inbox.close();
+        while self.try_receive().is_some() {}
+    }
+
+    pub(super) fn will_end_feed(&self) -> bool {
+        self.slots.iter().any(|slot| slot.ends_feed)
+    }
+
+    /// Whether `action` must wait, even if it would only be queued in a transaction.
+    #[inline]
+    pub(super) fn blocks(&self, action: &Action) -> bool {
+        let is_excess = self.pending.exchanges >= EXCHANGES_MAX && action.answers_values();
+        self.pending.feed || self.pending.watch || is_excess
+    }
+
+    /// Whether requests in flight must complete before `action` executes.
+    #[inline]
+    pub(super) fn conflicts_with(&self, action: &Action, has_feed: bool) -> bool {
+        let is_exclusive = match action {
+            // These are expensive to build. A lease may have many keys.
+            Action::Page(_) => true,
+            Action::Read(read) => read.is_listing(),
+            // These change the encoding of events, which would overtake the pending replies.
+            Action::Connection(ConnectionAction::Reset | ConnectionAction::Hello { .. }) => has_feed,
+            _ => false,
+        };
+        match action.kind() {
+            _ if is_exclusive => self.pending.reads + self.pending.writes > 0,
+            Kind::Write => self.pending.reads > 0,
+            Kind::Read => self.pending.writes > 0,
+            Kind::Local => false,
+        }
+    }
+
+    pub(super) fn begin_batch(&mut self) {
+        self.batch = Vec::with_capacity(self.batch_len);
+    }
+
+    /// Adds a task to the batch, for the slot that is pushed next.
+    #[inline]
+    pub(super) fn add_task(&mut self, task: Task, continuation: &Continuation) {
+        let ticket = self.first_ticket + self.slots.len() as u64;
+        self.batch.push((ticket, task));
+        self.pending.feed |= matches!(continuation, Continuation::Feed(_));
+        self.pending.watch |= matches!(continuation, Continuation::Watch(_));
+        self.pending.exchanges += usize::from(continuation.is_exchange());
+        *self.pending.count(continuation.is_write()) += 1;
+    }
+
+    #[inline]
+    pub(super) fn push(&mut self, slot: Slot) {
+        self.bytes += slot.bytes;
+        self.slots.push_back(slot);
+    }
+
+    pub(super) fn take_batch(&mut self) -> Option<Tasks> {
+        let requests = std::mem::take(&mut self.batch);
+        self.batch_len = requests.len();
+        (self.batch_len > 0).then(|| Tasks {
+            requests,
+            answers: self.sender.clone(),
+            at: Stamp::default(),
+        })
+    }
+
+    pub(super) fn try_receive(&mut self) -> Option<Answer> {
+        self.inbox.try_recv().ok()
+    }
+
+    /// Waits for replies from the node, and keeps them for [`Self::drain_received`]. Cancel safe.
+    pub(super) fn receive_many(&mut self) -> impl Future<Output = usize> {
+        self.inbox.recv_many(&mut self.received, REQUESTS_MAX)
+    }
+
+    pub(super) fn drain_received(&mut self, mut handle: impl FnMut(&mut Pipeline, Answer)) {
+        let mut received = std::mem::take(&mut self.received);
+        received.drain(..).for_each(|answer| handle(self, answer));
+        self.received = received;
+    }
+
+    /// Completes a request with the result of `resume`. Ignores an unknown ticket and a duplicate reply.
+    #[inline]
+    pub(super) fn complete(
+        &mut self,
+        ticket: u64,
+        at: Stamp,
+        resume: impl FnOnce(Continuation) -> State,
+    ) -> Option<(&mut Trace, Option<&Response>)> {
+        let index = usize::try_from(ticket.wrapping_sub(self.first_ticket)).ok()?;
+        let slot = self.slots.get_mut(index)?;
+        let State::Waiting(continuation) = &mut slot.state else {
+            return None;
+        };
+        let continuation = std::mem::replace(continuation, Continuation::Read);
+        let is_write = continuation.is_write();
+        self.pending.watch &= !matches!(continuation, Continuation::Watch(_));
+        self.pending.exchanges -= usize::from(continuation.is_exchange());
+        let count = self.pending.count(is_write);
+        *count = count.saturating_sub(1);
+        slot.done_at = at;
+        slot.state = resume(continuation);
+        // A read shares its values with the store, but the reply to a write may be their only owner.
+        let (response, bytes) = match &slot.state {
+            State::Ready(response) if is_write => (Some(response), response.bytes()),
+            State::Ready(response) => (Some(response), response.overhead_bytes()),
+            _ => (None, 0),
+        };
+        self.bytes -= slot.bytes;
+        slot.bytes = size_of::<Slot>() + bytes;
+        self.bytes += slot.bytes;
+        Some((&mut slot.trace, response))
+    }
+
+    pub(super) fn first_ticket(&self) -> u64 {
+        self.first_ticket
+    }
+
+    /// The request with this ticket, if it is complete.
+    #[inline]
+    pub(super) fn ready(&self, ticket: u64) -> Option<&Slot> {
+        let slot = self.slots.get((ticket - self.first_ticket) as usize);
+        slot.filter(|slot| !matches!(slot.state, State::Waiting(_)))
+    }
+
+    /// Removes the oldest request, if it is complete.
+    #[inline]
+    pub(super) fn pop_ready(&mut self) -> Option<Slot> {
+        let slot = self.ready(self.first_ticket)?;
+        (self.bytes, self.pending.feed) = (self.bytes - slot.bytes, self.pending.feed && !slot.begins_feed);
+        self.first_ticket += 1;
+        self.slots.pop_front()
+    }
+}

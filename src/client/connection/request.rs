@@ -1,0 +1,202 @@
+//! The stages of a request: parsed, waiting for the node, and ready to be written.
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::transaction::{Local, Transaction, with_locals};
+use crate::client::acl::auth::Access;
+use crate::client::commands::{self, Action, Page, ScanStep, Walk, err};
+use crate::client::introspection::{info::info_while_loading, pages};
+use crate::client::protocol::codec::{Dialect, words_again};
+use crate::client::protocol::reply::Response;
+use crate::client::scan::Cursor;
+use crate::client::service::{Service, registry::Client, slowlog, stats::Ending};
+use crate::kv::{Code, Error, Mutation, Reply};
+use crate::node::{Feed, HeldView, Outcome};
+
+pub(super) struct Request {
+    pub(super) dialect: Dialect,
+    pub(super) bytes: usize,
+    /// The number of arguments. Each takes memory in the command, and perhaps in the reply.
+    pub(super) arguments: usize,
+    pub(super) action: Result<Action, Error>,
+    pub(super) trace: Trace,
+}
+
+impl Request {
+    /// Input that could not be decoded.
+    pub(super) fn invalid(dialect: Dialect, error: Error, now: Instant) -> Request {
+        Request {
+            dialect,
+            bytes: 0,
+            arguments: 0,
+            action: Err(error),
+            trace: Trace::new(None, Bytes::new(), now),
+        }
+    }
+}
+
+/// What the statistics and the slow log need to know about a request.
+pub(super) struct Trace {
+    command: Option<commands::Place>,
+    /// The raw request, which is decoded again if it was slow.
+    text: Bytes,
+    start: Instant,
+}
+
+impl Trace {
+    pub(super) fn new(command: Option<commands::Place>, text: Bytes, start: Instant) -> Trace {
+        Trace { command, text, start }
+    }
+
+    pub(super) fn command_name(&self) -> Option<&'static str> {
+        self.command.and_then(commands::at).map(|spec| spec.name)
+    }
+
+    /// Records the result and frees the request's text. `is_valid` is false if it was rejected before execution.
+    #[inline]
+    pub(super) fn finish(
+        &mut self,
+        service: &Service,
+        client: &Client,
+        now: Instant,
+        error: Option<&Error>,
+        is_valid: bool,
+    ) {
+        if let Some(error) = error {
+            service.counters.on_error(error.code);
+        }
+        let ending = match error.map(|error| error.code) {
+            None => Ending::Done,
+            Some(Code::Busy) => Ending::Rejected,
+            Some(_) if is_valid => Ending::Failed,
+            Some(_) => Ending::Rejected,
+        };
+        let took = now.saturating_duration_since(self.start);
+        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        if let Some(command) = self.command {
+            service.commands.on_ended(command, ending, micros);
+        }
+        if micros >= service.settings.slow_micros() {
+            let words = || slowlog::words_to_keep(words_again(&self.text));
+            service.slowlog().keep(words, micros, client);
+        }
+        self.text = Bytes::new();
+    }
+}
+
+/// A request in the pipeline. Views are read, and feeds start, when the request reaches the front.
+pub(super) enum State {
+    Waiting(Continuation),
+    Ready(Response),
+    Slice(Box<Slice>),
+    Feed(Feed, Box<Access>),
+    Walk(HeldView, Box<Walk>),
+    Scan(HeldView, Box<(Option<Cursor>, ScanStep)>),
+    RandomKey(HeldView),
+    Backup(HeldView),
+}
+
+/// The reply to GETRANGE, with the value that it keeps alive, which is what counts as pinned.
+pub(super) struct Slice {
+    pub(super) part: Bytes,
+    pub(super) value: Bytes,
+}
+
+/// Computes a reply from a key and its value.
+type Derive = fn(&[u8], &[u8]) -> Reply;
+
+/// What to do with the node's outcome. Large variants are boxed, because many of these are queued and moved.
+pub(super) enum Continuation {
+    Write,
+    /// A write that returns values, such as GETSET.
+    Exchange,
+    /// Merge these local replies with those of the transaction's steps.
+    Exec(Vec<(usize, Local)>),
+    /// Remember the revisions of these keys.
+    Watch(Vec<Bytes>),
+    Read,
+    /// Reply with the substring between these offsets.
+    Slice(i64, i64),
+    Derive(Box<(Bytes, Derive)>),
+    /// Start a feed under the permissions that were checked for the request.
+    Feed(Box<Access>),
+    Walk(Box<Walk>),
+    Scan(Box<(Option<Cursor>, ScanStep)>),
+    RandomKey,
+    Backup,
+    Page(Page),
+}
+
+impl Continuation {
+    pub(super) fn for_write(mutation: &Mutation) -> Self {
+        match mutation.answers_values() {
+            true => Self::Exchange,
+            false => Self::Write,
+        }
+    }
+
+    pub(super) fn is_write(&self) -> bool {
+        matches!(self, Self::Write | Self::Exchange | Self::Exec(_))
+    }
+
+    pub(super) fn is_exchange(&self) -> bool {
+        matches!(self, Self::Exchange | Self::Exec(_))
+    }
+
+    #[inline]
+    pub(super) fn resume(self, outcome: Outcome, service: &Service, transaction: &mut Transaction) -> State {
+        match (self, outcome) {
+            (Self::Walk(walk), Outcome::View(view)) => State::Walk(view, walk),
+            (Self::Scan(step), Outcome::View(view)) => State::Scan(view, step),
+            (Self::RandomKey, Outcome::View(view)) => State::RandomKey(view),
+            (Self::Backup, Outcome::View(view)) => State::Backup(view),
+            (Self::Feed(access), Outcome::Feed(feed)) => State::Feed(feed, access),
+            (Self::Page(page), Outcome::Status(status)) => {
+                State::Ready(pages::render(&page, &status, service))
+            }
+            (Self::Page(Page::Info(_)), Outcome::Reply(Reply::Error(error)))
+                if error.code == Code::Loading =>
+            {
+                State::Ready(Response::Page(info_while_loading()))
+            }
+            (Self::Derive(wanted), Outcome::Reply(Reply::Value(value))) => {
+                let (key, derive) = *wanted;
+                State::Ready(derive(&key, &value).into())
+            }
+            (Self::Exec(locals), Outcome::Reply(reply)) => {
+                State::Ready(with_locals(reply, locals, service.node.unix_time()))
+            }
+            (Self::Watch(keys), Outcome::Reply(reply)) => State::Ready(transaction.on_watched(keys, reply)),
+            (Self::Slice(start, end), Outcome::Reply(reply)) => sliced(service, reply, start, end),
+            (Self::Read, Outcome::Reply(reply)) => {
+                count_lookups(service, &reply);
+                State::Ready(reply.into())
+            }
+            (_, Outcome::Reply(reply)) => State::Ready(reply.into()),
+            _ => State::Ready(err("internal error: the node returned the wrong kind of reply").into()),
+        }
+    }
+}
+
+/// Turns the reply to a GET into that of GETRANGE.
+fn sliced(service: &Service, reply: Reply, start: i64, end: i64) -> State {
+    count_lookups(service, &reply);
+    match reply {
+        Reply::Value(value) => {
+            let part = crate::kv::slice(value.clone(), start, end);
+            State::Slice(Box::new(Slice { part, value }))
+        }
+        Reply::Nil => State::Ready(Reply::Value(Bytes::new()).into()),
+        error => State::Ready(error.into()),
+    }
+}
+
+fn count_lookups(service: &Service, reply: &Reply) {
+    match reply {
+        Reply::Value(_) => service.counters.on_lookup(true),
+        Reply::Nil => service.counters.on_lookup(false),
+        Reply::List(replies) => replies.iter().for_each(|reply| count_lookups(service, reply)),
+        _ => {}
+    }
+}

@@ -1,0 +1,327 @@
+//! The writing half of the event loop. Small replies are batched into one write; large ones are streamed in chunks.
+
+use std::io;
+use std::pin::pin;
+use std::task::Poll;
+
+use bytes::{Bytes, BytesMut};
+use futures::poll;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::codec::Encoder;
+
+use super::output::{Output, WRITE_BYTES};
+use super::request::State;
+use super::{Connection, Phase, timed_out};
+use crate::client::commands::err;
+use crate::client::protocol::reply::{Encoding, PIECE_BYTES, Response};
+use crate::client::scan;
+use crate::client::scan::walk::{Draw, Walker, random};
+use crate::client::service::pins::{Held, PinGuard};
+use crate::kv::{Code, Error, Event, Reply};
+use crate::node::HeldView;
+
+const SECOND_FEED: &str =
+    "a change feed is active; nothing was done: send UNFEED first, or use another connection";
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
+    /// Writes the replies at the front of the pipeline, and returns their number.
+    pub(super) async fn write_ready(&mut self) -> io::Result<usize> {
+        if !self.output.unsent().is_empty() {
+            // Telnet negotiation. Replies can become ready during a flush, and the caller must not wait for those.
+            self.flush().await?;
+        }
+        let mut count = 0;
+        while let Some(slot) = self.pipeline.pop_ready() {
+            let encoding = slot.encoding;
+            count += 1;
+            if slot.ends_feed {
+                self.push.stop();
+            }
+            if !slot.is_silent {
+                self.output.track_latency(slot.done_at);
+            }
+            match slot.state {
+                State::Waiting(_) => {}
+                State::Feed(feed, access) if !self.push.is_active() => {
+                    let interval = self.service.options.mark_interval;
+                    self.push.start(feed, encoding, access, interval);
+                    // CLIENT REPLY silences the `+OK` but not the events, as with SUBSCRIBE in Redis.
+                    if !slot.is_silent {
+                        self.put(encoding, &Reply::Ok.into()).await?;
+                    }
+                }
+                _ if slot.is_silent => {}
+                State::Feed(..) => self.put(encoding, &err(SECOND_FEED).into()).await?,
+                State::Scan(view, step) => {
+                    let _pin = self.pin_view(&view);
+                    let (cursor, walk) = scan::plan(&self.service.cursors, &view, step.0, step.1).await;
+                    encoding.put_list_head(2, self.output.buffer());
+                    encoding.put_value(cursor.to_string().as_bytes(), self.output.buffer());
+                    self.put_walk(encoding, Walker::new(view, &walk)).await?;
+                }
+                State::Ready(response) => self.put(encoding, &response).await?,
+                State::Slice(slice) => {
+                    let _pin =
+                        (slice.value.len() > PIECE_BYTES).then(|| self.pinning.pin_value(&slice.value));
+                    self.put_value(encoding, &slice.part).await?;
+                }
+                State::Walk(view, walk) => {
+                    let _pin = self.pin_view(&view);
+                    self.put_walk(encoding, Walker::new(view, &walk)).await?;
+                }
+                State::RandomKey(view) => self.put_random_key(encoding, view).await?,
+                State::Backup(view) => self.put_backup(encoding, view).await?,
+            }
+            self.pinning.release(self.pipeline.first_ticket() - 1);
+        }
+        self.flush().await?;
+        Ok(count)
+    }
+
+    async fn put(&mut self, encoding: Encoding, response: &Response) -> io::Result<()> {
+        let _pin;
+        match response {
+            // A long list of large values is never buffered in full.
+            Response::Reply(Reply::List(replies)) => {
+                _pin = self.pinning.pin_list(replies);
+                encoding.put_list_head(replies.len() as u64, self.output.buffer());
+                for reply in replies {
+                    match reply {
+                        Reply::Value(value) => self.put_value(encoding, value).await?,
+                        reply => encoding.put(reply, self.output.buffer()),
+                    }
+                    self.flush_if_full().await?;
+                }
+            }
+            Response::Reply(Reply::Value(value)) if value.len() > PIECE_BYTES => {
+                _pin = Some(self.pinning.pin_value(value));
+                self.put_value(encoding, value).await?;
+            }
+            other => {
+                let codec = self.input.codec();
+                codec.encode((encoding, other), self.output.buffer())?;
+            }
+        }
+        self.flush_if_full().await
+    }
+
+    /// Encodes a value in chunks, so that a large one is never copied in full.
+    async fn put_value(&mut self, encoding: Encoding, value: &[u8]) -> io::Result<()> {
+        let mut from = Some(0);
+        while let Some(at) = from {
+            self.flush_if_full().await?;
+            from = encoding.put_piece(value, at, self.output.buffer());
+        }
+        Ok(())
+    }
+
+    async fn put_walk(&mut self, encoding: Encoding, mut walker: Walker) -> io::Result<()> {
+        // Many short scans may follow one another.
+        yield_now().await;
+        let mut body = BytesMut::new();
+        let mut count = walker.first(encoding, &mut body);
+        if walker.is_done() {
+            encoding.put_list_head(count, self.output.buffer());
+            self.output.buffer().extend_from_slice(&body);
+            return self.flush_if_full().await;
+        }
+        drop(body);
+        while let Some(more) = walker.count() {
+            count += more;
+            yield_now().await;
+        }
+        encoding.put_list_head(count, self.output.buffer());
+        walker.restart();
+        while let Some(encoded) = walker.piece(encoding, WRITE_BYTES, self.output.buffer()) {
+            if let Some(value) = walker.take_large_value() {
+                self.pinning.set_missing_elements(encoding, 0);
+                self.put_value(encoding, &value).await?;
+            }
+            count = count.saturating_sub(encoded);
+            self.pinning.set_missing_elements(encoding, count);
+            self.flush_if_full().await?;
+            yield_now().await;
+        }
+        Ok(())
+    }
+
+    async fn put_random_key(&mut self, encoding: Encoding, view: HeldView) -> io::Result<()> {
+        let _pin = self.pin_view(&view);
+        let mut draw = Draw::new(view, random());
+        while draw.walk() {
+            yield_now().await;
+        }
+        let reply = draw.key().map_or(Reply::Nil, Reply::Value);
+        self.put(encoding, &reply.into()).await
+    }
+
+    /// Encodes the state as a list of chunks. They are generated twice, because the length comes first.
+    async fn put_backup(&mut self, encoding: Encoding, view: HeldView) -> io::Result<()> {
+        let _pin = self.pin_view(&view);
+        let mut count = 2;
+        for _ in view.chunks() {
+            count += 1;
+            yield_now().await;
+        }
+        encoding.put_list_head(count, self.output.buffer());
+        for number in [view.applied(), view.len() as u64] {
+            encoding.put(&Reply::Integer(number as i64), self.output.buffer());
+        }
+        for chunk in view.chunks() {
+            let _pin = self.pinning.pin_value(&chunk);
+            self.put_value(encoding, &chunk).await?;
+            yield_now().await;
+        }
+        self.flush_if_full().await
+    }
+
+    /// Writes the next events of the feed. If the feed fails, the connection closes.
+    pub(super) async fn write_events(&mut self) -> io::Result<()> {
+        let now = self.dispatcher.tick();
+        let (encoding, events) = match self.push.read(now) {
+            Ok(Some(batch)) => batch,
+            Ok(None) => return Ok(()),
+            Err(error) => {
+                self.push.fail(error, &self.service.counters);
+                if self.input.phase() != Phase::Draining {
+                    self.input.stop();
+                }
+                return Ok(());
+            }
+        };
+        let encoding = encoding.at_version(self.dispatcher.session().resp3());
+        let mut bytes = 0;
+        let large = events.iter().find_map(large_value);
+        let _pin = large.map(|value| self.pinning.pin_value(value));
+        for event in &events {
+            if let Some(value) = large_value(event) {
+                encoding.put_event_head(event, self.output.buffer());
+                self.put_value(encoding, value).await?;
+                bytes += value.len();
+            } else {
+                let before = self.output.unsent().len();
+                encoding.put_event(event, self.output.buffer());
+                bytes += self.output.unsent().len() - before;
+            }
+            self.flush_if_full().await?;
+        }
+        self.push.throttle(now, bytes);
+        self.flush().await?;
+        self.dispatcher.on_written();
+        Ok(())
+    }
+
+    /// Tells the client why its feed ended, if it failed or the node is shutting down.
+    pub(super) async fn write_feed_error(&mut self) -> io::Result<()> {
+        if self.input.phase() == Phase::Draining {
+            let text = "the node is shutting down: the feed ends; resume it on another node";
+            self.push
+                .fail(Error::new(Code::ReadOnly, text), &self.service.counters);
+        }
+        if let Some((encoding, error)) = self.push.take_error() {
+            let encoding = encoding.at_version(self.dispatcher.session().resp3());
+            encoding.put(&Reply::Error(error), self.output.buffer());
+        }
+        self.flush().await
+    }
+
+    async fn flush_if_full(&mut self) -> io::Result<()> {
+        if self.output.is_full(&self.service.budget) {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> io::Result<()> {
+        if self.output.unsent().is_empty() {
+            return Ok(());
+        }
+        self.update_budget();
+        let is_oversized = self.output.allocated_bytes() > 2 * WRITE_BYTES;
+        while !self.output.unsent().is_empty() {
+            let written = match poll!(pin!(self.stream.write(self.output.unsent()))) {
+                Poll::Ready(written) => written?,
+                Poll::Pending => self.write_stalled().await?,
+            };
+            if written == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            self.service.counters.on_written(written);
+            self.dispatcher.session().client().on_written(written);
+            self.output.consume(written, &self.service.node);
+        }
+        if is_oversized {
+            self.output = Output::default();
+        }
+        // TLS may have buffered some of the output.
+        match poll!(pin!(self.stream.flush())) {
+            Poll::Ready(flushed) => flushed,
+            Poll::Pending => self.write_stalled().await.map(drop),
+        }
+    }
+
+    /// Waits until the stream accepts some of the output, or until it is flushed if there is none. Accounts for the
+    /// replies that queue up meanwhile.
+    async fn write_stalled(&mut self) -> io::Result<usize> {
+        let deadline = Instant::now() + self.service.options.stall_timeout;
+        loop {
+            self.pin_queued();
+            let write = async {
+                if self.output.unsent().is_empty() {
+                    self.stream.flush().await.map(|()| 0)
+                } else {
+                    self.stream.write(self.output.unsent()).await
+                }
+            };
+            tokio::select! {
+                1.. = self.pipeline.receive_many() => {
+                    self.pipeline.drain_received(|pipeline, answer| self.dispatcher.complete(pipeline, answer));
+                }
+                written = timeout_at(deadline, write) => match written {
+                    Ok(written) => return written,
+                    Err(_) => break,
+                },
+            }
+        }
+        self.service.counters.on_stalled();
+        Err(timed_out("the client is not reading its replies"))
+    }
+
+    /// Registers a view that is about to be read, and the replies that wait for it.
+    fn pin_view(&mut self, view: &HeldView) -> PinGuard {
+        let guard = self.pinning.pin(Held::View(view.share()));
+        self.pin_queued();
+        guard
+    }
+
+    /// Accounts for all replies that have arrived from the node.
+    fn pin_queued(&mut self) {
+        while let Some(answer) = self.pipeline.try_receive() {
+            self.dispatcher.complete(&mut self.pipeline, answer);
+        }
+        self.update_budget();
+        self.pinning.pin_queued(&self.pipeline);
+    }
+
+    /// Releases all replies at once. Then sends the reason, where the protocol has a place for it.
+    pub(super) async fn close_evicted(&mut self) -> io::Result<()> {
+        const REASON: &str = "slow readers pin too much memory on this node and this is the oldest one; the reply is \
+                              incomplete and the connection closes: read faster or request fewer keys";
+        self.pipeline.abort();
+        self.push.stop();
+        self.update_budget();
+        if let Some(encoding) = self.pinning.on_evicted() {
+            encoding.put(&Reply::error(Code::Busy, REASON), self.output.buffer());
+            timeout(self.service.options.stall_timeout, self.flush()).await??;
+            self.input.close(&mut self.stream).await?;
+        }
+        Err(io::Error::new(io::ErrorKind::ConnectionAborted, REASON))
+    }
+}
+
+/// The event's value, if it must be streamed. Such a value ends its batch, so a batch has at most one.
+fn large_value(event: &Event) -> Option<&Bytes> {
+    event.value().filter(|value| value.len() > PIECE_BYTES)
+}
