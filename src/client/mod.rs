@@ -1,37 +1,18 @@
-//! What users speak: two dialects on one port, one command table, one connection after the other.
+//! The client port: the line protocol and RESP. It knows the cluster only through [`Node`](crate::node::Node).
 //!
-//! A request goes down and its reply comes up:
+//! Each subdirectory imports only those before it: `protocol` (bytes to arguments, replies to bytes), `commands`
+//! (arguments to actions), `acl`, `scan`, `service` (shared state), `introspection`, `connection` and `listener`.
 //!
-//! 1. `connection` reads bytes; `codec` picks the dialect by the first byte of each request, `line` or `resp`
-//!    give the words.
-//! 2. `table` finds the command's row and makes an `Action` of the words, or an error that says what is wrong.
-//! 3. What the node must answer is submitted to [`Node`], all that arrived together in one message; what
-//!    concerns the connection alone is answered by `session`.
-//! 4. Answers come back in any order and leave in the order of the requests; what is ready leaves in one
-//!    write. Reads of many keys are walked here, piece by piece, by `walk`; `pages` makes INFO and STATUS.
+//! **Order.** A connection sees the effects of its requests in order, on any node. Writes are pipelined, and reach the
+//! leader in order. A read waits for earlier writes, and a write for earlier reads. MULTI queues commands locally, and
+//! EXEC submits them as one write.
 //!
-//! **Order.** A connection sees the effects of its own requests in their order, on any node: while writes are
-//! under way, more writes may follow, but a read waits for their answers, and the other way round. Writes of
-//! one connection are applied in their order because they travel to the leader in it.
+//! **Feeds.** After FEED, events are sent between replies until UNFEED or RESET. Other requests continue, except in
+//! RESP2, where lists look like events. A feed that fails ends with an error and closes the connection.
 //!
-//! Between MULTI and EXEC nothing goes to the node: `transaction` gathers the commands, and EXEC is one write.
-//!
-//! **Feeds.** FEED makes the connection one on which events leave between the replies, for as long as its client
-//! likes: other requests go on, but in RESP2, where a client could not tell their lists from events. A feed ends with
-//! UNFEED or RESET; one that can't go on ends with an error, and the connection with it.
-//!
-//! **Bounds.** A connection has at most 1024 requests under way, and some MiB of them; past it no more are taken. What
-//! comes while its client does not read replies waits, see `ahead`. A transaction may have 16 MiB, or
-//! `limits.max_request` where that is more. All connections together have a bound of their own, see `budget`. Nothing
-//! that comes from a socket ends in a panic.
-//!
-//! **For operators.** `registry` knows all connections, `settings` what can change while the node runs, `stats` and
-//! `slowlog` how long commands took; `administration` answers for them, `info` puts it on one page.
-//!
-//! **Users.** `auth` knows them and who a connection is, `permissions` what each may do. Nothing of a request is read
-//! further, and no large one is taken in, before its client has logged in.
-//!
-//! This layer knows nothing of Raft, the log, or other nodes beyond what [`Node`] tells.
+//! **Bounds.** A connection has at most 1024 requests or about 4 MiB in flight. A transaction may take 16 MiB, or
+//! `limits.max_request` if that is larger. All connections also share a memory budget. Before AUTH, requests must be
+//! small, and commands that need it are not parsed. No input causes a panic.
 
 mod acl;
 mod commands;
@@ -58,7 +39,7 @@ pub use testing::fuzzing;
 #[cfg(feature = "measuring")]
 pub use testing::measuring;
 
-/// Nothing panics while it holds one of these locks; if it did, what is inside would still be whole.
+/// Ignores poisoning: no holder of these locks panics, and the data would stay consistent if one did.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,11 +1,7 @@
-//! Users, their passwords, and what each of them may do: `[auth]`.
+//! Authentication of the users in `[auth]`.
 //!
-//! Each connection has an [`Access`], which reads its requests and refuses what its user may not ask for; what that is
-//! says `permissions`.
-//!
-//! The configuration may be read again at any time. [`Users`] counts how often it has changed, and a connection that
-//! sees another number than its own looks itself up again before its next request. Who stands in the new configuration
-//! as in the old one notices nothing.
+//! The configuration can be reloaded at any time. [`Users`] then gets a new version, and each connection's [`Access`]
+//! looks its user up again before the next request. Users whose entry is unchanged are not affected.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -18,7 +14,7 @@ use crate::client::commands::{self, Action, Flag, Place, err};
 use crate::client::lock;
 use crate::client::protocol::words::Words;
 
-/// A user, as the configuration says it.
+/// A configured user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     /// Its name for AUTH.
@@ -27,16 +23,16 @@ pub struct User {
     pub password: PasswordHash,
     /// Patterns of the keys that it may read and write.
     pub keys: Vec<String>,
-    /// What it may do. Of the rules that concern a command the last one counts; without one it is refused.
+    /// Its command rules. The last matching rule applies; a command that matches none is rejected.
     pub commands: Vec<Rule>,
 }
 
-/// The users of a node, as all its connections see them.
+/// The users of a node, shared by all connections.
 #[derive(Debug)]
 pub(crate) struct Users {
-    /// `None`: there is no `[auth]`, and everybody may do everything.
+    /// `None` without `[auth]`, which allows everything.
     accounts: Mutex<Option<Vec<Arc<Account>>>>,
-    /// Counts the changes.
+    /// Incremented by each reload.
     version: AtomicU64,
 }
 
@@ -46,26 +42,25 @@ struct Account {
     permissions: Permissions,
 }
 
-/// What one connection may do.
+/// The identity and permissions of one connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Access {
     users: Arc<Users>,
-    /// Of the users when `standing` was looked up.
+    /// The version of `users` in which `identity` was looked up.
     version: u64,
-    standing: Standing,
+    identity: Identity,
 }
 
 #[derive(Clone, Debug)]
-enum Standing {
-    /// Everything: there are no users.
-    Free,
-    /// Nothing but to log in.
-    Stranger,
+enum Identity {
+    /// No users are configured.
+    Open,
+    /// May only log in.
+    Anonymous,
     Known(Arc<Account>),
 }
 
 impl Users {
-    /// These, or none.
     pub(crate) fn new(users: Option<Vec<User>>) -> Users {
         let made = Users {
             accounts: Mutex::new(None),
@@ -75,12 +70,12 @@ impl Users {
         made
     }
 
-    /// From now on it is these.
+    /// Replaces all users.
     pub(crate) fn replace(&self, users: Option<Vec<User>>) {
         let mut accounts = lock(&self.accounts);
         let before = accounts.take().unwrap_or_default();
         let account = |user: User| match before.iter().find(|account| account.user == user) {
-            // By this its connections see that nothing has changed for them.
+            // Connections compare pointers to detect a change.
             Some(same) => Arc::clone(same),
             None => Arc::new(Account {
                 permissions: Permissions::new(&user),
@@ -91,7 +86,6 @@ impl Users {
         self.version.fetch_add(1, Ordering::Release);
     }
 
-    /// ACL USERS.
     pub(crate) fn names(&self) -> Vec<String> {
         match &*lock(&self.accounts) {
             None => vec![DEFAULT_USER.into()],
@@ -99,7 +93,7 @@ impl Users {
         }
     }
 
-    /// ACL LIST: as Redis writes it, without the hashes of the passwords.
+    /// The lines of ACL LIST, in Redis's format but without password hashes.
     pub(crate) fn lines(&self) -> Vec<String> {
         match &*lock(&self.accounts) {
             None => vec![format!("user {DEFAULT_USER} on nopass ~* &* +@all")],
@@ -107,19 +101,19 @@ impl Users {
         }
     }
 
-    /// Who somebody is that gives this name and password; `None` is nobody's.
-    fn standing(&self, login: Option<(&[u8], &PasswordHash)>) -> Standing {
+    /// Looks up a name and password.
+    fn identity(&self, login: Option<(&[u8], &PasswordHash)>) -> Identity {
         let accounts = lock(&self.accounts);
         let Some(accounts) = &*accounts else {
-            return Standing::Free;
+            return Identity::Open;
         };
-        let is_meant = |account: &&Arc<Account>| {
+        let matches = |account: &&Arc<Account>| {
             login.is_some_and(|(name, password)| {
                 account.user.name.as_bytes() == name && account.user.password == *password
             })
         };
-        let account = accounts.iter().find(is_meant).cloned();
-        account.map_or(Standing::Stranger, Standing::Known)
+        let account = accounts.iter().find(matches).cloned();
+        account.map_or(Identity::Anonymous, Identity::Known)
     }
 }
 
@@ -133,51 +127,47 @@ impl User {
 }
 
 impl Access {
-    /// Of a new connection.
     pub(crate) fn new(users: Arc<Users>) -> Access {
         Access {
             version: users.version.load(Ordering::Acquire),
-            standing: users.standing(None),
+            identity: users.identity(None),
             users,
         }
     }
 
-    /// Looks whether the users have changed, and whether that changes anything for this one.
+    /// Applies a reload of the users, and returns whether it affects this connection.
     pub(crate) fn refresh(&mut self) -> bool {
         let version = self.users.version.load(Ordering::Acquire);
         if version == self.version {
             return false;
         }
         self.version = version;
-        let login = match &self.standing {
-            Standing::Known(account) => Some((account.user.name.as_bytes(), &account.user.password)),
-            Standing::Free | Standing::Stranger => None,
+        let login = match &self.identity {
+            Identity::Known(account) => Some((account.user.name.as_bytes(), &account.user.password)),
+            Identity::Open | Identity::Anonymous => None,
         };
-        let now = self.users.standing(login);
-        let is_same = match (&self.standing, &now) {
-            (Standing::Known(before), Standing::Known(now)) => Arc::ptr_eq(before, now),
-            (Standing::Free, Standing::Free) | (Standing::Stranger, Standing::Stranger) => true,
+        let now = self.users.identity(login);
+        let is_same = match (&self.identity, &now) {
+            (Identity::Known(before), Identity::Known(now)) => Arc::ptr_eq(before, now),
+            (Identity::Open, Identity::Open) | (Identity::Anonymous, Identity::Anonymous) => true,
             _ => false,
         };
-        self.standing = now;
+        self.identity = now;
         !is_same
     }
 
-    /// Reads a request whose row was looked up.
-    ///
-    /// # Errors
-    /// What is wrong with it, or that it is not for this user.
+    /// Parses a request and checks that the user may send it.
     pub(crate) fn parse(&self, place: Option<Place>, words: &Words) -> Result<Action, Error> {
-        match &self.standing {
-            Standing::Free => commands::parse_at(place, words),
-            Standing::Stranger => {
+        match &self.identity {
+            Identity::Open => commands::parse_at(place, words),
+            Identity::Anonymous => {
                 let row = place.and_then(commands::at);
                 if row.is_some_and(|row| row.flags.contains(&Flag::NoAuth)) {
                     return commands::parse_at(place, words);
                 }
                 Err(no_auth("Authentication required."))
             }
-            Standing::Known(account) => {
+            Identity::Known(account) => {
                 let action = commands::parse_at(place, words)?;
                 account.permissions.check(place, words, &action)?;
                 Ok(action)
@@ -185,58 +175,53 @@ impl Access {
         }
     }
 
-    /// AUTH.
-    ///
-    /// # Errors
-    /// It is not the user's password, or there are no users; all stays as it was.
+    /// Executes AUTH. A wrong password, or the absence of users, is an error and changes nothing.
     pub(crate) fn log_in(&mut self, login: &Login) -> Result<(), Error> {
-        match self.users.standing(Some((&login.user, &login.password))) {
-            // As in Redis: a client that is configured with a password which nobody asks for works all the same.
-            Standing::Free if login.is_named && login.user == DEFAULT_USER => Ok(()),
-            Standing::Free if !login.is_named => Err(err(
+        match self.users.identity(Some((&login.user, &login.password))) {
+            // As in Redis, a client that sends an unnecessary password still works.
+            Identity::Open if login.is_named && login.user == DEFAULT_USER => Ok(()),
+            Identity::Open if !login.is_named => Err(err(
                 "AUTH <password> called without any password configured for the default user. Are you sure your \
                  configuration is correct?",
             )),
-            Standing::Free | Standing::Stranger => Err(Error::new(
+            Identity::Open | Identity::Anonymous => Err(Error::new(
                 Code::WrongPass,
                 "invalid username-password pair or user is disabled.",
             )),
             known => {
-                self.standing = known;
+                self.identity = known;
                 Ok(())
             }
         }
     }
 
-    /// RESET: as before AUTH.
+    /// Returns to the state before AUTH.
     pub(crate) fn log_out(&mut self) {
-        self.standing = self.users.standing(None);
+        self.identity = self.users.identity(None);
     }
 
-    /// Whether AUTH must come first.
     pub(crate) fn needs_auth(&self) -> bool {
-        matches!(self.standing, Standing::Stranger)
+        matches!(self.identity, Identity::Anonymous)
     }
 
     /// The user on whose behalf the store runs this connection's requests. Before AUTH none reach the store.
     pub(crate) fn store_user(&self) -> &kv::User {
-        match &self.standing {
-            Standing::Free | Standing::Stranger => &kv::User::ANONYMOUS,
-            Standing::Known(account) => account.permissions.user(),
+        match &self.identity {
+            Identity::Open | Identity::Anonymous => &kv::User::ANONYMOUS,
+            Identity::Known(account) => account.permissions.user(),
         }
     }
 
     /// The user's name; empty before AUTH.
     pub(crate) fn user(&self) -> &str {
-        match &self.standing {
-            Standing::Free => DEFAULT_USER,
-            Standing::Stranger => "",
-            Standing::Known(account) => &account.user.name,
+        match &self.identity {
+            Identity::Open => DEFAULT_USER,
+            Identity::Anonymous => "",
+            Identity::Known(account) => &account.user.name,
         }
     }
 }
 
-/// An error of the class NOAUTH.
 pub(crate) fn no_auth(text: &'static str) -> Error {
     Error::new(Code::NoAuth, text)
 }

@@ -2,54 +2,47 @@
 
 use std::collections::BTreeSet;
 
-/// One thing that is asked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Administration {
-    /// CLIENT LIST.
     ListClients(Filter),
-    /// CLIENT KILL, in its new form: answers how many.
+    /// CLIENT KILL with filters, which returns the number of clients.
     KillClients {
-        /// Whom.
         filter: Filter,
-        /// SKIPME: not the one who asks.
+        /// SKIPME: spare the caller.
         skip_me: bool,
     },
-    /// CLIENT KILL address: answers OK, or an error if there is no such client.
+    /// CLIENT KILL with an address, which fails if there is no such client.
     KillClient(String),
     /// ACL LIST.
     ListUsers,
     /// ACL USERS.
     UserNames,
-    /// CONFIG GET, with patterns in small letters.
+    /// With lowercase patterns.
     ConfigGet(Vec<Vec<u8>>),
-    /// CONFIG SET, with names in small letters.
+    /// With lowercase names.
     ConfigSet(Vec<(String, String)>),
-    /// CONFIG RESETSTAT.
     ResetStat,
-    /// SLOWLOG GET with the most that are wanted.
+    /// With the maximum number of entries.
     SlowlogGet(usize),
-    /// SLOWLOG LEN.
     SlowlogLen,
-    /// SLOWLOG RESET.
     SlowlogReset,
-    /// LATENCY HISTOGRAM of these commands, in small letters; of all that were sent if there is none.
+    /// With lowercase command names. An empty list selects all commands that were called.
     LatencyHistogram(Vec<String>),
     /// BGSAVE.
     SaveInBackground,
 }
 
-/// Which clients CLIENT LIST and CLIENT KILL mean: those for which everything holds that is given.
+/// Selects the clients that meet all of the given conditions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Filter {
-    /// One of these.
     pub(crate) ids: Option<BTreeSet<u64>>,
     pub(crate) address: Option<String>,
     pub(crate) local_address: Option<String>,
-    /// Connected for at least so many seconds.
+    /// The minimum age of the connection, in seconds.
     pub(crate) age_min_s: Option<u64>,
     pub(crate) user: Option<String>,
-    /// None at all: a type that no client here has.
+    /// Set for a client type that does not exist here.
     pub(crate) nobody: bool,
-    /// Not this one.
+    /// The ID of a client to exclude.
     pub(crate) skip: Option<u64>,
 }

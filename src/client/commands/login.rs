@@ -6,29 +6,28 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
-/// The user of whom AUTH gives the password alone, and who everybody is where there are no users.
+/// The user for AUTH without a name, and for all clients if no users are configured.
 pub(crate) const DEFAULT_USER: &str = "default";
 
-/// The SHA-256 of a password. To compare two takes the same time, whatever they are.
+/// The SHA-256 of a password. Comparison takes constant time.
 #[derive(Clone, Copy)]
 pub struct PasswordHash([u8; 32]);
 
-/// What AUTH says.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Login {
     pub(crate) user: Bytes,
-    /// The user was named, and is not `default` for want of a name.
+    /// Whether the request named the user explicitly.
     pub(crate) is_named: bool,
     pub(crate) password: PasswordHash,
 }
 
 impl PasswordHash {
-    /// Of a password.
+    /// Hashes a password.
     pub fn of(password: &[u8]) -> PasswordHash {
         PasswordHash(Sha256::digest(password).into())
     }
 
-    /// From 64 hex digits, as sha256sum prints them and Redis keeps them.
+    /// Parses 64 hex digits, the format of sha256sum and Redis.
     pub fn parse(text: &str) -> Option<PasswordHash> {
         let mut hash = [0; 32];
         if text.len() != 2 * hash.len() || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
@@ -49,7 +48,7 @@ impl PartialEq for PasswordHash {
 
 impl Eq for PasswordHash {}
 
-/// Whoever has the hash of a weak password soon has the password: it belongs in no log.
+/// Redacted, because a weak password is easy to recover from its hash.
 impl fmt::Debug for PasswordHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("PasswordHash(…)")

@@ -14,7 +14,7 @@ use super::session::Session;
 use super::transaction::{Begun, Transaction, with_locals};
 use crate::client::commands::{self, Action, ConnectionAction, Kind, Repeat, err};
 use crate::client::introspection::administration;
-use crate::client::protocol::codec::{Dialect, Frame};
+use crate::client::protocol::codec::{Frame, Protocol};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::scan::Cursor;
 use crate::client::service::Service;
@@ -123,18 +123,18 @@ impl<'a> Dispatcher<'a> {
             return Some(*deferred);
         }
         let (before, mut arguments, mut command) = (input.len(), 0, None);
-        let (dialect, action, text) = loop {
+        let (protocol, action, text) = loop {
             break match input.decode().transpose()? {
-                Ok(Frame::Request(dialect, mut words)) => {
+                Ok(Frame::Request(protocol, mut words)) => {
                     if self.transaction.is_open() {
                         // A queued command lives long, and a slice would keep the whole buffer alive.
                         words.text = Bytes::copy_from_slice(&words.text);
                     }
                     (arguments, command) = (words.len(), commands::place_of(&words));
                     let action = self.session.access().parse(command, &words);
-                    (dialect, action, input.codec().recycle(words))
+                    (protocol, action, input.codec().recycle(words))
                 }
-                Ok(Frame::Invalid(message)) => (Dialect::Line, Err(err(message)), Bytes::new()),
+                Ok(Frame::Invalid(message)) => (Protocol::Line, Err(err(message)), Bytes::new()),
                 Ok(Frame::Negotiation(decline)) => {
                     // This is not a request: it takes no slot and does not affect an open transaction.
                     output.buffer().extend_from_slice(&decline.to_bytes());
@@ -147,7 +147,7 @@ impl<'a> Dispatcher<'a> {
                 Err(error) => {
                     self.service.counters.on_protocol_error();
                     input.stop();
-                    (error.dialect, Err(err(error.message)), Bytes::new())
+                    (error.protocol, Err(err(error.message)), Bytes::new())
                 }
             };
         };
@@ -156,7 +156,7 @@ impl<'a> Dispatcher<'a> {
         let bytes = before - input.len();
         input.on_decoded(bytes);
         Some(Request {
-            dialect,
+            protocol,
             bytes,
             arguments,
             action,
@@ -186,7 +186,7 @@ impl<'a> Dispatcher<'a> {
         );
         // In RESP2 a client cannot distinguish a list from an event.
         let has_resp2_feed = push.is_active()
-            && Encoding::of(request.dialect, self.session.resp3()) == Encoding::Resp2
+            && Encoding::of(request.protocol, self.session.resp3()) == Encoding::Resp2
             && !(ends_feed || pipeline.will_end_feed());
         let transaction_bytes = self.transaction.memory_bytes();
         let started = match request.action {
@@ -223,7 +223,7 @@ impl<'a> Dispatcher<'a> {
         };
         pipeline.push(Slot {
             // HELLO replies in the version that it selected.
-            encoding: Encoding::of(request.dialect, self.session.resp3()),
+            encoding: Encoding::of(request.protocol, self.session.resp3()),
             is_silent: self.session.is_silent(),
             bytes,
             state,

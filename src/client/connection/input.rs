@@ -12,7 +12,7 @@ use super::read_ahead::ReadAhead;
 use super::request::Request;
 use crate::client::Options;
 use crate::client::acl::auth::Access;
-use crate::client::protocol::codec::{Codec, Dialect, Frame, Limits, ProtocolError};
+use crate::client::protocol::codec::{Codec, Frame, Limits, Protocol, ProtocolError};
 
 const ARGUMENTS_MAX: usize = 1 << 20;
 
@@ -167,11 +167,11 @@ impl Input {
     }
 
     /// Discards an incomplete request and returns its protocol. Input stops: the start of the next request is unknown.
-    pub(super) fn abandon(&mut self) -> Dialect {
+    pub(super) fn abandon(&mut self) -> Protocol {
         self.stop();
         match std::mem::take(&mut self.buffer).first() {
-            Some(b'*') => Dialect::Resp,
-            _ => Dialect::Line,
+            Some(b'*') => Protocol::Resp,
+            _ => Protocol::Line,
         }
     }
 

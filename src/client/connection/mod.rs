@@ -181,8 +181,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             }
             () = service.budget.available(), if is_starved => {}
             () = elapsed(starved_since, service.options.stall_timeout), if is_starved => {
-                let dialect = self.input.abandon();
-                let request = Request::invalid(dialect, self.on_over_budget(), self.dispatcher.now());
+                let protocol = self.input.abandon();
+                let request = Request::invalid(protocol, self.on_over_budget(), self.dispatcher.now());
                 self.start(request);
             }
             _ = cancelled, if matches!(phase, Phase::Open | Phase::HalfClosed) => self.input.drain(),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::pipeline::{Pipeline, Slot};
 use super::request::State;
-use crate::client::protocol::reply::{Encoding, PIECE_BYTES, Response};
+use crate::client::protocol::reply::{CHUNK_BYTES, Encoding, Response};
 use crate::client::service::pins::{Held, PinGuard, Pins};
 use crate::client::service::registry::Client;
 use crate::kv::{COPIED_MAX_BYTES, Reply};
@@ -66,7 +66,7 @@ impl<'a> Pinning<'a> {
     /// Registers the values of a list that is about to be written, unless it is small.
     pub(super) fn pin_list(&self, replies: &[Reply]) -> Option<PinGuard> {
         let bytes: usize = values(replies).map(Bytes::len).sum();
-        (bytes > PIECE_BYTES).then(|| self.pin(Held::values(values(replies))))
+        (bytes > CHUNK_BYTES).then(|| self.pin(Held::values(values(replies))))
     }
 
     pub(super) fn pin_queued(&mut self, pipeline: &Pipeline) {

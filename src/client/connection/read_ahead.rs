@@ -1,12 +1,10 @@
-//! A client's stream that is read ahead while it can't be written to.
+//! Buffers a client's input while writes to it are blocked.
 //!
-//! Many clients send all of their requests before they read the first reply, as redis-py does with a pipeline. Once
-//! both ways are full, each side would wait for the other for ever. So while a write has to wait, what the client still
-//! sends is taken in here, as if its way were longer; the connection reads it later, in its turns.
+//! Many clients, such as redis-py, send a whole pipeline before they read a reply. Once the socket is full in both
+//! directions, they would deadlock with the server.
 //!
-//! **Bounds.** [`MAX_BYTES`] for a connection, nothing while all connections together hold half of what they may,
-//! and nothing of clients that have not logged in. What is beyond that waits in the socket, and the client is cut when
-//! it has read nothing for a time.
+//! Buffers up to [`MAX_BYTES`], but nothing before AUTH or while half of the shared budget is in use. Further input
+//! waits in the socket, and `stall_timeout` applies.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,20 +18,18 @@ use tokio_util::io::poll_read_buf;
 
 use crate::client::service::budget::{Budget, Share};
 
-/// So much is taken in of one client.
 const MAX_BYTES: usize = 64 << 20;
 
-/// It is kept in chunks of this size, each of which goes when it has been read.
+/// The unit in which memory is allocated and freed.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// A stream, and what was read ahead of it.
 #[derive(Debug)]
 pub(super) struct ReadAhead<'a, S> {
     stream: S,
     budget: &'a Budget,
     share: Share<'a>,
     chunks: VecDeque<BytesMut>,
-    /// The client has closed its half behind the last chunk.
+    /// Whether the input ends after the last chunk.
     has_ended: bool,
     is_enabled: bool,
 }
@@ -50,12 +46,10 @@ impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
         }
     }
 
-    /// Whether the client may be read ahead from now on.
     pub(super) fn set_enabled(&mut self, is_enabled: bool) {
         self.is_enabled = is_enabled;
     }
 
-    /// Nobody wants what was read ahead any more.
     pub(super) fn discard(&mut self) {
         self.chunks.clear();
         self.update_budget();
@@ -71,7 +65,7 @@ impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
         self.is_enabled && !self.has_ended && has_capacity && has_budget
     }
 
-    /// A write has to wait: takes in what is there, and has the task woken when more comes.
+    /// Buffers the available input, and wakes the task when more arrives.
     fn fill(&mut self, context: &mut Context<'_>) {
         while self.may_fill() {
             let mut chunk = match self.chunks.pop_back() {
@@ -90,7 +84,7 @@ impl<'a, S: AsyncRead + Unpin> ReadAhead<'a, S> {
             }
             match read {
                 Poll::Ready(Ok(1..)) => {}
-                // An error shows again with the next write.
+                // The next write reports any error.
                 Poll::Ready(_) => self.has_ended = true,
                 Poll::Pending => return,
             }
@@ -111,7 +105,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<'_, S> {
                 false => Pin::new(&mut ahead.stream).poll_read(context, buffer),
             };
         };
-        // As a socket does it, or a long backlog would keep the thread to itself.
+        // Yield as a socket does, so that a long backlog does not hog the thread.
         ready!(poll_proceed(context)).made_progress();
         buffer.put_slice(&chunk.split_to(chunk.len().min(buffer.remaining())));
         if chunk.is_empty() {
@@ -157,7 +151,7 @@ mod tests {
 
     use super::*;
 
-    /// Both ways hold 1000 bytes. How much of 100,000 bytes a client can send while it reads nothing.
+    /// How much of 100,000 bytes a client can send without reading, over a stream that buffers 1000 each way.
     async fn sent(budget: &Budget, is_enabled: bool) -> usize {
         let (mut client, server) = duplex(1000);
         let mut server = ReadAhead::new(server, budget);

@@ -7,15 +7,15 @@ use super::transaction::{Local, Transaction, with_locals};
 use crate::client::acl::auth::Access;
 use crate::client::commands::{self, Action, Page, ScanStep, Walk, err};
 use crate::client::introspection::{info::info_while_loading, pages};
-use crate::client::protocol::codec::{Dialect, words_again};
+use crate::client::protocol::codec::{Protocol, decode_arguments};
 use crate::client::protocol::reply::Response;
 use crate::client::scan::Cursor;
-use crate::client::service::{Service, registry::Client, slowlog, stats::Ending};
+use crate::client::service::{Service, registry::Client, slowlog, stats::Completion};
 use crate::kv::{Code, Error, Mutation, Reply};
 use crate::node::{Feed, HeldView, Outcome};
 
 pub(super) struct Request {
-    pub(super) dialect: Dialect,
+    pub(super) protocol: Protocol,
     pub(super) bytes: usize,
     /// The number of arguments. Each takes memory in the command, and perhaps in the reply.
     pub(super) arguments: usize,
@@ -25,9 +25,9 @@ pub(super) struct Request {
 
 impl Request {
     /// Input that could not be decoded.
-    pub(super) fn invalid(dialect: Dialect, error: Error, now: Instant) -> Request {
+    pub(super) fn invalid(protocol: Protocol, error: Error, now: Instant) -> Request {
         Request {
-            dialect,
+            protocol,
             bytes: 0,
             arguments: 0,
             action: Err(error),
@@ -67,10 +67,10 @@ impl Trace {
             service.counters.on_error(error.code);
         }
         let ending = match error.map(|error| error.code) {
-            None => Ending::Done,
-            Some(Code::Busy) => Ending::Rejected,
-            Some(_) if is_valid => Ending::Failed,
-            Some(_) => Ending::Rejected,
+            None => Completion::Done,
+            Some(Code::Busy) => Completion::Rejected,
+            Some(_) if is_valid => Completion::Failed,
+            Some(_) => Completion::Rejected,
         };
         let took = now.saturating_duration_since(self.start);
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
@@ -78,7 +78,7 @@ impl Trace {
             service.commands.on_ended(command, ending, micros);
         }
         if micros >= service.settings.slow_micros() {
-            let words = || slowlog::words_to_keep(words_again(&self.text));
+            let words = || slowlog::loggable_arguments(decode_arguments(&self.text));
             service.slowlog().keep(words, micros, client);
         }
         self.text = Bytes::new();

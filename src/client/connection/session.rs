@@ -1,4 +1,4 @@
-//! What a connection remembers between its requests.
+//! The settings and identity of a connection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,16 +13,14 @@ use crate::client::protocol::REDIS_VERSION;
 use crate::client::protocol::reply::{Response, value};
 use crate::client::service::registry::Client;
 
-/// The state of one connection; what others may see of it is in its [`Client`].
+/// The state that other connections can see is in [`Client`].
 #[derive(Debug)]
 pub(crate) struct Session {
     client: Arc<Client>,
     access: Access,
-    /// READ.
     mode: ReadMode,
-    /// What `mode` is without READ.
     default_mode: ReadMode,
-    /// Whether HELLO 3 was said.
+    /// Set by HELLO 3.
     resp3: bool,
     replies: Replies,
 }
@@ -30,16 +28,13 @@ pub(crate) struct Session {
 /// CLIENT REPLY.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Replies {
-    /// Every command is answered.
     On,
-    /// None is.
     Off,
-    /// So many are not, from now on.
+    /// The number of replies still to be suppressed.
     Skip(u8),
 }
 
 impl Session {
-    /// The state of a new connection.
     pub(crate) fn new(client: Arc<Client>, access: Access, mode: ReadMode) -> Session {
         client.details().user = access.user().into();
         Session {
@@ -52,17 +47,15 @@ impl Session {
         }
     }
 
-    /// The client.
     pub(crate) fn client(&self) -> &Arc<Client> {
         &self.client
     }
 
-    /// What its user may do.
     pub(crate) fn access(&self) -> &Access {
         &self.access
     }
 
-    /// Looks whether the users have changed, and whether that changes anything here.
+    /// Applies a reload of the users, and returns whether it affects this connection.
     pub(crate) fn refresh_access(&mut self) -> bool {
         let has_changed = self.access.refresh();
         if has_changed {
@@ -71,17 +64,15 @@ impl Session {
         has_changed
     }
 
-    /// How this connection reads.
     pub(crate) fn mode(&self) -> ReadMode {
         self.mode
     }
 
-    /// Whether RESP requests are answered in RESP3.
     pub(crate) fn resp3(&self) -> bool {
         self.resp3
     }
 
-    /// Whether the command that was just begun gets no reply. To be asked once for each.
+    /// Whether the reply to the current command is suppressed. Call exactly once per command.
     pub(crate) fn is_silent(&mut self) -> bool {
         match self.replies {
             Replies::On => false,
@@ -97,7 +88,7 @@ impl Session {
         }
     }
 
-    /// Does what a command says about the connection, and answers it. Of QUIT this is the answer only.
+    /// Executes a connection command. For QUIT, the caller closes the connection.
     pub(crate) fn perform(&mut self, action: ConnectionAction, node: &Node) -> Response {
         let reply = match action {
             ConnectionAction::Hello { resp3, login, name } => {
@@ -122,7 +113,7 @@ impl Session {
         Response::Reply(reply)
     }
 
-    /// Does what is answered with OK.
+    /// Executes the commands that reply with OK.
     fn change(&mut self, action: ConnectionAction) {
         match action {
             ConnectionAction::ReadMode(mode) => self.read_as(mode),
@@ -164,7 +155,7 @@ impl Session {
         details.user = self.access.user().into();
     }
 
-    /// All of it, or nothing.
+    /// Changes nothing if it fails.
     fn hello(
         &mut self,
         resp3: Option<bool>,
@@ -198,7 +189,7 @@ impl Session {
     }
 }
 
-/// TIME.
+/// The reply to TIME.
 pub(crate) fn time(now: Duration) -> Reply {
     Reply::List(vec![
         value(now.as_secs().to_string()),

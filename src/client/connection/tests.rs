@@ -64,7 +64,7 @@ async fn a_transaction_may_be_longer_than_a_request() {
     assert!(output.ends_with(&end), "{}", &output[output.len() - 100..]);
 }
 
-/// As redis-py does with a pipeline. Requests and replies are each more than the way holds.
+/// As redis-py does with a pipeline. Requests and replies each exceed the stream's buffer.
 #[tokio::test]
 async fn a_client_may_send_everything_before_it_reads() {
     const COUNT: usize = 20_000;
@@ -89,7 +89,7 @@ async fn nothing_is_read_while_a_watch_is_under_way() {
     assert_eq!(batches, [1, 1, 2]);
 }
 
-/// Values that were replaced are nobody's until they are told, and may be large.
+/// Replaced values may be large, and no budget counts them until their replies arrive.
 #[tokio::test]
 async fn few_writes_that_answer_with_values_are_under_way() {
     let mut fake = fake();
@@ -123,7 +123,7 @@ async fn writes_are_counted_when_they_come_and_when_they_are_answered() {
         .read()
         .map(|(stage, times)| (stage, times.count()));
     let counts: Vec<_> = counts.filter(|(_, count)| *count > 0).collect();
-    // One answer is not written.
+    // One reply is suppressed.
     assert_eq!(counts, [(Stage::Decode, 4), (Stage::Reply, 3)]);
 }
 
@@ -249,7 +249,7 @@ async fn the_limit_of_a_request() {
         output,
         "-ERR the line is longer than 1048576 bytes (limits.max_request)\r\n"
     );
-    // A line without an end is refused while it arrives, and the client can read why.
+    // An unterminated line is rejected while it arrives, and the client can read why.
     let mut client = fake.connect();
     let mut refused = false;
     for _ in 0..40 {
@@ -315,7 +315,7 @@ async fn requests_are_not_late_because_their_client_reads_slowly() {
     let mut fake = Fake::start(options, Duration::ZERO);
     let value = "x".repeat(10_000);
     assert_eq!(fake.talk(format!("SET a {value}\n")).await, "+OK\r\n");
-    // The first reply is more than the way holds.
+    // The first reply exceeds the stream's buffer.
     let mut client = fake.connect_with(1000);
     client.write_all(b"GET a\nINCR a\nSTRLEN a\n").await.unwrap();
     while let Ok(Some(_)) = timeout(Duration::from_millis(600), fake.batches.recv()).await {}
@@ -400,7 +400,7 @@ async fn idle_connections_keep_no_large_buffers() {
     timeout(Duration::from_secs(20), shrinks).await.unwrap();
 }
 
-/// While others hold more than all may together, small requests are served, large ones refused or not read.
+/// While the shared budget is exceeded, small requests are served, and large ones are rejected or not read.
 #[tokio::test]
 async fn all_connections_together_have_a_bound() {
     let options = Options {
@@ -856,7 +856,7 @@ async fn a_short_request_has_no_endless_answer() {
     assert_eq!(output, "-ERR more names than there are commands\r\n+PONG\r\n");
 }
 
-/// What is refused while a feed is on leaves nothing behind that a client would not expect.
+/// A request that is rejected during a feed has no unexpected effect.
 #[tokio::test]
 async fn a_transaction_beside_a_feed_is_done_whole_or_not_at_all() {
     let fake = fake();
@@ -952,7 +952,7 @@ async fn a_feed_ends_with_a_reason_when_the_node_stops() {
     );
 }
 
-/// Who takes the end of a feed for the answer to a write believes that the write was not done.
+/// A client that took the feed's error for the reply to a write would believe that the write failed.
 #[tokio::test]
 async fn the_end_of_a_feed_comes_after_the_replies() {
     const END: &str =

@@ -15,9 +15,9 @@ use super::output::{Output, WRITE_BYTES};
 use super::request::State;
 use super::{Connection, Phase, timed_out};
 use crate::client::commands::err;
-use crate::client::protocol::reply::{Encoding, PIECE_BYTES, Response};
+use crate::client::protocol::reply::{CHUNK_BYTES, Encoding, Response};
 use crate::client::scan;
-use crate::client::scan::walk::{Draw, Walker, random};
+use crate::client::scan::walk::{RandomKey, Walker, random};
 use crate::client::service::pins::{Held, PinGuard};
 use crate::kv::{Code, Error, Event, Reply};
 use crate::node::HeldView;
@@ -64,7 +64,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 State::Ready(response) => self.put(encoding, &response).await?,
                 State::Slice(slice) => {
                     let _pin =
-                        (slice.value.len() > PIECE_BYTES).then(|| self.pinning.pin_value(&slice.value));
+                        (slice.value.len() > CHUNK_BYTES).then(|| self.pinning.pin_value(&slice.value));
                     self.put_value(encoding, &slice.part).await?;
                 }
                 State::Walk(view, walk) => {
@@ -95,7 +95,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                     self.flush_if_full().await?;
                 }
             }
-            Response::Reply(Reply::Value(value)) if value.len() > PIECE_BYTES => {
+            Response::Reply(Reply::Value(value)) if value.len() > CHUNK_BYTES => {
                 _pin = Some(self.pinning.pin_value(value));
                 self.put_value(encoding, value).await?;
             }
@@ -112,7 +112,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         let mut from = Some(0);
         while let Some(at) = from {
             self.flush_if_full().await?;
-            from = encoding.put_piece(value, at, self.output.buffer());
+            from = encoding.put_chunk(value, at, self.output.buffer());
         }
         Ok(())
     }
@@ -134,7 +134,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         }
         encoding.put_list_head(count, self.output.buffer());
         walker.restart();
-        while let Some(encoded) = walker.piece(encoding, WRITE_BYTES, self.output.buffer()) {
+        while let Some(encoded) = walker.chunk(encoding, WRITE_BYTES, self.output.buffer()) {
             if let Some(value) = walker.take_large_value() {
                 self.pinning.set_missing_elements(encoding, 0);
                 self.put_value(encoding, &value).await?;
@@ -149,7 +149,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 
     async fn put_random_key(&mut self, encoding: Encoding, view: HeldView) -> io::Result<()> {
         let _pin = self.pin_view(&view);
-        let mut draw = Draw::new(view, random());
+        let mut draw = RandomKey::new(view, random());
         while draw.walk() {
             yield_now().await;
         }
@@ -323,5 +323,5 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 
 /// The event's value, if it must be streamed. Such a value ends its batch, so a batch has at most one.
 fn large_value(event: &Event) -> Option<&Bytes> {
-    event.value().filter(|value| value.len() > PIECE_BYTES)
+    event.value().filter(|value| value.len() > CHUNK_BYTES)
 }

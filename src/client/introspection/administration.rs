@@ -1,5 +1,4 @@
-//! What is wanted of the process rather than of the cluster: its clients, its settings, its logs of slow commands, its
-//! snapshots. Each is answered here and now.
+//! Executes CLIENT, ACL, CONFIG, SLOWLOG, LATENCY and BGSAVE, which concern this process and reply immediately.
 
 use super::config;
 use crate::client::Service;
@@ -56,7 +55,7 @@ pub(crate) fn execute(
     })
 }
 
-/// How many were meant.
+/// Returns the number of matching clients.
 fn kill(service: &Service, filter: &Filter, by: &Client) -> usize {
     let clients = service.clients.matching(filter);
     clients.iter().for_each(|client| client.kill(by.id));

@@ -1,5 +1,4 @@
-//! CONFIG GET and SET: what can be seen of the configuration by Redis's names and by those of the file, and what can be
-//! changed while the node runs. What is changed so holds until the node stops: the configuration is a file.
+//! CONFIG GET and SET. Changes last until the node stops; the configuration file is not rewritten.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -11,27 +10,23 @@ use crate::client::protocol::reply::{Response, value};
 use crate::client::service::{Service, options::KEEPALIVE, slowlog};
 use crate::kv::{Error, Reply};
 
-/// The longest idle timeout, Redis's.
+/// The maximum idle timeout, as in Redis.
 const TIMEOUT_MAX_S: i64 = i32::MAX as i64;
 
-/// One setting.
 struct Setting {
     /// Redis's name for it, or the section and key of the file.
     name: &'static str,
-    /// What it is now.
     get: Get,
-    /// `None`: it can't change while the node runs.
+    /// `None` if it cannot change at runtime.
     set: Option<Set>,
 }
 
 type Get = fn(&Service) -> String;
 
-/// How a setting is changed.
 #[derive(Clone, Copy)]
 struct Set {
-    /// What it may be.
     range: fn(&Service) -> RangeInclusive<i64>,
-    /// What to say of anything else.
+    /// The error message for a value outside the range.
     expected: &'static str,
     /// The unit of a bare number, if the setting is a duration.
     unit: Option<Duration>,
@@ -92,7 +87,7 @@ const SETTINGS: &[Setting] = &[
         name: "maxclients",
         get: |service| service.settings.max_connections().to_string(),
         set: Some(Set {
-            // File descriptors were provided for as many as the file allowed.
+            // File descriptors were reserved for the configured limit only.
             range: |service| 1..=to_i64(service.options.max_connections),
             expected: "argument must be between 1 and limits.max_connections of the configuration file",
             unit: None,
@@ -156,7 +151,7 @@ fn to_i64(count: usize) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 
-/// CONFIG GET: the settings whose names match one of the patterns, which are in small letters.
+/// CONFIG GET: the settings that match one of the lowercase patterns.
 pub(crate) fn matching(service: &Service, patterns: &[Vec<u8>]) -> Response {
     let globs: Vec<Glob> = patterns.iter().map(|pattern| Glob::new(pattern)).collect();
     let is_asked = |setting: &&Setting| globs.iter().any(|glob| glob.matches(setting.name.as_bytes()));
@@ -164,10 +159,7 @@ pub(crate) fn matching(service: &Service, patterns: &[Vec<u8>]) -> Response {
     Response::map(found.map(|setting| (setting.name, value((setting.get)(service)))))
 }
 
-/// CONFIG SET: all of them, or none.
-///
-/// # Errors
-/// As Redis says it: which setting could not be set, and why. None was.
+/// CONFIG SET: applies all pairs or none. An error names the setting and the cause in Redis's wording.
 pub(crate) fn set(service: &Service, pairs: &[(String, String)]) -> Result<Reply, Error> {
     let names = pairs.iter().map(|(name, _)| changeable(name));
     let sets: Vec<Set> = names.collect::<Result<_, _>>()?;
@@ -185,7 +177,6 @@ pub(crate) fn set(service: &Service, pairs: &[(String, String)]) -> Result<Reply
     Ok(Reply::Ok)
 }
 
-/// How the setting of this name is changed.
 fn changeable(name: &str) -> Result<Set, Error> {
     let Some(setting) = SETTINGS.iter().find(|setting| setting.name == name) else {
         let text = format!("Unknown option or number of arguments for CONFIG SET - '{name}'");

@@ -1,4 +1,4 @@
-//! INFO: figures of this node for programs, named as Redis names them. What is not known is left out, never made up.
+//! INFO: this node's statistics under Redis's names. Unknown values are omitted.
 
 use std::fs;
 
@@ -28,18 +28,18 @@ const SECTIONS: [Section; 13] = [
     ("keyspace", "Keyspace", keyspace),
 ];
 
-/// What INFO shows only when it is asked for, because it may be long.
+/// Sections that may be long, and are shown only on request.
 const NOT_BY_DEFAULT: [&str; 2] = ["commandstats", STAGES];
 
-/// What INFO all leaves out too: programs that ask for it are those that know Redis.
+/// Omitted even from `INFO all`, whose callers expect Redis's sections.
 const STAGES: &str = "stages";
 
-/// INFO: the usual sections, all, or those that were asked for, in small letters.
-pub(crate) fn info(asked: &[String], status: &Status, service: &Service) -> Vec<String> {
+/// Renders the default sections, all of them, or those requested by lowercase name.
+pub(crate) fn info(requested: &[String], status: &Status, service: &Service) -> Vec<String> {
     let is_asked = |name: &str| {
         let by_default = !NOT_BY_DEFAULT.contains(&name);
-        asked.is_empty() && by_default
-            || asked.iter().any(|section| match section.as_str() {
+        requested.is_empty() && by_default
+            || requested.iter().any(|section| match section.as_str() {
                 "all" => name != STAGES,
                 "everything" => true,
                 "default" => by_default,
@@ -59,8 +59,7 @@ pub(crate) fn info(asked: &[String], status: &Status, service: &Service) -> Vec<
     page
 }
 
-/// INFO as long as the node reads its data folder: clients of Redis look for this line before they send anything else,
-/// and wait.
+/// INFO while the node loads its data directory. Redis clients wait for as long as they see this.
 pub(crate) fn info_while_loading() -> Vec<String> {
     vec!["# Persistence".into(), "loading:1".into()]
 }
@@ -105,14 +104,14 @@ fn memory(status: &Status, service: &Service) -> Vec<String> {
         section.push(format!("used_memory_rss:{}", memory.resident_bytes));
         section.push(format!("used_memory_rss_human:{}", human(memory.resident_bytes)));
         section.push(format!("used_memory_rss_peak:{}", memory.peak_bytes));
-        // Of the process, where Redis counts what it has allocated.
+        // The peak resident size; Redis reports peak allocation.
         section.push(format!("used_memory_peak:{}", memory.peak_bytes));
         section.push(format!("used_memory_peak_human:{}", human(memory.peak_bytes)));
     }
     section
 }
 
-/// As Redis writes sizes for people: `1.50M`.
+/// Formats a size as Redis does: `1.50M`.
 fn human(bytes: u64) -> String {
     let mut size = bytes as f64;
     for unit in ["B", "K", "M", "G"] {
@@ -128,15 +127,15 @@ fn human(bytes: u64) -> String {
     format!("{size:.2}T")
 }
 
-/// What the system says of this process's memory.
+/// The memory usage of this process.
 pub(crate) struct Memory {
     pub(crate) resident_bytes: u64,
-    /// The most that was ever resident.
+    /// The peak resident size.
     pub(crate) peak_bytes: u64,
 }
 
 impl Memory {
-    /// `None` where the system does not say.
+    /// `None` if the operating system does not report it.
     pub(crate) fn of_this_process() -> Option<Memory> {
         let status = fs::read_to_string("/proc/self/status").ok()?;
         let bytes = |field: &str| -> Option<u64> {
@@ -171,12 +170,12 @@ fn persistence(status: &Status, service: &Service) -> Vec<String> {
     ]
 }
 
-/// The processor time of this process, in seconds; empty where the system does not say.
+/// The CPU time of this process in seconds; empty if unavailable.
 fn cpu(_: &Status, _: &Service) -> Vec<String> {
     let Ok(stat) = fs::read_to_string("/proc/self/stat") else {
         return vec![];
     };
-    // The name of the program, in parentheses, may hold anything; the numbers begin behind it.
+    // The numbers follow the parenthesised program name, which may contain any character.
     let numbers = stat.rsplit_once(')').map_or("", |(_, numbers)| numbers);
     let mut ticks = numbers.split_whitespace().skip(11).map(str::parse::<u64>);
     let (Some(Ok(user)), Some(Ok(system))) = (ticks.next(), ticks.next()) else {
@@ -204,8 +203,7 @@ fn errorstats(_: &Status, service: &Service) -> Vec<String> {
         .collect()
 }
 
-/// How long the stages of this node's writes took, in nanoseconds, as
-/// [`Distribution`](crate::base::histogram::Distribution) writes it: so that programs can take differences.
+/// The latency of each write stage in nanoseconds, as a histogram from which programs can compute differences.
 fn stages(_: &Status, service: &Service) -> Vec<String> {
     let stages = service.node.stages().read();
     stages
@@ -255,7 +253,7 @@ fn replication(status: &Status, _: &Service) -> Vec<String> {
         section.push(format!("master_host:{host}"));
         section.push(format!("master_port:{port}"));
         section.push(format!("master_link_status:{link}"));
-        // A leader is heard many times a second, or it is none.
+        // A known leader sends many heartbeats per second.
         let last_io = if status.leader.is_some() { 0 } else { -1 };
         section.push(format!("master_last_io_seconds_ago:{last_io}"));
         section.push("master_sync_in_progress:0".into());
@@ -287,7 +285,7 @@ fn raft(status: &Status, _: &Service) -> Vec<String> {
         format!("raft_sessions:{}", status.sessions),
         format!("raft_once_tokens:{}", status.tokens),
         format!("raft_state_hash:{:016x}", status.state_hash),
-        // STATUS says which.
+        // STATUS lists them.
         format!("raft_problems:{}", status.problems.len()),
     ]
 }
@@ -297,7 +295,7 @@ fn keyspace(status: &Status, _: &Service) -> Vec<String> {
         return vec![];
     }
     vec![format!(
-        // 0 is what Redis says while it does not know.
+        // Redis also reports an unknown average as 0.
         "db0:keys={},expires={},avg_ttl=0",
         status.keys, status.expiring_keys
     )]

@@ -1,5 +1,4 @@
-//! Answers made of the node's status: STATUS for people, RAFT MEMBERS, ROLE and their like for programs. INFO is in
-//! `info`.
+//! Replies that are built from the node's status, such as STATUS, RAFT MEMBERS and ROLE.
 
 use std::fmt::Write;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -13,7 +12,6 @@ use crate::client::Service;
 use crate::client::commands::Page;
 use crate::client::protocol::reply::{Response, value};
 
-/// The page's answer.
 pub(crate) fn render(page: &Page, status: &Status, service: &Service) -> Response {
     match page {
         Page::Info(sections) => Response::Page(info(sections, status, service)),
@@ -45,7 +43,7 @@ fn entry(status: &Status, member: &Member) -> Reply {
     ])
 }
 
-/// ROLE, as Redis answers it on a master or on a slave.
+/// The reply to ROLE, in Redis's format.
 fn role(status: &Status) -> Reply {
     let offset = Reply::Integer(status.commit.0 as i64);
     if status.role != Role::Leader {
@@ -67,17 +65,16 @@ fn role(status: &Status) -> Reply {
     Reply::List(vec![value("master"), offset, Reply::List(others.collect())])
 }
 
-/// On the leader: the others that answer, and how far they are.
+/// On the leader: the responsive followers and their progress.
 pub(super) fn replicas_online(status: &Status) -> impl Iterator<Item = (&Member, MemberProgress)> {
-    /// Heartbeats are answered many times a second.
+    /// Followers respond to many heartbeats per second.
     const SILENT_MAX_MS: u64 = 2000;
     let others = status.members.iter().filter(|member| member.id != status.node);
     let with_progress = others.filter_map(|member| Some((member, member.progress?)));
     with_progress.filter(|(_, progress)| progress.silent_ms <= SILENT_MAX_MS)
 }
 
-/// When the newest snapshot was written, in seconds since 1970-01-01 UTC; before the first one, when this process
-/// began, as Redis has it.
+/// The Unix time of the newest snapshot or, as in Redis, of process start if there is none.
 pub(super) fn last_save(status: &Status, service: &Service) -> u64 {
     if status.snapshot_ms > 0 {
         return status.snapshot_ms / 1000;
@@ -103,8 +100,7 @@ pub(super) fn split_address(address: &str) -> (&str, &str) {
     (host.trim_matches(['[', ']']), port)
 }
 
-/// On how many nodes beside the leader everything surely is that was answered before: what the leader knows of each,
-/// and elsewhere the rest of a majority.
+/// How many followers are known to hold all acknowledged writes. Only the leader can vouch for more than a majority.
 fn replicas(status: &Status) -> i64 {
     let voters = status.members.iter().filter(|member| member.voter).count();
     if status.role != Role::Leader {
@@ -136,7 +132,7 @@ fn memory_stats(status: &Status, service: &Service) -> Response {
     Response::map(stats)
 }
 
-/// One screen about this node and its cluster.
+/// STATUS: a summary of this node and its cluster.
 fn overview(status: &Status, service: &Service) -> Vec<String> {
     let leader = match status.leader {
         Some(leader) if leader == status.node => "this node leads".into(),

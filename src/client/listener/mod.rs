@@ -1,4 +1,4 @@
-//! Taking connections in.
+//! Accepts client connections.
 
 mod threads;
 
@@ -22,25 +22,23 @@ use crate::client::protocol::codec::TLS;
 use crate::client::service::{Service, options::KEEPALIVE};
 use threads::Threads;
 
-/// How long a client may take over the handshake of TLS.
+/// The timeout of the TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
-/// How long a client that is refused may take to hear why.
-const REFUSE_MAX: Duration = Duration::from_millis(100);
+/// How long a rejected client has to read the reason.
+const REJECT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The default for how many rejected connections may stay open for that long.
-const REFUSED_MAX: usize = 64;
+const REJECTED_MAX: usize = 64;
 
 const TOO_MANY_CLIENTS: &str = "max number of clients reached";
 
-/// So much is written ahead of what a client has room for. With more of it the kernel would take nothing for minutes
-/// where a client reads slowly, and that would look as if it did not read at all.
+/// Limits unsent data in the kernel. With more, writes to a slow reader could block for minutes and look like a stall.
 const UNSENT_MAX_BYTES: u32 = 256 << 10;
 
-/// Serves every client that connects, until `shutdown`; then answers what is under way and returns when the
-/// last connection is closed.
+/// Serves clients until `shutdown`, then completes the requests in flight. Returns when all connections are closed.
 pub async fn serve(listener: TcpListener, service: Arc<Service>, shutdown: CancellationToken) {
-    serve_bounded(listener, service, REFUSED_MAX, shutdown).await;
+    serve_bounded(listener, service, REJECTED_MAX, shutdown).await;
 }
 
 /// Like [`serve`], with at most `max_connections + rejected_max + 1` connections open, TLS handshakes included.
@@ -51,22 +49,22 @@ pub(crate) async fn serve_bounded(
     shutdown: CancellationToken,
 ) {
     let acceptor = Acceptor::new(listener, service.options().max_connections);
-    let (connections, refused) = (TaskTracker::new(), TaskTracker::new());
+    let (connections, rejection) = (TaskTracker::new(), TaskTracker::new());
     let mut threads = Threads::start(service.options().threads);
     loop {
         let Accepted { stream, from, slot } = tokio::select! {
             accepted = acceptor.accept() => accepted,
             () = shutdown.cancelled() => break,
         };
-        // CONFIG SET maxclients may have taken places away.
+        // CONFIG SET maxclients may have lowered the limit.
         let slot = slot.filter(|_| acceptor.open() <= service.settings.max_connections());
         let Some(slot) = slot else {
             service.counters().on_rejected();
             if service.options().tls.is_some() {
                 continue;
             }
-            if refused.len() < rejected_max {
-                connections.spawn(refused.track_future(refuse(stream, TOO_MANY_CLIENTS)));
+            if rejection.len() < rejected_max {
+                connections.spawn(rejection.track_future(reject(stream, TOO_MANY_CLIENTS)));
             } else if let Ok(mut stream) = stream.into_std() {
                 // Does not block. A client that has already sent a request may see a reset instead.
                 let _ = stream.write(format!("-ERR {TOO_MANY_CLIENTS}\r\n").as_bytes());
@@ -113,7 +111,7 @@ async fn serve_one(service: Arc<Service>, stream: TcpStream, from: SocketAddr, s
     }
 }
 
-/// The connection as it is to be spoken on; `None` if it comes to nothing.
+/// Performs the TLS handshake, if TLS is configured. Returns `None` on failure.
 async fn secure(service: &Service, stream: TcpStream) -> Option<Stream> {
     let Some(tls) = &service.options().tls else {
         return Some(Stream::Plain(stream));
@@ -121,8 +119,8 @@ async fn secure(service: &Service, stream: TcpStream) -> Option<Stream> {
     let handshake = async {
         let mut first = [0];
         if stream.peek(&mut first).await? > 0 && first != [TLS] {
-            // Somebody with netcat would see nothing but rubbish.
-            refuse(
+            // A plaintext client could not read a TLS alert.
+            reject(
                 stream,
                 "this port requires TLS: use raftline cli --ca FILE, or enable TLS in your client",
             )
@@ -141,16 +139,16 @@ async fn secure(service: &Service, stream: TcpStream) -> Option<Stream> {
     }
 }
 
-async fn refuse(mut stream: TcpStream, why: &str) {
-    let refused = async {
+async fn reject(mut stream: TcpStream, why: &str) {
+    let rejection = async {
         stream.write_all(format!("-ERR {why}\r\n").as_bytes()).await?;
         stream.shutdown().await?;
-        // Closing a socket with unread input would throw away what is on its way to the client.
+        // Closing a socket with unread input could lose the reply.
         while stream.read(&mut [0; 1024]).await? > 0 {}
         Ok::<_, std::io::Error>(())
     };
-    // It is told if it can be; a client that is gone misses nothing.
-    let _ = timeout(REFUSE_MAX, refused).await;
+    // Best effort: the client may be gone.
+    let _ = timeout(REJECT_TIMEOUT, rejection).await;
 }
 
 #[cfg(test)]
@@ -167,7 +165,7 @@ mod tests {
         line
     }
 
-    /// A service for so many clients, and where it is to listen.
+    /// A service with this connection limit, and its listener.
     async fn service(max_connections: usize) -> (Fake, TcpListener, SocketAddr) {
         let options = Options {
             max_connections,
@@ -189,9 +187,12 @@ mod tests {
             assert_eq!(line(&mut client).await, "+PONG\r\n");
             clients.push(client);
         }
-        let mut refused = BufReader::new(TcpStream::connect(address).await.unwrap());
-        assert_eq!(line(&mut refused).await, "-ERR max number of clients reached\r\n");
-        assert_eq!(line(&mut refused).await, "");
+        let mut rejection = BufReader::new(TcpStream::connect(address).await.unwrap());
+        assert_eq!(
+            line(&mut rejection).await,
+            "-ERR max number of clients reached\r\n"
+        );
+        assert_eq!(line(&mut rejection).await, "");
         assert_eq!(fake.service.counters().connections(), 2);
         assert_eq!(fake.service.counters().connections_rejected(), 1);
         fake.shutdown.cancel();
@@ -207,7 +208,7 @@ mod tests {
         let (fake, listener, address) = service(0).await;
         // All of them wait to be accepted before the first one is.
         let mut clients = Vec::new();
-        for _ in 0..REFUSED_MAX + 10 {
+        for _ in 0..REJECTED_MAX + 10 {
             clients.push(BufReader::new(TcpStream::connect(address).await.unwrap()));
         }
         tokio::spawn(serve(listener, fake.service.clone(), fake.shutdown.clone()));

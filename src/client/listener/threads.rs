@@ -1,7 +1,5 @@
-//! Threads that serve clients beside the node's own (`limits.client_threads`).
-//!
-//! Each has a runtime of its own, and a connection stays on the one that it was given when it came: no work is stolen,
-//! and no connection waits for a lock of another's runtime. What all connections share is in `Service`.
+//! Dedicated client threads (`limits.client_threads`). Each has its own runtime and keeps its connections, so there is
+//! no work stealing and no contention between runtimes.
 
 use std::io;
 use std::sync::mpsc;
@@ -11,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// The threads, which end with this value; connections on them end then too.
+/// Dropping this ends the threads and their connections.
 #[derive(Debug)]
 pub(super) struct Threads {
     runtimes: Vec<Handle>,
@@ -20,7 +18,7 @@ pub(super) struct Threads {
 }
 
 impl Threads {
-    /// So many threads, or as many as the system gives. With none, connections are served where they are accepted.
+    /// Starts up to `count` threads. With none, the accepting thread serves the connections.
     pub(super) fn start(count: usize) -> Threads {
         let end = CancellationToken::new();
         let started = (0..count).map_while(|running| {
@@ -38,8 +36,7 @@ impl Threads {
         }
     }
 
-    /// Gives the connection to the thread whose turn it is: where it is to be served, and the connection as it is known
-    /// there.
+    /// Picks a thread round-robin. Returns its runtime, and the stream registered with that runtime.
     pub(super) fn place(&mut self, stream: TcpStream) -> io::Result<(Handle, TcpStream)> {
         let Some(runtime) = self.runtimes.get(self.next) else {
             return Ok((Handle::current(), stream));
@@ -51,7 +48,7 @@ impl Threads {
     }
 }
 
-/// The runtime is made by its own thread: where there is none, it could not be dropped here.
+/// The new thread builds the runtime, which could not be dropped here if spawning failed.
 fn start_one(end: CancellationToken) -> io::Result<Handle> {
     let (tell, made) = mpsc::channel();
     let run = move || {

@@ -40,7 +40,7 @@ pub(crate) struct Limits {
 
 /// How a request was written, and so how its reply is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Dialect {
+pub(crate) enum Protocol {
     /// One line.
     Line,
     /// A RESP array.
@@ -51,7 +51,7 @@ pub(crate) enum Dialect {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Frame {
     /// A command and its arguments; never empty.
-    Request(Dialect, Words),
+    Request(Protocol, Words),
     /// A malformed line, with the error message. Decoding continues at the next line.
     Invalid(String),
     /// A telnet option request, with the reply to send.
@@ -65,14 +65,14 @@ pub(crate) enum Frame {
 #[error("{message}")]
 pub(crate) struct ProtocolError {
     /// The protocol in which to report the error.
-    pub(crate) dialect: Dialect,
+    pub(crate) protocol: Protocol,
     pub(crate) message: String,
 }
 
 impl ProtocolError {
     fn line(message: impl Into<String>) -> ProtocolError {
         ProtocolError {
-            dialect: Dialect::Line,
+            protocol: Protocol::Line,
             message: message.into(),
         }
     }
@@ -129,14 +129,14 @@ impl Decoder for Codec {
 
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, ProtocolError> {
         while let Some(&first) = buffer.first() {
-            let (dialect, text) = match first {
+            let (protocol, text) = match first {
                 b'*' => match self.partial.decode(buffer, &self.limits, &mut self.places) {
-                    Ok(len) => (Dialect::Resp, buffer.split_to(len).freeze()),
+                    Ok(len) => (Protocol::Resp, buffer.split_to(len).freeze()),
                     Err(resp::Halt::Incomplete) => break,
-                    Err(resp::Halt::Wrong(error)) => {
+                    Err(resp::Halt::Invalid(error)) => {
                         let message = format!("Protocol error: {error}");
                         return Err(ProtocolError {
-                            dialect: Dialect::Resp,
+                            protocol: Protocol::Resp,
                             message,
                         });
                     }
@@ -161,13 +161,13 @@ impl Decoder for Codec {
                         self.places = Vec::new();
                         return Ok(Some(Frame::Invalid(error.explain(&text))));
                     }
-                    (Dialect::Line, text)
+                    (Protocol::Line, text)
                 }
             };
             // Empty lines and empty arrays are skipped.
             if !self.places.is_empty() {
                 let places = std::mem::take(&mut self.places);
-                return Ok(Some(Frame::Request(dialect, Words { text, places })));
+                return Ok(Some(Frame::Request(protocol, Words { text, places })));
             }
         }
         Ok(None)
@@ -197,7 +197,7 @@ impl Encoder<(Encoding, &Response)> for Codec {
 }
 
 /// Recovers the arguments of a decoded request from its text.
-pub(crate) fn words_again(text: &[u8]) -> Vec<Bytes> {
+pub(crate) fn decode_arguments(text: &[u8]) -> Vec<Bytes> {
     if !text.starts_with(b"*") {
         // The line must not pass through the editor twice. Its unescaped arguments follow an LF.
         let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();

@@ -1,14 +1,11 @@
-//! The line dialect: for people, netcat, telnet and shell scripts.
+//! The line protocol, for netcat, telnet and shell scripts.
 //!
-//! A request is one line. Words are separated by spaces and tabs. `"…"` takes `\n \r \t \" \\ \xHH`, `'…'`
-//! takes `\'` only; outside quotes a backslash is itself. As in Redis a quote may open in the middle of a
-//! word, and a closing quote must be followed by a blank or the end of the line.
+//! A request is one line. Arguments are separated by spaces and tabs. `"…"` accepts `\n \r \t \" \\ \xHH`, and `'…'`
+//! only `\'`; outside quotes a backslash is literal. As in Redis, a quote may open within an argument, and a closing
+//! quote must be followed by a blank or the end of the line.
 //!
-//! A line that breaks these rules is answered with an error that names the column (counted in bytes, from 1)
-//! and the connection goes on: a line is a complete unit, so the next one starts at a known place. (Redis
-//! closes the connection here.)
-//!
-//! A reply is one line too, ended by CR LF, which makes it a valid RESP3 frame.
+//! A malformed line gets an error that names the column (in bytes, from 1). Unlike in Redis, the connection stays open,
+//! because the start of the next line is known. A reply is one line ending in CR LF, which is a valid RESP3 frame.
 
 mod hint;
 
@@ -24,7 +21,6 @@ use crate::kv::Reply;
 /// U+FEFF in UTF-8, which some editors write at the start of a file.
 pub(crate) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// What is wrong with a line.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum LineError {
     /// A quote is opened at this column and never closed.
@@ -33,7 +29,6 @@ pub(crate) enum LineError {
     TextAfterQuote(usize),
     /// An escape that does not exist starts at this column.
     BadEscape(usize),
-    /// More words than are allowed.
     TooManyWords(usize),
 }
 
@@ -101,7 +96,7 @@ pub(crate) fn split(
     Ok(())
 }
 
-/// The words of a line without its end.
+/// The arguments of a line without its terminator.
 pub(crate) fn words(line: &Bytes, words_max: usize) -> Result<Vec<Bytes>, LineError> {
     let mut places = Vec::new();
     let mut text = line.clone();
@@ -123,7 +118,7 @@ pub(crate) fn is_http(line: &[u8]) -> bool {
     {
         return true;
     }
-    // `GET key` is a command; three words with a protocol at the end are none.
+    // `GET key` is a command; `GET path HTTP/1.1` is not.
     METHODS.contains(&first)
         && words.next().is_some()
         && words.next().is_some_and(|w| w.starts_with(b"HTTP/"))
@@ -173,7 +168,7 @@ fn blanks(bytes: &[u8]) -> usize {
     bytes.iter().take_while(|b| is_blank(**b)).count()
 }
 
-/// The word that starts at `start`, and where it ends in the line.
+/// The argument that starts at `start`, and its end in the line.
 fn word(line: &[u8], start: usize, behind: &mut Vec<u8>) -> Result<(Range<usize>, usize), LineError> {
     let plain = plain(line.get(start..).unwrap_or_default());
     let end = start + plain;
@@ -200,7 +195,7 @@ pub(crate) fn len_before(bytes: &[u8], is_end: impl Fn(u8) -> bool) -> usize {
     skipped + rest.iter().take_while(|byte| !is_end(**byte)).count()
 }
 
-/// A word that has `plain` bytes before its first quote.
+/// Parses an argument that has `plain` bytes before its first quote.
 fn quoted_word(
     line: &[u8],
     start: usize,
@@ -210,7 +205,7 @@ fn quoted_word(
     let open = start + plain;
     let quote = line.get(open).copied().unwrap_or(b'"');
     let inside = line.get(open + 1..).unwrap_or_default();
-    // The common case needs no copy: the whole word in quotes, no backslash in it.
+    // The common case needs no copy: fully quoted, without a backslash.
     let run = memchr2(quote, b'\\', inside).unwrap_or(inside.len());
     if plain == 0 && inside.get(run) == Some(&quote) {
         let end = open + run + 2;

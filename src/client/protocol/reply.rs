@@ -1,63 +1,58 @@
-//! What a request is answered with, and its way into bytes of either dialect.
+//! Replies, and their encoding in each protocol.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::base::escape;
 use crate::kv::{COPIED_MAX_BYTES, Error, Event, Reply};
 
-use super::codec::Dialect;
+use super::codec::Protocol;
 use super::line;
 use super::resp;
 
-/// An answer.
+/// A [`Reply`], or a shape that only the client layer produces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Response {
-    /// As it is.
     Reply(Reply),
-    /// A page of lines for people, which programs get as one string: INFO.
+    /// Lines of text, which RESP sends as one string, as for INFO.
     Page(Vec<String>),
-    /// As a page, with lines that end as those of CLIENT LIST do.
+    /// Like `Page`, but with LF line endings, as for CLIENT LIST.
     Lines(Vec<String>),
-    /// No list: what RESP2 tells apart from no value.
+    /// The null array, which RESP2 distinguishes from the null string.
     NoList,
-    /// Names and values: a map in RESP3, else a list of both in turn.
+    /// A map in RESP3, otherwise a list of alternating names and values.
     Map(Vec<(String, Response)>),
-    /// Several answers, where some are more than a reply.
+    /// A list whose elements are not all plain replies.
     List(Vec<Response>),
-    /// Several answers in no order: a set in RESP3, else a list.
+    /// A set in RESP3, otherwise a list.
     Set(Vec<Response>),
 }
 
-/// How a reply is written: the dialect of its request, and the RESP version at the time.
+/// The protocol of a reply: that of its request, in the current RESP version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Encoding {
-    /// One line each.
     Line,
-    /// RESP2.
     Resp2,
-    /// RESP3.
     Resp3,
 }
 
 impl Encoding {
-    /// The encoding of a reply to a request in `dialect`.
-    pub(crate) fn of(dialect: Dialect, resp3: bool) -> Encoding {
-        match (dialect, resp3) {
-            (Dialect::Line, _) => Encoding::Line,
-            (Dialect::Resp, false) => Encoding::Resp2,
-            (Dialect::Resp, true) => Encoding::Resp3,
+    /// The encoding of a reply to a request in `protocol`.
+    pub(crate) fn of(protocol: Protocol, resp3: bool) -> Encoding {
+        match (protocol, resp3) {
+            (Protocol::Line, _) => Encoding::Line,
+            (Protocol::Resp, false) => Encoding::Resp2,
+            (Protocol::Resp, true) => Encoding::Resp3,
         }
     }
 
-    /// The same dialect in this version of RESP.
+    /// The same protocol in this version of RESP.
     pub(crate) fn at_version(self, resp3: bool) -> Encoding {
         match self {
             Encoding::Line => Encoding::Line,
-            Encoding::Resp2 | Encoding::Resp3 => Encoding::of(Dialect::Resp, resp3),
+            Encoding::Resp2 | Encoding::Resp3 => Encoding::of(Protocol::Resp, resp3),
         }
     }
 
-    /// Appends a reply.
     pub(crate) fn put(self, reply: &Reply, out: &mut BytesMut) {
         match self {
             Encoding::Line => line::encode(reply, out),
@@ -70,7 +65,7 @@ impl Encoding {
         resp::head(b'*', len, out);
     }
 
-    /// Appends that there is no list.
+    /// Appends the null array.
     pub(crate) fn put_no_list(self, out: &mut BytesMut) {
         match self {
             Encoding::Resp2 => out.extend_from_slice(b"*-1\r\n"),
@@ -86,7 +81,7 @@ impl Encoding {
 
     /// Appends an event without its value, which must follow.
     pub(crate) fn put_event_head(self, event: &Event, out: &mut BytesMut) {
-        // RESP2 knows no messages beside the replies.
+        // RESP2 has no push type.
         let head = if self == Encoding::Resp2 { b'*' } else { b'>' };
         resp::head(head, 4, out);
         let revision = i64::try_from(event.revision()).unwrap_or(i64::MAX);
@@ -102,7 +97,6 @@ impl Encoding {
         }
     }
 
-    /// Appends bytes as a value.
     pub(crate) fn put_value(self, value: &[u8], out: &mut BytesMut) {
         match self {
             Encoding::Line => line::encode_value(value, out),
@@ -110,10 +104,9 @@ impl Encoding {
         }
     }
 
-    /// Appends a value of any size piece by piece, beginning at `from`; where the next piece begins, `None` after the
-    /// last one.
-    pub(crate) fn put_piece(self, value: &[u8], from: usize, out: &mut BytesMut) -> Option<usize> {
-        let to = piece_end(value, from);
+    /// Appends the chunk of `value` that starts at `from`. Returns the offset of the next chunk, if any.
+    pub(crate) fn put_chunk(self, value: &[u8], from: usize, out: &mut BytesMut) -> Option<usize> {
+        let to = chunk_end(value, from);
         let piece = value.get(from..to).unwrap_or_default();
         match self {
             Encoding::Line => {
@@ -136,7 +129,6 @@ impl Encoding {
         None
     }
 
-    /// Appends an answer.
     pub(crate) fn put_response(self, response: &Response, out: &mut BytesMut) {
         match response {
             Response::Reply(reply) => self.put(reply, out),
@@ -183,21 +175,20 @@ impl Encoding {
 }
 
 /// How much of a large value is encoded at once.
-pub(crate) const PIECE_BYTES: usize = 64 << 10;
+pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
-/// Where the piece that begins at `from` ends: never inside a character, whose bytes are one to the line dialect.
-fn piece_end(value: &[u8], from: usize) -> usize {
-    let end = from + PIECE_BYTES;
+/// The end of the chunk that starts at `from`. Never splits a character, which the line protocol encodes as a unit.
+fn chunk_end(value: &[u8], from: usize) -> usize {
+    let end = from + CHUNK_BYTES;
     let is_inside = |at: &usize| value.get(*at).is_some_and(|byte| byte & 0xc0 == 0x80);
     match value.len() {
         len if len <= end => len,
-        // A character has at most three bytes behind its first one; longer runs are no characters.
+        // UTF-8 has at most three continuation bytes; a longer run is not a character.
         _ => (end - 3..=end).rev().find(|at| !is_inside(at)).unwrap_or(end),
     }
 }
 
 impl Response {
-    /// A map of these names and values.
     pub(crate) fn map<V: Into<Response>>(pairs: impl IntoIterator<Item = (&'static str, V)>) -> Response {
         let pairs = pairs.into_iter();
         Response::Map(pairs.map(|(name, value)| (name.into(), value.into())).collect())
@@ -211,12 +202,11 @@ impl Response {
         )
     }
 
-    /// A list of words.
+    /// A list of strings.
     pub(crate) fn words(words: impl IntoIterator<Item = impl Into<String>>) -> Response {
         Response::List(words.into_iter().map(|word| value(word).into()).collect())
     }
 
-    /// The error in it, if it is one.
     pub(crate) fn error(&self) -> Option<&Error> {
         match self {
             Response::Reply(Reply::Error(error)) => Some(error),
@@ -224,8 +214,7 @@ impl Response {
         }
     }
 
-    /// The memory that the answer to a read takes beside the values that are the store's own: that of a list's places,
-    /// and of a copied value.
+    /// The memory of a read's reply without the values that it shares with the store: list slots and a copied value.
     pub(crate) fn overhead_bytes(&self) -> usize {
         match self {
             Response::Reply(Reply::Value(value)) if value.len() <= COPIED_MAX_BYTES => value.len(),
@@ -264,7 +253,6 @@ fn reply_bytes(reply: &Reply) -> usize {
     }
 }
 
-/// A text as a value.
 pub(crate) fn value(text: impl Into<String>) -> Reply {
     Reply::Value(Bytes::from(text.into()))
 }
@@ -317,8 +305,8 @@ mod tests {
     #[test]
     fn pieces_make_the_same_as_the_whole() {
         let mut values = vec![
-            vec![b'x'; 3 * PIECE_BYTES],
-            vec![0xbf; PIECE_BYTES + 9],
+            vec![b'x'; 3 * CHUNK_BYTES],
+            vec![0xbf; CHUNK_BYTES + 9],
             Vec::new(),
         ];
         // Characters of 2 to 4 bytes, at every place around the end of a piece.
@@ -326,7 +314,7 @@ mod tests {
             .iter()
             .flat_map(|c| (0..4).map(move |shift| (c, shift)))
         {
-            let text = format!("{}{}", "y".repeat(PIECE_BYTES - 8 + shift), character.repeat(9));
+            let text = format!("{}{}", "y".repeat(CHUNK_BYTES - 8 + shift), character.repeat(9));
             values.push(text.into_bytes());
         }
         for value in values {
@@ -335,7 +323,7 @@ mod tests {
                 encoding.put_value(&value, &mut whole);
                 let mut from = Some(0);
                 while let Some(at) = from {
-                    from = encoding.put_piece(&value, at, &mut pieces);
+                    from = encoding.put_chunk(&value, at, &mut pieces);
                 }
                 assert!(whole == pieces, "a value of {} bytes", value.len());
             }

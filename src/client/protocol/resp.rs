@@ -1,7 +1,7 @@
-//! The RESP dialect: for programs. RESP2 until `HELLO 3`, then RESP3; binary safe.
+//! The binary-safe Redis protocol: RESP2, or RESP3 after `HELLO 3`.
 //!
-//! A request is an array of bulk strings. What is no such thing is a protocol error, worded as Redis words
-//! it, after which the connection closes, because nobody knows where the next request starts.
+//! A request is an array of bulk strings. Anything else is a protocol error in Redis's wording. It closes the
+//! connection, because the start of the next request is unknown.
 
 use std::ops::Range;
 
@@ -11,38 +11,35 @@ use crate::kv::{Reply, parse_integer};
 
 use super::codec::Limits;
 
-/// The longest head line (`*n` or `$n`) without its end.
+/// The maximum length of a header (`*n` or `$n`) without CR LF.
 const HEAD_MAX_BYTES: usize = 24;
 
-/// Why there is no request.
+/// Why decoding stopped.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Halt {
-    /// More bytes are needed.
     Incomplete,
-    /// What is wrong with it, as Redis says it.
-    Wrong(String),
+    /// The error message.
+    Invalid(String),
 }
 
 impl From<String> for Halt {
     fn from(error: String) -> Halt {
-        Halt::Wrong(error)
+        Halt::Invalid(error)
     }
 }
 
-/// A request of which a part has arrived: where the next unread byte is. Each byte is looked at once, however
-/// small the pieces are in which they come.
+/// The position within a partly received request. Each byte is examined once, however fragmented the input is.
 #[derive(Debug, Default)]
 pub(crate) struct Partial {
     at: usize,
-    /// How many words there will be.
+    /// The declared number of arguments.
     count: Option<usize>,
-    /// Of the word that has not arrived as a whole.
+    /// The declared length of the incomplete argument.
     word_len: Option<usize>,
 }
 
 impl Partial {
-    /// Reads on, from where it stopped in the same bytes: where the request ends. An empty array is no words. The
-    /// sender's number of words is believed only as far as they arrive.
+    /// Resumes decoding and returns the request's length. Allocates for arguments as they arrive, not as declared.
     pub(crate) fn decode(
         &mut self,
         buffer: &[u8],
@@ -69,7 +66,7 @@ impl Partial {
         Ok(std::mem::take(self).at)
     }
 
-    /// Reads a head line of the given kind.
+    /// Reads a header of the given kind.
     #[inline(always)]
     fn head(&mut self, buffer: &[u8], kind: u8, name: &str) -> Result<i64, Halt> {
         let rest = buffer.get(self.at..).unwrap_or_default();
@@ -83,9 +80,9 @@ impl Partial {
 
     fn checked_word_len(&self, len: i64, limits: &Limits) -> Result<usize, Halt> {
         let len = usize::try_from(len).map_err(|_| "invalid bulk length".to_string())?;
-        // With the CR LF behind it.
+        // Including CR LF.
         if self.at.saturating_add(len).saturating_add(2) > limits.request_max_bytes {
-            return Err(Halt::Wrong(format!(
+            return Err(Halt::Invalid(format!(
                 "invalid bulk length: the request is larger than {} bytes ({})",
                 limits.request_max_bytes, limits.set_by
             )));
@@ -93,7 +90,7 @@ impl Partial {
         Ok(len)
     }
 
-    /// Where the word of `len` bytes at `at` is, if it has arrived with its CR LF.
+    /// The position of the next argument, once it has arrived with its CR LF.
     fn word(&mut self, buffer: &[u8], len: usize) -> Result<Range<usize>, Halt> {
         let (start, end) = (self.at, self.at + len);
         match buffer.get(end..end + 2) {
@@ -101,7 +98,7 @@ impl Partial {
                 self.at = end + 2;
                 Ok(start..end)
             }
-            Some(_) => Err(Halt::Wrong(format!(
+            Some(_) => Err(Halt::Invalid(format!(
                 "expected CRLF after a bulk string of {len} bytes"
             ))),
             None => {
@@ -115,7 +112,7 @@ impl Partial {
 fn checked_count(count: i64, limits: &Limits) -> Result<usize, Halt> {
     let count = usize::try_from(count.max(0)).unwrap_or(usize::MAX);
     if count > limits.words_max {
-        return Err(Halt::Wrong(format!(
+        return Err(Halt::Invalid(format!(
             "invalid multibulk length: {count} arguments, at most {} are allowed",
             limits.words_max
         )));
@@ -123,10 +120,10 @@ fn checked_count(count: i64, limits: &Limits) -> Result<usize, Halt> {
     Ok(count)
 }
 
-/// The number of a head line, and the line's length, if it has one to three digits, as almost all have.
+/// The fast path for a header of one to three digits. Returns its number and its length.
 #[inline(always)]
 fn short_head(line: &[u8], kind: u8) -> Option<(i64, usize)> {
-    // No shorter word is whole.
+    // A complete argument has at least six bytes.
     let [first, a, b, c, d, e] = *line.first_chunk()?;
     let digit = |digit: u8| i64::from(digit - b'0');
     match [a, b, c, d, e] {
@@ -140,12 +137,12 @@ fn short_head(line: &[u8], kind: u8) -> Option<(i64, usize)> {
     }
 }
 
-/// The same of any head line.
+/// The general case of [`short_head`].
 fn any_head(line: &[u8], kind: u8, name: &str) -> Result<(i64, usize), Halt> {
     let first = line.first().ok_or(Halt::Incomplete)?;
     if *first != kind {
         let (kind, first) = (char::from(kind), first.escape_ascii());
-        return Err(Halt::Wrong(format!("expected '{kind}', got '{first}'")));
+        return Err(Halt::Invalid(format!("expected '{kind}', got '{first}'")));
     }
     let window = line.get(..line.len().min(HEAD_MAX_BYTES)).unwrap_or_default();
     let end = match window.iter().position(|b| *b == b'\n') {
@@ -155,7 +152,7 @@ fn any_head(line: &[u8], kind: u8, name: &str) -> Result<(i64, usize), Halt> {
     let text = window.get(1..end).and_then(|text| text.strip_suffix(b"\r"));
     match text.and_then(parse_integer) {
         Some(number) => Ok((number, end + 1)),
-        None => Err(Halt::Wrong(format!("invalid {name} length"))),
+        None => Err(Halt::Invalid(format!("invalid {name} length"))),
     }
 }
 
@@ -165,7 +162,7 @@ pub(crate) fn put_number(kind: u8, number: i64, out: &mut BytesMut) {
 }
 
 fn put_line(kind: u8, number: i64, end: &[u8], out: &mut BytesMut) {
-    // Written from its end, as the digits come, and appended in one piece.
+    // Built backwards, then appended at once.
     let mut line = [0u8; 24];
     let mut start = line.len();
     let mut put = |byte: u8| {
@@ -220,7 +217,6 @@ pub(crate) fn head(kind: u8, len: u64, out: &mut BytesMut) {
     put_line(kind, i64::try_from(len).unwrap_or(i64::MAX), b"\r\n", out);
 }
 
-/// Appends a bulk string.
 pub(crate) fn encode_bulk(bytes: &[u8], out: &mut BytesMut) {
     out.reserve(bytes.len() + 24);
     head(b'$', bytes.len() as u64, out);
@@ -265,7 +261,7 @@ mod tests {
         match Partial::default().decode(bytes, &LIMITS, &mut places) {
             Ok(_) => Ok(Some(places.into_iter().map(word).collect())),
             Err(Halt::Incomplete) => Ok(None),
-            Err(Halt::Wrong(error)) => Err(error),
+            Err(Halt::Invalid(error)) => Err(error),
         }
     }
 

@@ -33,7 +33,7 @@ use crate::kv::{Scan, View, prefix_end};
 use crate::node::HeldView;
 pub(super) use cursor::{Cursor, Cursors};
 use search::Search;
-use walk::PIECE_KEYS;
+use walk::CHUNK_KEYS;
 
 /// Plans one step. Returns the next cursor, which is 0 at the end, and the keys to reply with.
 pub(super) async fn plan(
@@ -92,7 +92,7 @@ async fn find_anchor(
 async fn nth_key(view: &View, mut range: Scan, mut skip: u64) -> Option<Bytes> {
     loop {
         let mut found = None;
-        let rest = view.visit(&range, PIECE_KEYS, |key, _| {
+        let rest = view.visit(&range, CHUNK_KEYS, |key, _| {
             match skip.checked_sub(1) {
                 Some(fewer) => skip = fewer,
                 None => found = Some(Bytes::copy_from_slice(key)),

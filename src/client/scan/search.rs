@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tokio::task::yield_now;
 
 use super::cursor::Cursor;
-use crate::client::scan::walk::PIECE_KEYS;
+use crate::client::scan::walk::CHUNK_KEYS;
 use crate::kv::{Scan, prefix_end};
 use crate::node::HeldView;
 
@@ -53,7 +53,7 @@ impl<'a> Search<'a> {
     fn in_keys(&self, range: &mut Option<Scan>) -> Option<Bytes> {
         let scan = range.take()?;
         let mut keys = self.view.stored_keys(&scan);
-        let found = keys.by_ref().take(PIECE_KEYS).find(|key| self.is_anchor(key));
+        let found = keys.by_ref().take(CHUNK_KEYS).find(|key| self.is_anchor(key));
         *range = keys
             .next()
             .map(Bytes::copy_from_slice)
@@ -66,7 +66,7 @@ impl<'a> Search<'a> {
         let before = end.take()?;
         self.view.with_history(|history| {
             let before = before.min(history.end());
-            let events = history.since(before.saturating_sub(PIECE_KEYS as u64));
+            let events = history.since(before.saturating_sub(CHUNK_KEYS as u64));
             let mut events = events.take_while(|(sequence, _)| *sequence < before).peekable();
             *end = events.peek().map(|(sequence, _)| *sequence);
             let (_, event) = events.find(|(_, event)| event.is_removal() && self.is_anchor(event.key))?;

@@ -1,8 +1,7 @@
-//! Reads of many keys: RANGE, PREFIX, KEYS, SCAN and RANDOMKEY walk a view of the state piece by piece, so that neither
-//! the node nor the connection ever stands still for, or holds, a million replies.
+//! Iterates over a view in chunks for RANGE, PREFIX, KEYS, SCAN and RANDOMKEY, which bounds latency and memory.
 //!
-//! A list begins with its length. A short walk is encoded while it is counted; a long one is walked twice,
-//! which gives the same keys both times, because a view does not change.
+//! A list begins with its length. A short result is encoded while it is counted; a long one takes two passes, which see
+//! the same keys because a view is immutable.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::{Duration, Instant};
@@ -14,32 +13,31 @@ use crate::kv::Scan;
 use crate::node::HeldView;
 
 use crate::client::commands::Walk;
-use crate::client::protocol::reply::{Encoding, PIECE_BYTES};
+use crate::client::protocol::reply::{CHUNK_BYTES, Encoding};
 
-/// How many keys are looked at in one piece: some 50 µs.
-pub(crate) const PIECE_KEYS: usize = 512;
+/// The number of keys examined per chunk, which takes about 50 µs.
+pub(crate) const CHUNK_KEYS: usize = 512;
 
-/// A piece ends after this time: a long pattern may take longer for a long key than a piece should.
-const PIECE_TIME: Duration = Duration::from_millis(1);
+/// The time limit of a chunk. Matching a long pattern against a long key can be slow.
+const CHUNK_TIME: Duration = Duration::from_millis(1);
 
-/// A walk whose replies fit into this many bytes and one piece is not walked twice.
+/// The size up to which a result of one chunk takes a single pass.
 const SHORT_BYTES: usize = 16 << 10;
 
-/// A walk on its way.
+/// A scan in progress.
 #[derive(Debug)]
 pub(crate) struct Walker {
     view: HeldView,
     scan: Scan,
     glob: Option<Glob>,
     values: bool,
-    /// What is left of the pass that is under way.
+    /// The remainder of the current pass.
     rest: Option<Scan>,
-    /// A value that ended the last piece and is too large to be encoded at once.
+    /// A value that ended the last chunk and is too large to be encoded at once.
     large_value: Option<Bytes>,
 }
 
 impl Walker {
-    /// A walk over this view.
     pub(crate) fn new(view: HeldView, walk: &Walk) -> Walker {
         Walker {
             view,
@@ -51,14 +49,12 @@ impl Walker {
         }
     }
 
-    /// Encodes the first piece, and gives the number of its replies. Where it is not all ([`Walker::is_done`]), count
-    /// on, then walk again.
+    /// Encodes the first chunk and returns its length. Unless [`Walker::is_done`], count the rest and restart.
     pub(crate) fn first(&mut self, encoding: Encoding, out: &mut BytesMut) -> u64 {
         self.restart();
-        self.piece(encoding, SHORT_BYTES, out).unwrap_or(0)
+        self.chunk(encoding, SHORT_BYTES, out).unwrap_or(0)
     }
 
-    /// Whether the pass has come to the last key.
     pub(crate) fn is_done(&self) -> bool {
         self.rest.is_none() && self.large_value.is_none()
     }
@@ -69,35 +65,35 @@ impl Walker {
         self.large_value = None;
     }
 
-    /// Counts the replies of one piece; `None` after the last one.
+    /// Counts the elements of one chunk; `None` after the last.
     pub(crate) fn count(&mut self) -> Option<u64> {
         let scan = self.rest.take()?;
         let (glob, per_key) = (self.glob.as_ref(), self.per_key());
-        let (mut count, until) = (0, Instant::now() + PIECE_TIME);
-        self.rest = self.view.visit(&scan, PIECE_KEYS, |key, _| {
+        let (mut count, until) = (0, Instant::now() + CHUNK_TIME);
+        self.rest = self.view.visit(&scan, CHUNK_KEYS, |key, _| {
             count += if is_match(glob, key) { per_key } else { 0 };
             glob.is_none() || Instant::now() < until
         });
         Some(count)
     }
 
-    /// The last element of the last piece, if the caller has to stream it.
+    /// The last element of the last chunk, if the caller has to stream it.
     pub(crate) fn take_large_value(&mut self) -> Option<Bytes> {
         self.large_value.take()
     }
 
-    /// Encodes one piece, or less when `out` has `max_bytes`. Returns the number of its replies, including that of
-    /// [`Walker::take_large_value`]; `None` after the last piece.
-    pub(crate) fn piece(&mut self, encoding: Encoding, max_bytes: usize, out: &mut BytesMut) -> Option<u64> {
+    /// Encodes one chunk, or less once `out` has `max_bytes`. Returns the number of its elements, including that of
+    /// [`Walker::take_large_value`]; `None` after the last chunk.
+    pub(crate) fn chunk(&mut self, encoding: Encoding, max_bytes: usize, out: &mut BytesMut) -> Option<u64> {
         let scan = self.rest.take()?;
         let mut count = 0;
         let (glob, per_key, values) = (self.glob.as_ref(), self.per_key(), self.values);
-        let until = Instant::now() + PIECE_TIME;
-        self.rest = self.view.visit(&scan, PIECE_KEYS, |key, value| {
+        let until = Instant::now() + CHUNK_TIME;
+        self.rest = self.view.visit(&scan, CHUNK_KEYS, |key, value| {
             if is_match(glob, key) {
                 count += per_key;
                 encoding.put_value(key, out);
-                if values && value.len() > PIECE_BYTES {
+                if values && value.len() > CHUNK_BYTES {
                     self.large_value = Some(value.clone());
                     return false;
                 }
@@ -115,23 +111,23 @@ impl Walker {
     }
 }
 
-/// The walk to one key, any of them with the same chance, as long as no expired ones are among them.
+/// Picks a random key. The choice is uniform unless the view contains expired keys.
 #[derive(Debug)]
-pub(crate) struct Draw {
+pub(crate) struct RandomKey {
     view: HeldView,
     rest: Option<Scan>,
-    /// How many keys are still to be passed.
+    /// The number of keys still to skip.
     left: u64,
     /// How many keys this pass has found.
     live: u64,
     key: Option<Bytes>,
 }
 
-impl Draw {
-    /// A walk to the key that this number draws.
-    pub(crate) fn new(view: HeldView, random: u64) -> Draw {
+impl RandomKey {
+    /// `random` selects the key.
+    pub(crate) fn new(view: HeldView, random: u64) -> RandomKey {
         let left = random % (view.len() as u64).max(1);
-        Draw {
+        RandomKey {
             view,
             rest: Some(everything()),
             left,
@@ -140,13 +136,13 @@ impl Draw {
         }
     }
 
-    /// Walks one piece; `false` at the end of the walk.
+    /// Examines one chunk; returns `false` when done.
     pub(crate) fn walk(&mut self) -> bool {
         let Some(scan) = self.rest.take() else {
             return false;
         };
         let (left, live, drawn) = (&mut self.left, &mut self.live, &mut self.key);
-        let rest = self.view.visit(&scan, PIECE_KEYS, |key, _| {
+        let rest = self.view.visit(&scan, CHUNK_KEYS, |key, _| {
             *live += 1;
             if *left == 0 {
                 *drawn = Some(Bytes::copy_from_slice(key));
@@ -160,7 +156,7 @@ impl Draw {
         }
         self.rest = rest;
         if self.rest.is_none() && self.live > 0 {
-            // Expired keys were counted that nobody may see: once more, with those alone that were found.
+            // The count included expired keys. Retry among the live ones.
             self.left %= self.live;
             self.live = 0;
             self.rest = Some(everything());
@@ -168,13 +164,12 @@ impl Draw {
         self.rest.is_some()
     }
 
-    /// The key, unless there is none.
     pub(crate) fn key(self) -> Option<Bytes> {
         self.key
     }
 }
 
-/// A number that nobody can foretell.
+/// An unpredictable number.
 pub(crate) fn random() -> u64 {
     RandomState::new().build_hasher().finish()
 }
@@ -198,7 +193,7 @@ mod tests {
     use crate::node::{Feeds, Views};
 
     fn drawn(store: &Store, random: u64) -> Option<Bytes> {
-        let mut draw = Draw::new(Views::default().take(store, &Feeds::new(0)), random);
+        let mut draw = RandomKey::new(Views::default().take(store, &Feeds::new(0)), random);
         while draw.walk() {}
         draw.key()
     }

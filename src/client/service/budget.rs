@@ -1,12 +1,8 @@
-//! What all connections together may hold in memory: requests that have arrived and are not answered, and replies that
-//! are not yet read.
+//! Bounds the memory of pending requests and unread replies across all connections.
 //!
-//! A connection has bounds of its own; ten thousand of them at their bounds would be tens of gigabytes. So
-//! everything that a connection holds beyond a small allowance is counted here. While the sum is over the limit,
-//! connections within their allowance are served as ever, and the others are refused with BUSY, or not read from,
-//! until there is room.
-//!
-//! Values on their way to a client are shared with the store, not copied. `pins` bounds those.
+//! Ten thousand connections at their individual limits would take tens of gigabytes, so all that a connection holds
+//! beyond a small allowance counts here. While the total is over the limit, connections that exceed their allowance get
+//! BUSY or are not read from. Values that replies share with the store are bounded by `pins` instead.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -15,16 +11,15 @@ use tokio::sync::Notify;
 /// What a connection may hold without being counted. Ten thousand of these are 160 MiB.
 pub(crate) const ALLOWANCE_BYTES: usize = 16 << 10;
 
-/// The sum over all connections.
 #[derive(Debug)]
 pub(crate) struct Budget {
     max_bytes: usize,
     used: AtomicUsize,
-    /// Told when the sum falls below the limit.
+    /// Notified when the total falls below the limit.
     freed: Notify,
 }
 
-/// What one connection has of it.
+/// One connection's part of the budget.
 #[derive(Debug)]
 pub(crate) struct Share<'a> {
     budget: &'a Budget,
@@ -32,7 +27,6 @@ pub(crate) struct Share<'a> {
 }
 
 impl Budget {
-    /// Nothing is held yet.
     pub(crate) fn new(max_bytes: usize) -> Budget {
         Budget {
             max_bytes,
@@ -46,17 +40,14 @@ impl Budget {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// The limit.
     pub(crate) fn max_bytes(&self) -> usize {
         self.max_bytes
     }
 
-    /// Whether the sum is over the limit.
     pub(crate) fn is_over(&self) -> bool {
         self.used() > self.max_bytes
     }
 
-    /// A share in which nothing is held.
     pub(crate) fn share(&self) -> Share<'_> {
         Share {
             budget: self,
@@ -77,7 +68,7 @@ impl Budget {
 }
 
 impl Share<'_> {
-    /// The connection holds so much now.
+    /// Sets the number of bytes that the connection holds.
     pub(crate) fn set(&mut self, held: usize) {
         let counted = |held: usize| held.saturating_sub(ALLOWANCE_BYTES);
         let (before, now) = (counted(self.held), counted(held));
@@ -97,14 +88,12 @@ impl Share<'_> {
         }
     }
 
-    /// Whether the connection may go on holding what it does: the sum is within the limit, or its part within the
-    /// allowance.
+    /// Whether the total is within the limit, or this share within the allowance.
     pub(crate) fn is_within_budget(&self) -> bool {
         self.held <= ALLOWANCE_BYTES || !self.budget.is_over()
     }
 
-    /// How much the connection may read at once when it would read `wanted`: within its allowance while the sum is over
-    /// the limit.
+    /// Caps a read of `wanted` bytes to the remaining allowance while the total is over the limit.
     pub(crate) fn may_read(&self, wanted: usize) -> usize {
         if self.budget.is_over() {
             wanted.min(ALLOWANCE_BYTES.saturating_sub(self.held))

@@ -1,4 +1,4 @@
-//! What has happened on the client port, for INFO and metrics.
+//! Counters of the client port, for INFO and metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -25,25 +25,25 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Clients that ever connected, those refused not counted.
+    /// Connections accepted, excluding rejected ones.
     connections_received,
-    /// Clients refused because of `limits.max_connections`.
+    /// Connections rejected because of `limits.max_connections`.
     connections_rejected,
-    /// Requests that were read, refused ones included.
+    /// Requests read, including rejected ones.
     commands,
-    /// Connections closed because of what is no request, or is too large.
+    /// Connections closed because of malformed or oversized input.
     protocol_errors,
     /// Connections that CLIENT KILL closed.
     killed,
-    /// Connections closed because nothing came for `limits.idle_timeout`.
+    /// Connections closed by `limits.idle_timeout`.
     idle_closed,
-    /// Connections cut because their clients did not read their replies.
+    /// Connections closed because the client did not read its replies.
     stalled,
-    /// Requests that were refused because all connections together held too much, see `budget`.
+    /// Requests rejected because the shared memory budget was exceeded.
     over_budget,
-    /// Reads of a key that was there.
+    /// Reads of an existing key.
     hits,
-    /// Reads of a key that was not.
+    /// Reads of a missing key.
     misses,
     /// Bytes read from clients.
     bytes_in,
@@ -51,18 +51,18 @@ counters! {
     bytes_out,
 }
 
-/// How much there was in the last whole second, without a clock that ticks for it.
+/// Counts the events of the last full second, without a timer.
 #[derive(Debug, Default)]
 struct Rate {
     /// The second that `current` counts, from the start of the process.
     second: AtomicU64,
     current: AtomicU64,
-    /// What the second before had.
+    /// The count of the previous second.
     previous: AtomicU64,
 }
 
 impl Rate {
-    /// Who comes at the same moment from another thread may be counted a second too early or late.
+    /// Concurrent calls may be attributed to an adjacent second.
     fn add(&self, n: u64, second: u64) {
         let last = self.second.swap(second, Ordering::Relaxed);
         if last != second {
@@ -99,18 +99,18 @@ impl Counters {
         Connected(self)
     }
 
-    /// So many requests came, at this time after the start.
+    /// Counts requests that arrived at `uptime`.
     pub(crate) fn on_commands(&self, count: u64, uptime: Duration) {
         self.commands.add(count);
         self.command_rate.add(count, uptime.as_secs());
     }
 
-    /// How many requests came in the last whole second.
+    /// The number of requests in the last full second.
     pub(crate) fn commands_per_second(&self, uptime: Duration) -> u64 {
         self.command_rate.per_second(uptime.as_secs())
     }
 
-    /// Error replies that were made.
+    /// The number of error replies.
     pub fn errors(&self) -> u64 {
         self.errors.iter().map(Counter::load).sum()
     }
@@ -151,7 +151,7 @@ impl Counters {
         self.over_budget.add(1);
     }
 
-    /// CONFIG RESETSTAT: those of INFO at 0, but for what says what is now.
+    /// Resets the counters of INFO, but not its gauges.
     pub(crate) fn reset(&self) {
         let counters = [
             &self.connections_received,
@@ -182,7 +182,6 @@ impl Counters {
     }
 }
 
-/// A connected client.
 #[derive(Debug)]
 pub(crate) struct Connected<'a>(&'a Counters);
 

@@ -19,7 +19,7 @@ use crate::node::Node;
 use counters::Counters;
 use options::Options;
 
-/// What all connections of a node share.
+/// The state that all connections of a node share.
 #[derive(Debug)]
 pub struct Service {
     pub(super) node: Node,
@@ -38,7 +38,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// The service of this node.
+    /// Creates the service for a node.
     pub fn new(node: Node, mut options: Options) -> Arc<Service> {
         Arc::new(Service {
             users: Arc::new(Users::new(options.users.take())),
@@ -57,18 +57,17 @@ impl Service {
         })
     }
 
-    /// What has happened so far, for INFO and metrics.
+    /// The counters for INFO and metrics.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    /// The options it was made with.
+    /// The options that the service was created with.
     pub fn options(&self) -> &Options {
         &self.options
     }
 
-    /// What all connections together hold of requests and replies, beyond a small allowance for each, in bytes.
-    /// Includes the memory that unread replies pin.
+    /// The bytes of requests and replies that connections hold beyond their allowances, including pinned memory.
     pub fn buffered_bytes(&self) -> u64 {
         self.budget.used() as u64 + self.pinned_bytes()
     }
@@ -83,7 +82,7 @@ impl Service {
         self.pins.evictions()
     }
 
-    /// `[auth]` was read again: these are the users from now on, also for the connections that are there.
+    /// Replaces the users after a reload of `[auth]`. Also applies to existing connections.
     pub fn set_users(&self, users: Option<Vec<User>>) {
         self.users.replace(users);
     }

@@ -6,43 +6,42 @@ use crate::client::acl::auth::User;
 use crate::net::Tls;
 use crate::node::ReadMode;
 
-/// After how much silence the kernel asks whether a client is still there; Redis's 300 s would keep the
-/// place of a dead one for long.
+/// The idle time before TCP keepalive probes. With Redis's 300 s, a dead client would occupy its slot for too long.
 pub(crate) const KEEPALIVE: Duration = Duration::from_secs(60);
 
-/// What the client layer is told by the configuration.
+/// The configuration of the client layer.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// `limits.max_connections`: one more is told so and closed.
+    /// `limits.max_connections`: further connections get an error and are closed.
     pub max_connections: usize,
-    /// `limits.client_threads`: how many threads serve nothing but clients; 0: they are served where they are accepted.
+    /// `limits.client_threads`: the number of dedicated threads. With 0, the accepting thread serves clients.
     pub threads: usize,
     /// `limits.max_request`: bytes of one line, or of one RESP request with its framing.
     pub max_request_bytes: usize,
-    /// `limits.idle_timeout`: a connection that asks nothing for so long is closed; zero is never.
+    /// `limits.idle_timeout`: closes connections that send no request for this long; zero disables it.
     pub idle_timeout: Duration,
-    /// How long a client may take to read a piece of its replies before it is cut.
+    /// How long a client may take to read a chunk of its replies before it is disconnected.
     pub stall_timeout: Duration,
     /// `limits.once_window`: how long tokens of ONCE are remembered.
     pub once_window: Duration,
-    /// A change feed that has shown nothing for so long says how far it has read.
+    /// How long a change feed is silent before it sends a bookmark.
     pub mark_interval: Duration,
-    /// `raft.read_mode`: how connections read that did not say READ.
+    /// `raft.read_mode`: the default until a connection sends READ.
     pub read_mode: ReadMode,
     /// The port of `listen.client`, for INFO.
     pub tcp_port: u16,
-    /// `limits.max_pending`, for CONFIG GET; the node itself heeds it.
+    /// `limits.max_pending`, for CONFIG GET; the node enforces it.
     pub max_pending: usize,
-    /// `limits.max_memory` in bytes, 0 without a bound; for INFO and CONFIG GET, as the next two.
+    /// `limits.max_memory` in bytes, or 0 for no limit; for INFO and CONFIG GET.
     pub max_memory_bytes: u64,
     /// `limits.request_timeout`.
     pub request_timeout: Duration,
     /// `storage.fsync`.
     pub fsync: bool,
-    /// What all connections together may hold of requests and replies, beyond a small allowance for each.
-    /// Slow readers may also pin half as much old data, plus one copy of the data set.
+    /// The limit on requests and replies that all connections hold, beyond a small allowance for each. Slow readers may
+    /// also pin half as much old data, plus one copy of the data set.
     pub buffered_max_bytes: usize,
-    /// `[auth]`: who may do what; `None`: everybody may do everything.
+    /// `[auth]`: the users; `None` disables access control.
     pub users: Option<Vec<User>>,
     /// `tls.client`; `None` without TLS.
     pub tls: Option<Tls>,

@@ -1,4 +1,4 @@
-//! The clients that are connected: what CLIENT LIST shows of each, and how CLIENT KILL reaches it.
+//! The connected clients, for CLIENT LIST and CLIENT KILL.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -24,12 +24,11 @@ struct Clients {
     by_id: BTreeMap<u64, Arc<Client>>,
 }
 
-/// One client, as others may see it.
+/// The state of a client that other connections can see.
 #[derive(Debug)]
 pub(crate) struct Client {
     /// CLIENT ID: counts up from 1 on each node.
     pub(crate) id: u64,
-    /// The client's address.
     pub(crate) address: String,
     /// The address that it connected to; empty where that is not known.
     pub(crate) local_address: String,
@@ -41,11 +40,11 @@ pub(crate) struct Client {
     details: Mutex<Details>,
 }
 
-/// What changes while a client is connected.
+/// The mutable part of a [`Client`].
 #[derive(Debug)]
 pub(crate) struct Details {
     pub(crate) name: String,
-    /// As whom it has logged in; empty before.
+    /// Empty before AUTH.
     pub(crate) user: String,
     pub(crate) library_name: String,
     pub(crate) library_version: String,
@@ -53,18 +52,17 @@ pub(crate) struct Details {
     pub(crate) mode: ReadMode,
     /// The name of its last command.
     pub(crate) command: &'static str,
-    /// When something last came from it.
+    /// The time of the last input.
     pub(crate) active: Instant,
-    /// How many commands it has sent.
     pub(crate) commands: u64,
     pub(crate) bytes_in: u64,
     pub(crate) bytes_out: u64,
-    /// Bytes that arrived and make no whole request yet.
+    /// Bytes received but not yet decoded.
     pub(crate) input_bytes: usize,
 }
 
 impl Registry {
-    /// Takes in a client, whose connection `killer` ends; it is listed until the guard is dropped.
+    /// Lists a client until the guard is dropped. `killer` ends its connection.
     pub(crate) fn register(
         self: &Arc<Self>,
         address: String,
@@ -105,7 +103,7 @@ impl Registry {
         }
     }
 
-    /// The clients that are meant, by id.
+    /// The matching clients, in order of ID.
     pub(crate) fn matching(&self, filter: &Filter) -> Vec<Arc<Client>> {
         let clients = lock(&self.clients);
         let matching = clients.by_id.values().filter(|client| filter.matches(client));
@@ -130,19 +128,17 @@ impl Filter {
 }
 
 impl Client {
-    /// Bytes came from it.
     pub(crate) fn on_read(&self, bytes: usize, now: Instant) {
         let mut details = self.details();
         details.bytes_in += bytes as u64;
         details.active = now;
     }
 
-    /// Bytes went to it.
     pub(crate) fn on_written(&self, bytes: usize) {
         self.details().bytes_out += bytes as u64;
     }
 
-    /// Whether it has killed itself: it is to get its answers first.
+    /// Whether the client has killed itself. It still receives its pending replies.
     pub(crate) fn is_leaving(&self) -> bool {
         self.leaving.load(Ordering::Relaxed)
     }
@@ -166,7 +162,6 @@ impl Client {
         }
     }
 
-    /// What changes.
     pub(crate) fn details(&self) -> MutexGuard<'_, Details> {
         lock(&self.details)
     }
@@ -208,7 +203,7 @@ impl Client {
     }
 }
 
-/// As Redis shows it; before the first one there is none.
+/// Formats the last command as Redis does.
 fn shown_command(name: &str) -> String {
     if name.is_empty() {
         "NULL".into()
@@ -217,7 +212,7 @@ fn shown_command(name: &str) -> String {
     }
 }
 
-/// A client's place in the registry.
+/// Removes the client from the registry when dropped.
 #[derive(Debug)]
 pub(crate) struct Registered {
     client: Arc<Client>,
@@ -225,7 +220,6 @@ pub(crate) struct Registered {
 }
 
 impl Registered {
-    /// The client.
     pub(crate) fn client(&self) -> &Arc<Client> {
         &self.client
     }

@@ -5,17 +5,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 #[derive(Debug, Default)]
 pub(crate) struct BackgroundSaves {
     in_progress: AtomicBool,
-    /// Whether the last one that ended was not written.
     last_failed: AtomicBool,
 }
 
 impl BackgroundSaves {
-    /// Whether one is being written.
     pub(crate) fn in_progress(&self) -> bool {
         self.in_progress.load(Ordering::Relaxed)
     }
 
-    /// Whether the last one was written; none counts as well.
+    /// Also true before the first save.
     pub(crate) fn last_succeeded(&self) -> bool {
         !self.last_failed.load(Ordering::Relaxed)
     }

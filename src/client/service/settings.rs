@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use crate::client::Options;
 
-/// From which time on a command is slow, at first; Redis's.
+/// The default threshold of the slow log, as in Redis.
 const SLOW_MICROS: u64 = 10_000;
 
-/// The options that can change while the node runs.
 #[derive(Debug)]
 pub(crate) struct Settings {
     max_connections: AtomicUsize,
@@ -18,7 +17,6 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// As the options say.
     pub(crate) fn new(options: &Options) -> Settings {
         let idle_timeout_ms = u64::try_from(options.idle_timeout.as_millis()).unwrap_or(u64::MAX);
         Settings {
@@ -28,17 +26,17 @@ impl Settings {
         }
     }
 
-    /// `limits.max_connections`, or what CONFIG SET maxclients made of it.
+    /// `limits.max_connections` or `maxclients`.
     pub(crate) fn max_connections(&self) -> usize {
         self.max_connections.load(Ordering::Relaxed)
     }
 
-    /// `limits.idle_timeout`, or what CONFIG SET timeout made of it; zero is never.
+    /// `limits.idle_timeout` or `timeout`; zero disables it.
     pub(crate) fn idle_timeout(&self) -> Duration {
         Duration::from_millis(self.idle_timeout_ms.load(Ordering::Relaxed))
     }
 
-    /// From which time on a command is slow, in microseconds: what CONFIG SET slowlog-log-slower-than made of it.
+    /// `slowlog-log-slower-than`.
     pub(crate) fn slow_micros(&self) -> u64 {
         self.slow_micros.load(Ordering::Relaxed)
     }

@@ -1,4 +1,4 @@
-//! The last commands that took long: SLOWLOG.
+//! SLOWLOG: the most recent slow commands.
 
 use std::collections::VecDeque;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -9,24 +9,22 @@ use super::registry::Client;
 use crate::client::protocol::reply::{Response, value};
 use crate::kv::Reply;
 
-/// How many words of a command are kept, and how many bytes of each; Redis's bounds.
+/// The number of arguments kept per command, and of bytes per argument, as in Redis.
 const WORDS_MAX: usize = 32;
 const WORD_MAX_BYTES: usize = 128;
 
-/// The most that `slowlog-max-len` may be set to: with the bounds above, some 20 MiB.
+/// The maximum of `slowlog-max-len`, which bounds the log to about 20 MiB.
 pub(crate) const LEN_MAX: usize = 4096;
 
-/// The most commands that are kept in a second. Where all are slow, to read each of them again would make them slower,
-/// and whoever reads the log sees the last few.
+/// The limit on entries per second. If all commands are slow, decoding each again would make them slower still.
 const SECOND_MAX: usize = 1000;
 
-/// The log. Bounded by `len_max`.
 #[derive(Debug)]
 pub(crate) struct Slowlog {
-    /// How many are kept, at most [`LEN_MAX`].
+    /// `slowlog-max-len`, at most [`LEN_MAX`].
     len_max: usize,
     next_id: u64,
-    /// A second, from 1970 on, and how many commands were kept in it.
+    /// A Unix time in seconds, and the number of entries added in that second.
     second: (u64, usize),
     /// Newest first.
     entries: VecDeque<Entry>,
@@ -43,7 +41,7 @@ struct Entry {
 }
 
 impl Slowlog {
-    /// An empty log of Redis's length: 128 commands.
+    /// Creates a log with Redis's default length.
     pub(crate) fn new() -> Slowlog {
         Slowlog {
             len_max: 128,
@@ -53,7 +51,7 @@ impl Slowlog {
         }
     }
 
-    /// Keeps a command that took so long, unless none of its words may be kept.
+    /// Adds an entry, unless `words` returns no arguments.
     pub(crate) fn keep(&mut self, words: impl FnOnce() -> Vec<Bytes>, micros: u64, client: &Client) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let time_s = now.as_secs();
@@ -80,28 +78,24 @@ impl Slowlog {
         self.entries.truncate(self.len_max);
     }
 
-    /// How many are kept.
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// `slowlog-max-len`.
     pub(crate) fn len_max(&self) -> usize {
         self.len_max
     }
 
-    /// CONFIG SET slowlog-max-len.
     pub(crate) fn set_len_max(&mut self, len: usize) {
         self.len_max = len.min(LEN_MAX);
         self.entries.truncate(self.len_max);
     }
 
-    /// SLOWLOG RESET.
     pub(crate) fn clear(&mut self) {
         self.entries.clear();
     }
 
-    /// SLOWLOG GET: the newest ones.
+    /// The reply to SLOWLOG GET.
     pub(crate) fn newest(&self, count: usize) -> Response {
         let entries = self.entries.iter().take(count).map(|entry| {
             Reply::List(vec![
@@ -117,8 +111,8 @@ impl Slowlog {
     }
 }
 
-/// What may be kept of a command's words. What has a password among them is not kept.
-pub(crate) fn words_to_keep(mut words: Vec<Bytes>) -> Vec<Bytes> {
+/// Truncates a command's arguments for the log. Commands that contain a password are omitted.
+pub(crate) fn loggable_arguments(mut words: Vec<Bytes>) -> Vec<Bytes> {
     let is = |name: &str| {
         words
             .first()
@@ -136,7 +130,7 @@ pub(crate) fn words_to_keep(mut words: Vec<Bytes>) -> Vec<Bytes> {
     words
 }
 
-/// A copy, so that the log holds on to no buffer.
+/// Copies, so that the log does not keep a read buffer alive.
 fn excerpt(word: &Bytes) -> Bytes {
     match word.get(..WORD_MAX_BYTES) {
         Some(start) if word.len() > WORD_MAX_BYTES => {
@@ -214,9 +208,9 @@ mod tests {
     #[test]
     fn passwords_are_not_kept_and_long_commands_are_cut() {
         let words = |line: &str| line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
-        assert!(words_to_keep(words("auth secret")).is_empty());
-        assert!(words_to_keep(words("HELLO 3 AUTH me secret")).is_empty());
-        let kept = words_to_keep(words(&["DEL"; 40].join(" ")));
+        assert!(loggable_arguments(words("auth secret")).is_empty());
+        assert!(loggable_arguments(words("HELLO 3 AUTH me secret")).is_empty());
+        let kept = loggable_arguments(words(&["DEL"; 40].join(" ")));
         assert_eq!((kept.len(), &kept[31][..]), (32, &b"... (9 more arguments)"[..]));
     }
 }

@@ -1,46 +1,38 @@
-//! What each command did and how long it took, for INFO commandstats and LATENCY HISTOGRAM.
+//! Per-command statistics for INFO commandstats and LATENCY HISTOGRAM.
 //!
-//! The time of a command is that from the moment its words were read to the moment its answer was there: of a
-//! write it includes the way to the disks of a majority, and of a follower the way to the leader.
+//! Latency runs from parsing until the reply is ready. It includes forwarding to the leader and, for a write, commit.
 
 use crate::base::counter::Counter;
 use crate::client::commands;
 
-/// One figure for each power of two, in microseconds: up to 1, 2, 4, … µs; the last one takes what is longer.
+/// Buckets for up to 1, 2, 4, … µs. The last one has no upper bound.
 const BUCKETS: usize = 32;
 
-/// The figures of all commands of the table.
 #[derive(Debug)]
 pub(crate) struct CommandStats {
     /// By [`commands::Place`].
     stats: Vec<Stat>,
 }
 
-/// The figures of one command. All begin at 0.
 #[derive(Debug, Default)]
 pub(crate) struct Stat {
     micros: Counter,
-    /// Refused before anything was tried: wrong words, no room.
     rejected: Counter,
-    /// Tried, and answered with an error.
     failed: Counter,
     /// Each call is in one of them.
     buckets: [Counter; BUCKETS],
 }
 
-/// What became of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
-    /// Answered.
+pub(crate) enum Completion {
     Done,
-    /// Answered with an error.
+    /// Executed, with an error.
     Failed,
-    /// Refused before anything was tried.
+    /// Not executed, because of invalid arguments or overload.
     Rejected,
 }
 
 impl CommandStats {
-    /// All at 0.
     pub(crate) fn new() -> CommandStats {
         let stats = commands::sorted().iter().map(|_| Stat::default());
         CommandStats {
@@ -48,15 +40,14 @@ impl CommandStats {
         }
     }
 
-    /// Counts a command that took so long.
-    pub(crate) fn on_ended(&self, place: commands::Place, ending: Ending, micros: u64) {
+    pub(crate) fn on_ended(&self, place: commands::Place, ending: Completion, micros: u64) {
         let Some(stat) = self.stats.get(place.index()) else {
             return;
         };
         match ending {
-            Ending::Rejected => return stat.rejected.add(1),
-            Ending::Failed => stat.failed.add(1),
-            Ending::Done => {}
+            Completion::Rejected => return stat.rejected.add(1),
+            Completion::Failed => stat.failed.add(1),
+            Completion::Done => {}
         }
         stat.micros.add(micros);
         if let Some(bucket) = stat.buckets.get(bucket_of(micros)) {
@@ -64,7 +55,7 @@ impl CommandStats {
         }
     }
 
-    /// The commands that were ever sent, with their names in small letters, in the order of the alphabet.
+    /// The commands that were ever sent, sorted by lowercase name.
     pub(crate) fn seen(&self) -> impl Iterator<Item = (String, &Stat)> {
         let named = commands::sorted().iter().zip(&self.stats);
         named
@@ -72,7 +63,6 @@ impl CommandStats {
             .map(|(row, stat)| (row.name.to_ascii_lowercase(), stat))
     }
 
-    /// All at 0 again.
     pub(crate) fn reset(&self) {
         for stat in &self.stats {
             let counters = [&stat.micros, &stat.rejected, &stat.failed];
@@ -84,7 +74,7 @@ impl CommandStats {
 }
 
 impl Stat {
-    /// How often it was tried.
+    /// The number of executions.
     pub(crate) fn calls(&self) -> u64 {
         self.buckets.iter().map(Counter::load).sum()
     }
@@ -100,7 +90,7 @@ impl Stat {
         )
     }
 
-    /// How many calls took at most so many microseconds, for each bound at which that number grows.
+    /// Pairs of an upper bound in microseconds and the cumulative count, for each nonempty bucket.
     pub(crate) fn histogram(&self) -> Vec<(u64, u64)> {
         let mut sum = 0;
         let mut histogram = Vec::new();
@@ -115,7 +105,7 @@ impl Stat {
     }
 }
 
-/// The smallest power of two that is not below.
+/// Rounds up to a power of two.
 fn bucket_of(micros: u64) -> usize {
     let power = u64::BITS - micros.saturating_sub(1).leading_zeros();
     (power as usize).min(BUCKETS - 1)
@@ -134,10 +124,10 @@ mod tests {
         let stats = CommandStats::new();
         let place = commands::place(b"get").unwrap();
         for micros in [3, 1, 4, 700] {
-            stats.on_ended(place, Ending::Done, micros);
+            stats.on_ended(place, Completion::Done, micros);
         }
-        stats.on_ended(place, Ending::Failed, 4);
-        stats.on_ended(place, Ending::Rejected, 4);
+        stats.on_ended(place, Completion::Failed, 4);
+        stats.on_ended(place, Completion::Rejected, 4);
         let (name, stat) = stats.seen().next().unwrap();
         assert_eq!(name, "get");
         assert_eq!(stat.histogram(), [(1, 1), (4, 4), (1024, 5)]);

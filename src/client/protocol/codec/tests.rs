@@ -27,19 +27,19 @@ fn decode(input: &[u8]) -> Vec<String> {
         );
     }
     let describe = |frame: Result<Frame, ProtocolError>| match frame {
-        Ok(Frame::Request(dialect, words)) => {
-            assert_eq!(words_again(&words.text), words.iter().collect::<Vec<_>>());
+        Ok(Frame::Request(protocol, words)) => {
+            assert_eq!(decode_arguments(&words.text), words.iter().collect::<Vec<_>>());
             let words: Vec<_> = words.iter().map(|word| word.escape_ascii().to_string()).collect();
             format!(
                 "{}{}",
-                if dialect == Dialect::Resp { "*" } else { "" },
+                if protocol == Protocol::Resp { "*" } else { "" },
                 words.join("|")
             )
         }
         Ok(Frame::Invalid(text)) => format!("invalid: {text}"),
         Ok(Frame::Negotiation(decline)) => format!("{:02x?}", decline.to_bytes()),
         Ok(Frame::EndOfInput) => "end".into(),
-        Err(error) => format!("fatal {:?}: {error}", error.dialect),
+        Err(error) => format!("fatal {:?}: {error}", error.protocol),
     };
     whole.into_iter().map(describe).collect()
 }
