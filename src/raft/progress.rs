@@ -21,7 +21,7 @@ pub struct Progress {
     pub session: u64,
     /// When the follower last responded, for check-quorum; initially when leadership began.
     pub last_response: Ticks,
-    /// Whether the follower has answered on the present connection.
+    /// Whether the follower has responded on the current connection.
     pub has_responded: bool,
     /// When a response last made `match_index` grow.
     grew_at: Ticks,

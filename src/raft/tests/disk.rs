@@ -121,7 +121,7 @@ impl Disk {
         let newest = self.entries.last().map_or(self.base.term, |entry| entry.id.term);
         assert!(
             newest <= self.hard_state.term,
-            "an entry is durable before its term (trap 3.33)"
+            "an entry is durable before its term"
         );
     }
 

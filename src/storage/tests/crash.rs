@@ -576,10 +576,7 @@ fn the_folder_knows_its_node_and_its_cluster() {
     };
     for options in [unsafe_options, options()] {
         let (_, recovered) = Storage::open(fs.clone(), &options, 1).unwrap();
-        assert!(
-            recovered.identity.fsync_was_off,
-            "trap 3.32: the folder is marked for ever"
-        );
+        assert!(recovered.identity.fsync_was_off, "the directory stays marked");
     }
 }
 
