@@ -19,42 +19,16 @@
 //! comparison of all states with `hashes`, and `rebuild` what follows where one differs. `stages` is where the time of
 //! a write goes, `time` what time entries are stamped with, `picture` what STATUS and its like are made of.
 
-mod changes;
-mod clock;
-mod compaction;
-mod control;
-mod driver;
-mod expiry;
+mod api;
+mod cluster;
+mod context;
 mod feeds;
-mod forward;
-mod founding;
-mod gating;
-mod hashes;
-mod health;
-mod host;
-mod level;
-mod machine;
-mod members;
-mod peers;
-mod persist;
-mod picture;
-mod pressure;
-mod reads;
-mod rebuild;
-mod request;
-mod snapshots;
-mod space;
-mod stages;
-mod status;
-mod task;
-#[cfg(test)]
-mod tests;
-mod time;
-mod transfer;
-mod verify;
-mod views;
-mod waiters;
-mod writes;
+mod integrity;
+mod membership;
+mod replica;
+mod requests;
+mod runtime;
+mod snapshot;
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -62,29 +36,31 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
 
-use pressure::Pressure;
+use runtime::pressure::Pressure;
 
+pub use api::request::{
+    Answer, Answers, MembershipChange, Operation, Outcome, ReadMode, Request, Submission,
+};
+pub use api::stages::{Stage, Stages, Stamp};
+pub use api::status::{Member, MemberProgress, Role, Status};
+pub(crate) use api::task::{Task, Tasks};
+pub use api::views::HeldView;
 #[cfg(test)]
-pub(crate) use driver::answer_loading;
-pub use driver::{Loaded, NodeError, Options, Pulse, open, run, run_with, stopping};
+pub(crate) use api::views::Views;
+pub use cluster::level::Versions;
+pub use context::host::{Host, Now, SnapshotEvent};
 pub use feeds::Feed;
 #[cfg(test)]
 pub(crate) use feeds::Feeds;
-pub use host::{Host, Now, SnapshotEvent};
-pub use level::Versions;
-pub use machine::{APPLY_WRITTEN_BYTES, Machine, Options as MachineOptions, Settings, UnreadableEntry};
-pub use persist::persist_batch;
-pub use request::{Answer, Answers, MembershipChange, Operation, Outcome, ReadMode, Request, Submission};
-pub use snapshots::yield_to_requests;
-pub use stages::{Stage, Stages, Stamp};
-pub use status::{Member, MemberProgress, Role, Status};
-pub(crate) use task::{Task, Tasks};
-pub use transfer::{
+pub use replica::{APPLY_WRITTEN_BYTES, Machine, Options as MachineOptions, Settings, UnreadableEntry};
+#[cfg(test)]
+pub(crate) use runtime::driver::answer_loading;
+pub use runtime::driver::{Loaded, NodeError, Options, Pulse, open, run, run_with, stopping};
+pub use runtime::persist::persist_batch;
+pub use runtime::snapshot_workers::yield_to_requests;
+pub use snapshot::stream::{
     Filled, Incoming, Outgoing, Received, SnapshotError, Stored, read_snapshot, write_snapshot,
 };
-pub use views::HeldView;
-#[cfg(test)]
-pub(crate) use views::Views;
 
 /// A handle to a running node; cheap to clone.
 #[derive(Clone, Debug)]

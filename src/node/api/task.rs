@@ -1,0 +1,159 @@
+//! Requests as a node handles them: the extensible counterparts of [`Operation`] and [`Submission`].
+
+use crate::kv::{Code, Read, Reply, User, Write};
+use crate::node::api::request::{Answer, Answers, Operation, Outcome, ReadMode, Request, Submission};
+use crate::node::api::stages::Stamp;
+
+/// What a node is asked to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Task {
+    Write(Write),
+    Read(Read, User, ReadMode),
+    /// `RAFT SYNCTIME`. Forwarded to the leader.
+    SyncTime,
+    /// An operation of release 0.1.0.
+    Base(Operation),
+}
+
+/// Tasks that arrived together from one caller, in order.
+#[derive(Debug)]
+pub(crate) struct Tasks {
+    /// Each with the ticket that its [`Answer`] repeats.
+    pub(crate) requests: Vec<(u64, Task)>,
+    pub(crate) answers: Answers,
+    /// The time of submission, if there are writes.
+    pub(crate) at: Stamp,
+}
+
+impl Task {
+    /// See [`Operation::waits`].
+    pub(crate) fn waits(&self) -> bool {
+        match self {
+            Task::Write(_) | Task::Read(..) | Task::SyncTime => true,
+            Task::Base(operation) => operation.waits(),
+        }
+    }
+
+    pub(crate) fn is_write(&self) -> bool {
+        matches!(self, Task::Write(_) | Task::Base(Operation::Write(_)))
+    }
+
+    /// The equivalent operation under the rules of the base feature level, or the error reply.
+    fn into_operation(self) -> Result<Operation, Reply> {
+        let operation = match self {
+            Task::Base(operation) => Some(operation),
+            Task::Write(write) => {
+                write.check_ownerless().map_err(Reply::Error)?;
+                write.into_command().map(Operation::Write)
+            }
+            Task::Read(read, user, mode) => {
+                read.check_ownerless(&user).map_err(Reply::Error)?;
+                match read {
+                    Read::Base(query) => Some(Operation::Query(query, mode)),
+                    _ => None,
+                }
+            }
+            Task::SyncTime => None,
+        };
+        operation.ok_or_else(|| {
+            Reply::error(
+                Code::Err,
+                "this node does not support the command; nothing was done",
+            )
+        })
+    }
+}
+
+impl From<Operation> for Task {
+    fn from(operation: Operation) -> Task {
+        Task::Base(operation)
+    }
+}
+
+impl Tasks {
+    pub(crate) fn writes(&self) -> u64 {
+        self.requests.iter().filter(|(_, task)| task.is_write()).count() as u64
+    }
+
+    pub(in crate::node) fn asks_for_status(&self) -> bool {
+        self.requests
+            .iter()
+            .any(|(_, task)| matches!(task, Task::Base(Operation::Status)))
+    }
+
+    /// Converts for a program that reads the queue itself. Replies with an error to what no [`Operation`] expresses.
+    pub(in crate::node) fn into_submission(self) -> Submission {
+        let Tasks {
+            requests,
+            answers,
+            at,
+        } = self;
+        let convert = |(ticket, task): (u64, Task)| match task.into_operation() {
+            Ok(operation) => Some(Request { ticket, operation }),
+            Err(error) => {
+                let (outcome, at) = (Outcome::Reply(error), Stamp::default());
+                // The caller may have disconnected.
+                let _ = answers.send(Answer { ticket, outcome, at });
+                None
+            }
+        };
+        let requests = requests.into_iter().filter_map(convert).collect();
+        Submission {
+            requests,
+            answers,
+            at,
+        }
+    }
+}
+
+impl From<Submission> for Tasks {
+    fn from(submission: Submission) -> Tasks {
+        let Submission {
+            requests,
+            answers,
+            at,
+        } = submission;
+        let requests = requests
+            .into_iter()
+            .map(|request| (request.ticket, request.operation.into()));
+        Tasks {
+            requests: requests.collect(),
+            answers,
+            at,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{Command, Query};
+
+    #[test]
+    fn a_custom_queue_reader_gets_only_what_the_first_release_allowed() {
+        let app = User::new("app", false);
+        let tasks = [
+            Task::Write(Write::from(Command::RenewLease { id: 1 }).by(&app)),
+            Task::Write(Write::from(Command::RevokeLease { id: 1 }).by(&app)),
+            Task::Read(Read::Base(Query::Lease(1)), app, ReadMode::Quorum),
+            Task::SyncTime,
+        ];
+        let (answers, mut inbox) = tokio::sync::mpsc::unbounded_channel();
+        let tasks = Tasks {
+            requests: (0..).zip(tasks).collect(),
+            answers,
+            at: Stamp::default(),
+        };
+        let requests = tasks.into_submission().requests;
+        assert_eq!(requests.len(), 1);
+        assert_eq!(
+            requests[0].operation,
+            Operation::Write(Command::RenewLease { id: 1 })
+        );
+        for (ticket, code) in (1..).zip([Code::NoPerm, Code::NoPerm, Code::Err]) {
+            let answer = inbox.try_recv().unwrap();
+            assert_eq!(answer.ticket, ticket);
+            assert!(matches!(answer.outcome, Outcome::Reply(Reply::Error(error)) if error.code == code));
+        }
+    }
+}

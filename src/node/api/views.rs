@@ -1,0 +1,165 @@
+//! Views of the state for those who walk it, and the end of states that are gone.
+//!
+//! A view shares with the state whatever has not changed since, and to drop it costs next to nothing. But where it is
+//! held for long, as by a client that reads slowly, it may be the last that knows of millions of keys: after a
+//! FLUSHALL, a snapshot from the leader, or many writes. Dropping those takes a good part of a second. That is for a
+//! thread of its own, and not for the one that all requests share.
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{Sender, channel};
+use std::sync::{Arc, LazyLock};
+use std::thread;
+
+use crate::kv::{History, Store, View};
+use crate::node::feeds::Feeds;
+
+/// After so many changes a view may hold enough of its own for another thread to be woken. Each may have replaced some
+/// dozens of records that lie side by side.
+const OLD_CHANGES: usize = 100;
+
+/// The views of one state, which tells them how old they are.
+#[derive(Debug, Default)]
+pub(crate) struct Views {
+    /// How many changes there were.
+    age: Arc<AtomicUsize>,
+}
+
+impl Views {
+    /// The state as it is now.
+    pub fn take(&self, store: &Store, feeds: &Feeds) -> HeldView {
+        HeldView {
+            view: Box::new(store.view()),
+            feeds: feeds.clone(),
+            age: Arc::clone(&self.age),
+            taken_at: self.age.load(Ordering::Relaxed),
+        }
+    }
+
+    /// An entry was applied, which has changed the number of keys by so many.
+    pub(in crate::node) fn on_applied(&self, keys: usize) {
+        self.age.fetch_add(1 + keys, Ordering::Relaxed);
+    }
+
+    /// Another state has taken the place of this one.
+    pub(in crate::node) fn on_replaced(&self) {
+        self.age.fetch_add(OLD_CHANGES, Ordering::Relaxed);
+    }
+}
+
+/// A view that may be held for as long as one likes, and be dropped anywhere.
+pub struct HeldView {
+    view: Box<View>,
+    feeds: Feeds,
+    /// See [`Views`].
+    age: Arc<AtomicUsize>,
+    taken_at: usize,
+}
+
+impl HeldView {
+    /// Another handle to the same state, in O(1).
+    pub(crate) fn share(&self) -> HeldView {
+        HeldView {
+            view: self.view.clone(),
+            feeds: self.feeds.clone(),
+            age: Arc::clone(&self.age),
+            taken_at: self.taken_at,
+        }
+    }
+
+    /// Reads the node's feed history, which may be ahead of the view. See [`Feeds::with_history`].
+    pub(crate) fn with_history<T>(&self, read: impl FnOnce(&History) -> T) -> T {
+        self.feeds.with_history(read)
+    }
+
+    /// Whether it may be the last that knows of many keys.
+    pub(in crate::node) fn is_old(&self) -> bool {
+        self.age.load(Ordering::Relaxed) - self.taken_at >= OLD_CHANGES
+    }
+}
+
+impl fmt::Debug for HeldView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HeldView")
+            .field("view", &self.view)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Deref for HeldView {
+    type Target = View;
+
+    fn deref(&self) -> &View {
+        &self.view
+    }
+}
+
+impl Drop for HeldView {
+    fn drop(&mut self) {
+        if self.is_old() {
+            let nothing = Box::new(Store::new().view());
+            let view = std::mem::replace(&mut self.view, nothing);
+            discard(view);
+        }
+    }
+}
+
+/// Drops what takes long where it keeps nobody waiting.
+pub(in crate::node) fn discard(garbage: Box<dyn Send>) {
+    static DISCARDED: LazyLock<Sender<Box<dyn Send>>> = LazyLock::new(|| {
+        // Never more than what was in memory before.
+        let (sender, discarded) = channel();
+        let drop_all = move || discarded.into_iter().for_each(drop);
+        // Where there is no thread to be had nobody receives, and all is dropped where it is sent.
+        let _ = thread::Builder::new().name("discard".into()).spawn(drop_all);
+        sender
+    });
+    let _ = DISCARDED.send(garbage);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread::ThreadId;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::kv::{Command, Condition, SetAnswer, SetExpiry};
+
+    /// A value that tells where it is dropped. It is so long that the store keeps it as it is.
+    struct Value(Vec<u8>, Sender<ThreadId>);
+
+    impl AsRef<[u8]> for Value {
+        fn as_ref(&self) -> &[u8] {
+            &self.0
+        }
+    }
+
+    impl Drop for Value {
+        fn drop(&mut self) {
+            self.1.send(thread::current().id()).unwrap();
+        }
+    }
+
+    #[test]
+    fn the_last_view_of_a_state_is_dropped_elsewhere() {
+        let (dropped, threads) = channel();
+        let (mut store, views) = (Store::new(), Views::default());
+        let set = Command::Set {
+            key: "k".into(),
+            value: Bytes::from_owner(Value(vec![0; 1 << 20], dropped)),
+            condition: Condition::Always,
+            expiry: SetExpiry::Clear,
+            answer: SetAnswer::Status,
+        };
+        store.apply(1, 0, &set);
+        drop(set);
+        let view = views.take(&store, &Feeds::new(0));
+        store = Store::new();
+        views.on_replaced();
+        assert_eq!((view.len(), store.len()), (1, 0));
+        drop(view);
+        assert_ne!(threads.recv().unwrap(), thread::current().id());
+    }
+}

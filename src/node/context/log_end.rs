@@ -1,0 +1,75 @@
+//! The feature level and clock offset in force at the end of the leader's log.
+//!
+//! A new entry is applied after every entry before it, so the leader must go by control entries that are not applied
+//! yet, including those that it inherits from earlier terms.
+
+use crate::kv::{self, Control, FeatureLevel};
+use crate::node::replica::Machine;
+use crate::raft::{EntryId, Index, Payload, ProposeError, Term};
+
+/// The effect of all control entries in the log of the leader of `term`.
+#[derive(Debug)]
+pub(in crate::node) struct LogEnd {
+    term: Term,
+    level: FeatureLevel,
+    clock_offset_ms: i64,
+}
+
+impl LogEnd {
+    fn append(&mut self, control: &Control) {
+        match control {
+            Control::RaiseLevel(level) => self.level = self.level.max(*level),
+            Control::SetClockOffset(offset_ms) => self.clock_offset_ms = *offset_ms,
+            Control::ExtendLeases { .. } => {}
+        }
+    }
+}
+
+impl<C> Machine<C> {
+    /// Prepares a newly elected leader before it proposes anything. Call it after each input that can win an election.
+    pub(in crate::node) fn notice_election(&mut self) {
+        if !self.raft.is_leader() || self.log_end().is_some() {
+            return;
+        }
+        let mut end = LogEnd {
+            term: self.raft.term(),
+            level: self.store.level(),
+            clock_offset_ms: self.store.clock_offset_ms(),
+        };
+        let unapplied = (self.store.applied() + 1..).map_while(|index| self.raft.log().entry(Index(index)));
+        for entry in unapplied {
+            if let Payload::Command(bytes) = &entry.payload
+                && let Some(control) = kv::decode_control(bytes)
+            {
+                end.append(&control);
+            }
+        }
+        self.log_end = Some(end);
+        self.review();
+        self.health.report_now();
+    }
+
+    fn log_end(&self) -> Option<&LogEnd> {
+        self.log_end.as_ref().filter(|end| end.term == self.raft.term())
+    }
+
+    /// On the leader, the level at which an entry proposed now will be applied. Elsewhere, the applied level.
+    pub(in crate::node) fn log_level(&self) -> FeatureLevel {
+        self.log_end().map_or(self.store.level(), |end| end.level)
+    }
+
+    /// Cluster time minus log time, in the same sense as [`log_level`](Self::log_level).
+    pub(in crate::node) fn clock_offset_ms(&self) -> i64 {
+        self.log_end()
+            .map_or(self.store.clock_offset_ms(), |end| end.clock_offset_ms)
+    }
+
+    pub(in crate::node) fn propose_control(&mut self, control: &Control) -> Result<EntryId, ProposeError> {
+        let time_ms = self.time_ms();
+        let id = self.raft.propose(self.entries.encode_control(time_ms, control))?;
+        if let Some(end) = &mut self.log_end {
+            end.append(control);
+        }
+        Ok(id)
+    }
+}

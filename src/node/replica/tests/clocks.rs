@@ -1,0 +1,208 @@
+//! Wrong wall clocks must not expire anything early, or move cluster time for good.
+
+use super::*;
+use crate::node::requests::waiters::{Local, Origin};
+
+const HOUR_MS: i64 = 3_600_000;
+const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
+const LOCK_MS: i64 = 600_000;
+
+fn expiring(key: &'static str, at: Moment) -> Operation {
+    Operation::Write(Command::Set {
+        key: key.into(),
+        value: "v".into(),
+        condition: Condition::Always,
+        expiry: SetExpiry::At(at),
+        answer: SetAnswer::Status,
+    })
+}
+
+impl World {
+    /// Takes a lock, and returns the true time at which it should expire.
+    fn lock(&mut self, id: u64) -> i64 {
+        let until_ms = self.now.wall_ms as i64 + LOCK_MS;
+        assert_eq!(self.reply(id, expiring("lock", Moment::In(LOCK_MS))), Reply::Ok);
+        until_ms
+    }
+
+    /// Asserts on every reachable node that the key expires at this true time, or up to `late_ms` after it.
+    #[track_caller]
+    fn assert_expires(&mut self, key: &'static str, at_ms: i64, late_ms: i64) {
+        let ids: Vec<u64> = self
+            .nodes
+            .keys()
+            .copied()
+            .filter(|id| !self.cut.contains(id))
+            .collect();
+        for id in ids {
+            assert_eq!(self.reply(id, Operation::Write(set("stamp", "v"))), Reply::Ok);
+            let expected = at_ms - self.now.wall_ms as i64;
+            let query = Query::TimeToLive {
+                key: key.into(),
+                milliseconds: true,
+            };
+            let ttl = self.reply(id, Operation::Query(query, ReadMode::Quorum));
+            let range = expected - 100..=expected + 100 + late_ms;
+            assert!(
+                matches!(ttl, Reply::Integer(ms) if range.contains(&ms)),
+                "node {id}: {ttl:?}, not {range:?}"
+            );
+        }
+    }
+
+    /// Asserts that absolute times are read by a clock that is `skew_ms` ahead of true time.
+    #[track_caller]
+    fn assert_cluster_time(&mut self, skew_ms: i64) {
+        let at_ms = self.now.wall_ms as i64 + HOUR_MS;
+        assert_eq!(
+            self.reply(1, expiring("at", Moment::At(at_ms + skew_ms))),
+            Reply::Ok
+        );
+        self.assert_expires("at", at_ms, 0);
+    }
+
+    fn restart_all(&mut self) {
+        (1..=self.nodes.len() as u64).for_each(|id| self.restart(id));
+        self.wait_for_leader();
+        self.pass(100);
+    }
+}
+
+#[test]
+fn a_minority_of_wrong_clocks_changes_nothing_and_is_named() {
+    for (n, skew_ms) in [(3, YEAR_MS), (3, -YEAR_MS), (3, 5000), (5, 2 * HOUR_MS)] {
+        let (mut world, _) = World::with_leader(n, |_| {});
+        world.transfer_to(1);
+        let until_ms = world.lock(1);
+        world.skews = (1..=n / 2).map(|id| (id, skew_ms)).collect();
+        world.pass(10_000);
+        world.assert_expires("lock", until_ms, 0);
+        for id in 1..=n {
+            assert!(world.has_problem(id, &format!("the clock of node 1 is {} s", skew_ms.abs() / 1000)));
+            assert!(!world.has_problem(id, "node 3"));
+        }
+        world.restart_all();
+        world.transfer_to(1);
+        world.assert_expires("lock", until_ms, 0);
+        world.assert_cluster_time(0);
+        world.skews.clear();
+        world.pass(1100);
+        assert!(!world.has_problem(2, "clock"));
+    }
+}
+
+#[test]
+fn one_wrong_clock_of_two_expires_nothing_when_the_third_member_returns() {
+    for (wrong, skew_ms) in [(1, YEAR_MS), (2, YEAR_MS), (1, -YEAR_MS), (2, -YEAR_MS)] {
+        let (mut world, _) = World::with_leader(3, |_| {});
+        world.now.wall_ms += HOUR_MS as u64;
+        world.skews.insert(wrong, skew_ms);
+        world.cut = vec![3];
+        world.restart_all();
+        let until_ms = world.lock(1);
+        world.cut.clear();
+        world.pass(1100);
+        world.transfer_to(3);
+        world.pass(7000);
+        world.assert_expires("lock", until_ms, 0);
+        world.assert_cluster_time(0);
+    }
+}
+
+#[test]
+fn cluster_time_follows_a_majority_both_ways_and_ttls_are_preserved() {
+    let (mut world, leader) = World::with_leader(3, |_| {});
+    let until_ms = world.lock(leader);
+    for skew_ms in [YEAR_MS, -HOUR_MS, 0] {
+        world.skews = (1..=3).map(|id| (id, skew_ms)).collect();
+        world.pass(4000);
+        assert!(world.has_problem(1, "cluster time is"));
+        world.pass(3000);
+        assert!(!world.has_problem(1, "cluster time is"));
+        world.restart_all();
+        world.assert_cluster_time(skew_ms);
+        world.assert_expires("lock", until_ms, 600);
+    }
+}
+
+#[test]
+fn downtime_counts_against_ttls() {
+    for n in [1, 3] {
+        let (mut world, leader) = World::with_leader(n, |_| {});
+        let until_ms = world.lock(leader);
+        world.now.wall_ms += 100_000;
+        world.restart_all();
+        world.assert_expires("lock", until_ms, 0);
+    }
+}
+
+#[test]
+fn a_single_node_undoes_a_jump_by_itself_and_after_a_restart_on_request() {
+    let (mut world, _) = World::with_leader(1, |_| {});
+    let until_ms = world.lock(1);
+    for (jump_ms, restarts) in [(2000, false), (6000, false), (6000, true)] {
+        world.skews.insert(1, YEAR_MS);
+        world.pass(jump_ms);
+        world.assert_expires("lock", until_ms, 500);
+        if restarts {
+            world.restart_all();
+        }
+        world.skews.clear();
+        world.pass(6000);
+        assert_eq!(world.has_problem(1, "RAFT SYNCTIME"), restarts);
+    }
+    let (answers, mut inbox) = mpsc::unbounded_channel();
+    let (machine, effects) = world.nodes.get_mut(&1).unwrap();
+    machine.sync_time(
+        Origin::Local(Local { answers, ticket: 0 }),
+        machine.request_deadline(),
+        effects,
+    );
+    world.pass(100);
+    assert_eq!(answer(&mut inbox), Some(Reply::Ok));
+    assert!(!world.has_problem(1, "RAFT SYNCTIME"));
+    world.assert_cluster_time(0);
+    world.assert_expires("lock", until_ms, 1100);
+}
+
+#[test]
+fn a_leader_among_legacy_members_ignores_a_jump_of_its_own_clock() {
+    let mut world = World::new(3, |_| {});
+    world.legacy = vec![2, 3];
+    world.restart_all();
+    world.transfer_to(1);
+    let until_ms = world.lock(1);
+    world.skews.insert(1, YEAR_MS);
+    world.pass(10_000);
+    world.assert_expires("lock", until_ms, 0);
+    world.assert_cluster_time(0);
+}
+
+#[test]
+fn a_node_that_starts_with_a_wrong_clock_takes_the_time_of_a_legacy_leader() {
+    let mut world = World::new(3, |_| {});
+    world.legacy = vec![2, 3];
+    world.restart_all();
+    world.transfer_to(2);
+    world.skews.insert(1, YEAR_MS);
+    world.restart(1);
+    world.pass(200);
+    let until_ms = world.lock(2);
+    world.transfer_to(1);
+    world.pass(10_000);
+    world.assert_expires("lock", until_ms, 0);
+}
+
+#[test]
+fn at_level_1_time_steps_forward_only_while_nothing_can_expire() {
+    let mut world = World::new(3, |_| {});
+    world.pinned = vec![1];
+    world.restart_all();
+    let until_ms = world.lock(1);
+    world.skews = (1..=3).map(|id| (id, HOUR_MS)).collect();
+    world.pass(10_000);
+    world.assert_expires("lock", until_ms, 0);
+    assert_eq!(world.reply(1, Operation::Write(Command::FlushAll)), Reply::Ok);
+    world.pass(1100);
+    world.assert_cluster_time(HOUR_MS);
+}

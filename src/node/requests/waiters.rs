@@ -1,0 +1,510 @@
+//! Writes that wait for their outcome: proposed here, passed to the leader, or parked until there is one.
+//!
+//! Each write gets exactly one answer. What the answer may claim depends on where the write is: a parked one
+//! was never proposed, a proposed one may be committed as long as no other entry is known to be in its place.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+
+use crate::kv::Reply;
+use crate::node::api::request::{Answer, Answers, Outcome};
+use crate::node::api::stages::Stamp;
+use crate::node::context::peer_request;
+use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
+
+/// Writes are parked until their orders have so many bytes. No more may wait on a leader to be committed: the next one
+/// would refuse the rest.
+const PARKED_MAX_BYTES: usize = 64 << 20;
+
+/// Who waits.
+#[derive(Debug)]
+pub enum Origin<C> {
+    /// A connection of this node.
+    Local(Local),
+    /// Another node that passed the write on.
+    Remote(C),
+}
+
+/// A request of a connection of this node.
+#[derive(Debug)]
+pub struct Local {
+    /// Where the answer goes.
+    pub answers: Answers,
+    /// The request's number.
+    pub ticket: u64,
+}
+
+impl Local {
+    /// Answers the request. A connection that is gone no longer listens.
+    pub fn answer(self, reply: Reply) {
+        self.answer_with(Outcome::Reply(reply));
+    }
+
+    /// Answers the request with something other than a reply.
+    pub fn answer_with(self, outcome: Outcome) {
+        self.send(outcome, Stamp::default());
+    }
+
+    /// Answers a write that was carried out, at `at` as far as this node knows.
+    pub fn answer_done(self, reply: Reply, at: Stamp) {
+        self.send(Outcome::Reply(reply), at);
+    }
+
+    fn send(self, outcome: Outcome, at: Stamp) {
+        let ticket = self.ticket;
+        let _ = self.answers.send(Answer { ticket, outcome, at });
+    }
+}
+
+/// A write that was not proposed yet.
+#[derive(Debug)]
+pub struct Parked<C> {
+    /// Its place among the writes of this node.
+    pub sequence: u64,
+    /// When it is given up.
+    pub deadline: Ticks,
+    /// What to do, encoded for the leader.
+    pub order: Bytes,
+    /// Who waits.
+    pub origin: Origin<C>,
+}
+
+/// A write that was passed to the leader.
+#[derive(Debug)]
+pub struct Forwarded {
+    /// To whom, and in which term it led.
+    pub to: NodeId,
+    /// See `to`.
+    pub term: Term,
+    /// When it is given up.
+    pub deadline: Ticks,
+    /// What was passed on, to be passed on again if it is certain that nothing came of it.
+    pub order: Bytes,
+    /// Who waits.
+    pub local: Local,
+    /// When it was passed on.
+    pub since: Stamp,
+}
+
+/// All writes that wait. Bounded by `max_pending`, which the caller checks against `len`, and by
+/// [`has_room`](Waiters::has_room).
+#[derive(Debug)]
+pub struct Waiters<C> {
+    /// By index and term: a later leader may have proposed another entry at the same index. They come and go at the
+    /// ends, but for what is overdue, and what this node proposes when it leads again.
+    proposed: VecDeque<(EntryKey, Origin<C>)>,
+    /// By their sequence.
+    forwarded: BTreeMap<u64, Forwarded>,
+    /// By their sequence.
+    parked: BTreeMap<u64, Parked<C>>,
+    /// Of their orders. What a connection holds is counted where it is, but these stay when it is gone.
+    parked_bytes: usize,
+    /// When each of those is given up: some may take longer than what comes after them.
+    parked_until: BTreeSet<(Ticks, u64)>,
+    /// In order; those already answered are skipped when they come to the front.
+    deadlines: VecDeque<(Ticks, Waiting)>,
+}
+
+/// An `EntryId` in the order of the log.
+type EntryKey = (Index, Term);
+
+#[derive(Clone, Copy, Debug)]
+enum Waiting {
+    /// These share the deadline. Those of their term that lie between them and do not are to be given up before.
+    Proposed(Span),
+    /// By sequence and term: what comes back and is passed on again has its whole time.
+    Forwarded(u64, Term),
+}
+
+/// Entries of one term, from the first to the last.
+#[derive(Clone, Copy, Debug)]
+struct Span {
+    term: Term,
+    first: Index,
+    last: Index,
+}
+
+/// A write whose time is up.
+#[derive(Debug)]
+pub enum Overdue<C> {
+    /// Its entry may still be committed.
+    Proposed(Origin<C>),
+    /// The leader may have proposed it.
+    Forwarded(u64, Forwarded),
+    /// Never proposed.
+    Parked(Parked<C>),
+}
+
+impl<C> Default for Waiters<C> {
+    fn default() -> Self {
+        Waiters {
+            proposed: VecDeque::new(),
+            forwarded: BTreeMap::new(),
+            parked: BTreeMap::new(),
+            parked_bytes: 0,
+            parked_until: BTreeSet::new(),
+            deadlines: VecDeque::new(),
+        }
+    }
+}
+
+impl<C> Waiters<C> {
+    /// How many writes wait.
+    pub fn len(&self) -> usize {
+        self.proposed.len() + self.forwarded.len() + self.parked.len()
+    }
+
+    /// Whether writes are parked.
+    pub fn has_parked(&self) -> bool {
+        !self.parked.is_empty()
+    }
+
+    /// Whether one more write may be parked.
+    pub fn has_room(&self) -> bool {
+        self.parked_bytes < PARKED_MAX_BYTES
+    }
+
+    /// The write was appended to the log as this entry.
+    pub fn proposed(&mut self, id: EntryId, deadline: Ticks, origin: Origin<C>) {
+        let EntryId { term, index } = id;
+        let key = (index, term);
+        let place = match self.proposed.back() {
+            Some((last, _)) if *last > key => self.first_from(key),
+            _ => self.proposed.len(),
+        };
+        self.proposed.insert(place, (key, origin));
+        match self.deadlines.back_mut() {
+            // Those of one turn have one deadline.
+            Some((last, Waiting::Proposed(span)))
+                if *last == deadline && span.term == term && span.last < index =>
+            {
+                span.last = index;
+            }
+            _ => {
+                let (first, last) = (index, index);
+                self.note_deadline(deadline, Waiting::Proposed(Span { term, first, last }));
+            }
+        }
+    }
+
+    /// The place of the first write that was proposed as this entry or a later one.
+    fn first_from(&self, key: EntryKey) -> usize {
+        match self.proposed.front() {
+            Some((first, _)) if *first < key => self.proposed.partition_point(|(other, _)| *other < key),
+            _ => 0,
+        }
+    }
+
+    /// The place of the first write that was proposed as one of these entries and waits.
+    fn first_of(&self, span: Span) -> Option<usize> {
+        let from = self.first_from((span.first, span.term));
+        let waiting = self.proposed.range(from..).map(|(key, _)| key);
+        let place = waiting
+            .take_while(|(index, _)| *index <= span.last)
+            .position(|(_, term)| *term == span.term)?;
+        Some(from + place)
+    }
+
+    /// The write was passed to the leader.
+    pub fn forwarded(&mut self, sequence: u64, forwarded: Forwarded) {
+        self.note_deadline(forwarded.deadline, Waiting::Forwarded(sequence, forwarded.term));
+        self.forwarded.insert(sequence, forwarded);
+    }
+
+    /// What was passed to another node than `leader` is given up at `deadline`, if not before.
+    pub fn hasten(&mut self, leader: NodeId, deadline: Ticks) {
+        let place = self.place_of(deadline);
+        let later = self.deadlines.split_off(place);
+        let others = self
+            .forwarded
+            .iter()
+            .filter(|(_, forwarded)| forwarded.to != leader);
+        self.deadlines
+            .extend(others.map(|(sequence, other)| (deadline, Waiting::Forwarded(*sequence, other.term))));
+        self.deadlines.extend(later);
+    }
+
+    /// Whether something was passed to this node and is not answered.
+    pub fn is_forwarded_to(&self, id: NodeId) -> bool {
+        self.forwarded.values().any(|forwarded| forwarded.to == id)
+    }
+
+    /// The oldest write that was passed on and is not answered. Changes of the membership, which may take a minute, are
+    /// in no order with writes.
+    pub fn first_forwarded_write(&self) -> Option<&Forwarded> {
+        self.forwarded
+            .values()
+            .find(|forwarded| peer_request::is_write(&forwarded.order))
+    }
+
+    /// The write has to wait for a leader.
+    pub fn park(&mut self, parked: Parked<C>) {
+        self.parked_until.insert((parked.deadline, parked.sequence));
+        self.parked_bytes += parked.order.len();
+        self.parked.insert(parked.sequence, parked);
+    }
+
+    /// Deadlines come nearly in order, because all writes may take equally long.
+    fn note_deadline(&mut self, deadline: Ticks, waiting: Waiting) {
+        self.drop_answered();
+        if self.deadlines.back().is_none_or(|(last, _)| *last <= deadline) {
+            self.deadlines.push_back((deadline, waiting));
+        } else {
+            self.deadlines
+                .insert(self.place_of(deadline), (deadline, waiting));
+        }
+    }
+
+    fn place_of(&self, deadline: Ticks) -> usize {
+        self.deadlines.partition_point(|(other, _)| *other <= deadline)
+    }
+
+    fn drop_answered(&mut self) {
+        while let Some((_, front)) = self.deadlines.front().copied()
+            && !self.waits(front)
+        {
+            self.deadlines.pop_front();
+        }
+    }
+
+    fn waits(&self, waiting: Waiting) -> bool {
+        match waiting {
+            Waiting::Proposed(span) => self.first_of(span).is_some(),
+            Waiting::Forwarded(sequence, term) => {
+                let forwarded = self.forwarded.get(&sequence);
+                forwarded.is_some_and(|forwarded| forwarded.term == term)
+            }
+        }
+    }
+
+    /// When the time is up of the write that was proposed first; `None` while none waits, or while another is to be
+    /// given up before it.
+    pub fn first_proposed_deadline(&mut self) -> Option<Ticks> {
+        self.drop_answered();
+        match self.deadlines.front() {
+            Some((deadline, Waiting::Proposed(_))) => Some(*deadline),
+            _ => None,
+        }
+    }
+
+    /// The entry of this name was applied: who waits for it, and who waited for other entries at or below its
+    /// index, which now can never be committed.
+    pub fn applied(&mut self, id: EntryId) -> (Option<Origin<C>>, Vec<Origin<C>>) {
+        let (mut own, mut replaced) = (None, Vec::new());
+        while self
+            .proposed
+            .front()
+            .is_some_and(|(first, _)| first.0 <= id.index)
+            && let Some(((index, term), origin)) = self.proposed.pop_front()
+        {
+            if index == id.index && term == id.term && own.is_none() {
+                own = Some(origin);
+            } else {
+                replaced.push(origin);
+            }
+        }
+        (own, replaced)
+    }
+
+    /// A snapshot covers the log up to this index: who waits for entries there, of which nobody will say whether they
+    /// are among those that it covers.
+    pub fn covered(&mut self, index: Index) -> Vec<Origin<C>> {
+        let count = self.proposed.partition_point(|(key, _)| key.0 <= index);
+        self.proposed.drain(..count).map(|(_, origin)| origin).collect()
+    }
+
+    /// The leader answered.
+    pub fn take_forwarded(&mut self, sequence: u64) -> Option<Forwarded> {
+        self.forwarded.remove(&sequence)
+    }
+
+    /// The writes that are parked, in order.
+    pub fn take_parked(&mut self) -> impl Iterator<Item = Parked<C>> + use<C> {
+        self.parked_until.clear();
+        self.parked_bytes = 0;
+        std::mem::take(&mut self.parked).into_values()
+    }
+
+    /// When the next write's time is up.
+    pub fn deadline(&self) -> Option<Ticks> {
+        let waiting = self.deadlines.front().map(|(deadline, _)| *deadline);
+        let parked = self.parked_until.first().map(|(deadline, _)| *deadline);
+        waiting.into_iter().chain(parked).min()
+    }
+
+    /// The next write whose time is up.
+    pub fn take_overdue(&mut self, now: Ticks) -> Option<Overdue<C>> {
+        if let Some((deadline, sequence)) = self.parked_until.first().copied()
+            && deadline <= now
+        {
+            self.parked_until.pop_first();
+            let parked = self.parked.remove(&sequence)?;
+            self.parked_bytes -= parked.order.len();
+            return Some(Overdue::Parked(parked));
+        }
+        self.drop_answered();
+        let (_, waiting) = *self.deadlines.front().filter(|(deadline, _)| *deadline <= now)?;
+        match waiting {
+            // Others may have the same deadline.
+            Waiting::Proposed(span) => {
+                let (_, origin) = self.proposed.remove(self.first_of(span)?)?;
+                Some(Overdue::Proposed(origin))
+            }
+            Waiting::Forwarded(sequence, _) => {
+                self.deadlines.pop_front();
+                let forwarded = self.forwarded.remove(&sequence);
+                forwarded.map(|forwarded| Overdue::Forwarded(sequence, forwarded))
+            }
+        }
+    }
+
+    /// The node stops: everything that still waits.
+    pub fn take_all(&mut self) -> Vec<Overdue<C>> {
+        let proposed = std::mem::take(&mut self.proposed)
+            .into_iter()
+            .map(|(_, origin)| Overdue::Proposed(origin));
+        let forwarded = std::mem::take(&mut self.forwarded)
+            .into_iter()
+            .map(|(n, waiting)| Overdue::Forwarded(n, waiting));
+        let parked = self.take_parked().map(Overdue::Parked);
+        proposed.chain(forwarded).chain(parked).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(index: u64, term: u64) -> EntryId {
+        EntryId {
+            term: Term(term),
+            index: Index(index),
+        }
+    }
+
+    fn remotes(origins: Vec<Origin<u32>>) -> Vec<u32> {
+        let number = |origin| if let Origin::Remote(n) = origin { n } else { 0 };
+        origins.into_iter().map(number).collect()
+    }
+
+    #[test]
+    fn an_applied_entry_answers_its_own_and_refutes_the_others_in_its_place() {
+        let mut waiters = Waiters::default();
+        for (n, id) in [id(5, 1), id(6, 1), id(6, 3), id(7, 3)].into_iter().enumerate() {
+            waiters.proposed(id, Ticks(10), Origin::Remote(n as u32));
+        }
+        let (own, replaced) = waiters.applied(id(5, 2));
+        assert!(own.is_none());
+        assert_eq!(remotes(replaced), [0]);
+        let (own, replaced) = waiters.applied(id(6, 3));
+        assert_eq!(
+            (remotes(own.into_iter().collect()), remotes(replaced)),
+            (vec![2], vec![1])
+        );
+        assert_eq!(waiters.len(), 1);
+    }
+
+    #[test]
+    fn a_snapshot_covers_whatever_waits_below() {
+        let mut waiters = Waiters::default();
+        for (n, id) in [id(5, 1), id(6, 3), id(7, 1)].into_iter().enumerate() {
+            waiters.proposed(id, Ticks(10), Origin::Remote(n as u32));
+        }
+        assert_eq!(remotes(waiters.covered(Index(6))), [0, 1]);
+        assert_eq!(waiters.len(), 1);
+    }
+
+    #[test]
+    fn overdue_writes_come_out_in_time_also_when_noted_out_of_order() {
+        let mut waiters = Waiters::default();
+        waiters.proposed(id(1, 1), Ticks(10), Origin::Remote(1));
+        waiters.proposed(id(2, 1), Ticks(30), Origin::Remote(2));
+        waiters.proposed(id(3, 1), Ticks(20), Origin::Remote(3));
+        // RAFT ADD … VOTER may take longer than the write behind it.
+        for (sequence, deadline, n) in [(1, 60, 5), (2, 5, 4)] {
+            waiters.park(Parked {
+                sequence,
+                deadline: Ticks(deadline),
+                order: Bytes::new(),
+                origin: Origin::Remote(n),
+            });
+        }
+        assert_eq!(waiters.deadline(), Some(Ticks(5)));
+        let mut overdue = Vec::new();
+        while let Some(next) = waiters.take_overdue(Ticks(20)) {
+            match next {
+                Overdue::Proposed(Origin::Remote(n))
+                | Overdue::Parked(Parked {
+                    origin: Origin::Remote(n),
+                    ..
+                }) => {
+                    overdue.push(n);
+                }
+                other => panic!("{other:?}"),
+            }
+        }
+        assert_eq!(overdue, [4, 1, 3]);
+        assert_eq!(waiters.len(), 2);
+    }
+
+    /// This node has led in terms 1 and 3; its entries 6 and 7 of term 1 were replaced by another leader's, and it
+    /// proposed its own in their place.
+    #[test]
+    fn writes_of_one_deadline_are_given_up_together_and_no_others() {
+        let mut waiters = Waiters::default();
+        let proposed = [
+            (5, 1, 10),
+            (6, 1, 10),
+            (7, 1, 10),
+            (6, 3, 20),
+            (7, 3, 20),
+            (8, 3, 20),
+        ];
+        for (n, (index, term, deadline)) in proposed.into_iter().enumerate() {
+            waiters.proposed(id(index, term), Ticks(deadline), Origin::Remote(n as u32));
+        }
+        assert!(waiters.applied(id(5, 1)).0.is_some());
+        let mut given_up_at = |now| {
+            let overdue = std::iter::from_fn(|| waiters.take_overdue(Ticks(now)));
+            let origins = overdue.map(|overdue| match overdue {
+                Overdue::Proposed(origin) => origin,
+                other => panic!("{other:?}"),
+            });
+            remotes(origins.collect())
+        };
+        assert_eq!(given_up_at(9), [0; 0]);
+        assert_eq!(given_up_at(19), [1, 2]);
+        assert_eq!(given_up_at(20), [3, 4, 5]);
+        assert_eq!((waiters.len(), waiters.deadline()), (0, None));
+    }
+
+    #[test]
+    fn the_first_proposed_write_is_the_oldest_that_waits() {
+        let mut waiters = Waiters::default();
+        assert_eq!(waiters.first_proposed_deadline(), None);
+        waiters.proposed(id(1, 1), Ticks(10), Origin::Remote(1));
+        waiters.proposed(id(2, 1), Ticks(20), Origin::Remote(2));
+        assert_eq!(waiters.first_proposed_deadline(), Some(Ticks(10)));
+        waiters.applied(id(1, 1));
+        assert_eq!(waiters.first_proposed_deadline(), Some(Ticks(20)));
+        waiters.applied(id(2, 1));
+        assert_eq!(waiters.first_proposed_deadline(), None);
+    }
+
+    #[test]
+    fn parked_writes_keep_their_order_when_one_comes_back() {
+        let mut waiters: Waiters<u32> = Waiters::default();
+        for sequence in [2, 3, 1] {
+            let origin = Origin::Remote(sequence as u32);
+            waiters.park(Parked {
+                sequence,
+                deadline: Ticks(5),
+                order: Bytes::new(),
+                origin,
+            });
+        }
+        let order: Vec<u64> = waiters.take_parked().map(|parked| parked.sequence).collect();
+        assert_eq!(order, [1, 2, 3]);
+    }
+}

@@ -1,0 +1,269 @@
+//! The disk thread: makes one batch durable at a time. What the driver gathers meanwhile is the next batch,
+//! which is all there is to group commit.
+
+mod mark_schedule;
+mod worker;
+
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use tokio::sync::mpsc as async_mpsc;
+
+use self::worker::Worker;
+use crate::node::api::stages::Stamp;
+use crate::raft::{Batch, EntryId};
+use crate::storage::fs::Fs;
+use crate::storage::{Committed, PersistError, SparePreparer, Storage, Superfluous};
+
+/// The disk thread, as the driver sees it. Its queue holds at most one batch and a few small jobs.
+#[derive(Debug)]
+pub struct Disk {
+    jobs: mpsc::Sender<Job>,
+    thread: thread::JoinHandle<()>,
+}
+
+/// What the disk thread has done.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Done {
+    /// The batch is durable.
+    Persisted {
+        /// When work on it began.
+        began: Stamp,
+        /// When it was done.
+        ended: Stamp,
+    },
+    /// The snapshot is known, and the log before it dropped.
+    Adopted(EntryId),
+    /// So many bytes are free on the disk; 0 while a write is waiting for space.
+    FreeSpace(u64),
+    /// There is no data folder any more: no batch is persisted from now on.
+    FolderGone,
+    /// The data folder is marked to be fetched anew with the next start.
+    MarkedRebuild,
+    /// A write failed: the process must end, because what is on the disk is no longer known (trap 3.29).
+    Failed(String),
+}
+
+/// What the disk thread can do.
+#[derive(Debug)]
+pub enum Job {
+    /// Make a batch durable; [`Done::Persisted`] follows.
+    Persist(Batch),
+    /// Take notice of a snapshot of this node's own state, and drop the log up to an entry that it covers;
+    /// [`Done::Adopted`] follows.
+    Adopt(Committed, EntryId),
+    /// A leader's snapshot is durable. If a write is waiting for space, the files that it covers may be removed early.
+    Received(Committed),
+    /// Write the cluster's identity down.
+    SetClusterId([u8; 16]),
+    /// Remove the files that are kept for the log's next segments and, if space is tight, all other redundant ones.
+    ReleaseSpares,
+    /// Look how much is free; [`Done::FreeSpace`] follows.
+    MeasureFreeSpace,
+    /// Mark the data folder to be fetched anew with the next start; [`Done::MarkedRebuild`] follows.
+    MarkRebuild,
+    /// Note that everything that was lost is here again.
+    ClearRecovering,
+}
+
+const PREPARE_RETRY: Duration = Duration::from_secs(10);
+
+impl Disk {
+    /// Starts the thread, and beside it the one that makes segments ready before they are needed. `remove` is given
+    /// the files that nothing needs any more, and must not wait.
+    ///
+    /// # Errors
+    /// If the operating system gives no thread.
+    pub fn start<F: Fs>(
+        mut storage: Storage<F>,
+        remove: impl Fn(Superfluous<F>) + Send + 'static,
+    ) -> std::io::Result<(Disk, async_mpsc::UnboundedReceiver<Done>)> {
+        if let Some(preparer) = storage.take_preparer() {
+            thread::Builder::new()
+                .name("segments".into())
+                .spawn(move || prepare(&preparer))?;
+        }
+        let (jobs, queue) = mpsc::channel();
+        // Bounded by the jobs, which are: one batch, one snapshot, and a few measurements.
+        let (done, results) = async_mpsc::unbounded_channel();
+        let thread = thread::Builder::new().name("disk".into()).spawn(move || {
+            if let Err(error) = Worker::new(storage, done.clone(), remove).run(&queue) {
+                let _ = done.send(Done::Failed(error.to_string()));
+            }
+        })?;
+        Ok((Disk { jobs, thread }, results))
+    }
+
+    /// Gives the thread something to do, after all that it was given before.
+    pub fn give(&self, job: Job) {
+        // Without the thread there is `Done::Failed`, which ends the driver.
+        let _ = self.jobs.send(job);
+    }
+
+    /// Ends the thread when it has done what it was given.
+    pub fn stop(self) {
+        drop(self.jobs);
+        if self.thread.join().is_err() {
+            tracing::error!("the disk thread has panicked");
+        }
+    }
+}
+
+/// Makes a batch durable, a leader's snapshot before the rest of it. Gives back the files that nothing needs any more.
+///
+/// # Errors
+/// The process must end, unless [`PersistError::is_retryable`].
+pub fn persist_batch<F: Fs>(
+    storage: &mut Storage<F>,
+    batch: &Batch,
+) -> Result<Option<Superfluous<F>>, PersistError> {
+    storage.persist(batch)?;
+    batch.install.map(|last| storage.drop_head(last)).transpose()
+}
+
+/// Runs until the storage is dropped. A failure only makes appends slower, so it is logged and tried again.
+fn prepare<F: Fs>(preparer: &SparePreparer<F>) {
+    while let Err(error) = preparer.run() {
+        tracing::warn!(%error, "failed to prepare the next log segment");
+        thread::sleep(PREPARE_RETRY);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::{Entry, HardState, Index, NodeId, Payload, SnapshotHeader, Term};
+    use crate::storage::Options;
+    use crate::storage::fs::SimFs;
+
+    fn batch(index: u64) -> Batch {
+        let (term, index) = (Term(1), Index(index));
+        Batch {
+            hard_state: Some(HardState { term, vote: None }),
+            entries: vec![Entry {
+                id: EntryId { term, index },
+                payload: Payload::Command(vec![7; 5000].into()),
+            }],
+            ..Batch::default()
+        }
+    }
+
+    /// A log of many segments, and two snapshots of which it holds the last entries.
+    fn with_snapshots(fs: &SimFs) -> (Storage<SimFs>, [Committed; 2]) {
+        let options = Options {
+            dir: "data".into(),
+            node_id: NodeId(1),
+            segment_size_bytes: 8192,
+            fsync: true,
+        };
+        let (mut storage, _) = Storage::open(fs.clone(), &options, 1).unwrap();
+        (1..=20).for_each(|index| storage.persist(&batch(index)).unwrap());
+        let committed = [20, 10].map(|index| snapshot(&storage, index));
+        (storage, committed)
+    }
+
+    fn snapshot(storage: &Storage<SimFs>, index: u64) -> Committed {
+        let header = SnapshotHeader {
+            last: batch(index).entries[0].id,
+            ..SnapshotHeader::default()
+        };
+        storage.snapshots().begin(&header).unwrap().commit().unwrap()
+    }
+
+    fn next_result(results: &mut async_mpsc::UnboundedReceiver<Done>) -> Option<Done> {
+        std::iter::from_fn(|| results.blocking_recv()).find(|done| !matches!(done, Done::FreeSpace(_)))
+    }
+
+    #[test]
+    fn a_batch_waits_for_space_and_later_writes_wait_behind_it() {
+        for freed_by_snapshot in [false, true] {
+            let fs = SimFs::new();
+            let (storage, [committed, _]) = with_snapshots(&fs);
+            fs.set_free_space_bytes(Some(1000));
+            let (disk, mut results) = Disk::start(storage, drop).unwrap();
+            disk.give(Job::Persist(batch(21)));
+            disk.give(Job::MarkRebuild);
+            for _ in 0..3 {
+                assert_eq!(results.blocking_recv(), Some(Done::FreeSpace(0)));
+            }
+            if freed_by_snapshot {
+                disk.give(Job::Adopt(committed, EntryId::default()));
+            } else {
+                fs.set_free_space_bytes(None);
+            }
+            let mut writes = std::iter::from_fn(|| next_result(&mut results))
+                .filter(|done| !matches!(done, Done::Adopted(_)));
+            assert!(matches!(writes.next(), Some(Done::Persisted { .. })));
+            assert_eq!(writes.next(), Some(Done::MarkedRebuild));
+            disk.stop();
+        }
+    }
+
+    #[test]
+    fn a_received_snapshot_frees_space_for_the_batch_ahead_of_its_install() {
+        let fs = SimFs::new();
+        let (storage, _) = with_snapshots(&fs);
+        let [received, own] = [500, 501].map(|index| snapshot(&storage, index));
+        fs.set_free_space_bytes(Some(0));
+        let (disk, mut results) = Disk::start(storage, drop).unwrap();
+        disk.give(Job::Persist(batch(21)));
+        disk.give(Job::Received(received));
+        assert!(matches!(next_result(&mut results), Some(Done::Persisted { .. })));
+        // Even a newer snapshot does not remove the one that is still to be installed.
+        disk.give(Job::Adopt(own, own.last));
+        assert_eq!(next_result(&mut results), Some(Done::Adopted(own.last)));
+        disk.give(Job::Persist(Batch {
+            install: Some(received.last),
+            ..batch(501)
+        }));
+        assert!(matches!(next_result(&mut results), Some(Done::Persisted { .. })));
+    }
+
+    #[test]
+    fn a_failed_sync_of_the_log_is_fatal() {
+        let fs = SimFs::new();
+        let (mut storage, _) = with_snapshots(&fs);
+        drop(storage.take_preparer());
+        // The first sync is the end mark's.
+        fs.sync_fails_at(2);
+        let (disk, mut results) = Disk::start(storage, drop).unwrap();
+        disk.give(Job::Persist(Batch {
+            entries: Vec::new(),
+            ..batch(21)
+        }));
+        assert!(matches!(next_result(&mut results), Some(Done::Failed(_))));
+    }
+
+    #[test]
+    fn each_snapshot_is_adopted_though_another_comes_while_the_head_is_dropped() {
+        let (storage, [newer, older]) = with_snapshots(&SimFs::new());
+        let (jobs, queue) = mpsc::channel();
+        let (done, mut results) = async_mpsc::unbounded_channel();
+        jobs.send(Job::Adopt(newer, newer.last)).unwrap();
+        jobs.send(Job::Adopt(older, EntryId::default())).unwrap();
+        let thread = thread::spawn(move || Worker::new(storage, done, drop).run(&queue).unwrap());
+        let results = std::iter::from_fn(|| results.blocking_recv());
+        let mut adopted = results.filter(|done| matches!(done, Done::Adopted(_)));
+        assert_eq!(adopted.next(), Some(Done::Adopted(newer.last)));
+        assert_eq!(adopted.next(), Some(Done::Adopted(older.last)));
+        drop(jobs);
+        thread.join().unwrap();
+    }
+
+    #[test]
+    fn a_batch_does_not_wait_until_the_whole_head_is_dropped() {
+        let (storage, [committed, _]) = with_snapshots(&SimFs::new());
+        let last = committed.last;
+        let (jobs, queue) = mpsc::channel();
+        let (done, mut results) = async_mpsc::unbounded_channel();
+        jobs.send(Job::Adopt(committed, last)).unwrap();
+        jobs.send(Job::Persist(batch(21))).unwrap();
+        let thread = thread::spawn(move || Worker::new(storage, done, drop).run(&queue).unwrap());
+        let persisted = next_result(&mut results);
+        assert!(matches!(persisted, Some(Done::Persisted { .. })), "{persisted:?}");
+        while !matches!(results.blocking_recv().unwrap(), Done::Adopted(adopted) if adopted == last) {}
+        drop(jobs);
+        thread.join().unwrap();
+    }
+}
