@@ -1,7 +1,14 @@
 //! The types that callers exchange with a node: requests, outcomes, status and latency metrics.
 
-pub(super) mod request;
-pub(super) mod stages;
-pub(super) mod status;
-pub(super) mod task;
-pub(super) mod views;
+mod request;
+mod stages;
+mod status;
+mod task;
+mod views;
+
+pub use request::{Answer, Answers, MembershipChange, Operation, Outcome, ReadMode, Request, Submission};
+pub use stages::{Stage, Stages, Stamp, WriteTimings};
+pub use status::{Member, MemberProgress, Role, Status, Versions};
+pub(crate) use task::{Task, Tasks};
+pub(crate) use views::Views;
+pub use views::{HeldView, discard};

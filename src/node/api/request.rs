@@ -5,13 +5,12 @@ use std::fmt;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
+use super::stages::Stamp;
+use super::status::Status;
+use super::views::HeldView;
 use crate::kv;
-use crate::raft::{Addresses, NodeId};
-
-use crate::node::api::stages::Stamp;
-use crate::node::api::status::Status;
-use crate::node::api::views::HeldView;
 use crate::node::feeds::Feed;
+use crate::raft::{Addresses, NodeId};
 
 /// One request to the node. Requests that arrive together travel together: see [`Node::submit`](crate::node::Node::submit).
 #[derive(Debug)]

@@ -175,7 +175,7 @@ impl Runs {
 
 /// The writes that a leader has under way, by the stages that they are not through. Bounded by [`RUNS_MAX`].
 #[derive(Debug, Default)]
-pub(in crate::node) struct UnderWay {
+pub struct WriteTimings {
     /// The term in which this node has proposed them. What another leader does with its entries is not ours to tell.
     term: Term,
     to_persist: Runs,
@@ -185,17 +185,17 @@ pub(in crate::node) struct UnderWay {
     handed: Index,
 }
 
-impl UnderWay {
+impl WriteTimings {
     /// A client's write was proposed as this entry, in the turn that began at `at`; of no interest where nobody
     /// measures.
-    pub(in crate::node) fn proposed(&mut self, id: EntryId, at: Stamp) {
+    pub fn proposed(&mut self, id: EntryId, at: Stamp) {
         if at == Stamp::default() {
             return;
         }
         if self.term != id.term {
-            *self = UnderWay {
+            *self = WriteTimings {
                 term: id.term,
-                ..UnderWay::default()
+                ..WriteTimings::default()
             };
         }
         for runs in [&mut self.to_persist, &mut self.to_replicate, &mut self.to_commit] {
@@ -204,12 +204,12 @@ impl UnderWay {
     }
 
     /// The disk is given a batch that ends with this entry.
-    pub(in crate::node) fn handed(&mut self, last: Index) {
+    pub fn handed(&mut self, last: Index) {
         self.handed = last;
     }
 
     /// The disk has worked on that batch from `began` to `ended`.
-    pub(in crate::node) fn persisted(&mut self, began: Stamp, ended: Stamp, stages: &Stages) {
+    pub fn persisted(&mut self, began: Stamp, ended: Stamp, stages: &Stages) {
         self.to_persist.take_upto(self.handed, |at, n| {
             stages.record_n(Stage::Append, at, began, n);
             stages.record_n(Stage::Fsync, began, ended, n);
@@ -217,13 +217,13 @@ impl UnderWay {
     }
 
     /// Enough others have everything up to this entry.
-    pub(in crate::node) fn replicated(&mut self, upto: Index, at: Stamp, stages: &Stages) {
+    pub fn replicated(&mut self, upto: Index, at: Stamp, stages: &Stages) {
         self.to_replicate
             .take_upto(upto, |since, n| stages.record_n(Stage::Replicate, since, at, n));
     }
 
     /// Everything up to this entry is committed; how many of the writes that is.
-    pub(in crate::node) fn committed(&mut self, upto: Index, at: Stamp, stages: &Stages) -> u64 {
+    pub fn committed(&mut self, upto: Index, at: Stamp, stages: &Stages) -> u64 {
         let mut count = 0;
         self.to_commit.take_upto(upto, |since, n| {
             stages.record_n(Stage::Commit, since, at, n);
@@ -233,10 +233,10 @@ impl UnderWay {
     }
 
     /// Drops them all unless this node, now in this term, still leads in that of theirs.
-    pub(in crate::node) fn keep_if(&mut self, leads: bool, term: Term) {
+    pub fn keep_if(&mut self, leads: bool, term: Term) {
         let is_kept = leads && self.term == term;
         if !is_kept && !self.is_empty() {
-            *self = UnderWay::default();
+            *self = WriteTimings::default();
         }
     }
 
@@ -245,7 +245,7 @@ impl UnderWay {
     }
 
     /// Whether it is of interest how far the others are.
-    pub(in crate::node) fn awaits_others(&self) -> bool {
+    pub fn awaits_others(&self) -> bool {
         !self.to_replicate.0.is_empty()
     }
 }
@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn each_write_is_in_each_stage_once() {
-        let (stages, mut under_way) = (Stages::default(), UnderWay::default());
+        let (stages, mut under_way) = (Stages::default(), WriteTimings::default());
         // 5 and 6 in one turn, 8 in the next one; 7 is nobody's write.
         for (index, ns) in [(5, 100), (6, 100), (8, 120)] {
             under_way.proposed(id(2, index), at(ns));
@@ -315,7 +315,7 @@ mod tests {
 
     #[test]
     fn what_was_proposed_in_an_earlier_term_is_forgotten() {
-        let (stages, mut under_way) = (Stages::default(), UnderWay::default());
+        let (stages, mut under_way) = (Stages::default(), WriteTimings::default());
         under_way.proposed(id(1, 5), at(100));
         under_way.proposed(id(3, 5), at(200));
         assert_eq!(under_way.committed(Index(5), at(210), &stages), 1);

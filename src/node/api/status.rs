@@ -1,10 +1,13 @@
 //! One picture of a node and, on the leader, of its cluster, for RAFT STATUS, RAFT MEMBERS, STATUS, INFO and
 //! the admin page alike.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
-use crate::node::cluster::level::Versions;
+use crate::kv::FeatureLevel;
 use crate::raft::{Index, NodeId, Term};
+use crate::transport::Release;
 
 /// What a node knows of itself and its cluster at one moment.
 #[derive(Clone, Debug, Default)]
@@ -105,6 +108,16 @@ pub struct MemberProgress {
     pub inflight: usize,
     /// For how long it has not answered, in milliseconds.
     pub silent_ms: u64,
+}
+
+/// The cluster's feature level and the releases of its members, as one node knows them.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Versions {
+    /// The level of the applied state.
+    pub level: FeatureLevel,
+    /// This node, and each member that it has connected to since it started.
+    pub members: BTreeMap<NodeId, Release>,
 }
 
 impl Role {

@@ -1,8 +1,8 @@
 //! Requests as a node handles them: the extensible counterparts of [`Operation`] and [`Submission`].
 
+use super::request::{Answer, Answers, Operation, Outcome, ReadMode, Request, Submission};
+use super::stages::Stamp;
 use crate::kv::{Code, Read, Reply, User, Write};
-use crate::node::api::request::{Answer, Answers, Operation, Outcome, ReadMode, Request, Submission};
-use crate::node::api::stages::Stamp;
 
 /// What a node is asked to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,14 +75,14 @@ impl Tasks {
         self.requests.iter().filter(|(_, task)| task.is_write()).count() as u64
     }
 
-    pub(in crate::node) fn asks_for_status(&self) -> bool {
+    pub(crate) fn asks_for_status(&self) -> bool {
         self.requests
             .iter()
             .any(|(_, task)| matches!(task, Task::Base(Operation::Status)))
     }
 
     /// Converts for a program that reads the queue itself. Replies with an error to what no [`Operation`] expresses.
-    pub(in crate::node) fn into_submission(self) -> Submission {
+    pub(crate) fn into_submission(self) -> Submission {
         let Tasks {
             requests,
             answers,

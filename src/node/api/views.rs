@@ -5,12 +5,11 @@
 //! FLUSHALL, a snapshot from the leader, or many writes. Dropping those takes a good part of a second. That is for a
 //! thread of its own, and not for the one that all requests share.
 
-use std::fmt;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, LazyLock};
-use std::thread;
+use std::{fmt, thread};
 
 use crate::kv::{History, Store, View};
 use crate::node::feeds::Feeds;
@@ -38,12 +37,12 @@ impl Views {
     }
 
     /// An entry was applied, which has changed the number of keys by so many.
-    pub(in crate::node) fn on_applied(&self, keys: usize) {
+    pub fn on_applied(&self, keys: usize) {
         self.age.fetch_add(1 + keys, Ordering::Relaxed);
     }
 
     /// Another state has taken the place of this one.
-    pub(in crate::node) fn on_replaced(&self) {
+    pub fn on_replaced(&self) {
         self.age.fetch_add(OLD_CHANGES, Ordering::Relaxed);
     }
 }
@@ -106,7 +105,7 @@ impl Drop for HeldView {
 }
 
 /// Drops what takes long where it keeps nobody waiting.
-pub(in crate::node) fn discard(garbage: Box<dyn Send>) {
+pub fn discard(garbage: Box<dyn Send>) {
     static DISCARDED: LazyLock<Sender<Box<dyn Send>>> = LazyLock::new(|| {
         // Never more than what was in memory before.
         let (sender, discarded) = channel();

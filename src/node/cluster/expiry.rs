@@ -2,7 +2,7 @@
 //! their holders could not renew them.
 
 use crate::kv::{Command, Control, FeatureLevel};
-use crate::node::replica::Machine;
+use crate::node::context::Context;
 use crate::raft::{EntryId, Term, Ticks};
 
 /// Keys removed by one entry, and the minimum time between two such entries. All nodes apply an entry at about the same
@@ -26,7 +26,7 @@ const CHECKPOINT_MAX_MS: u64 = 60_000;
 
 /// The progress of expiry.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Expiry {
+pub struct Expiry {
     /// The removal that is proposed and not yet applied.
     in_flight: Option<EntryId>,
     /// When the next removal may be proposed.
@@ -41,92 +41,83 @@ pub(in crate::node) struct Expiry {
 
 impl Expiry {
     /// A removal was applied.
-    pub(in crate::node) fn applied(&mut self, id: EntryId) {
+    pub fn applied(&mut self, id: EntryId) {
         self.in_flight.take_if(|in_flight| *in_flight == id);
     }
 
     /// A leader was serving at this log time.
-    pub(in crate::node) fn served_at(&mut self, time_ms: u64) {
+    pub fn served_at(&mut self, time_ms: u64) {
         self.served_ms = self.served_ms.max(time_ms);
     }
-}
 
-impl<C> Machine<C> {
-    pub(in crate::node) fn drive_expiry(&mut self) {
-        if !self.raft.has_committed_in_term() {
-            self.expiry.in_flight = None;
-        } else if self.raft.is_log_blocked() {
+    pub fn advance(&mut self, cx: &mut Context) {
+        if !cx.raft.has_committed_in_term() {
+            self.in_flight = None;
+        } else if cx.raft.is_log_blocked() {
             // This leader cannot commit renewals, so the holders see an outage.
-            self.expiry.extended_in = None;
+            self.extended_in = None;
         } else {
-            self.extend_leases();
-            self.expire_due();
+            self.extend_leases(cx);
+            self.expire_due(cx);
         }
-        let is_serving = self.has_applied_in_term() && (!self.raft.is_leader() || self.has_extended_leases());
-        if self.store.leases_len() > 0
+        let is_serving = cx.has_applied_in_term() && (!cx.raft.is_leader() || self.has_extended_leases(cx));
+        if cx.store.leases_len() > 0
             && is_serving
-            && let (Some(time_ms), Some(contact)) = (self.established_time_ms(), self.raft.last_contact())
+            && let (Some(time_ms), Some(contact)) = (cx.established_time_ms(), cx.raft.last_contact())
         {
-            self.expiry
-                .served_at(time_ms.saturating_sub(self.now.ticks.since(contact)));
+            self.served_at(time_ms.saturating_sub(cx.now.ticks.since(contact)));
         }
     }
 
-    fn has_extended_leases(&self) -> bool {
-        self.expiry.extended_in == Some(self.raft.term())
+    fn has_extended_leases(&self, cx: &Context) -> bool {
+        self.extended_in == Some(cx.raft.term())
     }
 
     /// Runs after each outage, when the state holds every lease that earlier leaders granted.
-    fn extend_leases(&mut self) {
-        if self.has_extended_leases() || !self.has_applied_in_term() {
+    fn extend_leases(&mut self, cx: &mut Context) {
+        if self.has_extended_leases(cx) || !cx.has_applied_in_term() {
             return;
         }
-        let is_done = if self.store.leases_len() == 0 {
+        let is_done = if cx.store.leases_len() == 0 {
             true
-        } else if self.log_level() < FeatureLevel::V2 {
-            self.propose(&Command::RenewLeases).is_ok()
+        } else if cx.log_level() < FeatureLevel::V2 {
+            cx.propose(&Command::RenewLeases).is_ok()
         } else {
-            self.expiry.extended_ms = self.time_ms();
+            self.extended_ms = cx.time_ms();
             let extend = Control::ExtendLeases {
-                outage_ms: self.time_ms().saturating_sub(self.expiry.served_ms),
+                outage_ms: cx.time_ms().saturating_sub(self.served_ms),
                 grace_ms: LEASE_GRACE_MS,
             };
-            self.propose_control(&extend).is_ok()
+            cx.propose_control(&extend).is_ok()
         };
-        self.expiry.extended_in = is_done.then_some(self.raft.term());
+        self.extended_in = is_done.then_some(cx.raft.term());
     }
 
     /// When the leader next proposes [`Command::ExpireDue`].
-    pub(in crate::node) fn next_expiry_at(&self) -> Option<Ticks> {
-        if !self.raft.has_committed_in_term()
-            || !self.has_extended_leases()
-            || self.expiry.in_flight.is_some()
-        {
+    pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
+        if !cx.raft.has_committed_in_term() || !self.has_extended_leases(cx) || self.in_flight.is_some() {
             return None;
         }
-        let mut due_ms = self.store.next_expiry()?;
-        if self.store.leases_len() > 0 && self.store.level() >= FeatureLevel::V2 {
-            let last_ms = self.store.time_ms().max(self.expiry.extended_ms);
-            let interval_ms = (last_ms - self.expiry.extended_ms).clamp(CHECKPOINT_MIN_MS, CHECKPOINT_MAX_MS);
+        let mut due_ms = cx.store.next_expiry()?;
+        if cx.store.leases_len() > 0 && cx.store.level() >= FeatureLevel::V2 {
+            let last_ms = cx.store.time_ms().max(self.extended_ms);
+            let interval_ms = (last_ms - self.extended_ms).clamp(CHECKPOINT_MIN_MS, CHECKPOINT_MAX_MS);
             due_ms = due_ms.min(last_ms.saturating_add(interval_ms));
         }
-        let at = self.now.ticks.after(due_ms.saturating_sub(self.time_ms()));
-        Some(at.max(self.expiry.not_before))
+        let at = cx.now.ticks.after(due_ms.saturating_sub(cx.time_ms()));
+        Some(at.max(self.not_before))
     }
 
     /// Expiry is a log entry, so a deposed leader cannot remove anything.
-    fn expire_due(&mut self) {
-        if self.next_expiry_at().is_none_or(|at| at > self.now.ticks) {
+    fn expire_due(&mut self, cx: &mut Context) {
+        if self.deadline(cx).is_none_or(|at| at > cx.now.ticks) {
             return;
         }
-        let due_since = self.store.next_expiry().unwrap_or(u64::MAX);
-        let more = EXPIRE_MORE_PER_MS.saturating_mul(self.time_ms().saturating_sub(due_since));
+        let due_since = cx.store.next_expiry().unwrap_or(u64::MAX);
+        let more = EXPIRE_MORE_PER_MS.saturating_mul(cx.time_ms().saturating_sub(due_since));
         let limit = more.saturating_add(EXPIRE_LIMIT).min(EXPIRE_LIMIT_MAX);
-        self.expiry.in_flight = self.propose(&Command::ExpireDue { limit: limit as u32 }).ok();
-        let pause_ms = self
-            .expiry
-            .in_flight
-            .map_or(EXPIRE_RETRY_MS, |_| EXPIRE_INTERVAL_MS);
-        self.expiry.not_before = self.now.ticks.after(pause_ms);
+        self.in_flight = cx.propose(&Command::ExpireDue { limit: limit as u32 }).ok();
+        let pause_ms = self.in_flight.map_or(EXPIRE_RETRY_MS, |_| EXPIRE_INTERVAL_MS);
+        self.not_before = cx.now.ticks.after(pause_ms);
     }
 }

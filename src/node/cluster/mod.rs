@@ -1,9 +1,18 @@
 //! Cluster-wide policy: health, disk space, clocks, the feature level and expiry.
 
-pub(super) mod clocks;
-pub(super) mod expiry;
-pub(super) mod gating;
-pub(super) mod health;
-pub(super) mod level;
-pub(super) mod skew;
-pub(super) mod space;
+mod clocks;
+mod expiry;
+mod gating;
+mod health;
+mod level;
+mod skew;
+mod space;
+
+pub use clocks::{ClockSync, learn_time_from, wall_clock_error_ms};
+pub use expiry::Expiry;
+pub use gating::{lower, readable_by};
+pub use health::{HealthMonitor, health_problems, unfit_successor};
+#[cfg(test)]
+pub use level::level_error;
+pub use level::{allowed_level, level_problem, raise_level, versions};
+pub use space::Space;

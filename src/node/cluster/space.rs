@@ -6,9 +6,7 @@
 //! their reserves. A follower may then catch up, but not into the last quarter.
 
 use crate::kv::{Code, Command, Reply, Write};
-use crate::node::context::host::Host;
-use crate::node::membership::roster::list;
-use crate::node::replica::Machine;
+use crate::node::context::{Context, Host, list};
 use crate::raft::{AppendPolicy, NodeId, Ticks};
 
 /// The time between two measurements while space is low.
@@ -24,11 +22,11 @@ const GONE: &str = "the data directory of this node was removed, so it no longer
 
 /// What is known about free space.
 #[derive(Debug)]
-pub(in crate::node) struct Space {
+pub struct Space {
     /// The latest measurement.
-    pub(in crate::node) free_bytes: u64,
+    free_bytes: u64,
     /// The data directory was removed.
-    pub(in crate::node) is_gone: bool,
+    is_gone: bool,
     measured: Ticks,
     /// The most that was free since space became low; 0 while it is not.
     reserve_bytes: u64,
@@ -38,7 +36,7 @@ pub(in crate::node) struct Space {
 
 impl Space {
     /// Assumes that there is space: the host measures it before anything is written.
-    pub(in crate::node) fn new(now: Ticks) -> Space {
+    pub fn new(now: Ticks) -> Space {
         Space {
             free_bytes: u64::MAX,
             is_gone: false,
@@ -48,179 +46,135 @@ impl Space {
         }
     }
 
-    pub(in crate::node) fn has_used_half_of_reserve(&self) -> bool {
+    pub fn has_used_half_of_reserve(&self) -> bool {
         self.free_bytes < self.reserve_bytes / 2
     }
-}
 
-impl<C> Machine<C> {
-    /// Whether this node is low on space.
-    pub(in crate::node) fn lacks_space(&self) -> bool {
-        self.space.is_gone || self.space.free_bytes < self.options.min_free_space_bytes
+    pub fn free_bytes(&self) -> u64 {
+        self.free_bytes
     }
 
-    /// Whether this node is low on space, or snapshots fail and its log is nearly full. The end of the log is a reserve
-    /// too: after enough deletes a snapshot may succeed.
-    pub(in crate::node) fn needs_space(&self) -> bool {
-        self.lacks_space() || (self.compaction.failure().is_some() && self.raft.log_is_nearly_full())
+    /// Whether this node is low on space.
+    pub fn is_low(&self, cx: &Context) -> bool {
+        self.is_gone || self.free_bytes < cx.options.min_free_space_bytes
     }
 
     /// Whether this node leads and rejects writes for lack of space.
-    pub(in crate::node) fn is_read_only(&self) -> bool {
-        !self.space.blocking.is_empty() && self.raft.is_leader()
+    pub fn is_read_only(&self, cx: &Context) -> bool {
+        !self.blocking.is_empty() && cx.raft.is_leader()
     }
 
-    /// The data directory was removed. The process keeps running, because it may hold the last copy of the state.
-    pub fn on_folder_gone(&mut self) {
-        if !std::mem::replace(&mut self.space.is_gone, true) {
+    pub fn mark_gone(&mut self) {
+        if !std::mem::replace(&mut self.is_gone, true) {
             tracing::error!("{GONE}");
         }
     }
 
     /// Records a measurement of free space.
-    pub fn on_free_space(&mut self, bytes: u64, host: &mut impl Host<CallId = C>) {
-        let lacked_space = self.lacks_space();
-        self.space.free_bytes = bytes;
-        match (lacked_space, self.lacks_space()) {
-            (false, false) => return,
+    pub fn record(&mut self, cx: &Context, bytes: u64, host: &mut impl Host) {
+        let lacked_space = self.is_low(cx);
+        self.free_bytes = bytes;
+        match (lacked_space, self.is_low(cx)) {
+            (false, false) => {}
             (false, true) => {
                 tracing::warn!(
                     free_bytes = bytes,
                     "free disk space is below storage.min_free_space"
                 );
-                self.space.reserve_bytes = bytes;
+                self.reserve_bytes = bytes;
                 host.release_spares();
             }
-            (true, true) => self.space.reserve_bytes = self.space.reserve_bytes.max(bytes),
+            (true, true) => self.reserve_bytes = self.reserve_bytes.max(bytes),
             (true, false) => {
                 tracing::info!(free_bytes = bytes, "free disk space is sufficient again");
-                self.space.reserve_bytes = 0;
-                // If a snapshot is still due, the next attempt shows whether it fits.
-                if !self.snapshot_is_due() {
-                    self.compaction.has_room_again();
-                }
+                self.reserve_bytes = 0;
             }
         }
-        self.health.review_now();
-        self.watch_health(host);
     }
 
     /// When free space is measured next, unless a write measures it earlier.
-    pub(in crate::node) fn space_deadline(&self) -> Ticks {
-        let interval_ms = match self.lacks_space() {
+    pub fn deadline(&self, cx: &Context) -> Ticks {
+        let interval_ms = match self.is_low(cx) {
             true => MEASURE_INTERVAL_MS,
             false => IDLE_INTERVAL_MS,
         };
-        self.space.measured.after(interval_ms)
+        self.measured.after(interval_ms)
     }
 
-    pub(in crate::node) fn watch_space(&mut self, host: &mut impl Host<CallId = C>) {
-        if self.space_deadline() <= self.now.ticks {
-            self.space.measured = self.now.ticks;
+    pub fn measure_if_due(&mut self, cx: &Context, host: &mut impl Host) {
+        if self.deadline(cx) <= cx.now.ticks {
+            self.measured = cx.now.ticks;
             host.measure_free_space();
         }
     }
 
     /// Decides whether the leader admits writes, and whether a follower appends.
-    pub(in crate::node) fn review_space(&mut self) {
-        self.space.blocking = self.blocking_voters();
-        let policy = match self.leader_is_read_only() {
-            _ if self.raft.is_leader() || !self.space.has_used_half_of_reserve() => AppendPolicy::All,
+    pub fn review(&mut self, cx: &mut Context, needs_space: bool) {
+        self.blocking = blocking_voters(cx, needs_space);
+        let policy = match leader_is_read_only(cx) {
+            _ if cx.raft.is_leader() || !self.has_used_half_of_reserve() => AppendPolicy::All,
             false => AppendPolicy::Paused,
-            true if self.space.free_bytes < self.space.reserve_bytes / 4 => AppendPolicy::NoBacklog,
+            true if self.free_bytes < self.reserve_bytes / 4 => AppendPolicy::NoBacklog,
             true => AppendPolicy::All,
         };
-        self.raft.set_append_policy(policy);
-        self.shortcut_backlogs();
-    }
-
-    fn leader_is_read_only(&self) -> bool {
-        let report = self.raft.leader().and_then(|leader| self.peers.report(leader));
-        report.is_some_and(|report| report.read_only)
-    }
-
-    fn blocking_voters(&self) -> Vec<NodeId> {
-        let own = self.raft.id();
-        let report = |id: NodeId| self.peers.report(id).copied().unwrap_or_default();
-        let is_low = |id: NodeId| {
-            if id == own {
-                self.needs_space()
-            } else {
-                report(id).low_on_space
-            }
-        };
-        let can_append =
-            |id: NodeId| id == own || (self.raft.is_active(id) && !is_low(id) && !report(id).disk_stalled);
-        if !self.raft.is_leader() || (!is_low(own) && self.raft.quorum_value(can_append) == Some(true)) {
-            return Vec::new();
-        }
-        let membership = self.raft.membership();
-        membership
-            .voters
-            .union(&membership.outgoing)
-            .copied()
-            .filter(|id| is_low(*id))
-            .collect()
+        cx.raft.set_append_policy(policy);
     }
 
     /// Whether the leader, or a member that it needs for a quorum, has used half of its reserve.
-    fn is_reserve_depleted(&self) -> bool {
+    fn is_reserve_depleted(&self, cx: &Context) -> bool {
         let has_reserve = |id: NodeId| {
-            let is_depleted = self
-                .peers
-                .report(id)
-                .is_some_and(|report| report.reserve_depleted);
-            id == self.raft.id() || (self.raft.is_active(id) && !is_depleted)
+            let is_depleted = cx.peers.report(id).is_some_and(|report| report.reserve_depleted);
+            id == cx.raft.id() || (cx.raft.is_active(id) && !is_depleted)
         };
-        self.space.has_used_half_of_reserve() || self.raft.quorum_value(has_reserve) != Some(true)
+        self.has_used_half_of_reserve() || cx.raft.quorum_value(has_reserve) != Some(true)
     }
 
     /// The error for a write that there is no space for. A follower leaves that decision to the leader, and a leader
     /// that is transferring leadership leaves it to its successor.
-    pub(in crate::node) fn no_room_for(&self, write: &Write) -> Option<Reply> {
-        let is_read_only = self.is_read_only() && !self.raft.is_transferring();
-        if !self.space.is_gone && !is_read_only {
+    pub fn write_error(&self, cx: &Context, write: &Write) -> Option<Reply> {
+        let is_read_only = self.is_read_only(cx) && !cx.raft.is_transferring();
+        if !self.is_gone && !is_read_only {
             return None;
         }
         let mutation = write.mutation();
         let is_admitted = match mutation.base() {
             // What is left is kept for elections and for the deletes that end the shortage.
-            _ if !self.space.is_gone && self.is_reserve_depleted() => {
-                mutation.only_removes() && mutation.finds_keys(&self.store)
+            _ if !self.is_gone && self.is_reserve_depleted(cx) => {
+                mutation.only_removes() && mutation.finds_keys(&cx.store)
             }
             // The holder of a lock must be able to keep it.
             Some(Command::RenewLease { .. }) => true,
             _ if mutation.only_reads() => true,
-            _ => !self.space.is_gone && mutation.only_removes(),
+            _ => !self.is_gone && mutation.only_removes(),
         };
         if is_admitted {
             return None;
         }
-        if self.space.is_gone {
+        if self.is_gone {
             return Some(Reply::error(Code::ReadOnly, GONE));
         }
         let text = format!(
             "free disk space on {} is less than storage.min_free_space, or snapshots fail there; nothing was \
              written; delete keys or add space",
-            list(self.space.blocking.iter())
+            list(self.blocking.iter())
         );
         Some(Reply::error(Code::ReadOnly, text))
     }
 
-    pub(in crate::node) fn space_problems(&self, problems: &mut Vec<String>) {
-        if self.space.is_gone {
+    pub fn problems(&self, cx: &Context, problems: &mut Vec<String>) {
+        if self.is_gone {
             problems.push(GONE.into());
-        } else if self.lacks_space() {
-            let remedy = match self.raft.append_policy() == AppendPolicy::Paused {
+        } else if self.is_low(cx) {
+            let remedy = match cx.raft.append_policy() == AppendPolicy::Paused {
                 true => "this node has stopped appending and is falling behind; add disk space",
                 false => "add disk space, or delete keys until a snapshot of the rest fits in the free space",
             };
             problems.push(format!(
                 "{} bytes are free on the disk, less than storage.min_free_space ({}): {remedy}",
-                self.space.free_bytes, self.options.min_free_space_bytes
+                self.free_bytes, cx.options.min_free_space_bytes
             ));
         }
-        if self.is_read_only() || self.leader_is_read_only() {
+        if self.is_read_only(cx) || leader_is_read_only(cx) {
             problems.push(
                 "the cluster is read-only because too few voters have disk space: reads, deletes and lease renewals \
                  continue; delete keys or add space"
@@ -228,4 +182,33 @@ impl<C> Machine<C> {
             );
         }
     }
+}
+
+fn leader_is_read_only(cx: &Context) -> bool {
+    let report = cx.raft.leader().and_then(|leader| cx.peers.report(leader));
+    report.is_some_and(|report| report.read_only)
+}
+
+fn blocking_voters(cx: &Context, needs_space: bool) -> Vec<NodeId> {
+    let own = cx.raft.id();
+    let report = |id: NodeId| cx.peers.report(id).copied().unwrap_or_default();
+    let is_low = |id: NodeId| {
+        if id == own {
+            needs_space
+        } else {
+            report(id).low_on_space
+        }
+    };
+    let can_append =
+        |id: NodeId| id == own || (cx.raft.is_active(id) && !is_low(id) && !report(id).disk_stalled);
+    if !cx.raft.is_leader() || (!is_low(own) && cx.raft.quorum_value(can_append) == Some(true)) {
+        return Vec::new();
+    }
+    let membership = cx.raft.membership();
+    membership
+        .voters
+        .union(&membership.outgoing)
+        .copied()
+        .filter(|id| is_low(*id))
+        .collect()
 }

@@ -9,7 +9,7 @@ use crate::transport::{ClusterId, Restored};
 
 /// Whether the cluster's id is known, and if not, what this node started from.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) enum Founding {
+pub enum Founding {
     /// The node started without data.
     Empty,
     /// The node started from a restored backup.
@@ -20,7 +20,7 @@ pub(in crate::node) enum Founding {
 
 impl Founding {
     /// The state of a node whose data directory names the id `known`, and whose snapshot holds `store`.
-    pub(in crate::node) fn new(known: Option<ClusterId>, store: &Store) -> Founding {
+    pub fn new(known: Option<ClusterId>, store: &Store) -> Founding {
         match (known.or(store.cluster_id()), store.applied()) {
             (Some(_), _) => Founding::Done,
             (None, 0) => Founding::Empty,
@@ -28,24 +28,24 @@ impl Founding {
         }
     }
 
-    pub(in crate::node) fn is_done(&self) -> bool {
+    pub fn is_done(&self) -> bool {
         matches!(self, Founding::Done)
     }
 
     /// A restored node must keep its first snapshot until it has an id: its origin is computed from it at each start.
-    pub(in crate::node) fn allows_snapshots(&self) -> bool {
+    pub fn allows_snapshots(&self) -> bool {
         !matches!(self, Founding::Restored(_))
     }
 
     /// The leader's snapshot has replaced the state.
-    pub(in crate::node) fn on_snapshot_installed(&mut self, store: &Store) {
+    pub fn on_snapshot_installed(&mut self, store: &Store) {
         if !self.is_done() {
             *self = Founding::new(None, store);
         }
     }
 
     /// The id to propose as the leader of `term`.
-    pub(in crate::node) fn new_id(&self, term: Term, random: [u8; 16]) -> ClusterId {
+    pub fn new_id(&self, term: Term, random: [u8; 16]) -> ClusterId {
         match self {
             Founding::Restored(restored) => restored.cluster_id(term, random),
             Founding::Empty | Founding::Done => random,
@@ -54,7 +54,7 @@ impl Founding {
 
     /// What the transport checks peers against in place of an id.
     #[inline]
-    pub(in crate::node) fn restored(&self, raft: &Raft) -> Option<Restored> {
+    pub fn restored(&self, raft: &Raft) -> Option<Restored> {
         match self {
             Founding::Restored(restored) => Some(restored.with_proposed(first_proposed_id(raft))),
             Founding::Empty | Founding::Done => None,

@@ -2,16 +2,15 @@
 
 use bytes::Bytes;
 
-use crate::kv::{Garbage, History, View};
-use crate::node::api::stages::Stamp;
-use crate::node::snapshot::stream::Received;
+use crate::kv::{Garbage, History, Store, View};
+use crate::node::api::Stamp;
 use crate::raft::{
     Batch, EntryId, Envelope, Index, InstallSnapshotResponse, NodeId, SnapshotHeader, Term, Ticks,
 };
 use crate::storage::Committed;
 use crate::transport::{Members, Report};
 
-/// The effects of a [`Machine`](crate::node::replica::Machine), none of which waits.
+/// The effects of a [`Replica`](crate::node::replica::Replica), none of which waits.
 pub trait Host {
     /// Names a call of another node, to answer it by.
     type CallId;
@@ -136,4 +135,15 @@ pub struct Now {
     pub wall_ms: u64,
     /// When the turn began: see [`Host::stamp`].
     pub at: Stamp,
+}
+
+/// A snapshot that has come whole: durable under its name, and a state.
+#[derive(Debug)]
+pub struct Received {
+    /// What it says of itself.
+    pub header: SnapshotHeader,
+    /// Its file.
+    pub committed: Committed,
+    /// Its state.
+    pub store: Store,
 }

@@ -3,13 +3,13 @@
 //! A new entry is applied after every entry before it, so the leader must go by control entries that are not applied
 //! yet, including those that it inherits from earlier terms.
 
+use super::Context;
 use crate::kv::{self, Control, FeatureLevel};
-use crate::node::replica::Machine;
 use crate::raft::{EntryId, Index, Payload, ProposeError, Term};
 
 /// The effect of all control entries in the log of the leader of `term`.
 #[derive(Debug)]
-pub(in crate::node) struct LogEnd {
+pub struct LogEnd {
     term: Term,
     level: FeatureLevel,
     clock_offset_ms: i64,
@@ -25,11 +25,11 @@ impl LogEnd {
     }
 }
 
-impl<C> Machine<C> {
-    /// Prepares a newly elected leader before it proposes anything. Call it after each input that can win an election.
-    pub(in crate::node) fn notice_election(&mut self) {
+impl Context {
+    /// Reads the unapplied control entries if this node has just been elected. Returns whether it has.
+    pub fn scan_if_elected(&mut self) -> bool {
         if !self.raft.is_leader() || self.log_end().is_some() {
-            return;
+            return false;
         }
         let mut end = LogEnd {
             term: self.raft.term(),
@@ -45,8 +45,7 @@ impl<C> Machine<C> {
             }
         }
         self.log_end = Some(end);
-        self.review();
-        self.health.report_now();
+        true
     }
 
     fn log_end(&self) -> Option<&LogEnd> {
@@ -54,17 +53,17 @@ impl<C> Machine<C> {
     }
 
     /// On the leader, the level at which an entry proposed now will be applied. Elsewhere, the applied level.
-    pub(in crate::node) fn log_level(&self) -> FeatureLevel {
+    pub fn log_level(&self) -> FeatureLevel {
         self.log_end().map_or(self.store.level(), |end| end.level)
     }
 
     /// Cluster time minus log time, in the same sense as [`log_level`](Self::log_level).
-    pub(in crate::node) fn clock_offset_ms(&self) -> i64 {
+    pub fn clock_offset_ms(&self) -> i64 {
         self.log_end()
             .map_or(self.store.clock_offset_ms(), |end| end.clock_offset_ms)
     }
 
-    pub(in crate::node) fn propose_control(&mut self, control: &Control) -> Result<EntryId, ProposeError> {
+    pub fn propose_control(&mut self, control: &Control) -> Result<EntryId, ProposeError> {
         let time_ms = self.time_ms();
         let id = self.raft.propose(self.entries.encode_control(time_ms, control))?;
         if let Some(end) = &mut self.log_end {

@@ -10,7 +10,7 @@ const GAIN_ONE_IN: u64 = 100;
 
 /// Log time as this node knows it, in milliseconds.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct LogTime {
+struct LogTime {
     now_ms: u64,
     at: Ticks,
     /// The correction that is still to be absorbed.
@@ -18,7 +18,7 @@ pub(in crate::node) struct LogTime {
 }
 
 impl LogTime {
-    pub(in crate::node) fn new(now_ms: u64, at: Ticks) -> LogTime {
+    fn new(now_ms: u64, at: Ticks) -> LogTime {
         LogTime {
             now_ms,
             at,
@@ -27,7 +27,7 @@ impl LogTime {
     }
 
     /// Advances to `now`, and at least to `floor_ms`.
-    pub(in crate::node) fn advance(&mut self, now: Ticks, floor_ms: u64) {
+    fn advance(&mut self, now: Ticks, floor_ms: u64) {
         let steps = |one_in: u64| (now.0 / one_in).saturating_sub(self.at.0 / one_in).cast_signed();
         let absorbed_ms = self.slew_ms.clamp(-steps(LOSE_ONE_IN), steps(GAIN_ONE_IN));
         let passed_ms = now.since(self.at).saturating_add_signed(absorbed_ms);
@@ -37,12 +37,61 @@ impl LogTime {
     }
 
     /// Replaces the pending correction.
-    pub(in crate::node) fn slew(&mut self, by_ms: i64) {
+    fn slew(&mut self, by_ms: i64) {
         self.slew_ms = by_ms;
     }
 
-    pub(in crate::node) fn now_ms(&self) -> u64 {
+    fn now_ms(&self) -> u64 {
         self.now_ms
+    }
+}
+
+/// This node's log time, which is only an estimate after a start.
+#[derive(Debug)]
+pub struct LogClock {
+    log_time: LogTime,
+    /// Whether this process has led, or has copied log time from a leader. Until then `log_time` is a lower bound.
+    is_established: bool,
+    /// How far `log_time` is estimated to lag while it is not established.
+    lag_ms: u64,
+}
+
+impl LogClock {
+    /// `store_ms` is the time of the last applied entry.
+    pub(super) fn new(now: Ticks, store_ms: u64) -> LogClock {
+        LogClock {
+            log_time: LogTime::new(store_ms, now),
+            is_established: false,
+            lag_ms: 0,
+        }
+    }
+
+    pub(super) fn advance(&mut self, now: Ticks, store_ms: u64) {
+        self.log_time.advance(now, 0);
+        let caught_up_ms = store_ms.saturating_sub(self.log_time.now_ms());
+        self.lag_ms = self.lag_ms.saturating_sub(caught_up_ms);
+        self.log_time.advance(now, store_ms);
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.log_time.now_ms().saturating_add(self.lag_ms)
+    }
+
+    pub fn is_established(&self) -> bool {
+        self.is_established
+    }
+
+    pub fn establish(&mut self, time_ms: u64, now: Ticks) {
+        self.log_time = LogTime::new(time_ms, now);
+        (self.is_established, self.lag_ms) = (true, 0);
+    }
+
+    pub fn estimate(&mut self, time_ms: u64) {
+        self.lag_ms = time_ms.saturating_sub(self.log_time.now_ms());
+    }
+
+    pub fn slew(&mut self, by_ms: i64) {
+        self.log_time.slew(by_ms);
     }
 }
 

@@ -1,8 +1,146 @@
-//! What all parts of the replica share.
+//! What all parts of the replica work on: the Raft core, the state machine, the time, and the [`Host`] for effects.
 
-pub(super) mod founding;
-pub(super) mod host;
-pub(super) mod log_end;
-pub(super) mod log_time;
-pub(super) mod peer_request;
-pub(super) mod peers;
+mod founding;
+mod host;
+mod log_end;
+mod log_time;
+mod options;
+mod origin;
+mod peer_request;
+mod peers;
+
+use crate::kv::{Command, EntryEncoder, Store, Write};
+use crate::raft::{EntryId, NodeId, ProposeError, Raft, Term, Ticks};
+pub use founding::Founding;
+pub use host::{Host, Now, Received, SnapshotEvent};
+use log_end::LogEnd;
+use log_time::LogClock;
+pub use options::{APPLY_WRITTEN_BYTES, Options, Settings};
+pub use origin::{Local, Origin};
+pub use peer_request::{PeerRequest, is_for_all, is_write};
+pub use peers::list;
+use peers::{Peers, TimedReport};
+
+/// The state that the replica lends to each of its parts.
+#[derive(Debug)]
+pub struct Context {
+    pub options: Options,
+    pub settings: Settings,
+    pub now: Now,
+    pub raft: Raft,
+    pub store: Store,
+    pub clock: LogClock,
+    pub peers: Peers,
+    pub founding: Founding,
+    /// Set when this node is elected.
+    log_end: Option<LogEnd>,
+    entries: EntryEncoder,
+    /// The term of the last applied entry.
+    applied_term: Term,
+    sequence: u64,
+}
+
+impl Context {
+    pub fn new(options: Options, raft: Raft, store: Store, now: Now) -> Context {
+        Context {
+            clock: LogClock::new(now.ticks, store.time_ms()),
+            founding: Founding::new(options.cluster_id, &store),
+            options,
+            settings: Settings::default(),
+            now,
+            raft,
+            store,
+            peers: Peers::default(),
+            log_end: None,
+            entries: EntryEncoder::default(),
+            applied_term: Term(0),
+            sequence: 0,
+        }
+    }
+
+    pub fn tick(&mut self, now: Now) {
+        self.now = now;
+        self.clock.advance(now.ticks, self.store.time_ms());
+        self.raft.advance(now.ticks);
+    }
+
+    /// Returns a new number for a call to a peer. It also orders parked requests.
+    pub fn next_sequence(&mut self) -> u64 {
+        self.sequence += 1;
+        self.sequence
+    }
+
+    /// Records the term of the entry that is applied next. Returns whether it differs from the previous entry's.
+    pub fn enter_applied_term(&mut self, term: Term) -> bool {
+        std::mem::replace(&mut self.applied_term, term) != term
+    }
+
+    /// Whether this leader's state has all that earlier ones have committed.
+    pub fn has_applied_in_term(&self) -> bool {
+        self.applied_term == self.raft.term()
+    }
+
+    pub fn request_deadline(&self) -> Ticks {
+        self.now.ticks.after(self.options.request_timeout_ms)
+    }
+
+    /// Log time now.
+    pub fn time_ms(&self) -> u64 {
+        self.clock.now_ms().max(self.store.time_ms())
+    }
+
+    pub fn established_time_ms(&self) -> Option<u64> {
+        self.clock.is_established().then(|| self.time_ms())
+    }
+
+    pub fn cluster_time_ms(&self) -> u64 {
+        self.time_ms().saturating_add_signed(self.clock_offset_ms())
+    }
+
+    /// Stamps the command with the leader's time, which never goes back (trap 3.48), and appends it.
+    pub fn propose(&mut self, command: &Command) -> Result<EntryId, ProposeError> {
+        let time_ms = self.time_ms();
+        self.raft.propose(self.entries.encode(time_ms, command))
+    }
+
+    #[inline]
+    pub fn propose_write(&mut self, write: &Write) -> Result<EntryId, ProposeError> {
+        let entry = self.entries.encode_write(self.time_ms(), write);
+        self.raft.propose(entry)
+    }
+
+    pub fn leader_in_term(&self) -> Option<(Term, NodeId)> {
+        self.raft.leader().map(|leader| (self.raft.term(), leader))
+    }
+
+    /// Whether a leader parks requests: while it transfers leadership, and until the cluster has an id.
+    pub fn holds_requests(&self) -> bool {
+        self.raft.is_transferring() || !self.founding.is_done()
+    }
+
+    /// Whether this node leads for the last moments after its own removal, and takes nothing any more: it will not
+    /// hear who leads then, so whoever passes something on to it is to try again, there.
+    pub fn is_retiring(&self) -> bool {
+        self.raft.is_transferring() && !self.raft.membership().addresses.contains_key(&self.raft.id())
+    }
+
+    /// Whether a client has reason to wait for this node to be added to a cluster.
+    pub fn waits_to_be_added(&self) -> bool {
+        self.raft.membership().voters.is_empty() && !self.raft.is_recovering()
+    }
+
+    /// The command that lets a member in (again).
+    pub fn add_command(&self, id: NodeId) -> String {
+        let addresses = match self.raft.membership().addresses.get(&id) {
+            Some(addresses) => addresses,
+            None => &self.options.addresses,
+        };
+        format!("RAFT ADD {id} {} {}", addresses.peer, addresses.client)
+    }
+
+    /// The latest report of each other member that has sent one.
+    pub fn member_reports(&self) -> impl Iterator<Item = (NodeId, &TimedReport)> {
+        let others = self.raft.membership().others(self.raft.id());
+        others.filter_map(|id| Some((id, self.peers.received(id)?)))
+    }
+}

@@ -4,12 +4,12 @@
 use bytes::{BufMut, Bytes};
 
 use crate::kv::Write;
-use crate::node::api::request::MembershipChange;
+use crate::node::api::MembershipChange;
 use crate::raft::{Addresses, Index, NodeId};
 
 /// What is asked of the leader, or by it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum PeerRequest {
     /// A write.
     Write(Write),
     /// Hand leadership to this voter, or to the most up-to-date one.
@@ -39,20 +39,20 @@ const SYNC_TIME: u8 = 9;
 /// The longest address in an order.
 const ADDRESS_MAX_BYTES: usize = 1024;
 
-impl Order {
+impl PeerRequest {
     /// The order as bytes.
     pub fn encode(&self) -> Bytes {
         let mut bytes = Vec::new();
         match self {
-            Order::Write(write) => {
+            PeerRequest::Write(write) => {
                 bytes.put_u8(WRITE);
                 write.encode(&mut bytes);
             }
-            Order::Transfer(target) => {
+            PeerRequest::Transfer(target) => {
                 bytes.put_u8(TRANSFER);
                 bytes.put_u64(target.map_or(0, |id| id.0));
             }
-            Order::Change(MembershipChange::Add { id, addresses, voter }) => {
+            PeerRequest::Change(MembershipChange::Add { id, addresses, voter }) => {
                 bytes.put_u8(ADD);
                 bytes.put_u64(id.0);
                 bytes.put_u8(u8::from(*voter));
@@ -60,21 +60,21 @@ impl Order {
                 bytes.put_u8(b' ');
                 bytes.put_slice(addresses.client.as_bytes());
             }
-            Order::Change(MembershipChange::Promote(id)) => {
+            PeerRequest::Change(MembershipChange::Promote(id)) => {
                 bytes.put_u8(PROMOTE);
                 bytes.put_u64(id.0);
             }
-            Order::Change(MembershipChange::Remove(id)) => {
+            PeerRequest::Change(MembershipChange::Remove(id)) => {
                 bytes.put_u8(REMOVE);
                 bytes.put_u64(id.0);
             }
-            Order::Verify => bytes.put_u8(VERIFY),
-            Order::SyncTime => bytes.put_u8(SYNC_TIME),
-            Order::HashAt(index) => {
+            PeerRequest::Verify => bytes.put_u8(VERIFY),
+            PeerRequest::SyncTime => bytes.put_u8(SYNC_TIME),
+            PeerRequest::HashAt(index) => {
                 bytes.put_u8(HASH_AT);
                 bytes.put_u64(index.0);
             }
-            Order::Spare(id) => {
+            PeerRequest::Spare(id) => {
                 bytes.put_u8(SPARE);
                 bytes.put_u64(id.0);
             }
@@ -86,22 +86,26 @@ impl Order {
     ///
     /// # Errors
     /// A sentence that says what is wrong with the bytes.
-    pub fn decode(bytes: &Bytes) -> Result<Order, String> {
+    pub fn decode(bytes: &Bytes) -> Result<PeerRequest, String> {
         match bytes.first() {
             Some(&WRITE) => Write::decode(bytes.slice(1..))
-                .map(Order::Write)
+                .map(PeerRequest::Write)
                 .map_err(|error| error.to_string()),
             Some(&TRANSFER) => {
                 let target = number(bytes)?;
-                Ok(Order::Transfer(Some(NodeId(target)).filter(|id| id.0 > 0)))
+                Ok(PeerRequest::Transfer(Some(NodeId(target)).filter(|id| id.0 > 0)))
             }
             Some(&ADD) => add(bytes.get(1..).unwrap_or_default()),
-            Some(&PROMOTE) => Ok(Order::Change(MembershipChange::Promote(NodeId(number(bytes)?)))),
-            Some(&REMOVE) => Ok(Order::Change(MembershipChange::Remove(NodeId(number(bytes)?)))),
-            Some(&VERIFY) => Ok(Order::Verify),
-            Some(&SYNC_TIME) => Ok(Order::SyncTime),
-            Some(&HASH_AT) => Ok(Order::HashAt(Index(number(bytes)?))),
-            Some(&SPARE) => Ok(Order::Spare(NodeId(number(bytes)?))),
+            Some(&PROMOTE) => Ok(PeerRequest::Change(MembershipChange::Promote(NodeId(number(
+                bytes,
+            )?)))),
+            Some(&REMOVE) => Ok(PeerRequest::Change(MembershipChange::Remove(NodeId(number(
+                bytes,
+            )?)))),
+            Some(&VERIFY) => Ok(PeerRequest::Verify),
+            Some(&SYNC_TIME) => Ok(PeerRequest::SyncTime),
+            Some(&HASH_AT) => Ok(PeerRequest::HashAt(Index(number(bytes)?))),
+            Some(&SPARE) => Ok(PeerRequest::Spare(NodeId(number(bytes)?))),
             Some(kind) => Err(format!("unknown forwarded request kind {kind}")),
             None => Err("empty forwarded request".into()),
         }
@@ -126,7 +130,7 @@ fn number(order: &Bytes) -> Result<u64, String> {
         .ok_or_else(|| "this kind of forwarded request requires an 8-byte number".into())
 }
 
-fn add(bytes: &[u8]) -> Result<Order, String> {
+fn add(bytes: &[u8]) -> Result<PeerRequest, String> {
     let refused = || "RAFT ADD requires a node id and two addresses".to_owned();
     let (id, rest) = bytes.split_first_chunk::<8>().ok_or_else(refused)?;
     let (voter, rest) = rest.split_first().ok_or_else(refused)?;
@@ -144,7 +148,11 @@ fn add(bytes: &[u8]) -> Result<Order, String> {
         client: client.into(),
     };
     let voter = *voter != 0;
-    Ok(Order::Change(MembershipChange::Add { id, addresses, voter }))
+    Ok(PeerRequest::Change(MembershipChange::Add {
+        id,
+        addresses,
+        voter,
+    }))
 }
 
 #[cfg(test)]
@@ -155,17 +163,17 @@ mod tests {
     #[test]
     fn orders_survive_the_way() {
         let orders = [
-            Order::Write(Command::FlushAll.into()),
-            Order::Write(
+            PeerRequest::Write(Command::FlushAll.into()),
+            PeerRequest::Write(
                 Command::Increment {
                     key: Bytes::from_static(b"k"),
                     by: -3,
                 }
                 .into(),
             ),
-            Order::Transfer(None),
-            Order::Transfer(Some(NodeId(7))),
-            Order::Change(MembershipChange::Add {
+            PeerRequest::Transfer(None),
+            PeerRequest::Transfer(Some(NodeId(7))),
+            PeerRequest::Change(MembershipChange::Add {
                 id: NodeId(4),
                 addresses: Addresses {
                     peer: "h:1".into(),
@@ -173,15 +181,15 @@ mod tests {
                 },
                 voter: true,
             }),
-            Order::Change(MembershipChange::Promote(NodeId(4))),
-            Order::Change(MembershipChange::Remove(NodeId(4))),
-            Order::Verify,
-            Order::SyncTime,
-            Order::HashAt(Index(9)),
-            Order::Spare(NodeId(3)),
+            PeerRequest::Change(MembershipChange::Promote(NodeId(4))),
+            PeerRequest::Change(MembershipChange::Remove(NodeId(4))),
+            PeerRequest::Verify,
+            PeerRequest::SyncTime,
+            PeerRequest::HashAt(Index(9)),
+            PeerRequest::Spare(NodeId(3)),
         ];
         for order in orders {
-            assert_eq!(Order::decode(&order.encode()), Ok(order));
+            assert_eq!(PeerRequest::decode(&order.encode()), Ok(order));
         }
     }
 
@@ -197,7 +205,7 @@ mod tests {
             &[ADD, 0, 0, 0, 0, 0, 0, 0, 4, 0, b'h', b' '],
         ] {
             assert!(
-                Order::decode(&Bytes::copy_from_slice(bytes)).is_err(),
+                PeerRequest::decode(&Bytes::copy_from_slice(bytes)).is_err(),
                 "{bytes:?}"
             );
         }

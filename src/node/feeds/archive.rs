@@ -13,7 +13,7 @@ use crate::storage::{self, DiskError, HistoryFiles, OpenError};
 
 /// Saves and loads the history. Its methods block on the disk.
 #[derive(Clone, Debug)]
-pub(in crate::node) struct Archive<F = RealFs> {
+pub struct Archive<F = RealFs> {
     files: HistoryFiles<F>,
     min_free_space_bytes: u64,
 }

@@ -15,7 +15,7 @@ const PROBES_PER_TIMEOUT: u64 = 8;
 
 /// Schedules the probes, at most one at a time.
 #[derive(Debug)]
-pub(in crate::node) struct Freshness {
+pub struct Freshness {
     timeout_ms: u64,
     probe: Probe,
     /// When the next probe starts or the pending one times out. `None` while no feed is open.

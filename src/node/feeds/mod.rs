@@ -20,9 +20,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use crate::kv::{Cursor, Error, Event, History, Store};
-pub(in crate::node) use archive::Archive;
-pub(in crate::node) use freshness::Freshness;
+use crate::kv::{Code, Cursor, Error, Event, History, Store};
+
+pub use archive::Archive;
+pub use freshness::Freshness;
 
 /// What one piece for one reader takes of the node's thread, about: to wake it and to write, and for each byte.
 const PIECE_NS: u64 = 20_000;
@@ -130,6 +131,12 @@ impl Feeds {
     /// How many there are.
     pub fn len(&self) -> usize {
         lock(&self.shared).readers.len()
+    }
+
+    /// Ends all feeds with the advice to resume them on another node.
+    pub fn redirect(&self, code: Code, why: &str) {
+        let text = format!("{why}: the feed ends; resume it on another node");
+        self.end(&Error::new(code, text));
     }
 
     /// Ends all feeds: their readers are told why.

@@ -1,5 +1,10 @@
 //! Detects a state that has diverged from the other members', and rebuilds it.
 
-pub(super) mod hashes;
-pub(super) mod rebuild;
-pub(super) mod verify;
+mod divergence;
+mod hashes;
+mod rebuild;
+mod verify;
+
+pub use divergence::Divergence;
+pub use rebuild::{Rebuilds, is_being_rebuilt};
+pub use verify::Verifications;

@@ -2,21 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
+use super::divergence::Divergence;
 use crate::kv::{self, Code, Reply};
-use crate::node::context::host::Host;
-use crate::node::context::peer_request::Order;
-use crate::node::membership::roster::list;
-use crate::node::replica::Machine;
-use crate::node::requests::waiters::Origin;
+use crate::node::context::{Context, Host, Origin, PeerRequest, list};
 use crate::raft::{Index, NodeId, Ticks};
 use crate::transport::CallError;
-
-use bytes::Bytes;
 
 /// The comparisons under way, and the questions of others that wait until this node has applied an index. Bounded by
 /// `max_pending`, which the caller checks against `len`.
 #[derive(Debug)]
-pub(in crate::node) struct Verifications<C> {
+pub struct Verifications<C> {
     running: Vec<Verification<C>>,
     asked: Vec<Asked<C>>,
 }
@@ -41,68 +38,61 @@ struct Asked<C> {
     origin: Origin<C>,
 }
 
-impl<C> Default for Verifications<C> {
-    fn default() -> Self {
+impl<C> Verifications<C> {
+    pub fn new() -> Self {
         Verifications {
             running: Vec::new(),
             asked: Vec::new(),
         }
     }
-}
 
-impl<C> Verifications<C> {
-    pub(in crate::node) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.running.len() + self.asked.len()
     }
 
-    pub(in crate::node) fn deadline(&self) -> Option<Ticks> {
+    pub fn deadline(&self) -> Option<Ticks> {
         let running = self.running.iter().map(|verification| verification.deadline);
         running.chain(self.asked.iter().map(|asked| asked.deadline)).min()
     }
-}
 
-impl<C> Machine<C> {
     /// This node leads, and somebody wants all states compared.
-    pub(in crate::node) fn lead_verify(
+    pub fn start(
         &mut self,
+        cx: &mut Context,
         deadline: Ticks,
         origin: Origin<C>,
         host: &mut impl Host<CallId = C>,
     ) {
-        let (index, own) = (Index(self.store.applied()), self.raft.id());
+        let (index, own) = (Index(cx.store.applied()), cx.raft.id());
         // The answer has to be back before whoever asked this node gives up.
-        let left_ms = deadline.since(self.now.ticks);
-        let deadline = self.now.ticks.after(left_ms - left_ms / 4);
+        let left_ms = deadline.since(cx.now.ticks);
+        let deadline = cx.now.ticks.after(left_ms - left_ms / 4);
         let mut verification = Verification {
             index,
             deadline,
             origin,
             waiting: BTreeMap::new(),
-            hashes: [(own, self.store.hash())].into(),
+            hashes: [(own, cx.store.hash())].into(),
             failed: BTreeMap::new(),
         };
-        let order = Order::HashAt(index).encode();
-        let members: Vec<NodeId> = self.raft.membership().others(own).collect();
+        let order = PeerRequest::HashAt(index).encode();
+        let members: Vec<NodeId> = cx.raft.membership().others(own).collect();
         for member in members {
-            self.sequence += 1;
-            if host.call(member, self.raft.term(), self.sequence, order.clone(), deadline) {
-                verification.waiting.insert(self.sequence, member);
+            let sequence = cx.next_sequence();
+            if host.call(member, cx.raft.term(), sequence, order.clone(), deadline) {
+                verification.waiting.insert(sequence, member);
             } else {
                 let why = CallError::NotSent.to_string();
                 verification.failed.insert(member, why);
             }
         }
-        self.verifications.running.push(verification);
-        self.conclude_verifications(host);
+        self.running.push(verification);
+        self.conclude(cx, host);
     }
 
     /// A member's answer to one of the questions; `false`: it is none.
-    pub(in crate::node) fn on_hash_answer(
-        &mut self,
-        sequence: u64,
-        result: &Result<Bytes, CallError>,
-    ) -> bool {
-        for verification in &mut self.verifications.running {
+    pub fn on_response(&mut self, sequence: u64, result: &Result<Bytes, CallError>) -> bool {
+        for verification in &mut self.running {
             let Some(member) = verification.waiting.remove(&sequence) else {
                 continue;
             };
@@ -128,52 +118,46 @@ impl<C> Machine<C> {
     }
 
     /// Another node wants to know what the state here hashes to at an index.
-    pub(in crate::node) fn on_hash_question(
-        &mut self,
-        index: Index,
-        origin: Origin<C>,
-        host: &mut impl Host<CallId = C>,
-    ) {
-        let deadline = self.request_deadline();
-        self.verifications.asked.push(Asked {
+    pub fn push_query(&mut self, cx: &Context, index: Index, origin: Origin<C>) {
+        let deadline = cx.request_deadline();
+        self.asked.push(Asked {
             index,
             deadline,
             origin,
         });
-        self.answer_hash_questions(host);
     }
 
     /// Answers what can be answered by now.
-    pub(in crate::node) fn settle_verifications(&mut self, host: &mut impl Host<CallId = C>) {
-        if self.verifications.len() > 0 {
-            self.answer_hash_questions(host);
-            self.conclude_verifications(host);
+    pub fn advance(&mut self, cx: &Context, hashes: &Divergence, host: &mut impl Host<CallId = C>) {
+        if self.len() > 0 {
+            self.serve_queries(cx, hashes, host);
+            self.conclude(cx, host);
         }
     }
 
-    fn answer_hash_questions(&mut self, host: &mut impl Host<CallId = C>) {
-        let applied = Index(self.store.applied());
-        for asked in std::mem::take(&mut self.verifications.asked) {
+    pub fn serve_queries(&mut self, cx: &Context, hashes: &Divergence, host: &mut impl Host<CallId = C>) {
+        let applied = Index(cx.store.applied());
+        for asked in std::mem::take(&mut self.asked) {
             let reply = if asked.index <= applied {
-                match self.hashes.at(asked.index) {
+                match hashes.hash_at(asked.index) {
                     Some(hash) => Reply::Integer(hash as i64),
                     None => Reply::error(Code::Err, "it no longer has the hash for that index"),
                 }
-            } else if asked.deadline <= self.now.ticks {
+            } else if asked.deadline <= cx.now.ticks {
                 let text = format!("it has only applied up to index {applied}");
                 Reply::error(Code::Err, text)
             } else {
-                self.verifications.asked.push(asked);
+                self.asked.push(asked);
                 continue;
             };
-            self.finish(asked.origin, reply, host);
+            asked.origin.reply(reply, host);
         }
     }
 
-    fn conclude_verifications(&mut self, host: &mut impl Host<CallId = C>) {
-        for mut verification in std::mem::take(&mut self.verifications.running) {
-            if verification.deadline > self.now.ticks && !verification.waiting.is_empty() {
-                self.verifications.running.push(verification);
+    fn conclude(&mut self, cx: &Context, host: &mut impl Host<CallId = C>) {
+        for mut verification in std::mem::take(&mut self.running) {
+            if verification.deadline > cx.now.ticks && !verification.waiting.is_empty() {
+                self.running.push(verification);
                 continue;
             }
             for (sequence, member) in std::mem::take(&mut verification.waiting) {
@@ -181,19 +165,21 @@ impl<C> Machine<C> {
                 verification.failed.insert(member, "no response in time".into());
             }
             let reply = verdict(verification.index, &verification.hashes, &verification.failed);
-            self.finish(verification.origin, reply, host);
+            verification.origin.reply(reply, host);
         }
     }
 
     /// The node stops: nobody waits any longer.
-    pub(in crate::node) fn stop_verifications(&mut self, host: &mut impl Host<CallId = C>) {
-        for verification in std::mem::take(&mut self.verifications.running) {
+    pub fn stop(&mut self, host: &mut impl Host<CallId = C>) {
+        for verification in std::mem::take(&mut self.running) {
             let text = "the leader is shutting down before all states were compared";
-            self.finish(verification.origin, Reply::error(Code::TryAgain, text), host);
+            verification
+                .origin
+                .reply(Reply::error(Code::TryAgain, text), host);
         }
-        for asked in std::mem::take(&mut self.verifications.asked) {
+        for asked in std::mem::take(&mut self.asked) {
             let reply = Reply::error(Code::Err, "it is shutting down");
-            self.finish(asked.origin, reply, host);
+            asked.origin.reply(reply, host);
         }
     }
 }

@@ -4,13 +4,12 @@
 //! binds data folders. A request waits for those; while another request is on its way it gets CONFLICT. It is answered
 //! when what it wants is in the committed membership, and so it is true whoever leads by then.
 
+use super::roster::Roster;
 use crate::kv::{Code, Reply};
-use crate::node::api::request::MembershipChange;
-use crate::node::context::host::Host;
-use crate::node::context::peer_request::Order;
-use crate::node::integrity::rebuild::is_being_rebuilt;
-use crate::node::replica::Machine;
-use crate::node::requests::waiters::Origin;
+use crate::node::api::MembershipChange;
+use crate::node::context::{Context, Host, Origin, PeerRequest};
+use crate::node::integrity::{Rebuilds, is_being_rebuilt};
+use crate::node::requests::Router;
 use crate::raft::{Change, ChangeError, Index, Membership, NodeId, Term, Ticks};
 
 /// How long `RAFT ADD … VOTER` waits at least for the learner to catch up.
@@ -19,7 +18,7 @@ const PROMOTION_MS: u64 = 60_000;
 /// The changes that somebody waits for: at most one is on its way, and those of `VOTER` wait for more. Bounded by
 /// `max_pending`, which the caller checks against `len`.
 #[derive(Debug)]
-pub(in crate::node) struct Changes<C> {
+pub struct Changes<C> {
     pending: Vec<Pending<C>>,
 }
 
@@ -54,23 +53,21 @@ enum Step {
     PassOn,
 }
 
-impl<C> Default for Changes<C> {
-    fn default() -> Self {
+impl<C> Changes<C> {
+    pub fn new() -> Self {
         Changes { pending: Vec::new() }
     }
-}
 
-impl<C> Changes<C> {
-    pub(in crate::node) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.pending.len()
     }
 
     /// Whether one waits to be begun.
-    pub(in crate::node) fn is_waiting(&self) -> bool {
+    pub fn is_waiting(&self) -> bool {
         self.pending.iter().any(|pending| pending.stage == Stage::Waiting)
     }
 
-    pub(in crate::node) fn deadline(&self) -> Option<Ticks> {
+    pub fn deadline(&self) -> Option<Ticks> {
         self.pending.iter().map(|pending| pending.deadline).min()
     }
 
@@ -81,6 +78,73 @@ impl<C> Changes<C> {
             .iter()
             .find(|pending| pending.stage != Stage::Promoting)?;
         Some(pending.change.to_string())
+    }
+
+    /// This node leads, and somebody wants the membership changed.
+    pub fn push(
+        &mut self,
+        change: MembershipChange,
+        deadline: Ticks,
+        origin: Origin<C>,
+        host: &mut impl Host<CallId = C>,
+    ) -> bool {
+        if let Some(other) = self.under_way() {
+            let text = format!("{other} is in progress; nothing was done, try again when it is finished");
+            origin.reply(Reply::error(Code::Conflict, text), host);
+            return false;
+        }
+        self.pending.push(Pending {
+            change,
+            deadline,
+            origin,
+            stage: Stage::Waiting,
+        });
+        true
+    }
+
+    /// Looks at each change that somebody waits for.
+    pub fn advance(
+        &mut self,
+        cx: &mut Context,
+        roster: &Roster,
+        rebuilds: &Rebuilds,
+        router: &mut Router<C>,
+        host: &mut impl Host<CallId = C>,
+    ) {
+        for mut pending in std::mem::take(&mut self.pending) {
+            loop {
+                match step(cx, roster, rebuilds, &pending) {
+                    Step::Go(stage) => pending.stage = stage,
+                    Step::Stay => {
+                        self.pending.push(pending);
+                        break;
+                    }
+                    Step::Answer(reply) => {
+                        pending.origin.reply(reply, host);
+                        break;
+                    }
+                    Step::PassOn => {
+                        let order = PeerRequest::Change(pending.change);
+                        router.park_new(cx, &order, pending.deadline, pending.origin);
+                        break;
+                    }
+                }
+            }
+        }
+    }
+
+    /// The node stops: nobody waits any longer.
+    pub fn stop(&mut self, host: &mut impl Host<CallId = C>) {
+        for pending in std::mem::take(&mut self.pending) {
+            let reply = match pending.stage {
+                Stage::Waiting => {
+                    Reply::error(Code::TryAgain, "the leader is shutting down; nothing was done")
+                }
+                Stage::Begun { .. } => unfinished(&pending.change),
+                Stage::Promoting => unpromoted(pending.change.id()),
+            };
+            pending.origin.reply(reply, host);
+        }
     }
 }
 
@@ -133,149 +197,87 @@ fn is_settled_voter(committed: &Membership, id: NodeId) -> bool {
     committed.voters.contains(&id) && committed.outgoing.is_empty()
 }
 
-impl<C> Machine<C> {
-    /// When a request for this change is given up.
-    pub(in crate::node) fn change_deadline(&self, order: &Order) -> Ticks {
-        let timeout_ms = self.options.request_timeout_ms;
-        match order {
-            // Without a leader there is nothing to catch up with.
-            Order::Change(change) if change.waits_for_voter() && self.raft.leader().is_some() => {
-                self.now.ticks.after(timeout_ms.max(PROMOTION_MS))
-            }
-            _ => self.now.ticks.after(timeout_ms),
+/// When a request for this change is given up.
+pub fn deadline_for(cx: &Context, order: &PeerRequest) -> Ticks {
+    let timeout_ms = cx.options.request_timeout_ms;
+    match order {
+        // Without a leader there is nothing to catch up with.
+        PeerRequest::Change(change) if change.waits_for_voter() && cx.raft.leader().is_some() => {
+            cx.now.ticks.after(timeout_ms.max(PROMOTION_MS))
         }
+        _ => cx.now.ticks.after(timeout_ms),
     }
+}
 
-    /// This node leads, and somebody wants the membership changed.
-    pub(in crate::node) fn lead_change(
-        &mut self,
-        change: MembershipChange,
-        deadline: Ticks,
-        origin: Origin<C>,
-        host: &mut impl Host<CallId = C>,
-    ) {
-        if let Some(other) = self.changes.under_way() {
-            let text = format!("{other} is in progress; nothing was done, try again when it is finished");
-            return self.finish(origin, Reply::error(Code::Conflict, text), host);
-        }
-        self.changes.pending.push(Pending {
-            change,
-            deadline,
-            origin,
-            stage: Stage::Waiting,
-        });
-        self.advance_changes(host);
-    }
-
-    /// Looks at each change that somebody waits for.
-    pub(in crate::node) fn advance_changes(&mut self, host: &mut impl Host<CallId = C>) {
-        for mut pending in std::mem::take(&mut self.changes.pending) {
-            loop {
-                match self.step_change(&pending) {
-                    Step::Go(stage) => pending.stage = stage,
-                    Step::Stay => {
-                        self.changes.pending.push(pending);
-                        break;
-                    }
-                    Step::Answer(reply) => {
-                        self.finish(pending.origin, reply, host);
-                        break;
-                    }
-                    Step::PassOn => {
-                        let order = Order::Change(pending.change).encode();
-                        let parked = self.newest(order, pending.deadline, pending.origin);
-                        self.park(parked);
-                        break;
-                    }
-                }
+fn step<C>(cx: &mut Context, roster: &Roster, rebuilds: &Rebuilds, pending: &Pending<C>) -> Step {
+    let overdue = pending.deadline <= cx.now.ticks;
+    let change = &pending.change;
+    let raft = cx.raft.status();
+    match pending.stage {
+        Stage::Waiting if !cx.raft.is_leader() => Step::PassOn,
+        Stage::Waiting if overdue => Step::Answer(Reply::error(
+            Code::Conflict,
+            "another membership change is in progress; nothing was done, see STATUS for what it is waiting for",
+        )),
+        Stage::Waiting => begin(cx, roster, rebuilds, change),
+        Stage::Begun { index, term, bound } => {
+            let done = raft.commit_index >= index && change.is_done(raft.committed_membership, bound);
+            match (done, change.waits_for_voter()) {
+                (true, true) => Step::Go(Stage::Promoting),
+                (true, false) => Step::Answer(Reply::Ok),
+                (false, _) if is_replaced(cx, index, term) => Step::Answer(Reply::error(
+                    Code::TryAgain,
+                    "another leader's entry replaced this change; nothing was done",
+                )),
+                (false, _) if overdue => Step::Answer(unfinished(change)),
+                (false, _) => Step::Stay,
             }
         }
-    }
-
-    fn step_change(&mut self, pending: &Pending<C>) -> Step {
-        let overdue = pending.deadline <= self.now.ticks;
-        let change = &pending.change;
-        let raft = self.raft.status();
-        match pending.stage {
-            Stage::Waiting if !self.raft.is_leader() => Step::PassOn,
-            Stage::Waiting if overdue => Step::Answer(Reply::error(
-                Code::Conflict,
-                "another membership change is in progress; nothing was done, see STATUS for what it is waiting for",
-            )),
-            Stage::Waiting => self.begin_change(change),
-            Stage::Begun { index, term, bound } => {
-                let done = raft.commit_index >= index && change.is_done(raft.committed_membership, bound);
-                match (done, change.waits_for_voter()) {
-                    (true, true) => Step::Go(Stage::Promoting),
-                    (true, false) => Step::Answer(Reply::Ok),
-                    (false, _) if self.is_replaced(index, term) => Step::Answer(Reply::error(
-                        Code::TryAgain,
-                        "another leader's entry replaced this change; nothing was done",
-                    )),
-                    (false, _) if overdue => Step::Answer(unfinished(change)),
-                    (false, _) => Step::Stay,
-                }
-            }
-            Stage::Promoting if is_settled_voter(raft.committed_membership, change.id()) => {
-                Step::Answer(Reply::Ok)
-            }
-            Stage::Promoting if overdue || !raft.membership.addresses.contains_key(&change.id()) => {
-                Step::Answer(unpromoted(change.id()))
-            }
-            Stage::Promoting => Step::Stay,
+        Stage::Promoting if is_settled_voter(raft.committed_membership, change.id()) => {
+            Step::Answer(Reply::Ok)
         }
-    }
-
-    /// Whether it is certain that the entry of this index and term will never be committed.
-    fn is_replaced(&self, index: Index, term: Option<Term>) -> bool {
-        let there = self.raft.log().term_at(index);
-        self.raft.commit_index() >= index && there.is_some() && there != term
-    }
-
-    fn begin_change(&mut self, change: &MembershipChange) -> Step {
-        if let Some(id) = self.spared() {
-            return Step::Answer(is_being_rebuilt(id));
+        Stage::Promoting if overdue || !raft.membership.addresses.contains_key(&change.id()) => {
+            Step::Answer(unpromoted(change.id()))
         }
-        let before = self.raft.membership().incarnations.get(&change.id()).copied();
-        let is_wiped = self.roster.is_wiped(change.id());
-        match self.raft.change_membership(change.to_core(is_wiped)) {
-            Ok(()) => {
-                tracing::info!("changing the membership: {change}");
-                let index = self.raft.membership_index();
-                let term = self.raft.log().term_at(index);
-                Step::Go(Stage::Begun {
-                    index,
-                    term,
-                    bound: before,
-                })
-            }
-            // A leader that has not committed anything in its term yet, or may stay one, goes on later.
-            Err(ChangeError::InProgress | ChangeError::NotLeader | ChangeError::Transferring) => Step::Stay,
-            Err(ChangeError::TooMuchUncommitted) => Step::Answer(Reply::error(
-                Code::Busy,
-                "the leader has too many uncommitted bytes; nothing was done, try again later",
-            )),
-            Err(ChangeError::LogFull) => Step::Answer(Reply::error(
-                Code::Busy,
-                "the leader's log is full until its next snapshot; nothing was done, try again later",
-            )),
-            Err(ChangeError::Refused(text)) => {
-                Step::Answer(Reply::error(Code::Err, format!("{text}; nothing was done")))
-            }
-        }
+        Stage::Promoting => Step::Stay,
     }
+}
 
-    /// The node stops: nobody waits any longer.
-    pub(in crate::node) fn stop_changes(&mut self, host: &mut impl Host<CallId = C>) {
-        for pending in std::mem::take(&mut self.changes.pending) {
-            let reply = match pending.stage {
-                Stage::Waiting => {
-                    Reply::error(Code::TryAgain, "the leader is shutting down; nothing was done")
-                }
-                Stage::Begun { .. } => unfinished(&pending.change),
-                Stage::Promoting => unpromoted(pending.change.id()),
-            };
-            self.finish(pending.origin, reply, host);
+/// Whether it is certain that the entry of this index and term will never be committed.
+fn is_replaced(cx: &Context, index: Index, term: Option<Term>) -> bool {
+    let there = cx.raft.log().term_at(index);
+    cx.raft.commit_index() >= index && there.is_some() && there != term
+}
+
+fn begin(cx: &mut Context, roster: &Roster, rebuilds: &Rebuilds, change: &MembershipChange) -> Step {
+    if let Some(id) = rebuilds.spared(cx) {
+        return Step::Answer(is_being_rebuilt(id));
+    }
+    let before = cx.raft.membership().incarnations.get(&change.id()).copied();
+    let is_wiped = roster.is_wiped(change.id());
+    match cx.raft.change_membership(change.to_core(is_wiped)) {
+        Ok(()) => {
+            tracing::info!("changing the membership: {change}");
+            let index = cx.raft.membership_index();
+            let term = cx.raft.log().term_at(index);
+            Step::Go(Stage::Begun {
+                index,
+                term,
+                bound: before,
+            })
+        }
+        // A leader that has not committed anything in its term yet, or may stay one, goes on later.
+        Err(ChangeError::InProgress | ChangeError::NotLeader | ChangeError::Transferring) => Step::Stay,
+        Err(ChangeError::TooMuchUncommitted) => Step::Answer(Reply::error(
+            Code::Busy,
+            "the leader has too many uncommitted bytes; nothing was done, try again later",
+        )),
+        Err(ChangeError::LogFull) => Step::Answer(Reply::error(
+            Code::Busy,
+            "the leader's log is full until its next snapshot; nothing was done, try again later",
+        )),
+        Err(ChangeError::Refused(text)) => {
+            Step::Answer(Reply::error(Code::Err, format!("{text}; nothing was done")))
         }
     }
 }

@@ -1,4 +1,9 @@
 //! Connections to the other members, and membership changes.
 
-pub(super) mod changes;
-pub(super) mod roster;
+mod changes;
+mod leader_tasks;
+mod roster;
+
+pub use changes::{Changes, deadline_for};
+pub use leader_tasks::LeaderTasks;
+pub use roster::{REMOVED, Roster};

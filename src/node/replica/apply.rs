@@ -3,12 +3,11 @@
 use arrayvec::ArrayVec;
 use bytes::Bytes;
 
-use super::{Machine, UnreadableEntry, together};
-use crate::kv::{self, Code, Command, LogEntry, Reply, TOGETHER};
-use crate::node::api::stages::Stage;
-use crate::node::context::founding::Founding;
-use crate::node::context::host::Host;
-use crate::node::requests::waiters::Origin;
+use super::{Replica, UnreadableEntry};
+use crate::kv::{self, Command, LogEntry, TOGETHER};
+use crate::node::api::Stage;
+use crate::node::context::{Founding, Host, Origin, Received};
+use crate::node::requests::together;
 use crate::raft::{Entry, EntryId, Index, Payload, Term};
 
 /// A committed entry.
@@ -39,12 +38,12 @@ impl Decoded {
     }
 }
 
-impl<C> Machine<C> {
+impl<C> Replica<C> {
     /// Applies these entries, or the first of them where that takes long: short requests may each write a long value
     /// anew, and meanwhile nobody would hear from this node.
     ///
     /// Answers are given at the end: nobody could take one before, and so one look at the clock is enough.
-    pub(in crate::node) fn apply_all(
+    pub(super) fn apply_all(
         &mut self,
         committed: Vec<Entry>,
         host: &mut impl Host<CallId = C>,
@@ -53,18 +52,18 @@ impl<C> Machine<C> {
             return Ok(());
         }
         let began = host.stamp();
-        let enough = self.store.written_bytes() + self.options.apply_written_bytes;
+        let enough = self.cx.store.written_bytes() + self.cx.options.apply_written_bytes;
         let mut result = Ok(());
         for piece in together(committed.into_iter().map(Decoded::from)) {
-            result = self.apply_together(piece, enough, host);
-            if result.is_err() || self.store.written_bytes() >= enough {
+            result = self.apply_batch(piece, enough, host);
+            if result.is_err() || self.cx.store.written_bytes() >= enough {
                 break;
             }
         }
         let ended = host.stamp();
-        let applied = Index(self.store.applied());
-        self.raft.applied_only(applied);
-        let writes = self.under_way.committed(applied, began, &self.stages);
+        let applied = Index(self.cx.store.applied());
+        self.cx.raft.applied_only(applied);
+        let writes = self.timings.committed(applied, began, &self.stages);
         self.stages.record_n(Stage::Apply, began, ended, writes);
         for (local, reply) in self.done.drain(..) {
             local.answer_done(reply, ended);
@@ -73,15 +72,15 @@ impl<C> Machine<C> {
     }
 
     /// Applies entries, until it is enough. What all of them need of the state is asked for first.
-    fn apply_together(
+    fn apply_batch(
         &mut self,
         entries: ArrayVec<Decoded, TOGETHER>,
         enough: u64,
         host: &mut impl Host<CallId = C>,
     ) -> Result<(), UnreadableEntry> {
-        self.store.prefetch(entries.iter().flat_map(Decoded::keys));
+        self.cx.store.prefetch(entries.iter().flat_map(Decoded::keys));
         for entry in entries {
-            if self.store.written_bytes() >= enough {
+            if self.cx.store.written_bytes() >= enough {
                 break;
             }
             self.apply(entry, host)?;
@@ -91,62 +90,92 @@ impl<C> Machine<C> {
 
     fn apply(&mut self, entry: Decoded, host: &mut impl Host<CallId = C>) -> Result<(), UnreadableEntry> {
         let index = entry.id.index;
-        if self.chores.applied_in != entry.id.term {
-            self.chores.applied_in = entry.id.term;
-            self.expiry.served_at(self.store.time_ms());
+        if self.cx.enter_applied_term(entry.id.term) {
+            self.expiry.served_at(self.cx.store.time_ms());
         }
-        let keys = self.store.len();
+        let keys = self.cx.store.len();
         let reply = match entry.command {
             Some(decoded) => {
                 let (time_ms, content) = decoded.map_err(|error| UnreadableEntry {
                     index,
                     reason: error.to_string(),
                 })?;
-                let reply = self.store.apply_entry(index.0, time_ms, &content);
-                self.applied_own(&content, entry.id.term, index, host);
-                self.feeds.record(&mut self.store);
-                if let Some(garbage) = self.store.take_garbage() {
+                let reply = self.cx.store.apply_entry(index.0, time_ms, &content);
+                self.on_internal_command(&content, entry.id.term, index, host);
+                self.reads.feeds().record(&mut self.cx.store);
+                if let Some(garbage) = self.cx.store.take_garbage() {
                     host.discard(garbage);
                 }
                 Some(reply)
             }
             // A membership is in force since it was appended; see `members`.
             None => {
-                self.store.advance(index.0);
-                self.feeds.record(&mut self.store);
+                self.cx.store.advance(index.0);
+                self.reads.feeds().record(&mut self.cx.store);
                 None
             }
         };
-        self.views.on_applied(keys.abs_diff(self.store.len()));
-        self.hashes.applied(index, self.store.hash());
-        self.growing.applied(index);
-        let (own, replaced) = self.waiters.applied(entry.id);
-        for origin in replaced {
-            let text = "another leader's entry replaced this write; nothing was written";
-            self.finish(origin, Reply::error(Code::TryAgain, text), host);
-        }
-        match (own, reply) {
+        self.reads.views().on_applied(keys.abs_diff(self.cx.store.len()));
+        self.divergence.on_applied(index, self.cx.store.hash());
+        self.reserved.applied(index);
+        match (self.router.on_applied(entry.id, host), reply) {
             (Some(Origin::Local(local)), Some(reply)) => self.done.push((local, reply)),
-            (Some(origin), Some(reply)) => self.finish(origin, reply, host),
+            (Some(origin), Some(reply)) => origin.reply(reply, host),
             _ => {}
         }
         Ok(())
     }
 
     /// What follows from the commands that nodes give themselves.
-    fn applied_own(&mut self, entry: &LogEntry, term: Term, index: Index, host: &mut impl Host<CallId = C>) {
+    fn on_internal_command(
+        &mut self,
+        entry: &LogEntry,
+        term: Term,
+        index: Index,
+        host: &mut impl Host<CallId = C>,
+    ) {
         match entry.write().and_then(|write| write.mutation().base()) {
             Some(Command::Bootstrap { .. }) => {
-                if let Some(cluster_id) = self.store.cluster_id() {
+                if let Some(cluster_id) = self.cx.store.cluster_id() {
                     host.adopt_cluster_id(cluster_id);
-                    self.founding = Founding::Done;
-                    self.retry_parked_at = self.now.ticks;
+                    self.cx.founding = Founding::Done;
+                    self.router.retry_at(self.cx.now.ticks);
                 }
             }
             Some(Command::ExpireDue { .. }) => {
                 self.expiry.applied(EntryId { term, index });
             }
             _ => {}
+        }
+    }
+
+    /// The leader's snapshot is here. It takes the place of the state, unless the log was faster.
+    pub(super) fn install(&mut self, received: Received, host: &mut impl Host<CallId = C>) {
+        let Received {
+            header,
+            committed,
+            store,
+        } = received;
+        let last = header.last;
+        if !self.cx.raft.install_snapshot(header) {
+            host.discard(store.into());
+            if self.cx.raft.log().holds(last) {
+                // The file is as good as one of this node's own.
+                host.adopt_snapshot(committed, EntryId::default());
+            }
+            return;
+        }
+        tracing::info!(%last, keys = store.len(), "replacing the local state with the leader's snapshot");
+        let old = std::mem::replace(&mut self.cx.store, store);
+        self.reads.views().on_replaced();
+        host.discard(old.into());
+        self.reads.feeds().jump(last.index.0);
+        self.divergence.on_replaced(last.index, self.cx.store.hash());
+        self.router.on_replaced(last, host);
+        self.compaction.on_replaced(&self.cx, last);
+        self.cx.founding.on_snapshot_installed(&self.cx.store);
+        if let Some(cluster_id) = self.cx.store.cluster_id() {
+            host.adopt_cluster_id(cluster_id);
         }
     }
 }

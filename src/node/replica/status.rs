@@ -1,9 +1,10 @@
 //! How a node sees itself and its cluster: fills in a [`Status`], and says what is wrong and what to do.
 
+use super::Replica;
 use crate::kv::ANSWERS_MAX_BYTES;
-use crate::node::api::status::{Member, MemberProgress, Role, Status};
-use crate::node::membership::roster::REMOVED;
-use crate::node::replica::Machine;
+use crate::node::api::{Member, MemberProgress, Role, Status, Versions};
+use crate::node::cluster::{health_problems, level_problem, versions};
+use crate::node::membership::REMOVED;
 use crate::raft::{Index, RoleName};
 
 /// Without a leader for so long is reported.
@@ -14,13 +15,18 @@ fn left(raft: &crate::raft::Status<'_>) -> bool {
     raft.is_removed || raft.is_struck_out && raft.leader.is_none()
 }
 
-impl<C> Machine<C> {
+impl<C> Replica<C> {
+    /// The cluster's feature level and the releases of its members.
+    pub fn versions(&self) -> Versions {
+        versions(&self.cx)
+    }
+
     /// This node's picture at the moment.
     pub fn status(&self) -> Status {
-        let raft = self.raft.status();
-        let is_voter = raft.membership.is_voter(self.raft.id());
+        let raft = self.cx.raft.status();
+        let is_voter = raft.membership.is_voter(self.cx.raft.id());
         let progress = |id| {
-            if Some(id) == raft.leader && self.raft.is_leader() {
+            if Some(id) == raft.leader && self.cx.raft.is_leader() {
                 return Some(MemberProgress {
                     match_index: raft.log_durable,
                     next_index: raft.last_log.index.next(),
@@ -45,11 +51,11 @@ impl<C> Machine<C> {
             progress: progress(*id),
         };
         Status {
-            cluster: self.options.cluster_name.clone(),
-            cluster_id: self.store.cluster_id().or(self.options.cluster_id),
-            is_forming: raft.membership_index == Index(0) && !raft.is_recovering && !self.is_refused(),
-            node: self.raft.id(),
-            incarnation: self.options.incarnation,
+            cluster: self.cx.options.cluster_name.clone(),
+            cluster_id: self.cx.store.cluster_id().or(self.cx.options.cluster_id),
+            is_forming: raft.membership_index == Index(0) && !raft.is_recovering && !self.roster.is_refused(),
+            node: self.cx.raft.id(),
+            incarnation: self.cx.options.incarnation,
             role: match raft.role {
                 RoleName::Leader => Role::Leader,
                 RoleName::Candidate => Role::Candidate,
@@ -59,32 +65,32 @@ impl<C> Machine<C> {
             term: raft.hard_state.term,
             leader: raft.leader,
             commit: raft.commit_index,
-            applied: Index(self.store.applied()),
+            applied: Index(self.cx.store.applied()),
             first_index: raft.first_index,
             last_index: raft.last_log.index,
-            snapshot_index: self.raft.snapshot().last.index,
+            snapshot_index: self.cx.raft.snapshot().last.index,
             snapshot_ms: self.compaction.written_ms(),
-            keys: self.store.len() as u64,
-            bytes: self.store.bytes(),
-            expiring_keys: self.store.expiring_len() as u64,
-            expired_keys: self.store.expired(),
-            leases: self.store.leases_len() as u64,
-            sessions: self.store.sessions_len() as u64,
-            tokens: self.store.tokens_len() as u64,
-            state_hash: self.store.hash(),
+            keys: self.cx.store.len() as u64,
+            bytes: self.cx.store.bytes(),
+            expiring_keys: self.cx.store.expiring_len() as u64,
+            expired_keys: self.cx.store.expired(),
+            leases: self.cx.store.leases_len() as u64,
+            sessions: self.cx.store.sessions_len() as u64,
+            tokens: self.cx.store.tokens_len() as u64,
+            state_hash: self.cx.store.hash(),
             members: raft.membership.addresses.iter().map(member).collect(),
             pending: self.pending() as u64,
-            feeds: self.feeds.len() as u64,
+            feeds: self.reads.feeds().len() as u64,
             problems: self.problems(&raft),
         }
     }
 
     /// Why this node is no member as the others are.
     fn standing_problem(&self, raft: &crate::raft::Status<'_>) -> Option<String> {
-        if self.waits_to_be_added() {
+        if self.cx.waits_to_be_added() {
             return Some(format!(
                 "waiting to be added: run {} on a member of the cluster",
-                self.add_command(self.raft.id())
+                self.cx.add_command(self.cx.raft.id())
             ));
         }
         if raft.is_recovering {
@@ -99,26 +105,26 @@ impl<C> Machine<C> {
     }
 
     fn disk_problems(&self, problems: &mut Vec<String>) {
-        if self.raft.is_disk_stalled() {
+        if self.cx.raft.is_disk_stalled() {
             problems.push(
                 "a disk write has been pending for longer than raft.disk_stall_timeout: this node will not lead \
                  or campaign until it completes; check the disk and its connection"
                     .into(),
             );
         }
-        if !self.options.fsync {
+        if !self.cx.options.fsync {
             problems.push(
                 "storage.fsync is false: acknowledged writes are lost when the power fails; set it to true and restart"
                     .into(),
             );
         }
-        self.space_problems(problems);
+        self.space.problems(&self.cx, problems);
     }
 
     fn problems(&self, raft: &crate::raft::Status<'_>) -> Vec<String> {
         let mut problems = Vec::new();
         problems.extend(self.standing_problem(raft));
-        if let Some(index) = self.diverged_at {
+        if let Some(index) = self.divergence.found_at() {
             problems.push(format!(
                 "this node's state has diverged from the other nodes at index {index}, so it does not serve \
                  requests: keep a copy of its data directory and log for analysis, then run RAFT REBUILD on it; \
@@ -126,8 +132,8 @@ impl<C> Machine<C> {
                  the others are back"
             ));
         }
-        let leaderless_ms = self.now.ticks.since(self.leader_seen);
-        if leaderless_ms >= LEADERLESS_MS && !left(raft) && !self.waits_to_be_added() {
+        let leaderless_ms = self.roster.leaderless_ms(self.cx.now.ticks);
+        if leaderless_ms >= LEADERLESS_MS && !left(raft) && !self.cx.waits_to_be_added() {
             problems.push(format!(
                 "no leader for {} s: check that a majority of the members is running and that their peer \
                  addresses are reachable from this node",
@@ -135,15 +141,15 @@ impl<C> Machine<C> {
             ));
         }
         self.disk_problems(&mut problems);
-        let (bytes, most) = (self.store.bytes(), self.options.max_memory_bytes);
+        let (bytes, most) = (self.cx.store.bytes(), self.cx.options.max_memory_bytes);
         if most > 0 && bytes >= most - most / 20 {
             problems.push(format!(
                 "keys and values use {bytes} bytes, and limits.max_memory allows {most}: above the limit, \
                  writes that add data fail with OOM; delete keys, or raise the limit on all nodes"
             ));
         }
-        problems.extend(self.store.table_problems());
-        if let Some(what) = self.store.unremembered() {
+        problems.extend(self.cx.store.table_problems());
+        if let Some(what) = self.cx.store.unremembered() {
             problems.push(format!(
                 "the replies remembered for {what} have reached the limit of {} MiB: new requests of that kind \
                  are rejected until older replies expire",
@@ -156,10 +162,10 @@ impl<C> Machine<C> {
                  SNAPSHOT to retry immediately"
             ));
         }
-        self.member_problems(raft, &mut problems);
-        self.health_problems(&mut problems);
-        self.clock_problems(&mut problems);
-        problems.extend(self.level_problem());
+        self.roster.problems(&self.cx, raft, &mut problems);
+        health_problems(&self.cx, &mut problems);
+        self.clocks.problems(&mut problems);
+        problems.extend(level_problem(&self.cx));
         problems
     }
 }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::kv::{self, Query, User};
-use crate::node::requests::waiters::Local;
+use crate::node::context::Local;
 use crate::raft::{Index, ReadReady, Ticks};
 
 /// A read that waits.

@@ -7,55 +7,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use crate::kv::Reply;
-use crate::node::api::request::{Answer, Answers, Outcome};
-use crate::node::api::stages::Stamp;
-use crate::node::context::peer_request;
+use crate::node::api::Stamp;
+use crate::node::context::{Local, Origin, is_write};
 use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
 
 /// Writes are parked until their orders have so many bytes. No more may wait on a leader to be committed: the next one
 /// would refuse the rest.
 const PARKED_MAX_BYTES: usize = 64 << 20;
-
-/// Who waits.
-#[derive(Debug)]
-pub enum Origin<C> {
-    /// A connection of this node.
-    Local(Local),
-    /// Another node that passed the write on.
-    Remote(C),
-}
-
-/// A request of a connection of this node.
-#[derive(Debug)]
-pub struct Local {
-    /// Where the answer goes.
-    pub answers: Answers,
-    /// The request's number.
-    pub ticket: u64,
-}
-
-impl Local {
-    /// Answers the request. A connection that is gone no longer listens.
-    pub fn answer(self, reply: Reply) {
-        self.answer_with(Outcome::Reply(reply));
-    }
-
-    /// Answers the request with something other than a reply.
-    pub fn answer_with(self, outcome: Outcome) {
-        self.send(outcome, Stamp::default());
-    }
-
-    /// Answers a write that was carried out, at `at` as far as this node knows.
-    pub fn answer_done(self, reply: Reply, at: Stamp) {
-        self.send(Outcome::Reply(reply), at);
-    }
-
-    fn send(self, outcome: Outcome, at: Stamp) {
-        let ticket = self.ticket;
-        let _ = self.answers.send(Answer { ticket, outcome, at });
-    }
-}
 
 /// A write that was not proposed yet.
 #[derive(Debug)]
@@ -68,6 +26,17 @@ pub struct Parked<C> {
     pub order: Bytes,
     /// Who waits.
     pub origin: Origin<C>,
+}
+
+impl<C> Parked<C> {
+    pub(super) fn new(sequence: u64, deadline: Ticks, order: Bytes, origin: Origin<C>) -> Self {
+        Parked {
+            sequence,
+            deadline,
+            order,
+            origin,
+        }
+    }
 }
 
 /// A write that was passed to the leader.
@@ -235,7 +204,7 @@ impl<C> Waiters<C> {
     pub fn first_forwarded_write(&self) -> Option<&Forwarded> {
         self.forwarded
             .values()
-            .find(|forwarded| peer_request::is_write(&forwarded.order))
+            .find(|forwarded| is_write(&forwarded.order))
     }
 
     /// The write has to wait for a leader.

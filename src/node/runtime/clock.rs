@@ -4,8 +4,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::node::api::stages::Stamp;
-use crate::node::context::host::Now;
+use crate::node::api::Stamp;
+use crate::node::context::Now;
 use crate::raft::Ticks;
 
 /// Counts from when the process began, and goes on while the machine sleeps: a lease, and a promise, must not outlive

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::mpsc as async_mpsc;
 
 use self::worker::Worker;
-use crate::node::api::stages::Stamp;
+use crate::node::api::Stamp;
 use crate::raft::{Batch, EntryId};
 use crate::storage::fs::Fs;
 use crate::storage::{Committed, PersistError, SparePreparer, Storage, Superfluous};

@@ -39,7 +39,7 @@ const CALM: Duration = Duration::from_secs(1);
 
 /// What the connections of a node are told.
 #[derive(Debug)]
-pub(in crate::node) struct Pressure {
+pub struct Pressure {
     /// How many requests more may wait, as far as it is known: the driver counts, and refuses what is too much.
     room: AtomicI64,
     /// How many requests the driver has not taken yet.
@@ -52,7 +52,7 @@ pub(in crate::node) struct Pressure {
 
 impl Pressure {
     /// Before the driver has counted there is room for everything.
-    pub(in crate::node) fn new() -> Arc<Pressure> {
+    pub fn new() -> Arc<Pressure> {
         Arc::new(Pressure {
             room: AtomicI64::new(i64::MAX),
             queued: AtomicI64::new(0),
@@ -62,7 +62,7 @@ impl Pressure {
     }
 
     /// Whether one request more is refused.
-    pub(in crate::node) fn refuses(&self) -> bool {
+    pub fn refuses(&self) -> bool {
         let refuses = self.room.load(Ordering::Relaxed) <= 0;
         if refuses {
             self.has_refused.store(true, Ordering::Relaxed);
@@ -71,7 +71,7 @@ impl Pressure {
     }
 
     /// What a connection may read in one turn; `None` while there is no hurry, and it may go on as long as it likes.
-    pub(in crate::node) fn piece_bytes(&self) -> Option<usize> {
+    pub fn piece_bytes(&self) -> Option<usize> {
         let piece = self.piece_bytes.load(Ordering::Relaxed);
         (piece < PIECE_MAX_BYTES).then_some(piece)
     }
@@ -91,13 +91,13 @@ impl Pressure {
     }
 
     /// So many requests are on their way to the driver.
-    pub(in crate::node) fn submitted(&self, requests: usize) {
+    pub fn submitted(&self, requests: usize) {
         self.room.fetch_sub(requests as i64, Ordering::Relaxed);
         self.queued.fetch_add(requests as i64, Ordering::Relaxed);
     }
 
     /// So many requests have come there, or will not.
-    pub(in crate::node) fn taken(&self, requests: usize) {
+    pub fn taken(&self, requests: usize) {
         self.queued.fetch_sub(requests as i64, Ordering::Relaxed);
     }
 
@@ -158,7 +158,7 @@ impl Limit {
 
 /// The driver's part of its thread.
 #[derive(Debug)]
-pub(in crate::node) struct Turns {
+pub struct Turns {
     runtime: RuntimeMetrics,
     pressure: Arc<Pressure>,
     left_at: Instant,
@@ -170,7 +170,7 @@ pub(in crate::node) struct Turns {
 
 impl Turns {
     /// For a task of the runtime that this is called in.
-    pub(in crate::node) fn new(pressure: Arc<Pressure>) -> Turns {
+    pub fn new(pressure: Arc<Pressure>) -> Turns {
         Turns {
             runtime: Handle::current().metrics(),
             pressure,
@@ -183,19 +183,19 @@ impl Turns {
     }
 
     /// Whether the driver, if it has more to do, may go on now.
-    pub(in crate::node) fn may_stay(&self) -> bool {
+    pub fn may_stay(&self) -> bool {
         Instant::now() < self.stays_until
     }
 
     /// The others have the thread now. For how long they had not.
-    pub(in crate::node) fn leave(&mut self) -> Duration {
+    pub fn leave(&mut self) -> Duration {
         self.left_at = Instant::now();
         self.parks = self.runtime.worker_park_count(0);
         self.left_at - self.back_at
     }
 
     /// The driver has the thread again.
-    pub(in crate::node) fn come_back(&mut self) {
+    pub fn come_back(&mut self) {
         let now = Instant::now();
         // A thread that has slept meanwhile has nobody waiting for long.
         let round = if self.runtime.worker_park_count(0) == self.parks {
@@ -209,12 +209,12 @@ impl Turns {
     }
 
     /// The driver has taken so many requests from the queue.
-    pub(in crate::node) fn took(&self, requests: usize) {
+    pub fn took(&self, requests: usize) {
         self.pressure.taken(requests);
     }
 
     /// The driver was asked so many requests in this turn, and so many wait at its end.
-    pub(in crate::node) fn end(&mut self, asked: usize, waiting: usize, max_pending: usize) {
+    pub fn end(&mut self, asked: usize, waiting: usize, max_pending: usize) {
         let now = Instant::now();
         self.limit.count(now, asked, waiting);
         if self.pressure.set_room(self.limit.room(now, max_pending)) {

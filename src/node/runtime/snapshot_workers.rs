@@ -14,9 +14,9 @@ use rustix::process::setpriority_process;
 use tokio::sync::mpsc as async_mpsc;
 
 use crate::kv::{History, View};
-use crate::node::context::host::SnapshotEvent;
+use crate::node::context::SnapshotEvent;
 use crate::node::feeds::Archive;
-use crate::node::snapshot::stream::{Filled, Incoming, Outgoing, Stored, write_snapshot};
+use crate::node::snapshot::{Filled, Incoming, Outgoing, Stored, write_snapshot};
 use crate::raft::{EntryId, Envelope, Message, SnapshotHeader};
 use crate::storage::{Snapshots, Superfluous};
 
@@ -59,7 +59,7 @@ impl SnapshotThreads {
     ///
     /// # Errors
     /// If the operating system gives no thread.
-    pub(in crate::node) fn start(
+    pub fn start(
         snapshots: Snapshots,
         archive: Archive,
     ) -> std::io::Result<(SnapshotThreads, async_mpsc::UnboundedReceiver<SnapshotEvent>)> {

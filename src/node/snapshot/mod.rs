@@ -1,4 +1,7 @@
 //! Snapshots: when to take them, and how they are written, sent and received.
 
-pub(super) mod policy;
-pub(super) mod stream;
+mod policy;
+mod stream;
+
+pub use policy::{Compaction, Conditions};
+pub use stream::{Filled, Incoming, Outgoing, SnapshotError, Stored, read_snapshot, write_snapshot};

@@ -7,10 +7,8 @@
 //! become large beside the state, its head goes earlier.
 
 use crate::kv::{Code, Reply, Store};
-use crate::node::context::host::{Host, SnapshotEvent};
-use crate::node::replica::Machine;
-use crate::node::requests::waiters::Local;
-use crate::node::snapshot::stream::Received;
+use crate::node::context::{Context, Host, Local};
+use crate::node::feeds::Feeds;
 use crate::raft::{EntryId, Index, NodeId, SnapshotHeader, Ticks};
 use crate::storage::Committed;
 
@@ -29,9 +27,17 @@ const OBSOLETE_MIN_BYTES: u64 = 64 << 10;
 /// Storage keeps enough space back to write a snapshot of this size on a full disk.
 const SMALL_STATE_BYTES: u64 = 256 << 10;
 
+/// What the policy needs to know about the rest of the node.
+#[derive(Clone, Copy, Debug)]
+pub struct Conditions {
+    pub is_low_on_space: bool,
+    pub free_bytes: u64,
+    pub is_diverged: bool,
+}
+
 /// The snapshots of a node.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Compaction {
+pub struct Compaction {
     /// Being written, or waiting for the log's disk.
     under_way: Option<UnderWay>,
     /// What the log in memory is still to lose.
@@ -104,11 +110,6 @@ impl Compaction {
         self.waiting.len()
     }
 
-    /// There is room on the disk again: what has failed for want of it is no news any more.
-    pub fn has_room_again(&mut self) {
-        self.failure = None;
-    }
-
     /// Why there is no newer snapshot, where the last one failed.
     pub fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
@@ -145,63 +146,66 @@ impl Compaction {
         let text = "the node is shutting down before the snapshot was written";
         self.answer_all(&Reply::error(Code::TryAgain, text));
     }
-}
 
-impl<C> Machine<C> {
     /// RAFT SNAPSHOT: a snapshot of at least what is applied here now.
-    pub(in crate::node) fn ask_for_snapshot(&mut self, local: Local) {
-        let upto = Index(self.store.applied());
+    pub fn request(&mut self, cx: &Context, local: Local) {
+        let upto = Index(cx.store.applied());
         if upto == Index(0) {
             let text = "this node has no state yet: it is waiting for a majority to confirm what is committed; \
                  nothing was written";
             return local.answer(Reply::error(Code::ClusterDown, text));
         }
-        if self.raft.snapshot().last.index >= upto {
+        if cx.raft.snapshot().last.index >= upto {
             // As good as one of now: who waits for LASTSAVE to move sees it move.
-            self.compaction.written_ms = self.now.wall_ms;
+            self.written_ms = cx.now.wall_ms;
             return local.answer(Reply::Ok);
         }
-        let deadline = self.now.ticks.after(self.options.snapshot_timeout_ms);
+        let deadline = cx.now.ticks.after(cx.options.snapshot_timeout_ms);
         let waiting = Waiting {
             upto,
             deadline,
             local,
         };
-        self.compaction.waiting.push(waiting);
+        self.waiting.push(waiting);
     }
 
     /// Whether there should be a snapshot, though nobody asks for it.
-    pub(in crate::node) fn snapshot_is_due(&self) -> bool {
-        let log_bytes = self.raft.log_bytes_after_snapshot() as u64;
-        let limit = self.options.snapshot_log_bytes;
-        match self.diverged_at {
+    fn is_due(&self, cx: &Context, node: Conditions) -> bool {
+        let log_bytes = cx.raft.log_bytes_after_snapshot() as u64;
+        let limit = cx.options.snapshot_log_bytes;
+        match node.is_diverged {
             // A state that is known to be wrong is not to outlive its log, unless that is soon full: then this node
             // would acknowledge nothing any more, and the others may need it.
-            Some(_) => log_bytes > limit.saturating_mul(3),
-            None if self.lacks_space() => {
+            true => log_bytes > limit.saturating_mul(3),
+            false if node.is_low_on_space => {
                 // On the disk short entries take several times their length.
-                let frees_space = log_bytes > limit / 16 || self.has_obsolete_data(log_bytes);
-                self.may_have_room() && (frees_space || self.raft.wants_snapshot())
+                let frees_space = log_bytes > limit / 16 || self.has_obsolete_data(cx, log_bytes);
+                self.may_fit(cx, node) && (frees_space || cx.raft.wants_snapshot())
             }
-            None => self.raft.wants_snapshot() || log_bytes > limit || self.compaction.skip_past.is_some(),
+            false => cx.raft.wants_snapshot() || log_bytes > limit || self.skip_past.is_some(),
+        }
+    }
+
+    /// Forgets the last failure. If a snapshot is still due, the next attempt shows whether it fits.
+    pub fn on_space_recovered(&mut self, cx: &Context, node: Conditions) {
+        if !self.is_due(cx, node) {
+            self.failure = None;
         }
     }
 
     /// A follower that is low on space may have none for the entries that precede a large delete. The leader sends it a
     /// new snapshot instead, if that is much smaller.
-    pub(in crate::node) fn shortcut_backlogs(&mut self) {
-        let is_low = |id: NodeId| self.peers.report(id).is_some_and(|report| report.low_on_space);
-        if self.now.ticks < self.compaction.skip_not_before
-            || !self.member_reports().any(|(id, _)| is_low(id))
-        {
+    pub fn shortcut_backlogs(&mut self, cx: &Context) {
+        let is_low = |id: NodeId| cx.peers.report(id).is_some_and(|report| report.low_on_space);
+        if cx.now.ticks < self.skip_not_before || !cx.member_reports().any(|(id, _)| is_low(id)) {
             return;
         }
-        let (log, applied) = (self.raft.log(), Index(self.store.applied()));
+        let (log, applied) = (cx.raft.log(), Index(cx.store.applied()));
         let backlog_bytes = |held: Index| match held < log.base().index {
-            true => self.compaction.state_bytes + self.raft.log_bytes_after_snapshot() as u64,
+            true => self.state_bytes + cx.raft.log_bytes_after_snapshot() as u64,
             false => log.size_bytes(held.min(applied), applied) as u64,
         };
-        let followers = self.raft.status().followers.into_iter();
+        let followers = cx.raft.status().followers.into_iter();
         let held = followers
             .filter(|follower| is_low(follower.id))
             .map(|follower| match follower.snapshot {
@@ -209,192 +213,156 @@ impl<C> Machine<C> {
                 None => follower.next_index.prev(),
             });
         if let Some(index) = held
-            .filter(|held| backlog_bytes(*held) > 2 * self.store.bytes() + SMALL_STATE_BYTES)
+            .filter(|held| backlog_bytes(*held) > 2 * cx.store.bytes() + SMALL_STATE_BYTES)
             .max()
         {
-            self.compaction.skip_past = Some(index);
-            self.compaction.skip_not_before = self.now.ticks.after(RETRY_MS);
+            self.skip_past = Some(index);
+            self.skip_not_before = cx.now.ticks.after(RETRY_MS);
         }
     }
 
     /// Whether the last snapshot and the log after it are much larger than the state, as they are after deletes.
-    fn has_obsolete_data(&self, log_bytes: u64) -> bool {
-        let live_bytes = self.store.bytes();
-        let obsolete_bytes = (self.compaction.state_bytes + log_bytes).saturating_sub(live_bytes);
+    fn has_obsolete_data(&self, cx: &Context, log_bytes: u64) -> bool {
+        let live_bytes = cx.store.bytes();
+        let obsolete_bytes = (self.state_bytes + log_bytes).saturating_sub(live_bytes);
         obsolete_bytes > OBSOLETE_MIN_BYTES.max(live_bytes / 8)
     }
 
     /// Whether the whole state fits on the disk, or the chances are better than for the last snapshot that failed.
-    fn may_have_room(&self) -> bool {
-        let too_little = self.compaction.was_too_little_bytes;
-        self.store.bytes() < self.space.free_bytes.max(SMALL_STATE_BYTES)
-            || self.space.free_bytes > too_little + too_little / 8
-            || self.has_shrunk_since_failure()
+    fn may_fit(&self, cx: &Context, node: Conditions) -> bool {
+        let too_little = self.was_too_little_bytes;
+        cx.store.bytes() < node.free_bytes.max(SMALL_STATE_BYTES)
+            || node.free_bytes > too_little + too_little / 8
+            || self.has_shrunk_since_failure(cx)
     }
 
-    fn has_shrunk_since_failure(&self) -> bool {
-        self.store.bytes() < self.compaction.failed_state_bytes / 4 * 3
+    fn has_shrunk_since_failure(&self, cx: &Context) -> bool {
+        cx.store.bytes() < self.failed_state_bytes / 4 * 3
     }
 
     /// When there is something to do about snapshots, if nothing else happens.
-    pub(in crate::node) fn snapshot_deadline(&self) -> Option<Ticks> {
-        let compaction = &self.compaction;
-        let is_late = compaction.under_way.is_none() && compaction.not_before > self.now.ticks;
-        let retry = (is_late && self.snapshot_is_due()).then_some(compaction.not_before);
-        let waiting = compaction.waiting.iter().map(|waiting| waiting.deadline);
+    pub fn deadline(&self, cx: &Context, node: Conditions) -> Option<Ticks> {
+        let is_late = self.under_way.is_none() && self.not_before > cx.now.ticks;
+        let retry = (is_late && self.is_due(cx, node)).then_some(self.not_before);
+        let waiting = self.waiting.iter().map(|waiting| waiting.deadline);
         retry.into_iter().chain(waiting).min()
     }
 
     /// Takes a snapshot where there should be one, and lets go of the log behind the last one. Whether there is more to
     /// do.
-    pub(in crate::node) fn compact(&mut self, host: &mut impl Host<CallId = C>) -> bool {
-        self.compaction.give_up_overdue(self.now.ticks);
-        let compaction = &self.compaction;
-        let may_begin = compaction.not_before <= self.now.ticks || self.has_shrunk_since_failure();
-        let is_wanted = !compaction.waiting.is_empty() || (may_begin && self.snapshot_is_due());
-        if compaction.under_way.is_none() && is_wanted {
-            self.begin_snapshot(host);
+    pub fn advance(
+        &mut self,
+        cx: &mut Context,
+        node: Conditions,
+        feeds: &Feeds,
+        host: &mut impl Host,
+    ) -> bool {
+        self.give_up_overdue(cx.now.ticks);
+        let may_begin = self.not_before <= cx.now.ticks || self.has_shrunk_since_failure(cx);
+        let is_wanted = !self.waiting.is_empty() || (may_begin && self.is_due(cx, node));
+        if self.under_way.is_none() && is_wanted {
+            self.begin_snapshot(cx, node, feeds, host);
         }
-        self.drop_some_of_the_log() || self.shorten_the_log()
+        self.truncate_step(cx) || self.schedule_truncation(cx, node)
     }
 
-    fn begin_snapshot(&mut self, host: &mut impl Host<CallId = C>) {
-        let applied = Index(self.store.applied());
-        let header = self.raft.snapshot_header(applied);
-        let Some(header) = header.filter(|_| self.founding.allows_snapshots()) else {
-            self.compaction.not_before = self.now.ticks.after(RETRY_MS);
+    fn begin_snapshot(&mut self, cx: &Context, node: Conditions, feeds: &Feeds, host: &mut impl Host) {
+        let applied = Index(cx.store.applied());
+        let header = cx.raft.snapshot_header(applied);
+        let Some(header) = header.filter(|_| cx.founding.allows_snapshots()) else {
+            self.not_before = cx.now.ticks.after(RETRY_MS);
             let text = "no snapshot can be taken at the moment; try again later";
-            return self.compaction.answer_all(&Reply::error(Code::TryAgain, text));
+            return self.answer_all(&Reply::error(Code::TryAgain, text));
         };
         // For followers that lag a little. More may be committed than is applied.
-        let kept_bytes = if self.lacks_space() {
+        let kept_bytes = if node.is_low_on_space {
             0
         } else {
-            usize::try_from(self.options.snapshot_log_bytes / 4).unwrap_or(usize::MAX)
+            usize::try_from(cx.options.snapshot_log_bytes / 4).unwrap_or(usize::MAX)
         };
-        let index = self
+        let index = cx
             .raft
             .index_before_last_bytes(kept_bytes)
-            .max(self.compaction.skip_past.take().map_or(Index(0), Index::next))
+            .max(self.skip_past.take().map_or(Index(0), Index::next))
             .min(header.last.index);
-        let term = self.raft.log().term_at(index).unwrap_or_default();
-        self.compaction.under_way = Some(UnderWay {
+        let term = cx.raft.log().term_at(index).unwrap_or_default();
+        self.under_way = Some(UnderWay {
             header: header.clone(),
             keep_after: EntryId { term, index },
             is_written: false,
-            state_bytes: self.store.bytes(),
-            scarce_bytes: if self.lacks_space() {
-                self.space.free_bytes
-            } else {
-                0
-            },
+            state_bytes: cx.store.bytes(),
+            scarce_bytes: if node.is_low_on_space { node.free_bytes } else { 0 },
         });
-        let history = self.feeds.with_history(Clone::clone);
-        host.take_snapshot_with_history(header, self.store.view(), history);
-    }
-
-    /// How long the log in memory may become before the next snapshot. A follower that lacks more gets a snapshot, so a
-    /// large state has more; and no follower lacks more because of what is on its way to it.
-    fn max_log_bytes_in_memory(&self) -> usize {
-        let limit = self.options.snapshot_log_bytes;
-        let for_state = (self.store.bytes() / 4).clamp(limit / 4, limit);
-        let for_state = usize::try_from(for_state).unwrap_or(usize::MAX);
-        for_state.max(4 * self.raft.max_bytes_under_way())
+        let history = feeds.with_history(Clone::clone);
+        host.take_snapshot_with_history(header, cx.store.view(), history);
     }
 
     /// The log in memory is to go on from the newest snapshot or from the next one, so that a follower can be fed from
     /// both.
-    fn may_drop_upto(&self) -> Index {
-        let can_take_another =
-            !self.lacks_space() && self.diverged_at.is_none() && self.compaction.failure.is_none();
-        match &self.compaction.under_way {
-            _ if !can_take_another => self.raft.snapshot().last.index,
+    fn may_drop_upto(&self, cx: &Context, node: Conditions) -> Index {
+        let can_take_another = !node.is_low_on_space && !node.is_diverged && self.failure.is_none();
+        match &self.under_way {
+            _ if !can_take_another => cx.raft.snapshot().last.index,
             Some(under_way) => under_way.header.last.index,
-            None => Index(self.store.applied()),
+            None => Index(cx.store.applied()),
         }
     }
 
     /// Looks whether the log in memory has become too long. If so, there is something to drop from the next turn on, so
     /// that whoever checks this one finds what it has applied.
-    fn shorten_the_log(&mut self) -> bool {
-        let most = self.max_log_bytes_in_memory();
-        if self.compaction.dropping.is_some() || self.raft.log_bytes() <= most {
+    fn schedule_truncation(&mut self, cx: &Context, node: Conditions) -> bool {
+        let most = max_log_bytes_in_memory(cx);
+        if self.dropping.is_some() || cx.raft.log_bytes() <= most {
             return false;
         }
-        let may_drop_upto = self.may_drop_upto();
-        let first = self.raft.log().first_index();
+        let may_drop_upto = self.may_drop_upto(cx, node);
+        let first = cx.raft.log().first_index();
         // What is not committed counts above, and can't go.
-        if self.raft.index_before_last_bytes(most).min(may_drop_upto) < first {
+        if cx.raft.index_before_last_bytes(most).min(may_drop_upto) < first {
             return false;
         }
         // A little more, so that there is something to do only now and then.
-        let upto = self.raft.index_before_last_bytes(most - most / 16);
-        self.compaction.dropping = Some(Dropping {
+        let upto = cx.raft.index_before_last_bytes(most - most / 16);
+        self.dropping = Some(Dropping {
             upto: upto.min(may_drop_upto),
-            not_before: self.now.ticks,
+            not_before: cx.now.ticks,
         });
         true
     }
 
     /// Whether there is more to drop at once.
-    fn drop_some_of_the_log(&mut self) -> bool {
-        let Some(dropping) = &mut self.compaction.dropping else {
+    fn truncate_step(&mut self, cx: &mut Context) -> bool {
+        let Some(dropping) = &mut self.dropping else {
             return false;
         };
-        if dropping.not_before > self.now.ticks {
+        if dropping.not_before > cx.now.ticks {
             return false;
         }
-        let first = self.raft.log().first_index();
+        let first = cx.raft.log().first_index();
         let piece = Index(first.0 + DROP_MAX - 1).min(dropping.upto);
-        self.raft.drop_log(piece);
-        let is_dropped = self.raft.log().first_index() > piece;
+        cx.raft.drop_log(piece);
+        let is_dropped = cx.raft.log().first_index() > piece;
         if !is_dropped {
-            dropping.not_before = self.now.ticks.after(DROP_RETRY_MS);
+            dropping.not_before = cx.now.ticks.after(DROP_RETRY_MS);
         } else if piece == dropping.upto {
-            self.compaction.dropping = None;
+            self.dropping = None;
             return false;
         }
         is_dropped
     }
 
-    /// Something has become of a snapshot.
-    pub fn on_snapshot(&mut self, event: SnapshotEvent, host: &mut impl Host<CallId = C>) {
-        match event {
-            SnapshotEvent::Filled(envelope) => host.send(envelope),
-            SnapshotEvent::Stored {
-                to,
-                request_id,
-                response,
-            } => self.raft.chunk_stored(to, request_id, response),
-            SnapshotEvent::Received(received) => self.on_received(*received, host),
-            SnapshotEvent::Lost(last) => self.raft.snapshot_lost(last),
-            SnapshotEvent::NotStored(reason) => {
-                // Perhaps for want of room.
-                host.release_spares();
-                self.compaction.failure = Some(reason);
-            }
-            SnapshotEvent::Written { header, result } => self.on_written(&header, result, host),
-            SnapshotEvent::Adopted(last) => {
-                if self.lacks_space() {
-                    // Among them is what the log has just given back.
-                    host.release_spares();
-                }
-                self.on_adopted(last);
-            }
-        }
-    }
-
-    fn on_written(
+    pub fn on_written(
         &mut self,
+        cx: &Context,
         header: &SnapshotHeader,
         result: Result<Committed, String>,
-        host: &mut impl Host<CallId = C>,
+        host: &mut impl Host,
     ) {
         match result {
             Ok(committed) => {
                 tracing::info!(last = %header.last, bytes = committed.size_bytes, "snapshot written");
-                self.compaction.written_ms = self.now.wall_ms;
-                let under_way = self.compaction.under_way.as_mut();
+                self.written_ms = cx.now.wall_ms;
+                let under_way = self.under_way.as_mut();
                 let keep_after = under_way.map_or(EntryId::default(), |under_way| {
                     under_way.is_written = true;
                     under_way.keep_after
@@ -403,84 +371,70 @@ impl<C> Machine<C> {
             }
             Err(reason) => {
                 tracing::warn!(last = %header.last, reason, "failed to write a snapshot; the log was not compacted");
-                // Perhaps for want of room.
-                host.release_spares();
-                let under_way = self.compaction.under_way.take();
-                self.compaction.failed_state_bytes =
-                    under_way.as_ref().map_or(0, |under_way| under_way.state_bytes);
-                self.compaction.was_too_little_bytes =
-                    under_way.map_or(0, |under_way| under_way.scarce_bytes);
-                self.compaction.not_before = self.now.ticks.after(RETRY_MS);
+                self.on_failed(reason.clone(), host);
+                let under_way = self.under_way.take();
+                self.failed_state_bytes = under_way.as_ref().map_or(0, |under_way| under_way.state_bytes);
+                self.was_too_little_bytes = under_way.map_or(0, |under_way| under_way.scarce_bytes);
+                self.not_before = cx.now.ticks.after(RETRY_MS);
                 let text = format!("failed to write a snapshot ({reason}); the log was not compacted");
-                self.compaction.answer_all(&Reply::error(Code::Err, text));
-                self.compaction.failure = Some(reason);
+                self.answer_all(&Reply::error(Code::Err, text));
             }
         }
+    }
+
+    pub fn on_failed(&mut self, reason: String, host: &mut impl Host) {
+        // The disk may be full.
+        host.release_spares();
+        self.failure = Some(reason);
     }
 
     /// A follower may never have space for the snapshot that it is being sent. It gets the new one instead if that is
     /// much smaller, or smaller at all while the follower is low on space.
-    fn prefer_smaller_snapshot(&mut self, new_bytes: u64) {
-        let old_bytes = self.compaction.state_bytes;
-        let is_low = |id| self.peers.report(id).is_some_and(|report| report.low_on_space);
-        self.raft
+    fn prefer_smaller_snapshot(&mut self, cx: &mut Context, new_bytes: u64) {
+        let old_bytes = self.state_bytes;
+        let is_low = |id| cx.peers.report(id).is_some_and(|report| report.low_on_space);
+        cx.raft
             .restart_outdated_transfers(|id| new_bytes < if is_low(id) { old_bytes } else { old_bytes / 2 });
     }
 
-    fn on_adopted(&mut self, last: EntryId) {
+    pub fn on_adopted(&mut self, cx: &mut Context, node: Conditions, last: EntryId, host: &mut impl Host) {
+        if node.is_low_on_space {
+            // Among them is what the log has just given back.
+            host.release_spares();
+        }
         // The leader may have sent one up to the same entry while this node writes its own.
         let is_ours = |under_way: &mut UnderWay| under_way.is_written && under_way.header.last == last;
-        if let Some(under_way) = self.compaction.under_way.take_if(is_ours) {
-            self.raft.snapshot_taken(under_way.header);
-            self.prefer_smaller_snapshot(under_way.state_bytes);
-            self.compaction.state_bytes = under_way.state_bytes;
-            self.compaction.dropping = Some(Dropping {
+        if let Some(under_way) = self.under_way.take_if(is_ours) {
+            cx.raft.snapshot_taken(under_way.header);
+            self.prefer_smaller_snapshot(cx, under_way.state_bytes);
+            self.state_bytes = under_way.state_bytes;
+            self.dropping = Some(Dropping {
                 upto: under_way.keep_after.index,
-                not_before: self.now.ticks,
+                not_before: cx.now.ticks,
             });
-            self.drop_some_of_the_log();
+            self.truncate_step(cx);
         }
-        self.compaction.there_is(last.index);
-        if self.diverged_at.is_some() {
+        self.there_is(last.index);
+        if node.is_diverged {
             // Of a wrong state nobody is sent it, and if that turns out to be right there will be another one.
-            self.raft.snapshot_lost(last);
+            cx.raft.snapshot_lost(last);
         }
     }
 
-    /// The leader's snapshot is here. It takes the place of the state, unless the log was faster.
-    fn on_received(&mut self, received: Received, host: &mut impl Host<CallId = C>) {
-        let Received {
-            header,
-            committed,
-            store,
-        } = received;
-        let last = header.last;
-        if !self.raft.install_snapshot(header) {
-            host.discard(store.into());
-            if self.raft.log().holds(last) {
-                // The file is as good as one of this node's own.
-                host.adopt_snapshot(committed, EntryId::default());
-            }
-            return;
-        }
-        tracing::info!(%last, keys = store.len(), "replacing the local state with the leader's snapshot");
-        let old = std::mem::replace(&mut self.store, store);
-        self.views.on_replaced();
-        host.discard(old.into());
-        self.feeds.jump(last.index.0);
-        self.hashes.jumped_to(last.index, self.store.hash());
-        for origin in self.waiters.covered(last.index) {
-            let text = "the write was proposed, but a snapshot replaced the log before its outcome was known; \
-                 read to check, or retry if the write is idempotent";
-            self.finish(origin, Reply::error(Code::UnknownResult, text), host);
-        }
-        self.compaction.dropping = None;
-        self.compaction.state_bytes = self.store.bytes();
-        self.compaction.written_ms = self.now.wall_ms;
-        self.compaction.there_is(last.index);
-        self.founding.on_snapshot_installed(&self.store);
-        if let Some(cluster_id) = self.store.cluster_id() {
-            host.adopt_cluster_id(cluster_id);
-        }
+    /// The leader's snapshot has replaced the state.
+    pub fn on_replaced(&mut self, cx: &Context, last: EntryId) {
+        self.dropping = None;
+        self.state_bytes = cx.store.bytes();
+        self.written_ms = cx.now.wall_ms;
+        self.there_is(last.index);
     }
+}
+
+/// How long the log in memory may become before the next snapshot. A follower that lacks more gets a snapshot, so a
+/// large state has more; and no follower lacks more because of what is on its way to it.
+fn max_log_bytes_in_memory(cx: &Context) -> usize {
+    let limit = cx.options.snapshot_log_bytes;
+    let for_state = (cx.store.bytes() / 4).clamp(limit / 4, limit);
+    let for_state = usize::try_from(for_state).unwrap_or(usize::MAX);
+    for_state.max(4 * cx.raft.max_bytes_under_way())
 }

@@ -12,8 +12,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::kv::{Restore, RestoreError, Store, View};
-use crate::raft::{EntryId, Envelope, Index, InstallSnapshot, InstallSnapshotResponse, Message, NodeId};
-use crate::raft::{SnapshotHeader, Term};
+use crate::node::context::Received;
+use crate::raft::{
+    EntryId, Envelope, Index, InstallSnapshot, InstallSnapshotResponse, Message, NodeId, SnapshotHeader, Term,
+};
 use crate::storage::fs::{Fs, RealFs};
 use crate::storage::{Committed, DiskError, OpenError, SnapshotReader, SnapshotWriter, Snapshots};
 
@@ -197,17 +199,6 @@ pub struct Stored {
     pub response: Option<InstallSnapshotResponse>,
     /// With the last chunk: the whole.
     pub received: Option<Received>,
-}
-
-/// A snapshot that has come whole: durable under its name, and a state.
-#[derive(Debug)]
-pub struct Received {
-    /// What it says of itself.
-    pub header: SnapshotHeader,
-    /// Its file.
-    pub committed: Committed,
-    /// Its state.
-    pub store: Store,
 }
 
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! Wrong wall clocks must not expire anything early, or move cluster time for good.
 
 use super::*;
-use crate::node::requests::waiters::{Local, Origin};
+use crate::node::context::{Local, Origin, PeerRequest};
 
 const HOUR_MS: i64 = 3_600_000;
 const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
@@ -153,9 +153,10 @@ fn a_single_node_undoes_a_jump_by_itself_and_after_a_restart_on_request() {
     }
     let (answers, mut inbox) = mpsc::unbounded_channel();
     let (machine, effects) = world.nodes.get_mut(&1).unwrap();
-    machine.sync_time(
+    machine.execute(
+        PeerRequest::SyncTime,
+        machine.cx.request_deadline(),
         Origin::Local(Local { answers, ticket: 0 }),
-        machine.request_deadline(),
         effects,
     );
     world.pass(100);

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::kv::{DeletePrefix, FeatureLevel, Mutation, User, Write};
+use crate::node::cluster::raise_level;
 use crate::node::{Task, Tasks};
 
 fn submit(world: &mut World, id: u64, task: Task) -> mpsc::UnboundedReceiver<Answer> {
@@ -55,7 +56,7 @@ fn an_old_member_receives_only_what_it_can_read_whoever_leads() {
         let (.., order) = &world.nodes[&2].1.calls[0];
         assert_eq!(kv::decode_command(order.slice(1..)).is_ok(), leader == 3);
         world.pass(50);
-        let log = world.machine(3).raft.log();
+        let log = world.machine(3).cx.raft.log();
         let Payload::Command(entry) = &log.entry(log.last().index).unwrap().payload else {
             panic!("not a command")
         };
@@ -72,14 +73,14 @@ fn a_follower_that_lags_behind_the_raise_does_not_bypass_ownership() {
     world.pass(1100);
     world.transfer_to(1);
     world.cut = vec![3];
-    world.machine(1).settings.max_feature_level = None;
-    world.machine(1).raise_level();
+    world.machine(1).cx.settings.max_feature_level = None;
+    raise_level(&mut world.machine(1).cx);
     // Proposed before the leader has applied the raise.
     let Reply::Integer(id) = reply(&mut world, 1, by("pay", GRANT)) else {
         panic!("no lease")
     };
 
-    assert_eq!(world.machine(3).store.level(), FeatureLevel::BASE);
+    assert_eq!(world.machine(3).cx.store.level(), FeatureLevel::BASE);
     world.cut.clear();
     let renew = Command::RenewLease { id: id as u64 };
     assert_refused(

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::kv::FeatureLevel;
+use crate::node::cluster::level_error;
 
 fn assert_held_back(world: &mut World, remedy: &str) {
     world.wait_for_leader();
@@ -9,7 +10,10 @@ fn assert_held_back(world: &mut World, remedy: &str) {
     world.transfer_to(1);
     assert_eq!(world.machine(1).versions().level, FeatureLevel::BASE);
     assert_eq!(world.nodes[&1].1.required_level, 1);
-    assert_refused(&world.machine(1).level_error(FeatureLevel::V2, "NEW"), remedy);
+    assert_refused(
+        &level_error(&world.machine(1).cx, FeatureLevel::V2, "NEW"),
+        remedy,
+    );
 }
 
 #[test]

@@ -17,14 +17,11 @@ use tokio::sync::mpsc;
 use crate::kv::{
     self, Code, Command, Condition, Garbage, Moment, Query, Reply, SetAnswer, SetExpiry, Store, View,
 };
-use crate::node::api::request::{
-    Answer, MembershipChange, Operation, Outcome, ReadMode, Request, Submission,
+use crate::node::{
+    APPLY_WRITTEN_BYTES, Answer, Filled, Host, Incoming, MachineOptions as Options, MembershipChange, Now,
+    Operation, Outcome, Outgoing, ReadMode, Replica, Request, Settings, SnapshotEvent, Stamp, Submission,
+    persist_batch, read_snapshot, write_snapshot,
 };
-use crate::node::api::stages::Stamp;
-use crate::node::context::host::{Host, Now, SnapshotEvent};
-use crate::node::replica::{APPLY_WRITTEN_BYTES, Machine, Options, Settings};
-use crate::node::runtime::persist::persist_batch;
-use crate::node::snapshot::stream::{Filled, Incoming, Outgoing, read_snapshot, write_snapshot};
 use crate::raft::{
     self, Batch, EntryId, Envelope, Heartbeat, HeartbeatResponse, Index, Membership, Message, NodeId,
     Payload, Raft, SnapshotHeader, Term, Ticks, TimeoutNow, Window,
@@ -235,7 +232,7 @@ struct World {
     now: Now,
     membership: Membership,
     change: Box<dyn Fn(&mut Options)>,
-    nodes: BTreeMap<u64, (Machine<(u64, u64)>, Effects)>,
+    nodes: BTreeMap<u64, (Replica<(u64, u64)>, Effects)>,
     /// Nodes that nothing reaches and from which nothing comes.
     cut: Vec<u64>,
     /// For the next start of a node: how many bytes of entries may be under way to a follower.
@@ -308,7 +305,7 @@ impl World {
         let raft = Raft::new(raft_options, recovered, self.now.ticks);
         let max_feature_level = self.pinned.contains(&id).then_some(1);
         let machine =
-            Machine::new(options, raft, store, self.now_at(id)).with_settings(Settings { max_feature_level });
+            Replica::new(options, raft, store, self.now_at(id)).with_settings(Settings { max_feature_level });
         self.nodes
             .insert(id, (machine, Effects::new(id, incarnation, disk)));
     }
@@ -369,7 +366,7 @@ impl World {
     fn wait_for_leader(&mut self) -> u64 {
         for _ in 0..1000 {
             self.pass(10);
-            let leads = |(id, (machine, _)): (&u64, &(Machine<_>, Effects))| {
+            let leads = |(id, (machine, _)): (&u64, &(Replica<_>, Effects))| {
                 (!self.cut.contains(id) && machine.is_leader()).then_some(*id)
             };
             if let Some(leader) = self.nodes.iter().find_map(leads) {
@@ -510,7 +507,7 @@ impl World {
         news
     }
 
-    fn machine(&mut self, id: u64) -> &mut Machine<(u64, u64)> {
+    fn machine(&mut self, id: u64) -> &mut Replica<(u64, u64)> {
         &mut self.nodes.get_mut(&id).unwrap().0
     }
 
@@ -539,8 +536,8 @@ impl World {
     fn falsify(&mut self, id: u64) {
         let machine = self.machine(id);
         let mut store = Store::new();
-        for index in 1..=machine.store.applied() {
-            let entry = machine.raft.log().entry(Index(index)).unwrap();
+        for index in 1..=machine.cx.store.applied() {
+            let entry = machine.cx.raft.log().entry(Index(index)).unwrap();
             let Payload::Command(bytes) = &entry.payload else {
                 store.advance(index);
                 continue;
@@ -551,7 +548,7 @@ impl World {
                 _ => store.apply_entry(index, time_ms, &entry),
             };
         }
-        machine.store = store;
+        machine.cx.store = store;
     }
 
     fn write(&mut self, id: u64, command: Command) -> mpsc::UnboundedReceiver<Answer> {
@@ -1030,7 +1027,12 @@ fn trap_3_35_the_state_that_most_nodes_have_is_the_right_one() {
         assert_ne!(leader, wrong);
         let to_wrong = Operation::Transfer(Some(NodeId(wrong)));
         assert_refused(&world.reply(leader, to_wrong), "has diverged");
-        world.machine(leader).raft.transfer(Some(NodeId(wrong))).unwrap();
+        world
+            .machine(leader)
+            .cx
+            .raft
+            .transfer(Some(NodeId(wrong)))
+            .unwrap();
         world.pass(3000);
         let leader = world.wait_for_leader();
         assert_ne!(leader, wrong);
@@ -1075,7 +1077,12 @@ fn a_wrong_state_stays_wrong_while_it_leads() {
     world.pass(3000);
     let to_wrong = Operation::Transfer(Some(NodeId(wrong)));
     assert_refused(&world.reply(leader, to_wrong), "has diverged");
-    world.machine(leader).raft.transfer(Some(NodeId(wrong))).unwrap();
+    world
+        .machine(leader)
+        .cx
+        .raft
+        .transfer(Some(NodeId(wrong)))
+        .unwrap();
     for _ in 0..50 {
         assert_eq!(code(Some(world.reply(wrong, get("k")))), Some(Code::ClusterDown));
     }
@@ -1145,9 +1152,9 @@ fn a_turn_ends_though_there_is_much_more_to_apply() {
     let mut most = 0;
     for _ in 0..100 {
         let (machine, effects) = world.nodes.get_mut(&leader).unwrap();
-        let before = machine.store.applied();
+        let before = machine.cx.store.applied();
         machine.work(effects).unwrap();
-        most = most.max(machine.store.applied() - before);
+        most = most.max(machine.cx.store.applied() - before);
         if std::mem::take(&mut effects.persisting) {
             machine.on_persisted();
         }
@@ -1202,9 +1209,9 @@ fn leases_with_many_keys_are_revoked_in_several_turns() {
     let mut most = 0;
     for _ in 0..20 {
         let (machine, effects) = world.nodes.get_mut(&leader).unwrap();
-        let before = machine.store.len();
+        let before = machine.cx.store.len();
         machine.work(effects).unwrap();
-        most = most.max(before - machine.store.len());
+        most = most.max(before - machine.cx.store.len());
         if std::mem::take(&mut effects.persisting) {
             machine.on_persisted();
         }
@@ -1754,7 +1761,7 @@ fn trap_3_36_an_entry_that_cannot_be_read_stops_the_node() {
     let (mut world, leader) = World::with_leader(1, |_| {});
     let (machine, effects) = world.nodes.get_mut(&leader).unwrap();
     let before = machine.applied();
-    machine.raft.propose(Bytes::from_static(&[255, 1, 2])).unwrap();
+    machine.cx.raft.propose(Bytes::from_static(&[255, 1, 2])).unwrap();
     machine.work(effects).unwrap();
     machine.on_persisted();
     let error = machine.work(effects).unwrap_err();

@@ -70,7 +70,7 @@ fn tokens_and_sessions_go_by_themselves_when_their_time_is_up() {
     assert_eq!(world.reply(leader, token.clone()), reply);
     world.pass(1000);
     for id in 1..=3 {
-        let store = &world.machine(id).store;
+        let store = &world.machine(id).cx.store;
         assert_eq!((store.tokens_len(), store.sessions_len()), (0, 0), "node {id}");
     }
     assert_ne!(world.reply(leader, token), reply);

@@ -44,7 +44,7 @@ fn a_member_without_space_hands_over_each_time_it_is_elected() {
     for _ in 0..3 {
         let leader = world.wait_for_leader();
         let term = world.machine(leader).raft().term();
-        world.machine(leader).raft.transfer(Some(NodeId(3))).unwrap();
+        world.machine(leader).cx.raft.transfer(Some(NodeId(3))).unwrap();
         assert_eq!(put(&mut world, 3), Reply::Ok);
         assert_eq!(world.machine(3).raft().term(), term.next().next());
     }

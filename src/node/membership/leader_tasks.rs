@@ -1,0 +1,58 @@
+//! The entries that a leader proposes to record the cluster's id, its members and their incarnations.
+
+use crate::kv::Command;
+use crate::node::context::{Context, Host};
+use crate::raft::{Change, Term, Ticks};
+
+/// Where a member can't be bound to its data folder now, it is tried again after so long.
+const BINDING_MS: u64 = 100;
+
+/// The progress of those proposals.
+#[derive(Debug, Default)]
+pub struct LeaderTasks {
+    /// The term in which this node made sure that the log records the cluster id and the membership.
+    founded_in: Option<Term>,
+    /// No member is bound to its incarnation before this time.
+    binding_due: Ticks,
+}
+
+impl LeaderTasks {
+    /// Call it on a leader that has committed an entry in its term. A requested change takes precedence over binding.
+    pub fn advance(&mut self, cx: &mut Context, is_change_waiting: bool, host: &mut impl Host) {
+        self.found_cluster(cx, host);
+        if self.founded_in == Some(cx.raft.term()) && !is_change_waiting {
+            self.bind_members(cx);
+        }
+    }
+
+    /// A new cluster gets its identity and its membership as entries of the log.
+    fn found_cluster(&mut self, cx: &mut Context, host: &mut impl Host) {
+        let term = cx.raft.term();
+        if self.founded_in == Some(term) {
+            return;
+        }
+        let named = cx.store.cluster_id().is_some() || {
+            let cluster_id = cx.founding.new_id(term, host.mint_cluster_id());
+            cx.propose(&Command::Bootstrap { cluster_id }).is_ok()
+        };
+        if named && cx.raft.record_membership().is_ok() {
+            self.founded_in = Some(term);
+        }
+    }
+
+    /// A leader binds each member to the data folder with which it was let in (trap 3.37), one at a time, and not while
+    /// somebody waits for another change.
+    fn bind_members(&mut self, cx: &mut Context) {
+        let busy = cx.raft.is_transferring() || cx.raft.is_changing();
+        if busy || cx.now.ticks < self.binding_due {
+            return;
+        }
+        if let Some((id, incarnation)) = cx.raft.unbound() {
+            let bound = cx.raft.change_membership(Change::Bind(id, incarnation));
+            tracing::debug!(member = %id, ?bound, "binding the member to its data directory");
+            if bound.is_err() {
+                self.binding_due = cx.now.ticks.after(BINDING_MS);
+            }
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Events from the transport and the disk, and the health review that some of them trigger.
+
+use super::Replica;
+use crate::node::api::Stamp;
+use crate::node::cluster::{allowed_level, learn_time_from, raise_level};
+use crate::node::context::{Host, SnapshotEvent};
+use crate::raft::{Envelope, Index, Message, NodeId, Payload};
+use crate::transport::{Refusal, Release, Report};
+
+impl<C> Replica<C> {
+    /// A message of another node's core.
+    pub fn on_message(&mut self, mut envelope: Envelope) {
+        learn_time_from(&mut self.cx, &envelope);
+        match &mut envelope.message {
+            Message::TimeoutNow(_) => {
+                self.take_over = Some(envelope);
+                return;
+            }
+            Message::AppendEntries(append) => {
+                for entry in &mut append.entries {
+                    if let Payload::Command(command) = &mut entry.payload {
+                        *command = self.arrived.keep(std::mem::take(command));
+                    }
+                }
+            }
+            _ => {}
+        }
+        self.cx.raft.step(envelope);
+        self.notice_election();
+    }
+
+    /// Records the release that a peer named in its handshake. Call it before [`on_connected`](Self::on_connected).
+    pub fn on_release(&mut self, peer: NodeId, release: Option<Release>) {
+        self.cx.peers.set_release(peer, release);
+    }
+
+    /// A new connection to this peer is open; its data folder has this number.
+    pub fn on_connected(&mut self, peer: NodeId, incarnation: u64) {
+        self.roster.connected(peer);
+        self.cx.peers.connected(peer);
+        self.health.report_now();
+        self.cx.raft.set_refused(self.roster.is_refused());
+        self.cx.raft.peer_connected(peer, incarnation);
+        self.router.retry_at(self.cx.now.ticks);
+    }
+
+    /// A connection with this peer has ended; `by_peer` if the peer's own kernel ended it.
+    pub fn on_disconnected(&mut self, peer: NodeId, by_peer: bool) {
+        if by_peer {
+            self.cx.raft.peer_closed(peer);
+        }
+    }
+
+    /// There is no connection any more on which this node could ask the peer something.
+    pub fn on_unreachable(&mut self, peer: NodeId) {
+        self.roster.unreachable(peer, self.cx.now.ticks);
+        self.cx.peers.forget_report(peer);
+        self.health.review_now();
+    }
+
+    /// There is no connection with this member, and why.
+    pub fn on_refused(&mut self, peer: NodeId, refusal: Refusal) {
+        self.roster.rejected(peer, refusal);
+        self.cx.raft.set_refused(self.roster.is_refused());
+    }
+
+    /// Records a report that a peer sent with [`Host::report`].
+    pub fn on_report(&mut self, from: NodeId, report: Report) {
+        if self.cx.peers.report(from).is_none() {
+            self.health.report_now();
+        }
+        self.cx.peers.set_report(from, report, self.cx.now.ticks);
+        self.health.review_now();
+    }
+
+    /// Records a peer's state hash at an index.
+    pub fn on_state_hash(&mut self, from: NodeId, index: Index, hash: u64) {
+        self.divergence
+            .on_hash(&self.cx, self.reads.feeds(), from, index, hash);
+    }
+
+    /// The batch that the host was given is durable.
+    pub fn on_persisted(&mut self) {
+        self.cx.raft.persisted();
+        self.notice_election();
+    }
+
+    /// To be called before [`on_persisted`](Self::on_persisted), where anybody measures: from when to when the disk has
+    /// worked on the batch.
+    pub fn measure_batch(&mut self, began: Stamp, ended: Stamp) {
+        self.timings.persisted(began, ended, &self.stages);
+    }
+
+    /// Records a measurement of free space.
+    pub fn on_free_space(&mut self, bytes: u64, host: &mut impl Host<CallId = C>) {
+        let was_low = self.space.is_low(&self.cx);
+        self.space.record(&self.cx, bytes, host);
+        let is_low = self.space.is_low(&self.cx);
+        if was_low && !is_low {
+            self.compaction.on_space_recovered(&self.cx, self.conditions());
+        }
+        if was_low || is_low {
+            self.health.review_now();
+            self.watch_health(host);
+        }
+    }
+
+    /// The data directory was removed. The process keeps running, because it may hold the last copy of the state.
+    pub fn on_folder_gone(&mut self) {
+        self.space.mark_gone();
+    }
+
+    /// The data folder is marked, durably: the next start begins anew, and until then nothing here counts.
+    pub fn on_rebuild_marked(&mut self) {
+        self.rebuilds.on_marked();
+    }
+
+    /// Something has become of a snapshot.
+    pub fn on_snapshot(&mut self, event: SnapshotEvent, host: &mut impl Host<CallId = C>) {
+        match event {
+            SnapshotEvent::Filled(envelope) => host.send(envelope),
+            SnapshotEvent::Stored {
+                to,
+                request_id,
+                response,
+            } => self.cx.raft.chunk_stored(to, request_id, response),
+            SnapshotEvent::Received(received) => self.install(*received, host),
+            SnapshotEvent::Lost(last) => self.cx.raft.snapshot_lost(last),
+            SnapshotEvent::NotStored(reason) => self.compaction.on_failed(reason, host),
+            SnapshotEvent::Written { header, result } => {
+                self.compaction.on_written(&self.cx, &header, result, host)
+            }
+            SnapshotEvent::Adopted(last) => {
+                let conditions = self.conditions();
+                self.compaction.on_adopted(&mut self.cx, conditions, last, host);
+            }
+        }
+    }
+
+    /// Prepares a newly elected leader before it proposes anything. Call it after each input that can win an election.
+    fn notice_election(&mut self) {
+        if self.cx.scan_if_elected() {
+            self.review();
+            self.health.report_now();
+        }
+    }
+
+    /// Acts on the reports of the other members and sends this node's own, when either is due.
+    pub(super) fn watch_health(&mut self, host: &mut impl Host<CallId = C>) {
+        if self.health.is_due(self.cx.now.ticks) {
+            self.review();
+            self.health.enforce_level(&self.cx, host);
+            self.health.send_report(&self.cx, self.own_report(), host);
+        }
+    }
+
+    /// Brings everything that depends on reports up to date.
+    fn review(&mut self) {
+        let keep = |id| self.cx.raft.membership().contains(id) || self.roster.is_connected(id);
+        self.cx.peers.prune(self.cx.now.ticks, keep);
+        self.health.review_peers(&mut self.cx);
+        self.clocks.review(&mut self.cx);
+        let needs_space = self.needs_space();
+        self.space.review(&mut self.cx, needs_space);
+        self.compaction.shortcut_backlogs(&self.cx);
+        raise_level(&mut self.cx);
+        if self.needs_space() {
+            self.health.yield_for_space(&mut self.cx);
+        }
+    }
+
+    pub(super) fn own_report(&self) -> Report {
+        Report {
+            allowed_level: allowed_level(&self.cx).0,
+            low_on_space: self.needs_space(),
+            disk_stalled: self.cx.raft.is_disk_stalled(),
+            diverged: self.is_diverged(),
+            read_only: self.space.is_read_only(&self.cx),
+            reserve_depleted: self.space.has_used_half_of_reserve(),
+            ..Report::default()
+        }
+    }
+
+    /// Whether this node is low on space, or snapshots fail and its log is nearly full. The end of the log is a reserve
+    /// too: after enough deletes a snapshot may succeed.
+    fn needs_space(&self) -> bool {
+        self.space.is_low(&self.cx)
+            || (self.compaction.failure().is_some() && self.cx.raft.log_is_nearly_full())
+    }
+}

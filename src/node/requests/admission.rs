@@ -1,0 +1,129 @@
+//! Decides whether a node serves requests, and whether the leader has the memory for a write.
+
+use std::collections::VecDeque;
+
+use crate::kv::{self, Code, Command, REMEMBERED_MAX_BYTES, Reply, Write};
+use crate::node::context::Context;
+use crate::raft::Index;
+
+/// By how much the state may grow with writes that are proposed and not applied. Bounded as these are.
+#[derive(Debug, Default)]
+pub struct ReservedMemory {
+    /// Index, bytes, and what tells a repeat of the write.
+    writes: VecDeque<(Index, u64, Option<u64>)>,
+    bytes: u64,
+}
+
+impl ReservedMemory {
+    pub fn proposed(&mut self, index: Index, bytes: u64, repeat: Option<u64>) {
+        if bytes > 0 || repeat.is_some() {
+            self.writes.push_back((index, bytes, repeat));
+            self.bytes += bytes;
+        }
+    }
+
+    /// Whether this write was proposed before.
+    fn has(&self, repeat: Option<u64>) -> bool {
+        repeat.is_some() && self.writes.iter().any(|(_, _, proposed)| *proposed == repeat)
+    }
+
+    /// This entry was applied, or another one in its place.
+    pub fn applied(&mut self, index: Index) {
+        while let Some((proposed, bytes, _)) = self.writes.front()
+            && *proposed <= index
+        {
+            self.bytes -= bytes;
+            self.writes.pop_front();
+        }
+    }
+
+    /// Returns the number of bytes to reserve for a write, or the error that rejects it.
+    #[inline]
+    pub fn admit(&self, cx: &Context, write: &Write) -> Result<u64, Reply> {
+        if let Some(error) = self.revocation_error(cx, write) {
+            return Err(error);
+        }
+        let growth = match cx.options.max_memory_bytes {
+            0 => 0,
+            _ => {
+                let is_next = cx.raft.log().last().index.0 == cx.store.applied();
+                write.mutation().growth(&cx.store, is_next)
+            }
+        };
+        self.memory_error(cx, write, growth).map_or(Ok(growth), Err)
+    }
+
+    /// Why the state has no room for what this command writes, or for what has to be remembered of its answer. A repeat
+    /// needs none.
+    fn memory_error(&self, cx: &Context, write: &Write, growth: u64) -> Option<Reply> {
+        let most = cx.options.max_memory_bytes;
+        let expected = cx.store.bytes() + self.bytes;
+        let is_full = growth > 0 && expected.saturating_add(growth) > most;
+        // What is under way could shrink or remove what this command overwrites. For that it is not refused: what it
+        // writes is in it, so the bound is passed by no more than what is under way.
+        let carries_all = matches!(
+            write.mutation().base(),
+            Some(Command::Set { .. } | Command::MultiSet { .. } | Command::Increment { .. })
+        );
+        let is_full = is_full && !(carries_all && write.mutation().growth(&cx.store, true) == 0);
+        let remembered = cx.store.cached_bytes(write);
+        if !is_full && remembered <= REMEMBERED_MAX_BYTES || cx.store.is_retry(write, cx.time_ms()) {
+            return None;
+        }
+        if self.may_be_in_flight(cx, write) {
+            let text =
+                "there is no capacity for this write, but an earlier attempt may be in flight: retry it";
+            return Some(Reply::error(Code::UnknownResult, text));
+        }
+        if is_full {
+            let text =
+                "keys and values have reached limits.max_memory; nothing was written; delete keys first";
+            return Some(Reply::error(Code::Oom, text));
+        }
+        Some(kv::answer_too_long(remembered))
+    }
+
+    /// See [`kv::Store::refusal_to_revoke`]. A repeat has its answer already.
+    fn revocation_error(&self, cx: &Context, write: &Write) -> Option<Reply> {
+        let refusal = cx.store.revocation_error(write)?;
+        if cx.store.is_retry(write, cx.time_ms()) {
+            return None;
+        }
+        let text =
+            "this write revokes too many keys at once, but an earlier attempt may be in flight: retry it";
+        let is_known = self.may_be_in_flight(cx, write);
+        Some(if is_known {
+            Reply::error(Code::UnknownResult, text)
+        } else {
+            refusal
+        })
+    }
+
+    /// Whether this is a write that can be repeated, and the same one may be in the log and not applied yet.
+    fn may_be_in_flight(&self, cx: &Context, write: &Write) -> bool {
+        let repeat = write.retry_id();
+        repeat.is_some() && !cx.has_applied_in_term() || self.has(repeat)
+    }
+}
+
+/// Why this node serves nothing.
+pub fn unavailable(cx: &Context, is_diverged: bool) -> Option<Reply> {
+    if cx.raft.is_removed() {
+        let text = "this node was removed from its cluster and no longer serves requests; use another node; \
+             nothing was done";
+        return Some(Reply::error(Code::ClusterDown, text));
+    }
+    if cx.waits_to_be_added() {
+        let text = format!(
+            "this node is waiting to be added to a cluster: run {} on a member; nothing was done",
+            cx.add_command(cx.raft.id())
+        );
+        return Some(Reply::error(Code::ClusterDown, text));
+    }
+    if is_diverged {
+        let text = "this node's state has diverged from the other nodes, so it does not serve requests; use \
+             another node; nothing was done";
+        return Some(Reply::error(Code::ClusterDown, text));
+    }
+    None
+}

@@ -1,0 +1,171 @@
+//! Serves reads, views and new feeds from the local state, once it is as current as their read mode requires.
+
+use arrayvec::ArrayVec;
+use bytes::Bytes;
+
+use super::admission::unavailable;
+use super::read_queue::{Read, ReadQueue, Wanted};
+use crate::kv::{Code, Reply, TOGETHER};
+use crate::node::api::{Outcome, ReadMode, Views};
+use crate::node::context::{Context, Local};
+use crate::node::feeds::{Feeds, Freshness};
+use crate::raft::{Index, ReadReady, Ticks};
+
+/// The read path.
+#[derive(Debug)]
+pub struct Reads {
+    queue: ReadQueue,
+    views: Views,
+    feeds: Feeds,
+    freshness: Freshness,
+}
+
+impl Reads {
+    pub fn new(cx: &Context, feeds: Feeds) -> Reads {
+        Reads {
+            queue: ReadQueue::default(),
+            views: Views::default(),
+            feeds,
+            freshness: Freshness::new(cx.options.request_timeout_ms, cx.raft.election_timeout_ms()),
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.queue.len()
+    }
+
+    pub fn deadline(&self) -> Option<Ticks> {
+        let probe = self.freshness.deadline();
+        self.queue.deadline().into_iter().chain(probe).min()
+    }
+
+    pub fn feeds(&self) -> &Feeds {
+        &self.feeds
+    }
+
+    pub fn views(&self) -> &Views {
+        &self.views
+    }
+
+    #[inline]
+    pub fn submit(&mut self, cx: &Context, is_diverged: bool, read: Read, mode: ReadMode) {
+        match mode {
+            // It may lack everything that there is: after a start, or with an empty data folder.
+            ReadMode::Stale if cx.store.applied() == 0 => {
+                let text =
+                    "this node has no state yet; try again soon, or use another node; nothing was read";
+                read.local.answer(Reply::error(Code::ClusterDown, text));
+            }
+            ReadMode::Stale => self.serve(cx, is_diverged, read),
+            ReadMode::Quorum => self.queue.push(read),
+            // Without a lease a quorum confirms the read, which is always right (Diss. 6.4).
+            ReadMode::Lease => match cx.raft.lease_read() {
+                Some(index) => self.queue.push_confirmed(read, index, cx.request_deadline()),
+                None => self.queue.push(read),
+            },
+        }
+    }
+
+    /// Requests one read index for all reads that arrived since the last call.
+    pub fn start_batch(&mut self, cx: &mut Context) {
+        if let Some(ticket) = self.queue.start_batch(cx.request_deadline()) {
+            cx.raft.read(ticket);
+        }
+    }
+
+    /// Answers the reads that have been confirmed, as far as the state has come.
+    pub fn serve_ready(&mut self, cx: &Context, is_diverged: bool, confirmed: Vec<ReadReady>) {
+        for ready in confirmed {
+            self.freshness.confirmed(ready);
+            self.queue.confirmed(ready);
+        }
+        for piece in together(self.queue.take_ready(Index(cx.store.applied()))) {
+            let keys = piece.iter().filter_map(Read::key);
+            let mut values = cx.store.get_many(keys).into_iter();
+            for read in piece {
+                match read.key().and_then(|_| values.next()) {
+                    Some(value) => read.local.answer(value),
+                    None => self.serve(cx, is_diverged, read),
+                }
+            }
+        }
+    }
+
+    fn serve(&self, cx: &Context, is_diverged: bool, read: Read) {
+        match read.wanted {
+            Wanted::Read(query, user) => read.local.answer(cx.store.read(&query, &user, cx.time_ms())),
+            Wanted::View => read
+                .local
+                .answer_with(Outcome::View(self.views.take(&cx.store, &self.feeds))),
+            Wanted::Feed(prefix, from) => self.start_feed(cx, is_diverged, prefix, from, read.local),
+        }
+    }
+
+    pub fn start_feed(
+        &self,
+        cx: &Context,
+        is_diverged: bool,
+        prefix: Bytes,
+        from: Option<u64>,
+        local: Local,
+    ) {
+        // Also of a feed that has waited to begin.
+        if let Some(refusal) = unavailable(cx, is_diverged) {
+            return local.answer(refusal);
+        }
+        if cx.raft.is_recovering() {
+            let text = "this node is resyncing from the other nodes and cannot serve feeds until that \
+                 completes; use another node";
+            return local.answer(Reply::error(Code::ClusterDown, text));
+        }
+        match self.feeds.start(prefix, from) {
+            Ok(feed) => local.answer_with(Outcome::Feed(feed)),
+            Err(error) => local.answer(Reply::Error(error)),
+        }
+    }
+
+    /// Runs before Raft's output is collected, so that a new probe is sent in the same iteration.
+    pub fn end_stale_feeds(&mut self, cx: &mut Context) {
+        let (applied, has_feeds) = (Index(cx.store.applied()), self.feeds.len() > 0);
+        if let Some(reason) = self
+            .freshness
+            .check(&mut cx.raft, cx.now.ticks, applied, has_feeds)
+        {
+            self.feeds.redirect(Code::ClusterDown, reason);
+        }
+    }
+
+    /// Fails the reads whose deadline has passed.
+    pub fn time_out(&mut self, cx: &mut Context) {
+        let now = cx.now.ticks;
+        if self.queue.deadline().is_some_and(|deadline| deadline <= now) {
+            let (overdue, wanted) = self.queue.take_overdue(now);
+            cx.raft.forget_reads_below(wanted);
+            let text = if cx.raft.leader().is_some() {
+                "no quorum confirmed the leader in time; nothing was read"
+            } else {
+                "no leader is known; nothing was read"
+            };
+            for read in overdue {
+                read.local.answer(Reply::error(Code::ClusterDown, text));
+            }
+        }
+    }
+
+    pub fn stop(&mut self) {
+        for read in self.queue.take_all() {
+            let text = "the node is shutting down; nothing was read";
+            read.local.answer(Reply::error(Code::ReadOnly, text));
+        }
+        self.feeds.redirect(Code::ReadOnly, "the node is shutting down");
+    }
+}
+
+/// As many at a time as the store looks for together.
+pub fn together<T>(items: impl IntoIterator<Item = T>) -> impl Iterator<Item = ArrayVec<T, TOGETHER>> {
+    let mut items = items.into_iter();
+    std::iter::from_fn(move || {
+        let piece: ArrayVec<T, TOGETHER> = items.by_ref().take(TOGETHER).collect();
+        (!piece.is_empty()).then_some(piece)
+    })
+}

@@ -1,0 +1,121 @@
+//! Requests that wait for a leadership transfer.
+
+use super::router::not_leader;
+use crate::kv::{Code, Reply};
+use crate::node::cluster::unfit_successor;
+use crate::node::context::{Context, Host, Origin};
+use crate::raft::{NodeId, Ticks, TransferError};
+use crate::transport::Report;
+
+/// The pending RAFT TRANSFER requests. The caller bounds them by `max_pending`.
+#[derive(Debug)]
+pub struct Transfers<C>(Vec<PendingTransfer<C>>);
+
+#[derive(Debug)]
+struct PendingTransfer<C> {
+    target: Option<NodeId>,
+    deadline: Ticks,
+    origin: Origin<C>,
+    /// It was asked for while another one was under way: if that fails, it is tried.
+    is_second: bool,
+}
+
+impl<C> Transfers<C> {
+    pub fn new() -> Self {
+        Transfers(Vec::new())
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn deadline(&self) -> Option<Ticks> {
+        self.0.iter().map(|transfer| transfer.deadline).min()
+    }
+
+    /// Waits for the transfer that is already in progress.
+    pub fn join(&mut self, deadline: Ticks, origin: Origin<C>) {
+        self.0.push(PendingTransfer {
+            target: None,
+            deadline,
+            origin,
+            is_second: true,
+        });
+    }
+
+    pub fn start(
+        &mut self,
+        cx: &mut Context,
+        health: &Report,
+        target: Option<NodeId>,
+        deadline: Ticks,
+        origin: Origin<C>,
+        host: &mut impl Host<CallId = C>,
+    ) {
+        if let Some(error) = target.and_then(|target| unfit_successor(cx, health, target)) {
+            return origin.reply(error, host);
+        }
+        match cx.raft.transfer(target) {
+            Ok(()) if target == Some(cx.raft.id()) => origin.reply(Reply::Ok, host),
+            Ok(()) => self.0.push(PendingTransfer {
+                target,
+                deadline,
+                origin,
+                is_second: false,
+            }),
+            Err(TransferError::NotLeader) => origin.reply(not_leader(), host),
+            Err(TransferError::NoSuchVoter) => {
+                let text = match target {
+                    Some(id) => format!("node {id} is not a voter of this cluster; see RAFT MEMBERS"),
+                    None => "there is no other voter to transfer leadership to".into(),
+                };
+                origin.reply(Reply::error(Code::Err, text), host);
+            }
+        }
+    }
+
+    /// Answers those who wait for a hand-over that has ended, one way or the other, or whose time is up: where one
+    /// follows the other, its end may not be seen.
+    pub fn advance(&mut self, cx: &mut Context, health: &Report, host: &mut impl Host<CallId = C>) {
+        let (own, now, goes_on) = (cx.raft.id(), cx.now.ticks, cx.raft.is_transferring());
+        let leader = cx.raft.leader();
+        for transfer in std::mem::take(&mut self.0) {
+            let reply = match leader {
+                _ if transfer.deadline > now && (goes_on || leader.is_none()) => {
+                    self.0.push(transfer);
+                    continue;
+                }
+                _ if goes_on => Reply::error(
+                    Code::UnknownResult,
+                    "the leadership transfer is still in progress; check RAFT STATUS for the outcome",
+                ),
+                None => Reply::error(
+                    Code::UnknownResult,
+                    "the leader stepped down, but no new leader is known yet",
+                ),
+                Some(leader) if leader != own && transfer.target.is_none_or(|target| target == leader) => {
+                    Reply::Ok
+                }
+                // The one before may have been to a node that is down.
+                Some(leader) if leader == own && transfer.is_second && transfer.deadline > now => {
+                    self.start(cx, health, None, transfer.deadline, transfer.origin, host);
+                    continue;
+                }
+                Some(leader) => Reply::error(
+                    Code::TryAgain,
+                    format!(
+                        "the leadership transfer did not complete within an election timeout; node {leader} leads"
+                    ),
+                ),
+            };
+            transfer.origin.reply(reply, host);
+        }
+    }
+
+    pub fn stop(&mut self, host: &mut impl Host<CallId = C>) {
+        for transfer in std::mem::take(&mut self.0) {
+            let text = "the node is shutting down before leadership was transferred";
+            transfer.origin.reply(Reply::error(Code::TryAgain, text), host);
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! The handle through which callers submit requests, and the queue that the driver reads.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use tokio::sync::mpsc;
+
+use super::pressure::Pressure;
+use crate::kv::{Code, Error, Reply};
+use crate::node::api::{Answer, Operation, Outcome, Request, Stages, Stamp, Submission, Tasks, Versions};
+
+/// A handle to a running node; cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Node {
+    submissions: mpsc::Sender<Tasks>,
+    pressure: Arc<Pressure>,
+    stages: Arc<Stages>,
+    /// Cluster time minus the wall clock, if they disagree.
+    clock_error_ms: Arc<AtomicI64>,
+    versions: Arc<Mutex<Versions>>,
+}
+
+/// The end of the queue that the driver reads.
+#[derive(Debug)]
+pub struct Queue {
+    pub(super) submissions: mpsc::Receiver<Tasks>,
+    pub(super) pressure: Arc<Pressure>,
+    pub(super) stages: Arc<Stages>,
+    pub(super) clock_error_ms: Arc<AtomicI64>,
+    versions: Arc<Mutex<Versions>>,
+}
+
+impl Queue {
+    /// The next submission; `None` when all handles are gone.
+    ///
+    /// A client request that no [`Operation`] expresses, such as `DELPREFIX`, gets an error reply and is left out.
+    pub async fn recv(&mut self) -> Option<Submission> {
+        self.recv_tasks().await.map(Tasks::into_submission)
+    }
+
+    pub(crate) async fn recv_tasks(&mut self) -> Option<Tasks> {
+        let tasks = self.submissions.recv().await?;
+        self.pressure.taken(tasks.requests.len());
+        Some(tasks)
+    }
+
+    pub(super) fn publish(&self, versions: Versions) {
+        *self.versions.lock().unwrap_or_else(PoisonError::into_inner) = versions;
+    }
+}
+
+impl Node {
+    /// A handle, and the end of the queue that the driver reads. `queue_max` submissions may wait.
+    pub fn channel(queue_max: usize) -> (Node, Queue) {
+        let (sender, receiver) = mpsc::channel(queue_max);
+        let pressure = Pressure::new();
+        let stages = Arc::default();
+        let node = Node {
+            submissions: sender,
+            pressure: Arc::clone(&pressure),
+            stages: Arc::clone(&stages),
+            clock_error_ms: Arc::default(),
+            versions: Arc::default(),
+        };
+        let queue = Queue {
+            submissions: receiver,
+            pressure,
+            stages,
+            clock_error_ms: Arc::clone(&node.clock_error_ms),
+            versions: Arc::clone(&node.versions),
+        };
+        (node, queue)
+    }
+
+    /// Asks the node; one wake-up of the driver for the whole submission.
+    ///
+    /// # Errors
+    /// The submission comes back when the queue is full (answer BUSY) or the node has stopped
+    /// (`is_stopped` tells them apart). Nothing of it was done.
+    pub fn submit(&self, submission: Submission) -> Result<(), Submission> {
+        self.submit_tasks(submission)
+    }
+
+    /// Like [`Node::submit`], for requests of any feature level.
+    pub(crate) fn submit_tasks<T: Into<Tasks>>(&self, tasks: T) -> Result<(), T> {
+        let Ok(permit) = self.submissions.try_reserve() else {
+            return Err(tasks);
+        };
+        let tasks = tasks.into();
+        self.pressure.submitted(tasks.requests.len());
+        permit.send(tasks);
+        Ok(())
+    }
+
+    /// The feature level and the members' releases, as of the latest reply to [`Operation::Status`].
+    pub(crate) fn versions(&self) -> Versions {
+        self.versions
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    /// Asks one thing and waits for its answer; `None` when the queue is full or the node has stopped.
+    pub async fn ask(&self, operation: Operation) -> Option<Outcome> {
+        let (answers, mut inbox) = mpsc::unbounded_channel();
+        let requests = vec![Request { ticket: 0, operation }];
+        let at = Stamp::now();
+        self.submit(Submission {
+            requests,
+            answers,
+            at,
+        })
+        .ok()?;
+        inbox.recv().await.map(|answer| answer.outcome)
+    }
+
+    /// Whether as many requests wait as may: one more is to be answered BUSY, [`Operation::Status`] and
+    /// [`Operation::Rebuild`] excepted. To be asked only of a request that is there, and before the trouble of
+    /// submitting it. As many may wait as `max_pending` says, and fewer for a second after the last one that was
+    /// refused.
+    pub fn refuses(&self) -> bool {
+        self.pressure.refuses()
+    }
+
+    /// While those who submit requests keep the node from its work: how many bytes of requests one of them may take in
+    /// before it lets all other tasks have a turn.
+    pub fn piece_bytes(&self) -> Option<usize> {
+        self.pressure.piece_bytes()
+    }
+
+    /// How long the stages of this node's writes take.
+    pub fn stages(&self) -> &Arc<Stages> {
+        &self.stages
+    }
+
+    /// Unix time by the wall clock, or cluster time if the two disagree: absolute expiry times refer to the latter.
+    pub(crate) fn unix_time(&self) -> Duration {
+        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let error_ms = self.clock_error_ms.load(Ordering::Relaxed);
+        let error = Duration::from_millis(error_ms.unsigned_abs());
+        if error_ms < 0 {
+            wall.saturating_sub(error)
+        } else {
+            wall.saturating_add(error)
+        }
+    }
+
+    /// Whether the driver has ended.
+    pub fn is_stopped(&self) -> bool {
+        self.submissions.is_closed()
+    }
+}
+
+pub(crate) fn answer_loading(submission: Tasks) {
+    let text = "the node is loading its data directory; nothing was done, try again soon";
+    refuse(submission, &Error::new(Code::Loading, text));
+}
+
+/// What is said of a request that comes when the node ends.
+pub fn stopping() -> Error {
+    Error::new(Code::ReadOnly, "the node is shutting down; nothing was done")
+}
+
+/// The driver has ended: whoever it has not come to is told so, and nobody can ask any more.
+pub(super) async fn refuse_all(submissions: Vec<Tasks>, queue: &mut Queue) {
+    let refuse = |submission| refuse(submission, &stopping());
+    submissions.into_iter().for_each(refuse);
+    queue.submissions.close();
+    // Also what another thread is sending just now.
+    while let Some(submission) = queue.submissions.recv().await {
+        refuse(submission);
+    }
+}
+
+fn refuse(submission: Tasks, error: &Error) {
+    for (ticket, _) in submission.requests {
+        let _ = submission.answers.send(Answer {
+            ticket,
+            outcome: Outcome::Reply(Reply::Error(error.clone())),
+            at: Stamp::default(),
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn whoever_the_driver_has_not_come_to_is_answered_when_it_ends() {
+        let (node, mut queue) = Node::channel(8);
+        let (answers, mut inbox) = mpsc::unbounded_channel();
+        let submission = |ticket| Submission {
+            requests: vec![Request {
+                ticket,
+                operation: Operation::Status,
+            }],
+            answers: answers.clone(),
+            at: Stamp::default(),
+        };
+        node.submit(submission(2)).unwrap();
+        refuse_all(vec![submission(1).into()], &mut queue).await;
+        for ticket in 1..=2 {
+            let answer = inbox.recv().await.unwrap();
+            let is_refused =
+                matches!(answer.outcome, Outcome::Reply(Reply::Error(error)) if error.code == Code::ReadOnly);
+            assert!(answer.ticket == ticket && is_refused);
+        }
+        assert!(node.submit(submission(3)).is_err() && node.is_stopped());
+    }
+}

@@ -1,0 +1,153 @@
+//! The production [`Host`].
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+
+use super::clock::Clock;
+use super::persist::{Disk, Job};
+use super::snapshot_workers::SnapshotThreads;
+use crate::kv::{self, Code, Garbage, History, Reply, View};
+use crate::node::api::{Stamp, discard};
+use crate::node::context::Host;
+use crate::raft::{Batch, EntryId, Envelope, Index, NodeId, SnapshotHeader, Term, Ticks};
+use crate::storage::Committed;
+use crate::transport::{CallId, Members, Report, Transport};
+
+/// What the machine has done for it.
+pub struct Io {
+    pub clock: Clock,
+    pub transport: Arc<Transport>,
+    pub disk: Disk,
+    pub snapshots: SnapshotThreads,
+}
+
+impl Host for Io {
+    type CallId = CallId;
+
+    fn send(&mut self, envelope: Envelope) {
+        // Dropped where there is no room or no connection: Raft sends again.
+        self.transport.send(envelope);
+    }
+
+    fn persist(&mut self, batch: Batch) {
+        self.disk.give(Job::Persist(batch));
+    }
+
+    fn send_chunk(&mut self, envelope: Envelope) {
+        self.snapshots.send_chunk(envelope);
+    }
+
+    fn store_chunk(&mut self, envelope: Envelope) {
+        self.snapshots.store_chunk(envelope);
+    }
+
+    fn take_snapshot(&mut self, header: SnapshotHeader, view: View) {
+        let history = History::new(view.applied());
+        self.snapshots.take(header, view, history);
+    }
+
+    fn take_snapshot_with_history(&mut self, header: SnapshotHeader, view: View, history: History) {
+        self.snapshots.take(header, view, history);
+    }
+
+    fn adopt_snapshot(&mut self, committed: Committed, drop_upto: EntryId) {
+        self.disk.give(Job::Adopt(committed, drop_upto));
+    }
+
+    fn release_spares(&mut self) {
+        self.disk.give(Job::ReleaseSpares);
+        self.snapshots.remove_history();
+    }
+
+    fn measure_free_space(&mut self) {
+        self.disk.give(Job::MeasureFreeSpace);
+    }
+
+    fn discard(&mut self, garbage: Garbage) {
+        if !garbage.is_small() {
+            discard(Box::new(garbage));
+        }
+    }
+
+    fn call(&mut self, to: NodeId, term: Term, sequence: u64, order: Bytes, deadline: Ticks) -> bool {
+        self.transport
+            .call(to, term, sequence, order, self.clock.instant(deadline))
+    }
+
+    fn cancel(&mut self, sequence: u64) {
+        self.transport.cancel(sequence);
+    }
+
+    fn answer(&mut self, call: CallId, reply: Bytes) {
+        if !self.transport.answer(call, reply) {
+            // Or the asker would wait for as long as it can. Where the connection is gone, so is this.
+            let text = "there was no capacity to send the reply back; the write may have been done";
+            let reply = Reply::error(Code::UnknownResult, text);
+            self.transport.answer(call, kv::encode_reply(&reply));
+        }
+    }
+
+    fn tell_state_hash(&mut self, index: Index, hash: u64) {
+        self.transport.tell_state_hash(index, hash);
+    }
+
+    fn report(&mut self, to: NodeId, report: Report) {
+        self.transport.report(to, report);
+    }
+
+    fn require_level(&mut self, level: u32) {
+        self.transport.require_level(level);
+    }
+
+    fn adopt_members(&mut self, members: Members) {
+        self.transport.set_members(members);
+    }
+
+    fn mark_rebuild(&mut self) {
+        self.disk.give(Job::MarkRebuild);
+    }
+
+    fn clear_recovering(&mut self) {
+        self.disk.give(Job::ClearRecovering);
+    }
+
+    fn adopt_cluster_id(&mut self, cluster_id: [u8; 16]) {
+        self.transport.set_cluster_id(cluster_id);
+        self.disk.give(Job::SetClusterId(cluster_id));
+    }
+
+    fn mint_cluster_id(&mut self) -> [u8; 16] {
+        let mut bytes = [0; 16];
+        if let Err(error) = random_bytes(&mut bytes) {
+            // The clock and the address space are not random, but no two clusters start alike.
+            tracing::warn!(%error, "failed to get random bytes; deriving the cluster id from the clock");
+            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            bytes = now.as_nanos().to_be_bytes();
+        }
+        bytes
+    }
+
+    fn stamp(&self) -> Stamp {
+        Stamp::now()
+    }
+}
+
+/// Waits for the threads, but not for good: a disk may hang, and this thread has clients to close.
+pub async fn stop_threads(io: Io) {
+    const STOP_MAX: Duration = Duration::from_secs(3);
+    let Io { disk, snapshots, .. } = io;
+    let stopped = tokio::task::spawn_blocking(move || {
+        disk.stop();
+        snapshots.stop();
+    });
+    if tokio::time::timeout(STOP_MAX, stopped).await.is_err() {
+        tracing::error!("pending disk writes did not finish within {STOP_MAX:?}; stopping without them");
+    }
+}
+
+pub fn random_bytes(bytes: &mut [u8]) -> std::io::Result<()> {
+    use std::io::Read;
+    std::fs::File::open("/dev/urandom")?.read_exact(bytes)
+}

@@ -1,0 +1,221 @@
+//! Loads the data directory, starts the transport and the threads, and hands them to the driver.
+
+use std::sync::Arc;
+
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use super::clock::Clock;
+use super::driver::Driver;
+use super::handle::{Queue, answer_loading};
+use super::io::{Io, random_bytes};
+use super::persist::{Disk, Job};
+use super::snapshot_workers::SnapshotThreads;
+use super::{NodeError, Options};
+use crate::kv::{History, Store};
+use crate::node::context::{Founding, Settings};
+use crate::node::feeds::Archive;
+use crate::node::replica::Replica;
+use crate::node::snapshot::read_snapshot;
+use crate::raft::{self, Membership, NodeId, Raft};
+use crate::storage::fs::{Fs, RealFs};
+use crate::storage::{self, Storage};
+use crate::transport::{Members, Transport};
+
+/// Runs a node until `stop`, or until it can't go on. Requests that come while the data folder is read are
+/// answered LOADING.
+///
+/// # Errors
+/// Why it can't go on.
+pub async fn run(
+    options: Options,
+    listener: TcpListener,
+    queue: Queue,
+    stop: CancellationToken,
+    counters: impl FnOnce(Arc<Transport>),
+) -> Result<(), NodeError> {
+    run_with(options, Settings::default(), listener, queue, stop, counters).await
+}
+
+/// Like [`run`], with further settings.
+///
+/// # Errors
+/// The reason why the node had to stop.
+pub async fn run_with(
+    mut options: Options,
+    settings: Settings,
+    listener: TcpListener,
+    mut queue: Queue,
+    stop: CancellationToken,
+    counters: impl FnOnce(Arc<Transport>),
+) -> Result<(), NodeError> {
+    let archive = Archive::new(RealFs, &options.storage, options.machine.min_free_space_bytes);
+    let (loaded, history) = tokio::select! {
+        loaded = load(options.storage, options.membership, archive.clone(), &mut queue) => loaded?,
+        () = stop.cancelled() => return Ok(()),
+    };
+    let (mut storage, identity) = (loaded.storage, loaded.identity);
+    (options.machine.cluster_id, options.machine.incarnation) = (identity.cluster_id, identity.incarnation);
+    storage.set_reserve(options.machine.min_free_space_bytes);
+    options.raft.seed = random_u64()?;
+    options.transport.cluster_id = identity.cluster_id;
+    options.transport.incarnation = identity.incarnation;
+    let clock = Clock::start();
+    let raft = Raft::new(options.raft, loaded.recovered, clock.now().ticks);
+    let restored = Founding::new(identity.cluster_id, &loaded.store).restored(&raft);
+    let members = Members::of(&raft, raft.membership().clone()).with_restored(restored);
+    let (transport, events) = Transport::start(options.transport, listener, members, random_u64()?);
+    let transport = Arc::new(transport);
+    counters(Arc::clone(&transport));
+    let (snapshots, snapshot_events) =
+        SnapshotThreads::start(storage.snapshots(), archive).map_err(no_thread)?;
+    let (disk, done) = Disk::start(storage, snapshots.remover()).map_err(no_thread)?;
+    disk.give(Job::MeasureFreeSpace);
+    let replica = Replica::new(options.machine, raft, loaded.store, clock.now())
+        .with_history(history)
+        .with_settings(settings)
+        .measured_in(Arc::clone(&queue.stages));
+    let io = Io {
+        clock,
+        transport,
+        disk,
+        snapshots,
+    };
+    let driver = Driver::new(replica, io, queue, events, done, snapshot_events, options.pulse);
+    driver.run(stop).await
+}
+
+fn no_thread(error: std::io::Error) -> NodeError {
+    let what = "start a thread";
+    NodeError::System { what, error }
+}
+
+/// What a node starts from.
+#[derive(Debug)]
+pub struct Loaded<F: Fs = RealFs> {
+    /// The data folder.
+    pub storage: Storage<F>,
+    /// Whose it is.
+    pub identity: storage::Identity,
+    /// What the core starts from.
+    pub recovered: raft::Recovered,
+    /// The state that the snapshot holds.
+    pub store: Store,
+}
+
+/// A leader knows its own data folder, which then needs no entry of its own in the log.
+fn bind_own(first: &mut Membership, own: NodeId, incarnation: u64) {
+    if first.addresses.contains_key(&own) {
+        first.incarnations.insert(own, incarnation);
+    }
+}
+
+/// Opens the data folder on a thread of its own, for a long log and a large snapshot take a while to read.
+async fn load(
+    storage: storage::Options,
+    membership: Membership,
+    archive: Archive,
+    queue: &mut Queue,
+) -> Result<(Loaded, History), NodeError> {
+    let incarnation = random_u64()?;
+    let open = move || {
+        let loaded = open(RealFs, &storage, incarnation, membership)?;
+        let history = archive.load(&loaded.store);
+        Ok((loaded, history))
+    };
+    let mut opening = tokio::task::spawn_blocking(open);
+    loop {
+        tokio::select! {
+            opened = &mut opening => {
+                let opened = opened.map_err(|error| NodeError::System {
+                    what: "read the data directory",
+                    error: std::io::Error::other(error),
+                })?;
+                return opened;
+            }
+            Some(submission) = queue.recv_tasks() => answer_loading(submission),
+        }
+    }
+}
+
+/// Reads what there is. `membership` is that of the configuration, which counts as long as nothing else does.
+///
+/// # Errors
+/// [`NodeError::Open`], [`NodeError::Snapshot`].
+pub fn open<F: Fs>(
+    fs: F,
+    options: &storage::Options,
+    incarnation: u64,
+    mut membership: Membership,
+) -> Result<Loaded<F>, NodeError> {
+    let own = options.node_id;
+    // Without a majority of others nothing would ever be fetched, and the damage is all there is.
+    let has_others = |known: Option<&Membership>| known.unwrap_or(&membership).has_quorum_without(own);
+    let (mut storage, found) = Storage::open_or_set_aside(fs, options, incarnation, has_others)?;
+    tell_of(&found);
+    bind_own(&mut membership, own, found.identity.incarnation);
+    let mut recovered = raft::Recovered {
+        hard_state: found.hard_state,
+        membership,
+        entries: found.entries,
+        recovering: found.recovering,
+        incarnation: found.identity.incarnation,
+        ..raft::Recovered::default()
+    };
+    let mut store = Store::new();
+    if let Some(snapshot) = found.snapshot {
+        let header = snapshot.header().clone();
+        recovered.snapshot = header.last;
+        if !header.is_seed() {
+            recovered.membership = header.membership;
+            recovered.membership_index = header.membership_index;
+        }
+        store = read_snapshot(snapshot)?;
+        tracing::info!(last = %header.last, keys = store.len(), "snapshot loaded");
+    }
+    if let Some(cluster_id) = store.cluster_id() {
+        // The snapshot may have it first: after a crash, or in a directory that release 0.1.0 restored.
+        let known = storage.set_cluster_id(cluster_id);
+        known.map_err(|error| NodeError::Disk(error.to_string()))?;
+    }
+    Ok(Loaded {
+        identity: storage.identity().clone(),
+        storage,
+        recovered,
+        store,
+    })
+}
+
+/// Logs what is odd about a data folder.
+fn tell_of<F: Fs>(found: &storage::Recovered<F>) {
+    if let Some(damage) = &found.set_aside {
+        tracing::error!(
+            %damage,
+            "the data directory is corrupt: moving the log and snapshots to its `damaged` subdirectory and \
+             resyncing from the other nodes; this node does not vote until that completes; check the disk",
+        );
+    } else if found.recovering {
+        tracing::warn!("this node is resyncing from the other nodes and does not vote until that completes");
+    }
+    if let Some(torn) = &found.torn {
+        tracing::warn!(
+            file = %torn.path.display(), offset = torn.offset, bytes = torn.found_bytes,
+            "a crash interrupted the last write to the log; it was never acknowledged and is dropped",
+        );
+    }
+    for damage in &found.damaged_snapshots {
+        tracing::warn!(
+            file = %damage.path.display(), offset = damage.offset, found = damage.found,
+            "a snapshot is corrupt; recovered from an older snapshot and the log; check the disk",
+        );
+    }
+}
+
+fn random_u64() -> Result<u64, NodeError> {
+    let mut bytes = [0; 8];
+    random_bytes(&mut bytes).map_err(|error| NodeError::System {
+        what: "get random bytes",
+        error,
+    })?;
+    Ok(u64::from_ne_bytes(bytes))
+}
