@@ -1,4 +1,4 @@
-//! What the layers above ask of a node, and how the answers come back.
+//! Requests to a node, and their outcomes.
 
 use std::fmt;
 
@@ -12,49 +12,49 @@ use crate::kv;
 use crate::node::feeds::Feed;
 use crate::raft::{Addresses, NodeId};
 
-/// One request to the node. Requests that arrive together travel together: see [`Node::submit`](crate::node::Node::submit).
+/// One request to the node. Requests are submitted in batches: see [`Node::submit`](crate::node::Node::submit).
 #[derive(Debug)]
 pub struct Request {
-    /// The asker's own number for it, repeated in the [`Answer`].
+    /// A number chosen by the caller, repeated in the [`Answer`].
     pub ticket: u64,
-    /// What is asked.
+    /// The operation to perform.
     pub operation: Operation,
 }
 
-/// What can be asked.
+/// The operations of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// A write: proposed here if this node leads, else passed to the leader.
+    /// A write: proposed here if this node leads, else forwarded to the leader.
     Write(kv::Command),
     /// A read of a few keys.
     Query(kv::Query, ReadMode),
-    /// A consistent view of all keys, to be walked by the asker.
+    /// A consistent view of all keys, for the caller to scan.
     View(ReadMode),
     /// A change feed.
     Feed {
-        /// Of the keys that begin with this.
+        /// Selects the keys with this prefix.
         prefix: Bytes,
-        /// What has changed after this revision, from this node's history; `None` is from now on.
+        /// Replays the changes after this revision from this node's history; `None` starts now.
         from: Option<u64>,
-        /// What "now" is.
+        /// The consistency of "now".
         mode: ReadMode,
     },
-    /// Hand leadership to this voter, or to the most up-to-date one. Passed to the leader where need be.
+    /// Transfer leadership to this voter, or to the most up-to-date one. Forwarded to the leader.
     Transfer(Option<NodeId>),
-    /// Take a snapshot of this node's state and drop the log behind it; answered when it is durable.
+    /// Take a snapshot of this node's state and compact the log. Completes when the snapshot is durable.
     Snapshot,
-    /// Change the membership. Passed to the leader where need be, and answered when the change is committed.
+    /// Change the membership. Forwarded to the leader; completes when the change is committed.
     Change(MembershipChange),
-    /// Compare the states of all members at one index. Passed to the leader where need be.
+    /// Compare the states of all members at one index. Forwarded to the leader.
     Verify,
-    /// Mark this node's data to be fetched anew from the others: the node then ends, and its next start begins so.
+    /// Mark this node for a resync from the others. The node then exits, and resyncs on its next start.
     Rebuild,
-    /// This node's picture of itself and its cluster, at once.
+    /// This node's view of itself and its cluster. Completes immediately.
     Status,
 }
 
 impl Operation {
-    /// Whether it counts among those that may wait. The others must get through to a node that is overloaded.
+    /// Whether it counts against `max_pending`. The others must reach an overloaded node.
     pub fn waits(&self) -> bool {
         !matches!(self, Operation::Status | Operation::Rebuild)
     }
@@ -68,23 +68,23 @@ impl Operation {
 /// A change of the membership that a client can ask for (Diss. 4).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipChange {
-    /// A server comes in, or comes back with an empty data folder: as a learner that becomes a voter by itself.
+    /// Adds a server, or readmits one with an empty data directory, as a learner that is promoted automatically.
     Add {
-        /// Its number.
+        /// Its node id.
         id: NodeId,
         /// Where it listens.
         addresses: Addresses,
-        /// Answer only when it votes.
+        /// Reply only when it has become a voter.
         voter: bool,
     },
     /// A learner that has caught up becomes a voter.
     Promote(NodeId),
-    /// A member goes.
+    /// Removes a member.
     Remove(NodeId),
 }
 
 impl fmt::Display for MembershipChange {
-    /// The command that asks for it.
+    /// Formats the change as the command that requests it.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             MembershipChange::Add { id, addresses, voter } => {
@@ -109,40 +109,39 @@ pub enum ReadMode {
     Stale,
 }
 
-/// The answer to the request with this ticket. Each request gets exactly one, also when the node stops.
+/// The response to a request. Each request gets exactly one, even if the node stops.
 #[derive(Debug)]
 pub struct Answer {
     /// The request's number.
     pub ticket: u64,
-    /// What came of it.
+    /// The result.
     pub outcome: Outcome,
-    /// When the write was applied, or the leader's answer to it came: there its last stage begins. Of all else, none.
+    /// When a write was applied or the leader's reply arrived, which starts its last stage. Otherwise unset.
     pub at: Stamp,
 }
 
-/// What came of a request.
+/// The result of a request.
 #[derive(Debug)]
 pub enum Outcome {
     /// A reply to pass on, an error included.
     Reply(kv::Reply),
-    /// The answer to [`Operation::View`]: an O(1) copy of the state.
+    /// The reply to [`Operation::View`]: an O(1) copy of the state.
     View(HeldView),
-    /// The answer to [`Operation::Feed`].
+    /// The reply to [`Operation::Feed`].
     Feed(Feed),
-    /// The answer to [`Operation::Status`].
+    /// The reply to [`Operation::Status`].
     Status(Box<Status>),
 }
 
-/// Where the answers go. Unbounded as a channel, bounded by the asker: it has at most as many requests
-/// under way as it is willing to hold answers for.
+/// The channel for responses. The caller bounds it by limiting its requests in flight.
 pub type Answers = mpsc::UnboundedSender<Answer>;
 
-/// Requests that arrived together from one asker, in their order.
+/// Requests that arrived together from one caller, in order.
 #[derive(Debug)]
 pub struct Submission {
-    /// The requests; of a pipeline, as many as were ready.
+    /// The requests; for a pipeline, as many as were ready.
     pub requests: Vec<Request>,
-    /// Where the answers go.
+    /// The channel for the responses.
     pub answers: Answers,
     /// When it was submitted, if there are writes in it.
     pub at: Stamp,

@@ -1,5 +1,4 @@
-//! Where the time of a write goes: how long each of its stages takes, for the metrics, INFO stages and
-//! `raftline bench --stages`.
+//! Write latency by stage, for the metrics, INFO stages and `raftline bench --stages`.
 //!
 //! ```text
 //! read     submitted   proposed                              committed   applied      written
@@ -8,14 +7,12 @@
 //!                         |  replicate      |        (the others)
 //! ```
 //!
-//! Five stages follow one another and are the whole time of a write at a server that leads. Within `commit` two things
-//! go on at once: this node's disk (`append`, then `fsync`) and the others (`replicate`); an entry is committed when
-//! enough of both are done. A follower that passes a write on has `forward` in place of `commit` and `apply`, which are
-//! the leader's. What a node writes on its own account (expiry, membership) is in none of them, and a write that waits
-//! for a leader, or is refused, only in those that it has been through.
+//! On the leader, five consecutive stages make up the whole latency. Within `commit`, the local disk (`append`, then
+//! `fsync`) and the followers (`replicate`) work in parallel. A follower records `forward` in place of `commit` and
+//! `apply`. Internal entries (expiry, membership) are not measured, and a parked or rejected write counts only in the
+//! stages that it has completed.
 //!
-//! The clock is not read for each write but for each read of a socket, submission, turn of the driver, batch of the
-//! disk and flush of answers; writes that share these share their times.
+//! The clock is read once per socket read, submission, event loop iteration, disk batch and flush, not per write.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -23,17 +20,17 @@ use std::time::Instant;
 use crate::base::histogram::{Distribution, Histogram};
 use crate::raft::{EntryId, Index, Term};
 
-/// A moment of the monotonic clock. The default is none at all: what begins there is not measured.
+/// An instant of the monotonic clock. The default is unset: a stage that starts there is not measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp(Option<Instant>);
 
 impl Stamp {
-    /// This moment.
+    /// The current instant.
     pub fn now() -> Stamp {
         Stamp(Some(Instant::now()))
     }
 
-    /// The nanoseconds from this moment to a later one; 0 to an earlier one, `None` where one of both is none.
+    /// The nanoseconds until `later`: 0 if that is earlier, `None` if either is unset.
     fn until(self, later: Stamp) -> Option<u64> {
         let took = later.0?.saturating_duration_since(self.0?);
         Some(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX))
@@ -49,29 +46,28 @@ impl From<Instant> for Stamp {
 /// A part of the time that a write takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// From the read of the socket that brought it until it is handed to the driver.
+    /// From the socket read until the write is submitted to the driver.
     Decode,
-    /// Until the turn of the driver that takes it begins.
+    /// Until the start of the event loop iteration that takes it.
     Queue,
-    /// On a follower: from passing it on until the turn that takes the leader's answer.
+    /// On a follower: from forwarding it until the iteration that receives the leader's reply.
     Forward,
-    /// On the leader: from the turn that proposes it until its entry is known to be committed.
+    /// On the leader: from the iteration that proposes it until its entry is known to be committed.
     Commit,
-    /// Of `Commit`: until the disk begins to write the batch that holds its entry.
+    /// Within `Commit`: until the disk starts to write the batch that holds its entry.
     Append,
-    /// Of `Commit`, behind `Append`: until this batch is written and durable on this node.
+    /// Within `Commit`, after `Append`: until that batch is durable on this node.
     Fsync,
-    /// Of `Commit`, beside `Append` and `Fsync`: from its proposal until so many others have told that it is durable
-    /// there that they and this node are a majority.
+    /// Within `Commit`: from the proposal until enough followers acknowledge it to form a majority with this node.
     Replicate,
-    /// On the leader, behind `Commit`: until all that was committed with it is applied, and the answers given.
+    /// On the leader, after `Commit`: until all entries committed with it are applied and their replies queued.
     Apply,
-    /// From there, or from the leader's answer, until its own is written to the client's socket.
+    /// After `Apply` or `Forward`: until the reply is written to the client's socket.
     Reply,
 }
 
 impl Stage {
-    /// All of them, in their order.
+    /// All stages, in order.
     pub const ALL: [Stage; 9] = [
         Stage::Decode,
         Stage::Queue,
@@ -84,7 +80,7 @@ impl Stage {
         Stage::Reply,
     ];
 
-    /// Its name, in small letters.
+    /// The name in lower case.
     pub fn name(self) -> &'static str {
         match self {
             Stage::Decode => "decode",
@@ -99,7 +95,7 @@ impl Stage {
         }
     }
 
-    /// Whether it goes on within [`Stage::Commit`].
+    /// Whether the stage is part of [`Stage::Commit`].
     pub fn is_within_commit(self) -> bool {
         matches!(self, Stage::Append | Stage::Fsync | Stage::Replicate)
     }
@@ -113,7 +109,7 @@ pub struct Stages {
 }
 
 impl Stages {
-    /// So many writes were in this stage from one moment to another.
+    /// Records that `n` writes spent this interval in a stage.
     pub fn record_n(&self, stage: Stage, from: Stamp, to: Stamp, n: u64) {
         if let (Some(histogram), Some(took)) = (self.histograms.get(stage as usize), from.until(to)) {
             histogram.record_n(took, n);
@@ -128,15 +124,14 @@ impl Stages {
     }
 }
 
-/// How many turns' proposals are followed at a time. A leader whose disk or followers are so far behind measures those
-/// that come next in part only.
+/// The maximum number of runs tracked. If the disk or the followers lag further, some writes are not measured.
 const RUNS_MAX: usize = 16_384;
 
-/// The clients' writes that a leader has proposed and that are not through one of their stages.
+/// The proposed client writes that have not completed one particular stage.
 #[derive(Debug, Default)]
 struct Runs(VecDeque<Run>);
 
-/// Entries that follow one another and were proposed in one turn.
+/// Consecutive entries that were proposed in one iteration.
 #[derive(Clone, Copy, Debug)]
 struct Run {
     first: Index,
@@ -145,12 +140,12 @@ struct Run {
 }
 
 impl Runs {
-    /// A write was proposed as this entry, which follows those before.
+    /// Adds an entry. Indexes must increase.
     fn push(&mut self, index: Index, at: Stamp) {
-        let has_room = self.0.len() < RUNS_MAX;
+        let has_capacity = self.0.len() < RUNS_MAX;
         match self.0.back_mut() {
             Some(run) if run.at == at && run.last.next() == index => run.last = index,
-            _ if has_room => self.0.push_back(Run {
+            _ if has_capacity => self.0.push_back(Run {
                 first: index,
                 last: index,
                 at,
@@ -159,7 +154,7 @@ impl Runs {
         }
     }
 
-    /// Takes those up to this index out, with when they were proposed and how many they are.
+    /// Removes the writes up to an index, passing the proposal time and size of each run to `each`.
     fn take_upto(&mut self, upto: Index, mut each: impl FnMut(Stamp, u64)) {
         while let Some(run) = self.0.front_mut().filter(|run| run.first <= upto) {
             let last = run.last.min(upto);
@@ -173,21 +168,20 @@ impl Runs {
     }
 }
 
-/// The writes that a leader has under way, by the stages that they are not through. Bounded by [`RUNS_MAX`].
+/// The leader's writes in flight, by the stages that they have yet to complete. Bounded by [`RUNS_MAX`].
 #[derive(Debug, Default)]
 pub struct WriteTimings {
-    /// The term in which this node has proposed them. What another leader does with its entries is not ours to tell.
+    /// The term in which they were proposed. Progress under another leader is not measured.
     term: Term,
     to_persist: Runs,
     to_replicate: Runs,
     to_commit: Runs,
-    /// The last entry of the batch that is with the disk.
-    handed: Index,
+    /// The last entry of the batch that is being persisted.
+    persisting: Index,
 }
 
 impl WriteTimings {
-    /// A client's write was proposed as this entry, in the turn that began at `at`; of no interest where nobody
-    /// measures.
+    /// Tracks a client write proposed in the iteration that started at `at`, unless that is unset.
     pub fn proposed(&mut self, id: EntryId, at: Stamp) {
         if at == Stamp::default() {
             return;
@@ -203,26 +197,25 @@ impl WriteTimings {
         }
     }
 
-    /// The disk is given a batch that ends with this entry.
-    pub fn handed(&mut self, last: Index) {
-        self.handed = last;
+    pub fn persisting(&mut self, last: Index) {
+        self.persisting = last;
     }
 
     /// The disk has worked on that batch from `began` to `ended`.
     pub fn persisted(&mut self, began: Stamp, ended: Stamp, stages: &Stages) {
-        self.to_persist.take_upto(self.handed, |at, n| {
+        self.to_persist.take_upto(self.persisting, |at, n| {
             stages.record_n(Stage::Append, at, began, n);
             stages.record_n(Stage::Fsync, began, ended, n);
         });
     }
 
-    /// Enough others have everything up to this entry.
+    /// Enough followers have acknowledged the entries up to this index.
     pub fn replicated(&mut self, upto: Index, at: Stamp, stages: &Stages) {
         self.to_replicate
             .take_upto(upto, |since, n| stages.record_n(Stage::Replicate, since, at, n));
     }
 
-    /// Everything up to this entry is committed; how many of the writes that is.
+    /// Records the commit of the entries up to this index. Returns the number of tracked writes among them.
     pub fn committed(&mut self, upto: Index, at: Stamp, stages: &Stages) -> u64 {
         let mut count = 0;
         self.to_commit.take_upto(upto, |since, n| {
@@ -232,7 +225,7 @@ impl WriteTimings {
         count
     }
 
-    /// Drops them all unless this node, now in this term, still leads in that of theirs.
+    /// Forgets all writes unless this node still leads in the term that proposed them.
     pub fn keep_if(&mut self, leads: bool, term: Term) {
         let is_kept = leads && self.term == term;
         if !is_kept && !self.is_empty() {
@@ -244,8 +237,7 @@ impl WriteTimings {
         self.to_persist.0.is_empty() && self.to_replicate.0.is_empty() && self.to_commit.0.is_empty()
     }
 
-    /// Whether it is of interest how far the others are.
-    pub fn awaits_others(&self) -> bool {
+    pub fn awaits_replication(&self) -> bool {
         !self.to_replicate.0.is_empty()
     }
 }
@@ -279,15 +271,15 @@ mod tests {
 
     #[test]
     fn each_write_is_in_each_stage_once() {
-        let (stages, mut under_way) = (Stages::default(), WriteTimings::default());
-        // 5 and 6 in one turn, 8 in the next one; 7 is nobody's write.
+        let (stages, mut in_flight) = (Stages::default(), WriteTimings::default());
+        // 5 and 6 in one turn, 8 in the next one; 7 is not a client write.
         for (index, ns) in [(5, 100), (6, 100), (8, 120)] {
-            under_way.proposed(id(2, index), at(ns));
+            in_flight.proposed(id(2, index), at(ns));
         }
-        under_way.handed(Index(7));
-        under_way.replicated(Index(5), at(150), &stages);
-        under_way.persisted(at(110), at(160), &stages);
-        assert_eq!(under_way.committed(Index(5), at(170), &stages), 1);
+        in_flight.persisting(Index(7));
+        in_flight.replicated(Index(5), at(150), &stages);
+        in_flight.persisted(at(110), at(160), &stages);
+        assert_eq!(in_flight.committed(Index(5), at(170), &stages), 1);
         assert_eq!(
             seen(&stages),
             [
@@ -297,10 +289,10 @@ mod tests {
                 ("replicate", 1, 50)
             ]
         );
-        under_way.handed(Index(8));
-        under_way.persisted(at(165), at(185), &stages);
-        under_way.replicated(Index(u64::MAX), at(180), &stages);
-        assert_eq!(under_way.committed(Index(9), at(190), &stages), 2);
+        in_flight.persisting(Index(8));
+        in_flight.persisted(at(165), at(185), &stages);
+        in_flight.replicated(Index(u64::MAX), at(180), &stages);
+        assert_eq!(in_flight.committed(Index(9), at(190), &stages), 2);
         assert_eq!(
             seen(&stages),
             [
@@ -310,20 +302,20 @@ mod tests {
                 ("replicate", 3, 50 + 80 + 60)
             ]
         );
-        assert!(under_way.is_empty());
+        assert!(in_flight.is_empty());
     }
 
     #[test]
     fn what_was_proposed_in_an_earlier_term_is_forgotten() {
-        let (stages, mut under_way) = (Stages::default(), WriteTimings::default());
-        under_way.proposed(id(1, 5), at(100));
-        under_way.proposed(id(3, 5), at(200));
-        assert_eq!(under_way.committed(Index(5), at(210), &stages), 1);
+        let (stages, mut in_flight) = (Stages::default(), WriteTimings::default());
+        in_flight.proposed(id(1, 5), at(100));
+        in_flight.proposed(id(3, 5), at(200));
+        assert_eq!(in_flight.committed(Index(5), at(210), &stages), 1);
         assert_eq!(seen(&stages), [("commit", 1, 10)]);
-        under_way.keep_if(true, Term(3));
-        assert!(!under_way.is_empty());
-        under_way.keep_if(false, Term(3));
-        assert!(under_way.is_empty());
+        in_flight.keep_if(true, Term(3));
+        assert!(!in_flight.is_empty());
+        in_flight.keep_if(false, Term(3));
+        assert!(in_flight.is_empty());
     }
 
     #[test]

@@ -1,5 +1,4 @@
-//! One picture of a node and, on the leader, of its cluster, for RAFT STATUS, RAFT MEMBERS, STATUS, INFO and
-//! the admin page alike.
+//! The status of a node and its cluster, for RAFT STATUS, RAFT MEMBERS, STATUS, INFO and the admin page.
 
 use std::collections::BTreeMap;
 
@@ -16,15 +15,14 @@ pub struct Status {
     pub cluster: String,
     /// 128 bits minted at bootstrap; `None` before the first leader's first commit.
     pub cluster_id: Option<[u8; 16]>,
-    /// Whether the cluster has never had a leader, as far as is known here: the first one writes the membership into
-    /// the log. So it is where the cluster is new, also with a backup to begin with, and where the node waits to be
-    /// added.
+    /// Whether the cluster has never had a leader (which logs the membership), as far as this node knows. True in a new
+    /// or restored cluster, and on a node that waits to be added.
     pub is_forming: bool,
     /// This node.
     pub node: NodeId,
-    /// This data folder's random number.
+    /// The random id of this data directory.
     pub incarnation: u64,
-    /// What this node is at the moment.
+    /// The node's current role (Raft 5.1).
     pub role: Role,
     /// `currentTerm`.
     pub term: Term,
@@ -34,7 +32,7 @@ pub struct Status {
     pub commit: Index,
     /// `lastApplied`.
     pub applied: Index,
-    /// The first index of the log, as far as it is in memory or behind the newest snapshot.
+    /// The first index of the log that is in memory or follows the newest snapshot.
     pub first_index: Index,
     /// The last index of the log.
     pub last_index: Index,
@@ -48,7 +46,7 @@ pub struct Status {
     pub bytes: u64,
     /// How many keys have an expiry.
     pub expiring_keys: u64,
-    /// How many were removed because their time was up, since this node has its present state.
+    /// The number of keys that have expired since this node loaded its state.
     pub expired_keys: u64,
     /// How many leases there are.
     pub leases: u64,
@@ -60,7 +58,7 @@ pub struct Status {
     pub state_hash: u64,
     /// Every member of the latest membership.
     pub members: Vec<Member>,
-    /// Requests waiting for an answer.
+    /// Requests waiting for a reply.
     pub pending: u64,
     /// Change feeds that are read from this node.
     pub feeds: u64,
@@ -68,7 +66,7 @@ pub struct Status {
     pub problems: Vec<String>,
 }
 
-/// What a node is at the moment (Raft 5.1).
+/// The node's current role (Raft 5.1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
     /// Leads its term.
@@ -85,7 +83,7 @@ pub enum Role {
 /// One member as this node sees it.
 #[derive(Clone, Debug, Default)]
 pub struct Member {
-    /// Its number.
+    /// Its node id.
     pub id: NodeId,
     /// Whether it votes.
     pub voter: bool,
@@ -104,9 +102,9 @@ pub struct MemberProgress {
     pub match_index: Index,
     /// `nextIndex`.
     pub next_index: Index,
-    /// AppendEntries that were sent and not yet answered.
+    /// The number of AppendEntries requests in flight.
     pub inflight: usize,
-    /// For how long it has not answered, in milliseconds.
+    /// The time since its last response, in milliseconds.
     pub silent_ms: u64,
 }
 
@@ -133,7 +131,7 @@ impl Role {
 }
 
 impl Status {
-    /// The role word of RAFT MEMBERS and of the JSON for one member.
+    /// A member's role as shown by RAFT MEMBERS and in JSON.
     pub fn member_role(&self, member: &Member) -> &'static str {
         match (self.leader == Some(member.id), member.voter) {
             (true, _) => "leader",

@@ -83,43 +83,30 @@ impl Tasks {
 
     /// Converts for a program that reads the queue itself. Replies with an error to what no [`Operation`] expresses.
     pub(crate) fn into_submission(self) -> Submission {
-        let Tasks {
-            requests,
-            answers,
-            at,
-        } = self;
         let convert = |(ticket, task): (u64, Task)| match task.into_operation() {
             Ok(operation) => Some(Request { ticket, operation }),
             Err(error) => {
                 let (outcome, at) = (Outcome::Reply(error), Stamp::default());
                 // The caller may have disconnected.
-                let _ = answers.send(Answer { ticket, outcome, at });
+                let _ = self.answers.send(Answer { ticket, outcome, at });
                 None
             }
         };
-        let requests = requests.into_iter().filter_map(convert).collect();
         Submission {
-            requests,
-            answers,
-            at,
+            requests: self.requests.into_iter().filter_map(convert).collect(),
+            answers: self.answers,
+            at: self.at,
         }
     }
 }
 
 impl From<Submission> for Tasks {
     fn from(submission: Submission) -> Tasks {
-        let Submission {
-            requests,
-            answers,
-            at,
-        } = submission;
-        let requests = requests
-            .into_iter()
-            .map(|request| (request.ticket, request.operation.into()));
+        let convert = |request: Request| (request.ticket, request.operation.into());
         Tasks {
-            requests: requests.collect(),
-            answers,
-            at,
+            requests: submission.requests.into_iter().map(convert).collect(),
+            answers: submission.answers,
+            at: submission.at,
         }
     }
 }

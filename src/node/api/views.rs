@@ -1,9 +1,8 @@
-//! Views of the state for those who walk it, and the end of states that are gone.
+//! Views of the state for scans, and the disposal of replaced states.
 //!
-//! A view shares with the state whatever has not changed since, and to drop it costs next to nothing. But where it is
-//! held for long, as by a client that reads slowly, it may be the last that knows of millions of keys: after a
-//! FLUSHALL, a snapshot from the leader, or many writes. Dropping those takes a good part of a second. That is for a
-//! thread of its own, and not for the one that all requests share.
+//! A view shares unchanged data with the state, so it is usually cheap to drop. But after a FLUSHALL, a snapshot from
+//! the leader or many writes, a slow client's view may be the last reference to millions of keys. Freeing those takes
+//! much of a second, so a background thread does it.
 
 use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,19 +13,17 @@ use std::{fmt, thread};
 use crate::kv::{History, Store, View};
 use crate::node::feeds::Feeds;
 
-/// After so many changes a view may hold enough of its own for another thread to be woken. Each may have replaced some
-/// dozens of records that lie side by side.
+/// A view this many changes old is freed in the background. Each change may have replaced dozens of adjacent records.
 const OLD_CHANGES: usize = 100;
 
-/// The views of one state, which tells them how old they are.
+/// Creates views of a state and tracks their age.
 #[derive(Debug, Default)]
 pub(crate) struct Views {
-    /// How many changes there were.
+    /// The number of changes so far.
     age: Arc<AtomicUsize>,
 }
 
 impl Views {
-    /// The state as it is now.
     pub fn take(&self, store: &Store, feeds: &Feeds) -> HeldView {
         HeldView {
             view: Box::new(store.view()),
@@ -36,18 +33,18 @@ impl Views {
         }
     }
 
-    /// An entry was applied, which has changed the number of keys by so many.
+    /// Counts an applied entry that changed the number of keys by `keys`.
     pub fn on_applied(&self, keys: usize) {
         self.age.fetch_add(1 + keys, Ordering::Relaxed);
     }
 
-    /// Another state has taken the place of this one.
+    /// A snapshot has replaced the state.
     pub fn on_replaced(&self) {
         self.age.fetch_add(OLD_CHANGES, Ordering::Relaxed);
     }
 }
 
-/// A view that may be held for as long as one likes, and be dropped anywhere.
+/// A view that may be held indefinitely and dropped on any thread.
 pub struct HeldView {
     view: Box<View>,
     feeds: Feeds,
@@ -72,7 +69,7 @@ impl HeldView {
         self.feeds.with_history(read)
     }
 
-    /// Whether it may be the last that knows of many keys.
+    /// Whether it may be the last reference to many keys.
     pub(in crate::node) fn is_old(&self) -> bool {
         self.age.load(Ordering::Relaxed) - self.taken_at >= OLD_CHANGES
     }
@@ -104,13 +101,13 @@ impl Drop for HeldView {
     }
 }
 
-/// Drops what takes long where it keeps nobody waiting.
+/// Drops a large value on a background thread.
 pub fn discard(garbage: Box<dyn Send>) {
     static DISCARDED: LazyLock<Sender<Box<dyn Send>>> = LazyLock::new(|| {
-        // Never more than what was in memory before.
+        // Bounded by what was already in memory.
         let (sender, discarded) = channel();
         let drop_all = move || discarded.into_iter().for_each(drop);
-        // Where there is no thread to be had nobody receives, and all is dropped where it is sent.
+        // If the thread cannot start, sending fails and the sender drops the value.
         let _ = thread::Builder::new().name("discard".into()).spawn(drop_all);
         sender
     });

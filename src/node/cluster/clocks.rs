@@ -190,6 +190,7 @@ fn estimate_time(cx: &mut Context, agreed: Option<Agreed>) {
 }
 
 /// A leader that runs 0.1.0 sends no reports, but an entry that it has not committed yet was stamped just now.
+#[inline]
 pub fn learn_time_from(cx: &mut Context, envelope: &Envelope) {
     if !cx.clock.is_established()
         && cx.peers.is_legacy(envelope.from)

@@ -11,6 +11,7 @@ use crate::node::context::{Context, PeerRequest};
 use crate::raft::NodeId;
 
 /// [`Write::lowered_to`], with the error as a reply that names the members to upgrade.
+#[inline]
 pub fn lower(cx: &Context, write: &Write, level: FeatureLevel) -> Result<Option<Write>, Reply> {
     write.lowered_to(level).map_err(|unsupported| match unsupported {
         Unsupported::Needs(feature) => level_error(cx, feature.level, feature.name),
@@ -20,18 +21,18 @@ pub fn lower(cx: &Context, write: &Write, level: FeatureLevel) -> Result<Option<
 
 /// Returns the order in a form that `leader` can read. A retry must start from the original, because the next
 /// leader may run a newer release.
-pub fn readable_by(cx: &Context, leader: NodeId, order: &Bytes) -> Result<Bytes, Reply> {
+pub fn readable_by(cx: &Context, leader: NodeId, request: &Bytes) -> Result<Bytes, Reply> {
     let level = peer_level(cx, leader);
     // If the release is unknown, risk an error from an old leader rather than hide the user from a new one.
     if level >= FeatureLevel::LATEST || !cx.peers.is_legacy(leader) && cx.peers.release(leader).is_none() {
-        return Ok(order.clone());
+        return Ok(request.clone());
     }
-    let lowered = match PeerRequest::decode(order) {
+    let lowered = match PeerRequest::decode(request) {
         Ok(PeerRequest::Write(write)) => lower(cx, &write, level)?,
         Ok(PeerRequest::SyncTime) if level < FeatureLevel::V2 => {
             return Err(level_error(cx, FeatureLevel::V2, "RAFT SYNCTIME"));
         }
         _ => None,
     };
-    Ok(lowered.map_or_else(|| order.clone(), |write| PeerRequest::Write(write).encode()))
+    Ok(lowered.map_or_else(|| request.clone(), |write| PeerRequest::Write(write).encode()))
 }

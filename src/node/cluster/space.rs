@@ -131,6 +131,7 @@ impl Space {
 
     /// The error for a write that there is no space for. A follower leaves that decision to the leader, and a leader
     /// that is transferring leadership leaves it to its successor.
+    #[inline]
     pub fn write_error(&self, cx: &Context, write: &Write) -> Option<Reply> {
         let is_read_only = self.is_read_only(cx) && !cx.raft.is_transferring();
         if !self.is_gone && !is_read_only {

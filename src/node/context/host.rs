@@ -1,4 +1,4 @@
-//! What the machine has done for it: the disk, the peers, the identity. In the simulation these are simulated.
+//! The replica's interface to the disk and the peers. The simulator has its own implementation.
 
 use bytes::Bytes;
 
@@ -10,23 +10,23 @@ use crate::raft::{
 use crate::storage::Committed;
 use crate::transport::{Members, Report};
 
-/// The effects of a [`Replica`](crate::node::replica::Replica), none of which waits.
+/// Performs the effects of a [`Replica`](crate::node::Replica). No method blocks.
 pub trait Host {
-    /// Names a call of another node, to answer it by.
+    /// Identifies a peer's call, for the response.
     type CallId;
 
-    /// Sends a message of the core; it may be lost.
+    /// Sends a Raft message; it may be lost.
     fn send(&mut self, envelope: Envelope);
 
-    /// Makes a batch durable; the machine is told when it is. One at a time.
+    /// Makes a batch durable, then notifies the replica. At most one is in flight.
     fn persist(&mut self, batch: Batch);
 
-    /// Fills the chunk into an InstallSnapshot: see [`Outgoing`](crate::node::Outgoing). [`SnapshotEvent::Filled`] follows.
-    /// May be lost.
+    /// Reads the chunk for an InstallSnapshot: see [`Outgoing`](crate::node::Outgoing).
+    /// [`SnapshotEvent::Filled`] follows. May be lost.
     fn send_chunk(&mut self, envelope: Envelope);
 
-    /// Stores the chunk of an InstallSnapshot: see [`Incoming`](crate::node::Incoming). [`SnapshotEvent::Stored`] follows,
-    /// and [`SnapshotEvent::Received`] after the last one. May be lost.
+    /// Stores the chunk of an InstallSnapshot: see [`Incoming`](crate::node::Incoming).
+    /// [`SnapshotEvent::Stored`] follows, and [`SnapshotEvent::Received`] after the last one. May be lost.
     fn store_chunk(&mut self, envelope: Envelope);
 
     /// Writes a snapshot of this state: see [`write_snapshot`](crate::node::write_snapshot). [`SnapshotEvent::Written`]
@@ -38,32 +38,30 @@ pub trait Host {
         self.take_snapshot(header, view);
     }
 
-    /// Tells the log's disk of a snapshot, and to drop the log up to an entry, in turn with the batches.
-    /// [`SnapshotEvent::Adopted`] follows.
+    /// Registers a snapshot and compacts the log, in order with the batches. [`SnapshotEvent::Adopted`] follows.
     fn adopt_snapshot(&mut self, committed: Committed, drop_upto: EntryId);
 
-    /// Gives up the files that are kept for the log's next segments.
+    /// Removes the preallocated log segments.
     fn release_spares(&mut self) {}
 
-    /// Looks how much is free on the disk; the machine is told.
+    /// Measures free disk space, then notifies the replica.
     fn measure_free_space(&mut self);
 
-    /// Drops a large state, or what a FLUSHALL has left of it, where it keeps nobody waiting.
+    /// Frees a replaced or flushed state in the background.
     fn discard(&mut self, garbage: Garbage);
 
-    /// Asks a node, which leads in this term as far as is known here, to carry out an order. `false`: there is no way
-    /// to it at the moment, and nothing was done. Else exactly one answer comes back under `sequence`, unless the
-    /// machine stops waiting for it with `cancel`.
+    /// Sends a request to a node that is believed to lead in `term`. Returns `false` if it cannot be sent now.
+    /// Otherwise exactly one result arrives under `sequence`, unless the replica calls `cancel`.
     #[must_use]
-    fn call(&mut self, to: NodeId, term: Term, sequence: u64, order: Bytes, deadline: Ticks) -> bool;
+    fn call(&mut self, to: NodeId, term: Term, sequence: u64, request: Bytes, deadline: Ticks) -> bool;
 
-    /// The answer to a call is no longer wanted.
+    /// Abandons a call.
     fn cancel(&mut self, sequence: u64);
 
-    /// Answers another node's call.
+    /// Responds to a peer's call.
     fn answer(&mut self, call: Self::CallId, reply: Bytes);
 
-    /// Tells every other node the state's hash at an index.
+    /// Sends the state hash at an index to all peers.
     fn tell_state_hash(&mut self, index: Index, hash: u64);
 
     /// Sends this node's report to a peer whose release understands reports. It may be lost. Without reports a cluster
@@ -73,74 +71,74 @@ pub trait Host {
     /// Rejects peers whose highest feature level is below this one.
     fn require_level(&mut self, _level: u32) {}
 
-    /// The latest membership of the log: connections are kept with every server in its `addresses`, which may name
-    /// former members that are still spoken with. It may be taken back for an earlier one.
+    /// Sets the latest membership of the log, which may be reverted later. The host keeps a connection to every server
+    /// in its `addresses`, which may include departing members.
     fn adopt_members(&mut self, members: Members);
 
-    /// Marks the data folder, durably, to be emptied with the next start and fetched anew; the machine is told.
+    /// Durably marks the data directory to be emptied and resynced on the next start, then notifies the replica.
     fn mark_rebuild(&mut self);
 
-    /// Notes durably that what this node had lost is here again (trap 3.31).
+    /// Durably records that this node has recovered the entries that it lost, so that it may vote again.
     fn clear_recovering(&mut self);
 
-    /// The cluster has this identity.
+    /// Records the cluster's id.
     fn adopt_cluster_id(&mut self, cluster_id: [u8; 16]);
 
     /// 128 random bits for the identity of a new cluster.
     fn mint_cluster_id(&mut self) -> [u8; 16];
 
-    /// This moment, by which nothing but the stages of writes is measured; none where nobody measures.
+    /// The current instant, used only for latency metrics. Unset if the host does not measure.
     fn stamp(&self) -> Stamp {
         Stamp::default()
     }
 }
 
-/// What has become of a snapshot.
+/// The result of background work on a snapshot.
 #[derive(Debug)]
 pub enum SnapshotEvent {
     /// An InstallSnapshot has its chunk, and is to be sent.
     Filled(Envelope),
-    /// A leader's chunk was stored, or is not the one that is wanted.
+    /// A leader's chunk was stored, or was not the expected one.
     Stored {
         /// The leader.
         to: NodeId,
-        /// Of the request.
+        /// The id of its request.
         request_id: u64,
-        /// What it is told.
+        /// The response for the leader.
         response: InstallSnapshotResponse,
     },
-    /// A leader's snapshot can't be taken, and why.
+    /// A leader's snapshot could not be stored, for this reason.
     NotStored(String),
-    /// A leader's snapshot has come whole.
+    /// A leader's snapshot is complete.
     Received(Box<Received>),
-    /// A snapshot that followers were being sent is gone or damaged.
+    /// A snapshot that was being sent is missing or corrupt.
     Lost(EntryId),
-    /// This node's own snapshot is durable, or why it is not.
+    /// Writing this node's own snapshot has finished.
     Written {
-        /// What it says of itself.
+        /// The snapshot's header.
         header: SnapshotHeader,
-        /// Its file, or a sentence.
+        /// The durable file, or an error message.
         result: Result<Committed, String>,
     },
-    /// The log's disk knows of the snapshot up to this entry.
+    /// Storage has registered the snapshot that ends at this entry.
     Adopted(EntryId),
 }
 
-/// What the driver knows of time when it calls the machine.
+/// The clock readings for one event loop iteration.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Now {
     /// For timeouts: monotonic.
     pub ticks: Ticks,
     /// For entries: milliseconds since 1970-01-01 UTC, and may jump.
     pub wall_ms: u64,
-    /// When the turn began: see [`Host::stamp`].
+    /// When the iteration began: see [`Host::stamp`].
     pub at: Stamp,
 }
 
-/// A snapshot that has come whole: durable under its name, and a state.
+/// A complete and durable snapshot from the leader.
 #[derive(Debug)]
 pub struct Received {
-    /// What it says of itself.
+    /// The snapshot's header.
     pub header: SnapshotHeader,
     /// Its file.
     pub committed: Committed,

@@ -17,7 +17,7 @@ use log_end::LogEnd;
 use log_time::LogClock;
 pub use options::{APPLY_WRITTEN_BYTES, Options, Settings};
 pub use origin::{Local, Origin};
-pub use peer_request::{PeerRequest, is_for_all, is_write};
+pub use peer_request::{PeerRequest, is_for_any_member, is_write};
 pub use peers::list;
 use peers::{Peers, TimedReport};
 
@@ -75,7 +75,7 @@ impl Context {
         std::mem::replace(&mut self.applied_term, term) != term
     }
 
-    /// Whether this leader's state has all that earlier ones have committed.
+    /// Whether the state includes everything that earlier leaders committed.
     pub fn has_applied_in_term(&self) -> bool {
         self.applied_term == self.raft.term()
     }
@@ -97,7 +97,7 @@ impl Context {
         self.time_ms().saturating_add_signed(self.clock_offset_ms())
     }
 
-    /// Stamps the command with the leader's time, which never goes back (trap 3.48), and appends it.
+    /// Appends a command, stamped with log time so that all nodes apply it with the same, never decreasing time.
     pub fn propose(&mut self, command: &Command) -> Result<EntryId, ProposeError> {
         let time_ms = self.time_ms();
         self.raft.propose(self.entries.encode(time_ms, command))
@@ -118,18 +118,17 @@ impl Context {
         self.raft.is_transferring() || !self.founding.is_done()
     }
 
-    /// Whether this node leads for the last moments after its own removal, and takes nothing any more: it will not
-    /// hear who leads then, so whoever passes something on to it is to try again, there.
+    /// Whether this leader was removed and is stepping down. It will not learn its successor, so peers must retry.
     pub fn is_retiring(&self) -> bool {
         self.raft.is_transferring() && !self.raft.membership().addresses.contains_key(&self.raft.id())
     }
 
-    /// Whether a client has reason to wait for this node to be added to a cluster.
+    /// Whether this node has not joined a cluster yet.
     pub fn waits_to_be_added(&self) -> bool {
         self.raft.membership().voters.is_empty() && !self.raft.is_recovering()
     }
 
-    /// The command that lets a member in (again).
+    /// The command that adds or readmits a member.
     pub fn add_command(&self, id: NodeId) -> String {
         let addresses = match self.raft.membership().addresses.get(&id) {
             Some(addresses) => addresses,

@@ -2,32 +2,32 @@
 
 use crate::raft::Addresses;
 
-/// How a node treats its requests.
+/// A replica's identity and limits.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// `cluster.name` of the configuration.
     pub cluster_name: String,
-    /// The cluster's identity as the data folder has it; `None` before there was one.
+    /// The cluster id recorded in the data directory, if any.
     pub cluster_id: Option<[u8; 16]>,
-    /// This data folder's random number.
+    /// The random id of this data directory.
     pub incarnation: u64,
-    /// Where others reach this node, as far as its configuration says.
+    /// The addresses that this node is configured to advertise.
     pub addresses: Addresses,
     /// How long a request may take before it gets an error.
     pub request_timeout_ms: u64,
     /// How many requests may wait for their outcome.
     pub max_pending: usize,
-    /// Bytes of keys and values beyond which writes that grow are refused; 0 is no bound.
+    /// Bytes of keys and values beyond which writes that grow are rejected; 0 is no bound.
     pub max_memory_bytes: u64,
-    /// Free bytes on the disk below which writes are refused.
+    /// Free bytes on the disk below which writes are rejected.
     pub min_free_space_bytes: u64,
-    /// Whether the log is synced to the disk before anything is said of it.
+    /// Whether log writes are synced before they are acknowledged.
     pub fsync: bool,
     /// How long RAFT SNAPSHOT may wait until it is written: a large state on a slow disk takes minutes.
     pub snapshot_timeout_ms: u64,
-    /// Bytes of the log behind the last snapshot beyond which the next one is taken at the latest.
+    /// The size of the log after the last snapshot that triggers the next one.
     pub snapshot_log_bytes: u64,
-    /// After so many bytes of values, applying stops for this turn. See [`APPLY_WRITTEN_BYTES`].
+    /// The bytes of values after which applying pauses until the next iteration. See [`APPLY_WRITTEN_BYTES`].
     pub apply_written_bytes: u64,
 }
 
@@ -39,5 +39,5 @@ pub struct Settings {
     pub max_feature_level: Option<u32>,
 }
 
-/// What is applied in one turn as a rule: some milliseconds of work.
+/// The default amount to apply per iteration: a few milliseconds of work.
 pub const APPLY_WRITTEN_BYTES: u64 = 8 << 20;

@@ -1,5 +1,4 @@
-//! What a node asks of its leader for a client: a write, to hand over, to change the membership, to compare all
-//! states. And what a leader asks of a member: its hash. As bytes: one kind byte and the rest.
+//! Requests between nodes, encoded as one kind byte followed by the arguments.
 
 use bytes::{BufMut, Bytes};
 
@@ -7,20 +6,18 @@ use crate::kv::Write;
 use crate::node::api::MembershipChange;
 use crate::raft::{Addresses, Index, NodeId};
 
-/// What is asked of the leader, or by it.
+/// A request that is forwarded to the leader, or that the leader sends to a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerRequest {
-    /// A write.
     Write(Write),
-    /// Hand leadership to this voter, or to the most up-to-date one.
+    /// Transfer leadership to this voter, or to the most up-to-date one.
     Transfer(Option<NodeId>),
-    /// Change the membership.
     Change(MembershipChange),
     /// Compare the states of all members.
     Verify,
-    /// Asked of any member: what does the state hash to at this index?
+    /// Return the state hash at this index. Any member serves it.
     HashAt(Index),
-    /// Can the cluster spare this member while it fetches everything anew?
+    /// Confirm that the cluster can do without this member while it resyncs.
     Spare(NodeId),
     /// Set the cluster's time to the voters' wall clocks. Needs feature level 2.
     SyncTime,
@@ -36,11 +33,9 @@ const HASH_AT: u8 = 7;
 const SPARE: u8 = 8;
 const SYNC_TIME: u8 = 9;
 
-/// The longest address in an order.
 const ADDRESS_MAX_BYTES: usize = 1024;
 
 impl PeerRequest {
-    /// The order as bytes.
     pub fn encode(&self) -> Bytes {
         let mut bytes = Vec::new();
         match self {
@@ -82,10 +77,7 @@ impl PeerRequest {
         bytes.into()
     }
 
-    /// The order from bytes; the reason where they are none.
-    ///
-    /// # Errors
-    /// A sentence that says what is wrong with the bytes.
+    /// Decodes a request. The error says what is malformed.
     pub fn decode(bytes: &Bytes) -> Result<PeerRequest, String> {
         match bytes.first() {
             Some(&WRITE) => Write::decode(bytes.slice(1..))
@@ -112,36 +104,35 @@ impl PeerRequest {
     }
 }
 
-/// Whether the order is a write.
-pub fn is_write(order: &Bytes) -> bool {
-    order.first() == Some(&WRITE)
+pub fn is_write(request: &Bytes) -> bool {
+    request.first() == Some(&WRITE)
 }
 
-/// Whether any member answers the order, not the leader alone.
-pub fn is_for_all(order: &Bytes) -> bool {
-    order.first() == Some(&HASH_AT)
+/// Whether any member serves the request, not only the leader.
+pub fn is_for_any_member(request: &Bytes) -> bool {
+    request.first() == Some(&HASH_AT)
 }
 
-/// The number that is all of an order behind its kind.
-fn number(order: &Bytes) -> Result<u64, String> {
-    let number = order.get(1..).and_then(|rest| rest.try_into().ok());
+/// Decodes an argument list that consists of one number.
+fn number(request: &Bytes) -> Result<u64, String> {
+    let number = request.get(1..).and_then(|rest| rest.try_into().ok());
     number
         .map(u64::from_be_bytes)
         .ok_or_else(|| "this kind of forwarded request requires an 8-byte number".into())
 }
 
 fn add(bytes: &[u8]) -> Result<PeerRequest, String> {
-    let refused = || "RAFT ADD requires a node id and two addresses".to_owned();
-    let (id, rest) = bytes.split_first_chunk::<8>().ok_or_else(refused)?;
-    let (voter, rest) = rest.split_first().ok_or_else(refused)?;
+    let malformed = || "RAFT ADD requires a node id and two addresses".to_owned();
+    let (id, rest) = bytes.split_first_chunk::<8>().ok_or_else(malformed)?;
+    let (voter, rest) = rest.split_first().ok_or_else(malformed)?;
     if rest.len() > ADDRESS_MAX_BYTES {
-        return Err(refused());
+        return Err(malformed());
     }
-    let text = std::str::from_utf8(rest).map_err(|_| refused())?;
-    let (peer, client) = text.split_once(' ').ok_or_else(refused)?;
+    let text = std::str::from_utf8(rest).map_err(|_| malformed())?;
+    let (peer, client) = text.split_once(' ').ok_or_else(malformed)?;
     let id = NodeId(u64::from_be_bytes(*id));
     if id.0 == 0 || peer.is_empty() || client.is_empty() {
-        return Err(refused());
+        return Err(malformed());
     }
     let addresses = Addresses {
         peer: peer.into(),
@@ -162,7 +153,7 @@ mod tests {
 
     #[test]
     fn orders_survive_the_way() {
-        let orders = [
+        let requests = [
             PeerRequest::Write(Command::FlushAll.into()),
             PeerRequest::Write(
                 Command::Increment {
@@ -188,8 +179,8 @@ mod tests {
             PeerRequest::HashAt(Index(9)),
             PeerRequest::Spare(NodeId(3)),
         ];
-        for order in orders {
-            assert_eq!(PeerRequest::decode(&order.encode()), Ok(order));
+        for request in requests {
+            assert_eq!(PeerRequest::decode(&request.encode()), Ok(request));
         }
     }
 

@@ -81,7 +81,7 @@ impl Peers {
     }
 }
 
-/// Numbers of nodes, for a sentence.
+/// Formats node ids for a message.
 pub fn list<'a>(ids: impl Iterator<Item = &'a NodeId>) -> String {
     let ids: Vec<String> = ids.map(NodeId::to_string).collect();
     match ids.len() {

@@ -1,12 +1,10 @@
 //! Change feeds: one history of the node's state, and its readers.
 //!
-//! The machine records what each entry has changed, and tells once a turn the readers that a change concerns. It finds
-//! them by their prefixes, so that a reader whose keys do not change costs a write nothing. Each connection pulls
-//! from the history what it can pass on: nothing is queued for a reader, and one that is too slow finds its place gone
-//! from the history, is told so, and keeps nobody waiting.
+//! The replica records each entry's changes and notifies the affected readers once per iteration. It finds them by
+//! prefix, so other readers cost a write nothing. Each connection pulls from the history what it can send. Nothing is
+//! queued for a reader: a slow one loses its position, gets an error, and blocks nothing.
 //!
-//! A lock is held for a piece of the history at most. Bounds: the history's own; one entry in two tables for each
-//! feed, of which a connection has at most one.
+//! The lock is held for at most one batch of events. Each feed (at most one per connection) adds two table entries.
 
 mod archive;
 mod freshness;
@@ -25,15 +23,15 @@ use crate::kv::{Code, Cursor, Error, Event, History, Store};
 pub use archive::Archive;
 pub use freshness::Freshness;
 
-/// What one piece for one reader takes of the node's thread, about: to wake it and to write, and for each byte.
-const PIECE_NS: u64 = 20_000;
+/// The estimated main thread time to deliver a batch of events: a fixed cost to wake and write, and a cost per byte.
+const BATCH_NS: u64 = 20_000;
 const BYTE_NS: u64 = 3;
 
-/// All feeds of a node together take one part in so many of that thread: past it each one waits a little longer and
-/// gets more at once, or finds its place gone. What a write costs does not grow with their number then.
+/// All feeds together get 1/`SHARE` of that thread, so the cost of a write does not grow with their number. Beyond
+/// that, each feed waits longer and gets larger batches, or loses its position.
 const SHARE: u64 = 8;
 
-/// No feed waits longer for that reason.
+/// The maximum pause between two batches.
 const PACE_MAX: Duration = Duration::from_secs(10);
 
 /// The feeds of a node. Clones are handles to the same feeds.
@@ -45,8 +43,8 @@ pub(crate) struct Feeds {
 #[derive(Debug)]
 struct Shared {
     history: History,
-    /// The number of the first event that readers have not been told of.
-    untold: u64,
+    /// The sequence number of the first event that readers have not been notified of.
+    unnotified: u64,
     readers: BTreeMap<u64, Reader>,
     by_prefix: BTreeMap<Bytes, BTreeSet<u64>>,
     numbers: u64,
@@ -56,15 +54,15 @@ struct Shared {
 struct Reader {
     prefix: Bytes,
     cursor: Cursor,
-    /// There may be something to be read at the cursor; nothing before it concerns this reader.
-    has_news: bool,
+    /// There may be events at the cursor; none before it concern this reader.
+    has_events: bool,
     /// Why the feed has ended.
     end: Option<Error>,
-    news: Arc<Notify>,
+    wakeup: Arc<Notify>,
 }
 
 impl Feeds {
-    /// No readers, of a state that has applied this index.
+    /// Starts with an empty history at this applied index.
     pub fn new(applied: u64) -> Feeds {
         Feeds::from_history(History::new(applied))
     }
@@ -73,7 +71,7 @@ impl Feeds {
     pub fn from_history(history: History) -> Feeds {
         Feeds {
             shared: Arc::new(Mutex::new(Shared {
-                untold: history.end(),
+                unnotified: history.end(),
                 history,
                 readers: BTreeMap::new(),
                 by_prefix: BTreeMap::new(),
@@ -92,14 +90,14 @@ impl Feeds {
         store.record_changes(&mut lock(&self.shared).history);
     }
 
-    /// A snapshot has taken the place of the state.
+    /// A snapshot has replaced the state.
     pub fn jump(&self, index: u64) {
         lock(&self.shared).history.jump(index);
     }
 
-    /// Tells the readers what was recorded since the last time.
+    /// Notifies the readers of the events recorded since the last call.
     pub fn tell(&self) {
-        lock(&self.shared).tell();
+        lock(&self.shared).notify();
     }
 
     /// A feed of the keys that begin with `prefix` and change after this revision, or from now on.
@@ -108,15 +106,15 @@ impl Feeds {
     /// COMPACTED.
     pub fn start(&self, prefix: Bytes, from: Option<u64>) -> Result<Feed, Error> {
         let mut shared = lock(&self.shared);
-        let news = Arc::new(Notify::new());
+        let wakeup = Arc::new(Notify::new());
         let reader = Reader {
             cursor: shared.history.cursor(from)?,
             prefix: prefix.clone(),
-            has_news: true,
+            has_events: true,
             end: None,
-            news: Arc::clone(&news),
+            wakeup: Arc::clone(&wakeup),
         };
-        news.notify_one();
+        wakeup.notify_one();
         shared.numbers += 1;
         let number = shared.numbers;
         shared.readers.insert(number, reader);
@@ -124,11 +122,10 @@ impl Feeds {
         Ok(Feed {
             shared: Arc::clone(&self.shared),
             number,
-            news,
+            wakeup,
         })
     }
 
-    /// How many there are.
     pub fn len(&self) -> usize {
         lock(&self.shared).readers.len()
     }
@@ -139,40 +136,40 @@ impl Feeds {
         self.end(&Error::new(code, text));
     }
 
-    /// Ends all feeds: their readers are told why.
+    /// Ends all feeds with this error.
     pub fn end(&self, error: &Error) {
         for reader in lock(&self.shared).readers.values_mut() {
             reader.end.get_or_insert_with(|| error.clone());
-            reader.news.notify_one();
+            reader.wakeup.notify_one();
         }
     }
 }
 
 impl Shared {
-    fn tell(&mut self) {
+    fn notify(&mut self) {
         let end = self.history.end();
-        let untold = std::mem::replace(&mut self.untold, end);
-        if self.readers.is_empty() || untold == end {
+        let unnotified = std::mem::replace(&mut self.unnotified, end);
+        if self.readers.is_empty() || unnotified == end {
             return;
         }
-        // Some may have left the history before anybody was told: nobody may go on without a look.
+        // If events left the history before this notification, every reader must check its position.
         let is_gap = self
             .history
-            .since(untold)
+            .since(unnotified)
             .next()
-            .is_none_or(|(first, _)| first > untold);
+            .is_none_or(|(first, _)| first > unnotified);
         if is_gap {
-            self.readers.values_mut().for_each(Reader::tell_of_gap);
+            self.readers.values_mut().for_each(Reader::notify_gap);
         }
-        let mut told = BTreeSet::new();
-        for (sequence, event) in self.history.since(untold) {
+        let mut notified = BTreeSet::new();
+        for (sequence, event) in self.history.since(unnotified) {
             for (prefix, numbers) in matching(&self.by_prefix, event.key) {
-                if !told.insert(prefix) {
+                if !notified.insert(prefix) {
                     continue;
                 }
                 for number in numbers {
                     if let Some(reader) = self.readers.get_mut(number) {
-                        reader.tell(sequence, event.revision);
+                        reader.notify(sequence, event.revision);
                     }
                 }
             }
@@ -181,18 +178,17 @@ impl Shared {
 }
 
 impl Reader {
-    /// This event is the reader's.
-    fn tell(&mut self, sequence: u64, revision: u64) {
-        if !self.has_news {
+    fn notify(&mut self, sequence: u64, revision: u64) {
+        if !self.has_events {
             self.cursor.skip_to(sequence, revision);
-            self.has_news = true;
-            self.news.notify_one();
+            self.has_events = true;
+            self.wakeup.notify_one();
         }
     }
 
-    fn tell_of_gap(&mut self) {
-        self.has_news = true;
-        self.news.notify_one();
+    fn notify_gap(&mut self) {
+        self.has_events = true;
+        self.wakeup.notify_one();
     }
 }
 
@@ -217,25 +213,25 @@ fn matching<'a, T>(
     })
 }
 
-/// One reader's place in the history; dropped, the feed ends.
+/// One reader's position in the history. Dropping it ends the feed.
 pub struct Feed {
     shared: Arc<Mutex<Shared>>,
     number: u64,
-    news: Arc<Notify>,
+    wakeup: Arc<Notify>,
 }
 
 impl Feed {
-    /// Appends the next events, a piece of them; whether there are more to be read now. Where there are none the feed
-    /// has shown everything up to [`Feed::complete`].
+    /// Appends the next batch of events and returns whether more are ready. If not, the feed has delivered everything
+    /// up to [`Feed::complete`].
     ///
     /// # Errors
-    /// Why the feed has ended: COMPACTED, or what the node says of itself.
+    /// Why the feed has ended: COMPACTED, or the node cannot serve it.
     pub fn read(&self, events: &mut Vec<Event>) -> Result<bool, Error> {
         let mut shared = lock(&self.shared);
         let Shared {
             history,
             readers,
-            untold,
+            unnotified,
             ..
         } = &mut *shared;
         let Some(reader) = readers.get_mut(&self.number) else {
@@ -244,18 +240,18 @@ impl Feed {
         if let Some(end) = &reader.end {
             return Err(end.clone());
         }
-        if !reader.has_news {
-            if *untold == history.end() {
+        if !reader.has_events {
+            if *unnotified == history.end() {
                 reader.cursor.skip_to(history.end(), history.newest() + 1);
             }
             return Ok(false);
         }
         let more = history.read(&mut reader.cursor, &reader.prefix, events)?;
-        reader.has_news = more;
+        reader.has_events = more;
         Ok(more)
     }
 
-    /// Everything up to this revision has been shown: where to resume.
+    /// The revision up to which everything was delivered: the point to resume from.
     pub fn complete(&self) -> u64 {
         let shared = lock(&self.shared);
         let reader = shared.readers.get(&self.number);
@@ -264,13 +260,13 @@ impl Feed {
 
     /// Waits until there may be something to be read.
     pub async fn changed(&self) {
-        self.news.notified().await;
+        self.wakeup.notified().await;
     }
 
-    /// How long to wait after a piece of so many bytes, so that all feeds together leave room for everything else.
+    /// How long to pause after a batch of this size, so that all feeds together stay within their share of time.
     pub fn pace(&self, bytes: usize) -> Duration {
         let readers = lock(&self.shared).readers.len() as u64;
-        let took_ns = (bytes as u64).saturating_mul(BYTE_NS).saturating_add(PIECE_NS);
+        let took_ns = (bytes as u64).saturating_mul(BYTE_NS).saturating_add(BATCH_NS);
         Duration::from_nanos(took_ns.saturating_mul(readers * SHARE)).min(PACE_MAX)
     }
 }
@@ -299,7 +295,7 @@ impl fmt::Debug for Feed {
 }
 
 fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
-    // Nothing panics while it holds the lock; if it did, the history would still be whole.
+    // Nothing panics while holding the lock, and the history would stay consistent if it did.
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

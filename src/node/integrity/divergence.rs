@@ -34,23 +34,22 @@ impl Divergence {
         self.hashes.jumped_to(index, hash);
     }
 
-    /// Another node says what its state hashes to at an index.
     pub fn on_hash(&mut self, cx: &Context, feeds: &Feeds, from: NodeId, index: Index, hash: u64) {
         if self.hashes.is_next(from, cx.raft.leader(), index) {
             self.begin_comparison(cx, feeds, index);
         }
-        self.hashes.told(from, index, hash);
+        self.hashes.reported(from, index, hash);
     }
 
-    /// Who has said nothing of the index before does not do so any more.
+    /// Concludes the previous comparison, because its missing hashes will not arrive any more.
     fn begin_comparison(&mut self, cx: &Context, feeds: &Feeds, index: Index) {
         self.evaluate(cx, feeds);
         self.hashes.compare_at(index);
     }
 
-    /// Tells the others what they want to know of the state here, and sees whether it is theirs.
+    /// Sends this node's hash when it is due, and evaluates the comparison when it is complete.
     pub fn advance(&mut self, cx: &Context, feeds: &Feeds, host: &mut impl Host) {
-        if let Some((index, hash)) = self.hashes.own_news(cx.raft.id()) {
+        if let Some((index, hash)) = self.hashes.take_own_hash(cx.raft.id()) {
             host.tell_state_hash(index, hash);
         }
         if self.hashes.is_complete(&cx.raft.membership().voters) {
@@ -61,7 +60,7 @@ impl Divergence {
     fn evaluate(&mut self, cx: &Context, feeds: &Feeds) {
         let (own, leader, voters) = (cx.raft.id(), cx.raft.leader(), &cx.raft.membership().voters);
         let (index, verdict) = self.hashes.verdict(own, leader, voters);
-        if verdict == Verdict::Wrong && self.diverged_at.is_none() {
+        if verdict == Verdict::Diverged && self.diverged_at.is_none() {
             tracing::error!(
                 %index,
                 "this node's state has diverged from the other nodes at this index, so it has stopped serving \
@@ -74,21 +73,20 @@ impl Divergence {
                 Code::ClusterDown,
                 "this node's state has diverged from the other nodes",
             );
-        } else if verdict == Verdict::Right && self.diverged_at.take().is_some() {
+        } else if verdict == Verdict::Consistent && self.diverged_at.take().is_some() {
             tracing::warn!(%index, "this node's state matches the majority; serving requests again");
         }
     }
 
-    /// Names an index at which all states are compared. Also where nothing has changed: a node that has just started
-    /// has not been compared yet. One whose state is known to differ lets another one lead.
+    /// On the leader, starts a comparison even if nothing has changed, because a node may have just restarted.
     pub fn start_if_due(&mut self, cx: &mut Context, feeds: &Feeds) {
         if self.next_hash_at > cx.now.ticks {
             return;
         }
         self.next_hash_at = cx.now.ticks.after(HASH_INTERVAL_MS);
         if self.diverged_at.is_some() {
-            // And asks nobody: where only one other is left, that one would take the leader's word for it. Without any
-            // other voter there is nobody to differ from either.
+            // A diverged leader steps down instead: a single remaining peer would trust the leader's hash. The transfer
+            // fails only without other voters, and then there is no state to differ from.
             let _ = cx.raft.transfer(None);
         } else {
             self.begin_comparison(cx, feeds, Index(cx.store.applied()));

@@ -1,9 +1,7 @@
-//! The state's hash at the last few indexes, and what the other nodes say of theirs: two that have applied the same
-//! index must have the same state.
+//! The state hashes at recent indexes, and their comparison: nodes at the same index must have the same state.
 //!
-//! Once a second the leader names an index, by telling its hash there. Each node, when it has applied that index, tells
-//! all others its own. The state that most voters have is taken for the right one, and of two that as many have, the
-//! leader's.
+//! Once a second the leader picks an index by sending its hash there. Each node sends its own hash to all others when
+//! it has applied that index. The hash held by the most voters wins, and the leader breaks a tie.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -25,25 +23,24 @@ pub struct Hashes {
 /// What a comparison says of a node's own state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is that of a majority, or of the leader, which is another node.
-    Right,
-    /// Another one is the right one.
-    Wrong,
-    /// Nobody knows better than this node.
-    Open,
+    /// It matches a majority, or a leader other than this node.
+    Consistent,
+    /// Another hash wins.
+    Diverged,
+    /// There is no evidence either way.
+    Undecided,
 }
 
-/// What nodes have said of their states at one index. Bounded by how many nodes there are.
+/// The hashes reported for one index. Bounded by the number of nodes.
 #[derive(Debug, Default)]
 struct Comparison {
     index: Index,
-    told: BTreeMap<NodeId, u64>,
-    /// What came of it was asked for, and nothing was said since.
-    is_judged: bool,
+    reported: BTreeMap<NodeId, u64>,
+    /// No hash has arrived since the last verdict.
+    is_evaluated: bool,
 }
 
 impl Hashes {
-    /// The state after this index has this hash.
     pub fn applied(&mut self, index: Index, hash: u64) {
         if index != self.last.next() {
             self.recent.clear();
@@ -55,30 +52,30 @@ impl Hashes {
         }
     }
 
-    /// Another state has taken the place of this one.
+    /// A snapshot has replaced the state.
     pub fn jumped_to(&mut self, index: Index, hash: u64) {
         self.recent.clear();
         self.recent.push_back(hash);
         self.last = index;
     }
 
-    /// The hash at this index, unless that is to come or long past.
+    /// The hash at this index, unless it is not applied yet or no longer remembered.
     pub fn at(&self, index: Index) -> Option<u64> {
         let back = self.last.0.checked_sub(index.0)?;
         let position = (self.recent.len() as u64).checked_sub(back + 1)?;
         self.recent.get(position as usize).copied()
     }
 
-    /// Whether what this node tells belongs to a new comparison, which the leader begins: at a later index, or again
-    /// at the same one, if nothing was written since and it asks once more. A node that lags behind would never come to
-    /// say anything if each comparison took the place of the one before.
+    /// Whether a hash from the leader starts a new comparison, at a later index or again at the same one. A lagging
+    /// node first finishes the current comparison, or it would never take part in any.
     pub fn is_next(&self, from: NodeId, leader: Option<NodeId>, index: Index) -> bool {
-        let Comparison { index: at, told, .. } = &self.comparison;
-        let asks_again = index == *at && told.contains_key(&from);
+        let Comparison {
+            index: at, reported, ..
+        } = &self.comparison;
+        let asks_again = index == *at && reported.contains_key(&from);
         leader == Some(from) && (index > *at || asks_again) && *at <= self.last
     }
 
-    /// All states are compared at this index from now on.
     pub fn compare_at(&mut self, index: Index) {
         self.comparison = Comparison {
             index,
@@ -86,32 +83,32 @@ impl Hashes {
         };
     }
 
-    /// Another node's state has this hash at an index. Heard only if it is the one at which states are compared.
-    pub fn told(&mut self, from: NodeId, index: Index, hash: u64) {
+    /// Records a node's hash, if it belongs to the current comparison.
+    pub fn reported(&mut self, from: NodeId, index: Index, hash: u64) {
         if index == self.comparison.index {
-            self.comparison.told.insert(from, hash);
-            self.comparison.is_judged = false;
+            self.comparison.reported.insert(from, hash);
+            self.comparison.is_evaluated = false;
         }
     }
 
-    /// What the others are to be told of this node's state: once in each comparison, when that index is applied.
-    pub fn own_news(&mut self, own: NodeId) -> Option<(Index, u64)> {
+    /// Returns the hash to send to the peers: once per comparison, when its index is applied.
+    pub fn take_own_hash(&mut self, own: NodeId) -> Option<(Index, u64)> {
         let index = self.comparison.index;
-        if index > self.last || self.comparison.told.contains_key(&own) {
+        if index > self.last || self.comparison.reported.contains_key(&own) {
             return None;
         }
         let hash = self.at(index)?;
-        self.told(own, index, hash);
+        self.reported(own, index, hash);
         Some((index, hash))
     }
 
-    /// Whether all voters have said something, and nobody has asked yet what comes of it.
+    /// Whether all voters have reported and the verdict is outstanding.
     pub fn is_complete(&self, voters: &BTreeSet<NodeId>) -> bool {
         let comparison = &self.comparison;
-        !comparison.is_judged && voters.iter().all(|id| comparison.told.contains_key(id))
+        !comparison.is_evaluated && voters.iter().all(|id| comparison.reported.contains_key(id))
     }
 
-    /// The index at which states were compared, and what came of it.
+    /// Returns the index of the comparison and its result.
     pub fn verdict(
         &mut self,
         own: NodeId,
@@ -120,26 +117,28 @@ impl Hashes {
     ) -> (Index, Verdict) {
         let Comparison {
             index,
-            told,
-            is_judged,
+            reported,
+            is_evaluated,
         } = &mut self.comparison;
-        *is_judged = true;
-        let Some(ours) = told.get(&own) else {
-            return (*index, Verdict::Open);
+        *is_evaluated = true;
+        let Some(ours) = reported.get(&own) else {
+            return (*index, Verdict::Undecided);
         };
-        let leaders = leader.and_then(|leader| told.get(&leader));
-        let of_voters = |hash| voters.iter().filter(|id| told.get(id) == Some(hash)).count();
-        let others = told.iter().filter(|(id, _)| **id != own && voters.contains(id));
+        let leaders = leader.and_then(|leader| reported.get(&leader));
+        let of_voters = |hash| voters.iter().filter(|id| reported.get(id) == Some(hash)).count();
+        let others = reported
+            .iter()
+            .filter(|(id, _)| **id != own && voters.contains(id));
         let right = others
             .map(|(_, hash)| hash)
             .chain([ours])
             .max_by_key(|hash| (of_voters(hash), Some(*hash) == leaders, Reverse(**hash)));
         let verdict = if right != Some(ours) {
-            Verdict::Wrong
+            Verdict::Diverged
         } else if 2 * of_voters(ours) > voters.len() || leader != Some(own) && leaders == Some(ours) {
-            Verdict::Right
+            Verdict::Consistent
         } else {
-            Verdict::Open
+            Verdict::Undecided
         };
         (*index, verdict)
     }
@@ -152,17 +151,17 @@ mod tests {
     const OWN: NodeId = NodeId(1);
 
     /// What a node finds of its own state, which hashes to 1, when the others have told these hashes.
-    fn verdict(leader: u64, told: &[(u64, u64)]) -> Verdict {
+    fn verdict(leader: u64, reported: &[(u64, u64)]) -> Verdict {
         let mut hashes = Hashes::default();
         hashes.applied(Index(5), 1);
         hashes.compare_at(Index(5));
-        assert_eq!(hashes.own_news(OWN), Some((Index(5), 1)));
-        assert_eq!(hashes.own_news(OWN), None, "once is enough");
-        for (id, hash) in told {
-            hashes.told(NodeId(*id), Index(5), *hash);
+        assert_eq!(hashes.take_own_hash(OWN), Some((Index(5), 1)));
+        assert_eq!(hashes.take_own_hash(OWN), None, "once is enough");
+        for (id, hash) in reported {
+            hashes.reported(NodeId(*id), Index(5), *hash);
         }
         let voters = (1..=5).map(NodeId).collect();
-        let others = told.iter().filter(|(id, _)| *id <= 5).count();
+        let others = reported.iter().filter(|(id, _)| *id <= 5).count();
         assert_eq!(hashes.is_complete(&voters), others == 4);
         let (_, verdict) = hashes.verdict(OWN, Some(NodeId(leader)), &voters);
         assert!(!hashes.is_complete(&voters), "it was asked for");
@@ -171,19 +170,19 @@ mod tests {
 
     #[test]
     fn what_most_voters_have_is_right_and_else_what_the_leader_has() {
-        assert_eq!(verdict(2, &[]), Verdict::Open);
-        assert_eq!(verdict(2, &[(2, 1)]), Verdict::Right);
-        assert_eq!(verdict(2, &[(2, 7)]), Verdict::Wrong);
-        assert_eq!(verdict(1, &[(2, 7)]), Verdict::Open, "its own word for it");
+        assert_eq!(verdict(2, &[]), Verdict::Undecided);
+        assert_eq!(verdict(2, &[(2, 1)]), Verdict::Consistent);
+        assert_eq!(verdict(2, &[(2, 7)]), Verdict::Diverged);
+        assert_eq!(verdict(1, &[(2, 7)]), Verdict::Undecided, "its own word for it");
         assert_eq!(
             verdict(2, &[(2, 7), (3, 1)]),
-            Verdict::Open,
+            Verdict::Undecided,
             "the leader is wrong, perhaps"
         );
-        assert_eq!(verdict(1, &[(2, 7), (3, 7)]), Verdict::Wrong);
-        assert_eq!(verdict(2, &[(2, 7), (3, 1), (4, 7), (5, 1)]), Verdict::Right);
+        assert_eq!(verdict(1, &[(2, 7), (3, 7)]), Verdict::Diverged);
+        assert_eq!(verdict(2, &[(2, 7), (3, 1), (4, 7), (5, 1)]), Verdict::Consistent);
         // Learners have no say.
-        assert_eq!(verdict(1, &[(2, 1), (6, 7), (7, 7), (8, 7)]), Verdict::Open);
+        assert_eq!(verdict(1, &[(2, 1), (6, 7), (7, 7), (8, 7)]), Verdict::Undecided);
     }
 
     #[test]
@@ -193,18 +192,18 @@ mod tests {
         let leader = NodeId(2);
         assert!(hashes.is_next(leader, Some(leader), Index(12)));
         hashes.compare_at(Index(12));
-        hashes.told(leader, Index(12), 84);
-        assert!(!hashes.is_next(leader, Some(leader), Index(20)) && hashes.own_news(OWN).is_none());
+        hashes.reported(leader, Index(12), 84);
+        assert!(!hashes.is_next(leader, Some(leader), Index(20)) && hashes.take_own_hash(OWN).is_none());
         hashes.applied(Index(11), 77);
         hashes.applied(Index(12), 84);
-        assert_eq!(hashes.own_news(OWN), Some((Index(12), 84)));
+        assert_eq!(hashes.take_own_hash(OWN), Some((Index(12), 84)));
         assert!(
             hashes.is_next(leader, Some(leader), Index(20))
                 && !hashes.is_next(leader, Some(leader), Index(11))
         );
         assert!(hashes.is_next(leader, Some(leader), Index(12)), "it asks again");
         let other = NodeId(3);
-        hashes.told(other, Index(12), 84);
+        hashes.reported(other, Index(12), 84);
         for index in [12, 20, u64::MAX] {
             let begins = hashes.is_next(other, Some(leader), Index(index));
             assert!(!begins, "it does not lead");
@@ -226,7 +225,7 @@ mod tests {
             (Some(7000), None)
         );
         hashes.compare_at(Index(1));
-        assert_eq!(hashes.own_news(OWN), None, "too long ago to say");
+        assert_eq!(hashes.take_own_hash(OWN), None, "too long ago to say");
         hashes.jumped_to(Index(6000), 3);
         assert_eq!((hashes.at(Index(5000)), hashes.at(Index(6000))), (None, Some(3)));
     }

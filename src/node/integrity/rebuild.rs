@@ -1,4 +1,4 @@
-//! RAFT REBUILD: this node throws away what it has, with its next start, and fetches everything from the others.
+//! RAFT REBUILD: on its next start, this node discards its data and resyncs from the others.
 
 use std::collections::BTreeMap;
 
@@ -9,81 +9,80 @@ use crate::node::context::{Context, Host, Local, PeerRequest};
 use crate::raft::{NodeId, Term, Ticks};
 use crate::transport::CallError;
 
-/// After the cluster has spared one member, the leader spares no other for so long, and leaves the membership as it is:
-/// by then it knows that the first one is fetching, and counts without it.
-const SPARED_MS: u64 = 10_000;
+/// For this long after granting a rebuild, the leader grants no other and changes no membership. By then it knows that
+/// the member is resyncing, and no longer counts it.
+const GRANT_MS: u64 = 10_000;
 
-/// The members that want to be rebuilt.
+/// This node's rebuild requests and, on the leader, its grants.
 #[derive(Debug, Default)]
 pub struct Rebuilds {
-    /// Whoever waits for the leader's word, by the call's sequence.
-    asked: BTreeMap<u64, Asked>,
-    /// Whoever waits for the data folder to be marked, and whether that is still to be begun.
+    /// The requests that wait for the leader's grant, by call sequence.
+    calls: BTreeMap<u64, GrantCall>,
+    /// The requests that wait for the data directory to be marked, and whether marking has yet to start.
     waiting: Vec<Local>,
     is_granted: bool,
     is_ending: bool,
     /// What this node, as the leader, has granted last.
-    spared: Option<Spared>,
+    spared: Option<Grant>,
 }
 
 /// A member that the cluster can do without for a while.
 #[derive(Clone, Copy, Debug)]
-struct Spared {
+struct Grant {
     id: NodeId,
     at: Ticks,
-    /// The session with it at that time.
+    /// The replication session at the time of the grant.
     session: u64,
 }
 
 #[derive(Debug)]
-struct Asked {
-    /// In which term that leader leads.
+struct GrantCall {
+    /// The term of the leader that was called.
     term: Term,
-    /// Its word does not count for longer than it remembers it.
+    /// A grant is valid only while the leader remembers it.
     deadline: Ticks,
     local: Local,
 }
 
 impl Rebuilds {
-    /// Somebody wants this node rebuilt. While it fetches everything it counts for nothing, so the leader has to say
-    /// that the others suffice.
+    /// Requests a grant. A resyncing node counts toward no quorum, so the leader must confirm that the rest suffice.
     pub fn start(&mut self, cx: &mut Context, local: Local, host: &mut impl Host) {
         if let Some(text) = obstacle(cx) {
-            return local.answer(Reply::error(Code::Err, text));
+            return local.reply(Reply::error(Code::Err, text));
         }
         let Some(leader) = cx.raft.leader() else {
             let text = "no leader is known, and a rebuild needs one to resync from; nothing was done";
-            return local.answer(Reply::error(Code::ClusterDown, text));
+            return local.reply(Reply::error(Code::ClusterDown, text));
         };
         let sequence = cx.next_sequence();
         let term = cx.raft.term();
-        let deadline = cx.request_deadline().min(cx.now.ticks.after(SPARED_MS / 2));
-        let order = PeerRequest::Spare(cx.raft.id()).encode();
-        if host.call(leader, term, sequence, order, deadline) {
-            let asked = Asked {
+        let deadline = cx.request_deadline().min(cx.now.ticks.after(GRANT_MS / 2));
+        let request = PeerRequest::Spare(cx.raft.id()).encode();
+        if host.call(leader, term, sequence, request, deadline) {
+            let call = GrantCall {
                 term,
                 deadline,
                 local,
             };
-            self.asked.insert(sequence, asked);
+            self.calls.insert(sequence, call);
         } else {
-            local.answer(no_word());
+            local.reply(unconfirmed());
         }
     }
 
-    /// This node leads, and a member wants to know whether it can be spared.
+    /// On the leader, decides whether the cluster can do without this member.
     pub fn grant(&mut self, cx: &mut Context, id: NodeId) -> Reply {
         if let Some(other) = self.spared(cx).filter(|spared| *spared != id) {
             return is_being_rebuilt(other);
         }
-        // Its disk may still be about to mark the data folder. Since it was spared it has said nothing, but an answer
-        // from before may have been on its way for so long.
+        // The previous member may still be about to mark its data directory. It has sent nothing since the grant, but
+        // an earlier response may have been delayed this long.
         if let Some(before) = self.spared.take_if(|spared| spared.id != id) {
             cx.raft.doubt(before.id, before.session);
         }
         match cx.raft.why_not_spared(id) {
             None => {
-                self.spared = Some(Spared {
+                self.spared = Some(Grant {
                     id,
                     at: cx.now.ticks,
                     session: cx.raft.session_with(id).unwrap_or_default(),
@@ -97,44 +96,39 @@ impl Rebuilds {
         }
     }
 
-    /// The member that is about to be rebuilt, as far as this leader has spared it: it still seems to be whole.
+    /// The member that was recently granted a rebuild and may still appear intact.
     pub fn spared(&self, cx: &Context) -> Option<NodeId> {
         let spared = self.spared?;
-        (cx.now.ticks.since(spared.at) < SPARED_MS).then_some(spared.id)
+        (cx.now.ticks.since(spared.at) < GRANT_MS).then_some(spared.id)
     }
 
-    /// The leader's word about a rebuild; `false`: it is none.
+    /// Handles the response to a call. Returns `false` if the call was not made here.
     pub fn on_response(&mut self, cx: &Context, sequence: u64, result: &Result<Bytes, CallError>) -> bool {
-        let asked = self.asked.remove(&sequence);
-        let Some(Asked {
-            term,
-            deadline,
-            local,
-        }) = asked
-        else {
+        let Some(call) = self.calls.remove(&sequence) else {
             return false;
         };
+        let local = call.local;
         match result.as_ref().map(|reply| kv::decode_reply(reply.clone())) {
-            // The next leader knows nothing of it, and may have changed the membership or spared another one.
-            Ok(Ok(Reply::Ok)) if term != cx.raft.term() => {
+            // The new leader does not know of the grant, and may have changed the membership or granted another.
+            Ok(Ok(Reply::Ok)) if call.term != cx.raft.term() => {
                 let text = "the leader changed during the request; nothing was done, try again";
-                local.answer(Reply::error(Code::TryAgain, text));
+                local.reply(Reply::error(Code::TryAgain, text));
             }
-            Ok(Ok(Reply::Ok)) if deadline <= cx.now.ticks => local.answer(no_word()),
+            Ok(Ok(Reply::Ok)) if call.deadline <= cx.now.ticks => local.reply(unconfirmed()),
             Ok(Ok(Reply::Ok)) => match obstacle(cx) {
-                Some(text) => local.answer(Reply::error(Code::Err, text)),
+                Some(text) => local.reply(Reply::error(Code::Err, text)),
                 None => {
                     self.is_granted |= self.waiting.is_empty();
                     self.waiting.push(local);
                 }
             },
-            Ok(Ok(refused @ Reply::Error(_))) => local.answer(refused),
-            _ => local.answer(no_word()),
+            Ok(Ok(error @ Reply::Error(_))) => local.reply(error),
+            _ => local.reply(unconfirmed()),
         }
         true
     }
 
-    /// Writes down what the data folder is worth, where that has changed.
+    /// Records in the data directory that a resync has finished or is needed.
     pub fn update_marks(&mut self, recovered: bool, recovering: bool, host: &mut impl Host) {
         if recovered {
             host.clear_recovering();
@@ -156,18 +150,17 @@ impl Rebuilds {
 
     pub fn on_marked(&mut self) {
         for local in std::mem::take(&mut self.waiting) {
-            local.answer(Reply::Ok);
+            local.reply(Reply::Ok);
         }
     }
 
-    /// The node stops: whoever waits is answered.
     pub fn stop(&mut self) {
         (self.is_granted, self.spared) = (false, None);
-        let asked = std::mem::take(&mut self.asked).into_values();
-        for local in asked.map(|asked| asked.local).chain(self.waiting.drain(..)) {
+        let calls = std::mem::take(&mut self.calls).into_values();
+        for local in calls.map(|call| call.local).chain(self.waiting.drain(..)) {
             let text =
                 "the node is shutting down; after it restarts, check STATUS to see whether it is resyncing";
-            local.answer(Reply::error(Code::UnknownResult, text));
+            local.reply(Reply::error(Code::UnknownResult, text));
         }
     }
 }
@@ -188,13 +181,13 @@ fn obstacle(cx: &Context) -> Option<&'static str> {
     None
 }
 
-/// What whoever wants the cluster to do without yet another member is told.
+/// The error for a request that could take a second member out of the quorum.
 pub fn is_being_rebuilt(id: NodeId) -> Reply {
     let text = format!("node {id} is about to be rebuilt: wait until it is done; nothing was done");
     Reply::error(Code::Err, text)
 }
 
-fn no_word() -> Reply {
+fn unconfirmed() -> Reply {
     let text = "the leader did not confirm that the cluster can spare this node; nothing was done";
     Reply::error(Code::ClusterDown, text)
 }

@@ -10,12 +10,11 @@ use crate::node::context::{Context, Host, Origin, PeerRequest, list};
 use crate::raft::{Index, NodeId, Ticks};
 use crate::transport::CallError;
 
-/// The comparisons under way, and the questions of others that wait until this node has applied an index. Bounded by
-/// `max_pending`, which the caller checks against `len`.
+/// The comparisons in flight, and peers' queries for an index that is not applied yet. Bounded by `max_pending`.
 #[derive(Debug)]
 pub struct Verifications<C> {
     running: Vec<Verification<C>>,
-    asked: Vec<Asked<C>>,
+    queries: Vec<HashQuery<C>>,
 }
 
 #[derive(Debug)]
@@ -23,16 +22,15 @@ struct Verification<C> {
     index: Index,
     deadline: Ticks,
     origin: Origin<C>,
-    /// The calls that are not answered yet, by their sequence.
+    /// The calls in flight, by sequence.
     waiting: BTreeMap<u64, NodeId>,
     hashes: BTreeMap<NodeId, u64>,
-    /// Those that returned no hash, and why.
+    /// The members that returned no hash, and why.
     failed: BTreeMap<NodeId, String>,
 }
 
-/// Another node wants to know the hash here.
 #[derive(Debug)]
-struct Asked<C> {
+struct HashQuery<C> {
     index: Index,
     deadline: Ticks,
     origin: Origin<C>,
@@ -42,20 +40,22 @@ impl<C> Verifications<C> {
     pub fn new() -> Self {
         Verifications {
             running: Vec::new(),
-            asked: Vec::new(),
+            queries: Vec::new(),
         }
     }
 
     pub fn len(&self) -> usize {
-        self.running.len() + self.asked.len()
+        self.running.len() + self.queries.len()
     }
 
     pub fn deadline(&self) -> Option<Ticks> {
         let running = self.running.iter().map(|verification| verification.deadline);
-        running.chain(self.asked.iter().map(|asked| asked.deadline)).min()
+        running
+            .chain(self.queries.iter().map(|query| query.deadline))
+            .min()
     }
 
-    /// This node leads, and somebody wants all states compared.
+    /// On the leader, requests every member's hash at the applied index.
     pub fn start(
         &mut self,
         cx: &mut Context,
@@ -64,7 +64,7 @@ impl<C> Verifications<C> {
         host: &mut impl Host<CallId = C>,
     ) {
         let (index, own) = (Index(cx.store.applied()), cx.raft.id());
-        // The answer has to be back before whoever asked this node gives up.
+        // Leave time for the reply to arrive before the caller times out.
         let left_ms = deadline.since(cx.now.ticks);
         let deadline = cx.now.ticks.after(left_ms - left_ms / 4);
         let mut verification = Verification {
@@ -75,11 +75,11 @@ impl<C> Verifications<C> {
             hashes: [(own, cx.store.hash())].into(),
             failed: BTreeMap::new(),
         };
-        let order = PeerRequest::HashAt(index).encode();
+        let request = PeerRequest::HashAt(index).encode();
         let members: Vec<NodeId> = cx.raft.membership().others(own).collect();
         for member in members {
             let sequence = cx.next_sequence();
-            if host.call(member, cx.raft.term(), sequence, order.clone(), deadline) {
+            if host.call(member, cx.raft.term(), sequence, request.clone(), deadline) {
                 verification.waiting.insert(sequence, member);
             } else {
                 let why = CallError::NotSent.to_string();
@@ -90,44 +90,36 @@ impl<C> Verifications<C> {
         self.conclude(cx, host);
     }
 
-    /// A member's answer to one of the questions; `false`: it is none.
+    /// Handles the response to a call. Returns `false` if the call was not made here.
     pub fn on_response(&mut self, sequence: u64, result: &Result<Bytes, CallError>) -> bool {
         for verification in &mut self.running {
             let Some(member) = verification.waiting.remove(&sequence) else {
                 continue;
             };
-            match result.as_ref().map(|reply| kv::decode_reply(reply.clone())) {
+            let why = match result.as_ref().map(|reply| kv::decode_reply(reply.clone())) {
                 Ok(Ok(Reply::Integer(hash))) => {
                     verification.hashes.insert(member, hash as u64);
+                    return true;
                 }
-                Ok(Ok(Reply::Error(error))) => {
-                    verification.failed.insert(member, error.text.into_owned());
-                }
-                Ok(_) => {
-                    verification
-                        .failed
-                        .insert(member, "its response cannot be decoded".into());
-                }
-                Err(error) => {
-                    verification.failed.insert(member, error.to_string());
-                }
-            }
+                Ok(Ok(Reply::Error(error))) => error.text.into_owned(),
+                Ok(_) => "its response cannot be decoded".into(),
+                Err(error) => error.to_string(),
+            };
+            verification.failed.insert(member, why);
             return true;
         }
         false
     }
 
-    /// Another node wants to know what the state here hashes to at an index.
     pub fn push_query(&mut self, cx: &Context, index: Index, origin: Origin<C>) {
         let deadline = cx.request_deadline();
-        self.asked.push(Asked {
+        self.queries.push(HashQuery {
             index,
             deadline,
             origin,
         });
     }
 
-    /// Answers what can be answered by now.
     pub fn advance(&mut self, cx: &Context, hashes: &Divergence, host: &mut impl Host<CallId = C>) {
         if self.len() > 0 {
             self.serve_queries(cx, hashes, host);
@@ -137,20 +129,20 @@ impl<C> Verifications<C> {
 
     pub fn serve_queries(&mut self, cx: &Context, hashes: &Divergence, host: &mut impl Host<CallId = C>) {
         let applied = Index(cx.store.applied());
-        for asked in std::mem::take(&mut self.asked) {
-            let reply = if asked.index <= applied {
-                match hashes.hash_at(asked.index) {
+        for query in std::mem::take(&mut self.queries) {
+            let reply = if query.index <= applied {
+                match hashes.hash_at(query.index) {
                     Some(hash) => Reply::Integer(hash as i64),
                     None => Reply::error(Code::Err, "it no longer has the hash for that index"),
                 }
-            } else if asked.deadline <= cx.now.ticks {
+            } else if query.deadline <= cx.now.ticks {
                 let text = format!("it has only applied up to index {applied}");
                 Reply::error(Code::Err, text)
             } else {
-                self.asked.push(asked);
+                self.queries.push(query);
                 continue;
             };
-            asked.origin.reply(reply, host);
+            query.origin.reply(reply, host);
         }
     }
 
@@ -169,7 +161,6 @@ impl<C> Verifications<C> {
         }
     }
 
-    /// The node stops: nobody waits any longer.
     pub fn stop(&mut self, host: &mut impl Host<CallId = C>) {
         for verification in std::mem::take(&mut self.running) {
             let text = "the leader is shutting down before all states were compared";
@@ -177,20 +168,20 @@ impl<C> Verifications<C> {
                 .origin
                 .reply(Reply::error(Code::TryAgain, text), host);
         }
-        for asked in std::mem::take(&mut self.asked) {
+        for query in std::mem::take(&mut self.queries) {
             let reply = Reply::error(Code::Err, "it is shutting down");
-            asked.origin.reply(reply, host);
+            query.origin.reply(reply, host);
         }
     }
 }
 
-/// `+OK` when all members have the same hash, else which differ and which said nothing.
+/// `+OK` if all members have the same hash; otherwise an error that names those that differ or did not respond.
 fn verdict(index: Index, hashes: &BTreeMap<NodeId, u64>, failed: &BTreeMap<NodeId, String>) -> Reply {
     let mut by_hash: BTreeMap<u64, Vec<NodeId>> = BTreeMap::new();
     for (id, hash) in hashes {
         by_hash.entry(*hash).or_default().push(*id);
     }
-    let mut complaints = Vec::new();
+    let mut findings = Vec::new();
     if by_hash.len() > 1 {
         let has = |(hash, ids): (&u64, &Vec<NodeId>)| format!("{hash:016x} on {}", list(ids.iter()));
         let all: Vec<String> = by_hash.iter().map(has).collect();
@@ -207,19 +198,19 @@ fn verdict(index: Index, hashes: &BTreeMap<NodeId, u64>, failed: &BTreeMap<NodeI
                 list(wrong.into_iter())
             );
         }
-        complaints.push(text);
+        findings.push(text);
     }
     if !failed.is_empty() {
         let silent = |(id, why): (&NodeId, &String)| format!("node {id} returned no hash ({why})");
-        complaints.extend(failed.iter().map(silent));
+        findings.extend(failed.iter().map(silent));
         if by_hash.len() == 1 {
-            complaints.push(format!("{} agree at index {index}", list(hashes.keys())));
+            findings.push(format!("{} agree at index {index}", list(hashes.keys())));
         }
     }
-    if complaints.is_empty() {
+    if findings.is_empty() {
         return Reply::Ok;
     }
-    Reply::error(Code::Err, complaints.join("; "))
+    Reply::error(Code::Err, findings.join("; "))
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! Changes of the membership that somebody asked for, on their way through the leader.
+//! Requested membership changes on the leader.
 //!
-//! The core does one change at a time, and some of them by itself: it promotes learners, finishes what it finds, and
-//! binds data folders. A request waits for those; while another request is on its way it gets CONFLICT. It is answered
-//! when what it wants is in the committed membership, and so it is true whoever leads by then.
+//! Raft makes one change at a time, some on its own: it promotes learners, completes inherited changes and binds
+//! incarnations. A request waits for those, but gets CONFLICT while another request is in flight. It succeeds when the
+//! committed membership reflects it, so the reply holds under any later leader.
 
 use super::roster::Roster;
 use crate::kv::{Code, Reply};
@@ -15,8 +15,7 @@ use crate::raft::{Change, ChangeError, Index, Membership, NodeId, Term, Ticks};
 /// How long `RAFT ADD … VOTER` waits at least for the learner to catch up.
 const PROMOTION_MS: u64 = 60_000;
 
-/// The changes that somebody waits for: at most one is on its way, and those of `VOTER` wait for more. Bounded by
-/// `max_pending`, which the caller checks against `len`.
+/// At most one change in flight, and any `VOTER` requests that wait for a promotion. Bounded by `max_pending`.
 #[derive(Debug)]
 pub struct Changes<C> {
     pending: Vec<Pending<C>>,
@@ -32,25 +31,24 @@ struct Pending<C> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Not begun: the core is busy with a change of its own.
+    /// Not started, because Raft is busy with a change of its own.
     Waiting,
-    /// Its first entry has this index and term. `bound`: the data folder that the member had before.
+    /// Its first entry has this index and term. `bound` is the member's previous incarnation.
     Begun {
         index: Index,
         term: Option<Term>,
         bound: Option<u64>,
     },
-    /// The learner is in, and is to become a voter.
+    /// The learner was added and has yet to become a voter.
     Promoting,
 }
 
-/// What comes of looking at a change.
 enum Step {
     Stay,
     Go(Stage),
-    Answer(Reply),
-    /// This node does not lead, and has not begun it.
-    PassOn,
+    Reply(Reply),
+    /// This node lost leadership before it started the change.
+    Forward,
 }
 
 impl<C> Changes<C> {
@@ -62,7 +60,7 @@ impl<C> Changes<C> {
         self.pending.len()
     }
 
-    /// Whether one waits to be begun.
+    /// Whether a change is waiting to start.
     pub fn is_waiting(&self) -> bool {
         self.pending.iter().any(|pending| pending.stage == Stage::Waiting)
     }
@@ -71,8 +69,8 @@ impl<C> Changes<C> {
         self.pending.iter().map(|pending| pending.deadline).min()
     }
 
-    /// What is on its way, in words.
-    fn under_way(&self) -> Option<String> {
+    /// The command of the change in flight.
+    fn in_flight(&self) -> Option<String> {
         let pending = self
             .pending
             .iter()
@@ -80,7 +78,7 @@ impl<C> Changes<C> {
         Some(pending.change.to_string())
     }
 
-    /// This node leads, and somebody wants the membership changed.
+    /// Queues a change, or rejects it and returns `false` if another is in flight.
     pub fn push(
         &mut self,
         change: MembershipChange,
@@ -88,7 +86,7 @@ impl<C> Changes<C> {
         origin: Origin<C>,
         host: &mut impl Host<CallId = C>,
     ) -> bool {
-        if let Some(other) = self.under_way() {
+        if let Some(other) = self.in_flight() {
             let text = format!("{other} is in progress; nothing was done, try again when it is finished");
             origin.reply(Reply::error(Code::Conflict, text), host);
             return false;
@@ -102,7 +100,6 @@ impl<C> Changes<C> {
         true
     }
 
-    /// Looks at each change that somebody waits for.
     pub fn advance(
         &mut self,
         cx: &mut Context,
@@ -119,13 +116,13 @@ impl<C> Changes<C> {
                         self.pending.push(pending);
                         break;
                     }
-                    Step::Answer(reply) => {
+                    Step::Reply(reply) => {
                         pending.origin.reply(reply, host);
                         break;
                     }
-                    Step::PassOn => {
-                        let order = PeerRequest::Change(pending.change);
-                        router.park_new(cx, &order, pending.deadline, pending.origin);
+                    Step::Forward => {
+                        let request = PeerRequest::Change(pending.change);
+                        router.park_new(cx, &request, pending.deadline, pending.origin);
                         break;
                     }
                 }
@@ -133,7 +130,6 @@ impl<C> Changes<C> {
         }
     }
 
-    /// The node stops: nobody waits any longer.
     pub fn stop(&mut self, host: &mut impl Host<CallId = C>) {
         for pending in std::mem::take(&mut self.pending) {
             let reply = match pending.stage {
@@ -173,7 +169,7 @@ impl MembershipChange {
         matches!(self, MembershipChange::Add { voter: true, .. })
     }
 
-    /// Whether the committed membership is as wanted. `bound`: the data folder that the member had before.
+    /// Whether the committed membership reflects the change. `bound` is the member's previous incarnation.
     fn is_done(&self, committed: &Membership, bound: Option<u64>) -> bool {
         let id = self.id();
         if committed.outgoing.contains(&id) && !matches!(self, MembershipChange::Promote(_)) {
@@ -197,10 +193,10 @@ fn is_settled_voter(committed: &Membership, id: NodeId) -> bool {
     committed.voters.contains(&id) && committed.outgoing.is_empty()
 }
 
-/// When a request for this change is given up.
-pub fn deadline_for(cx: &Context, order: &PeerRequest) -> Ticks {
+/// When a request for the leader times out.
+pub fn deadline_for(cx: &Context, request: &PeerRequest) -> Ticks {
     let timeout_ms = cx.options.request_timeout_ms;
-    match order {
+    match request {
         // Without a leader there is nothing to catch up with.
         PeerRequest::Change(change) if change.waits_for_voter() && cx.raft.leader().is_some() => {
             cx.now.ticks.after(timeout_ms.max(PROMOTION_MS))
@@ -214,8 +210,8 @@ fn step<C>(cx: &mut Context, roster: &Roster, rebuilds: &Rebuilds, pending: &Pen
     let change = &pending.change;
     let raft = cx.raft.status();
     match pending.stage {
-        Stage::Waiting if !cx.raft.is_leader() => Step::PassOn,
-        Stage::Waiting if overdue => Step::Answer(Reply::error(
+        Stage::Waiting if !cx.raft.is_leader() => Step::Forward,
+        Stage::Waiting if overdue => Step::Reply(Reply::error(
             Code::Conflict,
             "another membership change is in progress; nothing was done, see STATUS for what it is waiting for",
         )),
@@ -224,20 +220,20 @@ fn step<C>(cx: &mut Context, roster: &Roster, rebuilds: &Rebuilds, pending: &Pen
             let done = raft.commit_index >= index && change.is_done(raft.committed_membership, bound);
             match (done, change.waits_for_voter()) {
                 (true, true) => Step::Go(Stage::Promoting),
-                (true, false) => Step::Answer(Reply::Ok),
-                (false, _) if is_replaced(cx, index, term) => Step::Answer(Reply::error(
+                (true, false) => Step::Reply(Reply::Ok),
+                (false, _) if is_replaced(cx, index, term) => Step::Reply(Reply::error(
                     Code::TryAgain,
                     "another leader's entry replaced this change; nothing was done",
                 )),
-                (false, _) if overdue => Step::Answer(unfinished(change)),
+                (false, _) if overdue => Step::Reply(unfinished(change)),
                 (false, _) => Step::Stay,
             }
         }
         Stage::Promoting if is_settled_voter(raft.committed_membership, change.id()) => {
-            Step::Answer(Reply::Ok)
+            Step::Reply(Reply::Ok)
         }
         Stage::Promoting if overdue || !raft.membership.addresses.contains_key(&change.id()) => {
-            Step::Answer(unpromoted(change.id()))
+            Step::Reply(unpromoted(change.id()))
         }
         Stage::Promoting => Step::Stay,
     }
@@ -251,7 +247,7 @@ fn is_replaced(cx: &Context, index: Index, term: Option<Term>) -> bool {
 
 fn begin(cx: &mut Context, roster: &Roster, rebuilds: &Rebuilds, change: &MembershipChange) -> Step {
     if let Some(id) = rebuilds.spared(cx) {
-        return Step::Answer(is_being_rebuilt(id));
+        return Step::Reply(is_being_rebuilt(id));
     }
     let before = cx.raft.membership().incarnations.get(&change.id()).copied();
     let is_wiped = roster.is_wiped(change.id());
@@ -266,18 +262,18 @@ fn begin(cx: &mut Context, roster: &Roster, rebuilds: &Rebuilds, change: &Member
                 bound: before,
             })
         }
-        // A leader that has not committed anything in its term yet, or may stay one, goes on later.
+        // Retry when this leader has committed an entry in its term, or its transfer has ended.
         Err(ChangeError::InProgress | ChangeError::NotLeader | ChangeError::Transferring) => Step::Stay,
-        Err(ChangeError::TooMuchUncommitted) => Step::Answer(Reply::error(
+        Err(ChangeError::TooMuchUncommitted) => Step::Reply(Reply::error(
             Code::Busy,
             "the leader has too many uncommitted bytes; nothing was done, try again later",
         )),
-        Err(ChangeError::LogFull) => Step::Answer(Reply::error(
+        Err(ChangeError::LogFull) => Step::Reply(Reply::error(
             Code::Busy,
             "the leader's log is full until its next snapshot; nothing was done, try again later",
         )),
         Err(ChangeError::Refused(text)) => {
-            Step::Answer(Reply::error(Code::Err, format!("{text}; nothing was done")))
+            Step::Reply(Reply::error(Code::Err, format!("{text}; nothing was done")))
         }
     }
 }

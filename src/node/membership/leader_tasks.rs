@@ -4,7 +4,7 @@ use crate::kv::Command;
 use crate::node::context::{Context, Host};
 use crate::raft::{Change, Term, Ticks};
 
-/// Where a member can't be bound to its data folder now, it is tried again after so long.
+/// The pause after a failure to bind a member to its incarnation.
 const BINDING_MS: u64 = 100;
 
 /// The progress of those proposals.
@@ -40,8 +40,7 @@ impl LeaderTasks {
         }
     }
 
-    /// A leader binds each member to the data folder with which it was let in (trap 3.37), one at a time, and not while
-    /// somebody waits for another change.
+    /// Records one member's incarnation, so that it cannot vote again after coming back with an empty disk.
     fn bind_members(&mut self, cx: &mut Context) {
         let busy = cx.raft.is_transferring() || cx.raft.is_changing();
         if busy || cx.now.ticks < self.binding_due {

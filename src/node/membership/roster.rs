@@ -1,5 +1,4 @@
-//! The other members as this node meets them: who is connected, who refuses whom, and which
-//! membership the transport goes by. And the chore that binds each member to its data folder.
+//! The state of the connections to the other members, and the membership that the transport follows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,15 +9,15 @@ use crate::node::requests::Waiters;
 use crate::raft::{Addresses, FollowerStatus, Membership, NodeId, Status, Term, Ticks};
 use crate::transport::{Members, Refusal, Restored};
 
-/// A member that cannot be asked, or does not answer, for so long is reported.
+/// How long a member may be unreachable or silent before it is reported.
 const SILENT_MS: u64 = 2000;
-/// A change of the membership that is not committed for so long is reported.
+/// How long a membership change may stay uncommitted before it is reported.
 const CHANGING_MS: u64 = 5000;
-/// A learner that has not caught up for so long is reported.
+/// How long a learner may lag before it is reported.
 const LEARNING_MS: u64 = 60_000;
 
-/// What a removed node says. The cluster has forgotten which data folder belonged to its number, so that under the same
-/// one a process that was never stopped could be taken for the node that comes.
+/// The message of a removed node. It needs a new id because the cluster has forgotten its incarnation, and could
+/// mistake an old process that is still running for the new node.
 pub const REMOVED: &str = "this node was removed from its cluster and no longer serves requests: stop \
      it; to rejoin, start it with an empty data directory, cluster.join = true and a node.id that the cluster \
      has never had, then run the command shown in its STATUS";
@@ -26,17 +25,14 @@ pub const REMOVED: &str = "this node was removed from its cluster and no longer 
 /// What is known of the other members. Bounded by the membership.
 #[derive(Debug, Default)]
 pub struct Roster {
-    /// What the host was told last: the membership's version, the term of the last entry, whether this node needs no
-    /// connection any more, and what it was restored from.
-    told: Option<(u64, Term, bool, Option<Restored>)>,
-    /// Where the members of that membership are found.
+    /// Last passed to the host: membership version, last log term, whether this node has retired, restore origin.
+    published: Option<(u64, Term, bool, Option<Restored>)>,
     addresses: BTreeMap<NodeId, Addresses>,
-    /// Former members that are still spoken with, and where: the leader tells one that it is removed (trap 3.5), and
-    /// a removed leader still answers what was passed to it.
-    parting: BTreeMap<NodeId, Addresses>,
-    /// The members to which there is a connection.
+    /// Former members that still need a connection. The leader tells a member of its removal so that it stops
+    /// campaigning, and a removed leader still replies to forwarded requests.
+    departing: BTreeMap<NodeId, Addresses>,
     connected: BTreeSet<NodeId>,
-    /// Those to which there is none, and since when.
+    /// The members without a connection, and since when.
     unconnected: BTreeMap<NodeId, Ticks>,
     /// Why there is none, as far as the transport knows.
     refusals: BTreeMap<NodeId, Refusal>,
@@ -46,12 +42,12 @@ pub struct Roster {
     leader_seen: Ticks,
     /// Since when a change of the membership is not committed.
     changing: Option<Ticks>,
-    /// The log says already that this node was removed.
-    said_removed: bool,
+    /// This node's removal has been logged.
+    logged_removal: bool,
 }
 
 impl Roster {
-    /// Begins with the membership that was recovered: news of connections may come before anything else.
+    /// Starts with the recovered membership, because connection events may precede the first iteration.
     pub fn new(own: NodeId, membership: &Membership, now: Ticks) -> Roster {
         let mut roster = Roster::default();
         roster.saw_leader(now);
@@ -90,17 +86,16 @@ impl Roster {
         self.connected.contains(&peer)
     }
 
-    /// Whether this member was turned away because it had lost its data folder.
+    /// Whether this member was rejected because it has lost its data directory.
     pub fn is_wiped(&self, id: NodeId) -> bool {
         self.refusals.get(&id) == Some(&Refusal::Wiped)
     }
 
-    /// The log has another membership now.
     fn follow(&mut self, own: NodeId, latest: &Membership, now: Ticks) {
         let gone = std::mem::replace(&mut self.addresses, latest.addresses.clone());
-        self.parting.extend(gone);
+        self.departing.extend(gone);
         let members = &self.addresses;
-        self.parting.retain(|id, _| !members.contains_key(id));
+        self.departing.retain(|id, _| !members.contains_key(id));
         self.unconnected.retain(|id, _| members.contains_key(id));
         self.refusals.retain(|id, _| members.contains_key(id));
         for id in members.keys().filter(|id| **id != own) {
@@ -114,12 +109,12 @@ impl Roster {
         }
     }
 
-    /// Whether a member is in a cluster that does not take this node.
+    /// Whether a peer's cluster rejects this node as a non-member.
     pub fn is_refused(&self) -> bool {
         self.refusals.values().any(Refusal::is_of_stranger)
     }
 
-    /// Keeps the transport at the latest membership: in force from the moment it is appended (trap 3.2).
+    /// Keeps the transport at the latest membership, which takes effect when it is appended (Diss. 4.1).
     pub fn sync<C>(&mut self, cx: &Context, waiters: &Waiters<C>, retired: bool, host: &mut impl Host) {
         let (now, version) = (cx.now.ticks, cx.raft.membership_version());
         match (cx.raft.is_changing(), self.changing) {
@@ -128,45 +123,44 @@ impl Roster {
             _ => {}
         }
         let restored = cx.founding.restored(&cx.raft);
-        let told = Some((version, cx.raft.log().last().term, retired, restored));
-        let news = self.told != told;
-        if !news && self.parting.is_empty() {
+        let published = Some((version, cx.raft.log().last().term, retired, restored));
+        let has_changed = self.published != published;
+        if !has_changed && self.departing.is_empty() {
             return;
         }
         let raft = cx.raft.status();
-        if news {
+        if has_changed {
             self.follow(cx.raft.id(), raft.membership, now);
         }
-        let before = self.parting.len();
-        self.parting.retain(|id, _| {
+        let before = self.departing.len();
+        self.departing.retain(|id, _| {
             raft.followers.iter().any(|follower| follower.id == *id)
                 || raft.leader == Some(*id)
                 || waiters.is_forwarded_to(*id)
         });
-        if !news && self.parting.len() == before {
+        if !has_changed && self.departing.len() == before {
             return;
         }
         let mut membership = raft.membership.clone();
         if retired {
             membership.addresses.clear();
         } else {
-            membership.addresses.extend(self.parting.clone());
+            membership.addresses.extend(self.departing.clone());
         }
-        self.told = told;
+        self.published = published;
         host.adopt_members(Members::of(&cx.raft, membership).with_restored(restored));
     }
 
-    /// Says once that this node was removed.
+    /// Logs this node's removal once, and ends its feeds.
     pub fn notice_removal(&mut self, cx: &Context, feeds: &Feeds) {
         let removed = cx.raft.is_removed();
-        if removed && !self.said_removed {
+        if removed && !self.logged_removal {
             tracing::warn!("{REMOVED}");
             feeds.redirect(Code::ClusterDown, "this node was removed from its cluster");
         }
-        self.said_removed = removed;
+        self.logged_removal = removed;
     }
 
-    /// What is wrong between this node and the others.
     pub fn problems(&self, cx: &Context, raft: &Status<'_>, problems: &mut Vec<String>) {
         for (id, addresses) in &raft.membership.addresses {
             let follower = raft.followers.iter().find(|follower| follower.id == *id);
@@ -176,7 +170,7 @@ impl Roster {
             }
         }
         let changing_ms = self.changing.map_or(0, |since| cx.now.ticks.since(since));
-        // Before it has heard of a leader, a node takes its whole log for uncommitted.
+        // Until it hears from a leader, a node considers its whole log uncommitted.
         let knows_more = raft.commit_index > cx.raft.snapshot().last.index;
         if changing_ms >= CHANGING_MS && knows_more {
             let mut needed = format!("a majority of {}", list(raft.membership.voters.iter()));

@@ -1,4 +1,4 @@
-//! What is committed becomes the state, and whoever asked for it gets the answer.
+//! Applies committed entries and the leader's snapshots to the state.
 
 use arrayvec::ArrayVec;
 use bytes::Bytes;
@@ -7,13 +7,13 @@ use super::{Replica, UnreadableEntry};
 use crate::kv::{self, Command, LogEntry, TOGETHER};
 use crate::node::api::Stage;
 use crate::node::context::{Founding, Host, Origin, Received};
-use crate::node::requests::together;
+use crate::node::requests::lookup_batches;
 use crate::raft::{Entry, EntryId, Index, Payload, Term};
 
 /// A committed entry.
 struct Decoded {
     id: EntryId,
-    /// With its time; of a no-op and a membership, none.
+    /// The entry's time and content; `None` for a no-op or a membership.
     command: Option<Result<(u64, LogEntry), kv::Malformed>>,
 }
 
@@ -39,10 +39,8 @@ impl Decoded {
 }
 
 impl<C> Replica<C> {
-    /// Applies these entries, or the first of them where that takes long: short requests may each write a long value
-    /// anew, and meanwhile nobody would hear from this node.
-    ///
-    /// Answers are given at the end: nobody could take one before, and so one look at the clock is enough.
+    /// Applies entries until the budget is used up: short requests may each rewrite a long value, and this node must
+    /// keep sending heartbeats. Replies are sent at the end, with one clock reading; no connection could run earlier.
     pub(super) fn apply_all(
         &mut self,
         committed: Vec<Entry>,
@@ -52,11 +50,11 @@ impl<C> Replica<C> {
             return Ok(());
         }
         let began = host.stamp();
-        let enough = self.cx.store.written_bytes() + self.cx.options.apply_written_bytes;
+        let limit_bytes = self.cx.store.written_bytes() + self.cx.options.apply_written_bytes;
         let mut result = Ok(());
-        for piece in together(committed.into_iter().map(Decoded::from)) {
-            result = self.apply_batch(piece, enough, host);
-            if result.is_err() || self.cx.store.written_bytes() >= enough {
+        for batch in lookup_batches(committed.into_iter().map(Decoded::from)) {
+            result = self.apply_batch(batch, limit_bytes, host);
+            if result.is_err() || self.cx.store.written_bytes() >= limit_bytes {
                 break;
             }
         }
@@ -66,21 +64,21 @@ impl<C> Replica<C> {
         let writes = self.timings.committed(applied, began, &self.stages);
         self.stages.record_n(Stage::Apply, began, ended, writes);
         for (local, reply) in self.done.drain(..) {
-            local.answer_done(reply, ended);
+            local.reply_at(reply, ended);
         }
         result
     }
 
-    /// Applies entries, until it is enough. What all of them need of the state is asked for first.
+    /// Prefetches the keys of all entries, then applies them within the budget.
     fn apply_batch(
         &mut self,
         entries: ArrayVec<Decoded, TOGETHER>,
-        enough: u64,
+        limit_bytes: u64,
         host: &mut impl Host<CallId = C>,
     ) -> Result<(), UnreadableEntry> {
         self.cx.store.prefetch(entries.iter().flat_map(Decoded::keys));
         for entry in entries {
-            if self.cx.store.written_bytes() >= enough {
+            if self.cx.store.written_bytes() >= limit_bytes {
                 break;
             }
             self.apply(entry, host)?;
@@ -108,7 +106,7 @@ impl<C> Replica<C> {
                 }
                 Some(reply)
             }
-            // A membership is in force since it was appended; see `members`.
+            // A membership took effect when it was appended.
             None => {
                 self.cx.store.advance(index.0);
                 self.reads.feeds().record(&mut self.cx.store);
@@ -126,7 +124,6 @@ impl<C> Replica<C> {
         Ok(())
     }
 
-    /// What follows from the commands that nodes give themselves.
     fn on_internal_command(
         &mut self,
         entry: &LogEntry,
@@ -149,19 +146,14 @@ impl<C> Replica<C> {
         }
     }
 
-    /// The leader's snapshot is here. It takes the place of the state, unless the log was faster.
+    /// Replaces the state with the leader's snapshot, unless the log has already caught up.
     pub(super) fn install(&mut self, received: Received, host: &mut impl Host<CallId = C>) {
-        let Received {
-            header,
-            committed,
-            store,
-        } = received;
-        let last = header.last;
-        if !self.cx.raft.install_snapshot(header) {
+        let (last, store) = (received.header.last, received.store);
+        if !self.cx.raft.install_snapshot(received.header) {
             host.discard(store.into());
             if self.cx.raft.log().holds(last) {
-                // The file is as good as one of this node's own.
-                host.adopt_snapshot(committed, EntryId::default());
+                // The file can serve as this node's own snapshot.
+                host.adopt_snapshot(received.committed, EntryId::default());
             }
             return;
         }

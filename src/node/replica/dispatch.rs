@@ -6,14 +6,14 @@ use super::Replica;
 use crate::kv::{self, Code, Reply, User, Write};
 use crate::node::api::{Operation, Outcome, ReadMode, Stage, Submission, Task, Tasks};
 use crate::node::cluster::lower;
-use crate::node::context::{Host, Local, Origin, PeerRequest, is_for_all, is_write};
+use crate::node::context::{Host, Local, Origin, PeerRequest, is_for_any_member, is_write};
 use crate::node::membership::deadline_for;
-use crate::node::requests::{Read, Wanted, not_leader, unavailable};
+use crate::node::requests::{Read, ReadKind, not_leader, unavailable};
 use crate::raft::{ProposeError, Term, Ticks};
 use crate::transport::CallError;
 
 impl<C> Replica<C> {
-    /// Requests of one connection.
+    /// Accepts a batch of requests from one connection.
     pub fn submit(&mut self, submission: Submission, host: &mut impl Host<CallId = C>) {
         self.submit_tasks(submission.into(), host);
     }
@@ -21,17 +21,17 @@ impl<C> Replica<C> {
     pub(in crate::node) fn submit_tasks(&mut self, submission: Tasks, host: &mut impl Host<CallId = C>) {
         self.stages
             .record_n(Stage::Queue, submission.at, self.cx.now.at, submission.writes());
-        // The last one gets the original.
+        // `repeat_n` saves the last clone.
         let answers = std::iter::repeat_n(submission.answers, submission.requests.len());
         for ((ticket, task), answers) in submission.requests.into_iter().zip(answers) {
             let local = Local { answers, ticket };
-            if let Some(refusal) = self.rejection(&task) {
-                local.answer(refusal);
+            if let Some(error) = self.rejection(&task) {
+                local.reply(error);
                 continue;
             }
             match task {
                 Task::Write(write) => self.write(write, Origin::Local(local), host),
-                Task::Read(read, user, mode) => self.query(Wanted::Read(read, user), mode, local),
+                Task::Read(read, user, mode) => self.query(ReadKind::Read(read, user), mode, local),
                 Task::SyncTime => self.submit_to_leader(&PeerRequest::SyncTime, local, host),
                 Task::Base(operation) => self.operate(operation, local, host),
             }
@@ -41,29 +41,30 @@ impl<C> Replica<C> {
     fn operate(&mut self, operation: Operation, local: Local, host: &mut impl Host<CallId = C>) {
         match operation {
             Operation::Write(command) => self.write(command.into(), Origin::Local(local), host),
-            Operation::Query(query, mode) => {
-                self.query(Wanted::Read(kv::Read::Base(query), User::ANONYMOUS), mode, local)
-            }
-            Operation::View(mode) => self.query(Wanted::View, mode, local),
+            Operation::Query(query, mode) => self.query(
+                ReadKind::Read(kv::Read::Base(query), User::ANONYMOUS),
+                mode,
+                local,
+            ),
+            Operation::View(mode) => self.query(ReadKind::View, mode, local),
             Operation::Feed { prefix, from, mode } => match from {
                 Some(revision) if revision <= self.cx.store.applied() => {
                     self.reads
                         .start_feed(&self.cx, self.is_diverged(), prefix, from, local)
                 }
                 // Another node may be ahead of this one.
-                Some(_) => self.query(Wanted::Feed(prefix, from), ReadMode::Quorum, local),
-                None => self.query(Wanted::Feed(prefix, from), mode, local),
+                Some(_) => self.query(ReadKind::Feed(prefix, from), ReadMode::Quorum, local),
+                None => self.query(ReadKind::Feed(prefix, from), mode, local),
             },
             Operation::Transfer(target) => self.submit_to_leader(&PeerRequest::Transfer(target), local, host),
             Operation::Snapshot => self.compaction.request(&self.cx, local),
             Operation::Change(change) => self.submit_to_leader(&PeerRequest::Change(change), local, host),
             Operation::Verify => self.submit_to_leader(&PeerRequest::Verify, local, host),
             Operation::Rebuild => self.rebuilds.start(&mut self.cx, local, host),
-            Operation::Status => local.answer_with(Outcome::Status(Box::new(self.status()))),
+            Operation::Status => local.reply_with(Outcome::Status(Box::new(self.status()))),
         }
     }
 
-    /// Why this node can't take the request at all.
     fn rejection(&self, task: &Task) -> Option<Reply> {
         if !task.waits() {
             return None;
@@ -82,16 +83,15 @@ impl<C> Replica<C> {
         None
     }
 
-    fn query(&mut self, wanted: Wanted, mode: ReadMode, local: Local) {
-        let read = Read { wanted, local };
+    fn query(&mut self, kind: ReadKind, mode: ReadMode, local: Local) {
+        let read = Read { kind, local };
         self.reads.submit(&self.cx, self.is_diverged(), read, mode);
     }
 
-    /// A client's write.
     fn write(&mut self, write: Write, origin: Origin<C>, host: &mut impl Host<CallId = C>) {
-        let refusal = self.space.write_error(&self.cx, &write);
-        if let Some(refusal) = refusal.or_else(|| self.router.overload_error(&self.cx)) {
-            return origin.reply(refusal, host);
+        let error = self.space.write_error(&self.cx, &write);
+        if let Some(error) = error.or_else(|| self.router.overload_error(&self.cx)) {
+            return origin.reply(error, host);
         }
         let deadline = self.cx.request_deadline();
         let may_lead = self.cx.raft.is_leader() && self.cx.founding.is_done();
@@ -102,19 +102,24 @@ impl<C> Replica<C> {
         }
     }
 
-    /// What a client wants of the leader beside writes.
-    fn submit_to_leader(&mut self, order: &PeerRequest, local: Local, host: &mut impl Host<CallId = C>) {
-        let deadline = deadline_for(&self.cx, order);
-        if *order == PeerRequest::Transfer(None) && self.cx.raft.is_transferring() {
-            // That is under way. Asked of the next leader it would be another one.
+    fn submit_to_leader(&mut self, request: &PeerRequest, local: Local, host: &mut impl Host<CallId = C>) {
+        let deadline = deadline_for(&self.cx, request);
+        if *request == PeerRequest::Transfer(None) && self.cx.raft.is_transferring() {
+            // Forwarding this to the next leader would start a second transfer.
             return self.transfers.join(deadline, Origin::Local(local));
         }
-        self.route(order.encode(), deadline, Origin::Local(local), host);
+        self.route(request.encode(), deadline, Origin::Local(local), host);
     }
 
-    fn route(&mut self, order: Bytes, deadline: Ticks, origin: Origin<C>, host: &mut impl Host<CallId = C>) {
-        if let Some(own) = self.router.route(&mut self.cx, order, deadline, origin, host) {
-            self.execute_encoded(&own.order, own.deadline, own.origin, host);
+    fn route(
+        &mut self,
+        request: Bytes,
+        deadline: Ticks,
+        origin: Origin<C>,
+        host: &mut impl Host<CallId = C>,
+    ) {
+        if let Some(own) = self.router.route(&mut self.cx, request, deadline, origin, host) {
+            self.execute_encoded(&own.request, own.deadline, own.origin, host);
         }
     }
 
@@ -124,43 +129,41 @@ impl<C> Replica<C> {
         };
         for parked in retries {
             if let Some(own) = self.router.retry(&self.cx, parked, host) {
-                self.execute_encoded(&own.order, own.deadline, own.origin, host);
+                self.execute_encoded(&own.request, own.deadline, own.origin, host);
             }
         }
     }
 
-    /// Another node passes something on to this one, which it believes to lead in this term; or a leader asks it
-    /// something.
-    pub fn on_call(&mut self, call: C, term: Term, order: &Bytes, host: &mut impl Host<CallId = C>) {
+    /// Handles a request from a peer that believes this node to lead in `term`, or a query from the leader.
+    pub fn on_call(&mut self, call: C, term: Term, request: &Bytes, host: &mut impl Host<CallId = C>) {
         let origin = Origin::Remote(call);
         if self.pending() >= self.cx.options.max_pending {
             let text = "too many requests are pending on the leader; nothing was done, try again later";
             return origin.reply(Reply::error(Code::Busy, text), host);
         }
-        if is_for_all(order) {
-            return self.execute_encoded(order, self.cx.request_deadline(), origin, host);
+        if is_for_any_member(request) {
+            return self.execute_encoded(request, self.cx.request_deadline(), origin, host);
         }
-        if is_write(order)
-            && let Some(refusal) = self.router.overload_error(&self.cx)
+        if is_write(request)
+            && let Some(error) = self.router.overload_error(&self.cx)
         {
-            return origin.reply(refusal, host);
+            return origin.reply(error, host);
         }
-        // In another term than this one it may have refused what came before this order, which then goes first. And
-        // what a state that differs would answer may be wrong: such a leader is about to hand over.
-        // An earlier version says no term.
-        let is_meant = [Term(0), self.cx.raft.term()].contains(&term);
-        if !self.cx.raft.is_leader() || !is_meant || self.cx.is_retiring() || self.is_diverged() {
+        // In another term this node may have rejected an earlier request, which must go first. Older releases send term
+        // 0. A diverged leader could reply wrongly, and is about to transfer leadership.
+        let is_own_term = [Term(0), self.cx.raft.term()].contains(&term);
+        if !self.cx.raft.is_leader() || !is_own_term || self.cx.is_retiring() || self.is_diverged() {
             return origin.reply(not_leader(), host);
         }
-        let deadline = if is_write(order) {
+        let deadline = if is_write(request) {
             self.cx.request_deadline()
         } else {
-            PeerRequest::decode(order).map_or(self.cx.now.ticks, |order| deadline_for(&self.cx, &order))
+            PeerRequest::decode(request).map_or(self.cx.now.ticks, |request| deadline_for(&self.cx, &request))
         };
         if self.router.waiters().has_parked() || self.cx.holds_requests() {
-            self.route(order.clone(), deadline, origin, host);
+            self.route(request.clone(), deadline, origin, host);
         } else {
-            self.execute_encoded(order, deadline, origin, host);
+            self.execute_encoded(request, deadline, origin, host);
         }
     }
 
@@ -175,13 +178,13 @@ impl<C> Replica<C> {
 
     fn execute_encoded(
         &mut self,
-        order: &Bytes,
+        request: &Bytes,
         deadline: Ticks,
         origin: Origin<C>,
         host: &mut impl Host<CallId = C>,
     ) {
-        match PeerRequest::decode(order) {
-            Ok(order) => self.execute(order, deadline, origin, host),
+        match PeerRequest::decode(request) {
+            Ok(request) => self.execute(request, deadline, origin, host),
             Err(reason) => {
                 let text = format!(
                     "the leader cannot decode the request that this node forwarded ({reason}); nothing \
@@ -195,12 +198,12 @@ impl<C> Replica<C> {
     /// The deadline is that of the request, however long it has been parked.
     pub(super) fn execute(
         &mut self,
-        order: PeerRequest,
+        request: PeerRequest,
         deadline: Ticks,
         origin: Origin<C>,
         host: &mut impl Host<CallId = C>,
     ) {
-        match order {
+        match request {
             PeerRequest::Write(write) => self.propose(write, deadline, origin, host),
             PeerRequest::Transfer(target) => {
                 let (health, cx) = (self.own_report(), &mut self.cx);
@@ -259,8 +262,8 @@ impl<C> Replica<C> {
                 origin.reply(Reply::error(Code::Busy, text), host);
             }
             Err(ProposeError::NotLeader | ProposeError::Transferring) => {
-                let order = PeerRequest::Write(write);
-                self.router.park_new(&mut self.cx, &order, deadline, origin);
+                let request = PeerRequest::Write(write);
+                self.router.park_new(&mut self.cx, &request, deadline, origin);
             }
         }
     }

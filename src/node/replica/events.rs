@@ -8,12 +8,12 @@ use crate::raft::{Envelope, Index, Message, NodeId, Payload};
 use crate::transport::{Refusal, Release, Report};
 
 impl<C> Replica<C> {
-    /// A message of another node's core.
+    /// Handles a peer's Raft message.
     pub fn on_message(&mut self, mut envelope: Envelope) {
         learn_time_from(&mut self.cx, &envelope);
         match &mut envelope.message {
             Message::TimeoutNow(_) => {
-                self.take_over = Some(envelope);
+                self.timeout_now = Some(envelope);
                 return;
             }
             Message::AppendEntries(append) => {
@@ -34,7 +34,7 @@ impl<C> Replica<C> {
         self.cx.peers.set_release(peer, release);
     }
 
-    /// A new connection to this peer is open; its data folder has this number.
+    /// Records a new connection to a peer with this incarnation.
     pub fn on_connected(&mut self, peer: NodeId, incarnation: u64) {
         self.roster.connected(peer);
         self.cx.peers.connected(peer);
@@ -51,14 +51,14 @@ impl<C> Replica<C> {
         }
     }
 
-    /// There is no connection any more on which this node could ask the peer something.
+    /// Records that the last connection to a peer has closed.
     pub fn on_unreachable(&mut self, peer: NodeId) {
         self.roster.unreachable(peer, self.cx.now.ticks);
         self.cx.peers.forget_report(peer);
         self.health.review_now();
     }
 
-    /// There is no connection with this member, and why.
+    /// Records why there is no connection to this member.
     pub fn on_refused(&mut self, peer: NodeId, refusal: Refusal) {
         self.roster.rejected(peer, refusal);
         self.cx.raft.set_refused(self.roster.is_refused());
@@ -85,8 +85,7 @@ impl<C> Replica<C> {
         self.notice_election();
     }
 
-    /// To be called before [`on_persisted`](Self::on_persisted), where anybody measures: from when to when the disk has
-    /// worked on the batch.
+    /// Records when the disk worked on the batch. Optional; call it before [`on_persisted`](Self::on_persisted).
     pub fn measure_batch(&mut self, began: Stamp, ended: Stamp) {
         self.timings.persisted(began, ended, &self.stages);
     }
@@ -110,12 +109,12 @@ impl<C> Replica<C> {
         self.space.mark_gone();
     }
 
-    /// The data folder is marked, durably: the next start begins anew, and until then nothing here counts.
+    /// The data directory is durably marked for a resync on the next start. This node counts for nothing until then.
     pub fn on_rebuild_marked(&mut self) {
         self.rebuilds.on_marked();
     }
 
-    /// Something has become of a snapshot.
+    /// Handles the result of background work on a snapshot.
     pub fn on_snapshot(&mut self, event: SnapshotEvent, host: &mut impl Host<CallId = C>) {
         match event {
             SnapshotEvent::Filled(envelope) => host.send(envelope),

@@ -1,8 +1,7 @@
-//! What a node does, without waiting for anything: Raft and the state machine, and between them the requests.
+//! The deterministic part of a node.
 //!
-//! The driver tells the machine what happened and then lets it [`work`](Replica::work) until nothing is left to do.
-//! Everything that needs a socket, the disk or a clock is asked of the [`Host`]. The same inputs give the same
-//! effects, so the simulation runs this code as it is.
+//! The driver passes in events, then calls [`work`](Replica::work) until nothing is left to do. All I/O goes through
+//! the [`Host`]. The same inputs give the same effects, so the simulator runs this code unchanged.
 
 mod apply;
 mod dispatch;
@@ -25,7 +24,7 @@ use crate::node::requests::{Reads, ReservedMemory, Router, Transfers};
 use crate::node::snapshot::{Compaction, Conditions};
 use crate::raft::{Entry, Envelope, Index, Raft, ReadReady, Ready, Ticks};
 
-/// A committed entry that this version can't read: it must not be skipped, or the states would differ.
+/// A committed entry that this version cannot decode. Skipping it would make the states diverge.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot decode committed log entry {index} ({reason}); it was probably written by a newer version: start \
@@ -63,13 +62,13 @@ pub struct Replica<C> {
     arrived: Copies,
     /// A TimeoutNow is handled after the other messages of its iteration. It may have waited in a socket for long, and
     /// later messages then show that it is stale.
-    take_over: Option<Envelope>,
+    timeout_now: Option<Envelope>,
     /// The replies to the writes applied in this iteration; empty between iterations.
     done: Vec<(Local, Reply)>,
 }
 
 impl<C> Replica<C> {
-    /// A node with what was recovered: `store` is what the snapshot holds, or empty without one.
+    /// Creates a replica from recovered state. `store` holds the snapshot, or is empty without one.
     pub fn new(options: Options, raft: Raft, store: Store, now: Now) -> Replica<C> {
         let mut divergence = Divergence::default();
         if store.applied() > 0 {
@@ -95,13 +94,13 @@ impl<C> Replica<C> {
             stages: Arc::default(),
             timings: WriteTimings::default(),
             arrived: Copies::default(),
-            take_over: None,
+            timeout_now: None,
             done: Vec::new(),
             cx,
         }
     }
 
-    /// Counts in these how long writes take, instead of where nobody looks.
+    /// Records write latencies in `stages`.
     pub fn measured_in(self, stages: Arc<Stages>) -> Replica<C> {
         Replica { stages, ..self }
     }
@@ -118,8 +117,7 @@ impl<C> Replica<C> {
         Replica { reads, ..self }
     }
 
-    /// Time has passed. To be called before anything else in each turn of the driver. Timers run out in `work`, after
-    /// what has arrived was heard.
+    /// Advances the clocks. Call it first in each iteration. Timers fire in `work`, after the inputs are handled.
     pub fn tick(&mut self, now: Now) {
         self.cx.tick(now);
         if self.cx.raft.leader().is_some() {
@@ -144,10 +142,10 @@ impl<C> Replica<C> {
         others.into_iter().flatten().fold(cx.raft.deadline(), Ord::min)
     }
 
-    /// Does what there is to do. `true` if there is more: call again, after looking at new inputs.
+    /// Runs one iteration. Returns `true` if there is more to do: pass in new inputs, then call it again.
     ///
     /// # Errors
-    /// If a committed entry can't be read. The node must stop.
+    /// If a committed entry cannot be decoded. The node must stop.
     pub fn work(&mut self, host: &mut impl Host<CallId = C>) -> Result<bool, UnreadableEntry> {
         self.reads.end_stale_feeds(&mut self.cx);
         self.run_timers(host);
@@ -178,18 +176,18 @@ impl<C> Replica<C> {
     }
 
     fn run_timers(&mut self, host: &mut impl Host<CallId = C>) {
-        if let Some(envelope) = self.take_over.take() {
+        if let Some(envelope) = self.timeout_now.take() {
             self.cx.raft.step(envelope);
         }
         self.cx.raft.tick(self.cx.now.ticks);
         self.watch_health(host);
-        self.router.hasten_forwarded(&self.cx);
+        self.router.notice_leader_change(&self.cx);
         self.router.time_out(&self.cx, host);
         self.reads.time_out(&mut self.cx);
         self.retry_parked(host);
     }
 
-    /// What others wait for comes first: messages go out, and a batch to the disk. Gives back what is left to be done.
+    /// Starts network and disk I/O first, because others wait for it. Returns the entries and reads to process.
     fn flush_ready(&mut self, host: &mut impl Host<CallId = C>) -> (Vec<Entry>, Vec<ReadReady>) {
         self.measure_replication();
         self.reads.start_batch(&mut self.cx);
@@ -204,14 +202,14 @@ impl<C> Replica<C> {
             recovering,
         } = self.cx.raft.ready();
         self.rebuilds.update_marks(recovered, recovering, host);
-        // What was lost is known by the leader's word alone: it must not forget that before the mark is durable. And
-        // one that is about to be rebuilt is not to be counted on, however long its disk takes to mark it.
+        // Only the leader knows that this node has lost entries, and must not forget it before the mark is durable. Nor
+        // may it count on a node that is about to be rebuilt, however long the marking takes.
         if !self.rebuilds.is_ending() {
             messages.into_iter().for_each(|envelope| host.send(envelope));
         }
         if let Some(batch) = batch {
             if let Some(last) = batch.entries.last() {
-                self.timings.handed(last.id.index);
+                self.timings.persisting(last.id.index);
             }
             host.persist(batch);
         }
@@ -224,15 +222,14 @@ impl<C> Replica<C> {
         (committed, reads)
     }
 
-    /// How far the others are with the writes that this node leads.
     fn measure_replication(&mut self) {
         self.timings
             .keep_if(self.cx.raft.is_leader(), self.cx.raft.term());
         if !self.cx.raft.is_leader() {
-            // What was proposed may have been cut from the log.
+            // The proposed entries may have been truncated.
             self.reserved = ReservedMemory::default();
         }
-        if self.timings.awaits_others() {
+        if self.timings.awaits_replication() {
             let upto = self.cx.raft.replicated_index();
             self.timings.replicated(upto, self.cx.now.at, &self.stages);
         }
@@ -264,7 +261,7 @@ impl<C> Replica<C> {
         self.cx.raft.is_leader()
     }
 
-    /// The core, to be looked at.
+    /// The Raft core.
     pub fn raft(&self) -> &Raft {
         &self.cx.raft
     }
@@ -274,10 +271,9 @@ impl<C> Replica<C> {
         (Index(self.cx.store.applied()), self.cx.store.hash())
     }
 
-    /// How many requests wait.
     pub(in crate::node) fn pending(&self) -> usize {
-        let orders = self.transfers.len() + self.changes.len() + self.verifications.len();
-        self.router.waiters().len() + self.reads.len() + orders + self.compaction.waiting()
+        let requests = self.transfers.len() + self.changes.len() + self.verifications.len();
+        self.router.waiters().len() + self.reads.len() + requests + self.compaction.waiting()
     }
 
     /// Whether no request waits for its outcome.
@@ -285,7 +281,7 @@ impl<C> Replica<C> {
         self.pending() == 0
     }
 
-    /// The node stops: everything that still waits gets its answer.
+    /// Replies to all pending requests, for shutdown.
     pub fn stop(&mut self, host: &mut impl Host<CallId = C>) {
         self.router.stop(&self.cx, host);
         self.reads.stop();

@@ -1,4 +1,4 @@
-//! How a node sees itself and its cluster: fills in a [`Status`], and says what is wrong and what to do.
+//! Builds the node's [`Status`], including its problems and their remedies.
 
 use super::Replica;
 use crate::kv::ANSWERS_MAX_BYTES;
@@ -7,11 +7,11 @@ use crate::node::cluster::{health_problems, level_problem, versions};
 use crate::node::membership::REMOVED;
 use crate::raft::{Index, RoleName};
 
-/// Without a leader for so long is reported.
+/// How long this node may lack a leader before that is reported.
 const LEADERLESS_MS: u64 = 2000;
 
 /// Whether this node was removed, as far as it can tell.
-fn left(raft: &crate::raft::Status<'_>) -> bool {
+fn has_left(raft: &crate::raft::Status<'_>) -> bool {
     raft.is_removed || raft.is_struck_out && raft.leader.is_none()
 }
 
@@ -21,7 +21,7 @@ impl<C> Replica<C> {
         versions(&self.cx)
     }
 
-    /// This node's picture at the moment.
+    /// This node's current status.
     pub fn status(&self) -> Status {
         let raft = self.cx.raft.status();
         let is_voter = raft.membership.is_voter(self.cx.raft.id());
@@ -85,7 +85,7 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Why this node is no member as the others are.
+    /// Why this node is not a full member.
     fn standing_problem(&self, raft: &crate::raft::Status<'_>) -> Option<String> {
         if self.cx.waits_to_be_added() {
             return Some(format!(
@@ -101,7 +101,7 @@ impl<C> Replica<C> {
                     .into(),
             );
         }
-        left(raft).then(|| REMOVED.into())
+        has_left(raft).then(|| REMOVED.into())
     }
 
     fn disk_problems(&self, problems: &mut Vec<String>) {
@@ -133,7 +133,7 @@ impl<C> Replica<C> {
             ));
         }
         let leaderless_ms = self.roster.leaderless_ms(self.cx.now.ticks);
-        if leaderless_ms >= LEADERLESS_MS && !left(raft) && !self.cx.waits_to_be_added() {
+        if leaderless_ms >= LEADERLESS_MS && !has_left(raft) && !self.cx.waits_to_be_added() {
             problems.push(format!(
                 "no leader for {} s: check that a majority of the members is running and that their peer \
                  addresses are reachable from this node",
@@ -141,10 +141,10 @@ impl<C> Replica<C> {
             ));
         }
         self.disk_problems(&mut problems);
-        let (bytes, most) = (self.cx.store.bytes(), self.cx.options.max_memory_bytes);
-        if most > 0 && bytes >= most - most / 20 {
+        let (bytes, limit) = (self.cx.store.bytes(), self.cx.options.max_memory_bytes);
+        if limit > 0 && bytes >= limit - limit / 20 {
             problems.push(format!(
-                "keys and values use {bytes} bytes, and limits.max_memory allows {most}: above the limit, \
+                "keys and values use {bytes} bytes, and limits.max_memory allows {limit}: above the limit, \
                  writes that add data fail with OOM; delete keys, or raise the limit on all nodes"
             ));
         }

@@ -6,28 +6,28 @@ use crate::kv::{self, Code, Command, REMEMBERED_MAX_BYTES, Reply, Write};
 use crate::node::context::Context;
 use crate::raft::Index;
 
-/// By how much the state may grow with writes that are proposed and not applied. Bounded as these are.
+/// The memory that proposed writes may need when they are applied. Bounded by the number of those writes.
 #[derive(Debug, Default)]
 pub struct ReservedMemory {
-    /// Index, bytes, and what tells a repeat of the write.
+    /// Index, bytes and retry id.
     writes: VecDeque<(Index, u64, Option<u64>)>,
     bytes: u64,
 }
 
 impl ReservedMemory {
-    pub fn proposed(&mut self, index: Index, bytes: u64, repeat: Option<u64>) {
-        if bytes > 0 || repeat.is_some() {
-            self.writes.push_back((index, bytes, repeat));
+    pub fn proposed(&mut self, index: Index, bytes: u64, retry_id: Option<u64>) {
+        if bytes > 0 || retry_id.is_some() {
+            self.writes.push_back((index, bytes, retry_id));
             self.bytes += bytes;
         }
     }
 
     /// Whether this write was proposed before.
-    fn has(&self, repeat: Option<u64>) -> bool {
-        repeat.is_some() && self.writes.iter().any(|(_, _, proposed)| *proposed == repeat)
+    fn has(&self, retry_id: Option<u64>) -> bool {
+        retry_id.is_some() && self.writes.iter().any(|(_, _, proposed)| *proposed == retry_id)
     }
 
-    /// This entry was applied, or another one in its place.
+    /// Releases the reservations up to this index, whichever entries were applied there.
     pub fn applied(&mut self, index: Index) {
         while let Some((proposed, bytes, _)) = self.writes.front()
             && *proposed <= index
@@ -53,14 +53,14 @@ impl ReservedMemory {
         self.memory_error(cx, write, growth).map_or(Ok(growth), Err)
     }
 
-    /// Why the state has no room for what this command writes, or for what has to be remembered of its answer. A repeat
-    /// needs none.
+    /// The error if there is no memory for the write or for its cached reply. A retry needs none.
+    #[inline]
     fn memory_error(&self, cx: &Context, write: &Write, growth: u64) -> Option<Reply> {
-        let most = cx.options.max_memory_bytes;
+        let limit = cx.options.max_memory_bytes;
         let expected = cx.store.bytes() + self.bytes;
-        let is_full = growth > 0 && expected.saturating_add(growth) > most;
-        // What is under way could shrink or remove what this command overwrites. For that it is not refused: what it
-        // writes is in it, so the bound is passed by no more than what is under way.
+        let is_full = growth > 0 && expected.saturating_add(growth) > limit;
+        // Writes in flight could shrink or remove what this command overwrites. That is no reason to reject it: it
+        // carries all that it writes, so the limit is exceeded by at most the bytes in flight.
         let carries_all = matches!(
             write.mutation().base(),
             Some(Command::Set { .. } | Command::MultiSet { .. } | Command::Increment { .. })
@@ -83,9 +83,10 @@ impl ReservedMemory {
         Some(kv::answer_too_long(remembered))
     }
 
-    /// See [`kv::Store::refusal_to_revoke`]. A repeat has its answer already.
+    /// See [`kv::Store::refusal_to_revoke`]. A retry already has a cached reply.
+    #[inline]
     fn revocation_error(&self, cx: &Context, write: &Write) -> Option<Reply> {
-        let refusal = cx.store.revocation_error(write)?;
+        let error = cx.store.revocation_error(write)?;
         if cx.store.is_retry(write, cx.time_ms()) {
             return None;
         }
@@ -95,18 +96,19 @@ impl ReservedMemory {
         Some(if is_known {
             Reply::error(Code::UnknownResult, text)
         } else {
-            refusal
+            error
         })
     }
 
-    /// Whether this is a write that can be repeated, and the same one may be in the log and not applied yet.
+    /// Whether an earlier attempt of this write may be in the log and not applied yet.
     fn may_be_in_flight(&self, cx: &Context, write: &Write) -> bool {
-        let repeat = write.retry_id();
-        repeat.is_some() && !cx.has_applied_in_term() || self.has(repeat)
+        let retry_id = write.retry_id();
+        retry_id.is_some() && !cx.has_applied_in_term() || self.has(retry_id)
     }
 }
 
-/// Why this node serves nothing.
+/// The error if this node serves no requests at all.
+#[inline]
 pub fn unavailable(cx: &Context, is_diverged: bool) -> Option<Reply> {
     if cx.raft.is_removed() {
         let text = "this node was removed from its cluster and no longer serves requests; use another node; \

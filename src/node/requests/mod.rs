@@ -8,8 +8,8 @@ mod transfers;
 mod waiters;
 
 pub use admission::{ReservedMemory, unavailable};
-pub use read_queue::{Read, Wanted};
-pub use reads::{Reads, together};
+pub use read_queue::{Read, ReadKind};
+pub use reads::{Reads, lookup_batches};
 pub use router::{Router, not_leader};
 pub use transfers::Transfers;
 pub use waiters::Waiters;

@@ -8,41 +8,34 @@ use crate::kv::{self, Query, User};
 use crate::node::context::Local;
 use crate::raft::{Index, ReadReady, Ticks};
 
-/// A read that waits.
 #[derive(Debug)]
 pub struct Read {
-    /// What is asked.
-    pub wanted: Wanted,
-    /// Who waits.
+    pub kind: ReadKind,
     pub local: Local,
 }
 
 impl Read {
-    /// The key whose value is asked for.
+    /// The key whose value is requested.
     pub fn key(&self) -> Option<&Bytes> {
-        match &self.wanted {
-            Wanted::Read(kv::Read::Base(Query::Get(key)), _) => Some(key),
+        match &self.kind {
+            ReadKind::Read(kv::Read::Base(Query::Get(key)), _) => Some(key),
             _ => None,
         }
     }
 }
 
-/// What is asked for of a linearizable state.
 #[derive(Debug)]
-pub enum Wanted {
-    /// A few keys.
+pub enum ReadKind {
     Read(kv::Read, User),
-    /// A view of all keys.
     View,
-    /// A change feed of the keys that begin with this: from now on, or from a revision that this node has not come to.
+    /// A change feed for a prefix: from now on, or from a revision that this node has not reached.
     Feed(Bytes, Option<u64>),
 }
 
-/// All reads that wait. Those that arrive together are confirmed together. Bounded by `max_pending`, which the
-/// caller checks against `len`.
+/// The pending reads. Those that arrive together are confirmed together. The caller bounds them by `max_pending`.
 #[derive(Debug, Default)]
 pub struct ReadQueue {
-    gathering: Vec<Read>,
+    unbatched: Vec<Read>,
     batches: VecDeque<Batch>,
     tickets: u64,
     len: usize,
@@ -56,23 +49,21 @@ struct Batch {
     ticket: u64,
     deadline: Ticks,
     reads: Vec<Read>,
-    /// From which index on the reads may be answered, once a quorum has confirmed it.
+    /// The index that must be applied before the reads are served, once it is confirmed.
     read_index: Option<Index>,
 }
 
 impl ReadQueue {
-    /// How many reads wait.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Another read.
     pub fn push(&mut self, read: Read) {
-        self.gathering.push(read);
+        self.unbatched.push(read);
         self.len += 1;
     }
 
-    /// A read that a lease has confirmed: it may be answered from a state that has applied this index.
+    /// Adds a read whose read index comes from the leader's lease.
     pub fn push_confirmed(&mut self, read: Read, read_index: Index, deadline: Ticks) {
         self.len += 1;
         match self.batches.back_mut() {
@@ -88,15 +79,15 @@ impl ReadQueue {
         }
     }
 
-    /// The reads gathered so far become one batch; its ticket is to be confirmed.
+    /// Turns the new reads into a batch, and returns the ticket to confirm.
     pub fn start_batch(&mut self, deadline: Ticks) -> Option<u64> {
-        if self.gathering.is_empty() {
+        if self.unbatched.is_empty() {
             return None;
         }
         self.tickets += 1;
-        // The next ones are likely to be as many.
-        let next = Vec::with_capacity(self.gathering.len());
-        let reads = std::mem::replace(&mut self.gathering, next);
+        // The next batch is likely to have the same size.
+        let next = Vec::with_capacity(self.unbatched.len());
+        let reads = std::mem::replace(&mut self.unbatched, next);
         self.batches.push_back(Batch {
             ticket: self.tickets,
             deadline,
@@ -106,14 +97,13 @@ impl ReadQueue {
         Some(self.tickets)
     }
 
-    /// A quorum has confirmed a batch.
     pub fn confirmed(&mut self, ready: ReadReady) {
         if let Some(batch) = self.batches.iter_mut().find(|batch| batch.ticket == ready.ticket) {
             batch.read_index = Some(ready.read_index);
         }
     }
 
-    /// The reads that may be answered from a state that has applied this index.
+    /// Removes the reads whose read index is applied.
     pub fn take_ready(&mut self, applied: Index) -> Vec<Read> {
         let mut ready = Vec::new();
         self.batches.retain_mut(|batch| {
@@ -128,12 +118,11 @@ impl ReadQueue {
         self.emptied(ready)
     }
 
-    /// When the next batch's time is up.
     pub fn deadline(&self) -> Option<Ticks> {
         self.batches.front().map(|batch| batch.deadline)
     }
 
-    /// The reads whose time is up, and the ticket below which none is wanted any more.
+    /// Removes the reads that have timed out. Also returns the lowest ticket that is still needed.
     pub fn take_overdue(&mut self, now: Ticks) -> (Vec<Read>, u64) {
         let count = self
             .batches
@@ -145,20 +134,19 @@ impl ReadQueue {
             .drain(..count)
             .flat_map(|batch| batch.reads)
             .collect();
-        let wanted = self
+        let needed = self
             .batches
             .iter()
             .find(|batch| batch.ticket != LEASED)
             .map_or(self.tickets + 1, |batch| batch.ticket);
-        (self.emptied(overdue), wanted)
+        (self.emptied(overdue), needed)
     }
 
-    /// The node stops: everything that still waits.
     pub fn take_all(&mut self) -> Vec<Read> {
         let batches = std::mem::take(&mut self.batches)
             .into_iter()
             .flat_map(|batch| batch.reads);
-        let all = batches.chain(std::mem::take(&mut self.gathering)).collect();
+        let all = batches.chain(std::mem::take(&mut self.unbatched)).collect();
         self.emptied(all)
     }
 
@@ -176,7 +164,7 @@ mod tests {
     fn read(ticket: u64) -> Read {
         let (answers, _) = mpsc::unbounded_channel();
         Read {
-            wanted: Wanted::View,
+            kind: ReadKind::View,
             local: Local { answers, ticket },
         }
     }
@@ -201,9 +189,9 @@ mod tests {
         });
         assert!(queue.take_ready(Index(4)).is_empty());
         assert_eq!(tickets(queue.take_ready(Index(5))), [3]);
-        let (overdue, wanted) = queue.take_overdue(Ticks(10));
+        let (overdue, needed) = queue.take_overdue(Ticks(10));
         assert_eq!(
-            (tickets(overdue), wanted, queue.len()),
+            (tickets(overdue), needed, queue.len()),
             (vec![1, 2], second + 1, 0)
         );
         queue.confirmed(ReadReady {

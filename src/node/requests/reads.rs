@@ -4,7 +4,7 @@ use arrayvec::ArrayVec;
 use bytes::Bytes;
 
 use super::admission::unavailable;
-use super::read_queue::{Read, ReadQueue, Wanted};
+use super::read_queue::{Read, ReadKind, ReadQueue};
 use crate::kv::{Code, Reply, TOGETHER};
 use crate::node::api::{Outcome, ReadMode, Views};
 use crate::node::context::{Context, Local};
@@ -50,15 +50,15 @@ impl Reads {
     #[inline]
     pub fn submit(&mut self, cx: &Context, is_diverged: bool, read: Read, mode: ReadMode) {
         match mode {
-            // It may lack everything that there is: after a start, or with an empty data folder.
+            // After a start, or with an empty data directory, every key could be missing.
             ReadMode::Stale if cx.store.applied() == 0 => {
                 let text =
                     "this node has no state yet; try again soon, or use another node; nothing was read";
-                read.local.answer(Reply::error(Code::ClusterDown, text));
+                read.local.reply(Reply::error(Code::ClusterDown, text));
             }
             ReadMode::Stale => self.serve(cx, is_diverged, read),
             ReadMode::Quorum => self.queue.push(read),
-            // Without a lease a quorum confirms the read, which is always right (Diss. 6.4).
+            // Without a lease, fall back to ReadIndex, which is always safe (Diss. 6.4).
             ReadMode::Lease => match cx.raft.lease_read() {
                 Some(index) => self.queue.push_confirmed(read, index, cx.request_deadline()),
                 None => self.queue.push(read),
@@ -73,18 +73,18 @@ impl Reads {
         }
     }
 
-    /// Answers the reads that have been confirmed, as far as the state has come.
+    /// Serves the confirmed reads whose read index is applied.
     pub fn serve_ready(&mut self, cx: &Context, is_diverged: bool, confirmed: Vec<ReadReady>) {
         for ready in confirmed {
             self.freshness.confirmed(ready);
             self.queue.confirmed(ready);
         }
-        for piece in together(self.queue.take_ready(Index(cx.store.applied()))) {
-            let keys = piece.iter().filter_map(Read::key);
+        for batch in lookup_batches(self.queue.take_ready(Index(cx.store.applied()))) {
+            let keys = batch.iter().filter_map(Read::key);
             let mut values = cx.store.get_many(keys).into_iter();
-            for read in piece {
+            for read in batch {
                 match read.key().and_then(|_| values.next()) {
-                    Some(value) => read.local.answer(value),
+                    Some(value) => read.local.reply(value),
                     None => self.serve(cx, is_diverged, read),
                 }
             }
@@ -92,12 +92,12 @@ impl Reads {
     }
 
     fn serve(&self, cx: &Context, is_diverged: bool, read: Read) {
-        match read.wanted {
-            Wanted::Read(query, user) => read.local.answer(cx.store.read(&query, &user, cx.time_ms())),
-            Wanted::View => read
+        match read.kind {
+            ReadKind::Read(query, user) => read.local.reply(cx.store.read(&query, &user, cx.time_ms())),
+            ReadKind::View => read
                 .local
-                .answer_with(Outcome::View(self.views.take(&cx.store, &self.feeds))),
-            Wanted::Feed(prefix, from) => self.start_feed(cx, is_diverged, prefix, from, read.local),
+                .reply_with(Outcome::View(self.views.take(&cx.store, &self.feeds))),
+            ReadKind::Feed(prefix, from) => self.start_feed(cx, is_diverged, prefix, from, read.local),
         }
     }
 
@@ -109,28 +109,26 @@ impl Reads {
         from: Option<u64>,
         local: Local,
     ) {
-        // Also of a feed that has waited to begin.
-        if let Some(refusal) = unavailable(cx, is_diverged) {
-            return local.answer(refusal);
+        // Check again, because the feed may have waited for a read index.
+        if let Some(error) = unavailable(cx, is_diverged) {
+            return local.reply(error);
         }
         if cx.raft.is_recovering() {
             let text = "this node is resyncing from the other nodes and cannot serve feeds until that \
                  completes; use another node";
-            return local.answer(Reply::error(Code::ClusterDown, text));
+            return local.reply(Reply::error(Code::ClusterDown, text));
         }
         match self.feeds.start(prefix, from) {
-            Ok(feed) => local.answer_with(Outcome::Feed(feed)),
-            Err(error) => local.answer(Reply::Error(error)),
+            Ok(feed) => local.reply_with(Outcome::Feed(feed)),
+            Err(error) => local.reply(Reply::Error(error)),
         }
     }
 
     /// Runs before Raft's output is collected, so that a new probe is sent in the same iteration.
     pub fn end_stale_feeds(&mut self, cx: &mut Context) {
         let (applied, has_feeds) = (Index(cx.store.applied()), self.feeds.len() > 0);
-        if let Some(reason) = self
-            .freshness
-            .check(&mut cx.raft, cx.now.ticks, applied, has_feeds)
-        {
+        let now = cx.now.ticks;
+        if let Some(reason) = self.freshness.check(&mut cx.raft, now, applied, has_feeds) {
             self.feeds.redirect(Code::ClusterDown, reason);
         }
     }
@@ -139,15 +137,15 @@ impl Reads {
     pub fn time_out(&mut self, cx: &mut Context) {
         let now = cx.now.ticks;
         if self.queue.deadline().is_some_and(|deadline| deadline <= now) {
-            let (overdue, wanted) = self.queue.take_overdue(now);
-            cx.raft.forget_reads_below(wanted);
+            let (overdue, needed) = self.queue.take_overdue(now);
+            cx.raft.forget_reads_below(needed);
             let text = if cx.raft.leader().is_some() {
                 "no quorum confirmed the leader in time; nothing was read"
             } else {
                 "no leader is known; nothing was read"
             };
             for read in overdue {
-                read.local.answer(Reply::error(Code::ClusterDown, text));
+                read.local.reply(Reply::error(Code::ClusterDown, text));
             }
         }
     }
@@ -155,17 +153,17 @@ impl Reads {
     pub fn stop(&mut self) {
         for read in self.queue.take_all() {
             let text = "the node is shutting down; nothing was read";
-            read.local.answer(Reply::error(Code::ReadOnly, text));
+            read.local.reply(Reply::error(Code::ReadOnly, text));
         }
         self.feeds.redirect(Code::ReadOnly, "the node is shutting down");
     }
 }
 
-/// As many at a time as the store looks for together.
-pub fn together<T>(items: impl IntoIterator<Item = T>) -> impl Iterator<Item = ArrayVec<T, TOGETHER>> {
+/// Splits items into batches of the size that the store looks up together.
+pub fn lookup_batches<T>(items: impl IntoIterator<Item = T>) -> impl Iterator<Item = ArrayVec<T, TOGETHER>> {
     let mut items = items.into_iter();
     std::iter::from_fn(move || {
-        let piece: ArrayVec<T, TOGETHER> = items.by_ref().take(TOGETHER).collect();
-        (!piece.is_empty()).then_some(piece)
+        let batch: ArrayVec<T, TOGETHER> = items.by_ref().take(TOGETHER).collect();
+        (!batch.is_empty()).then_some(batch)
     })
 }

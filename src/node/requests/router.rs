@@ -1,7 +1,6 @@
-//! The way of a write through a node: proposed here if this node leads, passed to the leader if another does,
-//! parked while nobody does. And the way of a hand-over, which is the same but for its end.
+//! Routes a request for the leader: executed here, forwarded, or parked while there is no leader.
 //!
-//! A write is tried again only while it is certain that nothing came of it (trap 3.50).
+//! A write is retried only if it certainly had no effect. Otherwise a leader change could apply it twice.
 
 use bytes::Bytes;
 
@@ -16,7 +15,7 @@ use crate::transport::CallError;
 /// How long a parked write waits before it is tried again with the same leader.
 const RETRY_MS: u64 = 20;
 
-/// How long a leader may still answer after another one is known.
+/// How long a leader may still reply after another one is known.
 const GRACE_MS: u64 = 100;
 
 /// Tracks each request for the leader until it has a reply. Methods that return a [`Parked`] request leave it to the
@@ -25,7 +24,7 @@ const GRACE_MS: u64 = 100;
 pub struct Router<C> {
     waiters: Waiters<C>,
     /// The term and leader for which the deadlines of forwarded requests were last shortened.
-    hastened_for: Option<(Term, NodeId)>,
+    noticed_leader: Option<(Term, NodeId)>,
     /// When parked requests are retried, and the leader that they were last tried with.
     retry_parked_at: Ticks,
     tried_leader: Option<(Term, NodeId)>,
@@ -35,7 +34,7 @@ impl<C> Router<C> {
     pub fn new() -> Self {
         Router {
             waiters: Waiters::default(),
-            hastened_for: None,
+            noticed_leader: None,
             retry_parked_at: Ticks(0),
             tried_leader: None,
         }
@@ -78,8 +77,9 @@ impl<C> Router<C> {
         }
     }
 
-    /// A leader whose oldest write has waited for half of its time takes no more of them: under more load than it can
-    /// bear, every write would otherwise be done too late for its answer, and none be acknowledged.
+    /// A leader rejects writes while its oldest one has used half of its timeout. Under overload, every write would
+    /// otherwise complete too late, and none be acknowledged.
+    #[inline]
     pub fn overload_error(&mut self, cx: &Context) -> Option<Reply> {
         let half = cx.now.ticks.after(cx.options.request_timeout_ms / 2);
         let is_late = |deadline: Ticks| deadline <= half;
@@ -92,35 +92,35 @@ impl<C> Router<C> {
     }
 
     /// Whether a new request must wait for earlier ones, so that a connection's writes keep their order.
+    #[inline]
     pub fn has_backlog(&self, cx: &Context) -> bool {
         self.waiters.has_parked() || self.awaits_former_leader(cx)
     }
 
-    /// Whether something that was passed to the leader before may come back, and then goes first. Not for long: see
-    /// [`hasten_forwarded`](Self::hasten_forwarded).
+    /// Whether a former leader may still return a write, which then goes first. Lasts at most [`GRACE_MS`].
     fn awaits_former_leader(&self, cx: &Context) -> bool {
         let first = self.waiters.first_forwarded_write();
         let now = cx.leader_in_term();
         first.is_some_and(|first| now.is_some_and(|now| now != (first.term, first.to)))
     }
 
-    /// To the leader, or into the queue until there is one.
+    /// Forwards a new request, or parks it until there is a leader.
     #[must_use]
     pub fn route(
         &mut self,
         cx: &mut Context,
-        order: Bytes,
+        request: Bytes,
         deadline: Ticks,
         origin: Origin<C>,
         host: &mut impl Host<CallId = C>,
     ) -> Option<Parked<C>> {
-        if !self.waiters.has_room() && is_write(&order) {
+        if !self.waiters.has_capacity() && is_write(&request) {
             let text =
                 "too many bytes of writes are waiting for a leader; nothing was written, try again later";
             origin.reply(Reply::error(Code::Busy, text), host);
             return None;
         }
-        let parked = Parked::new(cx.next_sequence(), deadline, order, origin);
+        let parked = Parked::new(cx.next_sequence(), deadline, request, origin);
         if self.has_backlog(cx) {
             self.park(cx, parked);
             return None;
@@ -128,7 +128,7 @@ impl<C> Router<C> {
         self.try_route(cx, parked, host)
     }
 
-    /// Tries what is parked, when the leader has changed or enough time has passed.
+    /// Removes the parked requests for a retry, if the leader has changed or enough time has passed.
     pub fn take_retries(&mut self, cx: &Context) -> Option<impl Iterator<Item = Parked<C>> + use<C>> {
         if !self.waiters.has_parked() {
             return None;
@@ -138,7 +138,7 @@ impl<C> Router<C> {
             return None;
         }
         self.retry_parked_at = cx.now.ticks.after(RETRY_MS);
-        // All that was passed on came before the last one that is parked: it may come back, and then goes first.
+        // A forwarded write is older than the last parked one. It may be returned, and then goes first.
         if self.waiters.first_forwarded_write().is_some() {
             return None;
         }
@@ -190,16 +190,16 @@ impl<C> Router<C> {
             // A request is forwarded only once. The node that sent it retries.
             return parked.origin.reply(not_leader(), host);
         };
-        let readable = match readable_by(cx, to, &parked.order) {
+        let readable = match readable_by(cx, to, &parked.request) {
             Ok(readable) => readable,
-            Err(error) => return local.answer(error),
+            Err(error) => return local.reply(error),
         };
         if host.call(to, term, sequence, readable, deadline) {
             let forwarded = Forwarded {
                 to,
                 term,
                 deadline,
-                order: parked.order,
+                request: parked.request,
                 local,
                 since: cx.now.at,
             };
@@ -210,24 +210,24 @@ impl<C> Router<C> {
         }
     }
 
-    /// Another node leads now: the one before, which may hang, has a little time left to answer what was passed to
-    /// it. A leader that handed over answers at once, so its writes lose nothing.
-    pub fn hasten_forwarded(&mut self, cx: &Context) {
+    /// After a leader change, gives the former leader, which may hang, only a short time to reply. One that transferred
+    /// leadership replies immediately, so its writes are unaffected.
+    pub fn notice_leader_change(&mut self, cx: &Context) {
         let leader = cx.leader_in_term();
         if let Some((_, id)) = leader
-            && leader != self.hastened_for
+            && leader != self.noticed_leader
         {
-            self.hastened_for = leader;
+            self.noticed_leader = leader;
             if id != cx.raft.id() {
                 tracing::info!(leader = %id, term = %cx.raft.term(), "another node leads");
             }
-            self.waiters.hasten(id, cx.now.ticks.after(GRACE_MS));
+            self.waiters.shorten_deadlines(id, cx.now.ticks.after(GRACE_MS));
         }
     }
 
     /// Parks a request behind all earlier ones.
-    pub fn park_new(&mut self, cx: &mut Context, order: &PeerRequest, deadline: Ticks, origin: Origin<C>) {
-        let parked = Parked::new(cx.next_sequence(), deadline, order.encode(), origin);
+    pub fn park_new(&mut self, cx: &mut Context, request: &PeerRequest, deadline: Ticks, origin: Origin<C>) {
+        let parked = Parked::new(cx.next_sequence(), deadline, request.encode(), origin);
         self.park(cx, parked);
     }
 
@@ -239,7 +239,7 @@ impl<C> Router<C> {
         self.waiters.park(parked);
     }
 
-    /// The leader's answer to what this node passed on, or why there is none.
+    /// Handles the leader's reply to a forwarded request, or the reason why there is none.
     pub fn on_response(
         &mut self,
         cx: &Context,
@@ -247,17 +247,10 @@ impl<C> Router<C> {
         sequence: u64,
         result: Result<Bytes, CallError>,
     ) {
-        let Some(Forwarded {
-            deadline,
-            order,
-            local,
-            since,
-            ..
-        }) = self.waiters.take_forwarded(sequence)
-        else {
+        let Some(call) = self.waiters.take_forwarded(sequence) else {
             return;
         };
-        let is_done = result.is_ok() && is_write(&order);
+        let is_done = result.is_ok() && is_write(&call.request);
         let reply = match result.map(kv::decode_reply) {
             Ok(Ok(reply)) => reply,
             Ok(Err(error)) => {
@@ -268,19 +261,20 @@ impl<C> Router<C> {
                 )
             }
             Err(CallError::NotSent | CallError::DeadlineExceeded { written: false }) => not_leader(),
-            Err(_) if !is_write(&order) => unknown_order(),
+            Err(_) if !is_write(&call.request) => unknown_outcome(),
             Err(CallError::Lost | CallError::DeadlineExceeded { written: true }) => Reply::error(
                 Code::UnknownResult,
                 "the connection to the leader was lost before its reply arrived; the write may have been done",
             ),
         };
         if matches!(&reply, Reply::Error(error) if error.code == Code::TryAgain && error.text == NOT_LEADER) {
-            self.park(cx, Parked::new(sequence, deadline, order, Origin::Local(local)));
+            let origin = Origin::Local(call.local);
+            self.park(cx, Parked::new(sequence, call.deadline, call.request, origin));
         } else if is_done {
-            stages.record_n(Stage::Forward, since, cx.now.at, 1);
-            local.answer_done(reply, cx.now.at);
+            stages.record_n(Stage::Forward, call.since, cx.now.at, 1);
+            call.local.reply_at(reply, cx.now.at);
         } else {
-            local.answer(reply);
+            call.local.reply(reply);
         }
     }
 
@@ -303,12 +297,12 @@ fn fail<C>(cx: &Context, overdue: Overdue<C>, host: &mut impl Host<CallId = C>) 
         Overdue::Proposed(origin) => origin.reply(unknown(), host),
         Overdue::Forwarded(sequence, forwarded) => {
             host.cancel(sequence);
-            let reply = if is_write(&forwarded.order) {
+            let reply = if is_write(&forwarded.request) {
                 unknown()
             } else {
-                unknown_order()
+                unknown_outcome()
             };
-            forwarded.local.answer(reply);
+            forwarded.local.reply(reply);
         }
         Overdue::Parked(parked) => {
             let text = if cx.raft.leader().is_some() {
@@ -334,8 +328,8 @@ fn unknown() -> Reply {
     Reply::error(Code::UnknownResult, text)
 }
 
-/// What is said when a leader gave no answer to anything but a write.
-fn unknown_order() -> Reply {
+/// The error for a forwarded request other than a write that got no reply.
+fn unknown_outcome() -> Reply {
     let text = "the request was forwarded to the leader, but its reply did not arrive in time; check RAFT \
          MEMBERS and STATUS for the outcome";
     Reply::error(Code::UnknownResult, text)

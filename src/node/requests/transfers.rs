@@ -16,8 +16,8 @@ struct PendingTransfer<C> {
     target: Option<NodeId>,
     deadline: Ticks,
     origin: Origin<C>,
-    /// It was asked for while another one was under way: if that fails, it is tried.
-    is_second: bool,
+    /// It was requested during another transfer, and is attempted if that one fails.
+    is_queued: bool,
 }
 
 impl<C> Transfers<C> {
@@ -39,7 +39,7 @@ impl<C> Transfers<C> {
             target: None,
             deadline,
             origin,
-            is_second: true,
+            is_queued: true,
         });
     }
 
@@ -61,7 +61,7 @@ impl<C> Transfers<C> {
                 target,
                 deadline,
                 origin,
-                is_second: false,
+                is_queued: false,
             }),
             Err(TransferError::NotLeader) => origin.reply(not_leader(), host),
             Err(TransferError::NoSuchVoter) => {
@@ -74,18 +74,17 @@ impl<C> Transfers<C> {
         }
     }
 
-    /// Answers those who wait for a hand-over that has ended, one way or the other, or whose time is up: where one
-    /// follows the other, its end may not be seen.
+    /// Replies when a transfer has ended or the request times out: back-to-back transfers may hide the end.
     pub fn advance(&mut self, cx: &mut Context, health: &Report, host: &mut impl Host<CallId = C>) {
-        let (own, now, goes_on) = (cx.raft.id(), cx.now.ticks, cx.raft.is_transferring());
+        let (own, now, in_progress) = (cx.raft.id(), cx.now.ticks, cx.raft.is_transferring());
         let leader = cx.raft.leader();
         for transfer in std::mem::take(&mut self.0) {
             let reply = match leader {
-                _ if transfer.deadline > now && (goes_on || leader.is_none()) => {
+                _ if transfer.deadline > now && (in_progress || leader.is_none()) => {
                     self.0.push(transfer);
                     continue;
                 }
-                _ if goes_on => Reply::error(
+                _ if in_progress => Reply::error(
                     Code::UnknownResult,
                     "the leadership transfer is still in progress; check RAFT STATUS for the outcome",
                 ),
@@ -96,8 +95,8 @@ impl<C> Transfers<C> {
                 Some(leader) if leader != own && transfer.target.is_none_or(|target| target == leader) => {
                     Reply::Ok
                 }
-                // The one before may have been to a node that is down.
-                Some(leader) if leader == own && transfer.is_second && transfer.deadline > now => {
+                // The previous transfer may have targeted a node that is down.
+                Some(leader) if leader == own && transfer.is_queued && transfer.deadline > now => {
                     self.start(cx, health, None, transfer.deadline, transfer.origin, host);
                     continue;
                 }

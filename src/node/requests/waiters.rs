@@ -1,7 +1,7 @@
-//! Writes that wait for their outcome: proposed here, passed to the leader, or parked until there is one.
+//! Pending writes: proposed here, forwarded to the leader, or parked until there is one.
 //!
-//! Each write gets exactly one answer. What the answer may claim depends on where the write is: a parked one
-//! was never proposed, a proposed one may be committed as long as no other entry is known to be in its place.
+//! Each write gets exactly one reply, whose claim depends on its state. A parked write was never proposed; a proposed
+//! one may be committed until another entry is known to have replaced it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,67 +11,59 @@ use crate::node::api::Stamp;
 use crate::node::context::{Local, Origin, is_write};
 use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
 
-/// Writes are parked until their orders have so many bytes. No more may wait on a leader to be committed: the next one
-/// would refuse the rest.
+/// The maximum size of parked writes. A leader accepts no more uncommitted bytes than this either.
 const PARKED_MAX_BYTES: usize = 64 << 20;
 
 /// A write that was not proposed yet.
 #[derive(Debug)]
 pub struct Parked<C> {
-    /// Its place among the writes of this node.
+    /// Its position among this node's requests.
     pub sequence: u64,
-    /// When it is given up.
     pub deadline: Ticks,
-    /// What to do, encoded for the leader.
-    pub order: Bytes,
-    /// Who waits.
+    /// An encoded `PeerRequest`.
+    pub request: Bytes,
     pub origin: Origin<C>,
 }
 
 impl<C> Parked<C> {
-    pub(super) fn new(sequence: u64, deadline: Ticks, order: Bytes, origin: Origin<C>) -> Self {
+    pub(super) fn new(sequence: u64, deadline: Ticks, request: Bytes, origin: Origin<C>) -> Self {
         Parked {
             sequence,
             deadline,
-            order,
+            request,
             origin,
         }
     }
 }
 
-/// A write that was passed to the leader.
+/// A write that was forwarded to the leader.
 #[derive(Debug)]
 pub struct Forwarded {
-    /// To whom, and in which term it led.
+    /// The leader and its term.
     pub to: NodeId,
-    /// See `to`.
     pub term: Term,
-    /// When it is given up.
     pub deadline: Ticks,
-    /// What was passed on, to be passed on again if it is certain that nothing came of it.
-    pub order: Bytes,
-    /// Who waits.
+    /// Kept for a retry, in case it certainly had no effect.
+    pub request: Bytes,
     pub local: Local,
-    /// When it was passed on.
     pub since: Stamp,
 }
 
-/// All writes that wait. Bounded by `max_pending`, which the caller checks against `len`, and by
-/// [`has_room`](Waiters::has_room).
+/// All pending writes. The caller bounds them by `max_pending` and [`has_capacity`](Waiters::has_capacity).
 #[derive(Debug)]
 pub struct Waiters<C> {
-    /// By index and term: a later leader may have proposed another entry at the same index. They come and go at the
-    /// ends, but for what is overdue, and what this node proposes when it leads again.
+    /// Sorted by index and term, because a later leader may propose another entry at the same index. Changes occur at
+    /// the ends, except for timeouts and for proposals after this node is re-elected.
     proposed: VecDeque<(EntryKey, Origin<C>)>,
-    /// By their sequence.
+    /// By sequence.
     forwarded: BTreeMap<u64, Forwarded>,
-    /// By their sequence.
+    /// By sequence.
     parked: BTreeMap<u64, Parked<C>>,
-    /// Of their orders. What a connection holds is counted where it is, but these stay when it is gone.
+    /// Counted here because parked writes outlive their connection and its buffer budget.
     parked_bytes: usize,
-    /// When each of those is given up: some may take longer than what comes after them.
+    /// The deadlines of parked requests, which need not be in sequence order.
     parked_until: BTreeSet<(Ticks, u64)>,
-    /// In order; those already answered are skipped when they come to the front.
+    /// Sorted. Completed requests are skipped when they reach the front.
     deadlines: VecDeque<(Ticks, Waiting)>,
 }
 
@@ -80,9 +72,9 @@ type EntryKey = (Index, Term);
 
 #[derive(Clone, Copy, Debug)]
 enum Waiting {
-    /// These share the deadline. Those of their term that lie between them and do not are to be given up before.
+    /// Writes that share a deadline. Any other write of their term within the span has an earlier one.
     Proposed(Span),
-    /// By sequence and term: what comes back and is passed on again has its whole time.
+    /// By sequence and term, so that a request that is forwarded again gets its full time.
     Forwarded(u64, Term),
 }
 
@@ -94,7 +86,7 @@ struct Span {
     last: Index,
 }
 
-/// A write whose time is up.
+/// A write that has timed out.
 #[derive(Debug)]
 pub enum Overdue<C> {
     /// Its entry may still be committed.
@@ -119,18 +111,15 @@ impl<C> Default for Waiters<C> {
 }
 
 impl<C> Waiters<C> {
-    /// How many writes wait.
     pub fn len(&self) -> usize {
         self.proposed.len() + self.forwarded.len() + self.parked.len()
     }
 
-    /// Whether writes are parked.
     pub fn has_parked(&self) -> bool {
         !self.parked.is_empty()
     }
 
-    /// Whether one more write may be parked.
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.parked_bytes < PARKED_MAX_BYTES
     }
 
@@ -138,13 +127,13 @@ impl<C> Waiters<C> {
     pub fn proposed(&mut self, id: EntryId, deadline: Ticks, origin: Origin<C>) {
         let EntryId { term, index } = id;
         let key = (index, term);
-        let place = match self.proposed.back() {
+        let position = match self.proposed.back() {
             Some((last, _)) if *last > key => self.first_from(key),
             _ => self.proposed.len(),
         };
-        self.proposed.insert(place, (key, origin));
+        self.proposed.insert(position, (key, origin));
         match self.deadlines.back_mut() {
-            // Those of one turn have one deadline.
+            // The writes of one iteration share a deadline.
             Some((last, Waiting::Proposed(span)))
                 if *last == deadline && span.term == term && span.last < index =>
             {
@@ -157,7 +146,7 @@ impl<C> Waiters<C> {
         }
     }
 
-    /// The place of the first write that was proposed as this entry or a later one.
+    /// The position of the first write proposed as this entry or a later one.
     fn first_from(&self, key: EntryKey) -> usize {
         match self.proposed.front() {
             Some((first, _)) if *first < key => self.proposed.partition_point(|(other, _)| *other < key),
@@ -165,26 +154,25 @@ impl<C> Waiters<C> {
         }
     }
 
-    /// The place of the first write that was proposed as one of these entries and waits.
+    /// The position of the first pending write in the span.
     fn first_of(&self, span: Span) -> Option<usize> {
         let from = self.first_from((span.first, span.term));
         let waiting = self.proposed.range(from..).map(|(key, _)| key);
-        let place = waiting
+        let position = waiting
             .take_while(|(index, _)| *index <= span.last)
             .position(|(_, term)| *term == span.term)?;
-        Some(from + place)
+        Some(from + position)
     }
 
-    /// The write was passed to the leader.
     pub fn forwarded(&mut self, sequence: u64, forwarded: Forwarded) {
         self.note_deadline(forwarded.deadline, Waiting::Forwarded(sequence, forwarded.term));
         self.forwarded.insert(sequence, forwarded);
     }
 
-    /// What was passed to another node than `leader` is given up at `deadline`, if not before.
-    pub fn hasten(&mut self, leader: NodeId, deadline: Ticks) {
-        let place = self.place_of(deadline);
-        let later = self.deadlines.split_off(place);
+    /// Makes requests forwarded to nodes other than `leader` time out by `deadline`.
+    pub fn shorten_deadlines(&mut self, leader: NodeId, deadline: Ticks) {
+        let position = self.position_of(deadline);
+        let later = self.deadlines.split_off(position);
         let others = self
             .forwarded
             .iter()
@@ -194,42 +182,39 @@ impl<C> Waiters<C> {
         self.deadlines.extend(later);
     }
 
-    /// Whether something was passed to this node and is not answered.
     pub fn is_forwarded_to(&self, id: NodeId) -> bool {
         self.forwarded.values().any(|forwarded| forwarded.to == id)
     }
 
-    /// The oldest write that was passed on and is not answered. Changes of the membership, which may take a minute, are
-    /// in no order with writes.
+    /// The oldest forwarded write. Membership changes, which may take a minute, are not ordered with writes.
     pub fn first_forwarded_write(&self) -> Option<&Forwarded> {
         self.forwarded
             .values()
-            .find(|forwarded| is_write(&forwarded.order))
+            .find(|forwarded| is_write(&forwarded.request))
     }
 
-    /// The write has to wait for a leader.
     pub fn park(&mut self, parked: Parked<C>) {
         self.parked_until.insert((parked.deadline, parked.sequence));
-        self.parked_bytes += parked.order.len();
+        self.parked_bytes += parked.request.len();
         self.parked.insert(parked.sequence, parked);
     }
 
-    /// Deadlines come nearly in order, because all writes may take equally long.
+    /// Deadlines arrive nearly sorted, because all writes have the same timeout.
     fn note_deadline(&mut self, deadline: Ticks, waiting: Waiting) {
-        self.drop_answered();
+        self.drop_completed();
         if self.deadlines.back().is_none_or(|(last, _)| *last <= deadline) {
             self.deadlines.push_back((deadline, waiting));
         } else {
             self.deadlines
-                .insert(self.place_of(deadline), (deadline, waiting));
+                .insert(self.position_of(deadline), (deadline, waiting));
         }
     }
 
-    fn place_of(&self, deadline: Ticks) -> usize {
+    fn position_of(&self, deadline: Ticks) -> usize {
         self.deadlines.partition_point(|(other, _)| *other <= deadline)
     }
 
-    fn drop_answered(&mut self) {
+    fn drop_completed(&mut self) {
         while let Some((_, front)) = self.deadlines.front().copied()
             && !self.waits(front)
         {
@@ -247,18 +232,16 @@ impl<C> Waiters<C> {
         }
     }
 
-    /// When the time is up of the write that was proposed first; `None` while none waits, or while another is to be
-    /// given up before it.
+    /// The earliest deadline, if it belongs to a proposed write.
     pub fn first_proposed_deadline(&mut self) -> Option<Ticks> {
-        self.drop_answered();
+        self.drop_completed();
         match self.deadlines.front() {
             Some((deadline, Waiting::Proposed(_))) => Some(*deadline),
             _ => None,
         }
     }
 
-    /// The entry of this name was applied: who waits for it, and who waited for other entries at or below its
-    /// index, which now can never be committed.
+    /// Removes the caller of this entry, and those of other entries up to its index, which can never be committed.
     pub fn applied(&mut self, id: EntryId) -> (Option<Origin<C>>, Vec<Origin<C>>) {
         let (mut own, mut replaced) = (None, Vec::new());
         while self
@@ -276,14 +259,12 @@ impl<C> Waiters<C> {
         (own, replaced)
     }
 
-    /// A snapshot covers the log up to this index: who waits for entries there, of which nobody will say whether they
-    /// are among those that it covers.
+    /// Removes the callers of the entries that a snapshot covers. Their outcome will never be known.
     pub fn covered(&mut self, index: Index) -> Vec<Origin<C>> {
         let count = self.proposed.partition_point(|(key, _)| key.0 <= index);
         self.proposed.drain(..count).map(|(_, origin)| origin).collect()
     }
 
-    /// The leader answered.
     pub fn take_forwarded(&mut self, sequence: u64) -> Option<Forwarded> {
         self.forwarded.remove(&sequence)
     }
@@ -295,24 +276,22 @@ impl<C> Waiters<C> {
         std::mem::take(&mut self.parked).into_values()
     }
 
-    /// When the next write's time is up.
     pub fn deadline(&self) -> Option<Ticks> {
         let waiting = self.deadlines.front().map(|(deadline, _)| *deadline);
         let parked = self.parked_until.first().map(|(deadline, _)| *deadline);
         waiting.into_iter().chain(parked).min()
     }
 
-    /// The next write whose time is up.
     pub fn take_overdue(&mut self, now: Ticks) -> Option<Overdue<C>> {
         if let Some((deadline, sequence)) = self.parked_until.first().copied()
             && deadline <= now
         {
             self.parked_until.pop_first();
             let parked = self.parked.remove(&sequence)?;
-            self.parked_bytes -= parked.order.len();
+            self.parked_bytes -= parked.request.len();
             return Some(Overdue::Parked(parked));
         }
-        self.drop_answered();
+        self.drop_completed();
         let (_, waiting) = *self.deadlines.front().filter(|(deadline, _)| *deadline <= now)?;
         match waiting {
             // Others may have the same deadline.
@@ -328,7 +307,6 @@ impl<C> Waiters<C> {
         }
     }
 
-    /// The node stops: everything that still waits.
     pub fn take_all(&mut self) -> Vec<Overdue<C>> {
         let proposed = std::mem::take(&mut self.proposed)
             .into_iter()
@@ -395,7 +373,7 @@ mod tests {
             waiters.park(Parked {
                 sequence,
                 deadline: Ticks(deadline),
-                order: Bytes::new(),
+                request: Bytes::new(),
                 origin: Origin::Remote(n),
             });
         }
@@ -469,11 +447,11 @@ mod tests {
             waiters.park(Parked {
                 sequence,
                 deadline: Ticks(5),
-                order: Bytes::new(),
+                request: Bytes::new(),
                 origin,
             });
         }
-        let order: Vec<u64> = waiters.take_parked().map(|parked| parked.sequence).collect();
-        assert_eq!(order, [1, 2, 3]);
+        let request: Vec<u64> = waiters.take_parked().map(|parked| parked.sequence).collect();
+        assert_eq!(request, [1, 2, 3]);
     }
 }

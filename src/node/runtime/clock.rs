@@ -8,20 +8,17 @@ use crate::node::api::Stamp;
 use crate::node::context::Now;
 use crate::raft::Ticks;
 
-/// Counts from when the process began, and goes on while the machine sleeps: a lease, and a promise, must not outlive
-/// a night in which others went on (trap 3.12).
+/// Counts from process start, including system suspend: a lease or promise must expire while this machine sleeps.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     origin: Duration,
 }
 
 impl Clock {
-    /// A clock that shows 0 now.
     pub fn start() -> Clock {
         Clock { origin: boot_time() }
     }
 
-    /// What it shows now.
     pub fn now(&self) -> Now {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Now {
@@ -35,7 +32,7 @@ impl Clock {
         Ticks(boot_time().saturating_sub(self.origin).as_millis() as u64)
     }
 
-    /// When it will show that, as timers count; at once where it is past.
+    /// Converts ticks to a timer deadline. A time in the past becomes now.
     pub fn instant(&self, ticks: Ticks) -> Instant {
         Instant::now() + Duration::from_millis(ticks.since(self.ticks()))
     }

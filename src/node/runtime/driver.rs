@@ -1,5 +1,4 @@
-//! The one task that owns Raft and the state machine. It waits for anything to happen, takes all that has
-//! happened, lets the [`Replica`] work, and waits again.
+//! The event loop: waits for inputs, passes them all to the [`Replica`], and lets it work.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,10 +10,10 @@ use tokio::sync::mpsc;
 use tokio::time::Sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::handle::{Queue, refuse_all};
+use super::handle::{Queue, reject_all};
 use super::io::{Io, stop_threads};
 use super::persist::{Done, Job};
-use super::pressure::Turns;
+use super::pressure::ThreadShare;
 use super::{NodeError, Pulse};
 use crate::node::api::Tasks;
 use crate::node::cluster::wall_clock_error_ms;
@@ -22,29 +21,29 @@ use crate::node::context::SnapshotEvent;
 use crate::node::replica::Replica;
 use crate::transport::{CallId, Event, EventReceiver, Notice};
 
-/// At most so many inputs of a kind in one turn, so that none keeps the others waiting.
-const TURN_MAX: usize = 1024;
+/// The maximum number of inputs of one kind per iteration, so that no kind starves the others.
+const INPUTS_MAX: usize = 1024;
 
-/// A timer that runs out so late, or a turn that takes so long, shows that this process was held up.
-const HELD_UP: Duration = Duration::from_millis(50);
+/// A timer this late, or an iteration this long, shows that the process was stalled.
+const STALL: Duration = Duration::from_millis(50);
 
 pub struct Driver {
-    machine: Replica<CallId>,
+    replica: Replica<CallId>,
     io: Io,
     events: EventReceiver,
     queue: Queue,
-    turns: Turns,
+    share: ThreadShare,
     done: mpsc::UnboundedReceiver<Done>,
     snapshot_events: mpsc::UnboundedReceiver<SnapshotEvent>,
     pulse: Option<Pulse>,
     next_pulse: Instant,
-    /// Rings when something is due, or before.
-    alarm: Pin<Box<Sleep>>,
+    /// Fires at the next deadline, or earlier.
+    timer: Pin<Box<Sleep>>,
 }
 
 impl Driver {
     pub fn new(
-        machine: Replica<CallId>,
+        replica: Replica<CallId>,
         io: Io,
         queue: Queue,
         events: EventReceiver,
@@ -53,16 +52,16 @@ impl Driver {
         pulse: Option<Pulse>,
     ) -> Driver {
         Driver {
-            machine,
+            replica,
             io,
-            turns: Turns::new(Arc::clone(&queue.pressure)),
+            share: ThreadShare::new(Arc::clone(&queue.pressure)),
             events,
             queue,
             done,
             snapshot_events,
             pulse,
             next_pulse: Instant::now(),
-            alarm: Box::pin(tokio::time::sleep(Duration::ZERO)),
+            timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
         }
     }
 
@@ -70,69 +69,67 @@ impl Driver {
     pub async fn run(mut self, stop: CancellationToken) -> Result<(), NodeError> {
         let mut inputs = Inputs::default();
         let result = self.event_loop(&mut inputs, stop).await;
-        self.machine.stop(&mut self.io);
-        refuse_all(inputs.submissions, &mut self.queue).await;
+        self.replica.stop(&mut self.io);
+        reject_all(inputs.submissions, &mut self.queue).await;
         self.io.transport.shutdown().await;
         stop_threads(self.io).await;
         result
     }
 
-    /// Ends when it is told to, or with an error. What it has not come to is in `inputs` then.
+    /// Runs until `stop` or an error. Unprocessed inputs remain in `inputs`.
     async fn event_loop(&mut self, inputs: &mut Inputs, stop: CancellationToken) -> Result<(), NodeError> {
         let mut more = false;
         while !stop.is_cancelled() {
-            if !(more && self.turns.may_stay()) {
-                let mut held_up = self.turns.leave();
+            if !(more && self.share.may_continue()) {
+                let mut stall = self.share.leave();
                 if more {
                     tokio::task::yield_now().await;
                 } else {
-                    held_up = held_up.max(self.wait(inputs, &stop).await);
+                    stall = stall.max(self.wait(inputs, &stop).await);
                 }
-                if held_up >= HELD_UP {
+                if stall >= STALL {
                     self.catch_up().await;
                 }
-                self.turns.come_back();
+                self.share.resume();
             }
             self.drain(inputs);
-            more = self.turn(inputs)?;
+            more = self.iterate(inputs)?;
         }
         Ok(())
     }
 
-    /// Waits until something has happened or is due. How much too late that was noticed.
+    /// Waits for an input or a deadline. Returns how late it woke up.
     async fn wait(&mut self, inputs: &mut Inputs, stop: &CancellationToken) -> Duration {
-        let mut due = self.io.clock.instant(self.machine.deadline());
+        let mut due = self.io.clock.instant(self.replica.deadline());
         if self.pulse.is_some() {
             due = due.min(self.next_pulse);
         }
-        // Most deadlines move on with each message. An alarm that rings too early costs a turn now and then, setting it
-        // anew each time would cost every turn.
-        if self.alarm.is_elapsed() || due < self.alarm.deadline().into_std() {
-            self.alarm.as_mut().reset(due.into());
+        // Most deadlines move with each message. An occasional early wake-up is cheaper than resetting every time.
+        if self.timer.is_elapsed() || due < self.timer.deadline().into_std() {
+            self.timer.as_mut().reset(due.into());
         }
         tokio::select! {
             () = stop.cancelled() => {}
             Some(done) = self.done.recv() => inputs.done.push(done),
             Some(event) = self.snapshot_events.recv() => inputs.snapshots.push(event),
-            _ = self.events.recv_notices(&mut inputs.events, TURN_MAX) => {}
-            _ = self.queue.submissions.recv_many(&mut inputs.submissions, TURN_MAX) => {}
-            () = self.alarm.as_mut() => {}
+            _ = self.events.recv_notices(&mut inputs.events, INPUTS_MAX) => {}
+            _ = self.queue.submissions.recv_many(&mut inputs.submissions, INPUTS_MAX) => {}
+            () = self.timer.as_mut() => {}
         }
         due.elapsed()
     }
 
-    /// This process was held up, or stopped. What has arrived meanwhile is in the sockets: it is read before any
-    /// timer runs out, so that nobody's answers are taken for silence.
+    /// After a stall, reads the sockets before any timer fires, so that buffered responses are not taken for silence.
     async fn catch_up(&mut self) {
-        const ROUNDS: usize = 3; // for the sockets to be polled, their readers to run, and what those have woken
+        const ROUNDS: usize = 3; // to poll the sockets, run their readers, and run the tasks that those wake
         for _ in 0..ROUNDS {
             tokio::task::yield_now().await;
         }
     }
 
-    /// Takes what has happened beside what ended the wait.
+    /// Collects all other inputs that are ready.
     fn drain(&mut self, inputs: &mut Inputs) {
-        // Other threads send these, and may be interrupted in the middle of it: `try_recv` would wait for them.
+        // A sending thread may be preempted in the middle of a send, and `try_recv` would wait for it.
         while let Some(done) = self.done.recv().now_or_never() {
             let Some(done) = done else {
                 inputs
@@ -145,29 +142,32 @@ impl Driver {
         while let Some(Some(event)) = self.snapshot_events.recv().now_or_never() {
             inputs.snapshots.push(event);
         }
-        while inputs.events.len() < TURN_MAX
+        while inputs.events.len() < INPUTS_MAX
             && let Some(event) = self.events.try_recv_notice()
         {
             inputs.events.push(event);
         }
-        let room = TURN_MAX.saturating_sub(inputs.submissions.len());
-        let submissions = self.queue.submissions.recv_many(&mut inputs.submissions, room);
+        let capacity = INPUTS_MAX.saturating_sub(inputs.submissions.len());
+        let submissions = self
+            .queue
+            .submissions
+            .recv_many(&mut inputs.submissions, capacity);
         submissions.now_or_never();
     }
 
-    fn turn(&mut self, inputs: &mut Inputs) -> Result<bool, NodeError> {
-        self.machine.tick(self.io.clock.now());
+    fn iterate(&mut self, inputs: &mut Inputs) -> Result<bool, NodeError> {
+        self.replica.tick(self.io.clock.now());
         for done in inputs.done.drain(..) {
             match done {
                 Done::Persisted { began, ended } => {
-                    self.machine.measure_batch(began, ended);
-                    self.machine.on_persisted();
+                    self.replica.measure_batch(began, ended);
+                    self.replica.on_persisted();
                 }
                 Done::Adopted(last) => inputs.snapshots.push(SnapshotEvent::Adopted(last)),
-                Done::FreeSpace(bytes) => self.machine.on_free_space(bytes, &mut self.io),
-                Done::FolderGone => self.machine.on_folder_gone(),
+                Done::FreeSpace(bytes) => self.replica.on_free_space(bytes, &mut self.io),
+                Done::DirectoryGone => self.replica.on_folder_gone(),
                 Done::MarkedRebuild => {
-                    self.machine.on_rebuild_marked();
+                    self.replica.on_rebuild_marked();
                     return Err(NodeError::Rebuild);
                 }
                 Done::Failed(reason) => return Err(NodeError::Disk(reason)),
@@ -175,54 +175,54 @@ impl Driver {
         }
         for event in inputs.snapshots.drain(..) {
             if let SnapshotEvent::Received(received) = &event {
-                self.io.disk.give(Job::Received(received.committed));
+                self.io.disk.submit(Job::Received(received.committed));
             }
-            self.machine.on_snapshot(event, &mut self.io);
+            self.replica.on_snapshot(event, &mut self.io);
         }
         let is_call = |notice: &&Notice| matches!(notice, Notice::Event(Event::Call { .. }));
-        let mut asked = inputs.events.iter().filter(is_call).count();
+        let mut arrived = inputs.events.iter().filter(is_call).count();
         for notice in inputs.events.drain(..) {
             match notice {
                 Notice::Event(event) => self.on_event(event),
-                Notice::Release { peer, release } => self.machine.on_release(peer, release),
-                Notice::Report { from, report } => self.machine.on_report(from, report),
+                Notice::Release { peer, release } => self.replica.on_release(peer, release),
+                Notice::Report { from, report } => self.replica.on_report(from, report),
             }
         }
         for submission in inputs.submissions.drain(..) {
-            asked += submission.requests.len();
-            self.turns.took(submission.requests.len());
+            arrived += submission.requests.len();
+            self.share.took(submission.requests.len());
             if submission.asks_for_status() {
-                self.queue.publish(self.machine.versions());
+                self.queue.publish(self.replica.versions());
             }
-            self.machine.submit_tasks(submission, &mut self.io);
+            self.replica.submit_tasks(submission, &mut self.io);
         }
-        let more = self.machine.work(&mut self.io)?;
-        self.turns.end(
-            asked,
-            self.machine.pending(),
-            self.machine.context().options.max_pending,
+        let more = self.replica.work(&mut self.io)?;
+        self.share.end(
+            arrived,
+            self.replica.pending(),
+            self.replica.context().options.max_pending,
         );
-        let clock_error_ms = wall_clock_error_ms(self.machine.context());
+        let clock_error_ms = wall_clock_error_ms(self.replica.context());
         self.queue.clock_error_ms.store(clock_error_ms, Ordering::Relaxed);
         self.beat();
         Ok(more)
     }
 
     fn on_event(&mut self, event: Event) {
-        let machine = &mut self.machine;
+        let replica = &mut self.replica;
         match event {
-            Event::Connected { peer, incarnation } => machine.on_connected(peer, incarnation),
-            Event::Refused { peer, refusal } => machine.on_refused(peer, refusal),
+            Event::Connected { peer, incarnation } => replica.on_connected(peer, incarnation),
+            Event::Refused { peer, refusal } => replica.on_refused(peer, refusal),
             Event::Disconnected { peer, by_peer } => {
-                machine.on_disconnected(peer, by_peer);
+                replica.on_disconnected(peer, by_peer);
                 if !self.io.transport.is_connected(peer) {
-                    machine.on_unreachable(peer);
+                    replica.on_unreachable(peer);
                 }
             }
-            Event::Raft(envelope) => machine.on_message(envelope),
-            Event::Call { id, term, command } => machine.on_call(id, term, &command, &mut self.io),
-            Event::Answer { token, result } => machine.on_answer(token, result),
-            Event::StateHash { from, index, hash } => machine.on_state_hash(from, index, hash),
+            Event::Raft(envelope) => replica.on_message(envelope),
+            Event::Call { id, term, command } => replica.on_call(id, term, &command, &mut self.io),
+            Event::Answer { token, result } => replica.on_answer(token, result),
+            Event::StateHash { from, index, hash } => replica.on_state_hash(from, index, hash),
         }
     }
 
@@ -236,7 +236,6 @@ impl Driver {
     }
 }
 
-/// What has happened since the last turn.
 #[derive(Debug, Default)]
 struct Inputs {
     done: Vec<Done>,

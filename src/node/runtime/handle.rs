@@ -73,11 +73,10 @@ impl Node {
         (node, queue)
     }
 
-    /// Asks the node; one wake-up of the driver for the whole submission.
+    /// Submits requests, waking the driver once.
     ///
     /// # Errors
-    /// The submission comes back when the queue is full (answer BUSY) or the node has stopped
-    /// (`is_stopped` tells them apart). Nothing of it was done.
+    /// Returns the untouched submission if the queue is full (reply BUSY) or the node has stopped (see `is_stopped`).
     pub fn submit(&self, submission: Submission) -> Result<(), Submission> {
         self.submit_tasks(submission)
     }
@@ -101,8 +100,9 @@ impl Node {
             .clone()
     }
 
-    /// Asks one thing and waits for its answer; `None` when the queue is full or the node has stopped.
+    /// Submits one operation and waits for its outcome; `None` if the queue is full or the node has stopped.
     pub async fn ask(&self, operation: Operation) -> Option<Outcome> {
+        // Bounded by the single request.
         let (answers, mut inbox) = mpsc::unbounded_channel();
         let requests = vec![Request { ticket: 0, operation }];
         let at = Stamp::now();
@@ -115,16 +115,13 @@ impl Node {
         inbox.recv().await.map(|answer| answer.outcome)
     }
 
-    /// Whether as many requests wait as may: one more is to be answered BUSY, [`Operation::Status`] and
-    /// [`Operation::Rebuild`] excepted. To be asked only of a request that is there, and before the trouble of
-    /// submitting it. As many may wait as `max_pending` says, and fewer for a second after the last one that was
-    /// refused.
+    /// Whether the next request must get BUSY, unless it is [`Operation::Status`] or [`Operation::Rebuild`]. Call it
+    /// only for an actual request, before submitting it: a rejection lowers the limit below `max_pending` for a second.
     pub fn refuses(&self) -> bool {
         self.pressure.refuses()
     }
 
-    /// While those who submit requests keep the node from its work: how many bytes of requests one of them may take in
-    /// before it lets all other tasks have a turn.
+    /// Under overload, the number of bytes that a connection may read before it yields to other tasks.
     pub fn piece_bytes(&self) -> Option<usize> {
         self.pressure.piece_bytes()
     }
@@ -154,26 +151,26 @@ impl Node {
 
 pub(crate) fn answer_loading(submission: Tasks) {
     let text = "the node is loading its data directory; nothing was done, try again soon";
-    refuse(submission, &Error::new(Code::Loading, text));
+    reject(submission, &Error::new(Code::Loading, text));
 }
 
-/// What is said of a request that comes when the node ends.
+/// The error for a request that arrives during shutdown.
 pub fn stopping() -> Error {
     Error::new(Code::ReadOnly, "the node is shutting down; nothing was done")
 }
 
-/// The driver has ended: whoever it has not come to is told so, and nobody can ask any more.
-pub(super) async fn refuse_all(submissions: Vec<Tasks>, queue: &mut Queue) {
-    let refuse = |submission| refuse(submission, &stopping());
-    submissions.into_iter().for_each(refuse);
+/// Closes the queue and rejects the requests that the driver has not processed.
+pub(super) async fn reject_all(submissions: Vec<Tasks>, queue: &mut Queue) {
+    let reject = |submission| reject(submission, &stopping());
+    submissions.into_iter().for_each(reject);
     queue.submissions.close();
-    // Also what another thread is sending just now.
+    // This includes submissions that another thread is sending right now.
     while let Some(submission) = queue.submissions.recv().await {
-        refuse(submission);
+        reject(submission);
     }
 }
 
-fn refuse(submission: Tasks, error: &Error) {
+fn reject(submission: Tasks, error: &Error) {
     for (ticket, _) in submission.requests {
         let _ = submission.answers.send(Answer {
             ticket,
@@ -200,7 +197,7 @@ mod tests {
             at: Stamp::default(),
         };
         node.submit(submission(2)).unwrap();
-        refuse_all(vec![submission(1).into()], &mut queue).await;
+        reject_all(vec![submission(1).into()], &mut queue).await;
         for ticket in 1..=2 {
             let answer = inbox.recv().await.unwrap();
             let is_refused =

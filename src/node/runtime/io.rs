@@ -15,7 +15,7 @@ use crate::raft::{Batch, EntryId, Envelope, Index, NodeId, SnapshotHeader, Term,
 use crate::storage::Committed;
 use crate::transport::{CallId, Members, Report, Transport};
 
-/// What the machine has done for it.
+/// Performs network and disk I/O for the replica.
 pub struct Io {
     pub clock: Clock,
     pub transport: Arc<Transport>,
@@ -27,12 +27,12 @@ impl Host for Io {
     type CallId = CallId;
 
     fn send(&mut self, envelope: Envelope) {
-        // Dropped where there is no room or no connection: Raft sends again.
+        // Dropped if the queue is full or there is no connection: Raft resends.
         self.transport.send(envelope);
     }
 
     fn persist(&mut self, batch: Batch) {
-        self.disk.give(Job::Persist(batch));
+        self.disk.submit(Job::Persist(batch));
     }
 
     fn send_chunk(&mut self, envelope: Envelope) {
@@ -53,16 +53,16 @@ impl Host for Io {
     }
 
     fn adopt_snapshot(&mut self, committed: Committed, drop_upto: EntryId) {
-        self.disk.give(Job::Adopt(committed, drop_upto));
+        self.disk.submit(Job::Adopt(committed, drop_upto));
     }
 
     fn release_spares(&mut self) {
-        self.disk.give(Job::ReleaseSpares);
+        self.disk.submit(Job::ReleaseSpares);
         self.snapshots.remove_history();
     }
 
     fn measure_free_space(&mut self) {
-        self.disk.give(Job::MeasureFreeSpace);
+        self.disk.submit(Job::MeasureFreeSpace);
     }
 
     fn discard(&mut self, garbage: Garbage) {
@@ -71,9 +71,9 @@ impl Host for Io {
         }
     }
 
-    fn call(&mut self, to: NodeId, term: Term, sequence: u64, order: Bytes, deadline: Ticks) -> bool {
+    fn call(&mut self, to: NodeId, term: Term, sequence: u64, request: Bytes, deadline: Ticks) -> bool {
         self.transport
-            .call(to, term, sequence, order, self.clock.instant(deadline))
+            .call(to, term, sequence, request, self.clock.instant(deadline))
     }
 
     fn cancel(&mut self, sequence: u64) {
@@ -82,7 +82,7 @@ impl Host for Io {
 
     fn answer(&mut self, call: CallId, reply: Bytes) {
         if !self.transport.answer(call, reply) {
-            // Or the asker would wait for as long as it can. Where the connection is gone, so is this.
+            // Otherwise the caller would wait for its whole timeout. Without a connection this is dropped too.
             let text = "there was no capacity to send the reply back; the write may have been done";
             let reply = Reply::error(Code::UnknownResult, text);
             self.transport.answer(call, kv::encode_reply(&reply));
@@ -106,22 +106,22 @@ impl Host for Io {
     }
 
     fn mark_rebuild(&mut self) {
-        self.disk.give(Job::MarkRebuild);
+        self.disk.submit(Job::MarkRebuild);
     }
 
     fn clear_recovering(&mut self) {
-        self.disk.give(Job::ClearRecovering);
+        self.disk.submit(Job::ClearRecovering);
     }
 
     fn adopt_cluster_id(&mut self, cluster_id: [u8; 16]) {
         self.transport.set_cluster_id(cluster_id);
-        self.disk.give(Job::SetClusterId(cluster_id));
+        self.disk.submit(Job::SetClusterId(cluster_id));
     }
 
     fn mint_cluster_id(&mut self) -> [u8; 16] {
         let mut bytes = [0; 16];
         if let Err(error) = random_bytes(&mut bytes) {
-            // The clock and the address space are not random, but no two clusters start alike.
+            // The clock is not random, but no two clusters start in the same nanosecond.
             tracing::warn!(%error, "failed to get random bytes; deriving the cluster id from the clock");
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             bytes = now.as_nanos().to_be_bytes();
@@ -134,7 +134,7 @@ impl Host for Io {
     }
 }
 
-/// Waits for the threads, but not for good: a disk may hang, and this thread has clients to close.
+/// Joins the threads with a timeout: a disk may hang, and this thread still has clients to close.
 pub async fn stop_threads(io: Io) {
     const STOP_MAX: Duration = Duration::from_secs(3);
     let Io { disk, snapshots, .. } = io;

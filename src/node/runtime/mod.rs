@@ -25,28 +25,28 @@ pub use persist::persist_batch;
 pub use snapshot_workers::yield_to_requests;
 pub use startup::{Loaded, open, run, run_with};
 
-/// Everything a node is made of.
+/// The options of all parts of a node.
 #[derive(Debug)]
 pub struct Options {
-    /// The requests' part.
+    /// For the replica.
     pub machine: context::Options,
-    /// The core's part; its seed is replaced by a random one.
+    /// For the Raft core; the seed is replaced by a random one.
     pub raft: raft::Options,
-    /// The disk's part.
+    /// For storage.
     pub storage: storage::Options,
-    /// The peers' part; identity is filled in from the data folder.
+    /// For the transport; the identity is filled in from the data directory.
     pub transport: transport::Options,
-    /// The first membership; what the log says later wins.
+    /// The initial membership, until the log has one.
     pub membership: Membership,
-    /// Called at least this often while the driver is well.
+    /// Called periodically while the event loop runs.
     pub pulse: Option<Pulse>,
 }
 
-/// A sign of life of the driver, for a watchdog.
+/// The event loop's heartbeat, for a watchdog.
 pub struct Pulse {
-    /// How often it is called at least.
+    /// The maximum time between two calls.
     pub interval: Duration,
-    /// What is called; must not wait.
+    /// The callback, which must not block.
     pub beat: Box<dyn FnMut() + Send>,
 }
 
@@ -61,30 +61,30 @@ impl fmt::Debug for Pulse {
 /// Why a node ended.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The data folder can't be used.
+    /// The data directory cannot be used.
     #[error(transparent)]
     Open(#[from] storage::OpenError),
-    /// The snapshot of the data folder gives no state.
+    /// The snapshot in the data directory cannot be loaded.
     #[error("cannot load the snapshot in the data directory: {0}")]
     Snapshot(#[from] SnapshotError),
     /// A write to the disk failed.
     #[error("{0}; the node is stopping because the state of its disk is unknown")]
     Disk(String),
-    /// RAFT REBUILD was asked for, or the data folder lacks what this node has acknowledged.
+    /// RAFT REBUILD was requested, or the data directory lacks what this node has acknowledged.
     #[error(
         "this node is marked for a rebuild, because of RAFT REBUILD or because its data directory lacks \
          acknowledged entries: restart it (systemd does so automatically) to resync from the other nodes"
     )]
     Rebuild,
-    /// The log holds what this version can't read.
+    /// The log holds an entry that this version cannot decode.
     #[error(transparent)]
     Unreadable(#[from] UnreadableEntry),
-    /// The operating system refused something.
+    /// A system call failed.
     #[error("{what}: {error}")]
     System {
-        /// What was asked for.
+        /// The attempted action.
         what: &'static str,
-        /// What it said.
+        /// The cause.
         error: std::io::Error,
     },
 }

@@ -1,5 +1,4 @@
-//! The disk thread: makes one batch durable at a time. What the driver gathers meanwhile is the next batch,
-//! which is all there is to group commit.
+//! The disk thread, which persists one batch at a time. Entries that arrive meanwhile form the next (group commit).
 
 mod mark_schedule;
 mod worker;
@@ -16,7 +15,7 @@ use crate::raft::{Batch, EntryId};
 use crate::storage::fs::Fs;
 use crate::storage::{Committed, PersistError, SparePreparer, Storage, Superfluous};
 
-/// The disk thread, as the driver sees it. Its queue holds at most one batch and a few small jobs.
+/// A handle to the disk thread. Its queue holds at most one batch and a few small jobs.
 #[derive(Debug)]
 pub struct Disk {
     jobs: mpsc::Sender<Job>,
@@ -27,21 +26,16 @@ pub struct Disk {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Done {
     /// The batch is durable.
-    Persisted {
-        /// When work on it began.
-        began: Stamp,
-        /// When it was done.
-        ended: Stamp,
-    },
-    /// The snapshot is known, and the log before it dropped.
+    Persisted { began: Stamp, ended: Stamp },
+    /// The snapshot is registered and the log compacted.
     Adopted(EntryId),
-    /// So many bytes are free on the disk; 0 while a write is waiting for space.
+    /// The free bytes on the disk; 0 while a write is waiting for space.
     FreeSpace(u64),
-    /// There is no data folder any more: no batch is persisted from now on.
-    FolderGone,
-    /// The data folder is marked to be fetched anew with the next start.
+    /// The data directory was removed. No further batch is persisted.
+    DirectoryGone,
+    /// The data directory is marked for a resync on the next start.
     MarkedRebuild,
-    /// A write failed: the process must end, because what is on the disk is no longer known (trap 3.29).
+    /// A write failed. The process must exit, because a retried fsync can report success for lost pages.
     Failed(String),
 }
 
@@ -50,31 +44,25 @@ pub enum Done {
 pub enum Job {
     /// Make a batch durable; [`Done::Persisted`] follows.
     Persist(Batch),
-    /// Take notice of a snapshot of this node's own state, and drop the log up to an entry that it covers;
-    /// [`Done::Adopted`] follows.
+    /// Register this node's snapshot and drop the log up to an entry that it covers; [`Done::Adopted`] follows.
     Adopt(Committed, EntryId),
     /// A leader's snapshot is durable. If a write is waiting for space, the files that it covers may be removed early.
     Received(Committed),
-    /// Write the cluster's identity down.
     SetClusterId([u8; 16]),
     /// Remove the files that are kept for the log's next segments and, if space is tight, all other redundant ones.
     ReleaseSpares,
-    /// Look how much is free; [`Done::FreeSpace`] follows.
+    /// [`Done::FreeSpace`] follows.
     MeasureFreeSpace,
-    /// Mark the data folder to be fetched anew with the next start; [`Done::MarkedRebuild`] follows.
+    /// Mark the data directory for a resync on the next start; [`Done::MarkedRebuild`] follows.
     MarkRebuild,
-    /// Note that everything that was lost is here again.
+    /// Record that the resync is complete.
     ClearRecovering,
 }
 
 const PREPARE_RETRY: Duration = Duration::from_secs(10);
 
 impl Disk {
-    /// Starts the thread, and beside it the one that makes segments ready before they are needed. `remove` is given
-    /// the files that nothing needs any more, and must not wait.
-    ///
-    /// # Errors
-    /// If the operating system gives no thread.
+    /// Starts the disk and preallocation threads. `remove` receives obsolete files and must not block.
     pub fn start<F: Fs>(
         mut storage: Storage<F>,
         remove: impl Fn(Superfluous<F>) + Send + 'static,
@@ -95,13 +83,13 @@ impl Disk {
         Ok((Disk { jobs, thread }, results))
     }
 
-    /// Gives the thread something to do, after all that it was given before.
-    pub fn give(&self, job: Job) {
+    /// Queues a job. Jobs run in order.
+    pub fn submit(&self, job: Job) {
         // Without the thread there is `Done::Failed`, which ends the driver.
         let _ = self.jobs.send(job);
     }
 
-    /// Ends the thread when it has done what it was given.
+    /// Finishes the queued jobs and joins the thread.
     pub fn stop(self) {
         drop(self.jobs);
         if self.thread.join().is_err() {
@@ -110,10 +98,10 @@ impl Disk {
     }
 }
 
-/// Makes a batch durable, a leader's snapshot before the rest of it. Gives back the files that nothing needs any more.
+/// Makes a batch durable, starting with the leader's snapshot if it has one. Returns the obsolete files.
 ///
 /// # Errors
-/// The process must end, unless [`PersistError::is_retryable`].
+/// The process must exit, unless [`PersistError::is_retryable`].
 pub fn persist_batch<F: Fs>(
     storage: &mut Storage<F>,
     batch: &Batch,
@@ -182,13 +170,13 @@ mod tests {
             let (storage, [committed, _]) = with_snapshots(&fs);
             fs.set_free_space_bytes(Some(1000));
             let (disk, mut results) = Disk::start(storage, drop).unwrap();
-            disk.give(Job::Persist(batch(21)));
-            disk.give(Job::MarkRebuild);
+            disk.submit(Job::Persist(batch(21)));
+            disk.submit(Job::MarkRebuild);
             for _ in 0..3 {
                 assert_eq!(results.blocking_recv(), Some(Done::FreeSpace(0)));
             }
             if freed_by_snapshot {
-                disk.give(Job::Adopt(committed, EntryId::default()));
+                disk.submit(Job::Adopt(committed, EntryId::default()));
             } else {
                 fs.set_free_space_bytes(None);
             }
@@ -207,13 +195,13 @@ mod tests {
         let [received, own] = [500, 501].map(|index| snapshot(&storage, index));
         fs.set_free_space_bytes(Some(0));
         let (disk, mut results) = Disk::start(storage, drop).unwrap();
-        disk.give(Job::Persist(batch(21)));
-        disk.give(Job::Received(received));
+        disk.submit(Job::Persist(batch(21)));
+        disk.submit(Job::Received(received));
         assert!(matches!(next_result(&mut results), Some(Done::Persisted { .. })));
         // Even a newer snapshot does not remove the one that is still to be installed.
-        disk.give(Job::Adopt(own, own.last));
+        disk.submit(Job::Adopt(own, own.last));
         assert_eq!(next_result(&mut results), Some(Done::Adopted(own.last)));
-        disk.give(Job::Persist(Batch {
+        disk.submit(Job::Persist(Batch {
             install: Some(received.last),
             ..batch(501)
         }));
@@ -228,7 +216,7 @@ mod tests {
         // The first sync is the end mark's.
         fs.sync_fails_at(2);
         let (disk, mut results) = Disk::start(storage, drop).unwrap();
-        disk.give(Job::Persist(Batch {
+        disk.submit(Job::Persist(Batch {
             entries: Vec::new(),
             ..batch(21)
         }));

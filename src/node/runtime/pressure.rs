@@ -1,16 +1,12 @@
-//! More load than a node can bear: what connections are told of it, and the driver's part of the thread that it shares
-//! with them.
+//! Backpressure under overload, and the driver's share of its thread.
 //!
-//! Connections and driver are tasks of one thread, each of which gets its turn, and there may be ten thousand
-//! connections; where `limits.client_threads` gives them other threads, they share the processors. So that the node
-//! goes on doing what it has taken in at the rate at which it does it best,
+//! The driver shares one thread with up to ten thousand connections, or shares the CPUs with them if
+//! `limits.client_threads` is set. To keep throughput at its peak:
 //!
-//! - what is over `max_pending` is refused where it is read, which costs a fraction of asking the driver;
-//! - once something was refused, no more may wait than is done in a tenth of a second, so that whoever has to wait
-//!   behind it, and be it for a refusal, does not wait for long;
-//! - as long as a round of all turns takes long, connections read less and less in theirs, and the rest waits in the
-//!   sockets: messages from other nodes have a turn in each round too;
-//! - the driver, if it has more to do, goes on for as long as all others had together.
+//! - Connections reject requests beyond `max_pending` themselves, at a fraction of the driver's cost.
+//! - After a rejection, the limit drops to 100 ms of work, which bounds the wait for any reply.
+//! - While a round over all tasks is slow, connections read less per round, so peer messages are not delayed.
+//! - A busy driver keeps the thread for as long as all other tasks had it together.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
@@ -18,108 +14,104 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::{Handle, RuntimeMetrics};
 
-/// A round that takes so long is too long.
+/// A round over all tasks that takes longer than this is slow.
 const ROUND_MAX: Duration = Duration::from_millis(20);
 
-/// The bounds of what a connection may read in one turn. In small pieces, reading costs more than refusing.
-const PIECE_MIN_BYTES: usize = 16 << 10;
-const PIECE_MAX_BYTES: usize = 64 << 10;
+/// The bounds of what a connection may read per round. With smaller reads, reading costs more than rejecting.
+const READ_MIN_BYTES: usize = 16 << 10;
+const READ_MAX_BYTES: usize = 64 << 10;
 
 /// The driver keeps the thread no longer than this, so that heartbeats leave in time.
 const STAY_MAX: Duration = Duration::from_millis(20);
 
-/// How long a request waits about, while others are refused.
+/// The target queueing delay while requests are being rejected.
 const WAIT: Duration = Duration::from_millis(100);
 
-/// So many may wait in any case, or a pause of all work would let nobody in after it.
+/// The lowest limit. Without it, nothing would be admitted after a pause in which no request completed.
 const WAITING_MIN: usize = 1024;
 
-/// So long after the last refusal the load counts as too much.
-const CALM: Duration = Duration::from_secs(1);
+/// How long the node counts as overloaded after a rejection.
+const COOLDOWN: Duration = Duration::from_secs(1);
 
-/// What the connections of a node are told.
+/// The limits that the driver publishes to the connections.
 #[derive(Debug)]
 pub struct Pressure {
-    /// How many requests more may wait, as far as it is known: the driver counts, and refuses what is too much.
-    room: AtomicI64,
+    /// An estimate of how many more requests may be pending. The driver enforces the exact limit.
+    capacity: AtomicI64,
     /// How many requests the driver has not taken yet.
     queued: AtomicI64,
-    /// Whether a request was refused for want of it since the driver last asked.
-    has_refused: AtomicBool,
-    /// What a connection may read in one turn.
+    /// Whether a request was rejected since the driver last checked.
+    has_rejected: AtomicBool,
     piece_bytes: AtomicUsize,
 }
 
 impl Pressure {
-    /// Before the driver has counted there is room for everything.
+    /// Capacity is unlimited until the driver first sets it.
     pub fn new() -> Arc<Pressure> {
         Arc::new(Pressure {
-            room: AtomicI64::new(i64::MAX),
+            capacity: AtomicI64::new(i64::MAX),
             queued: AtomicI64::new(0),
-            has_refused: AtomicBool::new(false),
-            piece_bytes: AtomicUsize::new(PIECE_MAX_BYTES),
+            has_rejected: AtomicBool::new(false),
+            piece_bytes: AtomicUsize::new(READ_MAX_BYTES),
         })
     }
 
-    /// Whether one request more is refused.
     pub fn refuses(&self) -> bool {
-        let refuses = self.room.load(Ordering::Relaxed) <= 0;
+        let refuses = self.capacity.load(Ordering::Relaxed) <= 0;
         if refuses {
-            self.has_refused.store(true, Ordering::Relaxed);
+            self.has_rejected.store(true, Ordering::Relaxed);
         }
         refuses
     }
 
-    /// What a connection may read in one turn; `None` while there is no hurry, and it may go on as long as it likes.
+    /// The bytes that a connection may read per round; `None` if there is no limit.
     pub fn piece_bytes(&self) -> Option<usize> {
-        let piece = self.piece_bytes.load(Ordering::Relaxed);
-        (piece < PIECE_MAX_BYTES).then_some(piece)
+        let bytes = self.piece_bytes.load(Ordering::Relaxed);
+        (bytes < READ_MAX_BYTES).then_some(bytes)
     }
 
-    /// A round has taken so long: half as much is read in the next one, or twice as much.
+    /// Halves or doubles the read limit, according to the duration of the last round.
     fn on_round(&self, round: Duration) {
-        let piece = self.piece_bytes.load(Ordering::Relaxed);
+        let bytes = self.piece_bytes.load(Ordering::Relaxed);
         let next = if round > ROUND_MAX {
-            piece / 2
+            bytes / 2
         } else if round < ROUND_MAX / 2 {
-            piece * 2
+            bytes * 2
         } else {
-            piece
+            bytes
         };
-        let next = next.clamp(PIECE_MIN_BYTES, PIECE_MAX_BYTES);
+        let next = next.clamp(READ_MIN_BYTES, READ_MAX_BYTES);
         self.piece_bytes.store(next, Ordering::Relaxed);
     }
 
-    /// So many requests are on their way to the driver.
     pub fn submitted(&self, requests: usize) {
-        self.room.fetch_sub(requests as i64, Ordering::Relaxed);
+        self.capacity.fetch_sub(requests as i64, Ordering::Relaxed);
         self.queued.fetch_add(requests as i64, Ordering::Relaxed);
     }
 
-    /// So many requests have come there, or will not.
+    /// Counts requests that have left the queue.
     pub fn taken(&self, requests: usize) {
         self.queued.fetch_sub(requests as i64, Ordering::Relaxed);
     }
 
-    /// So many requests more may wait, those on their way included. Whether any was refused since the last call.
-    fn set_room(&self, room: usize) -> bool {
+    /// Sets the capacity, which includes queued requests. Returns whether any was rejected since the last call.
+    fn set_capacity(&self, capacity: usize) -> bool {
         let queued = self.queued.load(Ordering::Relaxed);
-        self.room.store(room as i64 - queued, Ordering::Relaxed);
-        self.has_refused.swap(false, Ordering::Relaxed)
+        self.capacity.store(capacity as i64 - queued, Ordering::Relaxed);
+        self.has_rejected.swap(false, Ordering::Relaxed)
     }
 }
 
-/// How many requests may wait: `max_pending`, and less for as long as more come than are done.
+/// The limit on pending requests: `max_pending`, or less while requests arrive faster than they complete.
 #[derive(Debug)]
 struct Limit {
-    /// How many wait.
     waiting: usize,
-    /// How many were done since then.
+    /// The requests completed after `since`.
     done: usize,
     since: Instant,
-    /// How many are done within `WAIT`, as far as was seen of late.
-    pace: usize,
-    refusing_until: Instant,
+    /// The recent number of completions per `WAIT`.
+    throughput: usize,
+    overloaded_until: Instant,
 }
 
 impl Limit {
@@ -128,27 +120,25 @@ impl Limit {
             waiting: 0,
             done: 0,
             since: now,
-            pace: 0,
-            refusing_until: now,
+            throughput: 0,
+            overloaded_until: now,
         }
     }
 
-    /// `asked` requests came, and now so many wait.
-    fn count(&mut self, now: Instant, asked: usize, waiting: usize) {
-        self.done += (self.waiting + asked).saturating_sub(waiting);
+    fn count(&mut self, now: Instant, arrived: usize, waiting: usize) {
+        self.done += (self.waiting + arrived).saturating_sub(waiting);
         self.waiting = waiting;
         if now - self.since >= WAIT {
-            // A pause, as for an election, says little of what comes after it.
-            self.pace = self.done.max(self.pace / 2);
+            // A pause, such as an election, says little about later throughput.
+            self.throughput = self.done.max(self.throughput / 2);
             (self.done, self.since) = (0, now);
         }
     }
 
-    /// How many requests more may wait.
-    fn room(&self, now: Instant, max_pending: usize) -> usize {
-        let is_too_much = now < self.refusing_until && self.waiting > 0;
-        let most = if is_too_much {
-            self.pace.max(WAITING_MIN).min(max_pending)
+    fn capacity(&self, now: Instant, max_pending: usize) -> usize {
+        let is_overloaded = now < self.overloaded_until && self.waiting > 0;
+        let most = if is_overloaded {
+            self.throughput.max(WAITING_MIN).min(max_pending)
         } else {
             max_pending
         };
@@ -156,9 +146,9 @@ impl Limit {
     }
 }
 
-/// The driver's part of its thread.
+/// The driver's share of its thread.
 #[derive(Debug)]
-pub struct Turns {
+pub struct ThreadShare {
     runtime: RuntimeMetrics,
     pressure: Arc<Pressure>,
     left_at: Instant,
@@ -168,10 +158,10 @@ pub struct Turns {
     limit: Limit,
 }
 
-impl Turns {
-    /// For a task of the runtime that this is called in.
-    pub fn new(pressure: Arc<Pressure>) -> Turns {
-        Turns {
+impl ThreadShare {
+    /// Must be called in the driver's runtime.
+    pub fn new(pressure: Arc<Pressure>) -> ThreadShare {
+        ThreadShare {
             runtime: Handle::current().metrics(),
             pressure,
             left_at: Instant::now(),
@@ -182,22 +172,21 @@ impl Turns {
         }
     }
 
-    /// Whether the driver, if it has more to do, may go on now.
-    pub fn may_stay(&self) -> bool {
+    /// Whether a busy driver may continue without yielding.
+    pub fn may_continue(&self) -> bool {
         Instant::now() < self.stays_until
     }
 
-    /// The others have the thread now. For how long they had not.
+    /// Call before yielding. Returns how long the driver held the thread.
     pub fn leave(&mut self) -> Duration {
         self.left_at = Instant::now();
         self.parks = self.runtime.worker_park_count(0);
         self.left_at - self.back_at
     }
 
-    /// The driver has the thread again.
-    pub fn come_back(&mut self) {
+    pub fn resume(&mut self) {
         let now = Instant::now();
-        // A thread that has slept meanwhile has nobody waiting for long.
+        // If the thread has parked meanwhile, no task has waited for long.
         let round = if self.runtime.worker_park_count(0) == self.parks {
             now - self.left_at
         } else {
@@ -208,17 +197,16 @@ impl Turns {
         self.stays_until = now + round.min(STAY_MAX);
     }
 
-    /// The driver has taken so many requests from the queue.
     pub fn took(&self, requests: usize) {
         self.pressure.taken(requests);
     }
 
-    /// The driver was asked so many requests in this turn, and so many wait at its end.
-    pub fn end(&mut self, asked: usize, waiting: usize, max_pending: usize) {
+    /// Ends an iteration, given the number of requests that arrived in it and that are still pending.
+    pub fn end(&mut self, arrived: usize, waiting: usize, max_pending: usize) {
         let now = Instant::now();
-        self.limit.count(now, asked, waiting);
-        if self.pressure.set_room(self.limit.room(now, max_pending)) {
-            self.limit.refusing_until = now + CALM;
+        self.limit.count(now, arrived, waiting);
+        if self.pressure.set_capacity(self.limit.capacity(now, max_pending)) {
+            self.limit.overloaded_until = now + COOLDOWN;
         }
     }
 }
@@ -243,17 +231,17 @@ mod tests {
     #[tokio::test]
     async fn the_driver_stays_as_long_as_the_others_took() {
         let pressure = Pressure::new();
-        let mut turns = Turns::new(Arc::clone(&pressure));
-        turns.leave();
+        let mut share = ThreadShare::new(Arc::clone(&pressure));
+        share.leave();
         others_work(ROUND_MAX + Duration::from_millis(1)).await;
-        turns.come_back();
+        share.resume();
         assert!(pressure.piece_bytes().is_some());
-        assert!(turns.stays_until >= turns.left_at + ROUND_MAX * 2);
-        turns.leave();
+        assert!(share.stays_until >= share.left_at + ROUND_MAX * 2);
+        share.leave();
         others_work(STAY_MAX * 2).await;
-        turns.come_back();
+        share.resume();
         assert!(
-            turns.stays_until <= Instant::now() + STAY_MAX,
+            share.stays_until <= Instant::now() + STAY_MAX,
             "heartbeats leave in time"
         );
     }
@@ -261,11 +249,11 @@ mod tests {
     #[tokio::test]
     async fn nobody_presses_where_the_thread_sleeps() {
         let pressure = Pressure::new();
-        let mut turns = Turns::new(Arc::clone(&pressure));
-        turns.leave();
+        let mut share = ThreadShare::new(Arc::clone(&pressure));
+        share.leave();
         tokio::time::sleep(ROUND_MAX * 2).await;
-        turns.come_back();
-        assert!(pressure.piece_bytes().is_none() && !turns.may_stay());
+        share.resume();
+        assert!(pressure.piece_bytes().is_none() && !share.may_continue());
     }
 
     #[test]
@@ -277,10 +265,10 @@ mod tests {
         };
         let (long, right, short) = (ROUND_MAX * 2, ROUND_MAX * 3 / 4, Duration::ZERO);
         assert_eq!(after(short), None);
-        assert_eq!(after(long), Some(PIECE_MAX_BYTES / 2));
-        assert_eq!(after(right), Some(PIECE_MAX_BYTES / 2));
+        assert_eq!(after(long), Some(READ_MAX_BYTES / 2));
+        assert_eq!(after(right), Some(READ_MAX_BYTES / 2));
         (0..20).for_each(|_| pressure.on_round(long));
-        assert_eq!(after(long), Some(PIECE_MIN_BYTES));
+        assert_eq!(after(long), Some(READ_MIN_BYTES));
         (0..20).for_each(|_| pressure.on_round(short));
         assert_eq!(after(short), None);
     }
@@ -290,18 +278,18 @@ mod tests {
         let pressure = Pressure::new();
         pressure.submitted(1 << 20);
         pressure.taken(1 << 20);
-        assert!(!pressure.refuses() && !pressure.set_room(2));
+        assert!(!pressure.refuses() && !pressure.set_capacity(2));
         pressure.submitted(1);
         assert!(
-            !pressure.refuses() && !pressure.set_room(2),
+            !pressure.refuses() && !pressure.set_capacity(2),
             "one of the two is on its way"
         );
         pressure.submitted(1);
-        assert!(pressure.refuses() && pressure.set_room(0));
-        assert!(!pressure.set_room(0), "it is told once");
+        assert!(pressure.refuses() && pressure.set_capacity(0));
+        assert!(!pressure.set_capacity(0), "it is told once");
     }
 
-    /// As all are while the data folder is read.
+    /// As all are while the data directory is read.
     #[tokio::test]
     async fn what_was_answered_before_the_driver_came_does_not_wait_on() {
         const MAX_PENDING: usize = 2;
@@ -316,7 +304,7 @@ mod tests {
             node.submit(submission).unwrap();
             queue.recv().await.unwrap();
         }
-        Turns::new(Arc::clone(&queue.pressure)).end(0, 0, MAX_PENDING);
+        ThreadShare::new(Arc::clone(&queue.pressure)).end(0, 0, MAX_PENDING);
         assert!(!node.refuses());
     }
 
@@ -331,19 +319,23 @@ mod tests {
             now = start + WAIT * tenth;
             limit.count(now, 10_000, 5000 * tenth as usize);
         }
-        assert_eq!(limit.room(now, MAX_PENDING), MAX_PENDING - 65_000);
-        limit.refusing_until = now + CALM;
-        assert_eq!(limit.room(now, MAX_PENDING), 0);
+        assert_eq!(limit.capacity(now, MAX_PENDING), MAX_PENDING - 65_000);
+        limit.overloaded_until = now + COOLDOWN;
+        assert_eq!(limit.capacity(now, MAX_PENDING), 0);
         limit.count(now, 0, 4000);
-        assert_eq!(limit.room(now, MAX_PENDING), 1000);
-        assert_eq!(limit.room(now, 4100), 100, "it is never more than max_pending");
-        assert_eq!(limit.room(now + CALM, MAX_PENDING), MAX_PENDING - 4000);
+        assert_eq!(limit.capacity(now, MAX_PENDING), 1000);
+        assert_eq!(
+            limit.capacity(now, 4100),
+            100,
+            "it is never more than max_pending"
+        );
+        assert_eq!(limit.capacity(now + COOLDOWN, MAX_PENDING), MAX_PENDING - 4000);
         // Nothing is done for a while, and those who come after it are let in.
         for pause in 0..20 {
             limit.count(now + WAIT * pause, 0, 1000);
         }
-        assert_eq!(limit.room(now, MAX_PENDING), WAITING_MIN - 1000);
+        assert_eq!(limit.capacity(now, MAX_PENDING), WAITING_MIN - 1000);
         limit.count(now, 0, 0);
-        assert_eq!(limit.room(now, MAX_PENDING), MAX_PENDING, "nobody waits");
+        assert_eq!(limit.capacity(now, MAX_PENDING), MAX_PENDING, "nobody waits");
     }
 }

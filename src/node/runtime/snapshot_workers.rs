@@ -1,8 +1,5 @@
-//! The snapshot threads: everything about snapshots that takes long, away from the driver and from the log's disk
-//! thread. One moves chunks, for other nodes and from them; beside it one writes this node's own snapshots and removes
-//! old ones, so that neither waits for the other.
-//!
-//! Chunks that find the queue full are dropped: Raft sends again. There is one own snapshot at a time.
+//! The snapshot threads, which keep slow work off the driver and the disk thread. One sends and receives chunks. The
+//! other writes this node's snapshots, one at a time, and removes obsolete files. Neither waits for the other.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,23 +13,22 @@ use tokio::sync::mpsc as async_mpsc;
 use crate::kv::{History, View};
 use crate::node::context::SnapshotEvent;
 use crate::node::feeds::Archive;
-use crate::node::snapshot::{Filled, Incoming, Outgoing, Stored, write_snapshot};
+use crate::node::snapshot::{Filled, Incoming, Outgoing, write_snapshot};
 use crate::raft::{EntryId, Envelope, Message, SnapshotHeader};
 use crate::storage::{Snapshots, Superfluous};
 
-/// How many chunks may wait: a few windows of the leader, and a bound on memory should a peer send more.
+/// The chunk queue holds a few of the leader's windows. Further chunks are dropped, and Raft resends them.
 const CHUNKS_MAX: usize = 64;
 
-/// After so long without a chunk, files are closed and what has come in part is forgotten.
+/// After this long without a chunk, files are closed and a partial snapshot is discarded.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// What is logged about failures, at most so often.
-const COMPLAIN_INTERVAL: Duration = Duration::from_secs(10);
+/// The minimum time between two identical warnings.
+const WARN_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A snapshot that could not be stored is not taken again before: it may be large, and the disk still full.
+/// How long a snapshot that could not be stored is ignored: it may be large, and the disk still full.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// The threads, as the driver sees them.
 #[derive(Debug)]
 pub struct SnapshotThreads {
     chunks: mpsc::SyncSender<ChunkJob>,
@@ -55,41 +51,37 @@ enum FileJob {
 }
 
 impl SnapshotThreads {
-    /// Starts the threads.
-    ///
-    /// # Errors
-    /// If the operating system gives no thread.
     pub fn start(
         snapshots: Snapshots,
         archive: Archive,
     ) -> std::io::Result<(SnapshotThreads, async_mpsc::UnboundedReceiver<SnapshotEvent>)> {
         let (chunks, chunk_jobs) = mpsc::sync_channel(CHUNKS_MAX);
         let (files, file_jobs) = mpsc::channel();
-        // Bounded by the jobs, which are: so many chunks, and one snapshot.
+        // Bounded by the jobs: `CHUNKS_MAX` chunks and one snapshot.
         let (events, results) = async_mpsc::unbounded_channel();
         let stopping = Arc::new(AtomicBool::new(false));
-        let mover = Mover {
+        let worker = ChunkWorker {
             outgoing: Outgoing::new(snapshots.clone()),
             incoming: Incoming::new(snapshots.clone()),
-            complained: None,
+            last_warning: None,
             refused: None,
             events: events.clone(),
         };
         let stop = Arc::clone(&stopping);
         let move_chunks = move || {
             yield_to_requests();
-            mover.run(&chunk_jobs, &stop);
+            worker.run(&chunk_jobs, &stop);
         };
         let stop = Arc::clone(&stopping);
-        let keep_files = move || {
+        let run_file_jobs = move || {
             yield_to_requests();
-            keep_files(&snapshots, &archive, &file_jobs, &events, &stop);
+            run_file_jobs(&snapshots, &archive, &file_jobs, &events, &stop);
         };
         let threads = vec![
             thread::Builder::new().name("chunks".into()).spawn(move_chunks)?,
             thread::Builder::new()
                 .name("snapshots".into())
-                .spawn(keep_files)?,
+                .spawn(run_file_jobs)?,
         ];
         let threads = SnapshotThreads {
             chunks,
@@ -122,13 +114,13 @@ impl SnapshotThreads {
         let _ = self.files.send(FileJob::RemoveHistory);
     }
 
-    /// Removes files, some time.
+    /// Returns a function that removes files in the background.
     pub fn remover(&self) -> impl Fn(Superfluous) + Send + use<> {
         let files = self.files.clone();
         move |superfluous| drop(files.send(FileJob::Remove(superfluous)))
     }
 
-    /// Ends the threads. What is half done is dropped. No remover may be left, or it waits for that one's end.
+    /// Joins the threads and discards unfinished work. Blocks until every remover is dropped.
     pub fn stop(self) {
         self.stopping.store(true, Ordering::Relaxed);
         drop((self.chunks, self.files));
@@ -140,28 +132,27 @@ impl SnapshotThreads {
     }
 }
 
-/// From now on this thread gets what processor time the others leave, and a tenth of theirs where they would take all:
-/// nobody waits for a snapshot as for an answer. Where a filter of system calls refuses it, it goes on as it is.
+/// Lowers the calling thread's priority to about a tenth of a contended CPU, because replies are more urgent than
+/// snapshots. Has no effect if a system call filter denies it.
 pub fn yield_to_requests() {
     const NICE: i32 = 10;
-    // On Linux that of the calling thread alone.
+    // On Linux this affects only the calling thread.
     if let Err(error) = setpriority_process(None, NICE) {
         tracing::debug!(%error, "failed to lower the priority of a background thread");
     }
 }
 
-/// What the thread of the chunks has.
-struct Mover {
+struct ChunkWorker {
     outgoing: Outgoing,
     incoming: Incoming,
     /// What was logged last, and when.
-    complained: Option<(String, Instant)>,
+    last_warning: Option<(String, Instant)>,
     /// The snapshot that could not be stored last, and when.
     refused: Option<(EntryId, Instant)>,
     events: async_mpsc::UnboundedSender<SnapshotEvent>,
 }
 
-impl Mover {
+impl ChunkWorker {
     fn run(mut self, jobs: &mpsc::Receiver<ChunkJob>, stopping: &AtomicBool) {
         let mut is_idle = true;
         while !stopping.load(Ordering::Relaxed) {
@@ -185,25 +176,19 @@ impl Mover {
 
     fn send(&mut self, envelope: Envelope) {
         match self.outgoing.fill(envelope) {
-            // Not to the transport from here: it has locks, and this thread yields to all others.
+            // The driver sends it, because a low-priority thread must not hold the transport's locks.
             Filled::Chunk(envelope) => drop(self.events.send(SnapshotEvent::Filled(envelope))),
             Filled::PastTheEnd => {}
             Filled::Lost(last, error) => {
-                self.complain(format!("cannot send the snapshot up to entry {last}: {error}"));
+                self.warn(format!("cannot send the snapshot up to entry {last}: {error}"));
                 let _ = self.events.send(SnapshotEvent::Lost(last));
             }
         }
     }
 
     fn store(&mut self, envelope: Envelope) {
-        let Envelope {
-            from,
-            term,
-            request_id,
-            message,
-            ..
-        } = envelope;
-        let Message::InstallSnapshot(install) = message else {
+        let (from, term, request_id) = (envelope.from, envelope.term, envelope.request_id);
+        let Message::InstallSnapshot(install) = envelope.message else {
             return;
         };
         let last = install.header.last;
@@ -214,44 +199,40 @@ impl Mover {
             return;
         }
         match self.incoming.store(term, install) {
-            Ok(Stored {
-                began,
-                response,
-                received,
-            }) => {
-                if began {
+            Ok(stored) => {
+                if stored.began {
                     tracing::info!(leader = %from, %last, "receiving a snapshot from the leader");
                 }
-                if let Some(response) = response {
+                if let Some(response) = stored.response {
                     let _ = self.events.send(SnapshotEvent::Stored {
                         to: from,
                         request_id,
                         response,
                     });
                 }
-                if let Some(received) = received {
+                if let Some(received) = stored.received {
                     let _ = self.events.send(SnapshotEvent::Received(Box::new(received)));
                 }
             }
             Err(error) => {
                 let text = format!("cannot receive the leader's snapshot up to entry {last}: {error}");
                 let _ = self.events.send(SnapshotEvent::NotStored(text.clone()));
-                self.complain(text);
+                self.warn(text);
                 self.refused = Some((last, Instant::now()));
             }
         }
     }
 
-    fn complain(&mut self, text: String) {
-        let is_new = |(said, at): &(String, Instant)| *said != text || at.elapsed() >= COMPLAIN_INTERVAL;
-        if self.complained.as_ref().is_none_or(is_new) {
+    fn warn(&mut self, text: String) {
+        let is_new = |(said, at): &(String, Instant)| *said != text || at.elapsed() >= WARN_INTERVAL;
+        if self.last_warning.as_ref().is_none_or(is_new) {
             tracing::warn!("{text}");
-            self.complained = Some((text, Instant::now()));
+            self.last_warning = Some((text, Instant::now()));
         }
     }
 }
 
-fn keep_files(
+fn run_file_jobs(
     snapshots: &Snapshots,
     archive: &Archive,
     jobs: &mpsc::Receiver<FileJob>,
@@ -263,9 +244,9 @@ fn keep_files(
             FileJob::RemoveHistory => archive.remove_except(None),
             FileJob::Take(header, view, history) => {
                 archive.save(&header, &view, *history);
-                let go_on = || !stopping.load(Ordering::Relaxed);
-                let written = write_snapshot(snapshots, &header, &view, go_on);
-                // Whoever hears of the end may count on the view being gone, and with it what was overwritten.
+                let keep_going = || !stopping.load(Ordering::Relaxed);
+                let written = write_snapshot(snapshots, &header, &view, keep_going);
+                // The receiver of the event may assume that the view and its overwritten data are freed.
                 drop(view);
                 if written.is_ok() {
                     archive.remove_except(Some(header.last.index));

@@ -22,11 +22,10 @@ use crate::storage::fs::{Fs, RealFs};
 use crate::storage::{self, Storage};
 use crate::transport::{Members, Transport};
 
-/// Runs a node until `stop`, or until it can't go on. Requests that come while the data folder is read are
-/// answered LOADING.
+/// Runs a node until `stop` or a fatal error. Requests get LOADING while the data directory is read.
 ///
 /// # Errors
-/// Why it can't go on.
+/// The reason why the node had to stop.
 pub async fn run(
     options: Options,
     listener: TcpListener,
@@ -70,7 +69,7 @@ pub async fn run_with(
     let (snapshots, snapshot_events) =
         SnapshotThreads::start(storage.snapshots(), archive).map_err(no_thread)?;
     let (disk, done) = Disk::start(storage, snapshots.remover()).map_err(no_thread)?;
-    disk.give(Job::MeasureFreeSpace);
+    disk.submit(Job::MeasureFreeSpace);
     let replica = Replica::new(options.machine, raft, loaded.store, clock.now())
         .with_history(history)
         .with_settings(settings)
@@ -90,27 +89,27 @@ fn no_thread(error: std::io::Error) -> NodeError {
     NodeError::System { what, error }
 }
 
-/// What a node starts from.
+/// The state loaded from a data directory.
 #[derive(Debug)]
 pub struct Loaded<F: Fs = RealFs> {
-    /// The data folder.
+    /// The data directory.
     pub storage: Storage<F>,
-    /// Whose it is.
+    /// The node and cluster that it belongs to.
     pub identity: storage::Identity,
-    /// What the core starts from.
+    /// The initial state of the Raft core.
     pub recovered: raft::Recovered,
     /// The state that the snapshot holds.
     pub store: Store,
 }
 
-/// A leader knows its own data folder, which then needs no entry of its own in the log.
+/// A leader knows its own incarnation, so binding it needs no separate log entry.
 fn bind_own(first: &mut Membership, own: NodeId, incarnation: u64) {
     if first.addresses.contains_key(&own) {
         first.incarnations.insert(own, incarnation);
     }
 }
 
-/// Opens the data folder on a thread of its own, for a long log and a large snapshot take a while to read.
+/// Opens the data directory on another thread, because a long log or a large snapshot takes time to read.
 async fn load(
     storage: storage::Options,
     membership: Membership,
@@ -138,7 +137,7 @@ async fn load(
     }
 }
 
-/// Reads what there is. `membership` is that of the configuration, which counts as long as nothing else does.
+/// Loads a data directory. The configured `membership` applies unless the snapshot or the log has one.
 ///
 /// # Errors
 /// [`NodeError::Open`], [`NodeError::Snapshot`].
@@ -149,10 +148,10 @@ pub fn open<F: Fs>(
     mut membership: Membership,
 ) -> Result<Loaded<F>, NodeError> {
     let own = options.node_id;
-    // Without a majority of others nothing would ever be fetched, and the damage is all there is.
+    // Without a majority of other nodes a resync is impossible, and the corrupt data is the only copy.
     let has_others = |known: Option<&Membership>| known.unwrap_or(&membership).has_quorum_without(own);
     let (mut storage, found) = Storage::open_or_set_aside(fs, options, incarnation, has_others)?;
-    tell_of(&found);
+    log_recovery(&found);
     bind_own(&mut membership, own, found.identity.incarnation);
     let mut recovered = raft::Recovered {
         hard_state: found.hard_state,
@@ -186,8 +185,7 @@ pub fn open<F: Fs>(
     })
 }
 
-/// Logs what is odd about a data folder.
-fn tell_of<F: Fs>(found: &storage::Recovered<F>) {
+fn log_recovery<F: Fs>(found: &storage::Recovered<F>) {
     if let Some(damage) = &found.set_aside {
         tracing::error!(
             %damage,

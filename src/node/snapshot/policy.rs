@@ -1,10 +1,8 @@
-//! When a node takes a snapshot, how much of the log stays behind it, and what happens when a leader's snapshot takes
-//! the place of its state (Raft 7).
+//! When a node takes a snapshot, and how much of the log it keeps (Raft 7).
 //!
-//! An own snapshot goes: the core says what the snapshot will say of itself, a thread writes a view of the state, the
-//! log's disk takes notice of the file and drops its head, and then the core drops the log in memory, a piece in each
-//! turn. What fails leaves everything as it was, and is tried again later (trap 3.42). Where the log in memory would
-//! become large beside the state, its head goes earlier.
+//! Raft provides the header, a thread writes a view of the state, storage registers the file and compacts its log, and
+//! Raft then truncates the log in memory, in steps. A failure changes nothing and is retried later. If the log in
+//! memory grows large relative to the state, it is truncated earlier.
 
 use crate::kv::{Code, Reply, Store};
 use crate::node::context::{Context, Host, Local};
@@ -12,13 +10,13 @@ use crate::node::feeds::Feeds;
 use crate::raft::{EntryId, Index, NodeId, SnapshotHeader, Ticks};
 use crate::storage::Committed;
 
-/// How long after a failure the next snapshot is tried unasked.
+/// The pause after a failure before the next automatic snapshot.
 const RETRY_MS: u64 = 10_000;
 
-/// How long what a follower needs is kept before it is looked at again. Leaders have a turn with each heartbeat.
+/// The pause before retrying to drop entries that a follower needs. Heartbeats wake the leader often enough.
 const DROP_RETRY_MS: u64 = 1000;
 
-/// So many entries leave the memory in one turn of the driver: less than a millisecond's work.
+/// The entries dropped from memory per iteration: less than a millisecond of work.
 const DROP_MAX: u64 = 4096;
 
 /// A node that is low on space takes no snapshot just to free less than this.
@@ -38,15 +36,14 @@ pub struct Conditions {
 /// The snapshots of a node.
 #[derive(Debug, Default)]
 pub struct Compaction {
-    /// Being written, or waiting for the log's disk.
-    under_way: Option<UnderWay>,
-    /// What the log in memory is still to lose.
-    dropping: Option<Dropping>,
+    /// The snapshot that is being written or registered.
+    in_flight: Option<InFlight>,
+    truncation: Option<Truncation>,
     /// Why the last one failed, and when to try again.
     failure: Option<String>,
     not_before: Ticks,
-    /// How much was free on the disk when the last one was begun that failed: with little more the next one would.
-    was_too_little_bytes: u64,
+    /// The free space when the last failed snapshot started. With little more, the next one would fail too.
+    failed_free_bytes: u64,
     /// The size of the state that the last snapshot failed to write; 0 after a success.
     failed_state_bytes: u64,
     /// The size of the state in the newest snapshot.
@@ -54,35 +51,31 @@ pub struct Compaction {
     /// The log is to be dropped past this index, so that the follower whose log ends there gets the next snapshot.
     skip_past: Option<Index>,
     skip_not_before: Ticks,
-    /// Who waits for a snapshot.
     waiting: Vec<Waiting>,
-    /// When the newest snapshot was written here; of one that was found at the start, the time of its last entry.
+    /// When the newest snapshot was written; for one loaded at startup, the time of its last entry.
     written_ms: u64,
 }
 
 #[derive(Debug)]
-struct UnderWay {
+struct InFlight {
     header: SnapshotHeader,
-    /// The log stays behind this entry.
     keep_after: EntryId,
-    /// It is written, and the log is to take notice of it.
+    /// The file is durable, and storage has yet to register it.
     is_written: bool,
-    /// What was free on the disk, where that was little; 0 otherwise.
+    /// The free space at the start, if it was low; otherwise 0.
     scarce_bytes: u64,
-    /// The size of the state.
     state_bytes: u64,
 }
 
-/// The head of the log in memory, which is to go.
+/// A pending truncation of the front of the log in memory.
 #[derive(Debug)]
-struct Dropping {
-    /// Up to this index.
+struct Truncation {
     upto: Index,
-    /// A follower still needs it, or did when last looked at.
+    /// Delayed while a follower needs the entries.
     not_before: Ticks,
 }
 
-/// Somebody who asked for a snapshot of at least what was applied then.
+/// A RAFT SNAPSHOT request, which needs a snapshot that covers `upto`.
 #[derive(Debug)]
 struct Waiting {
     upto: Index,
@@ -105,7 +98,6 @@ impl Compaction {
         self.written_ms
     }
 
-    /// How many wait for a snapshot.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }
@@ -115,36 +107,35 @@ impl Compaction {
         self.failure.as_deref()
     }
 
-    /// There is a snapshot up to this index: those who wait for no later one are answered.
-    fn there_is(&mut self, last: Index) {
+    /// Completes the requests that a snapshot up to this index satisfies.
+    fn on_available(&mut self, last: Index) {
         self.failure = None;
-        self.was_too_little_bytes = 0;
+        self.failed_free_bytes = 0;
         self.failed_state_bytes = 0;
         for waiting in self.waiting.extract_if(.., |waiting| waiting.upto <= last) {
-            waiting.local.answer(Reply::Ok);
+            waiting.local.reply(Reply::Ok);
         }
     }
 
-    fn answer_all(&mut self, reply: &Reply) {
+    fn reply_all(&mut self, reply: &Reply) {
         for waiting in self.waiting.drain(..) {
-            waiting.local.answer(reply.clone());
+            waiting.local.reply(reply.clone());
         }
     }
 
-    /// Those whose time is up: the snapshot goes on.
-    fn give_up_overdue(&mut self, now: Ticks) {
+    /// Fails the requests whose deadline has passed. The snapshot continues.
+    fn time_out(&mut self, now: Ticks) {
         let overdue = self.waiting.extract_if(.., |waiting| waiting.deadline <= now);
         for waiting in overdue {
             let text = "the snapshot is still being written; it is complete when snapshot_index in RAFT STATUS \
                  advances";
-            waiting.local.answer(Reply::error(Code::UnknownResult, text));
+            waiting.local.reply(Reply::error(Code::UnknownResult, text));
         }
     }
 
-    /// The node stops.
     pub fn stop(&mut self) {
         let text = "the node is shutting down before the snapshot was written";
-        self.answer_all(&Reply::error(Code::TryAgain, text));
+        self.reply_all(&Reply::error(Code::TryAgain, text));
     }
 
     /// RAFT SNAPSHOT: a snapshot of at least what is applied here now.
@@ -153,12 +144,12 @@ impl Compaction {
         if upto == Index(0) {
             let text = "this node has no state yet: it is waiting for a majority to confirm what is committed; \
                  nothing was written";
-            return local.answer(Reply::error(Code::ClusterDown, text));
+            return local.reply(Reply::error(Code::ClusterDown, text));
         }
         if cx.raft.snapshot().last.index >= upto {
-            // As good as one of now: who waits for LASTSAVE to move sees it move.
+            // The existing snapshot is current. Clients that poll LASTSAVE must still see it advance.
             self.written_ms = cx.now.wall_ms;
-            return local.answer(Reply::Ok);
+            return local.reply(Reply::Ok);
         }
         let deadline = cx.now.ticks.after(cx.options.snapshot_timeout_ms);
         let waiting = Waiting {
@@ -169,13 +160,13 @@ impl Compaction {
         self.waiting.push(waiting);
     }
 
-    /// Whether there should be a snapshot, though nobody asks for it.
+    /// Whether an automatic snapshot is due.
     fn is_due(&self, cx: &Context, node: Conditions) -> bool {
         let log_bytes = cx.raft.log_bytes_after_snapshot() as u64;
         let limit = cx.options.snapshot_log_bytes;
         match node.is_diverged {
-            // A state that is known to be wrong is not to outlive its log, unless that is soon full: then this node
-            // would acknowledge nothing any more, and the others may need it.
+            // A diverged state must not replace its log, unless the log is nearly full: this node would then stop
+            // acknowledging entries, and the quorum may need it.
             true => log_bytes > limit.saturating_mul(3),
             false if node.is_low_on_space => {
                 // On the disk short entries take several times their length.
@@ -230,7 +221,7 @@ impl Compaction {
 
     /// Whether the whole state fits on the disk, or the chances are better than for the last snapshot that failed.
     fn may_fit(&self, cx: &Context, node: Conditions) -> bool {
-        let too_little = self.was_too_little_bytes;
+        let too_little = self.failed_free_bytes;
         cx.store.bytes() < node.free_bytes.max(SMALL_STATE_BYTES)
             || node.free_bytes > too_little + too_little / 8
             || self.has_shrunk_since_failure(cx)
@@ -240,16 +231,14 @@ impl Compaction {
         cx.store.bytes() < self.failed_state_bytes / 4 * 3
     }
 
-    /// When there is something to do about snapshots, if nothing else happens.
     pub fn deadline(&self, cx: &Context, node: Conditions) -> Option<Ticks> {
-        let is_late = self.under_way.is_none() && self.not_before > cx.now.ticks;
+        let is_late = self.in_flight.is_none() && self.not_before > cx.now.ticks;
         let retry = (is_late && self.is_due(cx, node)).then_some(self.not_before);
         let waiting = self.waiting.iter().map(|waiting| waiting.deadline);
         retry.into_iter().chain(waiting).min()
     }
 
-    /// Takes a snapshot where there should be one, and lets go of the log behind the last one. Whether there is more to
-    /// do.
+    /// Starts a snapshot if one is needed, and truncates the log. Returns whether there is more to do.
     pub fn advance(
         &mut self,
         cx: &mut Context,
@@ -257,10 +246,10 @@ impl Compaction {
         feeds: &Feeds,
         host: &mut impl Host,
     ) -> bool {
-        self.give_up_overdue(cx.now.ticks);
+        self.time_out(cx.now.ticks);
         let may_begin = self.not_before <= cx.now.ticks || self.has_shrunk_since_failure(cx);
         let is_wanted = !self.waiting.is_empty() || (may_begin && self.is_due(cx, node));
-        if self.under_way.is_none() && is_wanted {
+        if self.in_flight.is_none() && is_wanted {
             self.begin_snapshot(cx, node, feeds, host);
         }
         self.truncate_step(cx) || self.schedule_truncation(cx, node)
@@ -272,7 +261,7 @@ impl Compaction {
         let Some(header) = header.filter(|_| cx.founding.allows_snapshots()) else {
             self.not_before = cx.now.ticks.after(RETRY_MS);
             let text = "no snapshot can be taken at the moment; try again later";
-            return self.answer_all(&Reply::error(Code::TryAgain, text));
+            return self.reply_all(&Reply::error(Code::TryAgain, text));
         };
         // For followers that lag a little. More may be committed than is applied.
         let kept_bytes = if node.is_low_on_space {
@@ -286,7 +275,7 @@ impl Compaction {
             .max(self.skip_past.take().map_or(Index(0), Index::next))
             .min(header.last.index);
         let term = cx.raft.log().term_at(index).unwrap_or_default();
-        self.under_way = Some(UnderWay {
+        self.in_flight = Some(InFlight {
             header: header.clone(),
             keep_after: EntryId { term, index },
             is_written: false,
@@ -297,55 +286,53 @@ impl Compaction {
         host.take_snapshot_with_history(header, cx.store.view(), history);
     }
 
-    /// The log in memory is to go on from the newest snapshot or from the next one, so that a follower can be fed from
-    /// both.
+    /// The log in memory must continue from the newest or the next snapshot, so that followers can catch up.
     fn may_drop_upto(&self, cx: &Context, node: Conditions) -> Index {
         let can_take_another = !node.is_low_on_space && !node.is_diverged && self.failure.is_none();
-        match &self.under_way {
+        match &self.in_flight {
             _ if !can_take_another => cx.raft.snapshot().last.index,
-            Some(under_way) => under_way.header.last.index,
+            Some(in_flight) => in_flight.header.last.index,
             None => Index(cx.store.applied()),
         }
     }
 
-    /// Looks whether the log in memory has become too long. If so, there is something to drop from the next turn on, so
-    /// that whoever checks this one finds what it has applied.
+    /// Truncates an overlong log from the next iteration on, so that checks of this one still find the applied entries.
     fn schedule_truncation(&mut self, cx: &Context, node: Conditions) -> bool {
-        let most = max_log_bytes_in_memory(cx);
-        if self.dropping.is_some() || cx.raft.log_bytes() <= most {
+        let limit = max_log_bytes_in_memory(cx);
+        if self.truncation.is_some() || cx.raft.log_bytes() <= limit {
             return false;
         }
         let may_drop_upto = self.may_drop_upto(cx, node);
         let first = cx.raft.log().first_index();
-        // What is not committed counts above, and can't go.
-        if cx.raft.index_before_last_bytes(most).min(may_drop_upto) < first {
+        // Uncommitted entries count toward the size, but cannot be dropped.
+        if cx.raft.index_before_last_bytes(limit).min(may_drop_upto) < first {
             return false;
         }
-        // A little more, so that there is something to do only now and then.
-        let upto = cx.raft.index_before_last_bytes(most - most / 16);
-        self.dropping = Some(Dropping {
+        // Drop a little extra, so that truncation is infrequent.
+        let upto = cx.raft.index_before_last_bytes(limit - limit / 16);
+        self.truncation = Some(Truncation {
             upto: upto.min(may_drop_upto),
             not_before: cx.now.ticks,
         });
         true
     }
 
-    /// Whether there is more to drop at once.
+    /// Returns whether more entries can be dropped immediately.
     fn truncate_step(&mut self, cx: &mut Context) -> bool {
-        let Some(dropping) = &mut self.dropping else {
+        let Some(truncation) = &mut self.truncation else {
             return false;
         };
-        if dropping.not_before > cx.now.ticks {
+        if truncation.not_before > cx.now.ticks {
             return false;
         }
         let first = cx.raft.log().first_index();
-        let piece = Index(first.0 + DROP_MAX - 1).min(dropping.upto);
-        cx.raft.drop_log(piece);
-        let is_dropped = cx.raft.log().first_index() > piece;
+        let step_end = Index(first.0 + DROP_MAX - 1).min(truncation.upto);
+        cx.raft.drop_log(step_end);
+        let is_dropped = cx.raft.log().first_index() > step_end;
         if !is_dropped {
-            dropping.not_before = cx.now.ticks.after(DROP_RETRY_MS);
-        } else if piece == dropping.upto {
-            self.dropping = None;
+            truncation.not_before = cx.now.ticks.after(DROP_RETRY_MS);
+        } else if step_end == truncation.upto {
+            self.truncation = None;
             return false;
         }
         is_dropped
@@ -362,22 +349,22 @@ impl Compaction {
             Ok(committed) => {
                 tracing::info!(last = %header.last, bytes = committed.size_bytes, "snapshot written");
                 self.written_ms = cx.now.wall_ms;
-                let under_way = self.under_way.as_mut();
-                let keep_after = under_way.map_or(EntryId::default(), |under_way| {
-                    under_way.is_written = true;
-                    under_way.keep_after
+                let in_flight = self.in_flight.as_mut();
+                let keep_after = in_flight.map_or(EntryId::default(), |in_flight| {
+                    in_flight.is_written = true;
+                    in_flight.keep_after
                 });
                 host.adopt_snapshot(committed, keep_after);
             }
             Err(reason) => {
                 tracing::warn!(last = %header.last, reason, "failed to write a snapshot; the log was not compacted");
                 self.on_failed(reason.clone(), host);
-                let under_way = self.under_way.take();
-                self.failed_state_bytes = under_way.as_ref().map_or(0, |under_way| under_way.state_bytes);
-                self.was_too_little_bytes = under_way.map_or(0, |under_way| under_way.scarce_bytes);
+                let in_flight = self.in_flight.take();
+                self.failed_state_bytes = in_flight.as_ref().map_or(0, |in_flight| in_flight.state_bytes);
+                self.failed_free_bytes = in_flight.map_or(0, |in_flight| in_flight.scarce_bytes);
                 self.not_before = cx.now.ticks.after(RETRY_MS);
                 let text = format!("failed to write a snapshot ({reason}); the log was not compacted");
-                self.answer_all(&Reply::error(Code::Err, text));
+                self.reply_all(&Reply::error(Code::Err, text));
             }
         }
     }
@@ -399,39 +386,39 @@ impl Compaction {
 
     pub fn on_adopted(&mut self, cx: &mut Context, node: Conditions, last: EntryId, host: &mut impl Host) {
         if node.is_low_on_space {
-            // Among them is what the log has just given back.
+            // The spares include the segments that compaction has just freed.
             host.release_spares();
         }
         // The leader may have sent one up to the same entry while this node writes its own.
-        let is_ours = |under_way: &mut UnderWay| under_way.is_written && under_way.header.last == last;
-        if let Some(under_way) = self.under_way.take_if(is_ours) {
-            cx.raft.snapshot_taken(under_way.header);
-            self.prefer_smaller_snapshot(cx, under_way.state_bytes);
-            self.state_bytes = under_way.state_bytes;
-            self.dropping = Some(Dropping {
-                upto: under_way.keep_after.index,
+        let is_ours = |in_flight: &mut InFlight| in_flight.is_written && in_flight.header.last == last;
+        if let Some(in_flight) = self.in_flight.take_if(is_ours) {
+            cx.raft.snapshot_taken(in_flight.header);
+            self.prefer_smaller_snapshot(cx, in_flight.state_bytes);
+            self.state_bytes = in_flight.state_bytes;
+            self.truncation = Some(Truncation {
+                upto: in_flight.keep_after.index,
                 not_before: cx.now.ticks,
             });
             self.truncate_step(cx);
         }
-        self.there_is(last.index);
+        self.on_available(last.index);
         if node.is_diverged {
-            // Of a wrong state nobody is sent it, and if that turns out to be right there will be another one.
+            // A diverged state is never sent. If it proves correct, another snapshot is taken.
             cx.raft.snapshot_lost(last);
         }
     }
 
     /// The leader's snapshot has replaced the state.
     pub fn on_replaced(&mut self, cx: &Context, last: EntryId) {
-        self.dropping = None;
+        self.truncation = None;
         self.state_bytes = cx.store.bytes();
         self.written_ms = cx.now.wall_ms;
-        self.there_is(last.index);
+        self.on_available(last.index);
     }
 }
 
-/// How long the log in memory may become before the next snapshot. A follower that lacks more gets a snapshot, so a
-/// large state has more; and no follower lacks more because of what is on its way to it.
+/// The size limit of the log in memory. A follower that lags further needs a snapshot, so the limit grows with the
+/// state, and always exceeds the bytes in flight.
 fn max_log_bytes_in_memory(cx: &Context) -> usize {
     let limit = cx.options.snapshot_log_bytes;
     let for_state = (cx.store.bytes() / 4).clamp(limit / 4, limit);

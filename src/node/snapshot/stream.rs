@@ -1,11 +1,8 @@
-//! A snapshot on its way: written from a state, read in chunks for a follower, put together from a leader's chunks.
+//! Writes and reads snapshots, and streams them in chunks. The snapshot threads and the simulator run this slow work on
+//! their own [`Fs`].
 //!
-//! These are values on storage's [`Fs`], and do nothing by themselves: the threads of `snapshots` run them on a
-//! real disk, the simulation on one of its own. They take long, so they are kept away from the driver.
-//!
-//! A state that arrives is built while its chunks are stored, and the file gets its name only when the state is whole
-//! and its hash is right: no start ever finds a snapshot that cannot be read. Both states are then in memory, the old
-//! one and the one that comes; nothing else is.
+//! An incoming state is built while its chunks are stored, so the old and the new state are both in memory. The file
+//! gets its final name only when the state is complete and its hash matches: startup never finds an unreadable one.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +16,7 @@ use crate::raft::{
 use crate::storage::fs::{Fs, RealFs};
 use crate::storage::{Committed, DiskError, OpenError, SnapshotReader, SnapshotWriter, Snapshots};
 
-/// Why a snapshot was not written, or gives no state.
+/// Why a snapshot could not be written or loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// It could not be written.
@@ -28,15 +25,15 @@ pub enum SnapshotError {
     /// It could not be read.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// Its chunks are whole, and are no state.
+    /// Its chunks are intact, but do not decode to a state.
     #[error("{0}; it was written by a newer version, or this is a bug")]
     State(#[from] RestoreError),
-    /// Its chunks are the state of another index than its header says.
+    /// The index of its state does not match its header.
     #[error("the snapshot header ends at entry {last}, but its state is at index {applied}")]
     OtherIndex {
-        /// What the header says.
+        /// The last entry according to the header.
         last: EntryId,
-        /// What the state says.
+        /// The applied index of the state.
         applied: Index,
     },
     /// The node is shutting down.
@@ -44,7 +41,7 @@ pub enum SnapshotError {
     Stopped,
 }
 
-/// Writes a snapshot of a state, durably. `go_on` is asked now and then; on `false` nothing is left.
+/// Durably writes a snapshot of a state. If `keep_going` returns `false`, it stops and leaves no file.
 ///
 /// # Errors
 /// [`SnapshotError::Disk`], [`SnapshotError::Stopped`].
@@ -52,11 +49,11 @@ pub fn write_snapshot<F: Fs>(
     snapshots: &Snapshots<F>,
     header: &SnapshotHeader,
     view: &View,
-    go_on: impl Fn() -> bool,
+    keep_going: impl Fn() -> bool,
 ) -> Result<Committed, SnapshotError> {
     let mut writer = snapshots.begin(header)?;
     for chunk in view.chunks() {
-        if !go_on() {
+        if !keep_going() {
             return Err(SnapshotError::Stopped);
         }
         writer.write_chunk(&chunk)?;
@@ -64,10 +61,10 @@ pub fn write_snapshot<F: Fs>(
     Ok(writer.commit()?)
 }
 
-/// The state that a snapshot holds.
+/// Loads the state from a snapshot.
 ///
 /// # Errors
-/// [`SnapshotError`], but for `Stopped`.
+/// Any [`SnapshotError`] except `Stopped`.
 pub fn read_snapshot<F: Fs>(mut reader: SnapshotReader<F>) -> Result<Store, SnapshotError> {
     let mut restore = Restore::new();
     while let Some(chunk) = reader.next_chunk()? {
@@ -85,29 +82,28 @@ fn finish(restore: Restore, last: EntryId) -> Result<Store, SnapshotError> {
     Ok(store)
 }
 
-/// The snapshots that followers are being sent: one open file for each follower, which reads on from chunk to chunk,
-/// also when newer snapshots have made the file superfluous. Memory: a chunk for each follower, and the one that is
-/// read.
+/// The snapshots being sent. Each follower has one buffered chunk and one open file, which stays readable after a newer
+/// snapshot has made it obsolete.
 #[derive(Debug)]
 pub struct Outgoing<F: Fs = RealFs> {
     snapshots: Snapshots<F>,
-    open: BTreeMap<NodeId, Place<F>>,
+    open: BTreeMap<NodeId, Cursor<F>>,
 }
 
-/// What became of an InstallSnapshot that was to be filled in.
+/// The result of reading the chunk for an InstallSnapshot.
 #[derive(Debug)]
 pub enum Filled {
     /// It is to be sent.
     Chunk(Envelope),
     /// The snapshot has no such chunk: there is nothing to be sent.
     PastTheEnd,
-    /// The snapshot is gone or damaged.
+    /// The snapshot is missing or corrupt.
     Lost(EntryId, OpenError),
 }
 
-/// A place in a snapshot's file, one chunk read ahead: the last one is to be known as the last.
+/// A position in a snapshot file. It reads one chunk ahead to recognize the last one.
 #[derive(Debug)]
-struct Place<F: Fs> {
+struct Cursor<F: Fs> {
     reader: SnapshotReader<F>,
     ahead: Option<Bytes>,
 }
@@ -136,29 +132,28 @@ impl<F: Fs> Outgoing<F> {
         }
     }
 
-    /// The chunk of this number and whether it is the last one; `None` where there is none. After an error the file is
-    /// closed.
+    /// Returns a chunk, if it exists, and whether it is the last one. An error closes the file.
     fn read(&mut self, to: NodeId, last: EntryId, chunk: u64) -> Result<Option<(Bytes, bool)>, OpenError> {
-        let same = |place: &Place<F>| place.reader.header().last == last;
-        let mut place = match self.open.remove(&to).filter(same) {
-            Some(place) => place,
-            None => Place {
+        let same = |cursor: &Cursor<F>| cursor.reader.header().last == last;
+        let mut cursor = match self.open.remove(&to).filter(same) {
+            Some(cursor) => cursor,
+            None => Cursor {
                 reader: self.snapshots.open(last)?,
                 ahead: None,
             },
         };
-        let read = place.read(chunk)?;
-        self.open.insert(to, place);
+        let read = cursor.read(chunk)?;
+        self.open.insert(to, cursor);
         Ok(read)
     }
 
-    /// Closes all files. What is asked for next is found again, if it is there.
+    /// Closes all files. They are reopened on demand if they still exist.
     pub fn close(&mut self) {
         self.open.clear();
     }
 }
 
-impl<F: Fs> Place<F> {
+impl<F: Fs> Cursor<F> {
     fn read(&mut self, chunk: u64) -> Result<Option<(Bytes, bool)>, OpenError> {
         if chunk < self.next_chunk() {
             self.ahead = None;
@@ -190,14 +185,14 @@ pub struct Incoming<F: Fs = RealFs> {
     transfer: Option<Transfer<F>>,
 }
 
-/// What became of a chunk.
+/// The result of storing a chunk.
 #[derive(Debug, Default)]
 pub struct Stored {
     /// It was the first one of a snapshot.
     pub began: bool,
-    /// What the leader is told.
+    /// The response for the leader.
     pub response: Option<InstallSnapshotResponse>,
-    /// With the last chunk: the whole.
+    /// The complete snapshot, after its last chunk.
     pub received: Option<Received>,
 }
 
@@ -207,7 +202,7 @@ struct Transfer<F: Fs> {
     term: Term,
     header: SnapshotHeader,
     next_chunk: u64,
-    /// `None` when it has come whole.
+    /// `None` once it is complete.
     parts: Option<Parts<F>>,
 }
 
@@ -226,11 +221,10 @@ impl<F: Fs> Incoming<F> {
         }
     }
 
-    /// Takes a chunk of a leader of this term, if it is the one that comes next, and says what is wanted now.
+    /// Stores a chunk from the leader of `term` if it is the next one. The response names the chunk to send next.
     ///
     /// # Errors
-    /// It can't be stored, or is no part of a state. What has come so far is forgotten, and the leader gets no
-    /// answer: it asks again after a while, and then the transfer begins anew.
+    /// If it cannot be stored or decoded. The transfer is discarded without a response, and restarts on a resend.
     pub fn store(&mut self, term: Term, install: InstallSnapshot) -> Result<Stored, SnapshotError> {
         let InstallSnapshot {
             session,
@@ -250,7 +244,7 @@ impl<F: Fs> Incoming<F> {
         };
         let mut began = false;
         match &mut self.transfer {
-            // Of an earlier leader, or sent before what it sends now.
+            // From an earlier leader or an earlier snapshot.
             Some(transfer) if transfer.is_before(term, last) => return Ok(Stored::default()),
             // Another leader's snapshot of the same entry has the same chunks.
             Some(transfer) if transfer.header == header => transfer.term = term,
@@ -280,12 +274,12 @@ impl<F: Fs> Incoming<F> {
         })
     }
 
-    /// Forgets what has come. The leader is asked for it from the beginning, should it go on.
+    /// Discards a partial snapshot. If the leader continues, it is told to restart.
     pub fn forget(&mut self) {
         self.transfer = None;
     }
 
-    /// Whether a snapshot has come in part.
+    /// Whether a transfer is partly complete.
     #[cfg(test)]
     pub fn is_receiving(&self) -> bool {
         self.transfer
@@ -294,7 +288,7 @@ impl<F: Fs> Incoming<F> {
     }
 
     fn begin(&mut self, term: Term, header: SnapshotHeader) -> Result<(), SnapshotError> {
-        // What was there takes room on the disk and in memory.
+        // Free the previous transfer's disk space and memory first.
         self.transfer = None;
         let parts = Some(Parts {
             writer: self.snapshots.begin(&header)?,
@@ -309,7 +303,7 @@ impl<F: Fs> Incoming<F> {
         Ok(())
     }
 
-    /// Takes the chunk that comes next. After an error nothing is left of the transfer.
+    /// Stores the next chunk. An error discards the transfer.
     fn take(&mut self, data: &Bytes, done: bool) -> Result<Option<Received>, SnapshotError> {
         let Some(mut transfer) = self.transfer.take() else {
             return Ok(None);
@@ -342,8 +336,7 @@ impl<F: Fs> Transfer<F> {
         chunk == self.next_chunk
     }
 
-    /// Whether a chunk of this term and snapshot was sent before those of this transfer: a leader's snapshots only
-    /// grow.
+    /// Whether a chunk of this term and snapshot predates this transfer. A leader's snapshots only advance.
     fn is_before(&self, term: Term, last: EntryId) -> bool {
         term < self.term || (term == self.term && last.index < self.header.last.index)
     }
@@ -633,7 +626,7 @@ mod tests {
         assert!(storage.snapshots().open(header(10).last).is_err());
     }
 
-    /// Trap 3.25: a chunk with its header is far from the limit of a frame, whatever the members' addresses are.
+    /// A chunk with its header is far from the limit of a frame, whatever the members' addresses are.
     #[test]
     fn the_largest_chunk_fits_into_a_frame() {
         const ROOM_FOR_THE_HEADER: usize = 64 * 1024;

@@ -1,4 +1,4 @@
-//! Leases and who may end them (trap 3.48).
+//! Lease expiry: only the current leader may end a lease.
 
 use super::*;
 

@@ -340,7 +340,7 @@ impl World {
         self.start(id, &fs);
     }
 
-    /// Starts a node that waits to be added; also for one that was there, with an empty data folder of this number.
+    /// Starts a node that waits to be added; also for one that was there, with an empty data directory of this id.
     fn join(&mut self, id: u64, incarnation: u64) {
         self.disconnect(id);
         self.start_as(id, &SimFs::new(), incarnation, Membership::default());
@@ -736,7 +736,7 @@ fn a_write_whose_entry_was_replaced_is_known_not_to_be_done() {
     assert_eq!(world.reply(leader, get("k")), value("kept"));
 }
 
-/// A leader that is stopped answers nothing and closes nothing: whoever waits for it learns that it is no longer
+/// A leader that is stopped answers nothing and closes nothing: a waiting caller learns that it is no longer
 /// the leader soon after there is another, not when the whole request timeout has passed.
 #[test]
 fn a_write_passed_to_a_leader_that_hangs_is_given_up_when_another_leads() {
@@ -874,7 +874,7 @@ fn two_who_want_leadership_handed_over_want_the_same() {
 fn a_change_that_takes_long_holds_up_no_write() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let other = 1 + leader % 3;
-    // Nobody is there at that address, so it is never promoted.
+    // No node listens at that address, so it is never promoted.
     let mut added = world.ask(other, add(4, true));
     world.pass(100);
     world.nodes.get_mut(&other).unwrap().1.refuses_calls = true;
@@ -1005,7 +1005,7 @@ fn a_transfer_is_answered_in_the_time_of_a_request_however_long_it_takes() {
     assert!(world.machine(leader).raft().is_transferring());
 }
 
-/// Whoever leads: the one that differs from the others stops serving, and does not lead for long.
+/// Leader or not, a diverged node stops serving, and does not lead for long.
 #[test]
 fn trap_3_35_the_state_that_most_nodes_have_is_the_right_one() {
     for leads in [false, true] {
@@ -1132,7 +1132,7 @@ fn pipelined_writes_do_not_pass_the_bound_of_memory() {
     assert_eq!(world.reply(leader, Operation::Write(set("f", "xyz"))), Reply::Ok);
 }
 
-/// Each of these requests is short, and writes four MiB anew: heartbeats must go out between them.
+/// Each of these requests is short, and rewrites four MiB: heartbeats must go out between them.
 #[test]
 fn a_turn_ends_though_there_is_much_more_to_apply() {
     let (mut world, leader) = World::with_leader(1, |_| {});
@@ -1561,7 +1561,7 @@ fn a_wiped_member_is_named_and_one_command_brings_it_back() {
     assert_eq!(world.problems(leader), "");
 }
 
-/// A machine that died all at once has closed no connection. The folder that is bound is the one that comes, not the
+/// A machine that crashed has closed no connection. The directory that is bound is the one that comes, not the
 /// one at the end of what is left of that connection.
 #[test]
 fn trap_3_37_a_connection_of_the_folder_before_binds_nothing() {
@@ -1599,13 +1599,13 @@ fn the_membership_stays_while_a_member_is_about_to_be_rebuilt() {
     world.ask(rebuilt, Operation::Rebuild);
     world.passes_until("it may be rebuilt", |world| world.nodes[&rebuilt].1.rebuilding);
     assert_refused(&world.reply(leader, remove(other)), "is about to be rebuilt");
-    // However long its disk takes to mark the folder, it says nothing any more, and is not counted on.
+    // However long its disk takes to mark the directory, it says nothing any more, and is not counted on.
     world.pass(10_000);
     assert_refused(&world.reply(leader, remove(other)), "has not responded");
     assert_refused(&world.reply(other, Operation::Rebuild), "has not responded");
 }
 
-/// Nobody could write anything while it leads, and another one may have room.
+/// No write could succeed while it leads, and another node may have space.
 #[test]
 fn trap_3_34_a_leader_without_room_on_its_disk_lets_another_one_lead() {
     let (mut world, leader) = World::with_leader(3, |_| {});
@@ -1725,7 +1725,7 @@ fn a_late_word_about_a_rebuild_does_not_count() {
     assert!(!effects.rebuilding);
 }
 
-/// Two that are rebuilt at once, or one while another is away, would leave nobody who can lead.
+/// Two that are rebuilt at once, or one while another is away, would leave no node that can lead.
 #[test]
 fn a_node_that_the_others_need_is_not_rebuilt() {
     let (mut world, leader) = World::with_leader(3, |_| {});
@@ -1742,7 +1742,7 @@ fn a_node_that_the_others_need_is_not_rebuilt() {
     );
 }
 
-/// While it fetches everything anew it does not count, and one of two voters alone neither leads nor answers: nothing
+/// While it resyncs it does not count, and one of two voters alone neither leads nor answers: nothing
 /// could ever be fetched.
 #[test]
 fn one_of_two_voters_is_not_rebuilt() {

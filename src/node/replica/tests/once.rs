@@ -43,7 +43,7 @@ fn a_repeat_after_an_unknown_result_is_harmless_with_the_next_leader() {
             command: Box::new(increment()),
         })
     };
-    // Whether the answers arrive is nobody's business.
+    // It does not matter whether the replies arrive.
     let asked = 1 + old % 3;
     drop([world.ask(asked, once("t")), world.ask(asked, seq())]);
     world.pass(50);

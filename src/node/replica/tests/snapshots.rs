@@ -80,7 +80,7 @@ fn a_snapshot_is_taken_when_asked_for() {
     assert_eq!(world.snapshot_index(1 + follower % 3), before, "only where asked");
 }
 
-/// The memory keeps a part of the log only. Who needs more gets a snapshot that is taken for it, and nobody else does.
+/// The memory keeps a part of the log only. A snapshot is taken only for a follower that needs more.
 #[test]
 fn the_log_leaves_the_memory_before_a_snapshot_is_due() {
     let (mut world, _) = World::with_leader(3, small_log);
@@ -196,7 +196,7 @@ fn a_follower_far_behind_gets_the_snapshot_while_writes_go_on() {
 }
 
 /// The log after a snapshot on its way is kept for its follower, but not for one that went away meanwhile, though
-/// nobody writes any more.
+/// writes have stopped.
 #[test]
 fn the_log_is_let_go_when_who_needs_it_is_gone() {
     let (mut world, leader) = World::with_leader(3, small_log);

@@ -242,7 +242,7 @@ impl<F: Fs, R: Fn(Superfluous<F>)> Worker<F, R> {
             Ok(bytes) => self.report(Done::FreeSpace(bytes)),
             Err(error) if error.is_missing() => {
                 self.is_gone = true;
-                self.report(Done::FolderGone);
+                self.report(Done::DirectoryGone);
             }
             Err(error) => tracing::warn!(%error, "failed to measure free disk space"),
         }
