@@ -12,6 +12,7 @@ use super::push::Push;
 use super::request::{Continuation, Request, State, Trace};
 use super::session::Session;
 use super::transaction::{Begun, Transaction, with_locals};
+use crate::client::commands::administration::Administration;
 use crate::client::commands::{self, Action, ConnectionAction, Kind, Repeat, err};
 use crate::client::introspection::administration;
 use crate::client::protocol::codec::{Frame, Protocol};
@@ -109,7 +110,7 @@ impl<'a> Dispatcher<'a> {
         self.service.counters.on_commands(count, uptime);
         let mut details = self.session.client().details();
         details.commands += count;
-        details.input_bytes = input.len();
+        details.input_bytes = input.buffered_bytes();
         details.command = self
             .last_command
             .and_then(commands::at)
@@ -122,7 +123,7 @@ impl<'a> Dispatcher<'a> {
         if let Some(deferred) = input.take_deferred() {
             return Some(*deferred);
         }
-        let (before, mut arguments, mut command) = (input.len(), 0, None);
+        let (before, mut arguments, mut command) = (input.buffered_bytes(), 0, None);
         let (protocol, action, text) = loop {
             break match input.decode().transpose()? {
                 Ok(Frame::Request(protocol, mut words)) => {
@@ -153,7 +154,7 @@ impl<'a> Dispatcher<'a> {
         };
         self.unpublished += 1;
         self.last_command = command.or(self.last_command);
-        let bytes = before - input.len();
+        let bytes = before - input.buffered_bytes();
         input.on_decoded(bytes);
         Some(Request {
             protocol,
@@ -259,14 +260,7 @@ impl<'a> Dispatcher<'a> {
             Action::Answer(response) => return Err(response),
             Action::Unfeed => return Err(Reply::Ok.into()),
             Action::Connection(action) => return Err(self.update_session(action, input)),
-            Action::Administer(command) => {
-                self.publish_stats(input);
-                let result = administration::execute(self.service, command, self.session.client());
-                if self.session.client().is_leaving() {
-                    input.stop();
-                }
-                return Err(result?);
-            }
+            Action::Administer(command) => return Err(self.administer(command, input)),
             Action::Transaction(action) => match self.transaction.perform(action)? {
                 Begun::Watch(keys) => {
                     let read = Read::Base(Query::Revisions(keys.clone()));
@@ -311,6 +305,15 @@ impl<'a> Dispatcher<'a> {
         }
         pipeline.add_task(task, &continuation);
         Ok(continuation)
+    }
+
+    fn administer(&mut self, command: Administration, input: &mut Input) -> Response {
+        self.publish_stats(input);
+        let result = administration::execute(self.service, command, self.session.client());
+        if self.session.client().is_leaving() {
+            input.stop();
+        }
+        result.unwrap_or_else(Response::from)
     }
 
     fn update_session(&mut self, action: ConnectionAction, input: &mut Input) -> Response {

@@ -78,7 +78,7 @@ impl Input {
     }
 
     /// The number of bytes that have not been decoded.
-    pub(super) fn len(&self) -> usize {
+    pub(super) fn buffered_bytes(&self) -> usize {
         self.buffer.len()
     }
 

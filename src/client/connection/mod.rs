@@ -164,7 +164,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let read_bytes = wanted.map_or(0, |wanted| self.share.may_read(wanted));
         self.input.reserve(read_bytes, is_idle);
         self.has_grown |= self.buffers_bytes() > ALLOWANCE_BYTES;
-        let may_shrink = self.has_grown && is_idle && self.input.len() == 0;
+        let may_shrink = self.has_grown && is_idle && self.input.buffered_bytes() == 0;
         let is_starved = may_read && read_bytes == 0;
         let starved_since = self.input.set_starved(is_starved);
         let mut stream = (&mut self.stream).take(read_bytes as u64);

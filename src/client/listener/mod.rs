@@ -187,12 +187,12 @@ mod tests {
             assert_eq!(line(&mut client).await, "+PONG\r\n");
             clients.push(client);
         }
-        let mut rejection = BufReader::new(TcpStream::connect(address).await.unwrap());
+        let mut rejected = BufReader::new(TcpStream::connect(address).await.unwrap());
         assert_eq!(
-            line(&mut rejection).await,
+            line(&mut rejected).await,
             "-ERR max number of clients reached\r\n"
         );
-        assert_eq!(line(&mut rejection).await, "");
+        assert_eq!(line(&mut rejected).await, "");
         assert_eq!(fake.service.counters().connections(), 2);
         assert_eq!(fake.service.counters().connections_rejected(), 1);
         fake.shutdown.cancel();

@@ -6,8 +6,9 @@ use std::time::Duration;
 use crate::base::counter::Counter;
 use crate::kv::Code;
 
+/// Declares each counter with its getter and, after a colon, the method that increments it.
 macro_rules! counters {
-    ($($(#[$doc:meta])* $name:ident,)*) => {
+    ($($(#[$doc:meta])* $name:ident $(: $increment:ident)?,)*) => {
         /// Counters of the client port; all begin at 0 and only `connections` goes down again.
         #[derive(Debug, Default)]
         pub struct Counters {
@@ -20,6 +21,7 @@ macro_rules! counters {
 
         impl Counters {
             $($(#[$doc])* pub fn $name(&self) -> u64 { self.$name.load() })*
+            $($(pub(crate) fn $increment(&self) { self.$name.add(1) })?)*
         }
     };
 }
@@ -28,19 +30,19 @@ counters! {
     /// Connections accepted, excluding rejected ones.
     connections_received,
     /// Connections rejected because of `limits.max_connections`.
-    connections_rejected,
+    connections_rejected: on_rejected,
     /// Requests read, including rejected ones.
     commands,
     /// Connections closed because of malformed or oversized input.
-    protocol_errors,
+    protocol_errors: on_protocol_error,
     /// Connections that CLIENT KILL closed.
-    killed,
+    killed: on_killed,
     /// Connections closed by `limits.idle_timeout`.
-    idle_closed,
+    idle_closed: on_idle_closed,
     /// Connections closed because the client did not read its replies.
-    stalled,
+    stalled: on_stalled,
     /// Requests rejected because the shared memory budget was exceeded.
-    over_budget,
+    over_budget: on_over_budget,
     /// Reads of an existing key.
     hits,
     /// Reads of a missing key.
@@ -88,10 +90,6 @@ impl Counters {
         self.connections.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn on_rejected(&self) {
-        self.connections_rejected.add(1);
-    }
-
     /// Counts a client as connected until the guard is dropped.
     pub(crate) fn on_connected(&self) -> Connected<'_> {
         self.connections_received.add(1);
@@ -129,26 +127,6 @@ impl Counters {
         if let Some(counter) = place.and_then(|place| self.errors.get(place)) {
             counter.add(1);
         }
-    }
-
-    pub(crate) fn on_protocol_error(&self) {
-        self.protocol_errors.add(1);
-    }
-
-    pub(crate) fn on_killed(&self) {
-        self.killed.add(1);
-    }
-
-    pub(crate) fn on_idle_closed(&self) {
-        self.idle_closed.add(1);
-    }
-
-    pub(crate) fn on_stalled(&self) {
-        self.stalled.add(1);
-    }
-
-    pub(crate) fn on_over_budget(&self) {
-        self.over_budget.add(1);
     }
 
     /// Resets the counters of INFO, but not its gauges.
