@@ -20,7 +20,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::key::Key;
+use super::keyspace::key::Key;
 use super::keyspace::{COPY_BELOW_BYTES, Record};
 use super::{Code, Error, Store};
 use crate::base::tree::Tree;

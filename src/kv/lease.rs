@@ -16,9 +16,9 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
-use super::key::Key;
+use super::access::quota::Resource;
+use super::keyspace::key::Key;
 use super::keyspace::{Life, hash_words};
-use super::quota::Resource;
 use super::timed::{Table, Timed};
 use super::{Code, Executor, Reply, Store, User, integer};
 

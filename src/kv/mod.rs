@@ -36,76 +36,58 @@
 
 use std::fmt;
 
-mod answer;
-mod command;
-mod compat;
-mod control;
-mod decimal;
+mod access;
+mod commands;
+mod dedup;
 mod encoding;
-mod entry;
-mod expiry;
 mod feed;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
-mod key;
 mod keyspace;
 mod lease;
 mod level;
-mod mutation;
-mod once;
-mod ownership;
-mod prefix;
-mod quota;
-mod read;
-#[cfg(test)]
-mod scripts;
-mod session;
+mod ops;
 mod snapshot;
-mod strings;
-mod timed;
-mod transaction;
 #[cfg(test)]
-mod twin;
-mod user;
-mod view;
-mod write;
+mod tests;
+mod timed;
 
-pub use answer::{ANSWERS_MAX_BYTES, REMEMBERED_MAX_BYTES, answer_too_long};
-pub use command::{
-    Code, Command, Condition, Error, ExpireCondition, Moment, Query, Reply, Scan, SetAnswer, SetExpiry, Step,
-};
-pub use control::Control;
+pub(crate) use commands::strings::slice;
+pub use commands::strings::{is_float, parse_integer};
+pub use commands::transaction::{REPLY_MAX_BYTES, STEPS_MAX, TRANSACTION_MAX_BYTES};
+pub use dedup::cached_reply::{ANSWERS_MAX_BYTES, REMEMBERED_MAX_BYTES, answer_too_long};
+pub use dedup::once::TOKEN_MAX_BYTES;
+pub use dedup::session::{SEQ_WINDOW, SESSIONS_MAX};
 pub use encoding::{
     EntryEncoder, Malformed, decode_command, decode_control, decode_entry, decode_reply, decode_time,
     encode_command, encode_entry, encode_reply,
 };
-pub use entry::LogEntry;
 pub use feed::{Cursor, EVENTS_MAX, Event, HISTORY_MAX_BYTES, History};
+pub use keyspace::view::{View, prefix_end};
 pub use lease::{LEASE_KEYS_MAX, LEASES_MAX, LIFE_MAX_MS};
 pub use level::FeatureLevel;
-pub use once::TOKEN_MAX_BYTES;
-pub use session::{SEQ_WINDOW, SESSIONS_MAX};
+pub use ops::base::{
+    Code, Command, Condition, Error, ExpireCondition, Moment, Query, Reply, Scan, SetAnswer, SetExpiry, Step,
+};
+pub use ops::control::Control;
+pub use ops::entry::LogEntry;
+pub use ops::write::Write;
 pub use snapshot::{CHUNK_MAX_BYTES, Restore, RestoreError};
-pub(crate) use strings::slice;
-pub use strings::{is_float, parse_integer};
-pub use transaction::{REPLY_MAX_BYTES, STEPS_MAX, TRANSACTION_MAX_BYTES};
-pub use view::{View, prefix_end};
-pub use write::Write;
 
-pub(crate) use mutation::{Mutation, Statement};
-pub(crate) use prefix::{DeletePrefix, PREFIX_KEYS_MAX};
-pub(crate) use read::{IdRange, LIST_MAX, Read};
-pub(crate) use user::User;
-pub(crate) use write::{Dedup, Unsupported};
+pub(crate) use access::user::User;
+pub(crate) use commands::keys::{DeletePrefix, PREFIX_KEYS_MAX};
+pub(crate) use ops::mutation::{Mutation, Statement};
+pub(crate) use ops::read::{IdRange, LIST_MAX, Read};
+pub(crate) use ops::write::{Dedup, Unsupported};
 
 use arrayvec::ArrayVec;
 use bytes::Bytes;
 
-use control::Settings;
+use dedup::once::Tokens;
+use dedup::session::Sessions;
 use keyspace::{COLD_FROM, Keyspace, Record, hash_words};
 use lease::Leases;
-use once::Tokens;
-use session::Sessions;
+use ops::control::Settings;
 
 /// A key has 1 to this many bytes.
 pub const KEY_MAX_BYTES: usize = 4096;
@@ -263,14 +245,14 @@ impl Store {
             Query::Type(key) => Reply::Text(self.get(key).map_or("none", |_| "string").into()),
             Query::TimeToLive { key, milliseconds } => {
                 // The clock may be behind the leader's; nobody was promised more than from the store's time on.
-                expiry::time_to_live(self.get(key), now_ms.max(self.time_ms), *milliseconds)
+                commands::expiry::time_to_live(self.get(key), now_ms.max(self.time_ms), *milliseconds)
             }
             Query::Slice { key, start, end } => {
                 let value = self.get(key).map(|record| record.value.clone());
-                Reply::Value(strings::slice(value.unwrap_or_default(), *start, *end))
+                Reply::Value(commands::strings::slice(value.unwrap_or_default(), *start, *end))
             }
             Query::ExpireTime { key, milliseconds } => {
-                expiry::expire_time(self.get(key), self.clock_offset_ms(), *milliseconds)
+                commands::expiry::expire_time(self.get(key), self.clock_offset_ms(), *milliseconds)
             }
             Query::Revision(key) => integer(self.revision(key)),
             Query::Revisions(keys) => {
@@ -595,7 +577,7 @@ fn state_hash(sum: u64, time_ms: u64, cluster_id: Option<[u8; 16]>) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
+mod store_tests {
     use super::*;
 
     fn set(key: &'static str) -> Command {

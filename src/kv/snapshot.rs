@@ -38,17 +38,17 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::answer::Answer;
+use super::access::user::NAME_MAX_BYTES;
+use super::dedup::cached_reply::Answer;
+use super::dedup::once::{TOKEN_MAX_BYTES, Token, TokenId};
+use super::dedup::session::{SESSIONS_MAX, Session};
 use super::encoding::entry::level;
 use super::encoding::fields::{Malformed, Reader, put_bytes, put_number, put_signed};
 use super::encoding::write::{put_user, read_user};
-use super::key::Key;
+use super::keyspace::key::Key;
 use super::keyspace::{Life, Record};
 use super::lease::{LEASES_MAX, Lease};
-use super::once::{TOKEN_MAX_BYTES, Token, TokenId};
-use super::session::{SESSIONS_MAX, Session};
 use super::timed::Ledger;
-use super::user::NAME_MAX_BYTES;
 use super::{FeatureLevel, KEY_MAX_BYTES, Store, User, VALUE_MAX_BYTES, View, decode_reply};
 
 const VERSION: u8 = 1;
@@ -680,7 +680,7 @@ mod tests {
     use super::*;
     use crate::base::rng::Rng;
     use crate::kv::Command;
-    use crate::kv::twin::any_command;
+    use crate::kv::tests::reference_model::any_command;
 
     fn any_store(seed: u64, steps: u64) -> Store {
         let mut rng = Rng::new(seed);

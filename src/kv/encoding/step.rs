@@ -160,7 +160,7 @@ mod tests {
     use super::*;
     use crate::base::rng::Rng;
     use crate::kv::encoding::{decode_command, encode_command};
-    use crate::kv::twin::any_command;
+    use crate::kv::tests::reference_model::any_command;
     use crate::kv::{Command, Step};
 
     #[test]

@@ -12,8 +12,8 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
-use super::mutation::Context;
-use super::{
+use crate::kv::ops::mutation::Context;
+use crate::kv::{
     Code, Command, LEASE_KEYS_MAX, Mutation, Query, REMEMBERED_MAX_BYTES, Read, Reply, Statement, Step,
     Store, VALUE_MAX_BYTES, Write,
 };
@@ -71,7 +71,7 @@ impl Room {
 
 impl Store {
     /// Executes all steps, unless a watched key has changed.
-    pub(super) fn transaction(
+    pub(in crate::kv) fn transaction(
         &mut self,
         watched: &[(Bytes, u64)],
         steps: &[Statement],
@@ -126,7 +126,7 @@ impl Store {
     }
 
     /// How many bytes of values a command writes or reads through, at most.
-    pub(super) fn handles(&self, command: &Command) -> usize {
+    pub(in crate::kv) fn handles(&self, command: &Command) -> usize {
         match command {
             Command::Set { value, .. } => value.len(),
             Command::MultiSet { pairs } | Command::MultiSetIfAbsent { pairs } => {
@@ -146,7 +146,7 @@ impl Store {
     }
 
     /// How many bytes of values a command answers with, at most.
-    pub(super) fn answers(&self, command: &Command) -> usize {
+    pub(in crate::kv) fn answers(&self, command: &Command) -> usize {
         command.answered_key().map_or(0, |key| self.length(key))
     }
 
@@ -186,7 +186,7 @@ impl Store {
     }
 
     /// By how much the bytes may grow, see [`Store::growth`].
-    pub(super) fn growth_of_steps(&self, steps: &[Statement], is_next: bool) -> u64 {
+    pub(in crate::kv) fn growth_of_steps(&self, steps: &[Statement], is_next: bool) -> u64 {
         // What a step would overwrite may have moved to another key by then.
         let is_rename = |step: &Statement| matches!(step.base(), Some(Command::Rename { .. }));
         let is_next = is_next && !steps.iter().any(is_rename);
@@ -224,7 +224,7 @@ fn length(reply: &Reply) -> usize {
 }
 
 /// Why a transaction is refused as a whole.
-pub(super) fn refusal_of_steps(steps: &[Statement]) -> Option<Reply> {
+pub(in crate::kv) fn refusal_of_steps(steps: &[Statement]) -> Option<Reply> {
     if steps.len() > STEPS_MAX {
         let text = format!("a transaction can have at most {STEPS_MAX} steps; nothing was done");
         return Some(Reply::error(Code::Err, text));

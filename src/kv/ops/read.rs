@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
-use super::{Query, Reply, Store, User, integer};
+use crate::kv::{Query, Reply, Store, User, integer};
 
 /// The maximum number of rows in a reply to `LEASE LIST` or `SESSION LIST`.
 pub(crate) const LIST_MAX: u64 = 10_000;

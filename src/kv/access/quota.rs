@@ -4,13 +4,13 @@
 //! of a table, and always leaves about as much for the others as it took, however full the table was before. Nothing
 //! is ever evicted. Users with access to all keys are limited by the table's capacity alone.
 
-use super::answer::{ONCE, SEQ};
-use super::timed::{Ledger, Usage};
-use super::{ANSWERS_MAX_BYTES, Code, LEASES_MAX, Reply, SESSIONS_MAX, Store, User};
+use crate::kv::dedup::cached_reply::{ONCE, SEQ};
+use crate::kv::timed::{Ledger, Usage};
+use crate::kv::{ANSWERS_MAX_BYTES, Code, LEASES_MAX, Reply, SESSIONS_MAX, Store, User};
 
 /// A bounded resource that all users share.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Resource {
+pub(in crate::kv) enum Resource {
     Leases,
     Sessions,
     OnceReplies,
@@ -66,7 +66,7 @@ impl Resource {
     }
 
     /// The `BUSY` error if `user` may not add to what `owner` holds. The two differ for an ownerless session.
-    pub(super) fn quota_error(self, ledger: &Ledger, user: &User, owner: &User) -> Option<Reply> {
+    pub(in crate::kv) fn quota_error(self, ledger: &Ledger, user: &User, owner: &User) -> Option<Reply> {
         let reached = self.reached_quota(ledger, user, owner)?;
         Some(Reply::error(
             Code::Busy,

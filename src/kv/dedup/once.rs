@@ -11,27 +11,27 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::answer::{ANSWERS_MAX_BYTES, Answer, ONCE, no_room};
-use super::key::Key;
-use super::keyspace::hash_words;
-use super::mutation::Context;
-use super::ownership::Access;
-use super::quota::Resource;
-use super::timed::{Table, Timed};
-use super::{Mutation, Reply, Store, User};
 use crate::base::tree::Headed;
+use crate::kv::access::ownership::Access;
+use crate::kv::access::quota::Resource;
+use crate::kv::dedup::cached_reply::{ANSWERS_MAX_BYTES, Answer, ONCE, no_room};
+use crate::kv::keyspace::hash_words;
+use crate::kv::keyspace::key::Key;
+use crate::kv::ops::mutation::Context;
+use crate::kv::timed::{Table, Timed};
+use crate::kv::{Mutation, Reply, Store, User};
 
 /// A token has 1 to this many bytes.
 pub const TOKEN_MAX_BYTES: usize = 256;
 
 /// The tokens of all users.
-pub(super) type Tokens = Table<TokenId, Token>;
+pub(in crate::kv) type Tokens = Table<TokenId, Token>;
 
 /// Ordered by token first, so that one lookup finds all users of a token.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct TokenId {
-    pub(super) token: Key,
-    pub(super) owner: User,
+pub(in crate::kv) struct TokenId {
+    pub(in crate::kv) token: Key,
+    pub(in crate::kv) owner: User,
 }
 
 impl Headed for TokenId {
@@ -46,10 +46,10 @@ impl Headed for TokenId {
 
 /// A token that has come.
 #[derive(Clone, Debug)]
-pub(super) struct Token {
+pub(in crate::kv) struct Token {
     /// Until when it is remembered: milliseconds since 1970-01-01 UTC.
-    pub(super) deadline_ms: u64,
-    pub(super) answer: Answer,
+    pub(in crate::kv) deadline_ms: u64,
+    pub(in crate::kv) answer: Answer,
 }
 
 impl Timed<TokenId> for Token {
@@ -77,7 +77,7 @@ impl Timed<TokenId> for Token {
 
 impl Store {
     /// The cached reply that decides this use of a token. The user's own takes precedence.
-    pub(super) fn cached_reply(
+    pub(in crate::kv) fn cached_reply(
         &self,
         token: &[u8],
         user: &User,
@@ -108,7 +108,7 @@ impl Store {
         found
     }
 
-    pub(super) fn once(
+    pub(in crate::kv) fn once(
         &mut self,
         token: &Bytes,
         window_ms: u64,

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::keyspace::hash_words;
-use super::{Code, Error};
+use crate::kv::keyspace::hash_words;
+use crate::kv::{Code, Error};
 
 /// The maximum length of a user name in the log and in snapshots.
-pub(super) const NAME_MAX_BYTES: usize = 256;
+pub(in crate::kv) const NAME_MAX_BYTES: usize = 256;
 
 /// A user's name and rights at the time of a request. Cheap to clone.
 ///
@@ -32,26 +32,26 @@ impl User {
         User(Some(Arc::new(Named { name, has_all_keys })))
     }
 
-    pub(super) fn name(&self) -> Option<&str> {
+    pub(in crate::kv) fn name(&self) -> Option<&str> {
         self.0.as_ref().map(|named| &*named.name)
     }
 
-    pub(super) fn is_anonymous(&self) -> bool {
+    pub(in crate::kv) fn is_anonymous(&self) -> bool {
         self.0.is_none()
     }
 
     /// Whether the user may access every key. Such a user has no quota and may act for any owner.
-    pub(super) fn has_all_keys(&self) -> bool {
+    pub(in crate::kv) fn has_all_keys(&self) -> bool {
         self.0.as_ref().is_none_or(|named| named.has_all_keys)
     }
 
     /// Whether the user has full rights over what `owner` created.
-    pub(super) fn controls(&self, owner: &User) -> bool {
+    pub(in crate::kv) fn controls(&self, owner: &User) -> bool {
         self.has_all_keys() || self.name() == owner.name()
     }
 
     /// Mixes the owner into an item's contribution to the state hash. Ownerless items hash as in 0.1.0.
-    pub(super) fn mix_into(&self, weight: u64) -> u64 {
+    pub(in crate::kv) fn mix_into(&self, weight: u64) -> u64 {
         self.name().map_or(weight, |name| {
             hash_words([weight, xxh3_64(name.as_bytes()), self.has_all_keys().into()])
         })

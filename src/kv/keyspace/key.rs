@@ -16,7 +16,7 @@ type Inline = [u8; INLINE_MAX + 1];
 
 /// A key, ordered by its bytes.
 #[derive(Clone)]
-pub(super) struct Key(Repr);
+pub(in crate::kv) struct Key(Repr);
 
 #[derive(Clone)]
 enum Repr {
@@ -25,7 +25,7 @@ enum Repr {
 }
 
 impl Key {
-    pub(super) fn new(key: &[u8]) -> Key {
+    pub(in crate::kv) fn new(key: &[u8]) -> Key {
         let mut inline = [0; INLINE_MAX + 1];
         let [bytes @ .., length] = &mut inline;
         match bytes.get_mut(..key.len()) {
@@ -39,7 +39,7 @@ impl Key {
         }
     }
 
-    pub(super) fn as_slice(&self) -> &[u8] {
+    pub(in crate::kv) fn as_slice(&self) -> &[u8] {
         match &self.0 {
             Repr::Inline([bytes @ .., length]) => bytes.get(..usize::from(*length)).unwrap_or_default(),
             Repr::Shared(bytes) => bytes,

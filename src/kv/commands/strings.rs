@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 
-use super::decimal::{Decimal, NoDecimal};
-use super::keyspace::{Life, Record};
-use super::{
+use crate::kv::commands::decimal::{Decimal, NoDecimal};
+use crate::kv::keyspace::{Life, Record};
+use crate::kv::{
     Code, Condition, Executor, Reply, SetAnswer, SetExpiry, VALUE_MAX_BYTES, integer, value_or_nil,
     value_too_long,
 };
 
 impl Executor<'_> {
-    pub(super) fn set(
+    pub(in crate::kv) fn set(
         &mut self,
         key: &[u8],
         value: &Bytes,
@@ -62,7 +62,7 @@ impl Executor<'_> {
         })
     }
 
-    pub(super) fn delete(&mut self, keys: &[Bytes]) -> Reply {
+    pub(in crate::kv) fn delete(&mut self, keys: &[Bytes]) -> Reply {
         let mut count = 0usize;
         for key in keys {
             if self.get(key).is_some() {
@@ -73,7 +73,7 @@ impl Executor<'_> {
         integer(count)
     }
 
-    pub(super) fn delete_if_equal(&mut self, key: &[u8], old: &[u8]) -> Reply {
+    pub(in crate::kv) fn delete_if_equal(&mut self, key: &[u8], old: &[u8]) -> Reply {
         let equal = self.get(key).is_some_and(|record| record.value == old);
         if equal {
             self.keys.remove(key);
@@ -81,7 +81,7 @@ impl Executor<'_> {
         Reply::Integer(equal.into())
     }
 
-    pub(super) fn get_delete(&mut self, key: &[u8]) -> Reply {
+    pub(in crate::kv) fn get_delete(&mut self, key: &[u8]) -> Reply {
         // First, so that an expired key is removed but not answered.
         if self.get(key).is_none() {
             return Reply::Nil;
@@ -89,7 +89,7 @@ impl Executor<'_> {
         self.keys.remove(key).map_or(Reply::Nil, Reply::Value)
     }
 
-    pub(super) fn increment(&mut self, key: &[u8], by: i64) -> Reply {
+    pub(in crate::kv) fn increment(&mut self, key: &[u8], by: i64) -> Reply {
         let old = self.get(key);
         let kept = old.map(|record| record.life).unwrap_or_default();
         let Some(number) = old.map_or(Some(0), |record| parse_integer(&record.value)) else {
@@ -103,7 +103,7 @@ impl Executor<'_> {
         Reply::Integer(sum)
     }
 
-    pub(super) fn increment_float(&mut self, key: &[u8], by: &[u8]) -> Reply {
+    pub(in crate::kv) fn increment_float(&mut self, key: &[u8], by: &[u8]) -> Reply {
         let old = self.get(key);
         let kept = old.map(|record| record.life).unwrap_or_default();
         match sum_of_floats(old, by) {
@@ -116,7 +116,7 @@ impl Executor<'_> {
         }
     }
 
-    pub(super) fn append(&mut self, key: &[u8], value: &Bytes) -> Reply {
+    pub(in crate::kv) fn append(&mut self, key: &[u8], value: &Bytes) -> Reply {
         let old = self.get(key);
         let kept = old.map(|record| record.life).unwrap_or_default();
         let old = old.map_or(&[][..], |record| &record.value);
@@ -129,7 +129,7 @@ impl Executor<'_> {
         integer(length)
     }
 
-    pub(super) fn set_range(&mut self, key: &[u8], offset: u64, value: &[u8]) -> Reply {
+    pub(in crate::kv) fn set_range(&mut self, key: &[u8], offset: u64, value: &[u8]) -> Reply {
         let old = self.get(key);
         let kept = old.map(|record| record.life).unwrap_or_default();
         let old = old.map_or(&[][..], |record| &record.value);
@@ -151,14 +151,14 @@ impl Executor<'_> {
         integer(length)
     }
 
-    pub(super) fn multi_set(&mut self, pairs: &[(Bytes, Bytes)]) -> Reply {
+    pub(in crate::kv) fn multi_set(&mut self, pairs: &[(Bytes, Bytes)]) -> Reply {
         for (key, value) in pairs {
             self.keys.put(key, value, self.index, Life::default());
         }
         Reply::Ok
     }
 
-    pub(super) fn multi_set_if_absent(&mut self, pairs: &[(Bytes, Bytes)]) -> Reply {
+    pub(in crate::kv) fn multi_set_if_absent(&mut self, pairs: &[(Bytes, Bytes)]) -> Reply {
         let absent = pairs.iter().all(|(key, _)| self.get(key).is_none());
         if absent {
             self.multi_set(pairs);
@@ -166,7 +166,7 @@ impl Executor<'_> {
         Reply::Integer(absent.into())
     }
 
-    pub(super) fn rename(&mut self, from: &[u8], to: &[u8], if_absent: bool) -> Reply {
+    pub(in crate::kv) fn rename(&mut self, from: &[u8], to: &[u8], if_absent: bool) -> Reply {
         if self.get(from).is_none() {
             return Reply::error(Code::Err, "no such key");
         }
@@ -184,7 +184,7 @@ impl Executor<'_> {
         }
     }
 
-    pub(super) fn copy(&mut self, from: &[u8], to: &[u8], replace: bool) -> Reply {
+    pub(in crate::kv) fn copy(&mut self, from: &[u8], to: &[u8], replace: bool) -> Reply {
         if from == to {
             return Reply::error(Code::Err, "source and destination objects are the same");
         }

@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 
-use super::key::Key;
-use super::{Code, Reply, Store, integer};
+use crate::kv::keyspace::key::Key;
+use crate::kv::{Code, Reply, Store, integer};
 
 /// The maximum number of keys that the `DELPREFIX` commands of one entry may visit.
 pub(crate) const PREFIX_KEYS_MAX: u64 = 100_000;
@@ -24,7 +24,7 @@ pub(crate) struct DeletePrefix {
 
 /// The keys that one entry has visited. A rejected command counts too, since it also takes time.
 #[derive(Debug, Default)]
-pub(super) struct Visited {
+pub(in crate::kv) struct Visited {
     keys: u64,
     bytes: usize,
 }
@@ -38,7 +38,7 @@ impl Visited {
 }
 
 impl DeletePrefix {
-    pub(super) fn execute(&self, store: &mut Store, visited: &mut Visited) -> Reply {
+    pub(in crate::kv) fn execute(&self, store: &mut Store, visited: &mut Visited) -> Reply {
         let visited_before = visited.keys;
         let Some(keys) = self.select(store, visited) else {
             store.keys.count_visits(visited.keys - visited_before);
@@ -58,7 +58,7 @@ impl DeletePrefix {
         integer(keys.iter().filter(|(_, is_live)| *is_live).count())
     }
 
-    pub(super) fn finds_keys(&self, store: &Store) -> bool {
+    pub(in crate::kv) fn finds_keys(&self, store: &Store) -> bool {
         let first = store.keys.map().iter_from(&Key::new(&self.prefix)).next();
         first.is_some_and(|(key, _)| key.as_slice().starts_with(&self.prefix))
     }

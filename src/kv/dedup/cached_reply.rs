@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::keyspace::hash_words;
-use super::mutation::Context;
-use super::{Code, Error, Mutation, Reply, Store, decode_reply, encode_reply};
+use crate::kv::keyspace::hash_words;
+use crate::kv::ops::mutation::Context;
+use crate::kv::{Code, Error, Mutation, Reply, Store, decode_reply, encode_reply};
 
 /// So many bytes of answers are remembered for ONCE, and as many for SEQ; the last reply may pass it. When they are
 /// there, new requests are refused: to forget an answer early would let a late repeat through.
@@ -16,36 +16,36 @@ pub const ANSWERS_MAX_BYTES: u64 = 256 << 20;
 pub const REMEMBERED_MAX_BYTES: usize = 64 << 10;
 
 /// For what answers are remembered, as errors say it.
-pub(super) const ONCE: &str = "ONCE within limits.once_window";
-pub(super) const SEQ: &str = "SEQ";
+pub(in crate::kv) const ONCE: &str = "ONCE within limits.once_window";
+pub(in crate::kv) const SEQ: &str = "SEQ";
 
 /// What an answer takes beside its reply and the token.
 const ANSWER_BYTES: u64 = 200;
 
 /// An answer that a repeat gets.
 #[derive(Clone, Debug)]
-pub(super) struct Answer {
+pub(in crate::kv) struct Answer {
     /// A hash of the command.
-    pub(super) fingerprint: u64,
+    pub(in crate::kv) fingerprint: u64,
     /// The encoded reply. Error texts are excluded from the hash and the byte count, but snapshots store them and
     /// retries return them, so errors raised while executing a command keep their wording across releases.
-    pub(super) reply: Bytes,
+    pub(in crate::kv) reply: Bytes,
 }
 
 impl Answer {
-    pub(super) fn new(mutation: &Mutation, reply: &Reply) -> Answer {
+    pub(in crate::kv) fn new(mutation: &Mutation, reply: &Reply) -> Answer {
         Answer {
             fingerprint: fingerprint(mutation),
             reply: encode_reply(reply),
         }
     }
 
-    pub(super) fn is_for(&self, mutation: &Mutation) -> bool {
+    pub(in crate::kv) fn is_for(&self, mutation: &Mutation) -> bool {
         fingerprint(mutation) == self.fingerprint
     }
 
     /// The same reply for the same command. Another one is refused: its sender has mixed something up.
-    pub(super) fn repeat(&self, mutation: &Mutation) -> Reply {
+    pub(in crate::kv) fn repeat(&self, mutation: &Mutation) -> Reply {
         if !self.is_for(mutation) {
             let text = "this token or sequence number was already used for another command; nothing was done";
             return Reply::error(Code::Err, text);
@@ -59,12 +59,12 @@ impl Answer {
         })
     }
 
-    pub(super) fn weight(&self) -> u64 {
+    pub(in crate::kv) fn weight(&self) -> u64 {
         hash_words([self.fingerprint, xxh3_64(&worded_alike(&self.reply))])
     }
 
     /// What it counts for. That decides whether there is room for another one, and so must be the same everywhere.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(in crate::kv) fn bytes(&self) -> u64 {
         worded_alike(&self.reply).len() as u64 + ANSWER_BYTES
     }
 }
@@ -82,7 +82,7 @@ impl Store {
     }
 
     /// Does what a command says whose answer is to be remembered; what is to be said if it can't be.
-    pub(super) fn carry_out_once(
+    pub(in crate::kv) fn carry_out_once(
         &mut self,
         mutation: &Mutation,
         context: &mut Context<'_>,
@@ -136,7 +136,7 @@ pub fn answer_too_long(bytes: usize) -> Reply {
 }
 
 /// The error for a full reply cache. Installed CLIs match on "the answers remembered for ONCE".
-pub(super) fn no_room(what: &str) -> Reply {
+pub(in crate::kv) fn no_room(what: &str) -> Reply {
     let text = format!(
         "the answers remembered for {what} have reached the limit of {} MiB; nothing was done, try again later",
         ANSWERS_MAX_BYTES >> 20

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Command, Control, Malformed, Reply, Store, Write};
+use crate::kv::{Command, Control, Malformed, Reply, Store, Write};
 
 /// The content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -469,7 +469,7 @@ mod tests {
 
     use super::*;
     use crate::base::rng::Rng;
-    use crate::kv::twin::any_command;
+    use crate::kv::tests::reference_model::any_command;
 
     proptest! {
         #[test]

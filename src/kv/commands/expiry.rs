@@ -2,12 +2,12 @@
 
 use std::num::NonZeroU64;
 
-use super::keyspace::Record;
-use super::{Code, Executor, ExpireCondition, Moment, Reply, integer, value_or_nil};
+use crate::kv::keyspace::Record;
+use crate::kv::{Code, Executor, ExpireCondition, Moment, Reply, integer, value_or_nil};
 
 impl Executor<'_> {
     /// Converts a moment to log time, clamped at 0. Returns `None` if its Unix time exceeds `i64::MAX`.
-    pub(super) fn resolve(&self, moment: Moment) -> Option<u64> {
+    pub(in crate::kv) fn resolve(&self, moment: Moment) -> Option<u64> {
         let offset_ms = i128::from(self.clock_offset_ms);
         let unix_ms = match moment {
             Moment::At(at_ms) => i128::from(at_ms),
@@ -20,11 +20,11 @@ impl Executor<'_> {
     }
 
     /// That time as an expiry, unless it has passed.
-    pub(super) fn to_come(&self, at_ms: u64) -> Option<NonZeroU64> {
+    pub(in crate::kv) fn to_come(&self, at_ms: u64) -> Option<NonZeroU64> {
         NonZeroU64::new(at_ms).filter(|at| at.get() > self.time_ms)
     }
 
-    pub(super) fn expire(&mut self, key: &[u8], at: Moment, condition: ExpireCondition) -> Reply {
+    pub(in crate::kv) fn expire(&mut self, key: &[u8], at: Moment, condition: ExpireCondition) -> Reply {
         let Some(at_ms) = self.resolve(at) else {
             return Reply::error(Code::Err, "invalid expire time in 'expire' command");
         };
@@ -41,7 +41,7 @@ impl Executor<'_> {
         Reply::Integer(1)
     }
 
-    pub(super) fn get_expire(&mut self, key: &[u8], at: Option<Moment>) -> Reply {
+    pub(in crate::kv) fn get_expire(&mut self, key: &[u8], at: Option<Moment>) -> Reply {
         let at_ms = at.map(|moment| self.resolve(moment));
         if at_ms == Some(None) {
             return Reply::error(Code::Err, "invalid expire time in 'getex' command");
@@ -55,7 +55,7 @@ impl Executor<'_> {
         value
     }
 
-    pub(super) fn persist(&mut self, key: &[u8]) -> Reply {
+    pub(in crate::kv) fn persist(&mut self, key: &[u8]) -> Reply {
         let expiring = self.get(key).is_some_and(|record| record.life.expiry.is_some());
         if expiring {
             self.keys.set_expiry(key, self.index, None);
@@ -65,7 +65,7 @@ impl Executor<'_> {
 
     /// Removes what is due: first keys, in the order of (expiry, key), then leases, sessions and tokens likewise, so
     /// that every node stops at the same place.
-    pub(super) fn expire_due(&mut self, limit: u32) -> Reply {
+    pub(in crate::kv) fn expire_due(&mut self, limit: u32) -> Reply {
         let limit = limit as usize;
         let mut count = 0;
         while count < limit && self.keys.remove_first_due(self.time_ms) {
@@ -101,7 +101,7 @@ impl ExpireCondition {
 }
 
 /// What a key that is there still has; at least 1 ms, because it is there.
-pub(super) fn time_to_live(record: Option<&Record>, now_ms: u64, milliseconds: bool) -> Reply {
+pub(in crate::kv) fn time_to_live(record: Option<&Record>, now_ms: u64, milliseconds: bool) -> Reply {
     let Some(record) = record else {
         return Reply::Integer(-2);
     };
@@ -112,7 +112,7 @@ pub(super) fn time_to_live(record: Option<&Record>, now_ms: u64, milliseconds: b
 }
 
 /// The Unix time at which a key expires.
-pub(super) fn expire_time(record: Option<&Record>, clock_offset_ms: i64, milliseconds: bool) -> Reply {
+pub(in crate::kv) fn expire_time(record: Option<&Record>, clock_offset_ms: i64, milliseconds: bool) -> Reply {
     match record.map(|record| record.life.expiry) {
         None => Reply::Integer(-2),
         Some(None) => Reply::Integer(-1),

@@ -6,8 +6,10 @@
 
 use bytes::Bytes;
 
-use super::prefix::{DeletePrefix, Visited};
-use super::{Command, FeatureLevel, Read, Reply, Store, User, invalid_key, refusal, transaction};
+use crate::kv::commands::keys::{DeletePrefix, Visited};
+use crate::kv::{
+    Command, FeatureLevel, Read, Reply, Store, User, commands::transaction, invalid_key, refusal,
+};
 
 /// A change to the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,16 +40,16 @@ pub(crate) struct Feature {
 
 /// What the mutations of one entry share.
 #[derive(Debug)]
-pub(super) struct Context<'a> {
-    pub(super) user: &'a User,
+pub(in crate::kv) struct Context<'a> {
+    pub(in crate::kv) user: &'a User,
     /// Whether the reply is cached for `ONCE` or `SEQ`, which lowers its size limit.
-    pub(super) is_cached: bool,
-    pub(super) visited: Visited,
+    pub(in crate::kv) is_cached: bool,
+    pub(in crate::kv) visited: Visited,
 }
 
 impl Mutation {
     /// The feature with the highest level that it uses, if any is above the base level.
-    pub(super) fn feature(&self) -> Option<Feature> {
+    pub(in crate::kv) fn feature(&self) -> Option<Feature> {
         let since = |level, name| Some(Feature { level, name });
         match self {
             Mutation::Base(_) => None,
@@ -114,7 +116,9 @@ impl Mutation {
     pub(crate) fn finds_keys(&self, store: &Store) -> bool {
         match self {
             Mutation::Base(Command::FlushAll) => !store.is_empty(),
-            Mutation::Base(Command::RevokeLease { id }) => super::lease::find(&store.leases, *id).is_some(),
+            Mutation::Base(Command::RevokeLease { id }) => {
+                crate::kv::lease::find(&store.leases, *id).is_some()
+            }
             Mutation::Base(Command::Expire { .. } | Command::GetExpire { .. }) => false,
             Mutation::Base(Command::DeleteIfEqual { key, old }) => {
                 store.get(key).is_some_and(|found| found.value == old)
@@ -169,7 +173,7 @@ impl Mutation {
     }
 
     /// The error for a mutation that is invalid in any state.
-    pub(super) fn validation_error(&self) -> Option<Reply> {
+    pub(in crate::kv) fn validation_error(&self) -> Option<Reply> {
         match self {
             Mutation::Base(command) => refusal(command),
             Mutation::Transaction { steps, .. } => {
@@ -189,7 +193,7 @@ impl Mutation {
     }
 
     /// The maximum number of value bytes that it reads or writes. A transaction accounts for each step instead.
-    pub(super) fn handled_bytes(&self, store: &Store) -> usize {
+    pub(in crate::kv) fn handled_bytes(&self, store: &Store) -> usize {
         match self {
             Mutation::Base(command) => store.handles(command),
             Mutation::Transaction { .. } | Mutation::DeletePrefix(_) => 0,
@@ -197,7 +201,7 @@ impl Mutation {
     }
 
     /// The maximum number of value bytes in its reply. A transaction accounts for each step instead.
-    pub(super) fn reply_bytes(&self, store: &Store) -> usize {
+    pub(in crate::kv) fn reply_bytes(&self, store: &Store) -> usize {
         match self {
             Mutation::Base(command) => store.answers(command),
             Mutation::Transaction { .. } | Mutation::DeletePrefix(_) => 0,
@@ -205,7 +209,7 @@ impl Mutation {
     }
 
     /// Executes a mutation that has been validated and authorized.
-    pub(super) fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+    pub(in crate::kv) fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
         match self {
             Mutation::Base(command) => store.carry_out(command, context.user),
             Mutation::Transaction { watched, steps } => store.transaction(watched, steps, context),
@@ -215,7 +219,7 @@ impl Mutation {
 }
 
 impl Statement {
-    pub(super) fn mutation(&self) -> Option<&Mutation> {
+    pub(in crate::kv) fn mutation(&self) -> Option<&Mutation> {
         match self {
             Statement::Write(mutation) => Some(mutation),
             Statement::Read(_) => None,
@@ -223,7 +227,7 @@ impl Statement {
     }
 
     /// The command, if the step is a write of release 0.1.0.
-    pub(super) fn base(&self) -> Option<&Command> {
+    pub(in crate::kv) fn base(&self) -> Option<&Command> {
         self.mutation()?.base()
     }
 }

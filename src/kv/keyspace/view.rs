@@ -7,15 +7,15 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
-use super::control::Settings;
-use super::key::Key;
-use super::keyspace::{Record, digest};
-use super::lease::Lease;
-use super::once::{Token, TokenId};
-use super::session::Session;
-use super::timed::{Timed, weigh};
-use super::{FeatureLevel, Scan, Store, state_hash};
 use crate::base::tree::Tree;
+use crate::kv::dedup::once::{Token, TokenId};
+use crate::kv::dedup::session::Session;
+use crate::kv::keyspace::key::Key;
+use crate::kv::keyspace::{Record, digest};
+use crate::kv::lease::Lease;
+use crate::kv::ops::control::Settings;
+use crate::kv::timed::{Timed, weigh};
+use crate::kv::{FeatureLevel, Scan, Store, state_hash};
 
 /// An O(1) copy of all keys as they were when one entry had been applied. It holds on to what was overwritten
 /// since; drop it when done, and a big one where nobody waits.
@@ -34,7 +34,7 @@ pub struct View {
 }
 
 impl View {
-    pub(super) fn new(store: &Store) -> View {
+    pub(in crate::kv) fn new(store: &Store) -> View {
         View {
             map: store.keys.map().clone(),
             leases: store.leases.map().clone(),
@@ -159,22 +159,22 @@ impl View {
     }
 
     /// All keys in byte order, expired ones that were not removed included.
-    pub(super) fn all(&self) -> impl Iterator<Item = (&Key, &Record)> + Send {
+    pub(in crate::kv) fn all(&self) -> impl Iterator<Item = (&Key, &Record)> + Send {
         self.map.iter()
     }
 
     /// All leases by their numbers.
-    pub(super) fn leases(&self) -> &Tree<NonZeroU64, Lease> {
+    pub(in crate::kv) fn leases(&self) -> &Tree<NonZeroU64, Lease> {
         &self.leases
     }
 
     /// All sessions by their numbers.
-    pub(super) fn sessions(&self) -> &Tree<u64, Session> {
+    pub(in crate::kv) fn sessions(&self) -> &Tree<u64, Session> {
         &self.sessions
     }
 
     /// All tokens in the order of their bytes.
-    pub(super) fn tokens(&self) -> &Tree<TokenId, Token> {
+    pub(in crate::kv) fn tokens(&self) -> &Tree<TokenId, Token> {
         &self.tokens
     }
 

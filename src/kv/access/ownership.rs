@@ -6,14 +6,14 @@
 //! A write is checked as a whole before any part of it runs, so a rejected transaction has no effect and a rejection
 //! is never cached for `ONCE` or `SEQ`. Tokens need no check: each user has its own, see `once`.
 
-use super::{
+use crate::kv::{
     Command, Dedup, Error, FeatureLevel, Mutation, Query, Read, SetExpiry, Statement, Store, User, Write,
     lease,
 };
 
 /// What a command does with a lease or a session.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Access {
+pub(in crate::kv) enum Access {
     Create,
     /// Renews the lease or attaches a key to it.
     UseLease(u64),
@@ -41,7 +41,7 @@ impl Mutation {
     }
 
     /// The accesses of this mutation and of its steps.
-    pub(super) fn accesses(&self) -> impl Iterator<Item = Access> {
+    pub(in crate::kv) fn accesses(&self) -> impl Iterator<Item = Access> {
         let of_steps = self.steps().iter().filter_map(|step| match step {
             Statement::Write(mutation) => mutation.access(),
             Statement::Read(read) => read.access(),
@@ -71,7 +71,7 @@ impl Read {
         self.access().is_some() || matches!(self, Read::Leases(_) | Read::Sessions(_))
     }
 
-    pub(super) fn access(&self) -> Option<Access> {
+    pub(in crate::kv) fn access(&self) -> Option<Access> {
         match self {
             Read::Base(Query::Lease(id)) => Some(Access::ControlLease(*id)),
             Read::Base(_) | Read::Leases(_) | Read::Sessions(_) => None,
@@ -90,7 +90,7 @@ impl Access {
 }
 
 impl Store {
-    pub(super) fn authorize(&self, write: &Write) -> Result<(), Error> {
+    pub(in crate::kv) fn authorize(&self, write: &Write) -> Result<(), Error> {
         if write.user.has_all_keys() {
             return Ok(());
         }
@@ -104,7 +104,7 @@ impl Store {
     }
 
     /// Allows access to a lease or session that does not exist: the command itself reports that.
-    pub(super) fn check_access(&self, access: Access, user: &User) -> Result<(), Error> {
+    pub(in crate::kv) fn check_access(&self, access: Access, user: &User) -> Result<(), Error> {
         if self.level() < FeatureLevel::V2 {
             return access.check_ownerless(user);
         }

@@ -7,13 +7,13 @@
 //!
 //! The number of a session is the index of the entry that opened it, so it is never given twice.
 
-use super::answer::{ANSWERS_MAX_BYTES, Answer, SEQ, no_room};
-use super::keyspace::hash_words;
-use super::mutation::Context;
-use super::quota::Resource;
-use super::timed::{Table, Timed};
-use super::{Code, Executor, Mutation, Reply, Store, User, integer};
 use crate::base::tree::Tree;
+use crate::kv::access::quota::Resource;
+use crate::kv::dedup::cached_reply::{ANSWERS_MAX_BYTES, Answer, SEQ, no_room};
+use crate::kv::keyspace::hash_words;
+use crate::kv::ops::mutation::Context;
+use crate::kv::timed::{Table, Timed};
+use crate::kv::{Code, Executor, Mutation, Reply, Store, User, integer};
 
 /// So many sessions at most.
 pub const SESSIONS_MAX: usize = 10_000;
@@ -25,16 +25,16 @@ pub const SEQ_WINDOW: u64 = 128;
 const SESSION_BYTES: u64 = 4096;
 
 /// Sessions by their numbers.
-pub(super) type Sessions = Table<u64, Session>;
+pub(in crate::kv) type Sessions = Table<u64, Session>;
 
 /// A session.
 #[derive(Clone, Debug)]
-pub(super) struct Session {
+pub(in crate::kv) struct Session {
     /// Its life when nobody uses it, in milliseconds.
-    pub(super) life_ms: u64,
+    pub(in crate::kv) life_ms: u64,
     /// When it ends: milliseconds since 1970-01-01 UTC.
-    pub(super) deadline_ms: u64,
-    pub(super) owner: User,
+    pub(in crate::kv) deadline_ms: u64,
+    pub(in crate::kv) owner: User,
     /// The greatest number that has come; 0 before the first.
     newest: u64,
     /// Of numbers above `newest` - [`SEQ_WINDOW`].
@@ -66,7 +66,7 @@ impl Timed<u64> for Session {
 
 impl Session {
     /// A session of which only this is known.
-    pub(super) fn new(life_ms: u64, deadline_ms: u64, owner: User) -> Session {
+    pub(in crate::kv) fn new(life_ms: u64, deadline_ms: u64, owner: User) -> Session {
         Session {
             life_ms,
             deadline_ms,
@@ -78,17 +78,17 @@ impl Session {
         }
     }
 
-    pub(super) fn newest(&self) -> u64 {
+    pub(in crate::kv) fn newest(&self) -> u64 {
         self.newest
     }
 
     /// The answers by their numbers.
-    pub(super) fn answers(&self) -> &Tree<u64, Answer> {
+    pub(in crate::kv) fn answers(&self) -> &Tree<u64, Answer> {
         &self.answers
     }
 
     /// Remembers an answer and forgets those that fall out of the window.
-    pub(super) fn remember(&mut self, n: u64, answer: Answer) {
+    pub(in crate::kv) fn remember(&mut self, n: u64, answer: Answer) {
         self.newest = self.newest.max(n);
         self.sum = self.sum.wrapping_add(weight(n, &answer));
         self.bytes += answer.bytes();
@@ -107,7 +107,7 @@ impl Session {
     }
 
     /// The same, with everything counted anew.
-    pub(super) fn recounted(&self) -> Session {
+    pub(in crate::kv) fn recounted(&self) -> Session {
         let mut again = Session::new(self.life_ms, self.deadline_ms, self.owner.clone());
         for (n, answer) in &self.answers {
             again.remember(*n, answer.clone());
@@ -121,7 +121,7 @@ fn weight(n: u64, answer: &Answer) -> u64 {
 }
 
 impl Executor<'_> {
-    pub(super) fn open_session(&mut self, life_ms: u64, user: &User) -> Reply {
+    pub(in crate::kv) fn open_session(&mut self, life_ms: u64, user: &User) -> Reply {
         if self.sessions.len() >= SESSIONS_MAX {
             let text = format!("there are {SESSIONS_MAX} sessions, the most there may be; nothing was done");
             return Reply::error(Code::Busy, text);
@@ -139,7 +139,7 @@ impl Executor<'_> {
         integer(self.index)
     }
 
-    pub(super) fn close_session(&mut self, id: u64) -> Reply {
+    pub(in crate::kv) fn close_session(&mut self, id: u64) -> Reply {
         match self.sessions.remove(&id) {
             Some(session) if session.deadline_ms > self.time_ms => Reply::Ok,
             _ => no_session(id),
@@ -148,7 +148,13 @@ impl Executor<'_> {
 }
 
 impl Store {
-    pub(super) fn seq(&mut self, id: u64, n: u64, mutation: &Mutation, context: &mut Context<'_>) -> Reply {
+    pub(in crate::kv) fn seq(
+        &mut self,
+        id: u64,
+        n: u64,
+        mutation: &Mutation,
+        context: &mut Context<'_>,
+    ) -> Reply {
         let session = self.sessions.get(&id);
         let Some(session) = session.filter(|session| session.deadline_ms > self.time_ms) else {
             return no_session(id);

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use super::*;
+use crate::kv::*;
 
 mod words;
 
@@ -131,7 +131,7 @@ fn show(reply: &Reply) -> String {
 
 #[test]
 fn scripts() {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/kv/testscripts");
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/kv/tests/testscripts");
     let mut files: Vec<_> = std::fs::read_dir(folder)
         .unwrap()
         .map(|f| f.unwrap().path())

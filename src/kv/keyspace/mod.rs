@@ -6,6 +6,9 @@
 //! - `sum` is the wrapping sum of [`Record::weight`] over all keys. A sum, so that one change costs one
 //!   subtraction and one addition and the order of the changes leaves no trace.
 
+pub(super) mod key;
+pub(super) mod view;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 
@@ -15,8 +18,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::TOGETHER;
 use super::feed::Changes;
-use super::key::Key;
 use crate::base::tree::{Tree, fetch};
+use key::Key;
 
 /// A value shorter than this is copied out of the entry it came in. A slice would keep its whole buffer
 /// alive, which may be a frame of many entries: a store of small values could hold hundreds of times its

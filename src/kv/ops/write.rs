@@ -3,22 +3,22 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::control::level_too_low;
-use super::keyspace::hash_words;
-use super::mutation::{Context, Feature};
-use super::prefix::Visited;
-use super::user::NAME_MAX_BYTES;
-use super::{Code, Error, FeatureLevel, Mutation, Reply, Store, TOKEN_MAX_BYTES, User, not_wrapped};
+use crate::kv::access::user::NAME_MAX_BYTES;
+use crate::kv::commands::keys::Visited;
+use crate::kv::keyspace::hash_words;
+use crate::kv::ops::control::level_too_low;
+use crate::kv::ops::mutation::{Context, Feature};
+use crate::kv::{Code, Error, FeatureLevel, Mutation, Reply, Store, TOKEN_MAX_BYTES, User, not_wrapped};
 
 /// A write of any feature level: what to change, for which user, and how to recognize a retry.
 ///
-/// Every [`Command`](super::Command) converts into a `Write` with the same encoding and effect.
+/// Every [`Command`](crate::kv::Command) converts into a `Write` with the same encoding and effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    pub(super) user: User,
+    pub(in crate::kv) user: User,
     /// Boxed because most writes have none.
-    pub(super) dedup: Option<Box<Dedup>>,
-    pub(super) mutation: Mutation,
+    pub(in crate::kv) dedup: Option<Box<Dedup>>,
+    pub(in crate::kv) mutation: Mutation,
 }
 
 /// Identifies a write, so that a retry gets the cached reply instead of running again.
@@ -59,7 +59,7 @@ impl Write {
         &self.mutation
     }
 
-    pub(super) fn dedup(&self) -> Option<&Dedup> {
+    pub(in crate::kv) fn dedup(&self) -> Option<&Dedup> {
         self.dedup.as_deref()
     }
 
@@ -72,7 +72,7 @@ impl Write {
     }
 
     /// The lowest feature level at which members can read and apply it.
-    pub(super) fn level(&self) -> FeatureLevel {
+    pub(in crate::kv) fn level(&self) -> FeatureLevel {
         let of_user = if self.user.is_anonymous() {
             FeatureLevel::BASE
         } else {

@@ -1,7 +1,7 @@
 //! Log entries that only a leader proposes, and the cluster-wide settings that they change.
 
-use super::keyspace::hash_words;
-use super::{Code, FeatureLevel, Reply, Store, integer, lease};
+use crate::kv::keyspace::hash_words;
+use crate::kv::{Code, FeatureLevel, Reply, Store, integer, lease};
 
 /// A log entry that a leader proposes itself. It has no encoding as a request, so it cannot be forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,15 +22,15 @@ pub enum Control {
 
 /// The replicated settings of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Settings {
-    pub(super) level: FeatureLevel,
+pub(in crate::kv) struct Settings {
+    pub(in crate::kv) level: FeatureLevel,
     /// Unix time minus log time. Always 0 at the base level.
-    pub(super) clock_offset_ms: i64,
+    pub(in crate::kv) clock_offset_ms: i64,
 }
 
 impl Settings {
     /// The contribution to the state hash. It is 0 at the base level, where hashes must match those of 0.1.0.
-    pub(super) fn weight(self) -> u64 {
+    pub(in crate::kv) fn weight(self) -> u64 {
         if self.level == FeatureLevel::BASE {
             return 0;
         }
@@ -88,7 +88,7 @@ impl Store {
 }
 
 /// The reply to an entry that precedes the level it needs. A correct leader never proposes one.
-pub(super) fn level_too_low(needed: FeatureLevel) -> Reply {
+pub(in crate::kv) fn level_too_low(needed: FeatureLevel) -> Reply {
     let text = format!("this command needs feature level {needed}; nothing was done");
     Reply::error(Code::Err, text)
 }

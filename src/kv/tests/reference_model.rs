@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::*;
 use crate::base::rng::Rng;
+use crate::kv::*;
 
 #[derive(Clone, Debug, PartialEq)]
 struct Row {
@@ -635,7 +635,7 @@ fn any_moment(rng: &mut Rng, now_ms: u64) -> Moment {
 }
 
 /// Some command, about a dozen keys and at some time around `now_ms`; often one that has a token or a number.
-pub(super) fn any_command(rng: &mut Rng, now_ms: u64) -> Command {
+pub(in crate::kv) fn any_command(rng: &mut Rng, now_ms: u64) -> Command {
     let command = any_plain_command(rng, now_ms);
     if !command.may_be_wrapped() {
         return command;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 /// A write: one log entry, applied in the order of the log on every node.
 ///
-/// This is the closed set of the base feature level. [`Write`](super::Write) also covers later levels.
+/// This is the closed set of the base feature level. [`Write`](crate::kv::Write) also covers later levels.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// SET, SETNX, SETEX, PSETEX, GETSET.
@@ -127,12 +127,12 @@ pub enum Command {
     Transaction {
         /// Keys, and the revisions that they must have; 0 is an absent key.
         watched: Vec<(Bytes, u64)>,
-        /// What to do, one after the other; at most [`STEPS_MAX`](super::STEPS_MAX).
+        /// What to do, one after the other; at most [`STEPS_MAX`](crate::kv::STEPS_MAX).
         steps: Vec<Step>,
     },
     /// LEASE GRANT: answers the lease's number, which is the entry's index.
     GrantLease {
-        /// Its life in milliseconds, from 1 to [`LIFE_MAX_MS`](super::LIFE_MAX_MS).
+        /// Its life in milliseconds, from 1 to [`LIFE_MAX_MS`](crate::kv::LIFE_MAX_MS).
         ttl_ms: u64,
     },
     /// LEASE KEEPALIVE: starts its life anew; answers how long that is, in milliseconds.
@@ -147,7 +147,7 @@ pub enum Command {
     },
     /// ONCE: carries the command out unless its token is remembered; answers as it did, or does.
     Once {
-        /// 1 to [`TOKEN_MAX_BYTES`](super::TOKEN_MAX_BYTES) bytes.
+        /// 1 to [`TOKEN_MAX_BYTES`](crate::kv::TOKEN_MAX_BYTES) bytes.
         token: Bytes,
         /// How long the token is remembered, in milliseconds.
         window_ms: u64,
@@ -156,7 +156,7 @@ pub enum Command {
     },
     /// SESSION OPEN: answers the session's number, which is the entry's index.
     OpenSession {
-        /// Its life in milliseconds, from 1 to [`LIFE_MAX_MS`](super::LIFE_MAX_MS).
+        /// Its life in milliseconds, from 1 to [`LIFE_MAX_MS`](crate::kv::LIFE_MAX_MS).
         life_ms: u64,
     },
     /// SEQ: carries the command out unless this number of the session has come before; answers as it did, or does.
@@ -314,7 +314,7 @@ pub enum Query {
     Lease(u64),
 }
 
-/// A read of many keys, walked piece by piece over a [`View`](super::View) so that it stalls nobody.
+/// A read of many keys, walked piece by piece over a [`View`](crate::kv::View) so that it stalls nobody.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scan {
     /// The first key, included.

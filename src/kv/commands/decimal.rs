@@ -21,11 +21,11 @@ const LIMIT: u128 = ONE * 10u128.pow(WHOLE_DIGITS_MAX as u32);
 
 /// A decimal, as a count of 10^-17.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Decimal(i128);
+pub(in crate::kv) struct Decimal(i128);
 
 /// Why a text is no decimal, or a sum is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NoDecimal {
+pub(in crate::kv) enum NoDecimal {
     /// It is no number.
     Malformed,
     /// It is infinite.
@@ -36,7 +36,7 @@ pub(super) enum NoDecimal {
 
 impl NoDecimal {
     /// The sentence for the client, Redis's where it has one.
-    pub(super) fn text(self) -> &'static str {
+    pub(in crate::kv) fn text(self) -> &'static str {
         match self {
             NoDecimal::Malformed => "value is not a valid float",
             NoDecimal::Infinite => "increment would produce NaN or Infinity",
@@ -46,10 +46,10 @@ impl NoDecimal {
 }
 
 impl Decimal {
-    pub(super) const ZERO: Decimal = Decimal(0);
+    pub(in crate::kv) const ZERO: Decimal = Decimal(0);
 
     /// The number in a text as C's `strtold` reads it, but neither blanks in front nor hexadecimal.
-    pub(super) fn parse(text: &[u8]) -> Result<Decimal, NoDecimal> {
+    pub(in crate::kv) fn parse(text: &[u8]) -> Result<Decimal, NoDecimal> {
         let (negative, rest) = match text.split_first() {
             Some((b'-', rest)) => (true, rest),
             Some((b'+', rest)) => (false, rest),
@@ -83,7 +83,7 @@ impl Decimal {
     }
 
     /// The exact sum.
-    pub(super) fn add(self, other: Decimal) -> Result<Decimal, NoDecimal> {
+    pub(in crate::kv) fn add(self, other: Decimal) -> Result<Decimal, NoDecimal> {
         in_range(self.0.saturating_add(other.0))
     }
 }

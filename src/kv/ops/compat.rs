@@ -1,6 +1,6 @@
 //! Converts between [`Command`], the closed set of writes of release 0.1.0, and [`Write`].
 
-use super::{Command, Dedup, Mutation, Read, Reply, Statement, Step, Store, Write};
+use crate::kv::{Command, Dedup, Mutation, Read, Reply, Statement, Step, Store, Write};
 
 impl From<Command> for Write {
     fn from(command: Command) -> Write {
@@ -87,7 +87,7 @@ impl Store {
     }
 
     /// The error with which a leader rejects a transaction that would revoke more than
-    /// [`LEASE_KEYS_MAX`](super::LEASE_KEYS_MAX) keys.
+    /// [`LEASE_KEYS_MAX`](crate::kv::LEASE_KEYS_MAX) keys.
     pub fn refusal_to_revoke(&self, command: &Command) -> Option<Reply> {
         self.revocation_error(&command.clone().into())
     }

@@ -1,0 +1,5 @@
+//! Users, what they own, and their quotas.
+
+pub(super) mod ownership;
+pub(super) mod quota;
+pub(super) mod user;
