@@ -39,7 +39,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::access::user::NAME_MAX_BYTES;
-use super::dedup::cached_reply::Answer;
+use super::dedup::cached_reply::CachedReply;
 use super::dedup::once::{TOKEN_MAX_BYTES, Token, TokenId};
 use super::dedup::session::{SESSIONS_MAX, Session};
 use super::encoding::entry::level;
@@ -123,7 +123,7 @@ impl View {
         let sessions = self.sessions();
         let answers = sessions.iter().flat_map(|(id, session)| {
             let answers = session.answers().iter();
-            answers.map(|(n, answer)| Item::Answer(*id, *n, answer))
+            answers.map(|(n, answer)| Item::CachedReply(*id, *n, answer))
         });
         let sessions = sessions.iter().map(|(id, session)| Item::Session(*id, session));
         let tokens = self.tokens().iter().map(|(token, then)| Item::Token(token, then));
@@ -169,7 +169,7 @@ fn head(view: &View) -> Bytes {
 enum Item<'a> {
     Lease(NonZeroU64, &'a Lease),
     Session(u64, &'a Session),
-    Answer(u64, u64, &'a Answer),
+    CachedReply(u64, u64, &'a CachedReply),
     Token(&'a TokenId, &'a Token),
     /// With the kind of its chunk.
     Record(u8, &'a Key, &'a Record),
@@ -181,7 +181,7 @@ impl<'a> Item<'a> {
         match self {
             Item::Lease(..) => LEASES,
             Item::Session(..) => SESSIONS,
-            Item::Answer(..) => ANSWERS,
+            Item::CachedReply(..) => ANSWERS,
             Item::Token(..) => TOKENS,
             Item::Record(kind, ..) => *kind,
         }
@@ -192,7 +192,7 @@ impl<'a> Item<'a> {
             Item::Lease(_, lease) => Some(&lease.owner),
             Item::Session(_, session) => Some(&session.owner),
             Item::Token(id, _) => Some(&id.owner),
-            Item::Answer(..) | Item::Record(..) => None,
+            Item::CachedReply(..) | Item::Record(..) => None,
         }
     }
 
@@ -213,7 +213,7 @@ impl<'a> Item<'a> {
                 put_numbers(out, [*id, session.life_ms, session.deadline_ms]);
                 &[]
             }
-            Item::Answer(session, n, answer) => {
+            Item::CachedReply(session, n, answer) => {
                 put_numbers(out, [*session, *n]);
                 put_answer(out, answer)
             }
@@ -240,7 +240,7 @@ fn put_numbers<const N: usize>(out: &mut Vec<u8>, numbers: [u64; N]) {
     numbers.into_iter().for_each(|number| put_number(out, number));
 }
 
-fn put_answer<'a>(out: &mut Vec<u8>, answer: &'a Answer) -> &'a [u8] {
+fn put_answer<'a>(out: &mut Vec<u8>, answer: &'a CachedReply) -> &'a [u8] {
     out.extend_from_slice(&answer.fingerprint.to_le_bytes());
     put_number(out, answer.reply.len() as u64);
     &answer.reply
@@ -320,7 +320,7 @@ struct Partial {
 /// What comes before the value of an item.
 #[derive(Debug)]
 enum Start {
-    Answer {
+    CachedReply {
         session: u64,
         n: u64,
         fingerprint: u64,
@@ -342,7 +342,7 @@ impl Start {
     /// The kind of chunks in which the value goes on.
     fn kind(&self) -> u8 {
         match self {
-            Start::Answer { .. } => ANSWERS,
+            Start::CachedReply { .. } => ANSWERS,
             Start::Token { .. } => TOKENS,
             Start::Record { kind, .. } => *kind,
         }
@@ -559,7 +559,7 @@ impl Restore {
             return Err(reader.malformed("cached reply without a session or out of order"));
         }
         let fingerprint = u64::from_le_bytes(reader.array()?);
-        Ok(Start::Answer {
+        Ok(Start::CachedReply {
             session,
             n,
             fingerprint,
@@ -642,10 +642,10 @@ impl Restore {
             decode_reply(value.clone()).map_err(|_| reader.malformed("invalid cached reply"))?;
             // A slice would keep the chunk alive.
             let reply = Bytes::copy_from_slice(&value);
-            Ok(Answer { fingerprint, reply })
+            Ok(CachedReply { fingerprint, reply })
         };
         match start {
-            Start::Answer {
+            Start::CachedReply {
                 session,
                 n,
                 fingerprint,

@@ -1,50 +1,50 @@
 //! What a user may do: which commands, and on which keys.
 //!
-//! Whether a command is allowed is a question to its row in the table, for the flags there. Which keys a request
-//! reaches is read from the [`Action`] that was made of its words, so that no way of writing it gets around the check.
-//! What does not name its keys (a range, a feed, all of them) is refused unless one pattern of the user covers all that
-//! it could reach. Who may use a lease or a session depends on the replicated state, so the store checks that.
+//! Command rules match the name or the flags of a spec. Keys are taken from the parsed [`Action`], so no spelling of a
+//! request avoids the check. A request that does not name its keys (a range, a feed, all keys) is rejected unless one
+//! pattern covers all that it could reach. Who may use a lease or a session depends on the replicated state, so the
+//! store checks that.
 
 use std::fmt;
 
 use crate::base::escape;
 use crate::base::glob::Glob;
-use crate::kv::{self, Command, Error, Mutation, Query, Read, prefix_end};
+use crate::kv::{self, Error, Scope, prefix_end};
 
 use super::auth::User;
 use crate::client::commands::administration::Administration;
-use crate::client::commands::{self, Action, Flag, Place, Repeat, Row, TransactionAction};
+use crate::client::commands::{self, Action, CommandSpec, Flag, Place, Repeat, TransactionAction};
 use crate::client::protocol::words::Words;
 
 /// `+read`, `-flushall`: whether these commands are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rule {
     allows: bool,
-    of: Of,
+    target: RuleTarget,
 }
 
-/// Which commands a rule concerns.
+/// The commands to which a rule applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Of {
+enum RuleTarget {
     All,
     Flagged(Flag),
-    One(Place),
+    Command(Place),
 }
 
 /// The categories of rules.
-const CATEGORIES: [(&str, Of); 5] = [
-    ("all", Of::All),
-    ("read", Of::Flagged(Flag::Read)),
-    ("write", Of::Flagged(Flag::Write)),
-    ("admin", Of::Flagged(Flag::Admin)),
-    ("connection", Of::Flagged(Flag::Connection)),
+const CATEGORIES: [(&str, RuleTarget); 5] = [
+    ("all", RuleTarget::All),
+    ("read", RuleTarget::Flagged(Flag::Read)),
+    ("write", RuleTarget::Flagged(Flag::Write)),
+    ("admin", RuleTarget::Flagged(Flag::Admin)),
+    ("connection", RuleTarget::Flagged(Flag::Connection)),
 ];
 
-/// What one user may do, ready to be asked.
+/// The compiled rules of one user.
 #[derive(Debug)]
 pub(crate) struct Permissions {
     user: kv::User,
-    /// Whether it may use a command, by the places of the rows.
+    /// Whether each command is allowed, by its index in the table.
     commands: Vec<bool>,
     /// Whether the category `admin` is allowed as a whole.
     is_admin: bool,
@@ -54,13 +54,13 @@ pub(crate) struct Permissions {
 #[derive(Debug)]
 struct Pattern {
     glob: Glob,
-    /// `app/` of the pattern `app/*`, which takes every key that begins so; `None` of patterns that take only some.
+    /// The prefix, if the pattern matches every key with it: `app/` for `app/*`.
     covers: Option<Vec<u8>>,
 }
 
 impl Rule {
-    /// `+` or `-`, and a category or the name of a command, in any case. `None` also where it would take away what is
-    /// everybody's.
+    /// Parses `+` or `-` followed by a category or command name, ignoring case. Also returns `None` for a rule that
+    /// would only deny commands that every user may run.
     pub fn parse(text: &str) -> Option<Rule> {
         let (allows, name) = match text.split_at_checked(1)? {
             ("+", name) => (true, name),
@@ -70,26 +70,26 @@ impl Rule {
         let category = CATEGORIES
             .iter()
             .find(|(category, _)| name.eq_ignore_ascii_case(category));
-        let of = match category {
-            Some((_, of)) => *of,
-            None => Of::One(commands::place(name.as_bytes())?),
+        let target = match category {
+            Some((_, target)) => *target,
+            None => RuleTarget::Command(commands::place(name.as_bytes())?),
         };
-        let rule = Rule { allows, of };
+        let rule = Rule { allows, target };
         let has_effect = commands::sorted()
             .iter()
-            .any(|row| rule.concerns(row) && !is_everybodys(row));
+            .any(|spec| rule.applies_to(spec) && !is_unrestricted(spec));
         (allows || has_effect).then_some(rule)
     }
 
-    fn concerns(&self, row: &Row) -> bool {
-        match self.of {
-            Of::All => true,
-            Of::Flagged(flag) => row.flags.contains(&flag),
-            Of::One(place) => commands::at(place).is_some_and(|one| {
+    fn applies_to(&self, spec: &CommandSpec) -> bool {
+        match self.target {
+            RuleTarget::All => true,
+            RuleTarget::Flagged(flag) => spec.flags.contains(&flag),
+            RuleTarget::Command(place) => commands::at(place).is_some_and(|one| {
                 // Rules written before DELPREFIX existed must not gain a way to delete.
                 let implies =
-                    !self.allows && row.name == "DELPREFIX" && ["DEL", "FLUSHALL"].contains(&one.name);
-                one.name == row.name || implies
+                    !self.allows && spec.name == "DELPREFIX" && ["DEL", "FLUSHALL"].contains(&one.name);
+                one.name == spec.name || implies
             }),
         }
     }
@@ -99,36 +99,39 @@ impl Rule {
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.allows { "+" } else { "-" })?;
-        if let Of::One(place) = self.of {
-            let name = commands::at(place).map_or("", |row| row.name);
+        if let RuleTarget::Command(place) = self.target {
+            let name = commands::at(place).map_or("", |spec| spec.name);
             return f.write_str(&name.to_ascii_lowercase());
         }
-        let category = CATEGORIES.iter().find(|(_, of)| *of == self.of);
+        let category = CATEGORIES.iter().find(|(_, target)| *target == self.target);
         write!(f, "@{}", category.map_or("", |(name, _)| name))
     }
 }
 
-/// Whether whoever has logged in may use it: it neither reads nor writes keys, and is not for operators. ONCE and SEQ
-/// are so far as good as the command in them, which is looked at instead.
-fn is_everybodys(row: &Row) -> bool {
+/// Whether every authenticated user may run it: it neither reads nor writes keys, and is not for operators. For ONCE
+/// and SEQ, the wrapped command is checked instead.
+fn is_unrestricted(spec: &CommandSpec) -> bool {
     let is_ruled = |flag: &Flag| matches!(flag, Flag::Read | Flag::Write | Flag::Admin);
-    !row.flags.iter().any(is_ruled) || ["ONCE", "SEQ"].contains(&row.name)
+    !spec.flags.iter().any(is_ruled) || ["ONCE", "SEQ"].contains(&spec.name)
 }
 
 impl Permissions {
-    /// As the configuration says.
+    /// Compiles a user's configuration.
     pub(crate) fn new(user: &User) -> Permissions {
-        let is_allowed = |concerns: &dyn Fn(&Rule) -> bool| {
-            let last = user.commands.iter().rev().find(|rule| concerns(rule));
+        let is_allowed = |applies_to: &dyn Fn(&Rule) -> bool| {
+            let last = user.commands.iter().rev().find(|rule| applies_to(rule));
             last.is_some_and(|rule| rule.allows)
         };
-        let may_use = |row: &&Row| is_everybodys(row) || is_allowed(&|rule| rule.concerns(row));
+        let may_use =
+            |spec: &&CommandSpec| is_unrestricted(spec) || is_allowed(&|rule| rule.applies_to(spec));
         let keys: Vec<Pattern> = user.keys.iter().map(|key| Pattern::new(key.as_bytes())).collect();
         let has_all_keys = keys.iter().any(|pattern| pattern.covers(b"", None));
         Permissions {
             user: kv::User::new(&user.name, has_all_keys),
             commands: commands::sorted().iter().map(may_use).collect(),
-            is_admin: is_allowed(&|rule| matches!(rule.of, Of::All | Of::Flagged(Flag::Admin))),
+            is_admin: is_allowed(&|rule| {
+                matches!(rule.target, RuleTarget::All | RuleTarget::Flagged(Flag::Admin))
+            }),
             keys,
         }
     }
@@ -138,7 +141,7 @@ impl Permissions {
         &self.user
     }
 
-    /// Whether the user may do what was made of these words, which begin with the command at `place`.
+    /// Checks a parsed request, whose command is at `place` in the table.
     ///
     /// # Errors
     /// NOPERM: it names the user, and the command or the key.
@@ -148,29 +151,27 @@ impl Permissions {
             Action::Repeatable(Repeat::Seq { .. }, _) => words.get(3).and_then(commands::place),
             _ => place,
         };
-        let row = place.and_then(commands::at);
+        let spec = place.and_then(commands::at);
         let may_use = place.and_then(|place| self.commands.get(place.index()).copied()) == Some(true);
-        // CLIENT and ACL are everybody's, but for what they tell of others and do to them.
-        let is_for_admins = matches!(action, Action::Administer(_)) && row.is_some_and(is_everybodys);
+        // CLIENT and ACL are unrestricted, except for subcommands that show or affect other users.
+        let is_for_admins = matches!(action, Action::Administer(_)) && spec.is_some_and(is_unrestricted);
         if may_use && (self.is_admin || !is_for_admins) {
             return self.check_keys(action);
         }
-        let name = row.map_or("", |row| row.name);
-        let under = words.get(1).filter(|_| is_for_admins);
-        let under = under.map_or(String::new(), |under| format!("|{}", escape::excerpt(under, 32)));
-        let command = format!("{name}{under}").to_ascii_lowercase();
+        let name = spec.map_or("", |spec| spec.name);
+        let sub = words.get(1).filter(|_| is_for_admins);
+        let sub = sub.map_or(String::new(), |sub| format!("|{}", escape::excerpt(sub, 32)));
+        let command = format!("{name}{sub}").to_ascii_lowercase();
         Err(self.user.denied(&format!("run the '{command}' command")))
     }
 
     fn check_keys(&self, action: &Action) -> Result<(), Error> {
         match action {
-            Action::Write(mutation) => self.check_mutation(mutation),
-            Action::Repeatable(_, mutation) => self.check_mutation(mutation),
-            Action::Read(Read::Base(Query::Size)) | Action::RandomKey | Action::Backup => {
-                self.check_range(b"", None)
-            }
-            Action::Read(read) => read.keys().try_for_each(|key| self.check_key(key)),
-            Action::OfValue(query, ..) => query.keys().try_for_each(|key| self.check_key(key)),
+            Action::Write(mutation) => self.check_scope(mutation.scope()),
+            Action::Repeatable(_, mutation) => self.check_scope(mutation.scope()),
+            Action::Read(read) => self.check_scope(read.scope()),
+            Action::OfValue(query, ..) => self.check_scope(query.scope()),
+            Action::RandomKey | Action::Backup => self.check_scope(Scope::AllKeys),
             Action::Walk(walk) => self.check_range(&walk.scan.from, walk.scan.to.as_deref()),
             Action::Scan(step) => {
                 let pattern = step.pattern.as_deref().unwrap_or_default();
@@ -180,9 +181,9 @@ impl Permissions {
             Action::Transaction(TransactionAction::Watch(keys)) => {
                 keys.iter().try_for_each(|key| self.check_key(key))
             }
-            // It shows the words of others.
+            // It shows other users' arguments.
             Action::Administer(Administration::SlowlogGet(_)) => self.check_range(b"", None),
-            // What EXEC does was looked at when it was queued.
+            // The steps of EXEC were checked when they were queued.
             Action::Transaction(_)
             | Action::Unfeed
             | Action::Operate(_)
@@ -193,13 +194,15 @@ impl Permissions {
         }
     }
 
-    fn check_mutation(&self, mutation: &Mutation) -> Result<(), Error> {
-        match mutation {
-            Mutation::Base(Command::FlushAll) => self.check_range(b"", None),
-            Mutation::Base(command) => command.keys().try_for_each(|key| self.check_key(key)),
-            Mutation::DeletePrefix(delete) => self.check_prefix(&delete.prefix),
-            // Each step was checked when it was queued.
-            Mutation::Transaction { .. } => Ok(()),
+    fn check_scope(&self, scope: Scope<'_>) -> Result<(), Error> {
+        match scope {
+            Scope::Key(_) | Scope::LeasedKey(..) | Scope::TwoKeys(..) | Scope::Keys(_) | Scope::Pairs(_) => {
+                scope.keys().try_for_each(|key| self.check_key(key))
+            }
+            Scope::Prefix(prefix) => self.check_prefix(prefix),
+            Scope::AllKeys | Scope::Internal => self.check_range(b"", None),
+            // The store checks ownership.
+            Scope::Owned(_) | Scope::Listing => Ok(()),
         }
     }
 
@@ -229,7 +232,7 @@ impl Pattern {
     fn new(pattern: &[u8]) -> Pattern {
         let glob = Glob::new(pattern);
         let prefix = glob.prefix();
-        // What follows the prefix takes nothing, and takes any one byte: so it is a star alone.
+        // The rest of the pattern matches both the empty string and a single byte, so it is a lone star.
         let is_star = glob.matches(&prefix) && glob.matches(&[&prefix[..], b"\0"].concat());
         Pattern {
             covers: is_star.then_some(prefix),
@@ -237,7 +240,7 @@ impl Pattern {
         }
     }
 
-    /// Whether it takes every key of the range.
+    /// Whether it matches every key of the range.
     fn covers(&self, from: &[u8], to: Option<&[u8]>) -> bool {
         let Some(prefix) = self.covers.as_deref() else {
             return false;
@@ -409,10 +412,10 @@ mod tests {
     #[test]
     fn no_command_gets_at_a_key_without_a_pattern() {
         let nothing = permissions(&["+all"], &[]);
-        let with_keys = commands::rows().filter(|row| row.keys.step > 0);
-        for row in with_keys {
-            let operands = (1..row.arity.unsigned_abs().max(2)).map(|n| format!(" {n}"));
-            let line = row.name.to_owned() + &operands.collect::<String>();
+        let with_keys = commands::specs().filter(|spec| spec.keys.step > 0);
+        for spec in with_keys {
+            let operands = (1..spec.arity.unsigned_abs().max(2)).map(|n| format!(" {n}"));
+            let line = spec.name.to_owned() + &operands.collect::<String>();
             assert!(check(&nothing, &line).contains("access the key '1'"), "{line}");
         }
     }

@@ -7,72 +7,69 @@ use super::administration::Filter;
 use crate::kv::{Error, Reply};
 
 use super::connection::{client_text, connection};
-use super::{Action, Args, ConnectionAction, Flag, Keys, LibraryField, Row, Under, answer, err};
-
-pub(super) const ROW: Row = Row {
-    name: "CLIENT",
-    arity: -2,
-    flags: &[Flag::Connection],
-    keys: Keys::NONE,
-    parse: client,
-    syntax: "ID|INFO|LIST|KILL|GETNAME|SETNAME|SETINFO|REPLY|NO-EVICT|NO-TOUCH|HELP",
-    summary: "inspects and manages this node's client connections",
+use super::{
+    Action, Args, CommandSpec, ConnectionAction, Flag, Keys, LibraryField, Subcommand, answer, err, spec,
 };
 
-/// The commands under CLIENT.
-pub(super) const UNDER: &[Under] = &[
-    Under("ID", "", "returns this connection's id"),
-    Under("INFO", "", "returns details of this connection"),
-    Under(
+pub(super) const SPEC: CommandSpec = spec("CLIENT", -2, &[Flag::Connection], Keys::NONE)
+    .syntax("ID|INFO|LIST|KILL|GETNAME|SETNAME|SETINFO|REPLY|NO-EVICT|NO-TOUCH|HELP")
+    .summary("inspects and manages this node's client connections")
+    .subcommands(SUBCOMMANDS)
+    .parser(client);
+
+pub(super) const SUBCOMMANDS: &[Subcommand] = &[
+    Subcommand("ID", "", "returns this connection's id"),
+    Subcommand("INFO", "", "returns details of this connection"),
+    Subcommand(
         "LIST",
         "[TYPE normal|master|replica|pubsub] [ID id …]",
         "lists this node's connections, one per line",
     ),
-    Under(
+    Subcommand(
         "KILL",
         "address | [ID id] [ADDR address] [LADDR address] [TYPE type] [USER user] [MAXAGE s] [SKIPME YES|NO]",
         "closes connections; returns the number closed, or +OK if only an address is given",
     ),
-    Under("GETNAME", "", "returns this connection's name"),
-    Under(
+    Subcommand("GETNAME", "", "returns this connection's name"),
+    Subcommand(
         "SETNAME",
         "name",
         "sets the connection name shown by CLIENT LIST and SLOWLOG",
     ),
-    Under(
+    Subcommand(
         "SETINFO",
         "LIB-NAME|LIB-VER value",
         "records the client library's name or version",
     ),
-    Under(
+    Subcommand(
         "REPLY",
         "ON|OFF|SKIP",
         "turns replies on or off for this connection; SKIP suppresses the next command's reply",
     ),
-    Under("NO-EVICT", "ON|OFF", "returns +OK and has no effect"),
-    Under("NO-TOUCH", "ON|OFF", "returns +OK: access times are not tracked"),
-    Under("UNBLOCK", "id", "returns 0: there are no blocking commands"),
-    Under("UNPAUSE", "", "returns +OK: connections are never paused"),
-    Under("GETREDIR", "", "returns -1: client tracking is not supported"),
-    Under("HELP", "", "lists the subcommands"),
+    Subcommand("NO-EVICT", "ON|OFF", "returns +OK and has no effect"),
+    Subcommand("NO-TOUCH", "ON|OFF", "returns +OK: access times are not tracked"),
+    Subcommand("UNBLOCK", "id", "returns 0: there are no blocking commands"),
+    Subcommand("UNPAUSE", "", "returns +OK: connections are never paused"),
+    Subcommand("GETREDIR", "", "returns -1: client tracking is not supported"),
+    Subcommand("HELP", "", "lists the subcommands"),
 ];
 
 fn client(args: &Args<'_>) -> Result<Action, Error> {
-    let under = args.bytes(1).to_ascii_uppercase();
-    args.expect_len(match under.as_slice() {
+    let sub = args.bytes(1).to_ascii_uppercase();
+    args.expect_len(match sub.as_slice() {
         b"ID" | b"INFO" | b"GETNAME" | b"UNPAUSE" | b"GETREDIR" => 2,
         b"SETNAME" | b"NO-EVICT" | b"NO-TOUCH" | b"REPLY" => 3,
         b"SETINFO" => 4,
         _ => args.len(),
     })?;
-    match under.as_slice() {
+    match sub.as_slice() {
         b"ID" => connection(ConnectionAction::Id),
         b"INFO" => connection(ConnectionAction::Info),
         b"GETNAME" => connection(ConnectionAction::Name),
         b"SETNAME" => connection(ConnectionAction::SetName(client_text(args, 2, "names")?)),
         b"SETINFO" => set_info(args),
         b"LIST" => list(args),
-        b"KILL" if args.len() < 3 => Err(args.wrong_number_under()),
+        b"KILL" if args.len() < 3 => Err(args.wrong_subcommand_arity()),
         b"KILL" => kill(args),
         b"REPLY" => match args.bytes(2).to_ascii_uppercase().as_slice() {
             b"ON" => connection(ConnectionAction::Replies(true)),
@@ -85,13 +82,13 @@ fn client(args: &Args<'_>) -> Result<Action, Error> {
         b"NO-EVICT" | b"NO-TOUCH" => Err(err("syntax error")),
         b"UNPAUSE" => answer(Reply::Ok),
         b"GETREDIR" => answer(Reply::Integer(-1)),
-        b"UNBLOCK" if args.len() < 3 => Err(args.wrong_number_under()),
+        b"UNBLOCK" if args.len() < 3 => Err(args.wrong_subcommand_arity()),
         b"UNBLOCK" => args.integer(2).and_then(|_| answer(Reply::Integer(0))),
         b"TRACKING" | b"CACHING" | b"TRACKINGINFO" => Err(err(
             "client-side caching is not supported: use FEED to follow key changes",
         )),
         b"PAUSE" => Err(err("pausing connections is not supported; nothing was done")),
-        _ => Err(args.unknown_under()),
+        _ => Err(args.unknown_subcommand()),
     }
 }
 
@@ -123,7 +120,7 @@ fn list(args: &Args<'_>) -> Result<Action, Error> {
     Ok(Action::Administer(Administration::ListClients(filter)))
 }
 
-/// In the old form an address alone, else words and values in turn.
+/// Parses the old form (an address) or the new one (pairs of filter and value).
 fn kill(args: &Args<'_>) -> Result<Action, Error> {
     if args.len() == 3 {
         return Ok(Action::Administer(Administration::KillClient(args.text(2))));

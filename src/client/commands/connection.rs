@@ -6,121 +6,81 @@ use super::login::{DEFAULT_USER, Login, PasswordHash};
 use crate::kv::{Code, Error, Reply};
 use crate::node::ReadMode;
 
-use super::{Action, Args, ConnectionAction, Flag, Keys, Row, answer, err};
+use super::{Action, Args, CommandSpec, ConnectionAction, Flag, Keys, answer, err, spec};
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
-        name: "READ",
-        arity: 2,
-        flags: &[Flag::Connection, Flag::Fast],
-        keys: Keys::NONE,
-        parse: read_mode,
-        syntax: "quorum|lease|stale",
-        summary: "sets this connection's read mode; stale reads this node's local state without waiting",
-    },
-    Row {
-        name: "PING",
-        arity: -1,
-        flags: &[Flag::Connection, Flag::Fast],
-        keys: Keys::NONE,
-        parse: |args| match args.len() {
+pub(super) const SPECS: &[CommandSpec] = &[
+    spec("READ", 2, &[Flag::Connection, Flag::Fast], Keys::NONE)
+        .syntax("quorum|lease|stale")
+        .summary("sets this connection's read mode; stale reads this node's local state without waiting")
+        .parser(read_mode),
+    spec("PING", -1, &[Flag::Connection, Flag::Fast], Keys::NONE)
+        .syntax("[message]")
+        .summary("returns +PONG, or the message")
+        .parser(|args| match args.len() {
             1 => answer(Reply::Text("PONG".into())),
             2 => answer(Reply::Value(args.word(1))),
-            _ => Err(args.wrong_number()),
-        },
-        syntax: "[message]",
-        summary: "returns +PONG, or the message",
-    },
-    Row {
-        name: "ECHO",
-        arity: 2,
-        flags: &[Flag::Connection, Flag::Fast],
-        keys: Keys::NONE,
-        parse: |args| answer(Reply::Value(args.word(1))),
-        syntax: "message",
-        summary: "returns the message",
-    },
-    Row {
-        name: "TIME",
-        arity: 1,
-        flags: &[Flag::Fast],
-        keys: Keys::NONE,
-        parse: |_| connection(ConnectionAction::Time),
-        syntax: "",
-        summary: "returns this node's clock as Unix seconds and microseconds",
-    },
-    Row {
-        name: "QUIT",
-        arity: -1,
-        flags: &[Flag::Connection, Flag::Fast, Flag::NoAuth],
-        keys: Keys::NONE,
-        parse: |_| connection(ConnectionAction::Quit),
-        syntax: "",
-        summary: "returns +OK and closes the connection",
-    },
-    Row {
-        name: "RESET",
-        arity: 1,
-        flags: &[Flag::Connection, Flag::Fast, Flag::NoAuth],
-        keys: Keys::NONE,
-        parse: |_| connection(ConnectionAction::Reset),
-        syntax: "",
-        summary: "resets the connection to its initial state",
-    },
-    Row {
-        name: "SELECT",
-        arity: 2,
-        flags: &[Flag::Connection, Flag::Fast],
-        keys: Keys::NONE,
-        parse: |args| match args.integer(1)? {
+            _ => Err(args.wrong_arity()),
+        }),
+    spec("ECHO", 2, &[Flag::Connection, Flag::Fast], Keys::NONE)
+        .syntax("message")
+        .summary("returns the message")
+        .parser(|args| answer(Reply::Value(args.word(1)))),
+    spec("TIME", 1, &[Flag::Fast], Keys::NONE)
+        .summary("returns this node's clock as Unix seconds and microseconds")
+        .parser(|_| connection(ConnectionAction::Time)),
+    spec(
+        "QUIT",
+        -1,
+        &[Flag::Connection, Flag::Fast, Flag::NoAuth],
+        Keys::NONE,
+    )
+    .summary("returns +OK and closes the connection")
+    .parser(|_| connection(ConnectionAction::Quit)),
+    spec(
+        "RESET",
+        1,
+        &[Flag::Connection, Flag::Fast, Flag::NoAuth],
+        Keys::NONE,
+    )
+    .summary("resets the connection to its initial state")
+    .parser(|_| connection(ConnectionAction::Reset)),
+    spec("SELECT", 2, &[Flag::Connection, Flag::Fast], Keys::NONE)
+        .syntax("0")
+        .summary("selects a database; only database 0 exists")
+        .parser(|args| match args.integer(1)? {
             0 => answer(Reply::Ok),
             _ => Err(err("DB index is out of range")),
-        },
-        syntax: "0",
-        summary: "selects a database; only database 0 exists",
-    },
-    Row {
-        name: "HELLO",
-        arity: -1,
-        flags: &[Flag::Connection, Flag::Fast, Flag::NoAuth],
-        keys: Keys::NONE,
-        parse: hello,
-        syntax: "[2|3 [AUTH user password] [SETNAME name]]",
-        summary: "selects the RESP version; returns server details",
-    },
-    Row {
-        name: "AUTH",
-        arity: -2,
-        flags: &[Flag::Connection, Flag::Fast, Flag::NoAuth],
-        keys: Keys::NONE,
-        parse: |args| match args.len() {
-            2 => connection(ConnectionAction::Login(login(None, args.bytes(1)))),
-            3 => connection(ConnectionAction::Login(login(Some(args.word(1)), args.bytes(2)))),
-            _ => Err(args.syntax(3)),
-        },
-        syntax: "[user] password",
-        summary: "authenticates as the user (default if omitted); fails if no users are configured",
-    },
-    Row {
-        name: "READONLY",
-        arity: 1,
-        flags: &[Flag::Connection, Flag::Fast],
-        keys: Keys::NONE,
-        parse: |_| connection(ConnectionAction::ReadMode(ReadMode::Stale)),
-        syntax: "",
-        summary: "the same as READ stale: this connection reads this node's local state",
-    },
-    Row {
-        name: "READWRITE",
-        arity: 1,
-        flags: &[Flag::Connection, Flag::Fast],
-        keys: Keys::NONE,
-        parse: |_| connection(ConnectionAction::DefaultReadMode),
-        syntax: "",
-        summary: "resets this connection's read mode to raft.read_mode",
-    },
-    super::client::ROW,
-    super::command::ROW,
+        }),
+    spec(
+        "HELLO",
+        -1,
+        &[Flag::Connection, Flag::Fast, Flag::NoAuth],
+        Keys::NONE,
+    )
+    .syntax("[2|3 [AUTH user password] [SETNAME name]]")
+    .summary("selects the RESP version; returns server details")
+    .parser(hello),
+    spec(
+        "AUTH",
+        -2,
+        &[Flag::Connection, Flag::Fast, Flag::NoAuth],
+        Keys::NONE,
+    )
+    .syntax("[user] password")
+    .summary("authenticates as the user (default if omitted); fails if no users are configured")
+    .parser(|args| match args.len() {
+        2 => connection(ConnectionAction::Login(login(None, args.bytes(1)))),
+        3 => connection(ConnectionAction::Login(login(Some(args.word(1)), args.bytes(2)))),
+        _ => Err(args.syntax(3)),
+    }),
+    spec("READONLY", 1, &[Flag::Connection, Flag::Fast], Keys::NONE)
+        .summary("the same as READ stale: this connection reads this node's local state")
+        .parser(|_| connection(ConnectionAction::ReadMode(ReadMode::Stale))),
+    spec("READWRITE", 1, &[Flag::Connection, Flag::Fast], Keys::NONE)
+        .summary("resets this connection's read mode to raft.read_mode")
+        .parser(|_| connection(ConnectionAction::DefaultReadMode)),
+    super::client::SPEC,
+    super::command::SPEC,
 ];
 
 pub(super) fn connection(action: ConnectionAction) -> Result<Action, Error> {

@@ -4,28 +4,19 @@ use bytes::Bytes;
 
 use crate::kv::{Error, KEY_MAX_BYTES};
 
-use super::{Action, Args, Flag, Keys, Row, err};
+use super::{Action, Args, CommandSpec, Flag, Keys, err, spec};
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
-        name: "FEED",
-        arity: -1,
-        flags: &[Flag::Read],
-        keys: Keys::NONE,
-        parse: feed,
-        syntax: "[PREFIX p] [FROM revision]",
-        summary: "returns +OK, then streams events: revision, set|del|expire|mark, key, value; FROM resumes \
-             after a revision",
-    },
-    Row {
-        name: "UNFEED",
-        arity: 1,
-        flags: &[Flag::Connection],
-        keys: Keys::NONE,
-        parse: |_| Ok(Action::Unfeed),
-        syntax: "",
-        summary: "stops this connection's change feed",
-    },
+pub(super) const SPECS: &[CommandSpec] = &[
+    spec("FEED", -1, &[Flag::Read], Keys::NONE)
+        .syntax("[PREFIX p] [FROM revision]")
+        .summary(
+            "returns +OK, then streams events: revision, set|del|expire|mark, key, value; FROM \
+             resumes after a revision",
+        )
+        .parser(feed),
+    spec("UNFEED", 1, &[Flag::Connection], Keys::NONE)
+        .summary("stops this connection's change feed")
+        .parser(|_| Ok(Action::Unfeed)),
 ];
 
 fn feed(args: &Args<'_>) -> Result<Action, Error> {

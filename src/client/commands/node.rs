@@ -8,109 +8,90 @@ use crate::kv::{Error, Reply};
 use crate::node::{MembershipChange, Operation, Task};
 use crate::raft::{Addresses, NodeId};
 
-use super::{Action, Args, Flag, Keys, Page, Row, Under, answer, command, err, find, help_under, rows};
+use super::{
+    Action, Args, CommandSpec, Flag, Keys, Page, Subcommand, answer, err, find, spec, specs, subcommand_help,
+};
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
-        name: "HELP",
-        arity: -1,
-        flags: &[Flag::Fast],
-        keys: Keys::NONE,
-        parse: help,
-        syntax: "[command]",
-        summary: "lists all commands, or describes one",
-    },
-    Row {
-        name: "STATUS",
-        arity: 1,
-        flags: &[Flag::Fast],
-        keys: Keys::NONE,
-        parse: |_| Ok(Action::Page(Page::Status)),
-        syntax: "",
-        summary: "summarizes this node and its cluster, with any problems and their remedies",
-    },
-    Row {
-        name: "INFO",
-        arity: -1,
-        flags: &[Flag::Fast],
-        keys: Keys::NONE,
-        parse: |args| {
+pub(super) const SPECS: &[CommandSpec] = &[
+    spec("HELP", -1, &[Flag::Fast], Keys::NONE)
+        .syntax("[command]")
+        .summary("lists all commands, or describes one")
+        .parser(help),
+    spec("STATUS", 1, &[Flag::Fast], Keys::NONE)
+        .summary("summarizes this node and its cluster, with any problems and their remedies")
+        .parser(|_| Ok(Action::Page(Page::Status))),
+    spec("INFO", -1, &[Flag::Fast], Keys::NONE)
+        .syntax("[section …]")
+        .summary("returns this node's statistics, using Redis field names")
+        .parser(|args| {
             let sections = (1..args.len()).map(|at| args.text(at).to_ascii_lowercase());
             Ok(Action::Page(Page::Info(sections.collect())))
-        },
-        syntax: "[section …]",
-        summary: "returns this node's statistics, using Redis field names",
-    },
-    Row {
-        name: "RAFT",
-        arity: -2,
-        flags: &[Flag::Admin],
-        keys: Keys::NONE,
-        parse: raft,
-        syntax: "STATUS|MEMBERS|ADD|PROMOTE|REMOVE|TRANSFER|SNAPSHOT|BACKUP|VERIFY|REBUILD|SYNCTIME|HELP",
-        summary: "inspects and administers the cluster; see RAFT HELP",
-    },
+        }),
+    spec("RAFT", -2, &[Flag::Admin], Keys::NONE)
+        .syntax("STATUS|MEMBERS|ADD|PROMOTE|REMOVE|TRANSFER|SNAPSHOT|BACKUP|VERIFY|REBUILD|SYNCTIME|HELP")
+        .summary("inspects and administers the cluster; see RAFT HELP")
+        .subcommands(SUBCOMMANDS)
+        .parser(raft),
 ];
 
-/// The commands under RAFT.
-pub(super) const RAFT_UNDER: &[Under] = &[
-    Under(
+pub(super) const SUBCOMMANDS: &[Subcommand] = &[
+    Subcommand(
         "STATUS",
         "",
         "returns this node's view of itself and the cluster as a JSON object",
     ),
-    Under(
+    Subcommand(
         "MEMBERS",
         "",
         "lists each member's id, role, peer address, client address and match index (_ except on the leader)",
     ),
-    Under(
+    Subcommand(
         "ADD",
         "id peer client [VOTER]",
         "adds a node, or readmits one with an empty data directory; returns +OK once committed. The node is a \
          learner until it catches up; VOTER waits for that, with a timeout of at least 60 s",
     ),
-    Under(
+    Subcommand(
         "PROMOTE",
         "id",
         "promotes a caught-up learner to voter, which also happens automatically; returns +OK once committed",
     ),
-    Under(
+    Subcommand(
         "REMOVE",
         "id",
         "removes a node; returns +OK once committed. A removed leader then transfers leadership",
     ),
-    Under(
+    Subcommand(
         "VERIFY",
         "",
         "compares the state of all nodes at one index; returns +OK if they match, otherwise the nodes that differ",
     ),
-    Under(
+    Subcommand(
         "REBUILD",
         "",
         "marks this node for a rebuild and stops it; after a restart it resyncs all data from the other nodes",
     ),
-    Under(
+    Subcommand(
         "TRANSFER",
         "[id]",
         "transfers leadership to the given voter, or to the most up-to-date one; returns +OK when done",
     ),
-    Under(
+    Subcommand(
         "SNAPSHOT",
         "",
         "writes a snapshot on this node and compacts its log; returns +OK when done",
     ),
-    Under(
+    Subcommand(
         "BACKUP",
         "",
         "returns the whole state for raftline backup: its index, its key count, and the data in chunks",
     ),
-    Under(
+    Subcommand(
         "SYNCTIME",
         "",
         "sets the cluster's time to that of the voters' wall clocks and preserves remaining TTLs; +OK when committed",
     ),
-    Under("HELP", "", "lists the subcommands"),
+    Subcommand("HELP", "", "lists the subcommands"),
 ];
 
 fn raft(args: &Args<'_>) -> Result<Action, Error> {
@@ -127,7 +108,7 @@ fn raft(args: &Args<'_>) -> Result<Action, Error> {
         b"SNAPSHOT" => args.expect_len(2).map(|()| Action::operate(Operation::Snapshot)),
         b"SYNCTIME" => args.expect_len(2).map(|()| Action::Operate(Task::SyncTime)),
         b"BACKUP" => args.expect_len(2).map(|()| Action::Backup),
-        _ => Err(args.unknown_under()),
+        _ => Err(args.unknown_subcommand()),
     }
 }
 
@@ -138,7 +119,7 @@ fn change(change: MembershipChange) -> Action {
 /// RAFT ADD id peer client [VOTER].
 fn add(args: &Args<'_>) -> Result<Action, Error> {
     if args.len() < 5 {
-        return Err(args.wrong_number_under());
+        return Err(args.wrong_subcommand_arity());
     }
     let voter = args.len() > 5;
     if voter && !(args.len() == 6 && args.is(5, "VOTER")) {
@@ -154,7 +135,7 @@ fn add(args: &Args<'_>) -> Result<Action, Error> {
     Ok(change(MembershipChange::Add { id, addresses, voter }))
 }
 
-/// The number of a node, and no word after it.
+/// Parses a node id that is the subcommand's only argument.
 fn only_id(args: &Args<'_>) -> Result<NodeId, Error> {
     args.expect_len(3)?;
     id(args)
@@ -181,15 +162,15 @@ fn address(args: &Args<'_>, at: usize) -> Result<String, Error> {
 
 fn help(args: &Args<'_>) -> Result<Action, Error> {
     if args.len() == 1 {
-        let lines = rows().map(|row| value(row.help()));
+        let lines = specs().map(|spec| value(spec.help()));
         return answer(Reply::List(lines.collect()));
     }
-    let Some(row) = find(args.bytes(1)) else {
+    let Some(spec) = find(args.bytes(1)) else {
         return Err(err(format!(
             "there is no command '{}'; HELP lists all commands",
             args.shown(1)
         )));
     };
-    let lines = once(row.help()).chain(help_under(row.name, command::under(row.name)));
+    let lines = once(spec.help()).chain(subcommand_help(spec.name, spec.subcommands));
     answer(Reply::List(lines.map(value).collect()))
 }

@@ -3,75 +3,36 @@
 use bytes::Bytes;
 
 use crate::base::glob::Glob;
-use crate::kv::{Command, Error, Query, Scan, prefix_end};
+use crate::kv::{Error, Scan, prefix_end};
 
-use super::{Action, Args, Flag, Keys, Row, ScanStep, Walk, err};
+use super::{Action, Args, CommandSpec, Flag, Keys, ScanStep, Walk, err, spec};
 
-pub(super) const ROWS: &[Row] = &[
-    Row {
-        name: "RANGE",
-        arity: -3,
-        flags: &[Flag::Read],
-        keys: Keys::NONE,
-        parse: |args| range(args, args.word(1), Some(args.word(2)), 3),
-        syntax: "from to [LIMIT n] [KEYS]",
-        summary: "returns key, value, key, value … in byte order for from ≤ key < to; KEYS returns only the keys",
-    },
-    Row {
-        name: "PREFIX",
-        arity: -2,
-        flags: &[Flag::Read],
-        keys: Keys::NONE,
-        parse: |args| range(args, args.word(1), prefix_end(args.bytes(1)), 2),
-        syntax: "p [LIMIT n] [KEYS]",
-        summary: "like RANGE, for all keys that start with p",
-    },
-    Row {
-        name: "SCAN",
-        arity: -2,
-        flags: &[Flag::Read],
-        keys: Keys::NONE,
-        parse: scan,
-        syntax: "cursor [MATCH pattern] [COUNT n] [TYPE type]",
-        summary: "returns the next cursor and a batch of keys; a scan starts and ends at 0; a cursor works on \
-             any node",
-    },
-    Row {
-        name: "KEYS",
-        arity: 2,
-        flags: &[Flag::Read],
-        keys: Keys::NONE,
-        parse: keys,
-        syntax: "pattern",
-        summary: "returns all matching keys in byte order; pattern syntax: * ? [a-z] \\",
-    },
-    Row {
-        name: "DBSIZE",
-        arity: 1,
-        flags: &[Flag::Read, Flag::Fast],
-        keys: Keys::NONE,
-        parse: |_| Ok(Action::query(Query::Size)),
-        syntax: "",
-        summary: "returns the number of keys",
-    },
-    Row {
-        name: "FLUSHALL",
-        arity: -1,
-        flags: &[Flag::Write],
-        keys: Keys::NONE,
-        parse: flush,
-        syntax: "[ASYNC|SYNC]",
-        summary: "deletes every key",
-    },
-    Row {
-        name: "FLUSHDB",
-        arity: -1,
-        flags: &[Flag::Write],
-        keys: Keys::NONE,
-        parse: flush,
-        syntax: "[ASYNC|SYNC]",
-        summary: "the same as FLUSHALL",
-    },
+pub(super) const RANDOM_KEY: CommandSpec = spec("RANDOMKEY", 1, &[Flag::Read], Keys::NONE)
+    .summary("returns a random key, or _ if there is none; takes time proportional to the number of keys")
+    .parser(|_| Ok(Action::RandomKey));
+
+pub(super) const SPECS: &[CommandSpec] = &[
+    spec("RANGE", -3, &[Flag::Read], Keys::NONE)
+        .syntax("from to [LIMIT n] [KEYS]")
+        .summary(
+            "returns key, value, key, value … in byte order for from ≤ key < to; KEYS returns only the keys",
+        )
+        .parser(|args| range(args, args.word(1), Some(args.word(2)), 3)),
+    spec("PREFIX", -2, &[Flag::Read], Keys::NONE)
+        .syntax("p [LIMIT n] [KEYS]")
+        .summary("like RANGE, for all keys that start with p")
+        .parser(|args| range(args, args.word(1), prefix_end(args.bytes(1)), 2)),
+    spec("SCAN", -2, &[Flag::Read], Keys::NONE)
+        .syntax("cursor [MATCH pattern] [COUNT n] [TYPE type]")
+        .summary(
+            "returns the next cursor and a batch of keys; a scan starts and ends at 0; a cursor \
+             works on any node",
+        )
+        .parser(scan),
+    spec("KEYS", 2, &[Flag::Read], Keys::NONE)
+        .syntax("pattern")
+        .summary("returns all matching keys in byte order; pattern syntax: * ? [a-z] \\")
+        .parser(keys),
 ];
 
 fn range(args: &Args<'_>, from: Bytes, to: Option<Bytes>, options_at: usize) -> Result<Action, Error> {
@@ -144,12 +105,4 @@ fn scan(args: &Args<'_>) -> Result<Action, Error> {
         at += 2;
     }
     Ok(Action::Scan(step))
-}
-
-fn flush(args: &Args<'_>) -> Result<Action, Error> {
-    match args.len() {
-        1 => Ok(Action::write(Command::FlushAll)),
-        2 if args.is(1, "ASYNC") || args.is(1, "SYNC") => Ok(Action::write(Command::FlushAll)),
-        _ => Err(args.syntax(if args.len() == 2 { 1 } else { 2 })),
-    }
 }

@@ -1,4 +1,4 @@
-//! The arguments of a command, as `COMMAND DOCS` tells them to programs, read from the syntax of its row.
+//! The arguments of a command, as `COMMAND DOCS` tells them to programs, read from the syntax in its spec.
 //!
 //! A syntax is words between blanks. A word in capitals is written as it is; one in small letters stands for a value.
 //! `[…]` may be left out, `a|b` is one of them, and `…` repeats what stands before it in the same brackets.

@@ -1,10 +1,11 @@
-//! The rows among each other, and the sentences of refusals.
+//! Tests of the command table and its error messages.
 
+use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::kv::{Condition, ExpireCondition, Moment, SetAnswer, SetExpiry};
-use crate::node::MembershipChange;
+use crate::kv::{Command, Condition, ExpireCondition, Moment, Mutation, SetAnswer, SetExpiry};
+use crate::node::{MembershipChange, Operation, Task};
 use crate::raft::{Addresses, NodeId};
 
 fn request(line: &str) -> Result<Action, Error> {
@@ -28,7 +29,7 @@ fn command(line: &str) -> Command {
 
 #[test]
 fn names_are_unique_capitals_and_found_in_any_case() {
-    let mut names: Vec<_> = rows().map(|row| row.name).collect();
+    let mut names: Vec<_> = specs().map(|spec| spec.name).collect();
     assert!(names.iter().all(|name| *name == name.to_ascii_uppercase()));
     let count = names.len();
     names.sort_unstable();
@@ -43,12 +44,23 @@ fn names_are_unique_capitals_and_found_in_any_case() {
 }
 
 #[test]
+fn commands_of_both_layers_keep_their_released_order() {
+    let released = "GET SET INCR DEL GETEX EXPIRE RENAME TOUCH RANDOMKEY LEASE ONCE SESSION SEQ RANGE KEYS DBSIZE \
+                    FLUSHDB MULTI FEED RAFT COMMAND";
+    let position = |name| specs().position(|spec| spec.name == name).unwrap();
+    assert!(released.split(' ').map(position).is_sorted());
+}
+
+#[test]
 fn help_fits_a_line_and_says_whether_a_command_writes() {
-    for row in rows() {
-        assert!(row.help().len() < 160, "{}", row.help());
-        let (writes, reads) = (row.flags.contains(&Flag::Write), row.flags.contains(&Flag::Read));
-        assert!(!(writes && reads), "{}", row.name);
-        assert!(row.keys.step == 0 || writes || reads, "{}", row.name);
+    for spec in specs() {
+        assert!(spec.help().len() < 160, "{}", spec.help());
+        let (writes, reads) = (
+            spec.flags.contains(&Flag::Write),
+            spec.flags.contains(&Flag::Read),
+        );
+        assert!(!(writes && reads), "{}", spec.name);
+        assert!(spec.keys.step == 0 || writes || reads, "{}", spec.name);
     }
 }
 
@@ -299,10 +311,10 @@ proptest! {
 
     #[test]
     fn any_words_after_a_name_too(
-        row in prop::sample::select(rows().collect::<Vec<_>>()),
+        spec in prop::sample::select(specs().collect::<Vec<_>>()),
         words in prop::collection::vec("[a-z]{0,3}|-?[0-9]{1,20}|GET|NX|EX|LIMIT|KEYS|MATCH|COUNT|SETNAME|ON", 0..6),
     ) {
-        let mut all = vec![Bytes::from_static(row.name.as_bytes())];
+        let mut all = vec![Bytes::from_static(spec.name.as_bytes())];
         all.extend(words.into_iter().map(Bytes::from));
         let _ = parse(&all.into_iter().collect());
     }

@@ -1,14 +1,14 @@
-//! What MULTI and WATCH gather on a connection until EXEC makes one log entry of it.
+//! Buffers a connection's MULTI and WATCH state until EXEC turns it into one log entry.
 //!
-//! Commands between MULTI and EXEC are read at once: one that is wrong, or that no transaction can hold, is refused
-//! then, and EXEC refuses the whole. WATCH asks the node for the keys' revisions, which EXEC sends along.
+//! Commands between MULTI and EXEC are parsed at once. If one is invalid or not allowed in a transaction, it is
+//! rejected, and so is the later EXEC. WATCH reads the keys' revisions, which EXEC sends along.
 //!
-//! EXEC under ONCE or SEQ is the same write under a token or a number. The connection that repeats it gathers the same
-//! commands again; what it watches matters only if the first one has not arrived.
+//! EXEC under ONCE or SEQ is the same write with a token or a sequence number. A retry queues the same commands again;
+//! its watched keys matter only if the first attempt did not arrive.
 //!
-//! **Bounds.** All that is gathered stays within `limits.max_request`, or [`TRANSACTION_MAX_BYTES`] where that is more,
-//! each word and each watched key with [`STEP_BYTES`] more than it took on the wire. So the entry is not longer than
-//! frames between nodes are made for, since the encoding of a step is no longer than its words and that.
+//! **Bounds.** The buffer is limited to the larger of `limits.max_request` and [`TRANSACTION_MAX_BYTES`]. Each argument
+//! and watched key counts its wire size plus [`STEP_BYTES`]. A step's encoding is never longer than that, so the entry
+//! fits in a peer frame.
 //!
 //! [`TRANSACTION_MAX_BYTES`]: crate::kv::TRANSACTION_MAX_BYTES
 
@@ -23,60 +23,60 @@ use super::session;
 use crate::client::commands::{Action, ConnectionAction, Repeat, TransactionAction, err};
 use crate::client::protocol::reply::Response;
 
-/// What each word of a step, and a watched key, counts for beside its own bytes.
+/// The overhead counted for each argument and watched key.
 const STEP_BYTES: usize = 16;
 
 /// The transaction of one connection.
 #[derive(Debug)]
 pub(crate) struct Transaction {
     max_bytes: usize,
-    /// Bytes gathered, see the bounds above.
+    /// The buffered bytes, as counted for the bound.
     bytes: usize,
-    /// What they take in memory: each word is there by itself.
+    /// The memory used, including a handle for each argument.
     memory_bytes: usize,
     /// Between MULTI and EXEC.
     queue: Option<Queue>,
     /// Keys, and the revisions that WATCH has found.
     watched: Vec<(Bytes, u64)>,
-    /// A WATCH has failed: who did not read its answer must not believe that the keys are watched.
+    /// A WATCH failed. EXEC must fail too, since the client may not have read that reply.
     is_unwatched: bool,
 }
 
 #[derive(Debug, Default)]
 struct Queue {
     steps: Vec<Statement>,
-    /// What is said here, each with its place among all replies.
+    /// Locally produced replies, with their positions.
     locals: Vec<(usize, Local)>,
     /// How many commands there are.
     len: usize,
-    /// A command was refused.
+    /// A command was rejected.
     is_spoiled: bool,
 }
 
-/// The part of this connection in a reply to EXEC.
+/// A part of the reply to EXEC that the connection produces.
 #[derive(Debug)]
 pub(crate) enum Local {
     /// A reply that needs no node.
     Reply(Reply),
     /// TIME, as of the reply to EXEC.
     Time,
-    /// What is made of the key's value that the step has read, if there is one.
+    /// A reply derived from the value that the step read, if any.
     OfValue(Bytes, fn(&[u8], &[u8]) -> Reply),
 }
 
-/// What the node is to be asked.
+/// The request to send to the node.
 #[derive(Debug)]
 pub(crate) enum Begun {
     /// The revisions of these keys.
     Watch(Vec<Bytes>),
-    /// To do this; then these belong among the replies of the steps.
+    /// Execute the transaction, then merge these into its replies.
     Exec(Repeat, Mutation, Vec<(usize, Local)>),
     /// Nothing: these are all the replies to EXEC.
     Local(Vec<(usize, Local)>),
 }
 
 impl Transaction {
-    /// None yet; it may gather so many bytes.
+    /// An empty transaction with this size limit.
     pub(crate) fn new(max_bytes: usize) -> Transaction {
         Transaction {
             max_bytes,
@@ -113,7 +113,7 @@ impl Transaction {
         self.queue.is_some() && !is_done_now
     }
 
-    /// Queues an action whose request had so many bytes and words.
+    /// Queues an action, given its request's size and number of arguments.
     pub(crate) fn queue(&mut self, action: Action, bytes: usize, words: usize) -> Response {
         let memory_bytes = bytes + words * size_of::<Bytes>() + size_of::<Statement>();
         let bytes = self.bytes.saturating_add(bytes + words * STEP_BYTES);
@@ -141,7 +141,7 @@ impl Transaction {
                 queue.steps.push(Statement::Read(Read::Base(query)));
                 queue.locals.push((place, Local::OfValue(key, derive)));
             }
-            // A page, as of HELP, is much longer than the request for it, and would wait here for long.
+            // A list such as HELP's is much longer than its request, and would be buffered until EXEC.
             Action::Answer(Response::Reply(reply)) if !matches!(reply, Reply::List(_)) => {
                 queue.locals.push((place, Local::Reply(reply)));
             }
@@ -162,14 +162,14 @@ impl Transaction {
         Reply::Text("QUEUED".into()).into()
     }
 
-    /// A request was refused; if it was to be queued, there will be no EXEC.
+    /// A request was rejected; if it was to be queued, there will be no EXEC.
     pub(crate) fn spoil(&mut self) {
         if let Some(queue) = &mut self.queue {
             queue.is_spoiled = true;
         }
     }
 
-    /// EXEC was refused for its words. What was gathered is given up, as in Redis, if there was anything.
+    /// EXEC had invalid arguments. As in Redis, this discards an open transaction.
     pub(crate) fn on_exec_refused(&mut self, error: Error) -> Error {
         if !self.is_open() {
             return error;
@@ -178,12 +178,12 @@ impl Transaction {
         abort(format!("Transaction discarded because of: {}", error.text))
     }
 
-    /// A WATCH was refused, for its words or because this user may not read the keys.
+    /// A WATCH was rejected for its arguments or by the ACL.
     pub(crate) fn on_watch_refused(&mut self) {
         self.is_unwatched = true;
     }
 
-    /// An action is refused because a feed is on. What comes later may not rely on it.
+    /// An action is rejected because a feed is on. What comes later may not rely on it.
     pub(crate) fn on_fed(&mut self, action: &Action) {
         match action {
             // The client believes that its MULTI is over.
@@ -193,7 +193,7 @@ impl Transaction {
         }
     }
 
-    /// Does what is to be done now, or says what the node is to be asked.
+    /// Returns the request for the node, or as `Err` an immediate response.
     pub(crate) fn perform(&mut self, action: TransactionAction) -> Result<Begun, Response> {
         match action {
             TransactionAction::Multi if self.queue.is_some() => {
@@ -216,12 +216,12 @@ impl Transaction {
         }
     }
 
-    /// As if neither MULTI nor WATCH had been said.
+    /// Discards the queue and the watched keys.
     pub(crate) fn reset(&mut self) {
         *self = Transaction::new(self.max_bytes);
     }
 
-    /// What the node says about the keys of a WATCH.
+    /// Handles the node's reply to a WATCH.
     pub(crate) fn on_watched(&mut self, keys: Vec<Bytes>, reply: Reply) -> Response {
         let revisions = match reply {
             Reply::List(revisions) if revisions.len() == keys.len() => revisions,
@@ -276,7 +276,7 @@ impl Transaction {
     }
 }
 
-/// The reply to EXEC: that of the node, and among it what is said here. `now` is the Unix time.
+/// Merges local replies into the node's reply to EXEC. `now` is the Unix time.
 pub(crate) fn with_locals(reply: Reply, locals: Vec<(usize, Local)>, now: Duration) -> Response {
     match reply {
         Reply::List(replies) => {

@@ -2,4 +2,5 @@
 
 pub(super) mod ownership;
 pub(super) mod quota;
+pub(super) mod scope;
 pub(super) mod user;

@@ -6,14 +6,11 @@
 //! A write is checked as a whole before any part of it runs, so a rejected transaction has no effect and a rejection
 //! is never cached for `ONCE` or `SEQ`. Tokens need no check: each user has its own, see `once`.
 
-use crate::kv::{
-    Command, Dedup, Error, FeatureLevel, Mutation, Query, Read, SetExpiry, Statement, Store, User, Write,
-    lease,
-};
+use crate::kv::{Dedup, Error, FeatureLevel, Mutation, Read, Store, User, Write};
 
 /// What a command does with a lease or a session.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::kv) enum Access {
+pub(crate) enum Access {
     Create,
     /// Renews the lease or attaches a key to it.
     UseLease(u64),
@@ -23,30 +20,10 @@ pub(in crate::kv) enum Access {
 }
 
 impl Mutation {
-    fn access(&self) -> Option<Access> {
-        match self {
-            Mutation::Base(command) => match *command {
-                Command::GrantLease { .. } | Command::OpenSession { .. } => Some(Access::Create),
-                Command::Set {
-                    expiry: SetExpiry::Lease(id),
-                    ..
-                }
-                | Command::RenewLease { id } => Some(Access::UseLease(id)),
-                Command::RevokeLease { id } => Some(Access::ControlLease(id)),
-                Command::CloseSession { id } => Some(Access::UseSession(id)),
-                _ => None,
-            },
-            Mutation::Transaction { .. } | Mutation::DeletePrefix(_) => None,
-        }
-    }
-
     /// The accesses of this mutation and of its steps.
     pub(in crate::kv) fn accesses(&self) -> impl Iterator<Item = Access> {
-        let of_steps = self.steps().iter().filter_map(|step| match step {
-            Statement::Write(mutation) => mutation.access(),
-            Statement::Read(read) => read.access(),
-        });
-        self.access().into_iter().chain(of_steps)
+        let of_steps = self.steps().iter().filter_map(|step| step.scope().access());
+        self.scope().access().into_iter().chain(of_steps)
     }
 }
 
@@ -62,20 +39,9 @@ impl Write {
 impl Read {
     /// Authorizes the read by the rules of the base feature level, which need no state.
     pub(crate) fn check_ownerless(&self, user: &User) -> Result<(), Error> {
-        self.access()
+        self.scope()
+            .access()
             .map_or(Ok(()), |access| access.check_ownerless(user))
-    }
-
-    /// Whether the reply depends on who reads.
-    pub(crate) fn depends_on_user(&self) -> bool {
-        self.access().is_some() || matches!(self, Read::Leases(_) | Read::Sessions(_))
-    }
-
-    pub(in crate::kv) fn access(&self) -> Option<Access> {
-        match self {
-            Read::Base(Query::Lease(id)) => Some(Access::ControlLease(*id)),
-            Read::Base(_) | Read::Leases(_) | Read::Sessions(_) => None,
-        }
     }
 }
 
@@ -113,7 +79,7 @@ impl Store {
             Access::UseLease(id) | Access::ControlLease(id) => (
                 "lease",
                 id,
-                lease::find(&self.leases, id).map(|(_, lease)| &lease.owner),
+                crate::kv::lease::find(&self.leases, id).map(|(_, lease)| &lease.owner),
             ),
             Access::UseSession(id) => (
                 "session",

@@ -1,44 +1,163 @@
-//! `DELPREFIX`: deletes the keys that start with a prefix, in one entry.
-//!
-//! Each key is removed from the hash, the indexes and the map and is reported to feeds, so the cost is linear. An entry
-//! cannot be interrupted. The bounds below keep it from delaying heartbeats; they are part of feature level 2.
+//! Commands that work on keys regardless of their values: `RENAME`, `COPY`, `DELPREFIX` and `TOUCH`.
 
-use bytes::Bytes;
-
+use super::prelude::*;
+use crate::kv::KEY_MAX_BYTES;
 use crate::kv::keyspace::key::Key;
-use crate::kv::{Code, Reply, Store, integer};
 
-/// The maximum number of keys that the `DELPREFIX` commands of one entry may visit.
-pub(crate) const PREFIX_KEYS_MAX: u64 = 100_000;
+impl<A: Parsed> CommandSpec<A> {
+    pub(super) const KEYS: &'static [Self] = &[
+        spec("RENAME", 3, &[Flag::Write], Keys::FIRST_TWO)
+            .syntax("key newkey")
+            .summary("renames the key, overwriting newkey; fails if there is no such key")
+            .parser(|args| Ok(rename(args, false))),
+        spec("RENAMENX", 3, &[Flag::Write, Flag::Fast], Keys::FIRST_TWO)
+            .syntax("key newkey")
+            .summary("renames the key unless newkey exists; returns 1 if it was renamed, otherwise 0")
+            .parser(|args| Ok(rename(args, true))),
+        spec("COPY", -3, &[Flag::Write], Keys::FIRST_TWO)
+            .syntax("key newkey [DB 0] [REPLACE]")
+            .summary(
+                "copies the value and expiry if newkey is absent or REPLACE is given; returns 1 if \
+                 copied, otherwise 0",
+            )
+            .parser(copy),
+        spec("DELPREFIX", -2, &[Flag::Write], Keys::NONE)
+            .syntax("prefix [LIMIT n]")
+            .summary(
+                "atomically deletes the keys that start with the prefix, or the first n; returns their \
+                 number",
+            )
+            .parser(delete_prefix),
+        spec("TOUCH", -2, &[Flag::Read, Flag::Fast], Keys::ALL)
+            .syntax("key …")
+            .summary("the same as EXISTS, because keys are never evicted")
+            .parser(|args| Ok(A::query(Query::Exists(args.rest(1))))),
+    ];
+}
+
+operations! {
+    writes {
+        24 => BASE Rename { from: Bytes, to: Bytes, if_absent: bool } in Scope::TwoKeys(from, to);
+        25 => BASE Copy { from: Bytes, to: Bytes, replace: bool } in Scope::TwoKeys(from, to);
+        49 => V2("DELPREFIX") DeletePrefix { prefix: Bytes, limit: Option<u64> } in Scope::Prefix(prefix);
+    }
+    reads {}
+}
+
+fn rename<A: Parsed>(args: &Args<'_>, if_absent: bool) -> A {
+    A::write(Command::Rename {
+        from: args.word(1),
+        to: args.word(2),
+        if_absent,
+    })
+}
+
+impl WriteOp for Rename<'_> {
+    fn cost(&self, store: &Store, _: bool) -> Cost {
+        let growth = self.to.len().saturating_sub(self.from.len());
+        Cost::new(growth, store.length(self.from)).with_source(Source::Moved)
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let (from, to, if_absent) = (self.from, self.to, *self.if_absent);
+        if store.get_for_write(from).is_none() {
+            return Reply::error(Code::Err, "no such key");
+        }
+        // A key that keeps its name is not written.
+        let moves = from != to && !(if_absent && store.get_for_write(to).is_some());
+        if moves && let Some(Record { value, life, .. }) = store.get_for_write(from).cloned() {
+            // Remove first, so that the lease never exceeds its key limit.
+            store.keys.remove(from);
+            store.keys.put(to, &value, store.applied, life);
+        }
+        if if_absent {
+            Reply::Integer(moves.into())
+        } else {
+            Reply::Ok
+        }
+    }
+}
+
+fn copy<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let mut replace = false;
+    let mut at = 3;
+    while at < args.len() {
+        if args.is(at, "REPLACE") {
+            replace = true;
+            at += 1;
+        } else if args.is(at, "DB") && at + 1 < args.len() {
+            if args.integer(at + 1)? != 0 {
+                return Err(err("DB index is out of range"));
+            }
+            at += 2;
+        } else {
+            return Err(args.syntax(at));
+        }
+    }
+    let (from, to) = (args.word(1), args.word(2));
+    if from == to {
+        return Err(err("source and destination objects are the same"));
+    }
+    Ok(A::write(Command::Copy { from, to, replace }))
+}
+
+impl WriteOp for Copy<'_> {
+    fn cost(&self, store: &Store, _: bool) -> Cost {
+        let length = store.get(self.from).map(|record| record.value.len());
+        let growth = length.map_or(0, |length| self.to.len() + length);
+        Cost::new(growth, length.unwrap_or(0)).with_source(Source::Copied(self.to.len()))
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let (from, to, replace) = (self.from, self.to, *self.replace);
+        if from == to {
+            return Reply::error(Code::Err, "source and destination objects are the same");
+        }
+        let Some(Record { value, life, .. }) = store.get_for_write(from).cloned() else {
+            return Reply::Integer(0);
+        };
+        let copies = replace || store.get_for_write(to).is_none();
+        if copies {
+            store
+                .keys
+                .put(to, &value, store.applied, Life::until(life.expiry));
+        }
+        Reply::Integer(copies.into())
+    }
+}
+
+/// The maximum number of keys that the `DELPREFIX` commands of one entry may visit. The cost is linear and an entry
+/// cannot be interrupted, so this bound keeps it from delaying heartbeats. It is part of feature level 2.
+const PREFIX_KEYS_MAX: u64 = 100_000;
 
 /// The maximum total length of those keys.
 const PREFIX_KEYS_MAX_BYTES: usize = 16 << 20;
 
-/// The arguments of `DELPREFIX`. It replies with the number of deleted keys.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DeletePrefix {
-    pub(crate) prefix: Bytes,
-    /// The maximum number of keys to delete, in key order.
-    pub(crate) limit: Option<u64>,
-}
-
-/// The keys that one entry has visited. A rejected command counts too, since it also takes time.
-#[derive(Debug, Default)]
-pub(in crate::kv) struct Visited {
-    keys: u64,
-    bytes: usize,
-}
-
-impl Visited {
-    fn admit(&mut self, key: &Key) -> bool {
-        self.keys += 1;
-        self.bytes += key.as_slice().len();
-        self.keys <= PREFIX_KEYS_MAX && self.bytes <= PREFIX_KEYS_MAX_BYTES
+fn delete_prefix<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let prefix = args.word(1);
+    // An unset variable in a script must not delete everything.
+    if prefix.is_empty() {
+        return Err(err("the prefix is empty; use FLUSHALL to delete all keys"));
     }
+    if prefix.len() > KEY_MAX_BYTES {
+        return Err(err(format!("the prefix is longer than {KEY_MAX_BYTES} bytes")));
+    }
+    let limit = match args.len() {
+        2 => None,
+        _ if !args.is(2, "LIMIT") => return Err(args.syntax(2)),
+        4 => Some(args.limit(3, PREFIX_KEYS_MAX)?),
+        _ => return Err(args.syntax(4)),
+    };
+    Ok(Mutation::from(DeletePrefix { prefix, limit }).into())
 }
 
-impl DeletePrefix {
-    pub(in crate::kv) fn execute(&self, store: &mut Store, visited: &mut Visited) -> Reply {
+impl WriteOp for DeletePrefix {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+        let visited = &mut context.visited;
         let visited_before = visited.keys;
         let Some(keys) = self.select(store, visited) else {
             store.keys.count_visits(visited.keys - visited_before);
@@ -58,11 +177,17 @@ impl DeletePrefix {
         integer(keys.iter().filter(|(_, is_live)| *is_live).count())
     }
 
-    pub(in crate::kv) fn finds_keys(&self, store: &Store) -> bool {
+    fn only_removes(&self) -> bool {
+        true
+    }
+
+    fn finds_keys(&self, store: &Store) -> bool {
         let first = store.keys.map().iter_from(&Key::new(&self.prefix)).next();
         first.is_some_and(|(key, _)| key.as_slice().starts_with(&self.prefix))
     }
+}
 
+impl DeletePrefix {
     /// Returns the keys to remove and whether each is still live, or `None` if they exceed the bounds.
     fn select(&self, store: &Store, visited: &mut Visited) -> Option<Vec<(Key, bool)>> {
         let (mut keys, mut live) = (Vec::new(), 0);
@@ -81,13 +206,28 @@ impl DeletePrefix {
     }
 }
 
+/// The keys that one entry has visited. A rejected command counts too, since it also takes time.
+#[derive(Debug, Default)]
+pub(in crate::kv) struct Visited {
+    keys: u64,
+    bytes: usize,
+}
+
+impl Visited {
+    fn admit(&mut self, key: &Key) -> bool {
+        self.keys += 1;
+        self.bytes += key.as_slice().len();
+        self.keys <= PREFIX_KEYS_MAX && self.bytes <= PREFIX_KEYS_MAX_BYTES
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::kv::{Command, Control, FeatureLevel, KEY_MAX_BYTES, Mutation, Statement, Write};
 
     fn delete(limit: Option<u64>) -> Mutation {
-        Mutation::DeletePrefix(DeletePrefix {
+        Mutation::from(DeletePrefix {
             prefix: "0".into(),
             limit,
         })

@@ -1,7 +1,150 @@
-//! The commands, one file per family.
+//! The commands that read or change the state, one file per family.
+//!
+//! A family's file holds everything about its commands. To add one, add to that file:
+//!
+//! 1. A [`CommandSpec`]: name, arity, flags, help and parser. Several commands may parse to one operation.
+//! 2. A line in `operations!`: an unused log tag, an unreleased feature level, the fields, and the scope that ACLs
+//!    check. The log encoding follows from the fields.
+//! 3. An implementation of `WriteOp` (cost and execution) or `ReadOp`.
+//!
+//! `HELP`, `COMMAND`, `MULTI`, `ONCE`, `SEQ`, forwarding, ACLs, `max_memory` and feature gating then need no change.
+//! `DELPREFIX` in `keys` is an example of a write, and `LEASE LIST` in `leases` of a read.
 
-pub(super) mod decimal;
+pub(super) mod args;
+pub(super) mod counters;
+pub(super) mod database;
+mod decimal;
+pub(super) mod deletion;
 pub(super) mod expiry;
 pub(super) mod keys;
+pub(super) mod leases;
+mod prelude;
+pub(super) mod sessions;
+pub(super) mod spec;
 pub(super) mod strings;
 pub(super) mod transaction;
+
+use crate::kv::ops::Decoder;
+use crate::kv::{Args, CommandSpec, Error, Mutation, Parsed, Read, Statement, Words};
+
+/// The decoder of each write, by log tag.
+pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] = by_tag(&[
+    counters::WRITES,
+    database::WRITES,
+    deletion::WRITES,
+    expiry::WRITES,
+    keys::WRITES,
+    leases::WRITES,
+    sessions::WRITES,
+    strings::WRITES,
+    transaction::WRITES,
+    crate::kv::encoding::RESERVED_TAGS,
+]);
+
+/// The decoder of each read, by its tag as a step of a transaction.
+pub(super) static READS: [Option<Decoder<Read>>; 256] = by_tag(&[
+    counters::READS,
+    database::READS,
+    deletion::READS,
+    expiry::READS,
+    keys::READS,
+    leases::READS,
+    sessions::READS,
+    strings::READS,
+    transaction::READS,
+]);
+
+/// Returns all commands in the order of `HELP`.
+pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
+    let families = [
+        ("string", CommandSpec::<A>::STRINGS),
+        ("string", CommandSpec::COUNTERS),
+        ("string", CommandSpec::DELETION),
+        ("generic", CommandSpec::EXPIRY),
+        ("generic", CommandSpec::KEYS),
+        ("generic", CommandSpec::LEASES),
+        ("generic", CommandSpec::SESSIONS),
+        ("generic", CommandSpec::DATABASE),
+    ];
+    families
+        .into_iter()
+        .flat_map(|(group, specs)| specs.iter().map(move |spec| spec.in_group(group)))
+}
+
+impl Statement {
+    /// Parses a command from its name and arguments. Returns `None` if the state machine has no such command.
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "connections parse through their larger table")
+    )]
+    pub(crate) fn parse(words: &Words) -> Option<Result<Statement, Error>> {
+        let name = words.get(0)?;
+        let spec = specs::<Statement>().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))?;
+        Some(Args::new(&spec, words).and_then(|args| (spec.parse)(&args)))
+    }
+}
+
+#[expect(clippy::indexing_slicing, reason = "evaluated at compile time")]
+const fn by_tag<T>(mut families: &[&[(u8, Decoder<T>)]]) -> [Option<Decoder<T>>; 256] {
+    let mut table: [Option<Decoder<T>>; 256] = [None; 256];
+    while let [mut family, ref others @ ..] = *families {
+        while let [(tag, decoder), ref rest @ ..] = *family {
+            assert!(
+                tag != 0 && table[tag as usize].is_none(),
+                "log tag already in use"
+            );
+            table[tag as usize] = Some(decoder);
+            family = rest;
+        }
+        families = others;
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+
+    use crate::kv::{LogEntry, Reply, Store, Write};
+
+    fn parse(line: &str) -> Option<Result<Statement, Error>> {
+        Statement::parse(&line.split(' ').map(|word| Bytes::from(word.to_owned())).collect())
+    }
+
+    #[test]
+    fn a_transaction_runs_commands_by_name_and_arguments() {
+        let (steps, expected) = [
+            ("set a hello", Reply::Ok),
+            ("SETRANGE a 1 ipp", Reply::Integer(5)),
+            ("RENAME a b", Reply::Ok),
+            ("GET b", Reply::Value("hippo".into())),
+            ("INCRBY n 7", Reply::Integer(7)),
+            ("PEXPIRE n 50", Reply::Integer(1)),
+            ("PTTL n", Reply::Integer(50)),
+            ("DELPREFIX b", Reply::Integer(1)),
+            ("LEASE LIST", Reply::List(vec![])),
+            ("DBSIZE", Reply::Integer(1)),
+        ]
+        .into_iter()
+        .map(|(line, reply)| (parse(line).unwrap().unwrap(), reply))
+        .unzip();
+        let watched = vec![];
+        let write = Write::new(Mutation::Transaction { watched, steps }, None);
+        let mut store = Store::at_latest_level();
+        let growth = write.mutation().growth(&store, true);
+        assert_eq!(
+            store.replay(1, LogEntry::Write(write).encode(1000)),
+            Ok(Reply::List(expected))
+        );
+        assert!(growth >= store.bytes());
+    }
+
+    #[test]
+    fn parsing_by_name_checks_the_name_the_arity_and_the_keys() {
+        assert_eq!(parse("QUIT"), None);
+        let error = |line| parse(line).unwrap().unwrap_err().text;
+        assert!(error("GET").starts_with("wrong number of arguments"));
+        assert!(error("GET ").starts_with("a key must be"));
+    }
+}

@@ -1,31 +1,300 @@
-//! Values: SET and its kin, DEL and its kin, INCR, APPEND, MSET, pieces of values, RENAME and COPY.
+//! Reads and writes of string values: `GET`, `SET`, `APPEND` and their variants.
 
-use bytes::Bytes;
+use super::prelude::*;
+use crate::kv::commands::expiry::{expiry_unit, new_expiry, positive_moment};
+use crate::kv::commands::leases::lease_id;
+use crate::kv::reply::copy_or_nil;
+use crate::kv::{Condition, SetAnswer, SetExpiry, VALUE_MAX_BYTES};
 
-use crate::kv::commands::decimal::{Decimal, NoDecimal};
-use crate::kv::keyspace::{Life, Record};
-use crate::kv::{
-    Code, Condition, Executor, Reply, SetAnswer, SetExpiry, VALUE_MAX_BYTES, integer, value_or_nil,
-    value_too_long,
-};
+impl<A: Parsed> CommandSpec<A> {
+    pub(super) const STRINGS: &'static [Self] = &[
+        spec("GET", 2, &[Flag::Read, Flag::Fast], Keys::FIRST)
+            .syntax("key")
+            .summary("returns the key's value, or _ if there is none")
+            .parser(|args| Ok(A::query(Query::Get(args.word(1))))),
+        spec("MGET", -2, &[Flag::Read, Flag::Fast], Keys::ALL)
+            .syntax("key …")
+            .summary("returns the values of several keys, read atomically")
+            .parser(|args| Ok(A::query(Query::MultiGet(args.rest(1))))),
+        spec("EXISTS", -2, &[Flag::Read, Flag::Fast], Keys::ALL)
+            .syntax("key …")
+            .summary("returns how many of the keys exist")
+            .parser(|args| Ok(A::query(Query::Exists(args.rest(1))))),
+        spec("STRLEN", 2, &[Flag::Read, Flag::Fast], Keys::FIRST)
+            .syntax("key")
+            .summary("returns the value's length in bytes, or 0 if there is no such key")
+            .parser(|args| Ok(A::query(Query::Length(args.word(1))))),
+        spec("GETRANGE", 4, &[Flag::Read], Keys::FIRST)
+            .syntax("key start end")
+            .summary("returns a substring of the value, both ends included; -1 is the last byte")
+            .parser(get_range),
+        spec("SUBSTR", 4, &[Flag::Read], Keys::FIRST)
+            .syntax("key start end")
+            .summary("the same as GETRANGE")
+            .parser(get_range),
+        spec("TYPE", 2, &[Flag::Read, Flag::Fast], Keys::FIRST)
+            .syntax("key")
+            .summary("returns string, or none if there is no such key")
+            .parser(|args| Ok(A::query(Query::Type(args.word(1))))),
+        spec("REV", 2, &[Flag::Read, Flag::Fast], Keys::FIRST)
+            .syntax("key")
+            .summary("returns the revision of the key's last write, or 0 if there is no such key")
+            .parser(|args| Ok(A::query(Query::Revision(args.word(1))))),
+        spec("SET", -3, &[Flag::Write], Keys::FIRST)
+            .syntax("key value [NX|XX|IFEQ old|IFREV n] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL|LEASE id] [GET]")
+            .summary("returns +OK, or _ if the condition fails; with GET, the old value")
+            .parser(set),
+        spec("SETNX", 3, &[Flag::Write, Flag::Fast], Keys::FIRST)
+            .syntax("key value")
+            .summary("sets the key if it is absent; returns 1 if it was set, otherwise 0")
+            .parser(|args| set_variant(args, Condition::IfAbsent, SetAnswer::Count)),
+        spec("SETEX", 4, &[Flag::Write], Keys::FIRST)
+            .syntax("key seconds value")
+            .summary("sets the key with a TTL in seconds")
+            .parser(|args| set_with_expiry(args, b"EX")),
+        spec("PSETEX", 4, &[Flag::Write], Keys::FIRST)
+            .syntax("key milliseconds value")
+            .summary("sets the key with a TTL in milliseconds")
+            .parser(|args| set_with_expiry(args, b"PX")),
+        spec("GETSET", 3, &[Flag::Write, Flag::Fast], Keys::FIRST)
+            .syntax("key value")
+            .summary("sets the key; returns the old value, or _")
+            .parser(|args| set_variant(args, Condition::Always, SetAnswer::OldValue)),
+        spec("MSET", -3, &[Flag::Write], Keys::PAIRS)
+            .syntax("key value …")
+            .summary("sets several keys atomically")
+            .parser(|args| Ok(A::write(Command::MultiSet { pairs: pairs(args)? }))),
+        spec("MSETNX", -3, &[Flag::Write], Keys::PAIRS)
+            .syntax("key value …")
+            .summary("sets several keys if none of them exists; returns 1 if they were set, otherwise 0")
+            .parser(|args| Ok(A::write(Command::MultiSetIfAbsent { pairs: pairs(args)? }))),
+        spec("APPEND", 3, &[Flag::Write, Flag::Fast], Keys::FIRST)
+            .syntax("key value")
+            .summary("appends to the value; returns the new length")
+            .parser(|args| {
+                let (key, value) = (args.word(1), args.word(2));
+                Ok(A::write(Command::Append { key, value }))
+            }),
+        spec("SETRANGE", 4, &[Flag::Write], Keys::FIRST)
+            .syntax("key offset value")
+            .summary("overwrites part of the value, padding with zero bytes; returns the new length")
+            .parser(set_range),
+    ];
+}
 
-impl Executor<'_> {
-    pub(in crate::kv) fn set(
-        &mut self,
-        key: &[u8],
-        value: &Bytes,
-        condition: &Condition,
-        expiry: SetExpiry,
-        answer: SetAnswer,
-    ) -> Reply {
-        let end = match self.set_end(key, expiry) {
-            Ok(end) => end,
-            Err(refusal) => return refusal,
+operations! {
+    writes {
+        1 => BASE Set { key: Bytes, value: Bytes, condition: Condition, expiry: SetExpiry, answer: SetAnswer }
+            in set_scope(key, *expiry);
+        6 => BASE Append { key: Bytes, value: Bytes } in Scope::Key(key);
+        7 => BASE MultiSet { pairs: Vec<(Bytes, Bytes)> } in Scope::Pairs(pairs);
+        22 => BASE MultiSetIfAbsent { pairs: Vec<(Bytes, Bytes)> } in Scope::Pairs(pairs);
+        23 => BASE SetRange { key: Bytes, value: Bytes, offset: u64 } in Scope::Key(key);
+    }
+    reads {
+        1 => BASE Get(key: Bytes) in Scope::Key(key);
+        2 => BASE MultiGet(keys: Vec<Bytes>) in Scope::Keys(keys);
+        3 => BASE Exists(keys: Vec<Bytes>) in Scope::Keys(keys);
+        4 => BASE Length(key: Bytes) in Scope::Key(key);
+        5 => BASE Type(key: Bytes) in Scope::Key(key);
+        7 => BASE Revision(key: Bytes) in Scope::Key(key);
+        9 => BASE Slice { key: Bytes, start: i64, end: i64 } in Scope::Key(key);
+    }
+}
+
+impl ReadOp for Get<'_> {
+    #[inline]
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        copy_or_nil(store.get(self.key))
+    }
+}
+
+impl ReadOp for MultiGet<'_> {
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        Reply::List(self.keys.iter().map(|key| value_or_nil(store.get(key))).collect())
+    }
+}
+
+impl ReadOp for Exists<'_> {
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        integer(self.keys.iter().filter(|key| store.get(key).is_some()).count())
+    }
+}
+
+impl ReadOp for Length<'_> {
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        integer(store.length(self.key))
+    }
+}
+
+impl ReadOp for Type<'_> {
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        Reply::Text(store.get(self.key).map_or("none", |_| "string").into())
+    }
+}
+
+impl ReadOp for Revision<'_> {
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        integer(store.revision(self.key))
+    }
+}
+
+fn get_range<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let (start, end) = (args.integer(2)?, args.integer(3)?);
+    let key = args.word(1);
+    Ok(A::query(Query::Slice { key, start, end }))
+}
+
+impl ReadOp for Slice<'_> {
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        let value = store.get(self.key).map(|record| record.value.clone());
+        Reply::Value(slice(value.unwrap_or_default(), *self.start, *self.end))
+    }
+}
+
+/// The substring that `GETRANGE` returns. As in Redis, both ends are inclusive and are clamped to the value.
+pub(crate) fn slice(value: Bytes, start: i64, end: i64) -> Bytes {
+    let length = value.len() as i64;
+    let from_start = |at: i64| {
+        if at < 0 {
+            at.saturating_add(length).max(0)
+        } else {
+            at
+        }
+    };
+    let (first, last) = (from_start(start), from_start(end).min(length - 1));
+    // Reversed negative indexes give an empty string, even if both are clamped to 0.
+    if first > last || (start < 0 && end < 0 && start > end) {
+        return Bytes::new();
+    }
+    value.slice(first as usize..=last as usize)
+}
+
+#[derive(Default)]
+struct SetOptions {
+    condition: Condition,
+    expiry: SetExpiry,
+    answer: SetAnswer,
+}
+
+impl SetOptions {
+    #[inline]
+    fn finish<A: Parsed>(self, args: &Args<'_>, value_at: usize) -> A {
+        A::write(Command::Set {
+            key: args.word(1),
+            value: args.word(value_at),
+            condition: self.condition,
+            expiry: self.expiry,
+            answer: self.answer,
+        })
+    }
+}
+
+fn set<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let mut set = SetOptions::default();
+    let mut at = 3;
+    while at < args.len() {
+        let used = match set_condition(args, at)? {
+            Some((condition, used)) if set.condition == Condition::Always || set.condition == condition => {
+                set.condition = condition;
+                used
+            }
+            Some(_) => return Err(args.syntax(at)),
+            None => set_option(args, at, &mut set)?,
         };
-        // A plain SET, which most are, need not look before it writes.
+        at += used;
+    }
+    Ok(set.finish(args, 2))
+}
+
+/// Parses the condition at this position, if there is one. Also returns its number of arguments.
+fn set_condition(args: &Args<'_>, at: usize) -> Result<Option<(Condition, usize)>, Error> {
+    let operand = || {
+        if at + 1 < args.len() {
+            Ok(args.word(at + 1))
+        } else {
+            Err(args.syntax(at + 1))
+        }
+    };
+    Ok(match args.bytes(at).to_ascii_uppercase().as_slice() {
+        b"NX" => Some((Condition::IfAbsent, 1)),
+        b"XX" => Some((Condition::IfPresent, 1)),
+        b"IFEQ" => Some((Condition::IfEqual(operand()?), 2)),
+        b"IFREV" => {
+            operand()?;
+            let revision = u64::try_from(args.integer(at + 1)?)
+                .map_err(|_| err("a revision must be a non-negative integer; see REV"))?;
+            Some((Condition::IfRevision(revision), 2))
+        }
+        _ => None,
+    })
+}
+
+/// Parses an option other than a condition. Returns its number of arguments.
+fn set_option(args: &Args<'_>, at: usize, set: &mut SetOptions) -> Result<usize, Error> {
+    if args.is(at, "GET") {
+        set.answer = SetAnswer::OldValue;
+        return Ok(1);
+    }
+    let (expiry, used) = match new_expiry(args, at)? {
+        _ if args.is(at, "KEEPTTL") => (SetExpiry::Keep, 1),
+        _ if args.is(at, "LEASE") && at + 1 >= args.len() => return Err(args.syntax(at + 1)),
+        _ if args.is(at, "LEASE") => (SetExpiry::Lease(lease_id(args, at + 1)?), 2),
+        Some(moment) => (SetExpiry::At(moment), 2),
+        None => return Err(args.syntax(at)),
+    };
+    if set.expiry != SetExpiry::Clear {
+        return Err(args.syntax(at));
+    }
+    set.expiry = expiry;
+    Ok(used)
+}
+
+fn set_variant<A: Parsed>(args: &Args<'_>, condition: Condition, answer: SetAnswer) -> Result<A, Error> {
+    let options = SetOptions {
+        condition,
+        answer,
+        expiry: SetExpiry::Clear,
+    };
+    Ok(options.finish(args, 2))
+}
+
+fn set_with_expiry<A: Parsed>(args: &Args<'_>, unit: &[u8]) -> Result<A, Error> {
+    let number = args.integer(2)?;
+    let moment = positive_moment(args, expiry_unit(unit).and_then(|unit| unit(number)))?;
+    let options = SetOptions {
+        expiry: SetExpiry::At(moment),
+        ..SetOptions::default()
+    };
+    Ok(options.finish(args, 3))
+}
+
+fn set_scope(key: &Bytes, expiry: SetExpiry) -> Scope<'_> {
+    match expiry {
+        SetExpiry::Lease(id) => Scope::LeasedKey(key, id),
+        SetExpiry::Clear | SetExpiry::Keep | SetExpiry::At(_) => Scope::Key(key),
+    }
+}
+
+impl WriteOp for Set<'_> {
+    #[inline]
+    fn cost(&self, store: &Store, is_next: bool) -> Cost {
+        let length = self.value.len();
+        Cost::new(store.put_growth(self.key, length, is_next), length)
+    }
+
+    #[inline]
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let (expiry, answer) = (*self.expiry, *self.answer);
+        let (key, value, condition) = (self.key, self.value, self.condition);
+        let end = match set_end(store, key, expiry) {
+            Ok(end) => end,
+            Err(error) => return error,
+        };
+        // A plain SET, the common case, needs no lookup before the write.
         let plain =
             *condition == Condition::Always && expiry != SetExpiry::Keep && answer != SetAnswer::OldValue;
-        let old = if plain { None } else { self.get(key) };
+        let old = if plain { None } else { store.get_for_write(key) };
         let holds = condition.holds(old);
         let kept = old.map(|record| record.life).unwrap_or_default();
         let reply = match (answer, holds) {
@@ -36,88 +305,131 @@ impl Executor<'_> {
         };
         if holds {
             match end {
-                SetEnd::Kept => self.keys.put(key, value, self.index, kept),
-                SetEnd::Given(life) => self.keys.put(key, value, self.index, life),
-                SetEnd::Passed => drop(self.keys.remove(key)),
+                SetEnd::Kept => store.keys.put(key, value, store.applied, kept),
+                SetEnd::Given(life) => store.keys.put(key, value, store.applied, life),
+                SetEnd::Passed => drop(store.keys.remove(key)),
             }
         }
         reply
     }
 
-    /// What a SET makes of the key's life; or why no SET of this key may ask for that.
-    fn set_end(&self, key: &[u8], expiry: SetExpiry) -> Result<SetEnd, Reply> {
-        Ok(match expiry {
-            SetExpiry::Clear => SetEnd::Given(Life::default()),
-            SetExpiry::Keep => SetEnd::Kept,
-            SetExpiry::Lease(lease) => SetEnd::Given(self.on_lease(key, lease)?),
-            SetExpiry::At(moment) => match self.resolve(moment) {
-                Some(at_ms) => match self.to_come(at_ms) {
-                    Some(at) => SetEnd::Given(Life::until(Some(at))),
-                    None => SetEnd::Passed,
-                },
-                None => {
-                    return Err(Reply::error(Code::Err, "invalid expire time in 'set' command"));
-                }
+    #[inline]
+    fn validation_error(&self) -> Option<Reply> {
+        (self.value.len() > VALUE_MAX_BYTES).then(value_too_long)
+    }
+
+    #[inline]
+    fn returned_key(&self) -> Option<&Bytes> {
+        (*self.answer == SetAnswer::OldValue).then_some(self.key)
+    }
+}
+
+/// The expiry and lease of the key after a `SET`.
+enum SetEnd {
+    Kept,
+    Given(Life),
+    /// The expiry is in the past.
+    Passed,
+}
+
+#[inline]
+fn set_end(store: &Store, key: &[u8], expiry: SetExpiry) -> Result<SetEnd, Reply> {
+    Ok(match expiry {
+        SetExpiry::Clear => SetEnd::Given(Life::default()),
+        SetExpiry::Keep => SetEnd::Kept,
+        SetExpiry::Lease(lease) => SetEnd::Given(store.on_lease(key, lease)?),
+        SetExpiry::At(moment) => match store.resolve(moment) {
+            Some(at_ms) => match store.future_expiry(at_ms) {
+                Some(at) => SetEnd::Given(Life::until(Some(at))),
+                None => SetEnd::Passed,
             },
-        })
-    }
-
-    pub(in crate::kv) fn delete(&mut self, keys: &[Bytes]) -> Reply {
-        let mut count = 0usize;
-        for key in keys {
-            if self.get(key).is_some() {
-                self.keys.remove(key);
-                count += 1;
+            None => {
+                return Err(Reply::error(Code::Err, "invalid expire time in 'set' command"));
             }
-        }
-        integer(count)
-    }
+        },
+    })
+}
 
-    pub(in crate::kv) fn delete_if_equal(&mut self, key: &[u8], old: &[u8]) -> Reply {
-        let equal = self.get(key).is_some_and(|record| record.value == old);
-        if equal {
-            self.keys.remove(key);
-        }
-        Reply::Integer(equal.into())
-    }
-
-    pub(in crate::kv) fn get_delete(&mut self, key: &[u8]) -> Reply {
-        // First, so that an expired key is removed but not answered.
-        if self.get(key).is_none() {
-            return Reply::Nil;
-        }
-        self.keys.remove(key).map_or(Reply::Nil, Reply::Value)
-    }
-
-    pub(in crate::kv) fn increment(&mut self, key: &[u8], by: i64) -> Reply {
-        let old = self.get(key);
-        let kept = old.map(|record| record.life).unwrap_or_default();
-        let Some(number) = old.map_or(Some(0), |record| parse_integer(&record.value)) else {
-            return Reply::error(Code::Err, "value is not an integer or out of range");
-        };
-        let Some(sum) = number.checked_add(by) else {
-            return Reply::error(Code::Err, "increment or decrement would overflow");
-        };
-        self.keys
-            .put(key, &Bytes::from(sum.to_string()), self.index, kept);
-        Reply::Integer(sum)
-    }
-
-    pub(in crate::kv) fn increment_float(&mut self, key: &[u8], by: &[u8]) -> Reply {
-        let old = self.get(key);
-        let kept = old.map(|record| record.life).unwrap_or_default();
-        match sum_of_floats(old, by) {
-            Ok(sum) => {
-                let sum = Bytes::from(sum.to_string());
-                self.keys.put(key, &sum, self.index, kept);
-                Reply::Value(sum)
-            }
-            Err(problem) => Reply::error(Code::Err, problem.text()),
+impl Condition {
+    /// Whether a `SET` overwrites this record.
+    fn holds(&self, old: Option<&Record>) -> bool {
+        match self {
+            Condition::Always => true,
+            Condition::IfAbsent => old.is_none(),
+            Condition::IfPresent => old.is_some(),
+            Condition::IfEqual(value) => old.is_some_and(|record| record.value == value),
+            Condition::IfRevision(revision) => old.map_or(0, |record| record.revision) == *revision,
         }
     }
+}
 
-    pub(in crate::kv) fn append(&mut self, key: &[u8], value: &Bytes) -> Reply {
-        let old = self.get(key);
+enum_field!(Condition, "unknown condition";
+    0 => Always, 1 => IfAbsent, 2 => IfPresent, 3 => IfEqual(old), 4 => IfRevision(revision));
+enum_field!(SetExpiry, "unknown kind of expiry";
+    0 => Clear, 1 => Keep, 2 => At(moment), 3 => Lease(id));
+enum_field!(SetAnswer, "unknown kind of reply";
+    0 => Status, 1 => OldValue, 2 => Count);
+
+fn pairs(args: &Args<'_>) -> Result<Vec<(Bytes, Bytes)>, Error> {
+    let words = args.rest(1);
+    let (pairs, rest) = words.as_chunks::<2>();
+    if !rest.is_empty() {
+        return Err(args.wrong_arity());
+    }
+    let pairs = pairs.iter().map(|[key, value]| (key.clone(), value.clone()));
+    Ok(pairs.collect())
+}
+
+impl WriteOp for MultiSet<'_> {
+    fn cost(&self, store: &Store, is_next: bool) -> Cost {
+        let growth = |(key, value): &(Bytes, Bytes)| store.put_growth(key, value.len(), is_next);
+        let processed = self.pairs.iter().map(|(_, value)| value.len()).sum();
+        Cost::new(self.pairs.iter().map(growth).sum(), processed)
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let pairs = self.pairs;
+        for (key, value) in pairs {
+            store.keys.put(key, value, store.applied, Life::default());
+        }
+        Reply::Ok
+    }
+
+    fn validation_error(&self) -> Option<Reply> {
+        let is_too_long = self.pairs.iter().any(|(_, value)| value.len() > VALUE_MAX_BYTES);
+        is_too_long.then(value_too_long)
+    }
+}
+
+impl WriteOp for MultiSetIfAbsent<'_> {
+    fn cost(&self, store: &Store, is_next: bool) -> Cost {
+        MultiSet { pairs: self.pairs }.cost(store, is_next)
+    }
+
+    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+        let pairs = self.pairs;
+        let absent = pairs.iter().all(|(key, _)| store.get_for_write(key).is_none());
+        if absent {
+            MultiSet { pairs }.execute(store, context);
+        }
+        Reply::Integer(absent.into())
+    }
+
+    fn validation_error(&self) -> Option<Reply> {
+        MultiSet { pairs: self.pairs }.validation_error()
+    }
+}
+
+impl WriteOp for Append<'_> {
+    fn cost(&self, store: &Store, is_next: bool) -> Cost {
+        let exists = store.overwritten(self.key, is_next).is_some();
+        let growth = self.value.len() + if exists { 0 } else { self.key.len() };
+        Cost::new(growth, store.length(self.key) + self.value.len())
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let (key, value) = (self.key, self.value);
+        let old = store.get_for_write(key);
         let kept = old.map(|record| record.life).unwrap_or_default();
         let old = old.map_or(&[][..], |record| &record.value);
         let length = old.len() + value.len();
@@ -125,12 +437,32 @@ impl Executor<'_> {
             return value_too_long();
         }
         let whole = Bytes::from([old, value].concat());
-        self.keys.put(key, &whole, self.index, kept);
+        store.keys.put(key, &whole, store.applied, kept);
         integer(length)
     }
+}
 
-    pub(in crate::kv) fn set_range(&mut self, key: &[u8], offset: u64, value: &[u8]) -> Reply {
-        let old = self.get(key);
+fn set_range<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let offset = u64::try_from(args.integer(2)?).map_err(|_| err("offset is out of range"))?;
+    let (key, value) = (args.word(1), args.word(3));
+    Ok(A::write(Command::SetRange { key, offset, value }))
+}
+
+impl WriteOp for SetRange<'_> {
+    fn cost(&self, store: &Store, is_next: bool) -> Cost {
+        let start = usize::try_from(*self.offset).unwrap_or(usize::MAX);
+        let end = start.saturating_add(self.value.len());
+        let processed = store.length(self.key).max(end.min(VALUE_MAX_BYTES));
+        if end > VALUE_MAX_BYTES {
+            // The command fails and writes nothing.
+            return Cost::new(0, processed);
+        }
+        Cost::new(store.put_growth(self.key, end, is_next), processed)
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let (key, value, offset) = (self.key, self.value, *self.offset);
+        let old = store.get_for_write(key);
         let kept = old.map(|record| record.life).unwrap_or_default();
         let old = old.map_or(&[][..], |record| &record.value);
         if value.is_empty() {
@@ -143,185 +475,16 @@ impl Executor<'_> {
         }
         let mut whole = old.to_vec();
         whole.resize(old.len().max(end), 0);
-        if let Some(piece) = whole.get_mut(start..end) {
-            piece.copy_from_slice(value);
+        if let Some(part) = whole.get_mut(start..end) {
+            part.copy_from_slice(value);
         }
         let length = whole.len();
-        self.keys.put(key, &Bytes::from(whole), self.index, kept);
+        store.keys.put(key, &Bytes::from(whole), store.applied, kept);
         integer(length)
     }
-
-    pub(in crate::kv) fn multi_set(&mut self, pairs: &[(Bytes, Bytes)]) -> Reply {
-        for (key, value) in pairs {
-            self.keys.put(key, value, self.index, Life::default());
-        }
-        Reply::Ok
-    }
-
-    pub(in crate::kv) fn multi_set_if_absent(&mut self, pairs: &[(Bytes, Bytes)]) -> Reply {
-        let absent = pairs.iter().all(|(key, _)| self.get(key).is_none());
-        if absent {
-            self.multi_set(pairs);
-        }
-        Reply::Integer(absent.into())
-    }
-
-    pub(in crate::kv) fn rename(&mut self, from: &[u8], to: &[u8], if_absent: bool) -> Reply {
-        if self.get(from).is_none() {
-            return Reply::error(Code::Err, "no such key");
-        }
-        // A key that keeps its name is not written.
-        let moves = from != to && !(if_absent && self.get(to).is_some());
-        if moves && let Some(Record { value, life, .. }) = self.get(from).cloned() {
-            // First, so that there is never one more on a lease than may be.
-            self.keys.remove(from);
-            self.keys.put(to, &value, self.index, life);
-        }
-        if if_absent {
-            Reply::Integer(moves.into())
-        } else {
-            Reply::Ok
-        }
-    }
-
-    pub(in crate::kv) fn copy(&mut self, from: &[u8], to: &[u8], replace: bool) -> Reply {
-        if from == to {
-            return Reply::error(Code::Err, "source and destination objects are the same");
-        }
-        let Some(Record { value, life, .. }) = self.get(from).cloned() else {
-            return Reply::Integer(0);
-        };
-        let copies = replace || self.get(to).is_none();
-        if copies {
-            self.keys.put(to, &value, self.index, Life::until(life.expiry));
-        }
-        Reply::Integer(copies.into())
-    }
 }
 
-fn sum_of_floats(old: Option<&Record>, by: &[u8]) -> Result<Decimal, NoDecimal> {
-    let number = old.map_or(Ok(Decimal::ZERO), |record| parse_float(&record.value));
-    match (number, parse_float(by)) {
-        // As in Redis, which adds what is infinite and then finds it in the sum.
-        (Err(NoDecimal::Malformed), _) | (_, Err(NoDecimal::Malformed)) => Err(NoDecimal::Malformed),
-        (number, by) => number?.add(by?),
-    }
-}
-
-/// Redis's GETRANGE: both ends are part of the piece, and are moved into the value where they lie outside.
-pub(crate) fn slice(value: Bytes, start: i64, end: i64) -> Bytes {
-    let length = value.len() as i64;
-    let from_start = |at: i64| {
-        if at < 0 {
-            at.saturating_add(length).max(0)
-        } else {
-            at
-        }
-    };
-    let (first, last) = (from_start(start), from_start(end).min(length - 1));
-    // Two ends behind the end that are the wrong way round are no piece, also where both are moved to 0.
-    if first > last || (start < 0 && end < 0 && start > end) {
-        return Bytes::new();
-    }
-    value.slice(first as usize..=last as usize)
-}
-
-/// The life of the key that a SET writes.
-enum SetEnd {
-    /// As it was.
-    Kept,
-    Given(Life),
-    /// It would have ended already.
-    Passed,
-}
-
-impl Condition {
-    /// Whether a SET writes over this record.
-    fn holds(&self, old: Option<&Record>) -> bool {
-        match self {
-            Condition::Always => true,
-            Condition::IfAbsent => old.is_none(),
-            Condition::IfPresent => old.is_some(),
-            Condition::IfEqual(value) => old.is_some_and(|record| record.value == value),
-            Condition::IfRevision(revision) => old.map_or(0, |record| record.revision) == *revision,
-        }
-    }
-}
-
-/// A text of so many bytes is no number for INCRBYFLOAT, as in Redis: it would only take time.
-const FLOAT_END_BYTES: usize = 5120;
-
-fn parse_float(text: &[u8]) -> Result<Decimal, NoDecimal> {
-    if text.len() >= FLOAT_END_BYTES {
-        return Err(NoDecimal::Malformed);
-    }
-    Decimal::parse(text)
-}
-
-/// Whether INCRBYFLOAT could add it to anything.
-pub fn is_float(text: &[u8]) -> bool {
-    parse_float(text) != Err(NoDecimal::Malformed)
-}
-
-/// Redis's string2ll: the one way to write a whole number. No sign but a minus, no blank, no zero in front.
-pub fn parse_integer(text: &[u8]) -> Option<i64> {
-    let negative = text.strip_prefix(b"-");
-    let digits = negative.unwrap_or(text);
-    let strict = match digits {
-        [b'0'] => negative.is_none(),
-        [b'1'..=b'9', ..] => true,
-        _ => false,
-    };
-    if !strict {
-        return None;
-    }
-    // Below 0 there is one number more than above.
-    let below = digits.iter().try_fold(0i64, |below, digit| match digit {
-        b'0'..=b'9' => below.checked_mul(10)?.checked_sub(i64::from(digit - b'0')),
-        _ => None,
-    })?;
-    match negative {
-        Some(_) => Some(below),
-        None => below.checked_neg(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn integers_are_as_strict_as_redis() {
-        let good = [
-            ("0", 0),
-            ("7", 7),
-            ("-1", -1),
-            ("100", 100),
-            ("9223372036854775807", i64::MAX),
-            ("-9223372036854775808", i64::MIN),
-        ];
-        for (text, number) in good {
-            assert_eq!(parse_integer(text.as_bytes()), Some(number), "{text}");
-        }
-        for text in [
-            "",
-            "-",
-            "-0",
-            "+1",
-            "01",
-            "00",
-            "-01",
-            " 1",
-            "1 ",
-            "1.0",
-            "1e3",
-            "0x1",
-            "--1",
-            "9223372036854775808",
-            "-9223372036854775809",
-            "99999999999999999999999999",
-        ] {
-            assert_eq!(parse_integer(text.as_bytes()), None, "{text:?}");
-        }
-    }
+fn value_too_long() -> Reply {
+    let text = format!("string exceeds maximum allowed size ({VALUE_MAX_BYTES} bytes)");
+    Reply::error(Code::Err, text)
 }

@@ -1,106 +1,174 @@
-//! Transactions: several steps in one entry, and nothing of another client between them.
+//! Transactions: several steps in one entry, with no other client's command between them.
 //!
-//! The watched revisions are compared when the entry is applied: is one of them another than the client has seen,
-//! no step is done. A step that fails does not undo the others, as in Redis; all that write give their keys the
-//! entry's revision.
+//! The watched revisions are compared when the entry is applied. If one has changed, no step runs. As in Redis, a
+//! failed step does not undo the others. All written keys get the entry's revision.
 //!
-//! One entry must neither stop the node nor answer with more than one frame between nodes holds. What a few bytes
-//! can ask for (APPEND to a large value, GET of one) is therefore counted, the same on every node, and a step that
-//! would pass the bounds is refused.
+//! An entry must not stall the node, and its reply must fit in one peer frame. A short step can be expensive (`APPEND`
+//! or `GET` on a large value), so every node counts the same costs and rejects a step that would exceed the bounds.
 
 use std::num::NonZeroU64;
 
-use bytes::Bytes;
+use super::prelude::*;
+use crate::kv::access::scope::invalid_key;
+use crate::kv::{LEASE_KEYS_MAX, REMEMBERED_MAX_BYTES, Statement, VALUE_MAX_BYTES, Write};
 
-use crate::kv::ops::mutation::Context;
-use crate::kv::{
-    Code, Command, LEASE_KEYS_MAX, Mutation, Query, REMEMBERED_MAX_BYTES, Read, Reply, Statement, Step,
-    Store, VALUE_MAX_BYTES, Write,
-};
-
-/// A transaction has at most this many steps: a hundred thousand, and some more. Programs send their pipelines as
-/// transactions, and so many short ones take some 0.1 s.
+/// The maximum number of steps in a transaction. Clients send pipelines as transactions, and this many short steps
+/// take about 0.1 s.
 pub const STEPS_MAX: usize = 128 << 10;
 
-/// The encoding of a reply to a [`Command`] has at most this many bytes: a value, or what the steps of a transaction
-/// answer with.
+/// The maximum encoded length of the reply to a [`Command`].
 pub const REPLY_MAX_BYTES: usize = 16 << 20;
 
-/// What the steps of a transaction and the keys that it watches may take together, in bytes, where one request may not
-/// be longer.
+/// The maximum total size of a transaction's steps and watched keys, unless a single request may be longer.
 pub const TRANSACTION_MAX_BYTES: usize = REPLY_MAX_BYTES;
 
-/// The values that the steps of one transaction answer with, in bytes. Replies without a value are short; 11 MiB
-/// are left for so many of them as there may be steps.
-const ANSWERED_MAX_BYTES: usize = REPLY_MAX_BYTES - (11 << 20);
+/// The maximum value bytes in a transaction's reply. This leaves 11 MiB for [`STEPS_MAX`] replies without a value.
+const RETURNED_MAX_BYTES: usize = REPLY_MAX_BYTES - (11 << 20);
 
-/// What those that read may answer with beyond that: what is left where there are few steps. It decides no write, so
-/// the state does not depend on it, and versions may differ in it.
+/// The additional reply bytes available to reads when there are few steps. It affects no write, so releases may
+/// differ in it.
 fn read_max_bytes(steps: &[Statement]) -> usize {
     const REPLY_BYTES: usize = 96;
-    (REPLY_MAX_BYTES - ANSWERED_MAX_BYTES).saturating_sub(REPLY_BYTES * steps.len())
+    (REPLY_MAX_BYTES - RETURNED_MAX_BYTES).saturating_sub(REPLY_BYTES * steps.len())
 }
 
-/// The values that the steps of one transaction write or read through, in bytes: some 50 ms.
-const HANDLED_MAX_BYTES: usize = 64 << 20;
+/// The maximum value bytes that a transaction reads or writes, which takes about 50 ms.
+const PROCESSED_MAX_BYTES: usize = 64 << 20;
 
-/// What is left for the steps to come.
-struct Room {
-    answered: usize,
-    handled: usize,
+operations! {
+    writes {}
+    reads {
+        12 => BASE Revisions(keys: Vec<Bytes>) in Scope::Keys(keys);
+    }
+}
+
+impl ReadOp for Revisions<'_> {
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        Reply::List(self.keys.iter().map(|key| integer(store.revision(key))).collect())
+    }
+}
+
+/// `EXEC`: the fields of [`Mutation::Transaction`]. Its encoding is in `encoding::step`.
+#[derive(Debug)]
+pub(in crate::kv) struct Exec<'a> {
+    pub(in crate::kv) watched: &'a [(Bytes, u64)],
+    pub(in crate::kv) steps: &'a [Statement],
+}
+
+impl Exec<'_> {
+    fn key_error(&self) -> Option<Reply> {
+        let of_step = |step: &Statement| match step {
+            Statement::Write(Mutation::Base(command)) => command.keys().find_map(invalid_key),
+            Statement::Write(Mutation::Transaction { watched, steps }) => Exec { watched, steps }.key_error(),
+            step => step.scope().key_error(),
+        };
+        let of_watch = self.watched.iter().find_map(|(key, _)| invalid_key(key));
+        of_watch.or_else(|| self.steps.iter().find_map(of_step))
+    }
+
+    fn writes(&self) -> impl Iterator<Item = &Mutation> {
+        self.steps.iter().filter_map(Statement::mutation)
+    }
+}
+
+impl WriteOp for Exec<'_> {
+    fn cost(&self, store: &Store, mut is_next: bool) -> Cost {
+        // Bounds the value that a step copies. Earlier steps may have lengthened it, though not by copying.
+        let mut longest = 0;
+        let costs: Vec<Cost> = self.writes().map(|step| step.cost(store, false)).collect();
+        for cost in &costs {
+            // The value that a step would overwrite may have moved to another key by then.
+            is_next &= cost.source != Source::Moved;
+            if let Source::Moved | Source::Copied(_) = cost.source {
+                longest = cost.processed.max(longest);
+            }
+        }
+        let growth = self.writes().zip(costs).fold(0, |sum: usize, (step, cost)| {
+            let growth = match cost.source {
+                Source::Copied(key) => return sum.saturating_add(key + longest.min(VALUE_MAX_BYTES)),
+                Source::Arguments if is_next => step.cost(store, true).growth,
+                Source::Arguments | Source::Computed | Source::Moved => cost.growth,
+            };
+            longest = longest.saturating_add(growth);
+            sum.saturating_add(growth)
+        });
+        // Each step accounts for its own processed bytes when it runs.
+        Cost::new(growth, 0)
+    }
+
+    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+        let (watched, steps) = (self.watched, self.steps);
+        if watched
+            .iter()
+            .any(|(key, revision)| store.revision(key) != *revision)
+        {
+            return Reply::Nil;
+        }
+        let (returned, read) = if context.is_cached {
+            (REMEMBERED_MAX_BYTES, 0)
+        } else {
+            (RETURNED_MAX_BYTES, read_max_bytes(steps))
+        };
+        let mut budget = Budget {
+            returned,
+            processed: PROCESSED_MAX_BYTES,
+            read,
+        };
+        let replies = steps.iter().map(|step| store.step(step, &mut budget, context));
+        Reply::List(replies.collect())
+    }
+
+    fn validation_error(&self) -> Option<Reply> {
+        if let Some(error) = self.key_error() {
+            return Some(error);
+        }
+        if self.steps.len() > STEPS_MAX {
+            let text = format!("a transaction can have at most {STEPS_MAX} steps; nothing was done");
+            return Some(Reply::error(Code::Err, text));
+        }
+        let text = "this command cannot be part of a transaction; nothing was done";
+        (!self.writes().all(Mutation::may_be_step)).then(|| Reply::error(Code::Err, text))
+    }
+
+    fn only_removes(&self) -> bool {
+        self.writes().all(Mutation::only_removes)
+    }
+
+    fn finds_keys(&self, store: &Store) -> bool {
+        self.writes().any(|step| step.finds_keys(store))
+    }
+}
+
+/// The bytes left for the remaining steps.
+struct Budget {
+    returned: usize,
+    processed: usize,
     /// See [`read_max_bytes`].
     read: usize,
 }
 
-impl Room {
-    fn take(&mut self, handled: usize, answered: usize) -> bool {
-        let fits = handled <= self.handled && answered <= self.answered;
+impl Budget {
+    fn take(&mut self, processed: usize, returned: usize) -> bool {
+        let fits = processed <= self.processed && returned <= self.returned;
         if fits {
-            self.handled -= handled;
-            self.answered -= answered;
+            self.processed -= processed;
+            self.returned -= returned;
         }
         fits
     }
 
-    fn take_for_read(&mut self, answered: usize) -> bool {
-        let left = self.read.checked_sub(answered);
+    fn take_for_read(&mut self, returned: usize) -> bool {
+        let left = self.read.checked_sub(returned);
         self.read = left.unwrap_or(self.read);
         left.is_some()
     }
 }
 
 impl Store {
-    /// Executes all steps, unless a watched key has changed.
-    pub(in crate::kv) fn transaction(
-        &mut self,
-        watched: &[(Bytes, u64)],
-        steps: &[Statement],
-        context: &mut Context<'_>,
-    ) -> Reply {
-        if watched
-            .iter()
-            .any(|(key, revision)| self.revision(key) != *revision)
-        {
-            return Reply::Nil;
-        }
-        let (answered, read) = if context.is_cached {
-            (REMEMBERED_MAX_BYTES, 0)
-        } else {
-            (ANSWERED_MAX_BYTES, read_max_bytes(steps))
-        };
-        let mut room = Room {
-            answered,
-            handled: HANDLED_MAX_BYTES,
-            read,
-        };
-        let replies = steps.iter().map(|step| self.step(step, &mut room, context));
-        Reply::List(replies.collect())
-    }
-
-    fn step(&mut self, step: &Statement, room: &mut Room, context: &mut Context<'_>) -> Reply {
+    fn step(&mut self, step: &Statement, budget: &mut Budget, context: &mut Context<'_>) -> Reply {
         match step {
             Statement::Write(mutation) => {
-                if room.take(mutation.handled_bytes(self), mutation.reply_bytes(self)) {
+                if budget.take(mutation.cost(self, false).processed, mutation.reply_bytes(self)) {
                     return mutation
                         .validation_error()
                         .unwrap_or_else(|| mutation.execute(self, context));
@@ -108,7 +176,7 @@ impl Store {
             }
             Statement::Read(read) => {
                 let reply = self.read(read, context.user, self.time_ms);
-                if room.take(0, length(&reply)) || room.take_for_read(length(&reply)) {
+                if budget.take(0, length(&reply)) || budget.take_for_read(length(&reply)) {
                     return match (read, reply) {
                         // A substring would keep the whole value alive until the client reads it.
                         (Read::Base(Query::Slice { .. }), Reply::Value(part)) => {
@@ -125,31 +193,6 @@ impl Store {
         )
     }
 
-    /// How many bytes of values a command writes or reads through, at most.
-    pub(in crate::kv) fn handles(&self, command: &Command) -> usize {
-        match command {
-            Command::Set { value, .. } => value.len(),
-            Command::MultiSet { pairs } | Command::MultiSetIfAbsent { pairs } => {
-                pairs.iter().map(|(_, value)| value.len()).sum()
-            }
-            Command::Append { key, value } => self.length(key) + value.len(),
-            Command::SetRange { key, offset, value } => {
-                let end =
-                    usize::try_from(*offset).map_or(usize::MAX, |offset| offset.saturating_add(value.len()));
-                // Beyond the longest value it is an error and writes nothing.
-                self.length(key).max(end.min(VALUE_MAX_BYTES))
-            }
-            Command::DeleteIfEqual { key, .. } | Command::IncrementFloat { key, .. } => self.length(key),
-            Command::Rename { from, .. } | Command::Copy { from, .. } => self.length(from),
-            _ => 0,
-        }
-    }
-
-    /// How many bytes of values a command answers with, at most.
-    pub(in crate::kv) fn answers(&self, command: &Command) -> usize {
-        command.answered_key().map_or(0, |key| self.length(key))
-    }
-
     /// The number of value bytes that would be cached for retries of this write.
     pub(crate) fn cached_bytes(&self, write: &Write) -> usize {
         if write.dedup.is_none() {
@@ -162,15 +205,19 @@ impl Store {
         write.mutation.reply_bytes(self) + of_steps.sum::<usize>()
     }
 
-    /// Why a leader does not propose this command: the leases that its steps revoke have more keys together than one
-    /// may have, and all others would wait until they are gone. Only a leader asks: what is in the log is done as ever.
+    /// The error if a transaction revokes more keys than one lease may have, which would stall other clients. Only the
+    /// leader checks this: an entry that is already in the log is applied.
     pub(crate) fn revocation_error(&self, write: &Write) -> Option<Reply> {
-        let keys = write.mutation.steps().iter().map(|step| match step.base() {
-            Some(Command::RevokeLease { id }) => {
-                NonZeroU64::new(*id).map_or(0, |id| self.keys.leased_len(id))
-            }
-            _ => 0,
-        });
+        let keys = write
+            .mutation
+            .steps()
+            .iter()
+            .map(|step| match step.mutation().and_then(Mutation::base) {
+                Some(Command::RevokeLease { id }) => {
+                    NonZeroU64::new(*id).map_or(0, |id| self.keys.leased_len(id))
+                }
+                _ => 0,
+            });
         if keys.sum::<usize>() <= LEASE_KEYS_MAX {
             return None;
         }
@@ -180,41 +227,9 @@ impl Store {
         );
         Some(Reply::error(Code::Err, text))
     }
-
-    fn length(&self, key: &[u8]) -> usize {
-        self.get(key).map_or(0, |record| record.value.len())
-    }
-
-    /// By how much the bytes may grow, see [`Store::growth`].
-    pub(in crate::kv) fn growth_of_steps(&self, steps: &[Statement], is_next: bool) -> u64 {
-        // What a step would overwrite may have moved to another key by then.
-        let is_rename = |step: &Statement| matches!(step.base(), Some(Command::Rename { .. }));
-        let is_next = is_next && !steps.iter().any(is_rename);
-        let copied = |step: &Statement| match step.base() {
-            Some(Command::Copy { from, .. } | Command::Rename { from, .. }) => self.length(from) as u64,
-            _ => 0,
-        };
-        // What a step copies may have been made by the steps before it, but not by copying.
-        let mut longest = steps.iter().map(copied).max().unwrap_or(0);
-        steps.iter().fold(0, |sum: u64, step| {
-            let growth = match step.base() {
-                Some(Command::Copy { to, .. }) => {
-                    let copy = to.len() as u64 + longest.min(VALUE_MAX_BYTES as u64);
-                    return sum.saturating_add(copy);
-                }
-                // The steps before it may have made another number of it.
-                Some(Command::Increment { key, .. }) => key.len() as u64 + 20,
-                _ => step
-                    .mutation()
-                    .map_or(0, |mutation| mutation.growth(self, is_next)),
-            };
-            longest = longest.saturating_add(growth);
-            sum.saturating_add(growth)
-        })
-    }
 }
 
-/// About how many bytes a reply takes.
+/// The approximate size of a reply in bytes.
 fn length(reply: &Reply) -> usize {
     match reply {
         Reply::Value(value) => value.len(),
@@ -223,84 +238,10 @@ fn length(reply: &Reply) -> usize {
     }
 }
 
-/// Why a transaction is refused as a whole.
-pub(in crate::kv) fn refusal_of_steps(steps: &[Statement]) -> Option<Reply> {
-    if steps.len() > STEPS_MAX {
-        let text = format!("a transaction can have at most {STEPS_MAX} steps; nothing was done");
-        return Some(Reply::error(Code::Err, text));
-    }
-    let is_step = |step: &Statement| step.mutation().is_none_or(Mutation::may_be_step);
-    let text = "this command cannot be part of a transaction; nothing was done";
-    (!steps.iter().all(is_step)).then(|| Reply::error(Code::Err, text))
-}
-
-impl Step {
-    /// The keys it names.
-    pub fn keys(&self) -> Box<dyn Iterator<Item = &Bytes> + '_> {
-        match self {
-            Step::Write(command) => Box::new(command.keys()),
-            Step::Read(query) => Box::new(query.keys()),
-        }
-    }
-}
-
-impl Query {
-    /// The keys it names, in the order in which it names them.
-    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        let (one, many): (Option<&Bytes>, &[Bytes]) = match self {
-            Query::Get(key)
-            | Query::Length(key)
-            | Query::Type(key)
-            | Query::TimeToLive { key, .. }
-            | Query::Slice { key, .. }
-            | Query::ExpireTime { key, .. }
-            | Query::Revision(key) => (Some(key), &[]),
-            Query::MultiGet(keys) | Query::Exists(keys) | Query::Revisions(keys) => (None, keys),
-            Query::Size | Query::Lease(_) => (None, &[]),
-        };
-        one.into_iter().chain(many)
-    }
-}
-
-impl Command {
-    /// Whether it may be a step of a transaction: what a client can send, but no transaction.
-    pub fn may_be_step(&self) -> bool {
-        match self {
-            Command::Set { .. }
-            | Command::Delete { .. }
-            | Command::DeleteIfEqual { .. }
-            | Command::GetDelete { .. }
-            | Command::GetExpire { .. }
-            | Command::Increment { .. }
-            | Command::IncrementFloat { .. }
-            | Command::Append { .. }
-            | Command::SetRange { .. }
-            | Command::MultiSet { .. }
-            | Command::MultiSetIfAbsent { .. }
-            | Command::Rename { .. }
-            | Command::Copy { .. }
-            | Command::Expire { .. }
-            | Command::Persist { .. }
-            | Command::FlushAll
-            | Command::RenewLease { .. }
-            | Command::RevokeLease { .. } => true,
-            // The number of a lease or a session is the entry's index, so one entry makes one at most.
-            Command::GrantLease { .. }
-            | Command::OpenSession { .. }
-            | Command::CloseSession { .. }
-            | Command::Once { .. }
-            | Command::Seq { .. }
-            | Command::Transaction { .. }
-            | Command::RenewLeases
-            | Command::ExpireDue { .. }
-            | Command::Bootstrap { .. } => false,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::Step;
     use crate::kv::encode_reply;
 
     fn transaction(steps: Vec<Step>) -> Command {

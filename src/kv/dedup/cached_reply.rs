@@ -1,30 +1,30 @@
-//! What is remembered of a request that must be carried out once: its command, as a hash, and its reply.
+//! The cached outcome of a deduplicated write: a hash of its command, and its reply.
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::kv::keyspace::hash_words;
-use crate::kv::ops::mutation::Context;
+use crate::kv::ops::Context;
 use crate::kv::{Code, Error, Mutation, Reply, Store, decode_reply, encode_reply};
+use xxhash_rust::xxh3::xxh3_64;
 
-/// So many bytes of answers are remembered for ONCE, and as many for SEQ; the last reply may pass it. When they are
-/// there, new requests are refused: to forget an answer early would let a late repeat through.
+/// The capacity of the reply caches of `ONCE` and of `SEQ`, each; the last reply may exceed it. A full cache rejects
+/// new requests, because evicting a reply would let a late retry run again.
 pub const ANSWERS_MAX_BYTES: u64 = 256 << 20;
 
-/// The values in an answer that is remembered may have so many bytes. Longer ones, a few of which would fill the memory
-/// of all, are refused before anything is done.
+/// The maximum value bytes in a cached reply. A command with a longer reply is rejected before it runs, because a few
+/// of them would fill the shared cache.
 pub const REMEMBERED_MAX_BYTES: usize = 64 << 10;
 
-/// For what answers are remembered, as errors say it.
+/// The names of the caches in error messages.
 pub(in crate::kv) const ONCE: &str = "ONCE within limits.once_window";
 pub(in crate::kv) const SEQ: &str = "SEQ";
 
-/// What an answer takes beside its reply and the token.
+/// The memory overhead of a cached reply.
 const ANSWER_BYTES: u64 = 200;
 
-/// An answer that a repeat gets.
+/// The reply that a retry gets.
 #[derive(Clone, Debug)]
-pub(in crate::kv) struct Answer {
+pub(in crate::kv) struct CachedReply {
     /// A hash of the command.
     pub(in crate::kv) fingerprint: u64,
     /// The encoded reply. Error texts are excluded from the hash and the byte count, but snapshots store them and
@@ -32,9 +32,9 @@ pub(in crate::kv) struct Answer {
     pub(in crate::kv) reply: Bytes,
 }
 
-impl Answer {
-    pub(in crate::kv) fn new(mutation: &Mutation, reply: &Reply) -> Answer {
-        Answer {
+impl CachedReply {
+    pub(in crate::kv) fn new(mutation: &Mutation, reply: &Reply) -> CachedReply {
+        CachedReply {
             fingerprint: fingerprint(mutation),
             reply: encode_reply(reply),
         }
@@ -44,7 +44,7 @@ impl Answer {
         fingerprint(mutation) == self.fingerprint
     }
 
-    /// The same reply for the same command. Another one is refused: its sender has mixed something up.
+    /// Returns the cached reply, or an error if the client reused the token for another command.
     pub(in crate::kv) fn repeat(&self, mutation: &Mutation) -> Reply {
         if !self.is_for(mutation) {
             let text = "this token or sequence number was already used for another command; nothing was done";
@@ -60,17 +60,17 @@ impl Answer {
     }
 
     pub(in crate::kv) fn weight(&self) -> u64 {
-        hash_words([self.fingerprint, xxh3_64(&worded_alike(&self.reply))])
+        hash_words([self.fingerprint, xxh3_64(&without_error_texts(&self.reply))])
     }
 
-    /// What it counts for. That decides whether there is room for another one, and so must be the same everywhere.
+    /// Its size for the cache limit, which must be the same on all nodes.
     pub(in crate::kv) fn bytes(&self) -> u64 {
-        worded_alike(&self.reply).len() as u64 + ANSWER_BYTES
+        without_error_texts(&self.reply).len() as u64 + ANSWER_BYTES
     }
 }
 
 impl Store {
-    /// For what no further answer can be remembered, so that it is refused; `None`: there is room.
+    /// The name of a reply cache that is full, if there is one.
     pub fn unremembered(&self) -> Option<&'static str> {
         if self.tokens.bytes() >= ANSWERS_MAX_BYTES {
             Some(ONCE)
@@ -81,25 +81,24 @@ impl Store {
         }
     }
 
-    /// Does what a command says whose answer is to be remembered; what is to be said if it can't be.
-    pub(in crate::kv) fn carry_out_once(
+    /// Executes a write and prepares its reply for the cache. Fails without effect if the reply would be too long.
+    pub(in crate::kv) fn execute_and_cache(
         &mut self,
         mutation: &Mutation,
         context: &mut Context<'_>,
-    ) -> Result<(Reply, Answer), Reply> {
+    ) -> Result<(Reply, CachedReply), Reply> {
         let bytes = mutation.reply_bytes(self);
         if bytes > REMEMBERED_MAX_BYTES {
             return Err(answer_too_long(bytes));
         }
         let reply = mutation.execute(self, context);
-        let answer = Answer::new(mutation, &reply);
+        let answer = CachedReply::new(mutation, &reply);
         Ok((reply, answer))
     }
 }
 
-/// An encoded reply without the wording of errors, which is no part of the state: versions that differ in it run side
-/// by side during an upgrade.
-fn worded_alike(encoded: &Bytes) -> Bytes {
+/// Strips error texts from an encoded reply. They can differ between the releases in a rolling upgrade.
+fn without_error_texts(encoded: &Bytes) -> Bytes {
     match decode_reply(encoded.clone()) {
         Ok(reply @ (Reply::Error(_) | Reply::List(_))) => encode_reply(&without_wording(reply)),
         _ => encoded.clone(),
@@ -114,7 +113,7 @@ fn without_wording(reply: Reply) -> Reply {
     }
 }
 
-/// Of a transaction its steps alone: a repeat on another connection has watched other revisions, or none.
+/// Ignores watched keys, because a retry on another connection has watched other revisions, or none.
 fn fingerprint(mutation: &Mutation) -> u64 {
     let mut out = Vec::new();
     match mutation {
@@ -136,7 +135,7 @@ pub fn answer_too_long(bytes: usize) -> Reply {
 }
 
 /// The error for a full reply cache. Installed CLIs match on "the answers remembered for ONCE".
-pub(in crate::kv) fn no_room(what: &str) -> Reply {
+pub(in crate::kv) fn cache_full(what: &str) -> Reply {
     let text = format!(
         "the answers remembered for {what} have reached the limit of {} MiB; nothing was done, try again later",
         ANSWERS_MAX_BYTES >> 20
@@ -153,13 +152,13 @@ mod tests {
     fn errors_keep_the_phrases_that_installed_clients_match() {
         let has = |reply, phrase| matches!(reply, Reply::Error(error) if error.text.contains(phrase));
         assert!(has(answer_too_long(1), "too long to be remembered"));
-        assert!(has(no_room(ONCE), "the answers remembered for ONCE"));
+        assert!(has(cache_full(ONCE), "the answers remembered for ONCE"));
     }
 
     #[test]
     fn the_byte_count_ignores_the_wording_of_errors() {
         let error = |text| Reply::error(Code::Err, text);
-        let bytes = |reply| Answer::new(&Command::FlushAll.into(), &reply).bytes();
+        let bytes = |reply| CachedReply::new(&Command::FlushAll.into(), &reply).bytes();
         assert_eq!(bytes(error("no")), bytes(error("not that")));
         let nested = |text| bytes(Reply::List(vec![error(text)]));
         assert_eq!(nested("no"), nested("not that"));
@@ -195,7 +194,7 @@ mod tests {
 
     #[test]
     fn the_wording_of_errors_is_no_part_of_the_state() {
-        let weight = |reply: Reply| Answer::new(&Command::FlushAll.into(), &reply).weight();
+        let weight = |reply: Reply| CachedReply::new(&Command::FlushAll.into(), &reply).weight();
         let error = |text| Reply::error(Code::Err, text);
         assert_eq!(weight(error("no")), weight(error("not that")));
         assert_ne!(weight(error("no")), weight(Reply::error(Code::Busy, "no")));
@@ -248,7 +247,7 @@ mod tests {
                 .collect(),
             steps: vec![Statement::Read(Read::Base(Query::Get(key.into())))],
         };
-        let answer = Answer::new(&transaction(Some(7), "k"), &Reply::Nil);
+        let answer = CachedReply::new(&transaction(Some(7), "k"), &Reply::Nil);
         for again in [Some(7), Some(8), None] {
             assert_eq!(answer.repeat(&transaction(again, "k")), Reply::Nil);
         }

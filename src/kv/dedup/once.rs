@@ -1,25 +1,25 @@
-//! ONCE: a command with a token is carried out once, however often it comes and by whichever way.
+//! `ONCE`: a command with a token runs at most once, however often and through whichever node it is sent.
 //!
-//! The token and the reply are part of the state. A repeat is an entry like any other, also when it is proposed
-//! before the first one is applied: whichever is applied second finds the token and is answered from memory. A token
-//! is remembered for its window, by the time of the log, and never forgotten before: when there is no more room, new
-//! tokens are refused.
+//! The token and the reply are part of the state. A retry is an ordinary entry, even if it is proposed before the first
+//! attempt is applied: whichever is applied second gets the cached reply. A token is kept for its whole window in log
+//! time. When the cache is full, new tokens are rejected.
 //!
 //! Each user has its own tokens. An ownerless token counts for every user, so a retry is still recognized after the
 //! feature level was raised. A user with access to all keys can also retry another user's command under its token.
 
 use bytes::Bytes;
+
+use crate::kv::access::ownership::Access;
+use crate::kv::access::quota::Resource;
+use crate::kv::dedup::cached_reply::{CachedReply, ONCE, cache_full};
+use crate::kv::keyspace::hash_words;
+use crate::kv::keyspace::key::Key;
+use crate::kv::ops::Context;
+use crate::kv::timed::{Table, Timed};
+use crate::kv::{ANSWERS_MAX_BYTES, Mutation, Reply, Store, User};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::tree::Headed;
-use crate::kv::access::ownership::Access;
-use crate::kv::access::quota::Resource;
-use crate::kv::dedup::cached_reply::{ANSWERS_MAX_BYTES, Answer, ONCE, no_room};
-use crate::kv::keyspace::hash_words;
-use crate::kv::keyspace::key::Key;
-use crate::kv::ops::mutation::Context;
-use crate::kv::timed::{Table, Timed};
-use crate::kv::{Mutation, Reply, Store, User};
 
 /// A token has 1 to this many bytes.
 pub const TOKEN_MAX_BYTES: usize = 256;
@@ -44,12 +44,12 @@ impl Headed for TokenId {
     }
 }
 
-/// A token that has come.
+/// A token that has been used.
 #[derive(Clone, Debug)]
 pub(in crate::kv) struct Token {
-    /// Until when it is remembered: milliseconds since 1970-01-01 UTC.
+    /// When it expires, in log time.
     pub(in crate::kv) deadline_ms: u64,
-    pub(in crate::kv) answer: Answer,
+    pub(in crate::kv) answer: CachedReply,
 }
 
 impl Timed<TokenId> for Token {
@@ -83,7 +83,7 @@ impl Store {
         user: &User,
         mutation: &Mutation,
         time_ms: u64,
-    ) -> Option<&Answer> {
+    ) -> Option<&CachedReply> {
         let first = TokenId {
             token: Key::new(token),
             owner: User::ANONYMOUS,
@@ -120,12 +120,12 @@ impl Store {
             return answer.repeat(mutation);
         }
         if self.tokens.bytes() >= ANSWERS_MAX_BYTES {
-            return no_room(ONCE);
+            return cache_full(ONCE);
         }
         if let Some(error) = Resource::OnceReplies.quota_error(self.tokens.ledger(), user, user) {
             return error;
         }
-        let (reply, answer) = match self.carry_out_once(mutation, context) {
+        let (reply, answer) = match self.execute_and_cache(mutation, context) {
             Ok(done) => done,
             Err(refusal) => return refusal,
         };

@@ -1,45 +1,45 @@
-//! SESSION and SEQ: the numbered commands of a session are carried out once each.
+//! Sessions and `SEQ`: each numbered command of a session runs at most once.
 //!
-//! A session remembers the replies to its newest numbers. A number below them is refused, whether or not it ever came,
-//! and so is everything of a session that has ended: however late a repeat comes, it does nothing. A session ends
-//! when it was not used for its life, by the time of the log. What it takes is bounded by its window, so that SEQ goes
-//! on for as long as one likes, where ONCE fills its table.
+//! A session caches the replies to its latest sequence numbers. Lower numbers are rejected, used or not, and so is any
+//! command of an ended session, so a late retry has no effect. A session ends after being idle for its TTL, in log
+//! time. Its window bounds its memory, so `SEQ` can run indefinitely where `ONCE` would fill its cache.
 //!
-//! The number of a session is the index of the entry that opened it, so it is never given twice.
+//! A session's id is the index of the entry that opened it, so ids are unique.
 
 use crate::base::tree::Tree;
-use crate::kv::access::quota::Resource;
-use crate::kv::dedup::cached_reply::{ANSWERS_MAX_BYTES, Answer, SEQ, no_room};
-use crate::kv::keyspace::hash_words;
-use crate::kv::ops::mutation::Context;
-use crate::kv::timed::{Table, Timed};
-use crate::kv::{Code, Executor, Mutation, Reply, Store, User, integer};
 
-/// So many sessions at most.
+use crate::kv::access::quota::Resource;
+use crate::kv::dedup::cached_reply::{CachedReply, SEQ, cache_full};
+use crate::kv::keyspace::hash_words;
+use crate::kv::ops::Context;
+use crate::kv::timed::{Table, Timed};
+use crate::kv::{ANSWERS_MAX_BYTES, Code, Mutation, Reply, Store, User};
+
+/// The maximum number of sessions.
 pub const SESSIONS_MAX: usize = 10_000;
 
-/// A session remembers the replies to so many of its newest numbers, and takes them in any order.
+/// The number of latest sequence numbers that a session accepts in any order and caches replies for.
 pub const SEQ_WINDOW: u64 = 128;
 
-/// What a session takes beside its answers: one node of its map.
+/// The memory overhead of a session: one node of its map.
 const SESSION_BYTES: u64 = 4096;
 
-/// Sessions by their numbers.
+/// Sessions by id.
 pub(in crate::kv) type Sessions = Table<u64, Session>;
 
 /// A session.
 #[derive(Clone, Debug)]
 pub(in crate::kv) struct Session {
-    /// Its life when nobody uses it, in milliseconds.
+    /// Its idle timeout in milliseconds.
     pub(in crate::kv) life_ms: u64,
     /// When it ends: milliseconds since 1970-01-01 UTC.
     pub(in crate::kv) deadline_ms: u64,
     pub(in crate::kv) owner: User,
-    /// The greatest number that has come; 0 before the first.
+    /// The highest sequence number seen; 0 before the first.
     newest: u64,
     /// Of numbers above `newest` - [`SEQ_WINDOW`].
-    answers: Tree<u64, Answer>,
-    /// The wrapping sum of the weights of the answers, and the sum of their bytes.
+    answers: Tree<u64, CachedReply>,
+    /// The wrapping sum of the cached replies' weights, and the sum of their sizes.
     sum: u64,
     bytes: u64,
 }
@@ -65,7 +65,7 @@ impl Timed<u64> for Session {
 }
 
 impl Session {
-    /// A session of which only this is known.
+    /// A session without cached replies.
     pub(in crate::kv) fn new(life_ms: u64, deadline_ms: u64, owner: User) -> Session {
         Session {
             life_ms,
@@ -82,13 +82,13 @@ impl Session {
         self.newest
     }
 
-    /// The answers by their numbers.
-    pub(in crate::kv) fn answers(&self) -> &Tree<u64, Answer> {
+    /// The cached replies by sequence number.
+    pub(in crate::kv) fn answers(&self) -> &Tree<u64, CachedReply> {
         &self.answers
     }
 
-    /// Remembers an answer and forgets those that fall out of the window.
-    pub(in crate::kv) fn remember(&mut self, n: u64, answer: Answer) {
+    /// Caches a reply and evicts those that leave the window.
+    pub(in crate::kv) fn remember(&mut self, n: u64, answer: CachedReply) {
         self.newest = self.newest.max(n);
         self.sum = self.sum.wrapping_add(weight(n, &answer));
         self.bytes += answer.bytes();
@@ -106,7 +106,7 @@ impl Session {
         self.newest.saturating_sub(n) >= SEQ_WINDOW
     }
 
-    /// The same, with everything counted anew.
+    /// A copy with recomputed sums.
     pub(in crate::kv) fn recounted(&self) -> Session {
         let mut again = Session::new(self.life_ms, self.deadline_ms, self.owner.clone());
         for (n, answer) in &self.answers {
@@ -116,35 +116,8 @@ impl Session {
     }
 }
 
-fn weight(n: u64, answer: &Answer) -> u64 {
+fn weight(n: u64, answer: &CachedReply) -> u64 {
     hash_words([n, answer.weight()])
-}
-
-impl Executor<'_> {
-    pub(in crate::kv) fn open_session(&mut self, life_ms: u64, user: &User) -> Reply {
-        if self.sessions.len() >= SESSIONS_MAX {
-            let text = format!("there are {SESSIONS_MAX} sessions, the most there may be; nothing was done");
-            return Reply::error(Code::Busy, text);
-        }
-        // An empty session takes memory too.
-        for resource in [Resource::Sessions, Resource::SeqReplies] {
-            if let Some(error) = resource.quota_error(self.sessions.ledger(), user, user) {
-                return error;
-            }
-        }
-        let owner = self.sessions.ledger().intern(user);
-        let deadline_ms = self.time_ms.saturating_add(life_ms);
-        self.sessions
-            .put(self.index, Session::new(life_ms, deadline_ms, owner));
-        integer(self.index)
-    }
-
-    pub(in crate::kv) fn close_session(&mut self, id: u64) -> Reply {
-        match self.sessions.remove(&id) {
-            Some(session) if session.deadline_ms > self.time_ms => Reply::Ok,
-            _ => no_session(id),
-        }
-    }
 }
 
 impl Store {
@@ -173,13 +146,13 @@ impl Store {
             return Reply::error(Code::Err, text);
         }
         if self.sessions.bytes() >= ANSWERS_MAX_BYTES {
-            return no_room(SEQ);
+            return cache_full(SEQ);
         }
         let ledger = self.sessions.ledger();
         if let Some(error) = Resource::SeqReplies.quota_error(ledger, context.user, &session.owner) {
             return error;
         }
-        let (reply, answer) = match self.carry_out_once(mutation, context) {
+        let (reply, answer) = match self.execute_and_cache(mutation, context) {
             Ok(done) => done,
             Err(refusal) => return refusal,
         };
@@ -196,7 +169,7 @@ impl Store {
     }
 }
 
-fn no_session(id: u64) -> Reply {
+pub(in crate::kv) fn no_session(id: u64) -> Reply {
     let text = format!("there is no session {id}: it has ended or was never opened; nothing was done");
     Reply::error(Code::NoSession, text)
 }
@@ -214,13 +187,13 @@ mod tests {
     #[test]
     fn the_greatest_number_is_remembered_like_any_other() {
         let mut session = Session::new(1000, 1000, User::ANONYMOUS);
-        let answer = Answer::new(&Command::FlushAll.into(), &Reply::Ok);
+        let answer = CachedReply::new(&Command::FlushAll.into(), &Reply::Ok);
         session.remember(u64::MAX, answer);
         assert_eq!(session.answers().len(), 1);
         assert_eq!(session.recounted().weight(&1), session.weight(&1));
     }
 
-    /// Numbers in any order, many of them again, around a front that moves: each is done once, or refused.
+    /// Numbers in any order, many of them again, around a front that moves: each is done once, or rejected.
     #[test]
     fn each_number_counts_once() {
         let mut rng = Rng::new(9);

@@ -18,10 +18,15 @@
 
 use bytes::Bytes;
 
-use super::{Command, Condition, ExpireCondition, Moment, SetAnswer, SetExpiry, Write};
+use crate::kv::encoding::fields::{Reader, put_bytes, put_number};
+use crate::kv::ops::compat::with_command;
+use crate::kv::ops::{Decoder, Operation};
+use crate::kv::{Command, Mutation};
+
 use crate::base::copies::Copies;
 
 pub(super) mod entry;
+mod field;
 pub(super) mod fields;
 mod reply;
 mod step;
@@ -31,47 +36,33 @@ pub use entry::{decode_control, decode_time};
 pub use fields::Malformed;
 pub use reply::{decode_reply, encode_reply};
 
-use fields::{Reader, put_bytes, put_number, put_signed};
+pub(super) use field::{Field, enum_field};
 
 const ENTRY_VERSION: u8 = 1;
-const COMMAND_VERSION: u8 = 1;
+pub(super) const COMMAND_VERSION: u8 = 1;
 
-const SET: u8 = 1;
-const DELETE: u8 = 2;
-const DELETE_IF_EQUAL: u8 = 3;
-const GET_DELETE: u8 = 4;
-const INCREMENT: u8 = 5;
-const APPEND: u8 = 6;
-const MULTI_SET: u8 = 7;
-const EXPIRE: u8 = 8;
-const PERSIST: u8 = 9;
-const FLUSH_ALL: u8 = 10;
-const EXPIRE_DUE: u8 = 11;
-const BOOTSTRAP: u8 = 12;
-const GET_EXPIRE: u8 = 20;
-const INCREMENT_FLOAT: u8 = 21;
-const MULTI_SET_IF_ABSENT: u8 = 22;
-const SET_RANGE: u8 = 23;
-const RENAME: u8 = 24;
-const COPY: u8 = 25;
+/// The allowance in a size hint for the version, the tag and fields of bounded length.
+pub(super) const FIXED_FIELDS_BYTES: usize = 24;
+
 const TRANSACTION: u8 = 30;
-const GRANT_LEASE: u8 = 40;
-const RENEW_LEASE: u8 = 41;
-const REVOKE_LEASE: u8 = 42;
-const RENEW_LEASES: u8 = 43;
 const ONCE: u8 = 44;
-const OPEN_SESSION: u8 = 45;
 const SEQ: u8 = 46;
-const CLOSE_SESSION: u8 = 47;
-// Feature level 2.
+/// Since feature level 2.
 const BY_USER: u8 = 48;
-const DELETE_PREFIX: u8 = 49;
 
-/// Makes the data of log entries. Small ones lie side by side in shared buffers: the log drops them in their order.
+/// The tags that no family may use. The last three are valid only as prefixes of a write.
+pub(super) const RESERVED_TAGS: &[(u8, Decoder<Mutation>)] = &[
+    (TRANSACTION, step::transaction),
+    (ONCE, unknown),
+    (SEQ, unknown),
+    (BY_USER, unknown),
+];
+
+/// Encodes log entries. Small ones share buffers, since the log drops them in order.
 #[derive(Debug, Default)]
 pub struct EntryEncoder {
     copies: Copies,
-    /// The entry being made; kept for its room.
+    /// The entry being encoded; reused for its capacity.
     out: Vec<u8>,
 }
 
@@ -92,7 +83,7 @@ impl EntryEncoder {
     }
 }
 
-/// The same for one entry that stands alone.
+/// Encodes a single entry in a buffer of its own.
 pub fn encode_entry(time_ms: u64, command: &Command) -> Bytes {
     let mut out = Vec::new();
     put_entry(&mut out, time_ms, command);
@@ -138,81 +129,14 @@ pub fn decode_command(input: Bytes) -> Result<Command, Malformed> {
     Ok(command)
 }
 
-/// About how many bytes a single command takes, to allocate once.
+/// The approximate length of a command's encoding, to allocate once.
 fn size_hint(command: &Command) -> usize {
-    let values = match command {
-        Command::Set { value, condition, .. } => match condition {
-            Condition::IfEqual(old) => value.len() + old.len(),
-            _ => value.len(),
-        },
-        Command::Append { value, .. }
-        | Command::SetRange { value, .. }
-        | Command::IncrementFloat { by: value, .. }
-        | Command::DeleteIfEqual { old: value, .. } => value.len(),
-        Command::MultiSet { pairs } | Command::MultiSetIfAbsent { pairs } => {
-            pairs.iter().map(|(_, value)| value.len() + 4).sum()
-        }
-        _ => 0,
-    };
-    values + command.keys().map(|key| key.len() + 2).sum::<usize>() + 24
+    FIXED_FIELDS_BYTES + with_command!(command, op => op.size_hint())
 }
 
 fn put_command(out: &mut Vec<u8>, command: &Command) {
     out.push(COMMAND_VERSION);
-    match command {
-        Command::Set {
-            key,
-            value,
-            condition,
-            expiry,
-            answer,
-        } => {
-            put_tag_and_bytes(out, SET, &[key, value]);
-            put_condition(out, condition);
-            put_set_expiry(out, *expiry);
-            out.push(set_answer_tag(*answer));
-        }
-        Command::Delete { keys } => put_list(out, DELETE, keys),
-        Command::DeleteIfEqual { key, old } => put_tag_and_bytes(out, DELETE_IF_EQUAL, &[key, old]),
-        Command::GetDelete { key } => put_tag_and_bytes(out, GET_DELETE, &[key]),
-        Command::Increment { key, by } => {
-            put_tag_and_bytes(out, INCREMENT, &[key]);
-            put_signed(out, *by);
-        }
-        Command::Append { key, value } => put_tag_and_bytes(out, APPEND, &[key, value]),
-        Command::MultiSet { pairs } => put_pairs(out, MULTI_SET, pairs),
-        Command::Expire { key, at, condition } => {
-            put_tag_and_bytes(out, EXPIRE, &[key]);
-            put_moment(out, *at);
-            out.push(expire_condition_tag(*condition));
-        }
-        Command::Persist { key } => put_tag_and_bytes(out, PERSIST, &[key]),
-        Command::FlushAll => out.push(FLUSH_ALL),
-        Command::ExpireDue { limit } => put_tag_and_number(out, EXPIRE_DUE, (*limit).into()),
-        Command::Bootstrap { cluster_id } => {
-            out.push(BOOTSTRAP);
-            out.extend_from_slice(cluster_id);
-        }
-        Command::GetExpire { key, at } => put_get_expire(out, key, *at),
-        Command::IncrementFloat { key, by } => put_tag_and_bytes(out, INCREMENT_FLOAT, &[key, by]),
-        Command::MultiSetIfAbsent { pairs } => put_pairs(out, MULTI_SET_IF_ABSENT, pairs),
-        Command::SetRange { key, offset, value } => {
-            put_tag_and_bytes(out, SET_RANGE, &[key, value]);
-            put_number(out, *offset);
-        }
-        Command::Rename { from, to, if_absent } => put_two_keys(out, RENAME, from, to, *if_absent),
-        Command::Copy { from, to, replace } => put_two_keys(out, COPY, from, to, *replace),
-        Command::GrantLease { ttl_ms } => put_tag_and_number(out, GRANT_LEASE, *ttl_ms),
-        Command::RenewLease { id } => put_tag_and_number(out, RENEW_LEASE, *id),
-        Command::RevokeLease { id } => put_tag_and_number(out, REVOKE_LEASE, *id),
-        Command::RenewLeases => out.push(RENEW_LEASES),
-        Command::OpenSession { life_ms } => put_tag_and_number(out, OPEN_SESSION, *life_ms),
-        Command::CloseSession { id } => put_tag_and_number(out, CLOSE_SESSION, *id),
-        Command::Once { .. } | Command::Seq { .. } | Command::Transaction { .. } => {
-            out.pop(); // A write starts with its own version byte.
-            Write::from(command.clone()).encode(out);
-        }
-    }
+    with_command!(command, op => op.encode(out));
 }
 
 fn command(reader: &mut Reader) -> Result<Command, Malformed> {
@@ -221,246 +145,26 @@ fn command(reader: &mut Reader) -> Result<Command, Malformed> {
         return command.ok_or_else(|| reader.malformed("a command above the base feature level"));
     }
     let tag = write::next_tag(reader)?;
-    fields_of(reader, tag)
+    match write::mutation(reader, tag)? {
+        Mutation::Base(command) => Ok(command),
+        Mutation::Transaction { .. } | Mutation::Extension(_) => unknown(reader),
+    }
 }
 
-/// The rest of a single command with this tag.
-fn fields_of(reader: &mut Reader, tag: u8) -> Result<Command, Malformed> {
-    Ok(match tag {
-        SET => Command::Set {
-            key: reader.bytes()?,
-            value: reader.bytes()?,
-            condition: condition(reader)?,
-            expiry: set_expiry(reader)?,
-            answer: set_answer(reader)?,
-        },
-        DELETE => Command::Delete {
-            keys: reader.list(Reader::bytes)?,
-        },
-        DELETE_IF_EQUAL => Command::DeleteIfEqual {
-            key: reader.bytes()?,
-            old: reader.bytes()?,
-        },
-        GET_DELETE => Command::GetDelete { key: reader.bytes()? },
-        INCREMENT => Command::Increment {
-            key: reader.bytes()?,
-            by: reader.signed()?,
-        },
-        APPEND => Command::Append {
-            key: reader.bytes()?,
-            value: reader.bytes()?,
-        },
-        MULTI_SET => Command::MultiSet {
-            pairs: pairs(reader)?,
-        },
-        EXPIRE => Command::Expire {
-            key: reader.bytes()?,
-            at: moment(reader)?,
-            condition: expire_condition(reader)?,
-        },
-        PERSIST => Command::Persist { key: reader.bytes()? },
-        FLUSH_ALL => Command::FlushAll,
-        EXPIRE_DUE => {
-            let limit = reader.number()?.try_into();
-            Command::ExpireDue {
-                limit: limit.map_err(|_| reader.malformed("limit exceeds 32 bits"))?,
-            }
-        }
-        BOOTSTRAP => Command::Bootstrap {
-            cluster_id: reader.array()?,
-        },
-        _ => return younger(reader, tag),
-    })
+fn unknown<T>(reader: &mut Reader) -> Result<T, Malformed> {
+    Err(reader.malformed("unknown command"))
 }
 
-/// The rest of [`fields_of`]: what came after the first commands.
-fn younger(reader: &mut Reader, tag: u8) -> Result<Command, Malformed> {
-    Ok(match tag {
-        GET_EXPIRE => Command::GetExpire {
-            key: reader.bytes()?,
-            at: if reader.flag()? {
-                Some(moment(reader)?)
-            } else {
-                None
-            },
-        },
-        INCREMENT_FLOAT => Command::IncrementFloat {
-            key: reader.bytes()?,
-            by: reader.bytes()?,
-        },
-        MULTI_SET_IF_ABSENT => Command::MultiSetIfAbsent {
-            pairs: pairs(reader)?,
-        },
-        SET_RANGE => Command::SetRange {
-            key: reader.bytes()?,
-            value: reader.bytes()?,
-            offset: reader.number()?,
-        },
-        RENAME => Command::Rename {
-            from: reader.bytes()?,
-            to: reader.bytes()?,
-            if_absent: reader.flag()?,
-        },
-        COPY => Command::Copy {
-            from: reader.bytes()?,
-            to: reader.bytes()?,
-            replace: reader.flag()?,
-        },
-        GRANT_LEASE => Command::GrantLease {
-            ttl_ms: reader.number()?,
-        },
-        RENEW_LEASE => Command::RenewLease { id: reader.number()? },
-        REVOKE_LEASE => Command::RevokeLease { id: reader.number()? },
-        RENEW_LEASES => Command::RenewLeases,
-        OPEN_SESSION => Command::OpenSession {
-            life_ms: reader.number()?,
-        },
-        CLOSE_SESSION => Command::CloseSession { id: reader.number()? },
-        _ => return Err(reader.malformed("unknown command")),
-    })
-}
-
-fn put_list(out: &mut Vec<u8>, tag: u8, list: &[Bytes]) {
-    put_tag_and_number(out, tag, list.len() as u64);
-    list.iter().for_each(|bytes| put_bytes(out, bytes));
-}
-
-fn put_tag_and_bytes(out: &mut Vec<u8>, tag: u8, strings: &[&[u8]]) {
+pub(super) fn put_tag_and_bytes(out: &mut Vec<u8>, tag: u8, strings: &[&[u8]]) {
     out.push(tag);
     for bytes in strings {
         put_bytes(out, bytes);
     }
 }
 
-fn put_tag_and_number(out: &mut Vec<u8>, tag: u8, number: u64) {
+pub(super) fn put_tag_and_number(out: &mut Vec<u8>, tag: u8, number: u64) {
     out.push(tag);
     put_number(out, number);
-}
-
-fn put_get_expire(out: &mut Vec<u8>, key: &[u8], at: Option<Moment>) {
-    put_tag_and_bytes(out, GET_EXPIRE, &[key]);
-    out.push(at.is_some().into());
-    if let Some(at) = at {
-        put_moment(out, at);
-    }
-}
-
-fn put_two_keys(out: &mut Vec<u8>, tag: u8, from: &[u8], to: &[u8], flag: bool) {
-    put_tag_and_bytes(out, tag, &[from, to]);
-    out.push(flag.into());
-}
-
-fn put_pairs(out: &mut Vec<u8>, tag: u8, pairs: &[(Bytes, Bytes)]) {
-    out.push(tag);
-    put_number(out, pairs.len() as u64);
-    for (key, value) in pairs {
-        put_bytes(out, key);
-        put_bytes(out, value);
-    }
-}
-
-fn pairs(reader: &mut Reader) -> Result<Vec<(Bytes, Bytes)>, Malformed> {
-    reader.list(|reader| Ok((reader.bytes()?, reader.bytes()?)))
-}
-
-fn put_condition(out: &mut Vec<u8>, condition: &Condition) {
-    match condition {
-        Condition::Always => out.push(0),
-        Condition::IfAbsent => out.push(1),
-        Condition::IfPresent => out.push(2),
-        Condition::IfEqual(old) => put_tag_and_bytes(out, 3, &[old]),
-        Condition::IfRevision(revision) => put_tag_and_number(out, 4, *revision),
-    }
-}
-
-fn condition(reader: &mut Reader) -> Result<Condition, Malformed> {
-    Ok(match reader.byte()? {
-        0 => Condition::Always,
-        1 => Condition::IfAbsent,
-        2 => Condition::IfPresent,
-        3 => Condition::IfEqual(reader.bytes()?),
-        4 => Condition::IfRevision(reader.number()?),
-        _ => return Err(reader.malformed("unknown condition")),
-    })
-}
-
-fn put_moment(out: &mut Vec<u8>, moment: Moment) {
-    let (tag, ms) = match moment {
-        Moment::In(ms) => (0, ms),
-        Moment::At(ms) => (1, ms),
-    };
-    out.push(tag);
-    put_signed(out, ms);
-}
-
-fn moment(reader: &mut Reader) -> Result<Moment, Malformed> {
-    Ok(match reader.byte()? {
-        0 => Moment::In(reader.signed()?),
-        1 => Moment::At(reader.signed()?),
-        _ => return Err(reader.malformed("unknown kind of timestamp")),
-    })
-}
-
-fn put_set_expiry(out: &mut Vec<u8>, expiry: SetExpiry) {
-    match expiry {
-        SetExpiry::Clear => out.push(0),
-        SetExpiry::Keep => out.push(1),
-        SetExpiry::At(moment) => {
-            out.push(2);
-            put_moment(out, moment);
-        }
-        SetExpiry::Lease(id) => put_tag_and_number(out, 3, id),
-    }
-}
-
-fn set_expiry(reader: &mut Reader) -> Result<SetExpiry, Malformed> {
-    Ok(match reader.byte()? {
-        0 => SetExpiry::Clear,
-        1 => SetExpiry::Keep,
-        2 => SetExpiry::At(moment(reader)?),
-        3 => SetExpiry::Lease(reader.number()?),
-        _ => return Err(reader.malformed("unknown kind of expiry")),
-    })
-}
-
-fn set_answer_tag(answer: SetAnswer) -> u8 {
-    match answer {
-        SetAnswer::Status => 0,
-        SetAnswer::OldValue => 1,
-        SetAnswer::Count => 2,
-    }
-}
-
-fn set_answer(reader: &mut Reader) -> Result<SetAnswer, Malformed> {
-    Ok(match reader.byte()? {
-        0 => SetAnswer::Status,
-        1 => SetAnswer::OldValue,
-        2 => SetAnswer::Count,
-        _ => return Err(reader.malformed("unknown kind of reply")),
-    })
-}
-
-fn expire_condition_tag(condition: ExpireCondition) -> u8 {
-    match condition {
-        ExpireCondition::Always => 0,
-        ExpireCondition::IfNone => 1,
-        ExpireCondition::IfSome => 2,
-        ExpireCondition::IfLater => 3,
-        ExpireCondition::IfEarlier => 4,
-        ExpireCondition::IfSomeAndEarlier => 5,
-    }
-}
-
-fn expire_condition(reader: &mut Reader) -> Result<ExpireCondition, Malformed> {
-    Ok(match reader.byte()? {
-        0 => ExpireCondition::Always,
-        1 => ExpireCondition::IfNone,
-        2 => ExpireCondition::IfSome,
-        3 => ExpireCondition::IfLater,
-        4 => ExpireCondition::IfEarlier,
-        5 => ExpireCondition::IfSomeAndEarlier,
-        _ => return Err(reader.malformed("unknown condition")),
-    })
 }
 
 #[cfg(test)]
@@ -470,13 +174,17 @@ mod tests {
     use super::*;
     use crate::base::rng::Rng;
     use crate::kv::tests::reference_model::any_command;
+    use crate::kv::{Condition, ExpireCondition, Moment, SetAnswer, SetExpiry, Write};
+
+    const FLUSH_ALL: u8 = 10;
+    const RENEW_LEASES: u8 = 43;
 
     proptest! {
         #[test]
         fn commands_come_back(seed: u64, time_ms: u64) {
             let command = any_command(&mut Rng::new(seed), time_ms);
             let passed_on = encode_command(&command);
-            prop_assert!(passed_on.len() <= write::hint(Write::from(command.clone()).mutation()) + 32);
+            prop_assert!(passed_on.len() <= Write::from(command.clone()).mutation().size_hint() + 32);
             let entry = EntryEncoder::default().encode(time_ms, &command);
             prop_assert_eq!(&entry, &encode_entry(time_ms, &command));
             prop_assert!(entry.ends_with(&passed_on));

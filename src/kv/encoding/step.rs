@@ -6,57 +6,51 @@
 //!          tag │ fields                 a read
 //! ```
 
-use bytes::Bytes;
-
-use super::fields::{Malformed, Reader, put_bytes, put_number, put_signed};
-use super::write::{self, mutation, next_tag, put_mutation};
-use super::{COMMAND_VERSION, TRANSACTION, put_list, put_tag_and_number};
-use crate::kv::{IdRange, Mutation, Query, Read, Statement};
+use super::TRANSACTION;
+use super::write::{mutation, next_tag};
+use crate::kv::commands::READS;
+use crate::kv::commands::transaction::Exec;
+use crate::kv::encoding::fields::{Reader, put_number};
+use crate::kv::encoding::{FIXED_FIELDS_BYTES, Field, put_tag_and_number};
+use crate::kv::ops::{Feature, Operation};
+use crate::kv::{Malformed, Mutation, Scope, Statement};
 
 const WRITE: u8 = 0;
-const GET: u8 = 1;
-const MULTI_GET: u8 = 2;
-const EXISTS: u8 = 3;
-const LENGTH: u8 = 4;
-const TYPE: u8 = 5;
-const TIME_TO_LIVE: u8 = 6;
-const REVISION: u8 = 7;
-const SIZE: u8 = 8;
-const SLICE: u8 = 9;
-const EXPIRE_TIME: u8 = 10;
-const LEASE: u8 = 11;
-const REVISIONS: u8 = 12;
-// Feature level 2.
-const LEASES: u8 = 13;
-const SESSIONS: u8 = 14;
 
-/// About how many bytes a transaction takes.
-pub(super) fn hint(watched: &[(Bytes, u64)], steps: &[Statement]) -> usize {
-    let step = |step: &Statement| match step {
-        Statement::Write(mutation) => write::hint(mutation) + 24,
-        Statement::Read(read) => read.keys().map(|key| key.len() + 4).sum::<usize>() + 24,
-    };
-    let watched: usize = watched.iter().map(|(key, _)| key.len() + 12).sum();
-    watched + steps.iter().map(step).sum::<usize>() + 24
-}
-
-pub(super) fn put_transaction(out: &mut Vec<u8>, watched: &[(Bytes, u64)], steps: &[Statement]) {
-    out.extend([COMMAND_VERSION, TRANSACTION]);
-    put_number(out, watched.len() as u64);
-    for (key, revision) in watched {
-        put_bytes(out, key);
-        put_number(out, *revision);
+impl Operation for Exec<'_> {
+    fn feature(&self) -> Option<Feature> {
+        let features = self.steps.iter().filter_map(|step| match step {
+            Statement::Write(mutation) => mutation.feature(),
+            Statement::Read(read) => read.with_op(|op| op.feature()),
+        });
+        features.max()
     }
-    put_number(out, steps.len() as u64);
-    for step in steps {
-        match step {
-            Statement::Write(mutation) => {
-                out.push(WRITE);
-                put_mutation(out, mutation);
+
+    fn scope(&self) -> Scope<'_> {
+        Scope::Internal
+    }
+
+    fn size_hint(&self) -> usize {
+        let step = |step: &Statement| match step {
+            Statement::Write(mutation) => mutation.size_hint() + FIXED_FIELDS_BYTES,
+            Statement::Read(read) => read.with_op(|op| op.size_hint()) + FIXED_FIELDS_BYTES,
+        };
+        let watched: usize = self.watched.iter().map(|(key, _)| key.len() + 12).sum();
+        watched + self.steps.iter().map(step).sum::<usize>()
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        put_tag_and_number(out, TRANSACTION, self.watched.len() as u64);
+        self.watched.iter().for_each(|pair| Field::encode(pair, out));
+        put_number(out, self.steps.len() as u64);
+        for step in self.steps {
+            match step {
+                Statement::Write(mutation) => {
+                    out.push(WRITE);
+                    mutation.encode(out);
+                }
+                Statement::Read(read) => read.with_op(|op| op.encode(out)),
             }
-            Statement::Read(Read::Base(query)) => put_query(out, query),
-            Statement::Read(Read::Leases(range)) => put_range(out, LEASES, *range),
-            Statement::Read(Read::Sessions(range)) => put_range(out, SESSIONS, *range),
         }
     }
 }
@@ -70,12 +64,12 @@ pub(super) fn transaction(reader: &mut Reader) -> Result<Mutation, Malformed> {
 }
 
 fn step(reader: &mut Reader) -> Result<Statement, Malformed> {
-    Ok(match reader.byte()? {
-        WRITE => Statement::Write(write_step(reader)?),
-        LEASES => Statement::Read(Read::Leases(range(reader)?)),
-        SESSIONS => Statement::Read(Read::Sessions(range(reader)?)),
-        tag => Statement::Read(Read::Base(query(reader, tag)?)),
-    })
+    let tag = reader.byte()?;
+    match READS.get(usize::from(tag)) {
+        Some(Some(decode)) => decode(reader).map(Statement::Read),
+        _ if tag == WRITE => write_step(reader).map(Statement::Write),
+        _ => Err(reader.malformed("unknown kind of step")),
+    }
 }
 
 fn write_step(reader: &mut Reader) -> Result<Mutation, Malformed> {
@@ -87,78 +81,14 @@ fn write_step(reader: &mut Reader) -> Result<Mutation, Malformed> {
     step.ok_or_else(|| reader.malformed("command not allowed in a transaction"))
 }
 
-fn put_range(out: &mut Vec<u8>, tag: u8, range: IdRange) {
-    put_tag_and_number(out, tag, range.after);
-    put_number(out, range.limit);
-}
-
-fn range(reader: &mut Reader) -> Result<IdRange, Malformed> {
-    Ok(IdRange {
-        after: reader.number()?,
-        limit: reader.number()?,
-    })
-}
-
-fn put_query(out: &mut Vec<u8>, query: &Query) {
-    let (tag, key, flag) = match query {
-        Query::MultiGet(keys) => return put_list(out, MULTI_GET, keys),
-        Query::Exists(keys) => return put_list(out, EXISTS, keys),
-        Query::Revisions(keys) => return put_list(out, REVISIONS, keys),
-        Query::Size => return out.push(SIZE),
-        Query::Lease(id) => {
-            out.push(LEASE);
-            return put_number(out, *id);
-        }
-        Query::Slice { key, start, end } => {
-            out.push(SLICE);
-            put_bytes(out, key);
-            put_signed(out, *start);
-            return put_signed(out, *end);
-        }
-        Query::Get(key) => (GET, key, None),
-        Query::Length(key) => (LENGTH, key, None),
-        Query::Type(key) => (TYPE, key, None),
-        Query::Revision(key) => (REVISION, key, None),
-        Query::TimeToLive { key, milliseconds } => (TIME_TO_LIVE, key, Some(*milliseconds)),
-        Query::ExpireTime { key, milliseconds } => (EXPIRE_TIME, key, Some(*milliseconds)),
-    };
-    out.push(tag);
-    put_bytes(out, key);
-    out.extend(flag.map(u8::from));
-}
-
-fn query(reader: &mut Reader, tag: u8) -> Result<Query, Malformed> {
-    Ok(match tag {
-        GET => Query::Get(reader.bytes()?),
-        MULTI_GET => Query::MultiGet(reader.list(Reader::bytes)?),
-        EXISTS => Query::Exists(reader.list(Reader::bytes)?),
-        LENGTH => Query::Length(reader.bytes()?),
-        TYPE => Query::Type(reader.bytes()?),
-        TIME_TO_LIVE => Query::TimeToLive {
-            key: reader.bytes()?,
-            milliseconds: reader.flag()?,
-        },
-        REVISION => Query::Revision(reader.bytes()?),
-        SIZE => Query::Size,
-        SLICE => Query::Slice {
-            key: reader.bytes()?,
-            start: reader.signed()?,
-            end: reader.signed()?,
-        },
-        EXPIRE_TIME => Query::ExpireTime {
-            key: reader.bytes()?,
-            milliseconds: reader.flag()?,
-        },
-        LEASE => Query::Lease(reader.number()?),
-        REVISIONS => Query::Revisions(reader.list(Reader::bytes)?),
-        _ => return Err(reader.malformed("unknown kind of step")),
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
+
     use crate::base::rng::Rng;
+    use crate::kv::Query;
+    use crate::kv::encoding::COMMAND_VERSION;
     use crate::kv::encoding::{decode_command, encode_command};
     use crate::kv::tests::reference_model::any_command;
     use crate::kv::{Command, Step};

@@ -8,12 +8,11 @@
 
 use bytes::Bytes;
 
-use super::fields::{Malformed, Reader, put_bytes, put_number};
-use super::{
-    BY_USER, COMMAND_VERSION, DELETE_PREFIX, ONCE, SEQ, TRANSACTION, fields_of, put_command,
-    put_tag_and_bytes, put_tag_and_number, size_hint, step,
-};
-use crate::kv::{Dedup, DeletePrefix, Mutation, User, Write};
+use super::{BY_USER, ONCE, SEQ, unknown};
+use crate::kv::commands::WRITES;
+use crate::kv::encoding::fields::{Reader, put_number};
+use crate::kv::encoding::{COMMAND_VERSION, put_tag_and_bytes, put_tag_and_number};
+use crate::kv::{Dedup, Malformed, Mutation, User, Write};
 
 const ANONYMOUS: u8 = 0;
 const RESTRICTED: u8 = 1;
@@ -42,48 +41,12 @@ impl Write {
     }
 }
 
-impl Mutation {
-    /// Appends the encoding to `out`.
-    pub(in crate::kv) fn encode(&self, out: &mut Vec<u8>) {
-        out.reserve(hint(self));
-        put_mutation(out, self);
-    }
-}
-
-/// The approximate length of the encoding, to allocate once.
-pub(super) fn hint(mutation: &Mutation) -> usize {
-    match mutation {
-        Mutation::Base(command) => size_hint(command),
-        Mutation::Transaction { watched, steps } => step::hint(watched, steps),
-        Mutation::DeletePrefix(delete) => delete.prefix.len() + 16,
-    }
-}
-
-pub(super) fn put_mutation(out: &mut Vec<u8>, mutation: &Mutation) {
-    match mutation {
-        Mutation::Base(command) => put_command(out, command),
-        Mutation::Transaction { watched, steps } => step::put_transaction(out, watched, steps),
-        Mutation::DeletePrefix(DeletePrefix { prefix, limit }) => {
-            out.extend([COMMAND_VERSION, DELETE_PREFIX]);
-            put_bytes(out, prefix);
-            out.push(limit.is_some().into());
-            if let Some(limit) = limit {
-                put_number(out, *limit);
-            }
-        }
-    }
-}
-
 /// Reads the fields of the mutation with this tag.
 #[inline]
 pub(super) fn mutation(reader: &mut Reader, tag: u8) -> Result<Mutation, Malformed> {
-    match tag {
-        TRANSACTION => step::transaction(reader),
-        DELETE_PREFIX => Ok(Mutation::DeletePrefix(DeletePrefix {
-            prefix: reader.bytes()?,
-            limit: reader.flag()?.then(|| reader.number()).transpose()?,
-        })),
-        _ => fields_of(reader, tag).map(Mutation::Base),
+    match WRITES.get(usize::from(tag)) {
+        Some(Some(decode)) => decode(reader),
+        _ => unknown(reader),
     }
 }
 
@@ -170,13 +133,15 @@ pub(in crate::kv) fn read_user(reader: &mut Reader) -> Result<User, Malformed> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::{Command, IdRange, Read, Statement, decode_command};
+    use crate::kv::commands::leases::{IdRange, ListLeases};
+    use crate::kv::commands::sessions::ListSessions;
+    use crate::kv::{Command, DeletePrefix, Statement, decode_command};
 
     /// These bytes are stored in logs and must never change.
     #[test]
     fn golden() {
         let delete = |limit| {
-            Mutation::DeletePrefix(DeletePrefix {
+            Mutation::from(DeletePrefix {
                 prefix: "p".into(),
                 limit,
             })
@@ -184,8 +149,8 @@ mod tests {
         let range = IdRange { after: 3, limit: 4 };
         let steps = vec![
             Statement::Write(delete(None)),
-            Statement::Read(Read::Leases(range)),
-            Statement::Read(Read::Sessions(range)),
+            Statement::Read(ListLeases { range }.into()),
+            Statement::Read(ListSessions { range }.into()),
         ];
         let seq = Some(Dedup::Seq { session: 7, n: 8 });
         for (write, bytes) in [

@@ -16,7 +16,7 @@ use arrayvec::ArrayVec;
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::TOGETHER;
+use super::LOOKUP_BATCH_SIZE;
 use super::feed::Changes;
 use crate::base::tree::{Tree, fetch};
 use key::Key;
@@ -132,8 +132,9 @@ impl Keyspace {
     pub(super) fn get_many<'k>(
         &self,
         keys: impl Iterator<Item = &'k Bytes>,
-    ) -> ArrayVec<Option<&Record>, TOGETHER> {
-        let keys: ArrayVec<Key, TOGETHER> = keys.take(TOGETHER).map(|key| Key::new(key)).collect();
+    ) -> ArrayVec<Option<&Record>, LOOKUP_BATCH_SIZE> {
+        let keys: ArrayVec<Key, LOOKUP_BATCH_SIZE> =
+            keys.take(LOOKUP_BATCH_SIZE).map(|key| Key::new(key)).collect();
         let records = self.map.get_many(&keys);
         if self.map.len() >= COLD_FROM {
             fetch(&records, |record| record.map_or(0, Record::sample));

@@ -14,8 +14,9 @@ use crate::kv::keyspace::key::Key;
 use crate::kv::keyspace::{Record, digest};
 use crate::kv::lease::Lease;
 use crate::kv::ops::control::Settings;
+use crate::kv::store::state_hash;
 use crate::kv::timed::{Timed, weigh};
-use crate::kv::{FeatureLevel, Scan, Store, state_hash};
+use crate::kv::{FeatureLevel, Scan, Store};
 
 /// An O(1) copy of all keys as they were when one entry had been applied. It holds on to what was overwritten
 /// since; drop it when done, and a big one where nobody waits.

@@ -1,6 +1,4 @@
-//! What the state machine is asked and what it answers.
-
-use std::borrow::Cow;
+//! The writes and reads of release 0.1.0. These public enums are frozen.
 
 use bytes::Bytes;
 
@@ -19,84 +17,84 @@ pub enum Command {
         condition: Condition,
         /// What becomes of the key's expiry.
         expiry: SetExpiry,
-        /// What to answer.
+        /// What to return.
         answer: SetAnswer,
     },
-    /// DEL, UNLINK: answers how many keys there were.
+    /// DEL, UNLINK: returns how many keys there were.
     Delete {
         /// The keys; one named twice counts once.
         keys: Vec<Bytes>,
     },
-    /// DELIFEQ: answers 1 if the key had this value and is deleted, else 0.
+    /// DELIFEQ: returns 1 if the key had this value and is deleted, else 0.
     DeleteIfEqual {
         /// The key.
         key: Bytes,
         /// The value it must have.
         old: Bytes,
     },
-    /// GETDEL: answers the old value, or `Nil`.
+    /// GETDEL: returns the old value, or `Nil`.
     GetDelete {
         /// The key.
         key: Bytes,
     },
-    /// GETEX with an option: answers the value, or `Nil`.
+    /// GETEX with an option: returns the value, or `Nil`.
     GetExpire {
         /// The key.
         key: Bytes,
-        /// Its new expiry, `None` takes it away; a moment in the past takes the key away. Its lease stays.
+        /// Its new expiry. `None` removes the expiry, and a past moment deletes the key. The lease is kept.
         at: Option<Moment>,
     },
-    /// INCR, DECR, INCRBY, DECRBY: answers the new value. The expiry is kept.
+    /// INCR, DECR, INCRBY, DECRBY: returns the new value. The expiry is kept.
     Increment {
         /// The key; an absent one counts as 0.
         key: Bytes,
         /// What to add.
         by: i64,
     },
-    /// INCRBYFLOAT: answers the new value, a decimal with at most 17 digits behind the point. The expiry is kept.
+    /// INCRBYFLOAT: returns the new value, a decimal with at most 17 digits behind the point. The expiry is kept.
     IncrementFloat {
         /// The key; an absent one counts as 0.
         key: Bytes,
         /// What to add, as the client wrote it.
         by: Bytes,
     },
-    /// APPEND: answers the new length. The expiry is kept.
+    /// APPEND: returns the new length. The expiry is kept.
     Append {
         /// The key; an absent one counts as empty.
         key: Bytes,
         /// What to append.
         value: Bytes,
     },
-    /// MSET: answers `Ok`.
+    /// MSET: returns `Ok`.
     MultiSet {
         /// Keys and values; of a key named twice the last value stays.
         pairs: Vec<(Bytes, Bytes)>,
     },
-    /// MSETNX: answers 1, or 0 and writes nothing when one of the keys is there.
+    /// MSETNX: returns 1, or 0 and writes nothing when one of the keys is there.
     MultiSetIfAbsent {
         /// Keys and values; of a key named twice the last value stays.
         pairs: Vec<(Bytes, Bytes)>,
     },
-    /// SETRANGE: answers the new length. The expiry is kept.
+    /// SETRANGE: returns the new length. The expiry is kept.
     SetRange {
         /// The key; an absent one counts as empty, and stays absent where nothing is written.
         key: Bytes,
-        /// The byte of the value where to write; zeros fill what is between its end and there.
+        /// The byte offset to write at. A gap before it is filled with zeros.
         offset: u64,
         /// What to write over what is there.
         value: Bytes,
     },
-    /// RENAME: answers `Ok`; RENAMENX: 1, or 0 where `to` is there. An error if there is no `from`. Expiry and
+    /// RENAME: returns `Ok`; RENAMENX: 1, or 0 where `to` is there. An error if there is no `from`. Expiry and
     /// lease go along.
     Rename {
-        /// The key that goes.
+        /// The old name.
         from: Bytes,
-        /// The key that has its value then.
+        /// The new name.
         to: Bytes,
         /// Whether it is RENAMENX.
         if_absent: bool,
     },
-    /// COPY: answers 1, or 0 where there is no `from`, or `to` is there and is not to be replaced. The copy has the
+    /// COPY: returns 1, or 0 where there is no `from`, or `to` is there and is not to be replaced. The copy has the
     /// same expiry and no lease.
     Copy {
         /// The key that is read.
@@ -106,46 +104,46 @@ pub enum Command {
         /// Whether to write over a `to` that is there.
         replace: bool,
     },
-    /// EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT: answers 1 if the expiry was set (or the key deleted, because
+    /// EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT: returns 1 if the expiry was set (or the key deleted, because
     /// that time has passed), else 0.
     Expire {
         /// The key.
         key: Bytes,
-        /// When it goes.
+        /// When it expires.
         at: Moment,
         /// Redis's NX, XX, GT, LT.
         condition: ExpireCondition,
     },
-    /// PERSIST: answers 1 if an expiry was taken away, else 0.
+    /// PERSIST: returns 1 if an expiry was removed, else 0.
     Persist {
         /// The key.
         key: Bytes,
     },
-    /// FLUSHALL: answers `Ok`.
+    /// FLUSHALL: returns `Ok`.
     FlushAll,
-    /// EXEC: answers a list with the reply of each step, or `Nil` and does nothing when a watched key has changed.
+    /// EXEC: returns a list with the reply of each step, or `Nil` and does nothing when a watched key has changed.
     Transaction {
         /// Keys, and the revisions that they must have; 0 is an absent key.
         watched: Vec<(Bytes, u64)>,
         /// What to do, one after the other; at most [`STEPS_MAX`](crate::kv::STEPS_MAX).
         steps: Vec<Step>,
     },
-    /// LEASE GRANT: answers the lease's number, which is the entry's index.
+    /// LEASE GRANT: returns the lease's id, which is the entry's index.
     GrantLease {
-        /// Its life in milliseconds, from 1 to [`LIFE_MAX_MS`](crate::kv::LIFE_MAX_MS).
+        /// Its TTL in milliseconds, from 1 to [`LIFE_MAX_MS`](crate::kv::LIFE_MAX_MS).
         ttl_ms: u64,
     },
-    /// LEASE KEEPALIVE: starts its life anew; answers how long that is, in milliseconds.
+    /// LEASE KEEPALIVE: restarts the TTL and returns it, in milliseconds.
     RenewLease {
-        /// The lease's number.
+        /// The lease's id.
         id: u64,
     },
-    /// LEASE REVOKE: ends it now; answers how many keys went with it.
+    /// LEASE REVOKE: ends it now; returns how many keys went with it.
     RevokeLease {
-        /// The lease's number.
+        /// The lease's id.
         id: u64,
     },
-    /// ONCE: carries the command out unless its token is remembered; answers as it did, or does.
+    /// ONCE: executes the command, or returns the cached reply for its token.
     Once {
         /// 1 to [`TOKEN_MAX_BYTES`](crate::kv::TOKEN_MAX_BYTES) bytes.
         token: Bytes,
@@ -154,35 +152,33 @@ pub enum Command {
         /// What to do; see [`Command::may_be_wrapped`].
         command: Box<Command>,
     },
-    /// SESSION OPEN: answers the session's number, which is the entry's index.
+    /// SESSION OPEN: returns the session's id, which is the entry's index.
     OpenSession {
-        /// Its life in milliseconds, from 1 to [`LIFE_MAX_MS`](crate::kv::LIFE_MAX_MS).
+        /// Its TTL in milliseconds, from 1 to [`LIFE_MAX_MS`](crate::kv::LIFE_MAX_MS).
         life_ms: u64,
     },
-    /// SEQ: carries the command out unless this number of the session has come before; answers as it did, or does.
+    /// SEQ: executes the command, or returns the cached reply for its sequence number.
     Seq {
-        /// The session's number.
+        /// The session's id.
         session: u64,
-        /// From 1 on.
+        /// The sequence number, starting at 1.
         n: u64,
         /// What to do; see [`Command::may_be_wrapped`].
         command: Box<Command>,
     },
-    /// SESSION CLOSE: answers `Ok`.
+    /// SESSION CLOSE: returns `Ok`.
     CloseSession {
-        /// The session's number.
+        /// The session's id.
         id: u64,
     },
-    /// A new leader's own: starts the lives of all leases anew. Answers how many.
+    /// Proposed by a new leader: restarts the TTL of every lease. Returns their number.
     RenewLeases,
-    /// The leader's own: removes what is due at the entry's time: keys with an expiry, leases with their keys,
-    /// sessions, tokens. Answers how many.
+    /// Proposed by the leader: removes the keys, leases, sessions and tokens that are due. Returns their number.
     ExpireDue {
-        /// After so many it stops; a lease and its keys go together.
+        /// Stops after this many items. A lease and its keys are always removed together.
         limit: u32,
     },
-    /// The first leader's own: names the cluster. The first one applied counts, later ones change nothing.
-    /// Answers `Ok`.
+    /// Proposed by the first leader: sets the cluster id, unless it is already set. Returns `Ok`.
     Bootstrap {
         /// 128 random bits.
         cluster_id: [u8; 16],
@@ -194,7 +190,7 @@ pub enum Command {
 pub enum Step {
     /// A write; see [`Command::may_be_step`].
     Write(Command),
-    /// A read, which is answered at the entry's time.
+    /// A read, which is executed at the entry's time.
     Read(Query),
 }
 
@@ -226,18 +222,18 @@ pub enum Condition {
 /// What a SET does to the key's expiry and lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SetExpiry {
-    /// Takes both away.
+    /// Removes both.
     #[default]
     Clear,
     /// KEEPTTL: leaves both.
     Keep,
     /// EX, PX, EXAT, PXAT: gives it another expiry and no lease. A moment in the past leaves the key absent.
     At(Moment),
-    /// LEASE: takes the expiry away, and lets the key go with the lease of this number.
+    /// LEASE: removes the expiry and attaches the key to this lease.
     Lease(u64),
 }
 
-/// What a SET answers.
+/// What a SET returns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SetAnswer {
     /// `Ok`, or `Nil` when the condition failed.
@@ -287,7 +283,7 @@ pub enum Query {
         /// Whether in milliseconds rather than (rounded, as Redis does) seconds.
         milliseconds: bool,
     },
-    /// GETRANGE, SUBSTR: a piece of the value, empty if absent.
+    /// GETRANGE, SUBSTR: a substring of the value, empty if absent.
     Slice {
         /// The key.
         key: Bytes,
@@ -296,7 +292,7 @@ pub enum Query {
         /// Its last byte, which is part of it; a negative one counts from the value's end.
         end: i64,
     },
-    /// EXPIRETIME and PEXPIRETIME: when the key goes, since 1970-01-01 UTC in the given unit; -1 without expiry,
+    /// EXPIRETIME and PEXPIRETIME: when the key expires, since 1970-01-01 UTC in the given unit; -1 without expiry,
     /// -2 if absent.
     ExpireTime {
         /// The key.
@@ -314,93 +310,19 @@ pub enum Query {
     Lease(u64),
 }
 
-/// A read of many keys, walked piece by piece over a [`View`](crate::kv::View) so that it stalls nobody.
+/// A range read, performed in chunks over a [`View`](crate::kv::View) so that it stalls no other client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scan {
     /// The first key, included.
     pub from: Bytes,
     /// The end, not included; `None` is the end of the keys.
     pub to: Option<Bytes>,
-    /// At most so many keys.
+    /// The maximum number of keys.
     pub limit: Option<u64>,
 }
 
-/// What the state machine, or the node around it, answers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
-    /// `OK`.
-    Ok,
-    /// A word or sentence for people.
-    Text(Cow<'static, str>),
-    /// A number.
-    Integer(i64),
-    /// The bytes of a value.
-    Value(Bytes),
-    /// Nothing there.
-    Nil,
-    /// Several replies.
-    List(Vec<Reply>),
-    /// An error; its code says whether the command may have taken effect.
-    Error(Error),
-}
-
-/// An error reply.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{} {text}", code.as_str())]
-pub struct Error {
-    /// The class, which says whether the command may have taken effect.
-    pub code: Code,
-    /// One sentence: what is wrong, and where.
-    pub text: Cow<'static, str>,
-}
-
-impl Error {
-    /// An error of this class, with this sentence.
-    pub fn new(code: Code, text: impl Into<Cow<'static, str>>) -> Error {
-        let text = text.into();
-        Error { code, text }
-    }
-}
-
-/// The classes of errors. All but `UnknownResult` mean: not done, and never will be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Code {
-    /// Syntax, unknown command, wrong number of words, wrong type, out of range.
-    Err,
-    /// Authentication is needed.
-    NoAuth,
-    /// This user may not.
-    NoPerm,
-    /// Wrong user or password.
-    WrongPass,
-    /// No leader is known.
-    ClusterDown,
-    /// The leader is changing; the command was not appended.
-    TryAgain,
-    /// The node is still reading its data folder.
-    Loading,
-    /// Over a limit; try again later.
-    Busy,
-    /// The memory bound is reached.
-    Oom,
-    /// The disk is full, or the node is shutting down.
-    ReadOnly,
-    /// Another membership change is in progress.
-    Conflict,
-    /// The change feed's start is before the history that is kept.
-    Compacted,
-    /// The session is unknown or expired.
-    NoSession,
-    /// Perhaps done: proposed, but the outcome is not known.
-    UnknownResult,
-    /// HELLO asked for a protocol version that is not spoken.
-    NoProto,
-    /// A transaction was given up: one of its commands was refused.
-    ExecAbort,
-}
-
 impl Command {
-    /// Whether it may stand in ONCE and SEQ: neither they do, nor what leaders do by themselves.
+    /// Whether it may run under ONCE or SEQ. Those two and the leader's own commands may not.
     pub fn may_be_wrapped(&self) -> bool {
         !matches!(
             self,
@@ -412,7 +334,7 @@ impl Command {
         )
     }
 
-    /// What is done in the end: the command within ONCE and SEQ.
+    /// The command inside ONCE or SEQ, or else the command itself.
     pub fn unwrapped(&self) -> &Command {
         match self {
             Command::Once { command, .. } | Command::Seq { command, .. } => command,
@@ -420,7 +342,7 @@ impl Command {
         }
     }
 
-    /// The key whose value it answers with, if it does: the one that it has read and perhaps replaced.
+    /// The key whose previous value it returns, if any.
     pub fn answered_key(&self) -> Option<&Bytes> {
         match self {
             Command::Set { key, answer, .. } if *answer == SetAnswer::OldValue => Some(key),
@@ -429,122 +351,9 @@ impl Command {
         }
     }
 
-    /// Whether values may be in its answer.
+    /// Whether its reply may contain values.
     pub fn answers_values(&self) -> bool {
         let command = self.unwrapped();
         matches!(command, Command::Transaction { .. }) || command.answered_key().is_some()
-    }
-
-    /// The keys it names, in the order in which it names them; of a transaction the watched ones, then those of its
-    /// steps.
-    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        let command = self.unwrapped();
-        let (one, two, many, pairs) = command.named();
-        let (watched, steps) = match command {
-            Command::Transaction { watched, steps } => (&watched[..], &steps[..]),
-            _ => (&[][..], &[][..]),
-        };
-        let pairs = pairs.iter().map(|(key, _)| key);
-        let watched = watched.iter().map(|(key, _)| key);
-        let steps = steps.iter().flat_map(Step::keys);
-        one.into_iter()
-            .chain(two)
-            .chain(many)
-            .chain(pairs)
-            .chain(watched)
-            .chain(steps)
-    }
-
-    /// One key, another one, a list of keys, a list of pairs.
-    fn named(&self) -> Named<'_> {
-        match self {
-            Command::Set { key, .. }
-            | Command::DeleteIfEqual { key, .. }
-            | Command::GetDelete { key }
-            | Command::GetExpire { key, .. }
-            | Command::Increment { key, .. }
-            | Command::IncrementFloat { key, .. }
-            | Command::Append { key, .. }
-            | Command::SetRange { key, .. }
-            | Command::Expire { key, .. }
-            | Command::Persist { key } => (Some(key), None, &[], &[]),
-            Command::Rename { from, to, .. } | Command::Copy { from, to, .. } => {
-                (Some(from), Some(to), &[], &[])
-            }
-            Command::Delete { keys } => (None, None, keys, &[]),
-            Command::MultiSet { pairs } | Command::MultiSetIfAbsent { pairs } => (None, None, &[], pairs),
-            Command::FlushAll
-            | Command::Transaction { .. }
-            | Command::GrantLease { .. }
-            | Command::RenewLease { .. }
-            | Command::RevokeLease { .. }
-            // Within another one, which is refused.
-            | Command::Once { .. }
-            | Command::OpenSession { .. }
-            | Command::Seq { .. }
-            | Command::CloseSession { .. }
-            | Command::RenewLeases
-            | Command::ExpireDue { .. }
-            | Command::Bootstrap { .. } => (None, None, &[], &[]),
-        }
-    }
-}
-
-/// The keys of a command, by the ways in which commands hold them.
-type Named<'a> = (
-    Option<&'a Bytes>,
-    Option<&'a Bytes>,
-    &'a [Bytes],
-    &'a [(Bytes, Bytes)],
-);
-
-impl Code {
-    /// All codes, in the order of their numbers on the wire.
-    pub const ALL: [Code; 16] = [
-        Code::Err,
-        Code::NoAuth,
-        Code::NoPerm,
-        Code::WrongPass,
-        Code::ClusterDown,
-        Code::TryAgain,
-        Code::Loading,
-        Code::Busy,
-        Code::Oom,
-        Code::ReadOnly,
-        Code::Conflict,
-        Code::Compacted,
-        Code::NoSession,
-        Code::UnknownResult,
-        Code::NoProto,
-        Code::ExecAbort,
-    ];
-
-    /// The word a client sees.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Code::Err => "ERR",
-            Code::NoAuth => "NOAUTH",
-            Code::NoPerm => "NOPERM",
-            Code::WrongPass => "WRONGPASS",
-            Code::ClusterDown => "CLUSTERDOWN",
-            Code::TryAgain => "TRYAGAIN",
-            Code::Loading => "LOADING",
-            Code::Busy => "BUSY",
-            Code::Oom => "OOM",
-            Code::ReadOnly => "READONLY",
-            Code::Conflict => "CONFLICT",
-            Code::Compacted => "COMPACTED",
-            Code::NoSession => "NOSESSION",
-            Code::UnknownResult => "UNKNOWNRESULT",
-            Code::NoProto => "NOPROTO",
-            Code::ExecAbort => "EXECABORT",
-        }
-    }
-}
-
-impl Reply {
-    /// An error reply.
-    pub fn error(code: Code, text: impl Into<Cow<'static, str>>) -> Reply {
-        Reply::Error(Error::new(code, text))
     }
 }

@@ -1,7 +1,8 @@
 //! Log entries that only a leader proposes, and the cluster-wide settings that they change.
 
 use crate::kv::keyspace::hash_words;
-use crate::kv::{Code, FeatureLevel, Reply, Store, integer, lease};
+use crate::kv::reply::integer;
+use crate::kv::{Code, FeatureLevel, Reply, Store, lease};
 
 /// A log entry that a leader proposes itself. It has no encoding as a request, so it cannot be forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,9 +1,150 @@
-//! Parsed reads and writes.
+//! Operations: parsed reads and writes, and the traits through which the store runs them.
+//!
+//! `base` has the frozen public enums of release 0.1.0. `mutation` and `read` extend them with later operations, and
+//! `write` adds the user and the retry identity. `entry` is the content of a log entry: a write or a `control`.
 
 pub(super) mod base;
 pub(super) mod compat;
 pub(super) mod control;
+pub(super) mod declare;
 pub(super) mod entry;
 pub(super) mod mutation;
 pub(super) mod read;
 pub(super) mod write;
+
+use std::fmt::Debug;
+use std::panic::RefUnwindSafe;
+
+use bytes::Bytes;
+
+use crate::kv::commands::keys::Visited;
+use crate::kv::encoding::fields::Reader;
+use crate::kv::{FeatureLevel, Malformed, Reply, Scope, Store, User};
+
+/// What reads and writes have in common. Implemented by `operations!`.
+pub(crate) trait Operation: Debug + Send + Sync + RefUnwindSafe {
+    /// The feature that it needs, or `None` at the base level.
+    fn feature(&self) -> Option<Feature>;
+
+    fn scope(&self) -> Scope<'_>;
+
+    /// The approximate encoded length of its strings and lists, to allocate once.
+    fn size_hint(&self) -> usize;
+
+    /// Appends the tag and the fields.
+    fn encode(&self, out: &mut Vec<u8>);
+}
+
+/// A change to the state.
+pub(crate) trait WriteOp: Operation {
+    /// Upper bounds on the resources that it uses. `is_next` is as for [`Store::growth`].
+    fn cost(&self, store: &Store, is_next: bool) -> Cost;
+
+    /// Runs after validation and authorization.
+    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply;
+
+    /// The error if it is invalid in any state. The keys of its scope have already been checked.
+    fn validation_error(&self) -> Option<Reply> {
+        None
+    }
+
+    /// The key whose value it replies with, which counts towards the limits on reply size.
+    fn returned_key(&self) -> Option<&Bytes> {
+        None
+    }
+
+    /// Whether it only deletes data or schedules its deletion. Such writes are admitted on a full disk.
+    fn only_removes(&self) -> bool {
+        false
+    }
+
+    /// Whether a write that only removes finds keys to delete at once.
+    fn finds_keys(&self, store: &Store) -> bool {
+        self.scope().keys().any(|key| store.get(key).is_some())
+    }
+}
+
+/// A read that the store serves at once.
+pub(crate) trait ReadOp: Operation {
+    /// Runs after authorization. `now_ms` is as for [`Store::query`], but never before the store's time.
+    fn execute(&self, store: &Store, user: &User, now_ms: u64) -> Reply;
+}
+
+/// Reads the fields that follow a tag.
+pub(super) type Decoder<T> = fn(&mut Reader) -> Result<T, Malformed>;
+
+/// A command that needs more than the base feature level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Feature {
+    pub(crate) level: FeatureLevel,
+    pub(crate) name: &'static str,
+}
+
+/// What the writes of one entry share.
+#[derive(Debug)]
+pub(crate) struct Context<'a> {
+    pub(super) user: &'a User,
+    /// Whether the reply is cached for `ONCE` or `SEQ`, which lowers its size limit.
+    pub(super) is_cached: bool,
+    pub(super) visited: Visited,
+}
+
+/// Upper bounds on the resources that a write uses, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Cost {
+    /// The growth of [`Store::bytes`], which the leader checks against `max_memory`.
+    pub(super) growth: usize,
+    /// The values read or written. This decides which steps of a transaction run, so it is frozen once released.
+    pub(super) processed: usize,
+    pub(super) source: Source,
+}
+
+/// Where a written value comes from, and so how earlier steps of a transaction can invalidate its [`Cost`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    Arguments,
+    /// Its length depends on the content of the old value.
+    Computed,
+    /// It is moved from another key.
+    Moved,
+    /// It is copied to a key of this length.
+    Copied(usize),
+}
+
+impl Cost {
+    pub(super) const NONE: Cost = Cost::new(0, 0);
+
+    pub(super) const fn new(growth: usize, processed: usize) -> Cost {
+        Cost {
+            growth,
+            processed,
+            source: Source::Arguments,
+        }
+    }
+
+    pub(super) fn with_source(self, source: Source) -> Cost {
+        Cost { source, ..self }
+    }
+}
+
+/// Each operation has exactly one encoding, so the bytes decide equality.
+fn encoded(op: &dyn Operation) -> Vec<u8> {
+    let mut out = Vec::new();
+    op.encode(&mut out);
+    out
+}
+
+impl PartialEq for dyn WriteOp {
+    fn eq(&self, other: &Self) -> bool {
+        encoded(self) == encoded(other)
+    }
+}
+
+impl PartialEq for dyn ReadOp {
+    fn eq(&self, other: &Self) -> bool {
+        encoded(self) == encoded(other)
+    }
+}
+
+impl Eq for dyn WriteOp {}
+impl Eq for dyn ReadOp {}

@@ -1,15 +1,14 @@
 //! What a write does: the extensible counterpart of [`Command`].
-//!
-//! To add a command, give it a module like `prefix`, a variant of [`Mutation`], a tag in `encoding::write` and a row in
-//! the client's command table. The matches here have no default arms, so the compiler asks for its feature level,
-//! keys and costs. `MULTI`, `ONCE`, `SEQ`, forwarding and gating then work without further changes.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::kv::commands::keys::{DeletePrefix, Visited};
-use crate::kv::{
-    Command, FeatureLevel, Read, Reply, Store, User, commands::transaction, invalid_key, refusal,
-};
+use crate::kv::commands::transaction::Exec;
+use crate::kv::encoding::{COMMAND_VERSION, FIXED_FIELDS_BYTES};
+use crate::kv::ops::compat::with_command;
+use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
+use crate::kv::{Command, Read, Reply, Scope, Store};
 
 /// A change to the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,58 +20,49 @@ pub(crate) enum Mutation {
         watched: Vec<(Bytes, u64)>,
         steps: Vec<Statement>,
     },
-    DeletePrefix(DeletePrefix),
+    /// An operation of a later feature level.
+    Extension(Arc<dyn WriteOp>),
 }
 
-/// A step of a transaction.
+/// A parsed command, such as a step of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Statement {
     Write(Mutation),
     Read(Read),
 }
 
-/// A command that needs more than the base feature level.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Feature {
-    pub(crate) level: FeatureLevel,
-    pub(crate) name: &'static str,
-}
-
-/// What the mutations of one entry share.
-#[derive(Debug)]
-pub(in crate::kv) struct Context<'a> {
-    pub(in crate::kv) user: &'a User,
-    /// Whether the reply is cached for `ONCE` or `SEQ`, which lowers its size limit.
-    pub(in crate::kv) is_cached: bool,
-    pub(in crate::kv) visited: Visited,
-}
-
-impl Mutation {
-    /// The feature with the highest level that it uses, if any is above the base level.
-    pub(in crate::kv) fn feature(&self) -> Option<Feature> {
-        let since = |level, name| Some(Feature { level, name });
-        match self {
-            Mutation::Base(_) => None,
-            Mutation::Transaction { steps, .. } => {
-                let features = steps.iter().filter_map(|step| match step {
-                    Statement::Write(mutation) => mutation.feature(),
-                    Statement::Read(Read::Base(_)) => None,
-                    Statement::Read(Read::Leases(_)) => since(FeatureLevel::V2, "LEASE LIST"),
-                    Statement::Read(Read::Sessions(_)) => since(FeatureLevel::V2, "SESSION LIST"),
-                });
-                features.max()
+/// Evaluates `$body` with `$op` bound to the mutation's [`WriteOp`].
+macro_rules! with_op {
+    ($mutation:expr, $op:ident => $body:expr) => {
+        match $mutation {
+            Mutation::Base(command) => with_command!(command, $op => $body),
+            Mutation::Transaction { watched, steps } => {
+                let $op = Exec { watched, steps };
+                $body
             }
-            Mutation::DeletePrefix(_) => since(FeatureLevel::V2, "DELPREFIX"),
+            Mutation::Extension($op) => $body,
+        }
+    };
+}
+
+/// See [`Operation`] and [`WriteOp`] for the methods that only delegate.
+impl Mutation {
+    #[inline]
+    pub(in crate::kv) fn feature(&self) -> Option<Feature> {
+        with_op!(self, op => op.feature())
+    }
+
+    pub(crate) fn scope(&self) -> Scope<'_> {
+        match self {
+            Mutation::Base(command) => command.scope(),
+            Mutation::Transaction { .. } => Scope::Internal,
+            Mutation::Extension(op) => op.scope(),
         }
     }
 
     /// Whether it may be a step of a transaction.
     pub(crate) fn may_be_step(&self) -> bool {
-        match self {
-            Mutation::Base(command) => command.may_be_step(),
-            Mutation::Transaction { .. } => false,
-            Mutation::DeletePrefix(_) => true,
-        }
+        self.scope().allows_step()
     }
 
     /// Whether it may run under `ONCE` or `SEQ`.
@@ -82,54 +72,15 @@ impl Mutation {
 
     /// Whether its reply may contain values.
     pub(crate) fn answers_values(&self) -> bool {
-        match self {
-            Mutation::Base(command) => command.answers_values(),
-            Mutation::Transaction { .. } => true,
-            Mutation::DeletePrefix(_) => false,
-        }
+        matches!(self, Mutation::Transaction { .. }) || with_op!(self, op => op.returned_key().is_some())
     }
 
-    /// Whether it only deletes data or schedules its deletion. Such writes are admitted on a full disk.
     pub(crate) fn only_removes(&self) -> bool {
-        match self {
-            Mutation::Base(command) => matches!(
-                command,
-                Command::Delete { .. }
-                    | Command::DeleteIfEqual { .. }
-                    | Command::GetDelete { .. }
-                    | Command::GetExpire { at: Some(_), .. }
-                    | Command::Expire { .. }
-                    | Command::FlushAll
-                    | Command::RevokeLease { .. }
-                    | Command::CloseSession { .. }
-                    | Command::ExpireDue { .. }
-            ),
-            Mutation::Transaction { steps, .. } => steps
-                .iter()
-                .filter_map(Statement::mutation)
-                .all(Mutation::only_removes),
-            Mutation::DeletePrefix(_) => true,
-        }
+        with_op!(self, op => op.only_removes())
     }
 
-    /// Whether a mutation that [only removes](Self::only_removes) finds keys to delete at once.
     pub(crate) fn finds_keys(&self, store: &Store) -> bool {
-        match self {
-            Mutation::Base(Command::FlushAll) => !store.is_empty(),
-            Mutation::Base(Command::RevokeLease { id }) => {
-                crate::kv::lease::find(&store.leases, *id).is_some()
-            }
-            Mutation::Base(Command::Expire { .. } | Command::GetExpire { .. }) => false,
-            Mutation::Base(Command::DeleteIfEqual { key, old }) => {
-                store.get(key).is_some_and(|found| found.value == old)
-            }
-            Mutation::Base(command) => command.keys().any(|key| store.get(key).is_some()),
-            Mutation::Transaction { steps, .. } => steps
-                .iter()
-                .filter_map(Statement::mutation)
-                .any(|step| step.finds_keys(store)),
-            Mutation::DeletePrefix(delete) => delete.finds_keys(store),
-        }
+        with_op!(self, op => op.finds_keys(store))
     }
 
     /// Whether it is a transaction without writes.
@@ -156,78 +107,66 @@ impl Mutation {
         }
     }
 
-    /// The error for the first key that is empty or too long.
-    fn key_error(&self) -> Option<Reply> {
-        match self {
-            Mutation::Base(command) => command.keys().find_map(invalid_key),
-            Mutation::Transaction { watched, steps } => {
-                let of_step = |step: &Statement| match step {
-                    Statement::Write(mutation) => mutation.key_error(),
-                    Statement::Read(read) => read.keys().find_map(invalid_key),
-                };
-                let of_watched = watched.iter().find_map(|(key, _)| invalid_key(key));
-                of_watched.or_else(|| steps.iter().find_map(of_step))
-            }
-            Mutation::DeletePrefix(delete) => invalid_key(&delete.prefix),
-        }
-    }
-
     /// The error for a mutation that is invalid in any state.
     pub(in crate::kv) fn validation_error(&self) -> Option<Reply> {
-        match self {
-            Mutation::Base(command) => refusal(command),
-            Mutation::Transaction { steps, .. } => {
-                self.key_error().or_else(|| transaction::refusal_of_steps(steps))
-            }
-            Mutation::DeletePrefix(_) => self.key_error(),
-        }
+        with_op!(self, op => op.scope().key_error().or_else(|| op.validation_error()))
+    }
+
+    pub(in crate::kv) fn cost(&self, store: &Store, is_next: bool) -> Cost {
+        with_op!(self, op => op.cost(store, is_next))
     }
 
     /// The maximum growth of the state, as defined by [`Store::growth`].
     pub(crate) fn growth(&self, store: &Store, is_next: bool) -> u64 {
-        match self {
-            Mutation::Base(command) => store.growth(command, is_next),
-            Mutation::Transaction { steps, .. } => store.growth_of_steps(steps, is_next),
-            Mutation::DeletePrefix(_) => 0,
-        }
-    }
-
-    /// The maximum number of value bytes that it reads or writes. A transaction accounts for each step instead.
-    pub(in crate::kv) fn handled_bytes(&self, store: &Store) -> usize {
-        match self {
-            Mutation::Base(command) => store.handles(command),
-            Mutation::Transaction { .. } | Mutation::DeletePrefix(_) => 0,
-        }
+        self.cost(store, is_next).growth as u64
     }
 
     /// The maximum number of value bytes in its reply. A transaction accounts for each step instead.
     pub(in crate::kv) fn reply_bytes(&self, store: &Store) -> usize {
-        match self {
-            Mutation::Base(command) => store.answers(command),
-            Mutation::Transaction { .. } | Mutation::DeletePrefix(_) => 0,
-        }
+        with_op!(self, op => op.returned_key().map_or(0, |key| store.length(key)))
     }
 
-    /// Executes a mutation that has been validated and authorized.
     pub(in crate::kv) fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
-        match self {
-            Mutation::Base(command) => store.carry_out(command, context.user),
-            Mutation::Transaction { watched, steps } => store.transaction(watched, steps, context),
-            Mutation::DeletePrefix(delete) => delete.execute(store, &mut context.visited),
-        }
+        with_op!(self, op => op.execute(store, context))
+    }
+
+    /// The approximate length of the encoding.
+    pub(in crate::kv) fn size_hint(&self) -> usize {
+        FIXED_FIELDS_BYTES + with_op!(self, op => op.size_hint())
+    }
+
+    /// Appends the encoding to `out`.
+    pub(in crate::kv) fn encode(&self, out: &mut Vec<u8>) {
+        out.reserve(self.size_hint());
+        out.push(COMMAND_VERSION);
+        with_op!(self, op => op.encode(out));
     }
 }
 
 impl Statement {
+    pub(crate) fn scope(&self) -> Scope<'_> {
+        match self {
+            Statement::Write(mutation) => mutation.scope(),
+            Statement::Read(read) => read.scope(),
+        }
+    }
+
     pub(in crate::kv) fn mutation(&self) -> Option<&Mutation> {
         match self {
             Statement::Write(mutation) => Some(mutation),
             Statement::Read(_) => None,
         }
     }
+}
 
-    /// The command, if the step is a write of release 0.1.0.
-    pub(in crate::kv) fn base(&self) -> Option<&Command> {
-        self.mutation()?.base()
+impl From<Mutation> for Statement {
+    fn from(mutation: Mutation) -> Statement {
+        Statement::Write(mutation)
+    }
+}
+
+impl From<Read> for Statement {
+    fn from(read: Read) -> Statement {
+        Statement::Read(read)
     }
 }

@@ -1,105 +1,66 @@
 //! Reads of any feature level: the extensible counterpart of [`Query`].
 
-use std::num::NonZeroU64;
+use std::sync::Arc;
 
-use bytes::Bytes;
+use crate::kv::ops::ReadOp;
+use crate::kv::ops::compat::with_query;
+use crate::kv::{Query, Reply, Scope, Store, User};
 
-use crate::kv::{Query, Reply, Store, User, integer};
-
-/// The maximum number of rows in a reply to `LEASE LIST` or `SESSION LIST`.
-pub(crate) const LIST_MAX: u64 = 10_000;
-
-/// A read that the store answers at once.
+/// A read that the store serves at once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Read {
     /// A read of release 0.1.0.
     Base(Query),
-    /// `LEASE LIST`: rows of id, owner, TTL, remaining time and number of keys.
-    Leases(IdRange),
-    /// `SESSION LIST`: rows of id, owner, TTL, remaining time and highest sequence number.
-    Sessions(IdRange),
-}
-
-/// One page of a list that is ordered by id.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct IdRange {
-    pub(crate) after: u64,
-    pub(crate) limit: u64,
+    /// An operation of a later feature level.
+    Extension(Arc<dyn ReadOp>),
 }
 
 impl Read {
-    /// Whether the reply can be a long list however short the request is. A connection runs one such read at a time,
-    /// and none in a transaction.
-    pub(crate) fn is_listing(&self) -> bool {
+    #[inline]
+    pub(crate) fn scope(&self) -> Scope<'_> {
         match self {
-            Read::Base(query) => matches!(query, Query::Lease(_)),
-            Read::Leases(_) | Read::Sessions(_) => true,
+            Read::Base(query) => query.scope(),
+            Read::Extension(op) => op.scope(),
         }
     }
 
-    /// The keys that it names.
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        let query = match self {
-            Read::Base(query) => Some(query),
-            Read::Leases(_) | Read::Sessions(_) => None,
-        };
-        query.into_iter().flat_map(Query::keys)
-    }
-}
-
-impl IdRange {
-    fn first(self) -> NonZeroU64 {
-        NonZeroU64::MIN.saturating_add(self.after)
+    /// Whether the reply can be a long list however short the request is. A connection runs one such read at a time,
+    /// and none in a transaction.
+    #[inline]
+    pub(crate) fn is_listing(&self) -> bool {
+        match self {
+            Read::Base(query) => matches!(query, Query::Lease(_)),
+            Read::Extension(op) => matches!(op.scope(), Scope::Listing),
+        }
     }
 
-    fn collect(self, rows: impl Iterator<Item = Reply>) -> Reply {
-        Reply::List(rows.take(self.limit.min(LIST_MAX) as usize).collect())
+    /// Whether the reply depends on who reads.
+    #[inline]
+    pub(crate) fn depends_on_user(&self) -> bool {
+        self.is_listing() || matches!(self, Read::Extension(op) if op.scope().access().is_some())
+    }
+
+    pub(in crate::kv) fn with_op<T>(&self, visit: impl FnOnce(&dyn ReadOp) -> T) -> T {
+        match self {
+            Read::Base(query) => with_query!(query, op => visit(&op)),
+            Read::Extension(op) => visit(&**op),
+        }
     }
 }
 
 impl Store {
     /// Replies to a user's read. `now_ms` is as for [`Store::query`].
     pub(crate) fn read(&self, read: &Read, user: &User, now_ms: u64) -> Reply {
-        if let Some(Err(error)) = read.access().map(|access| self.check_access(access, user)) {
+        if let Some(Err(error)) = read
+            .scope()
+            .access()
+            .map(|access| self.check_access(access, user))
+        {
             return Reply::Error(error);
         }
-        let row = |id: u64, owner: &User, ttl_ms: u64, deadline_ms: u64, count: u64| {
-            let owner = owner
-                .name()
-                .map_or(Reply::Nil, |name| Reply::Value(name.to_owned().into()));
-            let remaining_ms = deadline_ms.saturating_sub(now_ms.max(self.time_ms));
-            Reply::List(vec![
-                integer(id),
-                owner,
-                integer(ttl_ms),
-                integer(remaining_ms),
-                integer(count),
-            ])
-        };
         match read {
             Read::Base(query) => self.query(query, now_ms),
-            Read::Leases(range) => {
-                let leases = self.leases.map().iter_from(&range.first());
-                let visible = leases.filter(|(_, lease)| user.controls(&lease.owner));
-                range.collect(visible.map(|(id, lease)| {
-                    let keys = self.keys.leased_len(*id) as u64;
-                    row(id.get(), &lease.owner, lease.ttl_ms, lease.deadline_ms, keys)
-                }))
-            }
-            Read::Sessions(range) => {
-                let sessions = self.sessions.map().iter_from(&range.first().get());
-                let open = sessions.filter(|(_, session)| session.deadline_ms > self.time_ms);
-                let visible = open.filter(|(_, session)| user.controls(&session.owner));
-                range.collect(visible.map(|(id, session)| {
-                    row(
-                        *id,
-                        &session.owner,
-                        session.life_ms,
-                        session.deadline_ms,
-                        session.newest(),
-                    )
-                }))
-            }
+            Read::Extension(op) => op.execute(self, user, now_ms.max(self.time_ms)),
         }
     }
 }

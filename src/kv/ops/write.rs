@@ -1,14 +1,14 @@
 //! A write as it travels from a connection to the leader and into the log.
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::kv::access::user::NAME_MAX_BYTES;
 use crate::kv::commands::keys::Visited;
 use crate::kv::keyspace::hash_words;
 use crate::kv::ops::control::level_too_low;
-use crate::kv::ops::mutation::{Context, Feature};
-use crate::kv::{Code, Error, FeatureLevel, Mutation, Reply, Store, TOKEN_MAX_BYTES, User, not_wrapped};
+use crate::kv::ops::{Context, Feature};
+use crate::kv::{Code, Error, FeatureLevel, Mutation, Reply, Store, TOKEN_MAX_BYTES, User};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// A write of any feature level: what to change, for which user, and how to recognize a retry.
 ///
@@ -155,4 +155,11 @@ impl Store {
             }
         }
     }
+}
+
+pub(super) fn not_wrapped() -> Reply {
+    Reply::error(
+        Code::Err,
+        "this command is not allowed inside ONCE or SEQ; nothing was done",
+    )
 }

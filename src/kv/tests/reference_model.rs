@@ -1,4 +1,4 @@
-//! A naive twin of the store: the plainest code that should mean the same, and random commands for both.
+//! A naive model of the store: the plainest code that should mean the same, and random commands for both.
 
 mod level2;
 
@@ -25,7 +25,7 @@ struct Session {
 }
 
 #[derive(Clone, Default)]
-struct Twin {
+struct Model {
     rows: BTreeMap<Vec<u8>, Row>,
     /// Lives and deadlines.
     leases: BTreeMap<u64, (i64, i64)>,
@@ -40,7 +40,7 @@ struct Twin {
     index: u64,
 }
 
-impl Twin {
+impl Model {
     fn apply(&mut self, index: u64, time_ms: u64, command: &Command) -> Reply {
         self.index = index;
         self.time = self.time.max(time_ms as i64);
@@ -57,7 +57,7 @@ impl Twin {
                 command,
             } => self.once(token, *window_ms as i64, command),
             Command::Seq { session, n, command } => self.seq(*session, *n, command),
-            command => self.carry_out(command),
+            command => self.execute(command),
         }
     }
 
@@ -73,7 +73,7 @@ impl Twin {
             }
             _ => {}
         }
-        let reply = self.carry_out(command);
+        let reply = self.execute(command);
         let row = (self.time + window_ms, command.clone(), reply.clone());
         self.tokens.insert((token.to_vec(), self.user()), row);
         reply
@@ -107,7 +107,7 @@ impl Twin {
             }
             None => {}
         }
-        let reply = self.carry_out(command);
+        let reply = self.execute(command);
         // It may have closed itself.
         if let Some(session) = self.sessions.get_mut(&id) {
             session.answers.insert(n, (command.clone(), reply.clone()));
@@ -117,7 +117,7 @@ impl Twin {
         reply
     }
 
-    fn carry_out(&mut self, command: &Command) -> Reply {
+    fn execute(&mut self, command: &Command) -> Reply {
         match command {
             Command::OpenSession { life_ms } => {
                 let life = *life_ms as i64;
@@ -208,7 +208,7 @@ impl Twin {
                     return Reply::Nil;
                 }
                 let step = |step: &Step| match step {
-                    Step::Write(command) => self.carry_out(command),
+                    Step::Write(command) => self.execute(command),
                     Step::Read(query) => self.query(query, self.time as u64),
                 };
                 Reply::List(steps.iter().map(step).collect())
@@ -536,7 +536,7 @@ impl Twin {
     }
 }
 
-impl Twin {
+impl Model {
     fn describe(&self, id: u64, now_ms: u64) -> Reply {
         let Some((ttl, deadline)) = self.leases.get(&id) else {
             return no_lease(id);
@@ -850,17 +850,18 @@ fn rows(view: &View) -> BTreeMap<Vec<u8>, Vec<u8>> {
         .collect()
 }
 
-fn live_rows(twin: &Twin) -> BTreeMap<Vec<u8>, Vec<u8>> {
-    twin.live()
+fn live_rows(model: &Model) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    model
+        .live()
         .map(|(key, row)| (key.clone(), row.value.clone()))
         .collect()
 }
 
-/// Two stores, one through the bytes of the log and with copies held all the time, and the twin.
+/// Two stores, one through the bytes of the log and with copies held all the time, and the model.
 fn run(seed: u64, steps: u64) {
     let mut rng = Rng::new(seed);
-    let (mut store, mut other, mut twin) = (Store::new(), Store::new(), Twin::default());
-    let (mut view, mut then) = (other.view(), live_rows(&twin));
+    let (mut store, mut other, mut model) = (Store::new(), Store::new(), Model::default());
+    let (mut view, mut then) = (other.view(), live_rows(&model));
     let mut time_ms = rng.below(1 << 41);
     for index in 1..=steps {
         // Mostly forward, sometimes a leader whose clock is behind.
@@ -870,7 +871,7 @@ fn run(seed: u64, steps: u64) {
         let growth = store.growth(&command, true);
         let sum = store.sum();
         let reply = store.apply(index, time_ms, &command);
-        let expected = twin.apply(index, time_ms, &command);
+        let expected = model.apply(index, time_ms, &command);
         assert_eq!(reply, expected, "seed {seed}, index {index}, {command:?}");
         assert!(store.bytes() <= bytes + growth);
         // Unless it met an expired key, which it took away, or is remembered.
@@ -886,20 +887,20 @@ fn run(seed: u64, steps: u64) {
         let (query, now_ms) = (any_query(&mut rng), time_ms + rng.below(100));
         assert_eq!(
             store.query(&query, now_ms),
-            twin.query(&query, now_ms),
+            model.query(&query, now_ms),
             "seed {seed}, index {index}, {query:?}"
         );
         if index % 32 == 0 {
             store.keys.check();
             assert_eq!(store.hash(), store.view().recompute_hash());
             let (mut bytes, mut expiries) = (0, Vec::new());
-            for (key, row) in &twin.rows {
+            for (key, row) in &model.rows {
                 bytes += key.len() + row.value.len();
                 expiries.extend(row.expiry);
             }
-            expiries.extend(twin.leases.values().map(|(_, deadline)| *deadline));
-            expiries.extend(twin.sessions.values().map(|session| session.deadline));
-            expiries.extend(twin.tokens.values().map(|row| row.0));
+            expiries.extend(model.leases.values().map(|(_, deadline)| *deadline));
+            expiries.extend(model.sessions.values().map(|session| session.deadline));
+            expiries.extend(model.tokens.values().map(|row| row.0));
             store.leases.check();
             store.sessions.check();
             store.tokens.check();
@@ -907,10 +908,10 @@ fn run(seed: u64, steps: u64) {
             assert_eq!(store.next_expiry(), expiries.iter().min().map(|at| *at as u64));
             assert_eq!(rows(&view), then, "a copy changed");
             assert_eq!(view.hash(), view.recompute_hash());
-            (view, then) = (other.view(), live_rows(&twin));
+            (view, then) = (other.view(), live_rows(&model));
         }
     }
-    assert_eq!(rows(&store.view()), live_rows(&twin));
+    assert_eq!(rows(&store.view()), live_rows(&model));
 }
 
 #[test]
@@ -924,7 +925,7 @@ fn agrees_with_the_twin() {
 #[test]
 fn agrees_with_a_map_of_many_keys() {
     let mut rng = Rng::new(5);
-    let (mut store, mut twin) = (Store::new(), Twin::default());
+    let (mut store, mut model) = (Store::new(), Model::default());
     let mut views = Vec::new();
     for index in 1..=30_000 {
         let key = Bytes::from(format!("key{}", rng.below(8000)));
@@ -935,9 +936,9 @@ fn agrees_with_a_map_of_many_keys() {
                 pairs: vec![(key, any_value(&mut rng))],
             }
         };
-        assert_eq!(store.apply(index, 0, &command), twin.apply(index, 0, &command));
+        assert_eq!(store.apply(index, 0, &command), model.apply(index, 0, &command));
         if index % 5000 == 0 {
-            views.push((store.view(), live_rows(&twin)));
+            views.push((store.view(), live_rows(&model)));
         }
     }
     store.keys.check();

@@ -2,7 +2,7 @@
 
 use super::*;
 
-impl Twin {
+impl Model {
     pub(super) fn user(&self) -> User {
         self.user.clone().unwrap_or(User::ANONYMOUS)
     }
@@ -113,7 +113,7 @@ fn restored(store: &Store) -> Store {
 /// Raises the level midway, so that ownerless and owned items coexist. Returns the number of denied writes.
 fn run(seed: u64) -> usize {
     const RAISED_AT: u64 = 10;
-    let (mut rng, mut store, mut twin) = (Rng::new(seed), Store::new(), Twin::default());
+    let (mut rng, mut store, mut model) = (Rng::new(seed), Store::new(), Model::default());
     let mut denied = 0;
     for index in 1..=400 {
         let time_ms = 1000 + 2 * index;
@@ -121,23 +121,23 @@ fn run(seed: u64) -> usize {
             store.apply_control(index, 0, &Control::RaiseLevel(FeatureLevel::V2));
             continue;
         }
-        twin.user = (index > RAISED_AT).then(|| users()[rng.below(3) as usize].clone());
-        twin.owners.extend(twin.user.clone().map(|user| (index, user)));
+        model.user = (index > RAISED_AT).then(|| users()[rng.below(3) as usize].clone());
+        model.owners.extend(model.user.clone().map(|user| (index, user)));
         let (expected, write) = if index > RAISED_AT && rng.one_in(20) {
             let delete = DeletePrefix {
                 prefix: ["1", "10", "long", "longlonglonglong1"][rng.below(4) as usize].into(),
                 limit: rng.one_in(2).then(|| rng.below(4)),
             };
             (
-                twin.delete_prefix(time_ms, &delete),
-                Write::new(Mutation::DeletePrefix(delete), None),
+                model.delete_prefix(time_ms, &delete),
+                Write::new(Mutation::from(delete), None),
             )
         } else {
             let mut command = any_command(&mut rng, time_ms);
-            twin.use_existing_ids(&mut command);
-            (twin.apply(index, time_ms, &command), command.into())
+            model.use_existing_ids(&mut command);
+            (model.apply(index, time_ms, &command), command.into())
         };
-        let entry = LogEntry::Write(write.by(&twin.user()));
+        let entry = LogEntry::Write(write.by(&model.user()));
         let mut reply = store.replay(index, entry.encode(time_ms)).unwrap();
         if let Reply::Error(Error {
             code: Code::NoPerm,
@@ -154,7 +154,7 @@ fn run(seed: u64) -> usize {
             store.sessions.check();
             store.tokens.check();
             store = restored(&store);
-            assert_eq!(rows(&store.view()), live_rows(&twin));
+            assert_eq!(rows(&store.view()), live_rows(&model));
         }
     }
     denied

@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::kv::commands::leases::{IdRange, ListLeases};
+use crate::kv::commands::sessions::ListSessions;
 use crate::kv::*;
 
 pub(super) fn word(text: &str) -> Bytes {
@@ -55,7 +57,7 @@ pub(super) fn write(words: &[Bytes], texts: &[&str]) -> Write {
 fn mutation(words: &[Bytes], texts: &[&str]) -> Mutation {
     match texts[0] {
         "exec" => transaction(words, texts),
-        "delprefix" => Mutation::DeletePrefix(DeletePrefix {
+        "delprefix" => Mutation::from(DeletePrefix {
             prefix: words[1].clone(),
             limit: texts.get(2).map(|limit| number(limit) as u64),
         }),
@@ -69,8 +71,8 @@ pub(super) fn read(words: &[Bytes], texts: &[&str]) -> Option<Read> {
         limit: number(texts[2]) as u64,
     };
     match texts[0] {
-        "leases" => Some(Read::Leases(range())),
-        "sessions" => Some(Read::Sessions(range())),
+        "leases" => Some(ListLeases { range: range() }.into()),
+        "sessions" => Some(ListSessions { range: range() }.into()),
         _ => query(words, texts).map(Read::Base),
     }
 }

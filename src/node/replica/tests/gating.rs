@@ -42,7 +42,7 @@ fn an_old_member_receives_only_what_it_can_read_whoever_leads() {
     for leader in [1, 3] {
         world.pass(1100);
         world.transfer_to(leader);
-        let delete = Mutation::DeletePrefix(DeletePrefix {
+        let delete = Mutation::from(DeletePrefix {
             prefix: "p".into(),
             limit: None,
         });

@@ -1,0 +1,221 @@
+//! The result of parsing a request.
+
+use bytes::Bytes;
+
+use super::administration::Administration;
+use super::login::Login;
+use crate::client::protocol::reply::Response;
+use crate::kv::{Mutation, Query, Read, Reply, Scan};
+use crate::node::{Operation, ReadMode, Task};
+
+/// A parsed request.
+#[derive(Debug)]
+pub(crate) enum Action {
+    Write(Mutation),
+    /// A write under ONCE or SEQ.
+    Repeatable(Repeat, Box<Mutation>),
+    /// A read of a few keys.
+    Read(Read),
+    /// RANGE, PREFIX, KEYS.
+    Walk(Walk),
+    Scan(ScanStep),
+    RandomKey,
+    /// RAFT BACKUP.
+    Backup,
+    Feed {
+        /// Only keys with this prefix.
+        prefix: Bytes,
+        /// What has changed after this revision; `None` is from now on.
+        from: Option<u64>,
+    },
+    Unfeed,
+    /// A cluster operation: transfer leadership, change the membership, or compare states.
+    Operate(Task),
+    /// A reply derived from a value: the read, its key, and the derivation. Nil if the key is absent.
+    OfValue(Query, Bytes, fn(&[u8], &[u8]) -> Reply),
+    /// A page made of the node's status.
+    Page(Page),
+    /// A request to this process rather than to the cluster.
+    Administer(Administration),
+    /// An immediate reply.
+    Answer(Response),
+    /// Transaction control.
+    Transaction(TransactionAction),
+    /// Concerns this connection.
+    Connection(ConnectionAction),
+}
+
+/// How a request is ordered within a pipeline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// May start while writes are in flight, but not reads.
+    Write,
+    /// May start while reads are in flight, but not writes.
+    Read,
+    /// Independent of both.
+    Local,
+}
+
+/// A range read and the form of its reply.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Walk {
+    /// The range. Its limit counts matching keys.
+    pub(crate) scan: Scan,
+    /// Only keys that match this pattern.
+    pub(crate) pattern: Option<Bytes>,
+    /// Whether each key's value follows it.
+    pub(crate) values: bool,
+}
+
+/// One step of SCAN.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ScanStep {
+    /// Where the step before ended; 0 is the start.
+    pub(crate) cursor: u64,
+    /// Only keys that match.
+    pub(crate) pattern: Option<Bytes>,
+    /// How many keys to look at.
+    pub(crate) count: u64,
+    /// Whether TYPE names a type that no key has.
+    pub(crate) nothing: bool,
+}
+
+/// A page made of the node's status.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Page {
+    /// INFO, with the sections that were asked for.
+    Info(Vec<String>),
+    Status,
+    /// RAFT STATUS.
+    Json,
+    /// RAFT MEMBERS.
+    Members,
+    Role,
+    Wait,
+    LastSave,
+    /// MEMORY STATS.
+    MemoryStats,
+}
+
+/// Transaction control.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum TransactionAction {
+    Multi,
+    Exec(Repeat),
+    Discard,
+    Watch(Vec<Bytes>),
+    Unwatch,
+}
+
+/// How a retry of a write is recognized.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Repeat {
+    /// It is not: the write runs each time.
+    No,
+    /// The token of ONCE.
+    Once(Bytes),
+    /// The number of SEQ.
+    Seq {
+        /// The session's id.
+        session: u64,
+        /// The number within it.
+        n: u64,
+    },
+}
+
+/// What concerns one connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ConnectionAction {
+    Hello {
+        /// Whether to use RESP3 from now on; `None` keeps the protocol.
+        resp3: Option<bool>,
+        /// AUTH.
+        login: Option<Login>,
+        /// SETNAME.
+        name: Option<String>,
+    },
+    /// AUTH.
+    Login(Login),
+    /// ACL WHOAMI.
+    WhoAmI,
+    /// READ, READONLY.
+    ReadMode(ReadMode),
+    /// READWRITE.
+    DefaultReadMode,
+    /// CLIENT REPLY ON, OFF.
+    Replies(bool),
+    /// CLIENT REPLY SKIP.
+    SkipReply,
+    /// CLIENT SETNAME.
+    SetName(String),
+    /// CLIENT SETINFO: `lib-name` or `lib-ver`, and its value.
+    SetLibrary(LibraryField, String),
+    /// CLIENT GETNAME.
+    Name,
+    /// CLIENT ID.
+    Id,
+    /// CLIENT INFO.
+    Info,
+    Time,
+    Quit,
+    Reset,
+}
+
+/// The two attributes of CLIENT SETINFO.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LibraryField {
+    /// LIB-NAME.
+    Name,
+    /// LIB-VER.
+    Version,
+}
+
+impl Action {
+    pub(super) fn operate(operation: Operation) -> Action {
+        Action::Operate(operation.into())
+    }
+
+    /// How it is ordered within a pipeline.
+    pub(crate) fn kind(&self) -> Kind {
+        match self {
+            Action::Write(_) | Action::Repeatable(..) | Action::Operate(_) => Kind::Write,
+            Action::Read(_)
+            | Action::OfValue(..)
+            | Action::Walk(_)
+            | Action::Scan(_)
+            | Action::RandomKey
+            | Action::Backup
+            | Action::Feed { .. }
+            | Action::Page(_) => Kind::Read,
+            Action::Transaction(TransactionAction::Watch(_)) => Kind::Read,
+            Action::Transaction(TransactionAction::Multi) => Kind::Local,
+            // These must wait for the reply to an earlier WATCH.
+            Action::Transaction(_) | Action::Connection(ConnectionAction::Reset) => Kind::Write,
+            Action::Answer(_) | Action::Administer(_) | Action::Connection(_) | Action::Unfeed => Kind::Local,
+        }
+    }
+
+    /// Whether this is a write whose reply may contain values.
+    pub(crate) fn answers_values(&self) -> bool {
+        match self {
+            Action::Write(mutation) => mutation.answers_values(),
+            Action::Repeatable(_, mutation) => mutation.answers_values(),
+            Action::Transaction(action) => matches!(action, TransactionAction::Exec(_)),
+            _ => false,
+        }
+    }
+}
+
+impl From<Mutation> for Action {
+    #[inline]
+    fn from(mutation: Mutation) -> Action {
+        Action::Write(mutation)
+    }
+}
+
+impl From<Read> for Action {
+    #[inline]
+    fn from(read: Read) -> Action {
+        Action::Read(read)
+    }
+}

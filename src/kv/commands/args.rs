@@ -1,0 +1,198 @@
+//! The arguments of a request, and helpers for parsing them. Position 0 is the command's name.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::base::escape;
+use crate::kv::commands::spec::CommandInfo;
+use crate::kv::{Code, Error, KEY_MAX_BYTES, parse_integer};
+
+/// The arguments of a request, as ranges of its buffer. This avoids an allocation or reference count per argument.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Words {
+    pub(crate) text: Bytes,
+    /// All lie within `text` once the request is complete.
+    pub(crate) places: Vec<Range<usize>>,
+}
+
+impl Words {
+    pub(crate) fn len(&self) -> usize {
+        self.places.len()
+    }
+
+    #[inline]
+    pub(crate) fn get(&self, at: usize) -> Option<&[u8]> {
+        self.text.get(self.places.get(at)?.clone())
+    }
+
+    /// Returns an owned argument, which keeps the whole buffer alive.
+    #[inline]
+    pub(crate) fn word(&self, at: usize) -> Option<Bytes> {
+        Some(self.text.slice(self.places.get(at)?.clone()))
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Bytes> {
+        self.places.iter().map(|place| self.text.slice(place.clone()))
+    }
+
+    /// Returns the arguments from this position on, as a request.
+    pub(crate) fn from(&self, at: usize) -> Words {
+        Words {
+            text: self.text.clone(),
+            places: self.places.get(at..).unwrap_or_default().to_vec(),
+        }
+    }
+}
+
+#[cfg(any(test, feature = "fuzzing"))]
+impl FromIterator<Bytes> for Words {
+    fn from_iter<T: IntoIterator<Item = Bytes>>(words: T) -> Words {
+        let (mut text, mut places) = (Vec::new(), Vec::new());
+        for word in words {
+            places.push(text.len()..text.len() + word.len());
+            text.extend_from_slice(&word);
+        }
+        let text = text.into();
+        Words { text, places }
+    }
+}
+
+/// The arguments of a known command, whose arity and key lengths have been checked.
+#[derive(Debug)]
+pub(crate) struct Args<'a> {
+    pub(crate) spec: &'a CommandInfo,
+    pub(crate) words: &'a Words,
+}
+
+impl<'a> Args<'a> {
+    #[inline]
+    pub(crate) fn new(spec: &'a CommandInfo, words: &'a Words) -> Result<Args<'a>, Error> {
+        let args = Args { spec, words };
+        if !spec.takes(words.len()) {
+            return Err(args.wrong_arity());
+        }
+        spec.keys
+            .positions(words.len())
+            .try_for_each(|at| args.check_key(at))?;
+        Ok(args)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.words.len()
+    }
+
+    /// Returns an owned argument, which is empty if it is missing.
+    #[inline]
+    pub(crate) fn word(&self, at: usize) -> Bytes {
+        self.words.word(at).unwrap_or_default()
+    }
+
+    #[inline]
+    pub(crate) fn bytes(&self, at: usize) -> &[u8] {
+        self.words.get(at).unwrap_or_default()
+    }
+
+    pub(crate) fn rest(&self, from: usize) -> Vec<Bytes> {
+        self.words.iter().skip(from).collect()
+    }
+
+    /// Compares an argument with a keyword, ignoring case.
+    pub(crate) fn is(&self, at: usize, word: &str) -> bool {
+        self.bytes(at).eq_ignore_ascii_case(word.as_bytes())
+    }
+
+    pub(crate) fn integer(&self, at: usize) -> Result<i64, Error> {
+        parse_integer(self.bytes(at)).ok_or_else(|| err("value is not an integer or out of range"))
+    }
+
+    /// Parses a positive integer. `message` is the error for other integers.
+    pub(crate) fn positive(&self, at: usize, message: &'static str) -> Result<u64, Error> {
+        match u64::try_from(self.integer(at)?) {
+            Ok(number) if number > 0 => Ok(number),
+            _ => Err(err(message)),
+        }
+    }
+
+    /// Parses the value of a `LIMIT` option.
+    pub(crate) fn limit(&self, at: usize, max: u64) -> Result<u64, Error> {
+        match u64::try_from(self.integer(at)?) {
+            Ok(limit) if (1..=max).contains(&limit) => Ok(limit),
+            _ => Err(err(format!("LIMIT must be between 1 and {max}"))),
+        }
+    }
+
+    pub(crate) fn text(&self, at: usize) -> String {
+        String::from_utf8_lossy(self.bytes(at)).into_owned()
+    }
+
+    /// Escapes and truncates an argument for an error message.
+    pub(crate) fn shown(&self, at: usize) -> String {
+        escape::excerpt(self.bytes(at), 128)
+    }
+
+    pub(crate) fn lower_name(&self) -> String {
+        self.spec.name.to_ascii_lowercase()
+    }
+
+    pub(crate) fn wrong_arity(&self) -> Error {
+        err(format!(
+            "wrong number of arguments for '{}' command",
+            self.lower_name()
+        ))
+    }
+
+    pub(crate) fn wrong_subcommand_arity(&self) -> Error {
+        let under = escape::excerpt(&self.bytes(1).to_ascii_lowercase(), 32);
+        err(format!(
+            "wrong number of arguments for '{}|{under}' command",
+            self.lower_name()
+        ))
+    }
+
+    /// Checks the arity of a subcommand, including both names.
+    pub(crate) fn expect_len(&self, len: usize) -> Result<(), Error> {
+        if self.len() == len {
+            Ok(())
+        } else {
+            Err(self.wrong_subcommand_arity())
+        }
+    }
+
+    pub(crate) fn unknown_subcommand(&self) -> Error {
+        err(format!(
+            "unknown subcommand '{}'. Try {} HELP.",
+            self.shown(1),
+            self.spec.name
+        ))
+    }
+
+    /// The syntax error for an unexpected or missing argument.
+    pub(crate) fn syntax(&self, at: usize) -> Error {
+        let what = match self.words.get(at) {
+            Some(_) => format!("unexpected '{}' (word {})", self.shown(at), at + 1),
+            None => "an argument is missing at the end".into(),
+        };
+        err(format!(
+            "syntax error: {what}; usage: {} {}",
+            self.spec.name, self.spec.syntax
+        ))
+    }
+
+    #[inline]
+    pub(crate) fn check_key(&self, at: usize) -> Result<(), Error> {
+        match self.bytes(at).len() {
+            1..=KEY_MAX_BYTES => Ok(()),
+            len => Err(err(format!(
+                "a key must be 1 to {KEY_MAX_BYTES} bytes long; word {} has {len}",
+                at + 1
+            ))),
+        }
+    }
+}
+
+/// An error with the code `ERR`.
+pub(crate) fn err(text: impl Into<Cow<'static, str>>) -> Error {
+    Error::new(Code::Err, text)
+}

@@ -1,0 +1,161 @@
+//! Deletes keys by name, at once (`DEL`, `DELIFEQ`, `GETDEL`) or later (`GETEX`).
+
+use super::prelude::*;
+use crate::kv::Moment;
+use crate::kv::commands::expiry::{Persist, new_expiry};
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(super) const DELETION: &'static [Self] = &[
+        spec("DEL", -2, &[Flag::Write], Keys::ALL)
+            .syntax("key …")
+            .summary("deletes the keys; returns the number deleted")
+            .parser(|args| Ok(A::write(Command::Delete { keys: args.rest(1) }))),
+        spec("UNLINK", -2, &[Flag::Write, Flag::Fast], Keys::ALL)
+            .syntax("key …")
+            .summary("the same as DEL")
+            .parser(|args| Ok(A::write(Command::Delete { keys: args.rest(1) }))),
+        spec("DELIFEQ", 3, &[Flag::Write, Flag::Fast], Keys::FIRST)
+            .syntax("key old")
+            .summary("deletes the key if its value equals old; returns 1 if it was deleted, otherwise 0")
+            .parser(|args| {
+                let (key, old) = (args.word(1), args.word(2));
+                Ok(A::write(Command::DeleteIfEqual { key, old }))
+            }),
+        spec("GETDEL", 2, &[Flag::Write, Flag::Fast], Keys::FIRST)
+            .syntax("key")
+            .summary("deletes the key; returns the old value, or _")
+            .parser(|args| Ok(A::write(Command::GetDelete { key: args.word(1) }))),
+        spec("GETEX", -2, &[Flag::Write, Flag::Fast], Keys::FIRST)
+            .syntax("key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]")
+            .summary("returns the value, or _, and updates the key's expiry")
+            .parser(get_expire),
+    ];
+}
+
+operations! {
+    writes {
+        2 => BASE Delete { keys: Vec<Bytes> } in Scope::Keys(keys);
+        3 => BASE DeleteIfEqual { key: Bytes, old: Bytes } in Scope::Key(key);
+        4 => BASE GetDelete { key: Bytes } in Scope::Key(key);
+        20 => BASE GetExpire { key: Bytes, at: Option<Moment> } in Scope::Key(key);
+    }
+    reads {}
+}
+
+impl WriteOp for Delete<'_> {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let keys = self.keys;
+        let mut count = 0usize;
+        for key in keys {
+            if store.get_for_write(key).is_some() {
+                store.keys.remove(key);
+                count += 1;
+            }
+        }
+        integer(count)
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+}
+
+impl WriteOp for DeleteIfEqual<'_> {
+    fn cost(&self, store: &Store, _: bool) -> Cost {
+        Cost::new(0, store.length(self.key))
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let (key, old) = (self.key, self.old);
+        let equal = store.get_for_write(key).is_some_and(|record| record.value == old);
+        if equal {
+            store.keys.remove(key);
+        }
+        Reply::Integer(equal.into())
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+
+    fn finds_keys(&self, store: &Store) -> bool {
+        store.get(self.key).is_some_and(|record| record.value == self.old)
+    }
+}
+
+impl WriteOp for GetDelete<'_> {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let key = self.key;
+        // An expired key is removed but not returned.
+        if store.get_for_write(key).is_none() {
+            return Reply::Nil;
+        }
+        store.keys.remove(key).map_or(Reply::Nil, Reply::Value)
+    }
+
+    fn returned_key(&self) -> Option<&Bytes> {
+        Some(self.key)
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+}
+
+fn get_expire<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let key = args.word(1);
+    if args.len() == 2 {
+        return Ok(A::query(Query::Get(key)));
+    }
+    let at = new_expiry(args, 2)?;
+    let used = match at {
+        Some(_) => 2,
+        None if args.is(2, "PERSIST") => 1,
+        None => return Err(args.syntax(2)),
+    };
+    if args.len() > 2 + used {
+        return Err(args.syntax(2 + used));
+    }
+    Ok(A::write(Command::GetExpire { key, at }))
+}
+
+impl WriteOp for GetExpire<'_> {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+        let (key, at) = (self.key, *self.at);
+        let at_ms = at.map(|moment| store.resolve(moment));
+        if at_ms == Some(None) {
+            return Reply::error(Code::Err, "invalid expire time in 'getex' command");
+        }
+        let value = value_or_nil(store.get_for_write(key));
+        match at_ms.flatten().map(|at_ms| store.future_expiry(at_ms)) {
+            Some(Some(at)) => store.keys.set_expiry(key, store.applied, Some(at)),
+            Some(None) => drop(store.keys.remove(key)),
+            None => drop(Persist { key }.execute(store, context)),
+        }
+        value
+    }
+
+    fn returned_key(&self) -> Option<&Bytes> {
+        Some(self.key)
+    }
+
+    fn only_removes(&self) -> bool {
+        self.at.is_some()
+    }
+
+    fn finds_keys(&self, _: &Store) -> bool {
+        false
+    }
+}

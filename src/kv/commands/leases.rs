@@ -1,0 +1,280 @@
+//! `LEASE` and its subcommands. See `kv::lease` for the life cycle of a lease.
+
+use std::num::NonZeroU64;
+
+use super::prelude::*;
+use crate::kv::access::ownership::Access;
+use crate::kv::access::quota::Resource;
+use crate::kv::keyspace::key::Key;
+use crate::kv::lease::{self, find, no_lease};
+use crate::kv::{LEASES_MAX, LIFE_MAX_MS};
+
+/// The maximum number of rows in a reply to `LEASE LIST` or `SESSION LIST`.
+const LIST_MAX: u64 = 10_000;
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(super) const LEASES: &'static [Self] = &[spec("LEASE", -2, &[Flag::Write], Keys::NONE)
+        .syntax("GRANT|KEEPALIVE|REVOKE|INFO|LIST|HELP")
+        .summary(
+            "manages leases: keys set with LEASE id are deleted together when the lease expires; see \
+                 HELP LEASE",
+        )
+        .subcommands(SUBCOMMANDS)
+        .parser(lease)];
+}
+
+const SUBCOMMANDS: &[Subcommand] = &[
+    Subcommand(
+        "GRANT",
+        "ms",
+        "creates a lease with this TTL; returns its id. The id is not a fencing token: use the lock key's \
+         revision, read with REV in the transaction that takes the lock",
+    ),
+    Subcommand(
+        "KEEPALIVE",
+        "id",
+        "renews the lease; returns its TTL in milliseconds",
+    ),
+    Subcommand(
+        "REVOKE",
+        "id",
+        "revokes the lease; returns the number of keys deleted with it",
+    ),
+    Subcommand(
+        "INFO",
+        "id",
+        "returns the lease's granted and remaining TTL in milliseconds, and its keys",
+    ),
+    Subcommand(
+        "LIST",
+        "[AFTER id] [LIMIT n]",
+        "returns up to 10000 leases that you may revoke: id, owner, TTL and remaining time in ms, number of keys",
+    ),
+    Subcommand("HELP", "", "lists the subcommands"),
+];
+
+operations! {
+    writes {
+        40 => BASE GrantLease { ttl_ms: u64 } in Scope::Owned(Access::Create);
+        41 => BASE RenewLease { id: u64 } in Scope::Owned(Access::UseLease(*id));
+        42 => BASE RevokeLease { id: u64 } in Scope::Owned(Access::ControlLease(*id));
+        43 => BASE RenewLeases {} in Scope::Internal;
+    }
+    reads {
+        11 => BASE Lease(id: u64) in Scope::Owned(Access::ControlLease(*id));
+        13 => V2("LEASE LIST") ListLeases { range: IdRange } in Scope::Listing;
+    }
+}
+
+fn lease<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    match args.bytes(1).to_ascii_uppercase().as_slice() {
+        b"GRANT" => {
+            args.expect_len(3)?;
+            let ttl_ms = parse_ttl(args, 2)?;
+            Ok(A::write(Command::GrantLease { ttl_ms }))
+        }
+        b"KEEPALIVE" => Ok(A::write(Command::RenewLease { id: only_id(args)? })),
+        b"REVOKE" => Ok(A::write(Command::RevokeLease { id: only_id(args)? })),
+        b"INFO" => Ok(A::query(Query::Lease(only_id(args)?))),
+        b"LIST" => Ok(Read::from(ListLeases {
+            range: id_range(args)?,
+        })
+        .into()),
+        _ => Err(args.unknown_subcommand()),
+    }
+}
+
+pub(super) fn lease_id(args: &Args<'_>, at: usize) -> Result<u64, Error> {
+    args.positive(at, "a lease id must be a number returned by LEASE GRANT")
+}
+
+/// Parses a lease id that is the subcommand's only argument.
+fn only_id(args: &Args<'_>) -> Result<u64, Error> {
+    args.expect_len(3)?;
+    lease_id(args, 2)
+}
+
+/// Parses the TTL of a lease or a session, in milliseconds.
+pub(super) fn parse_ttl(args: &Args<'_>, at: usize) -> Result<u64, Error> {
+    match u64::try_from(args.integer(at)?) {
+        Ok(ms) if (1..=LIFE_MAX_MS).contains(&ms) => Ok(ms),
+        _ => Err(err(format!("the TTL must be 1 to {LIFE_MAX_MS} milliseconds"))),
+    }
+}
+
+pub(super) fn ttl_error(ttl_ms: u64) -> Option<Reply> {
+    let text = || format!("leases and sessions live for 1 to {LIFE_MAX_MS} ms; nothing was done");
+    (!(1..=LIFE_MAX_MS).contains(&ttl_ms)).then(|| Reply::error(Code::Err, text()))
+}
+
+impl WriteOp for GrantLease<'_> {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        // Leases have their own limit and do not count towards `max_memory`.
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+        let (ttl_ms, user) = (*self.ttl_ms, context.user);
+        if store.leases.len() >= LEASES_MAX {
+            let text = format!("there are {LEASES_MAX} leases, the most there may be; nothing was done");
+            return Reply::error(Code::Busy, text);
+        }
+        if let Some(error) = Resource::Leases.quota_error(store.leases.ledger(), user, user) {
+            return error;
+        }
+        // Entries count from 1.
+        if let Some(id) = NonZeroU64::new(store.applied) {
+            let owner = store.leases.ledger().intern(user);
+            store
+                .leases
+                .put(id, lease::Lease::new(store.time_ms, ttl_ms, owner));
+        }
+        integer(store.applied)
+    }
+
+    fn validation_error(&self) -> Option<Reply> {
+        ttl_error(*self.ttl_ms)
+    }
+}
+
+impl WriteOp for RenewLease<'_> {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let id = *self.id;
+        let Some((id, lease)) = find(&store.leases, id) else {
+            return no_lease(id);
+        };
+        let ttl_ms = lease.ttl_ms;
+        let renewed = lease.renewed(store.time_ms);
+        store.leases.update(&id, |lease| *lease = renewed);
+        integer(ttl_ms)
+    }
+}
+
+impl WriteOp for RenewLeases {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let renewed = |(id, lease): (&NonZeroU64, &lease::Lease)| (*id, lease.renewed(store.time_ms));
+        store.leases = store.leases.map().iter().map(renewed).collect();
+        integer(store.leases.len())
+    }
+}
+
+impl WriteOp for RevokeLease<'_> {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let id = *self.id;
+        match find(&store.leases, id) {
+            Some((id, _)) => integer(store.end_lease(id, false)),
+            None => no_lease(id),
+        }
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+
+    fn finds_keys(&self, store: &Store) -> bool {
+        find(&store.leases, *self.id).is_some()
+    }
+}
+
+impl ReadOp for Lease<'_> {
+    fn execute(&self, store: &Store, _: &User, now_ms: u64) -> Reply {
+        let id = *self.id;
+        let name = |name: &'static str| Reply::Value(name.into());
+        let Some((id, lease)) = find(&store.leases, id) else {
+            return no_lease(id);
+        };
+        let keys = store.keys.leased(id).map(Key::as_slice);
+        let live = keys.filter(|key| store.get(key).is_some());
+        let names = live.map(|key| Reply::Value(Bytes::copy_from_slice(key)));
+        Reply::List(vec![
+            name("ttl"),
+            integer(lease.ttl_ms),
+            name("remaining"),
+            integer(lease.deadline_ms.saturating_sub(now_ms)),
+            name("keys"),
+            Reply::List(names.collect()),
+        ])
+    }
+}
+
+impl ReadOp for ListLeases {
+    fn execute(&self, store: &Store, user: &User, now_ms: u64) -> Reply {
+        let leases = store.leases.map().iter_from(&self.range.first());
+        let visible = leases.filter(|(_, lease)| user.controls(&lease.owner));
+        self.range.reply(visible.map(|(id, lease)| {
+            let remaining_ms = lease.deadline_ms.saturating_sub(now_ms);
+            let keys = store.keys.leased_len(*id) as u64;
+            (id.get(), &lease.owner, [lease.ttl_ms, remaining_ms, keys])
+        }))
+    }
+}
+
+/// One page of a list that is ordered by id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct IdRange {
+    pub(crate) after: u64,
+    pub(crate) limit: u64,
+}
+
+/// Parses the options of `LEASE LIST` and `SESSION LIST`.
+pub(super) fn id_range(args: &Args<'_>) -> Result<IdRange, Error> {
+    let mut range = IdRange {
+        after: 0,
+        limit: LIST_MAX,
+    };
+    for at in (2..args.len()).step_by(2) {
+        let has_value = at + 1 < args.len();
+        if has_value && args.is(at, "AFTER") {
+            let after = args.integer(at + 1)?.try_into();
+            range.after = after.map_err(|_| err("AFTER must not be negative"))?;
+        } else if has_value && args.is(at, "LIMIT") {
+            range.limit = args.limit(at + 1, LIST_MAX)?;
+        } else {
+            let name = args.spec.name;
+            return Err(err(format!(
+                "syntax error: usage: {name} LIST [AFTER id] [LIMIT n]"
+            )));
+        }
+    }
+    Ok(range)
+}
+
+impl IdRange {
+    pub(super) fn first(self) -> NonZeroU64 {
+        NonZeroU64::MIN.saturating_add(self.after)
+    }
+
+    /// Builds the page from rows of id, owner and further numbers.
+    pub(super) fn reply<'a>(self, rows: impl Iterator<Item = (u64, &'a User, [u64; 3])>) -> Reply {
+        let rows = rows.map(|(id, owner, numbers)| {
+            let owner = owner.name().map(|name| Reply::Value(name.to_owned().into()));
+            let head = [integer(id), owner.unwrap_or(Reply::Nil)];
+            Reply::List(head.into_iter().chain(numbers.map(integer)).collect())
+        });
+        Reply::List(rows.take(self.limit.min(LIST_MAX) as usize).collect())
+    }
+}
+
+impl Field for IdRange {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.after.encode(out);
+        self.limit.encode(out);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        let (after, limit) = (reader.number()?, reader.number()?);
+        Ok(IdRange { after, limit })
+    }
+}

@@ -1,0 +1,14 @@
+//! The items that a command family needs.
+
+pub(super) use bytes::Bytes;
+
+pub(super) use crate::kv::encoding::fields::Reader;
+pub(super) use crate::kv::encoding::{Field, enum_field};
+pub(super) use crate::kv::keyspace::{Life, Record};
+pub(super) use crate::kv::ops::declare::operations;
+pub(super) use crate::kv::ops::{Context, Cost, ReadOp, Source, WriteOp};
+pub(super) use crate::kv::reply::{integer, value_or_nil};
+pub(super) use crate::kv::{
+    Args, Code, Command, CommandSpec, Error, Flag, Keys, Malformed, Mutation, Parsed, Query, Read, Reply,
+    Scope, Store, Subcommand, User, err, spec,
+};

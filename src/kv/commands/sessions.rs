@@ -1,0 +1,130 @@
+//! `SESSION` and its subcommands. See `kv::dedup::session` for how `SEQ` uses a session.
+
+use super::prelude::*;
+use crate::kv::SESSIONS_MAX;
+use crate::kv::access::ownership::Access;
+use crate::kv::access::quota::Resource;
+use crate::kv::commands::leases::{IdRange, id_range, parse_ttl, ttl_error};
+use crate::kv::dedup::session::{Session, no_session};
+
+const DEFAULT_TTL_MS: u64 = 3600 * 1000;
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(super) const SESSIONS: &'static [Self] = &[spec("SESSION", -2, &[Flag::Write], Keys::NONE)
+        .syntax("OPEN|CLOSE|LIST|HELP")
+        .summary("manages sessions for SEQ, which expire when idle; see HELP SESSION")
+        .subcommands(SUBCOMMANDS)
+        .parser(session)];
+}
+
+const SUBCOMMANDS: &[Subcommand] = &[
+    Subcommand(
+        "OPEN",
+        "[ms]",
+        "opens a session; returns its id. It expires after ms without a SEQ (default: one hour). Its latest 128 \
+         sequence numbers may arrive in any order",
+    ),
+    Subcommand("CLOSE", "id", "closes the session"),
+    Subcommand(
+        "LIST",
+        "[AFTER id] [LIMIT n]",
+        "returns your sessions, or all if you may access all keys: id, owner, TTL and remaining time in ms, highest n",
+    ),
+    Subcommand("HELP", "", "lists the subcommands"),
+];
+
+operations! {
+    writes {
+        45 => BASE OpenSession { life_ms: u64 } in Scope::Owned(Access::Create);
+        47 => BASE CloseSession { id: u64 } in Scope::Owned(Access::UseSession(*id));
+    }
+    reads {
+        14 => V2("SESSION LIST") ListSessions { range: IdRange } in Scope::Listing;
+    }
+}
+
+fn session<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    match args.bytes(1).to_ascii_uppercase().as_slice() {
+        b"OPEN" => {
+            let life_ms = if args.len() == 2 {
+                DEFAULT_TTL_MS
+            } else {
+                args.expect_len(3)?;
+                parse_ttl(args, 2)?
+            };
+            Ok(A::write(Command::OpenSession { life_ms }))
+        }
+        b"CLOSE" => {
+            args.expect_len(3)?;
+            let id = args.positive(2, "a session id must be a number returned by SESSION OPEN")?;
+            Ok(A::write(Command::CloseSession { id }))
+        }
+        b"LIST" => Ok(Read::from(ListSessions {
+            range: id_range(args)?,
+        })
+        .into()),
+        _ => Err(args.unknown_subcommand()),
+    }
+}
+
+impl WriteOp for OpenSession<'_> {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        // Sessions have their own limits and do not count towards `max_memory`.
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+        let (life_ms, user) = (*self.life_ms, context.user);
+        if store.sessions.len() >= SESSIONS_MAX {
+            let text = format!("there are {SESSIONS_MAX} sessions, the most there may be; nothing was done");
+            return Reply::error(Code::Busy, text);
+        }
+        // An empty session takes memory too.
+        for resource in [Resource::Sessions, Resource::SeqReplies] {
+            if let Some(error) = resource.quota_error(store.sessions.ledger(), user, user) {
+                return error;
+            }
+        }
+        let owner = store.sessions.ledger().intern(user);
+        let deadline_ms = store.time_ms.saturating_add(life_ms);
+        store
+            .sessions
+            .put(store.applied, Session::new(life_ms, deadline_ms, owner));
+        integer(store.applied)
+    }
+
+    fn validation_error(&self) -> Option<Reply> {
+        ttl_error(*self.life_ms)
+    }
+}
+
+impl WriteOp for CloseSession<'_> {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let id = *self.id;
+        match store.sessions.remove(&id) {
+            Some(session) if session.deadline_ms > store.time_ms => Reply::Ok,
+            _ => no_session(id),
+        }
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+}
+
+impl ReadOp for ListSessions {
+    fn execute(&self, store: &Store, user: &User, now_ms: u64) -> Reply {
+        let sessions = store.sessions.map().iter_from(&self.range.first().get());
+        let open = sessions.filter(|(_, session)| session.deadline_ms > store.time_ms);
+        let visible = open.filter(|(_, session)| user.controls(&session.owner));
+        self.range.reply(visible.map(|(id, session)| {
+            let remaining_ms = session.deadline_ms.saturating_sub(now_ms);
+            let numbers = [session.life_ms, remaining_ms, session.newest()];
+            (*id, &session.owner, numbers)
+        }))
+    }
+}

@@ -1,0 +1,152 @@
+//! Replies and errors.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use crate::kv::COPIED_MAX_BYTES;
+use crate::kv::keyspace::Record;
+
+/// A reply from the state machine or the node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reply {
+    /// `OK`.
+    Ok,
+    /// A status message.
+    Text(Cow<'static, str>),
+    /// A number.
+    Integer(i64),
+    /// The bytes of a value.
+    Value(Bytes),
+    /// No value.
+    Nil,
+    /// Several replies.
+    List(Vec<Reply>),
+    /// An error; its code says whether the command may have taken effect.
+    Error(Error),
+}
+
+/// An error reply.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{} {text}", code.as_str())]
+pub struct Error {
+    /// The class, which says whether the command may have taken effect.
+    pub code: Code,
+    /// One sentence: what is wrong, and where.
+    pub text: Cow<'static, str>,
+}
+
+impl Error {
+    /// An error of this class, with this sentence.
+    pub fn new(code: Code, text: impl Into<Cow<'static, str>>) -> Error {
+        let text = text.into();
+        Error { code, text }
+    }
+}
+
+/// The classes of errors. All but `UnknownResult` mean: not done, and never will be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Code {
+    /// Syntax, unknown command, wrong number of arguments, wrong type, out of range.
+    Err,
+    /// Authentication is needed.
+    NoAuth,
+    /// The user lacks permission.
+    NoPerm,
+    /// Wrong user or password.
+    WrongPass,
+    /// No leader is known.
+    ClusterDown,
+    /// The leader is changing; the command was not appended.
+    TryAgain,
+    /// The node is still loading its data directory.
+    Loading,
+    /// Over a limit; try again later.
+    Busy,
+    /// The memory bound is reached.
+    Oom,
+    /// The disk is full, or the node is shutting down.
+    ReadOnly,
+    /// Another membership change is in progress.
+    Conflict,
+    /// The change feed's start is before the history that is kept.
+    Compacted,
+    /// The session is unknown or expired.
+    NoSession,
+    /// Perhaps done: proposed, but the outcome is not known.
+    UnknownResult,
+    /// HELLO asked for an unsupported protocol version.
+    NoProto,
+    /// A transaction was discarded because one of its commands was rejected.
+    ExecAbort,
+}
+
+impl Code {
+    /// All codes, in the order of their numbers on the wire.
+    pub const ALL: [Code; 16] = [
+        Code::Err,
+        Code::NoAuth,
+        Code::NoPerm,
+        Code::WrongPass,
+        Code::ClusterDown,
+        Code::TryAgain,
+        Code::Loading,
+        Code::Busy,
+        Code::Oom,
+        Code::ReadOnly,
+        Code::Conflict,
+        Code::Compacted,
+        Code::NoSession,
+        Code::UnknownResult,
+        Code::NoProto,
+        Code::ExecAbort,
+    ];
+
+    /// The code as clients see it.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Code::Err => "ERR",
+            Code::NoAuth => "NOAUTH",
+            Code::NoPerm => "NOPERM",
+            Code::WrongPass => "WRONGPASS",
+            Code::ClusterDown => "CLUSTERDOWN",
+            Code::TryAgain => "TRYAGAIN",
+            Code::Loading => "LOADING",
+            Code::Busy => "BUSY",
+            Code::Oom => "OOM",
+            Code::ReadOnly => "READONLY",
+            Code::Conflict => "CONFLICT",
+            Code::Compacted => "COMPACTED",
+            Code::NoSession => "NOSESSION",
+            Code::UnknownResult => "UNKNOWNRESULT",
+            Code::NoProto => "NOPROTO",
+            Code::ExecAbort => "EXECABORT",
+        }
+    }
+}
+
+impl Reply {
+    /// An error reply.
+    pub fn error(code: Code, text: impl Into<Cow<'static, str>>) -> Reply {
+        Reply::Error(Error::new(code, text))
+    }
+}
+
+pub(super) fn value_or_nil(record: Option<&Record>) -> Reply {
+    record.map_or(Reply::Nil, |record| Reply::Value(record.value.clone()))
+}
+
+#[inline]
+pub(super) fn copy_or_nil(record: Option<&Record>) -> Reply {
+    match record {
+        Some(record) if record.value.len() <= COPIED_MAX_BYTES => {
+            Reply::Value(Bytes::copy_from_slice(&record.value))
+        }
+        record => value_or_nil(record),
+    }
+}
+
+/// Counts, lengths and indexes are far below 2^63.
+pub(super) fn integer(number: impl TryInto<i64>) -> Reply {
+    Reply::Integer(number.try_into().unwrap_or(i64::MAX))
+}
