@@ -135,7 +135,12 @@ impl World {
     /// Checks the committed state against true time and against the members' versions.
     pub(super) fn check_time_and_level(&self) {
         let store: &Store = self.readers.store();
-        if self.uneven.wrong_clock.is_some() && store.time_ms() > 0 {
+        if self
+            .uneven
+            .wrong_clock
+            .is_some_and(|id| !self.has_been_sole_voter(id))
+            && store.time_ms() > 0
+        {
             let error_ms = store.time_ms().abs_diff(EPOCH_MS + self.now / MS);
             assert!(
                 error_ms.max(store.clock_offset_ms().unsigned_abs()) < TIME_ERROR_MAX_MS,
@@ -157,6 +162,12 @@ impl World {
                 );
             }
         }
+    }
+
+    /// The clock of a sole voter is a majority, so it may move time.
+    fn has_been_sole_voter(&self, id: u64) -> bool {
+        let mut memberships = self.checker.memberships.iter();
+        memberships.any(|membership| membership.voters.iter().eq([&NodeId(id)]))
     }
 
     fn has_always_been_member(&self, id: u64) -> bool {
