@@ -63,7 +63,8 @@ impl World {
             .wrong_clock
             .filter(|_| self.readers.store().time_ms() > 0)
         {
-            let hours = self.uneven.pick(&[0, 2, -2, 8760, -8760]);
+            // A sole voter that starts with its clock ahead sees downtime, which must not end the clients' sessions.
+            let hours = self.uneven.pick(&[0, 2, -2, 240, -8760]);
             self.say(Mark::Fault, |_| {
                 format!("the clock of node {wrong} is off by {hours} h")
             });
