@@ -177,8 +177,8 @@ impl Space {
         }
         if self.is_read_only(cx) || leader_is_read_only(cx) {
             problems.push(
-                "the cluster is read-only because too few voters have disk space: reads, deletes and lease renewals \
-                 continue; delete keys or add space"
+                "the cluster is read-only because too few voters have disk space: reads and deletes continue, and \
+                 lease renewals until half of the reserve is used; delete keys or add space"
                     .into(),
             );
         }
