@@ -119,6 +119,11 @@ impl Raft {
         }
     }
 
+    /// Whether the voters that meet this condition form a quorum.
+    pub(crate) fn has_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        self.quorum_value(counts) == Some(true)
+    }
+
     /// The greatest value that a quorum of the voters has reached; `None` without voters.
     pub(crate) fn quorum_value<T: Ord + Copy>(&self, value: impl Fn(NodeId) -> T) -> Option<T> {
         majority_value(self.memberships.latest(), value)

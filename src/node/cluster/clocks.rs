@@ -212,8 +212,7 @@ fn may_step_time(cx: &Context) -> bool {
         && cx.raft.log().last().index.0 == cx.store.applied()
         && cx
             .raft
-            .quorum_value(|id| id == cx.raft.id() || cx.peers.report(id).is_some())
-            == Some(true)
+            .has_quorum(|id| id == cx.raft.id() || cx.peers.report(id).is_some())
 }
 
 /// What to add to this node's wall clock to get cluster time; 0 while the two agree or log time is not known.

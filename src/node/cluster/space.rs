@@ -126,7 +126,7 @@ impl Space {
             let is_depleted = cx.peers.report(id).is_some_and(|report| report.reserve_depleted);
             id == cx.raft.id() || (cx.raft.is_active(id) && !is_depleted)
         };
-        self.has_used_half_of_reserve() || cx.raft.quorum_value(has_reserve) != Some(true)
+        self.has_used_half_of_reserve() || !cx.raft.has_quorum(has_reserve)
     }
 
     /// The error for a write that there is no space for. A follower leaves that decision to the leader, and a leader
@@ -202,7 +202,7 @@ fn blocking_voters(cx: &Context, needs_space: bool) -> Vec<NodeId> {
     };
     let can_append =
         |id: NodeId| id == own || (cx.raft.is_active(id) && !is_low(id) && !report(id).disk_stalled);
-    if !cx.raft.is_leader() || (!is_low(own) && cx.raft.quorum_value(can_append) == Some(true)) {
+    if !cx.raft.is_leader() || (!is_low(own) && cx.raft.has_quorum(can_append)) {
         return Vec::new();
     }
     let membership = cx.raft.membership();
