@@ -37,7 +37,7 @@ const SNAPSHOT_TIMEOUT_MS: u64 = 600_000;
 const ENTRY_OVERHEAD_BYTES: usize = 64 * 1024;
 /// The longest entry, and the longest reply to a follower's write: an old value, what a transaction has read. This
 /// node's own limits.max_request has no part in it. Another node may take longer requests, and what that one leads has
-/// to reach this one, or nothing behind it would ever be committed (trap 3.25).
+/// to reach this one, or nothing behind it would ever be committed.
 const ENTRY_MAX_BYTES: usize = REQUEST_MAX_BYTES as usize + ENTRY_OVERHEAD_BYTES;
 const _: () = assert!(kv::REPLY_MAX_BYTES <= REQUEST_MAX_BYTES as usize);
 const FRAME_MAX_BYTES: u32 = transport::frame_max_bytes(ENTRY_MAX_BYTES);

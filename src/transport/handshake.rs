@@ -2,9 +2,9 @@
 //! refused with a reason that says what to do, because a human will read it.
 //!
 //! Nothing else is read or written before both sides have agreed, so no message of another cluster, or
-//! meant for another node, reaches the core (traps 3.39, 3.45). While one side does not know the cluster's
-//! id, the name decides alone, except on a restored node (`restored`). Who is let in, and with which data folder, is
-//! in `members`.
+//! meant for another node, reaches the core. While one side does not know the cluster's
+//! id, the name decides alone, except on a restored node (`restored`). `members` decides which nodes and data
+//! directories are admitted.
 //!
 //! Missing: without TLS a node id is believed.
 

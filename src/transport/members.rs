@@ -1,8 +1,8 @@
 //! Whom a node lets in: the members of its latest membership, each with the data folder that belongs to it.
 //!
 //! A server that comes back with an empty data folder has forgotten its votes and what it acknowledged: under its
-//! old id it could vote twice and let committed entries go (Diss. 3.8, trap 3.37). A server that was removed would
-//! campaign for ever (trap 3.5). Both are turned away, and told what to do, because a human reads it at night.
+//! old id it could vote twice and let committed entries go (Diss. 3.8). A server that was removed would
+//! campaign for ever. Both are turned away, and told what to do, because a human reads it at night.
 //!
 //! Only a node whose latest membership the other lacks may refuse it for that: a node that lags behind must never
 //! refuse one whose membership it has not heard of, or the cluster could not form or heal. So a node without any

@@ -174,8 +174,7 @@ impl Options {
     }
 }
 
-/// The limit of a frame where an entry may carry up to `entry_max_bytes`: 256 KiB and the largest entry
-/// (trap 3.25).
+/// The limit of a frame where an entry may carry up to `entry_max_bytes`: 256 KiB and the largest entry.
 pub const fn frame_max_bytes(entry_max_bytes: usize) -> u32 {
     let bytes = FRAME_TARGET_BYTES + FRAME_OVERHEAD_BYTES + entry_max_bytes;
     if bytes > u32::MAX as usize {

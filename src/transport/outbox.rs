@@ -3,7 +3,7 @@
 //! The urgent lane holds what is small and keeps the cluster together: votes, heartbeats, answers. The bulk
 //! lane holds entries, chunks of snapshots and forwarded commands, first in, first out. Each write takes
 //! everything urgent and then as much of the bulk lane as fits into [`GATHER_BYTES`], and at least one frame of
-//! it: a small frame waits for one such write at most (trap 3.27), and a large one is never starved.
+//! it: a small frame waits for one such write at most, and a large one is never starved.
 //!
 //! Memory: each lane is bounded by `queue_max_bytes` and one frame more, replies by four times as much, all by
 //! `queue_max_frames`, the calls by `calls_max`; and what `shortcut` holds. What does not fit is not taken; nobody

@@ -1,5 +1,5 @@
 //! Long frames in pieces, so that heartbeats and votes are not kept behind them: an entry may be of 64 MiB, and takes
-//! seconds on a slow way, in which its receiver would believe its leader dead (trap 3.27).
+//! seconds on a slow way, in which its receiver would believe its leader dead.
 //!
 //! A frame that is cut is written piece by piece, each one a frame of its own (`Part`), and before each piece goes what
 //! is urgent. Nothing else comes between them, so the receiver has at most one such frame under way.

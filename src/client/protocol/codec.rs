@@ -239,7 +239,7 @@ fn too_long(limits: &Limits) -> ProtocolError {
 /// The first byte of a TLS handshake.
 pub(crate) const TLS: u8 = 0x16;
 
-/// What to tell whoever opens with a byte that starts no line.
+/// The error for a request whose first byte belongs to another protocol.
 fn foreign(first: u8) -> String {
     match first {
         TLS => "this looks like TLS, which is not enabled on this port".into(),

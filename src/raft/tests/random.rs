@@ -149,7 +149,7 @@ impl Chaos {
         }
     }
 
-    /// Everything in flight is lost, and time goes on until somebody asks for votes; some of those who had lost
+    /// Everything in flight is lost, and time goes on until a server asks for votes; some of those who had lost
     /// their leader before lead now, with logs that end differently.
     fn silence(&mut self) {
         let slow = self.world.leader().filter(|_| self.rng.one_in(2));
