@@ -13,6 +13,8 @@ pub struct Extensions {
     /// `cluster.max_feature_level`: the highest feature level that the cluster may be raised to, at least 1. `None`
     /// leaves it unpinned.
     pub max_feature_level: Option<u32>,
+    /// `storage.fixed_snapshot_interval`: the interval between snapshots does not grow with the state.
+    pub fixed_snapshot_interval: bool,
     /// `listen.allow_unauthenticated_clients`: a client port without `[auth]` is intended, so there is no warning.
     pub allow_unauthenticated_clients: bool,
     /// `listen.allow_plaintext_peers`: a peer port without TLS is intended, so there is no warning.
@@ -25,13 +27,20 @@ impl Extensions {
         // No `..` here: a new field must be classified before this compiles.
         let Extensions {
             max_feature_level,
+            fixed_snapshot_interval,
             allow_unauthenticated_clients: _,
             allow_plaintext_peers: _,
         } = newer;
-        let keys = [(
-            "cluster.max_feature_level",
-            self.max_feature_level != *max_feature_level,
-        )];
+        let keys = [
+            (
+                "cluster.max_feature_level",
+                self.max_feature_level != *max_feature_level,
+            ),
+            (
+                "storage.fixed_snapshot_interval",
+                self.fixed_snapshot_interval != *fixed_snapshot_interval,
+            ),
+        ];
         keys.into_iter()
             .filter_map(|(key, differs)| differs.then_some(key))
             .collect()

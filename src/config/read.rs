@@ -47,7 +47,7 @@ pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option
     }
     let cluster = cluster(source, extensions, has_state);
     let raft = raft(source);
-    let storage = storage(source);
+    let storage = storage(source, extensions);
     let limits = limits(source);
     let log = log(source);
     let users = auth(source);
@@ -188,10 +188,17 @@ fn raft(source: &mut Source) -> Raft {
     }
 }
 
-fn storage(source: &mut Source) -> Storage {
-    let known = ["fsync", "segment_size", "snapshot_log_bytes", "min_free_space"];
+fn storage(source: &mut Source, extensions: &mut Extensions) -> Storage {
+    let known = [
+        "fsync",
+        "segment_size",
+        "snapshot_log_bytes",
+        "fixed_snapshot_interval",
+        "min_free_space",
+    ];
     let mut table = source.section("storage", &known);
     let table = &mut table;
+    extensions.fixed_snapshot_interval = flag(source, table, "fixed_snapshot_interval", false);
     Storage {
         fsync: flag(source, table, "fsync", true),
         segment_size: size(source, table, "segment_size", KIB..=4 * GIB, 64 * MIB),

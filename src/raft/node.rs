@@ -102,6 +102,8 @@ pub struct Raft {
     pub(super) snapshot: SnapshotHeader,
     /// Where it ends in the log: [`Log::end`].
     pub(super) snapshot_end: u64,
+    /// What the driver has added to `max_log_bytes`.
+    pub(super) extra_log_bytes: u64,
     /// That snapshot can't be read: followers wait for a newer one.
     pub(super) snapshot_is_lost: bool,
     /// Chunks to send and to store.
@@ -165,6 +167,7 @@ impl Raft {
             last_applied: recovered.snapshot.index,
             snapshot,
             snapshot_end: 0,
+            extra_log_bytes: 0,
             snapshot_is_lost: false,
             chunks: Chunks::default(),
             role: Role::Follower(Follower::default()),

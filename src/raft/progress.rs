@@ -74,6 +74,8 @@ pub struct SnapshotTransfer {
     acked: u64,
     /// The next chunk to send.
     next_chunk: u64,
+    /// The number of chunks that may be in flight.
+    window: u64,
     /// The follower has all chunks and is installing the snapshot.
     is_complete: bool,
     /// The follower's position is unknown after a timeout or reconnect. One chunk is sent, and the response says where
@@ -85,8 +87,11 @@ pub struct SnapshotTransfer {
     at: Ticks,
 }
 
-/// Per follower: enough to keep the connection busy during disk writes, and few enough not to delay heartbeats.
-const MAX_CHUNKS_IN_FLIGHT: u64 = 4;
+/// The window while the size of the chunks is unknown or the follower is throttled. It keeps a local link busy.
+const MIN_CHUNKS_IN_FLIGHT: u64 = 4;
+
+/// With chunks of 128 KiB, this carries 300 MB/s over a round trip of 20 ms.
+const MAX_CHUNKS_IN_FLIGHT: u64 = 48;
 
 /// An AppendEntries in flight.
 #[derive(Clone, Copy, Debug)]
@@ -348,6 +353,7 @@ impl SnapshotTransfer {
             header,
             acked: 0,
             next_chunk: 0,
+            window: MIN_CHUNKS_IN_FLIGHT,
             is_complete: false,
             is_probing: true,
             is_rewound: false,
@@ -360,10 +366,22 @@ impl SnapshotTransfer {
         self.header.last
     }
 
+    /// Widens the window by one chunk, or narrows it to the number of chunks of this size that fit in `max_bytes`.
+    pub fn resize_window(&mut self, chunk_bytes: usize, max_bytes: usize) {
+        let fitting = (max_bytes / chunk_bytes.max(1)) as u64;
+        self.window = fitting
+            .min(self.window + 1)
+            .clamp(MIN_CHUNKS_IN_FLIGHT, MAX_CHUNKS_IN_FLIGHT);
+    }
+
     /// Returns the next chunk number and counts it as sent, if the window allows. The driver ignores numbers past the
     /// end.
-    pub fn take_chunk(&mut self, now: Ticks) -> Option<u64> {
-        let limit = if self.is_probing { 1 } else { MAX_CHUNKS_IN_FLIGHT };
+    pub fn take_chunk(&mut self, now: Ticks, is_throttled: bool) -> Option<u64> {
+        let limit = match (self.is_probing, is_throttled) {
+            (true, _) => 1,
+            (false, true) => MIN_CHUNKS_IN_FLIGHT,
+            (false, false) => self.window,
+        };
         if self.is_complete || self.next_chunk >= self.acked.saturating_add(limit) {
             return None;
         }
@@ -385,6 +403,7 @@ impl SnapshotTransfer {
         }
         self.is_complete = false;
         self.next_chunk = self.acked;
+        self.window = MIN_CHUNKS_IN_FLIGHT;
         self.is_probing = true;
         self.is_rewound = false;
     }
@@ -408,6 +427,7 @@ impl SnapshotTransfer {
             self.at = now;
         } else if next_chunk == self.acked && !self.is_complete && !self.is_rewound {
             self.next_chunk = next_chunk;
+            self.window = MIN_CHUNKS_IN_FLIGHT;
             self.is_rewound = true;
         }
     }
@@ -497,7 +517,21 @@ mod tests {
     }
 
     fn chunks(transfer: &mut SnapshotTransfer) -> Vec<u64> {
-        std::iter::from_fn(|| transfer.take_chunk(Ticks(0))).collect()
+        std::iter::from_fn(|| transfer.take_chunk(Ticks(0), false)).collect()
+    }
+
+    #[test]
+    fn the_chunk_window_doubles_each_round_trip_up_to_its_size_in_bytes() {
+        for (chunk_bytes, expected) in [(128 << 10, [1, 5, 10, 20, 40, 48]), (1 << 20, [1, 5, 8, 8, 8, 8])] {
+            let mut transfer = SnapshotTransfer::new(SnapshotHeader::default(), Ticks(0));
+            let rounds = [(); 6].map(|()| {
+                let sent = std::iter::from_fn(|| transfer.take_chunk(Ticks(0), false)).count();
+                (0..sent).for_each(|_| transfer.resize_window(chunk_bytes, 8 << 20));
+                transfer.on_chunk_response(transfer.next_chunk, false, Ticks(0));
+                sent
+            });
+            assert_eq!(rounds, expected);
+        }
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub(super) struct Chunks {
 }
 
 /// The maximum number of queued chunks, more than a correct leader has in flight. Dropped chunks are resent.
-const CHUNKS_TO_STORE_MAX: usize = 16;
+const CHUNKS_TO_STORE_MAX: usize = 64;
 
 /// After this many election timeouts of silence, no log is retained and no snapshot is taken for a follower.
 const UNRESPONSIVE_TIMEOUTS: u64 = 20;
@@ -66,15 +66,33 @@ impl Raft {
         self.options.window.max_bytes
     }
 
+    /// The size of the committed log beyond which nothing more is appended.
+    pub(crate) fn log_limit(&self) -> u64 {
+        (self.options.max_log_bytes as u64).saturating_add(self.extra_log_bytes)
+    }
+
+    /// Sets the log limit to `max_log_bytes` plus `bytes`.
+    pub(crate) fn extend_log_limit(&mut self, bytes: u64) {
+        self.extra_log_bytes = bytes;
+    }
+
+    /// The size of the entries that are in memory or follow the newest snapshot.
+    pub(crate) fn retained_log_bytes(&self) -> u64 {
+        self.retained_bytes_upto(self.log.last().index)
+    }
+
+    fn retained_bytes_upto(&self, index: Index) -> u64 {
+        self.log.end(index) - self.log.end(self.log.base().index).min(self.snapshot_end)
+    }
+
     /// Whether nothing more may be appended until a snapshot is taken.
     pub(super) fn log_is_full(&self) -> bool {
-        let begin = self.log.end(self.log.base().index).min(self.snapshot_end);
-        self.log.end(self.commit_index) - begin > self.options.max_log_bytes as u64
+        self.retained_bytes_upto(self.commit_index) > self.log_limit()
     }
 
     /// Whether the log after the newest snapshot, committed or not, has reached seven eighths of its bound.
     pub(crate) fn log_is_nearly_full(&self) -> bool {
-        self.log.end(self.log.last().index) - self.snapshot_end > self.options.max_log_bytes as u64 / 8 * 7
+        self.log.end(self.log.last().index) - self.snapshot_end > self.log_limit() / 8 * 7
     }
 
     /// The index to pass to [`Raft::drop_log`] to retain at least `bytes` of committed entries.
@@ -127,7 +145,7 @@ impl Raft {
         let followers = leader.progress.values();
         let responsive = followers.filter(|progress| self.is_responsive(progress));
         let needed = responsive.map(needed).min().unwrap_or(all);
-        match self.log.size_bytes_held() <= self.options.max_log_bytes / 2 {
+        match self.log.size_bytes_held() as u64 <= self.log_limit() / 2 {
             true => needed,
             false => needed.max(newest),
         }
@@ -211,7 +229,7 @@ impl Raft {
         let State::Snapshot(transfer) = &mut progress.state else {
             return false;
         };
-        let Some(chunk) = transfer.take_chunk(now) else {
+        let Some(chunk) = transfer.take_chunk(now, progress.throttle.is_throttled()) else {
             return false;
         };
         let request = InstallSnapshot {
@@ -224,6 +242,18 @@ impl Raft {
         let envelope = self.envelope(peer, 0, Message::InstallSnapshot(request));
         self.chunks.to_send.push(envelope);
         true
+    }
+
+    /// Reports a chunk that the driver has read, so that the window can be sized in bytes.
+    pub(crate) fn chunk_filled(&mut self, envelope: &Envelope) {
+        if let (Role::Leader(leader), Message::InstallSnapshot(request)) = (&mut self.role, &envelope.message)
+            && let Some(transfer) = leader
+                .progress
+                .get_mut(&envelope.to)
+                .and_then(Progress::snapshot_transfer_mut)
+        {
+            transfer.resize_window(request.data.len(), self.options.window.max_bytes);
+        }
     }
 
     /// Queues a snapshot chunk for the driver, unless this server already has the entries that the snapshot covers.

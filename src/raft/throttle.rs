@@ -114,7 +114,7 @@ impl Raft {
     /// Whether replication to this follower is paused. Only a follower that lags by more than a window is throttled.
     pub(super) fn should_pause(&mut self, peer: NodeId) -> bool {
         let (now, commit_index) = (self.now, self.commit_index);
-        let log_has_capacity = self.log.size_bytes_held() < self.options.max_log_bytes / 8 * 3;
+        let log_has_capacity = (self.log.size_bytes_held() as u64) < self.log_limit() / 8 * 3;
         let Role::Leader(leader) = &mut self.role else {
             return false;
         };

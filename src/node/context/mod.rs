@@ -32,6 +32,8 @@ pub struct Context {
     pub clock: LogClock,
     pub peers: Peers,
     pub founding: Founding,
+    /// A leader parks writes until then, to give a snapshot time to finish.
+    pub writes_paused_until: Ticks,
     /// Set when this node is elected.
     log_end: Option<LogEnd>,
     entries: EntryEncoder,
@@ -51,6 +53,7 @@ impl Context {
             raft,
             store,
             peers: Peers::default(),
+            writes_paused_until: Ticks(0),
             log_end: None,
             entries: EntryEncoder::default(),
             applied_term: Term(0),
@@ -113,9 +116,9 @@ impl Context {
         self.raft.leader().map(|leader| (self.raft.term(), leader))
     }
 
-    /// Whether a leader parks requests: while it transfers leadership, and until the cluster has an id.
+    /// Whether a leader parks requests: while it transfers leadership or paces writes, and until the cluster has an id.
     pub fn holds_requests(&self) -> bool {
-        self.raft.is_transferring() || !self.founding.is_done()
+        self.raft.is_transferring() || !self.founding.is_done() || self.now.ticks < self.writes_paused_until
     }
 
     /// Whether this leader was removed and is stepping down. It will not learn its successor, so peers must retry.

@@ -25,7 +25,7 @@ pub struct Options {
     pub fsync: bool,
     /// How long RAFT SNAPSHOT may wait until it is written: a large state on a slow disk takes minutes.
     pub snapshot_timeout_ms: u64,
-    /// The size of the log after the last snapshot that triggers the next one.
+    /// The minimum size of the log after the last snapshot that triggers the next one.
     pub snapshot_log_bytes: u64,
     /// The bytes of values after which applying pauses until the next iteration. See [`APPLY_WRITTEN_BYTES`].
     pub apply_written_bytes: u64,
@@ -37,6 +37,8 @@ pub struct Options {
 pub struct Settings {
     /// `cluster.max_feature_level`: while this node is a member, the leader does not raise the level above it.
     pub max_feature_level: Option<u32>,
+    /// `storage.fixed_snapshot_interval`: the interval between snapshots does not grow with the state.
+    pub fixed_snapshot_interval: bool,
 }
 
 /// The default amount to apply per iteration: a few milliseconds of work.

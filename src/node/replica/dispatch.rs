@@ -94,7 +94,7 @@ impl<C> Replica<C> {
             return origin.reply(error, host);
         }
         let deadline = self.cx.request_deadline();
-        let may_lead = self.cx.raft.is_leader() && self.cx.founding.is_done();
+        let may_lead = self.cx.raft.is_leader() && !self.cx.holds_requests();
         if may_lead && !self.router.has_backlog(&self.cx) {
             self.propose(write, deadline, origin, host);
         } else {

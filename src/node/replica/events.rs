@@ -117,7 +117,13 @@ impl<C> Replica<C> {
     /// Handles the result of background work on a snapshot.
     pub fn on_snapshot(&mut self, event: SnapshotEvent, host: &mut impl Host<CallId = C>) {
         match event {
-            SnapshotEvent::Filled(envelope) => host.send(envelope),
+            SnapshotEvent::Filled(envelope) => {
+                // Release 0.1.0 drops the chunks of a larger window.
+                if !self.cx.peers.is_legacy(envelope.to) {
+                    self.cx.raft.chunk_filled(&envelope);
+                }
+                host.send(envelope);
+            }
             SnapshotEvent::Stored {
                 to,
                 request_id,

@@ -90,7 +90,7 @@ impl<C> Replica<C> {
             space: Space::new(now.ticks),
             clocks: ClockSync::new(now),
             expiry: Expiry::default(),
-            compaction: Compaction::new(&cx.store),
+            compaction: Compaction::new(&cx),
             stages: Arc::default(),
             timings: WriteTimings::default(),
             arrived: Copies::default(),

@@ -18,7 +18,7 @@ use crate::raft::{EntryId, Envelope, Message, SnapshotHeader};
 use crate::storage::{Snapshots, Superfluous};
 
 /// The chunk queue holds a few of the leader's windows. Further chunks are dropped, and Raft resends them.
-const CHUNKS_MAX: usize = 64;
+const CHUNKS_MAX: usize = 192;
 
 /// After this long without a chunk, files are closed and a partial snapshot is discarded.
 const IDLE: Duration = Duration::from_secs(60);

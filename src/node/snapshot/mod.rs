@@ -1,5 +1,6 @@
 //! Snapshots: when to take them, and how they are written, sent and received.
 
+mod log_budget;
 mod policy;
 mod stream;
 

@@ -4,7 +4,8 @@
 //! Raft then truncates the log in memory, in steps. A failure changes nothing and is retried later. If the log in
 //! memory grows large relative to the state, it is truncated earlier.
 
-use crate::kv::{Code, Reply, Store};
+use super::log_budget::{LogBudget, snapshot_interval};
+use crate::kv::{Code, Reply};
 use crate::node::context::{Context, Host, Local};
 use crate::node::feeds::Feeds;
 use crate::raft::{EntryId, Index, NodeId, SnapshotHeader, Ticks};
@@ -39,6 +40,7 @@ pub struct Compaction {
     /// The snapshot that is being written or registered.
     in_flight: Option<InFlight>,
     truncation: Option<Truncation>,
+    budget: LogBudget,
     /// Why the last one failed, and when to try again.
     failure: Option<String>,
     not_before: Ticks,
@@ -84,9 +86,11 @@ struct Waiting {
 }
 
 impl Compaction {
-    /// `store` is the state of the newest snapshot, or empty without one.
-    pub fn new(store: &Store) -> Compaction {
+    /// The state must be that of the newest snapshot, or empty without one.
+    pub fn new(cx: &Context) -> Compaction {
+        let store = &cx.store;
         Compaction {
+            budget: LogBudget::new(cx),
             written_ms: store.time_ms().saturating_add_signed(store.clock_offset_ms()),
             state_bytes: store.bytes(),
             ..Compaction::default()
@@ -164,16 +168,17 @@ impl Compaction {
     fn is_due(&self, cx: &Context, node: Conditions) -> bool {
         let log_bytes = cx.raft.log_bytes_after_snapshot() as u64;
         let limit = cx.options.snapshot_log_bytes;
+        let interval = snapshot_interval(cx, node.free_bytes);
         match node.is_diverged {
             // A diverged state must not replace its log, unless the log is nearly full: this node would then stop
             // acknowledging entries, and the quorum may need it.
-            true => log_bytes > limit.saturating_mul(3),
+            true => log_bytes > interval.saturating_add(limit.saturating_mul(2)),
             false if node.is_low_on_space => {
                 // On the disk short entries take several times their length.
                 let frees_space = log_bytes > limit / 16 || self.has_obsolete_data(cx, log_bytes);
                 self.may_fit(cx, node) && (frees_space || cx.raft.wants_snapshot())
             }
-            false => cx.raft.wants_snapshot() || log_bytes > limit || self.skip_past.is_some(),
+            false => cx.raft.wants_snapshot() || log_bytes > interval || self.skip_past.is_some(),
         }
     }
 
@@ -252,6 +257,8 @@ impl Compaction {
         if self.in_flight.is_none() && is_wanted {
             self.begin_snapshot(cx, node, feeds, host);
         }
+        let interval = snapshot_interval(cx, node.free_bytes);
+        self.budget.update(cx, interval, self.in_flight.is_some());
         self.truncate_step(cx) || self.schedule_truncation(cx, node)
     }
 

@@ -4,6 +4,7 @@ mod clocks;
 mod gating;
 mod leases;
 mod levels;
+mod log_budget;
 mod once;
 mod snapshots;
 mod space;
@@ -237,6 +238,8 @@ struct World {
     cut: Vec<u64>,
     /// For the next start of a node: how many bytes of entries may be under way to a follower.
     window_bytes: usize,
+    max_log_bytes: usize,
+    fixed_snapshot_interval: bool,
     /// How far each node's wall clock is ahead of `now`.
     skews: BTreeMap<u64, i64>,
     /// Nodes that start with `cluster.max_feature_level = 1`.
@@ -266,6 +269,8 @@ impl World {
             nodes: BTreeMap::new(),
             cut: Vec::new(),
             window_bytes: 1 << 22,
+            max_log_bytes: usize::MAX,
+            fixed_snapshot_interval: true,
             skews: BTreeMap::new(),
             pinned: Vec::new(),
             legacy: Vec::new(),
@@ -302,10 +307,13 @@ impl World {
         }
         let mut raft_options = raft_options(id);
         raft_options.window.max_bytes = self.window_bytes;
+        raft_options.max_log_bytes = self.max_log_bytes;
         let raft = Raft::new(raft_options, recovered, self.now.ticks);
         let max_feature_level = self.pinned.contains(&id).then_some(1);
-        let machine =
-            Replica::new(options, raft, store, self.now_at(id)).with_settings(Settings { max_feature_level });
+        let machine = Replica::new(options, raft, store, self.now_at(id)).with_settings(Settings {
+            max_feature_level,
+            fixed_snapshot_interval: self.fixed_snapshot_interval,
+        });
         self.nodes
             .insert(id, (machine, Effects::new(id, incarnation, disk)));
     }

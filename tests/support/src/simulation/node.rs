@@ -422,6 +422,8 @@ impl Node {
         };
         let mut settings = Settings::default();
         settings.max_feature_level = (self.version != Version::Current).then_some(1);
+        // Most nodes take snapshots often, whatever the size of the state.
+        settings.fixed_snapshot_interval = raft.id().0 % 3 != 0;
         self.required_level = 1;
         self.process = Some(Process {
             machine: Machine::new(options, raft, store, now).with_settings(settings),

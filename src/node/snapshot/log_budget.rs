@@ -1,0 +1,78 @@
+//! How far the log may grow between snapshots, and how fast while one is being written.
+//!
+//! A snapshot is due once the log is larger than the state (Diss. 5.1.2). Snapshots then write no more bytes than the
+//! log does, however large the state is, and a restart replays a log of about the state's size.
+
+use crate::node::context::Context;
+use crate::raft::Ticks;
+
+/// Parked writes are retried at this granularity, so a pause may end this much late. The next one is shorter for it.
+const PAUSE_CREDIT_MS: u64 = 20;
+
+/// The log growth that triggers a snapshot.
+pub fn snapshot_interval(cx: &Context, free_bytes: u64) -> u64 {
+    let (least, state_bytes) = (cx.options.snapshot_log_bytes, cx.store.bytes());
+    if state_bytes <= least || cx.settings.fixed_snapshot_interval {
+        return least;
+    }
+    // The disk must still hold the snapshot, and the log that is appended while it is written.
+    let needed = state_bytes.saturating_add(least).saturating_mul(2);
+    match free_bytes.saturating_sub(cx.options.min_free_space_bytes) >= needed {
+        true => state_bytes,
+        false => least,
+    }
+}
+
+/// Keeps Raft's log limit above the snapshot interval, and slows writers down before they reach it.
+#[derive(Debug, Default)]
+pub struct LogBudget {
+    /// What is added to the configured limit.
+    extra_bytes: u64,
+    /// The size of the log at the last update.
+    used_bytes: u64,
+    /// When the bytes appended so far are paid for at the permitted rate.
+    paid_at_us: u64,
+}
+
+impl LogBudget {
+    /// A recovered log was sized for a state that has yet to be rebuilt from it, and must not count as full.
+    pub fn new(cx: &Context) -> LogBudget {
+        let used_bytes = cx.raft.retained_log_bytes();
+        LogBudget {
+            extra_bytes: used_bytes.saturating_sub(cx.raft.log_limit() / 2),
+            used_bytes,
+            paid_at_us: 0,
+        }
+    }
+
+    pub fn update(&mut self, cx: &mut Context, interval: u64, is_writing_snapshot: bool) {
+        let used_bytes = cx.raft.retained_log_bytes();
+        let appended = used_bytes.saturating_sub(std::mem::replace(&mut self.used_bytes, used_bytes));
+        let wanted = (interval - cx.options.snapshot_log_bytes) / 2 * 3;
+        // After a large delete, the limit falls only once the log has been compacted.
+        if wanted > self.extra_bytes || used_bytes <= interval {
+            self.extra_bytes = wanted;
+        }
+        cx.raft.extend_log_limit(self.extra_bytes);
+        let left = cx.raft.log_limit().saturating_sub(used_bytes);
+        let is_tight = left < cx.raft.log_limit().saturating_sub(interval) / 2;
+        if !(is_writing_snapshot && is_tight && cx.raft.is_leader()) {
+            self.paid_at_us = 0;
+        } else if appended > 0 {
+            self.charge(cx, appended, left);
+        }
+        cx.writes_paused_until = Ticks(self.paid_at_us / 1000);
+    }
+
+    /// Permits the rate that would use up the `left` bytes in one request timeout. The rate falls as they do, but no
+    /// pause exceeds a quarter of that timeout.
+    fn charge(&mut self, cx: &Context, appended: u64, left: u64) {
+        let timeout_us = cx.options.request_timeout_ms.saturating_mul(1000);
+        let now_us = cx.now.ticks.0.saturating_mul(1000);
+        let from_us = self.paid_at_us.max(now_us.saturating_sub(PAUSE_CREDIT_MS * 1000));
+        let cost_us = appended.saturating_mul(timeout_us).div_ceil(left.max(1));
+        self.paid_at_us = from_us
+            .saturating_add(cost_us)
+            .min(now_us.saturating_add(timeout_us / 4));
+    }
+}
