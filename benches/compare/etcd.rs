@@ -1,6 +1,7 @@
-//! Three nodes of etcd, and a load for them: Put and linearizable Range, to the node that leads.
+//! Three nodes of etcd, and a load for them: Put and linearizable Range.
 
 use std::cell::RefCell;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -10,6 +11,7 @@ use futures::future::{join_all, try_join_all};
 use prost::Message;
 use raftline::base::rng::Rng;
 use rustix::time::{ClockId, clock_gettime};
+use support::proxy::Proxy;
 
 use crate::grpc::{Connection, Method};
 use crate::processes::{Process, free_ports, wait_for_listener};
@@ -17,6 +19,10 @@ use crate::{Load, Run, Subject, WARM_UP, median};
 
 /// etcd refuses writes when its file is larger, and keeps every value that a key ever had.
 const QUOTA_BYTES: &str = "8589934592";
+
+/// Offsets from a node's client port.
+const PEER_OFFSET: u16 = 1;
+const RELAY_OFFSET: u16 = 2;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -63,9 +69,17 @@ struct Header {
 }
 
 /// `None` where there is no `etcd`.
-pub fn start(folder: &Path) -> Option<Subject> {
+pub fn start(folder: &Path, rtt: Duration) -> Option<Subject> {
     let base = free_ports();
-    let nodes: Vec<Process> = (0..3).map(|n| spawn(folder, base, n)).collect::<Option<_>>()?;
+    let relay = (!rtt.is_zero()).then(|| relay(base, rtt));
+    let advertised = if relay.is_some() {
+        RELAY_OFFSET
+    } else {
+        PEER_OFFSET
+    };
+    let nodes: Vec<Process> = (0..3)
+        .map(|n| spawn(folder, base, advertised, n))
+        .collect::<Option<_>>()?;
     let ports: Vec<u16> = (0..3).map(|n| client_port(base, n)).collect();
     ports.iter().copied().for_each(wait_for_listener);
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -75,9 +89,13 @@ pub fn start(folder: &Path) -> Option<Subject> {
     Some(Subject {
         name: "etcd, 3 nodes",
         run: Box::new(move |load, duration| {
-            let _run = &nodes;
+            let _run = (&nodes, &relay);
             runtime.block_on(async {
-                let port = leader(&ports).await;
+                let leader = leader(&ports).await;
+                let port = *ports
+                    .iter()
+                    .find(|port| (**port != leader) == load.at_follower)
+                    .unwrap();
                 measure(port, load, duration).await
             })
         }),
@@ -85,13 +103,29 @@ pub fn start(folder: &Path) -> Option<Subject> {
 }
 
 fn client_port(base: u16, n: u16) -> u16 {
-    base + 2 * n
+    base + 3 * n
 }
 
-fn spawn(folder: &Path, base: u16, n: u16) -> Option<Process> {
+fn relay(base: u16, rtt: Duration) -> Proxy {
+    let address = |n: u16, offset: u16| SocketAddr::from(([127, 0, 0, 1], client_port(base, n) + offset));
+    let routes = [0, 1, 2].map(|n| {
+        (
+            u64::from(n) + 1,
+            address(n, RELAY_OFFSET),
+            address(n, PEER_OFFSET),
+        )
+    });
+    let relay = Proxy::for_any_protocol(&routes);
+    relay.set_round_trip(rtt);
+    relay
+}
+
+fn spawn(folder: &Path, base: u16, advertised: u16, n: u16) -> Option<Process> {
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let name = |n: u16| format!("etcd-{n}");
-    let (client, peer) = (url(client_port(base, n)), |n: u16| url(client_port(base, n) + 1));
+    let (client, peer) = (url(client_port(base, n)), |n: u16| {
+        url(client_port(base, n) + advertised)
+    });
     let members: Vec<String> = (0..3).map(|n| format!("{}={}", name(n), peer(n))).collect();
     let child = Command::new("etcd")
         .args(["--name", &name(n), "--quota-backend-bytes", QUOTA_BYTES])
@@ -101,7 +135,7 @@ fn spawn(folder: &Path, base: u16, n: u16) -> Option<Process> {
             "--advertise-client-urls",
             &client,
         ])
-        .args(["--listen-peer-urls", &peer(n)])
+        .args(["--listen-peer-urls", &url(client_port(base, n) + PEER_OFFSET)])
         .args(["--initial-advertise-peer-urls", &peer(n)])
         .args(["--initial-cluster", &members.join(","), "--data-dir"])
         .arg(folder.join(name(n)))

@@ -39,7 +39,7 @@ pub fn start(folder: &Path) -> Subject {
     thread::spawn(move || run(lead(listener, disk, followers)));
     Subject {
         name: "floor, 3 nodes",
-        run: Box::new(move |load, duration| resp::run(&address, load, duration, &[])),
+        run: Box::new(move |load, duration| resp::run(&address, load, duration)),
     }
 }
 

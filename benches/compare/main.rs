@@ -1,18 +1,16 @@
-//! raftline beside Redis and etcd on the same disk and the same cores, in one run:
+//! Compares raftline with Redis and etcd in one run, on the same disk and cores.
 //!
 //! ```sh
-//! cargo bench --bench compare                     # three rounds of 3 s for each load
-//! cargo bench --bench compare -- --rounds 7 --seconds 10 --plot compare.svg
+//! cargo bench --bench compare                                       # strings, scripts and collections
+//! cargo bench --bench compare -- strings --only 16KiB --rounds 7    # some of the loads
+//! cargo bench --bench compare -- --rtt 0,2,20 --plot network.svg    # a delay between the nodes
 //! ```
 //!
-//! Three nodes of `raftline dev`, one `redis-server` with `appendfsync always`, and three nodes of `etcd` as they are
-//! without configuration (both Debian's packages) take the same loads in turn, so that a busy minute meets all of
-//! them; what is printed are medians, and what raftline's rate is of theirs in the same run. Beside them what the same
-//! takes where nothing is done but what has to be (`floor`), and one durable write to this disk. What is not on the
-//! PATH is left out.
+//! The servers are three raftline nodes, one `redis-server` with `appendfsync always`, three `etcd` nodes, and a
+//! minimal replicated log (`floor`). They take each load in turn, and the output shows medians.
 //!
-//! All but etcd are asked by `raftline bench`, etcd by this process (`etcd`): both are one thread that keeps the
-//! same number of requests under way. The share of a core that the latter takes is printed too.
+//! `raftline bench` generates the string loads, except for etcd, which this process drives over gRPC. Both use one
+//! thread and keep the same number of requests in flight.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -20,9 +18,11 @@
     clippy::indexing_slicing
 )]
 
+mod commands;
 mod etcd;
 mod floor;
 mod grpc;
+mod network;
 mod processes;
 mod raftline;
 mod redis;
@@ -35,17 +35,27 @@ use std::time::{Duration, Instant};
 
 use ::raftline::base::units::size;
 use ::raftline::cmd::chart::{self, Chart, Scale};
-use clap::Parser;
+use clap::{Parser, ValueEnum};
+use support::tools::which;
 
 #[derive(Parser)]
 struct Arguments {
+    /// The suites to run
+    #[arg(value_enum, default_values = ["strings", "scripts", "collections"])]
+    suites: Vec<Suite>,
+    /// Run only the string loads whose name contains this text
+    #[arg(long, default_value = "")]
+    only: String,
+    /// Instead of the suites, compare with etcd at these round-trip times between nodes
+    #[arg(long, value_name = "MS", value_delimiter = ',')]
+    rtt: Vec<u64>,
     /// How often each load is run on each server
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// How long each run is
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
-    /// Draws the rates beside those of Redis into this file, an SVG
+    /// Plot the string rates, or with --rtt the latencies, in this SVG file
     #[arg(long)]
     plot: Option<PathBuf>,
     /// What cargo says to every bench
@@ -53,11 +63,15 @@ struct Arguments {
     bench: bool,
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Suite {
+    Strings,
+    Scripts,
+    Collections,
+}
+
 /// Before each run, and not measured.
 const WARM_UP: Duration = Duration::from_millis(500);
-/// What raftline's rate should be, at least: of that of Redis under every load, and of that of etcd with 64 clients.
-const GOALS: &str = "goals: 0.8 of redis; 8 times etcd with 64 clients; one client's write in less than 1.3 times the \
-                     floor's time";
 
 /// Requests that are always under way; the reads are linearizable where there is a choice.
 #[derive(Clone, Copy)]
@@ -66,6 +80,7 @@ struct Load {
     /// Under way on each connection.
     depth: usize,
     reads: bool,
+    at_follower: bool,
     value_bytes: u64,
     keys: u64,
 }
@@ -78,6 +93,7 @@ impl Load {
             (false, n) => format!("{n} clients"),
         };
         match (self.depth, self.value_bytes) {
+            _ if self.at_follower => format!("{clients}, follower"),
             (1, VALUE_BYTES) => clients,
             (1, bytes) => format!("{clients}, {}", size(bytes)),
             (depth, _) => format!("{clients} × {depth} deep"),
@@ -93,6 +109,7 @@ const fn load(connections: usize, depth: usize, reads: bool) -> Load {
         connections,
         depth,
         reads,
+        at_follower: false,
         value_bytes: VALUE_BYTES,
         keys: 10_000,
     }
@@ -107,7 +124,7 @@ const fn large(value_bytes: u64) -> Load {
 }
 
 // Reads come when all keys are there, and large values when nobody reads any more. A request has at most 1 MiB.
-const LOADS: [Load; 8] = [
+const LOADS: [Load; 9] = [
     load(1, 1, false),
     load(64, 1, false),
     load(256, 1, false),
@@ -116,6 +133,10 @@ const LOADS: [Load; 8] = [
     load(64, 16, true),
     large(16 << 10),
     large(1000 << 10),
+    Load {
+        value_bytes: 16 << 10,
+        ..load(64, 1, false)
+    },
 ];
 
 /// What a server made of a load.
@@ -136,12 +157,28 @@ struct Subject {
 
 fn main() {
     let arguments = Arguments::parse();
+    if !arguments.rtt.is_empty() {
+        return network::run(&arguments);
+    }
+    for suite in &arguments.suites {
+        match suite {
+            Suite::Strings => strings(&arguments),
+            _ if which("redis-server").is_none() => {
+                println!("{suite:?} skipped: redis-server is not on the PATH")
+            }
+            Suite::Scripts => commands::scripts(&arguments),
+            Suite::Collections => commands::collections(&arguments),
+        }
+    }
+}
+
+fn strings(arguments: &Arguments) {
     let folder = tempfile::tempdir().unwrap();
     let others = [
         ("redis-server", redis::start(folder.path())),
-        ("etcd", etcd::start(folder.path())),
+        ("etcd", etcd::start(folder.path(), Duration::ZERO)),
     ];
-    let mut subjects = vec![raftline::start(folder.path())];
+    let mut subjects = vec![raftline::start(Duration::ZERO)];
     for (program, subject) in others {
         match subject {
             Some(subject) => subjects.push(subject),
@@ -149,55 +186,47 @@ fn main() {
         }
     }
     subjects.push(floor::start(folder.path()));
-    print!("{:<22}", "");
-    subjects
-        .iter()
-        .for_each(|subject| print!(" {:>28}", subject.name));
-    subjects[1..]
-        .iter()
-        .for_each(|subject| print!(" {:>9}", format!("÷ {}", first_word(subject.name))));
-    println!(" {:>16}", "write+fdatasync");
-    let duration = Duration::from_secs(arguments.seconds);
+    print_header(&subjects);
     let mut client_percent = vec![0.0; subjects.len()];
     let mut rates = vec![];
-    for load in LOADS {
-        let rounds: Vec<Round> = (0..arguments.rounds)
-            .map(|_| Round::run(&subjects, load, duration, folder.path()))
-            .collect();
-        let of_load = medians(&rounds, |run| run.rate);
-        print_row(load, &rounds, &of_load);
-        rates.push(of_load);
+    let loads: Vec<Load> = LOADS
+        .into_iter()
+        .filter(|load| load.name().contains(&arguments.only))
+        .collect();
+    for &load in &loads {
+        let rounds = Round::run_all(arguments, &subjects, load, folder.path());
+        print_row(load, &rounds);
+        rates.push(medians(&rounds, |run| run.rate));
         for round in &rounds {
             for (most, run) in client_percent.iter_mut().zip(&round.runs) {
                 *most = run.client_percent.max(*most);
             }
         }
     }
-    println!("{GOALS}");
     for (subject, percent) in subjects.iter().zip(client_percent) {
         println!(
             "the load on {} took up to {percent:.0} % of one core",
             first_word(subject.name)
         );
     }
-    if let Some(file) = arguments.plot {
+    if let Some(file) = &arguments.plot {
         let names: Vec<&str> = subjects.iter().map(|subject| subject.name).collect();
-        plot(&file, &names, &rates);
+        plot(file, &loads, &names, &rates);
     }
 }
 
 /// Draws the rates under each load, in the order of the subjects, as parts of that of Redis.
-fn plot(file: &Path, names: &[&str], rates: &[Vec<f64>]) {
+fn plot(file: &Path, loads: &[Load], names: &[&str], rates: &[Vec<f64>]) {
     let Some(redis) = names.iter().position(|name| first_word(name) == "redis") else {
         println!("without Redis there is nothing to draw the rates beside");
         return;
     };
     let row = |n: usize| rates.iter().map(|of_load| of_load[n] / of_load[redis]).collect();
     let chart = Chart {
-        places: &|n| LOADS.get(n).map_or(String::new(), |load| load.name()),
+        places: &|n| loads.get(n).map_or(String::new(), |load| load.name()),
         places_are: "",
         values: &|part| format!("{part:.1}"),
-        values_are: "requests per second; Redis = 1, goal 0.8",
+        values_are: "requests per second; Redis = 1",
         scale: Scale::Linear,
         rows: names
             .iter()
@@ -207,7 +236,7 @@ fn plot(file: &Path, names: &[&str], rates: &[Vec<f64>]) {
     };
     let title =
         "values of 128 bytes where nothing else is said, on two cores and one disk, the load included";
-    chart::draw(file, (1150, 380), title, |area| chart.bars(area, 0.8)).unwrap();
+    chart::draw(file, (1150, 380), title, |area| chart.bars(area, 1.0)).unwrap();
 }
 
 /// Each server once, and the disk.
@@ -218,6 +247,13 @@ struct Round {
 }
 
 impl Round {
+    fn run_all(arguments: &Arguments, subjects: &[Subject], load: Load, folder: &Path) -> Vec<Round> {
+        let duration = Duration::from_secs(arguments.seconds);
+        (0..arguments.rounds)
+            .map(|_| Round::run(subjects, load, duration, folder))
+            .collect()
+    }
+
     fn run(subjects: &[Subject], load: Load, duration: Duration, folder: &Path) -> Round {
         Round {
             runs: subjects
@@ -235,7 +271,19 @@ fn medians(rounds: &[Round], value: fn(&Run) -> f64) -> Vec<f64> {
     (0..rounds[0].runs.len()).map(of).collect()
 }
 
-fn print_row(load: Load, rounds: &[Round], rates: &[f64]) {
+fn print_header(subjects: &[Subject]) {
+    print!("{:<22}", "");
+    for subject in subjects {
+        print!(" {:>28}", subject.name);
+    }
+    for subject in &subjects[1..] {
+        print!(" {:>9}", format!("÷ {}", first_word(subject.name)));
+    }
+    println!(" {:>16}", "write+fdatasync");
+}
+
+fn print_row(load: Load, rounds: &[Round]) {
+    let rates = medians(rounds, |run| run.rate);
     print!("{:<22}", load.name());
     for (rate, p50) in rates.iter().zip(medians(rounds, |run| run.p50_us)) {
         print!(" {:>28}", format!("{rate:.0}/s, p50 {p50:.0} µs"));

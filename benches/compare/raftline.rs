@@ -1,36 +1,33 @@
-//! Three nodes of `raftline dev`.
+//! Three raftline nodes with default settings.
 
-use std::io::{BufRead, BufReader};
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use crate::Subject;
-use crate::processes::{Process, free_ports};
-use crate::resp;
+use support::cluster::Cluster;
 
-pub fn start(folder: &Path) -> Subject {
-    let port = free_ports();
-    let mut dev = Command::new(env!("CARGO_BIN_EXE_raftline"))
-        .args(["dev", "--base-port", &port.to_string(), "--dir"])
-        .arg(folder.join("raftline"))
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let said = BufReader::new(dev.stdout.take().unwrap());
-    let process = Process(dev);
-    let mut lines = said.lines().map_while(Result::ok);
-    assert!(
-        lines.any(|line| line.starts_with("ready")),
-        "the cluster does not start"
-    );
-    // Whoever is not read from blocks one day.
-    std::thread::spawn(move || lines.for_each(drop));
-    let address = format!("127.0.0.1:{port}");
+use crate::{Subject, resp};
+
+/// Starts the nodes. Unless `rtt` is zero, they reach each other through a relay with that round-trip time.
+pub fn cluster(rtt: Duration) -> Cluster {
+    let builder = Cluster::builder(3).set("storage", "segment_size = \"64MiB\"");
+    if rtt.is_zero() {
+        return builder.start();
+    }
+    let cluster = builder.proxied().start();
+    cluster.proxy().set_round_trip(rtt);
+    cluster
+}
+
+pub fn start(rtt: Duration) -> Subject {
+    let cluster = cluster(rtt);
     Subject {
         name: "raftline, 3 nodes",
         run: Box::new(move |load, duration| {
-            let _runs = &process;
-            resp::run(&address, load, duration, &["--to", "leader"])
+            let id = if load.at_follower {
+                cluster.follower()
+            } else {
+                cluster.leader()
+            };
+            resp::run(&cluster.client_address(id).to_string(), load, duration)
         }),
     }
 }

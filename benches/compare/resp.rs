@@ -8,8 +8,8 @@ use support::tools::which;
 
 use crate::{Load, Run, WARM_UP};
 
-/// One load on one server, with more arguments for what is particular about it.
-pub fn run(address: &str, load: Load, duration: Duration, more: &[&str]) -> Run {
+/// One load on one server.
+pub fn run(address: &str, load: Load, duration: Duration) -> Run {
     let options = [
         ("--connections", load.connections.to_string()),
         ("--pipeline", load.depth.to_string()),
@@ -20,7 +20,7 @@ pub fn run(address: &str, load: Load, duration: Duration, more: &[&str]) -> Run 
         ("--duration", format!("{}ms", duration.as_millis())),
     ];
     let options = options.map(|(name, value)| format!("{name} {value}"));
-    let arguments = format!("{} {}", options.join(" "), more.join(" "));
+    let arguments = options.join(" ");
     let json = bench::Load::start_with(program(load), address.parse().unwrap(), &arguments)
         .end()
         .0;
@@ -33,12 +33,19 @@ pub fn run(address: &str, load: Load, duration: Duration, more: &[&str]) -> Run 
     }
 }
 
-/// `raftline`, with many connections as a program that takes its core from nobody when it is woken (SCHED_BATCH, by
-/// `chrt` of util-linux), where that is there. Such clients are on other machines; here they would interrupt the
-/// server after each answer. With one connection every wake-up is a part of what is measured.
+/// With one connection, every wake-up is part of the measured latency, so the scheduling stays as it is.
 fn program(load: Load) -> Command {
     let program = env!("CARGO_BIN_EXE_raftline");
-    if load.connections == 1 || which("chrt").is_none() {
+    match load.connections {
+        1 => Command::new(program),
+        _ => batch_command(program),
+    }
+}
+
+/// Runs a load generator under SCHED_BATCH, if `chrt` is installed. Real clients are on other machines; this one would
+/// otherwise preempt the server after each reply.
+pub fn batch_command(program: &str) -> Command {
+    if which("chrt").is_none() {
         return Command::new(program);
     }
     let mut command = Command::new("chrt");

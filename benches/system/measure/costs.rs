@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use support::bench::bench;
 use support::cluster::Cluster;
-use support::process::{cpu_time, wakeups};
+use support::process::{cpu_time, wakeups, written_bytes};
 use support::wait::{SOON, let_pass, wait_for};
 
 use crate::cluster;
@@ -38,12 +38,10 @@ struct Used {
 
 impl Used {
     fn by(pid: u32) -> Used {
-        let io = fs::read_to_string(format!("/proc/{pid}/io")).unwrap();
-        let written = io.lines().find_map(|line| line.strip_prefix("write_bytes: "));
         Used {
             cpu_us: cpu_time(pid).as_secs_f64() * 1e6,
             wakeups: wakeups(pid),
-            disk_bytes: written.unwrap().parse().unwrap(),
+            disk_bytes: written_bytes(pid),
         }
     }
 }

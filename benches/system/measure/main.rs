@@ -18,6 +18,8 @@
 //! cargo run --release --example measure -- tails        # the slowest writes at half the best rate, DURATION=10m
 //! cargo run --release --example measure -- costs        # what a write takes: time, system calls, wake-ups, bytes
 //! cargo run --release --example measure -- growth       # rates, times and memory as all of it grows, and growth.svg
+//! cargo run --release --example measure -- distance     # catch-up rates at round trips of 0 and 20 ms
+//! cargo run --release --example measure -- amplification amplification-4gb    # disk bytes per stored byte
 //! ```
 //!
 //! The nodes write below the folder for temporary files (`TMPDIR`), which should be on the disk in question.
@@ -57,13 +59,14 @@ mod growth;
 mod members;
 mod overload;
 mod scale;
+mod snapshots;
 mod tails;
 
 const VALUE_BYTES: usize = 128;
 
 fn main() {
     build();
-    let measurements: [(&str, fn()); 17] = [
+    let measurements: [(&str, fn()); 20] = [
         ("failover", failover),
         ("latency", latency),
         ("throughput", throughput),
@@ -81,6 +84,9 @@ fn main() {
         ("tails", tails::tails),
         ("costs", costs::costs),
         ("growth", growth::growth),
+        ("amplification", snapshots::amplification),
+        ("amplification-4gb", snapshots::amplification_4gb),
+        ("distance", snapshots::distance),
     ];
     let wanted: Vec<String> = std::env::args().skip(1).collect();
     for name in &wanted {
@@ -142,6 +148,7 @@ fn builder(nodes: u64) -> Builder {
 fn cluster_with(snapshot_log_bytes: &str) -> Cluster {
     let cluster = builder(3)
         .set("storage", &format!("snapshot_log_bytes = {snapshot_log_bytes:?}"))
+        .set("storage", "fixed_snapshot_interval = true")
         .start();
     cluster.whole();
     println!("three nodes below {}", cluster.folder().display());

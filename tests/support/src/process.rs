@@ -77,3 +77,10 @@ pub fn raise_file_limit() -> u64 {
     .unwrap();
     most
 }
+
+/// The bytes that a process has written to storage.
+pub fn written_bytes(pid: u32) -> u64 {
+    let io = fs::read_to_string(format!("/proc/{pid}/io")).unwrap();
+    let written = io.lines().find_map(|line| line.strip_prefix("write_bytes: "));
+    written.unwrap().parse().unwrap()
+}

@@ -43,6 +43,7 @@ struct Shared {
     /// Told of every change of `state`.
     changed: Condvar,
     stopped: AtomicBool,
+    reads_handshake: bool,
 }
 
 struct State {
@@ -80,6 +81,15 @@ const CHUNKS: usize = 256;
 impl Proxy {
     /// For each node its number, where its proxy listens, and where it listens itself.
     pub fn start(nodes: &[(u64, SocketAddr, SocketAddr)]) -> Proxy {
+        Proxy::start_with(nodes, true)
+    }
+
+    /// Like [`Proxy::start`], for servers other than raftline. Every dialer counts as node 0.
+    pub fn for_any_protocol(nodes: &[(u64, SocketAddr, SocketAddr)]) -> Proxy {
+        Proxy::start_with(nodes, false)
+    }
+
+    fn start_with(nodes: &[(u64, SocketAddr, SocketAddr)], reads_handshake: bool) -> Proxy {
         let state = State {
             links: HashMap::new(),
             connections: vec![],
@@ -91,6 +101,7 @@ impl Proxy {
             state: Mutex::new(state),
             changed: Condvar::new(),
             stopped: AtomicBool::new(false),
+            reads_handshake,
         });
         for &(id, door, target) in nodes {
             let listener = TcpListener::bind(door).expect("the proxy's address is free");
@@ -107,6 +118,15 @@ impl Proxy {
     pub fn change(&self, from: u64, to: u64, change: impl FnOnce(&mut Link)) {
         change(self.shared.lock().links.entry((from, to)).or_default());
         self.shared.changed.notify_all();
+    }
+
+    /// Delays every link by half of `rtt`. The nodes must be numbered from 1.
+    pub fn set_round_trip(&self, rtt: Duration) {
+        let ids = 0..=self.doors.len() as u64;
+        for from in ids.clone() {
+            ids.clone()
+                .for_each(|to| self.change(from, to, |link| link.delay = rtt / 2));
+        }
     }
 
     /// Cuts or mends the cable between `a` and each of `others`, both ways.
@@ -228,7 +248,11 @@ impl Shared {
     }
 
     fn connect(self: Arc<Self>, mut dialer: TcpStream, to: u64, target: SocketAddr) -> io::Result<()> {
-        let hello = first_frame(&mut dialer)?;
+        let hello = if self.reads_handshake {
+            first_frame(&mut dialer)?
+        } else {
+            vec![]
+        };
         let direction = (node_id(&hello).unwrap_or(0), to);
         self.wait_for_cable(direction)?;
         let dialed = TcpStream::connect(target)?;
