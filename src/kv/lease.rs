@@ -109,7 +109,7 @@ impl Store {
             if is_due {
                 self.keys.expire(key);
             } else {
-                self.keys.remove(key);
+                self.delete(key);
             }
         }
         self.leases.remove(&id);

@@ -19,8 +19,8 @@
 //! which covers that one too.
 //!
 //! **Feature levels.** The layout above is that of the base level. From level 2 on, the head starts with
-//! `2 │ 1 │ level │ clock offset` instead of `1 │ 1`, and a lease ends with a flag: whether its grace period is used.
-//! Each lease, session and token then starts with its owner, encoded like the user of a write.
+//! `2 │ 1 │ level │ clock offset │ event filter` instead of `1 │ 1`, and a lease ends with a flag: whether its grace
+//! period is used. Each lease, session and token then starts with its owner, encoded like the user of a write.
 //!
 //! **Trust.** Chunks come from a disk or from another node. Each is checked as it comes, the whole when it
 //! has come: a [`Restore`] gives the state that the stream was made of, or a reason, and takes memory for what
@@ -147,6 +147,7 @@ fn head(view: &View) -> Bytes {
         out.extend([VERSION_WITH_LEVEL, HEAD]);
         put_number(&mut out, view.level().0.into());
         put_signed(&mut out, view.clock_offset_ms());
+        put_number(&mut out, view.event_filter().bits());
     }
     put_number(&mut out, view.applied());
     put_number(&mut out, view.time_ms());
@@ -429,6 +430,7 @@ impl Restore {
                 return Err(reader.malformed("version 2 header at the base feature level"));
             }
             self.store.settings.clock_offset_ms = reader.signed()?;
+            self.store.settings.events = reader.field()?;
         }
         self.store.applied = reader.number()?;
         self.store.time_ms = reader.number()?;

@@ -97,6 +97,7 @@ impl Store {
         self.applied = index;
         self.garbage = None;
         self.keys.changes().forget();
+        self.keys.outbox().reset(self.settings.events);
     }
 
     /// Executes a read. `now_ms` is the local clock. It affects remaining TTLs, but not whether a key exists.

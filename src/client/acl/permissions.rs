@@ -200,6 +200,7 @@ impl Permissions {
                 scope.keys().try_for_each(|key| self.check_key(key))
             }
             Scope::Prefix(prefix) => self.check_prefix(prefix),
+            Scope::Channel { name, .. } => self.check_key(name),
             Scope::AllKeys | Scope::Internal => self.check_range(b"", None),
             // The store checks ownership.
             Scope::Owned(_) | Scope::Listing => Ok(()),

@@ -142,6 +142,8 @@ fn info(spec: &'static CommandSpec) -> Response {
         Flag::Admin => Some("admin"),
         Flag::Fast => Some("fast"),
         Flag::NoAuth => Some("no_auth"),
+        Flag::PubSub => Some("pubsub"),
+        Flag::Blocking => Some("blocking"),
         Flag::Connection => None,
     });
     let integer = |number: i32| Reply::Integer(number.into()).into();

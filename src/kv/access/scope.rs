@@ -17,6 +17,11 @@ pub(crate) enum Scope<'a> {
     Pairs(&'a [(Bytes, Bytes)]),
     Prefix(&'a Bytes),
     AllKeys,
+    /// The channel to which it publishes.
+    Channel {
+        name: &'a Bytes,
+        is_sharded: bool,
+    },
     /// A lease or a session.
     Owned(Access),
     /// All leases or sessions that the user controls.
@@ -34,9 +39,12 @@ impl<'a> Scope<'a> {
             Scope::TwoKeys(first, second) => (Some(first), std::slice::from_ref(second), &[]),
             Scope::Keys(keys) => (None, keys, &[]),
             Scope::Pairs(pairs) => (None, &[], pairs),
-            Scope::Prefix(_) | Scope::AllKeys | Scope::Owned(_) | Scope::Listing | Scope::Internal => {
-                (None, &[], &[])
-            }
+            Scope::Prefix(_)
+            | Scope::AllKeys
+            | Scope::Channel { .. }
+            | Scope::Owned(_)
+            | Scope::Listing
+            | Scope::Internal => (None, &[], &[]),
         };
         first
             .into_iter()
@@ -50,7 +58,9 @@ impl<'a> Scope<'a> {
             Scope::Owned(access) => Some(access),
             Scope::LeasedKey(_, id) => Some(Access::UseLease(id)),
             Scope::Key(_) | Scope::TwoKeys(..) | Scope::Keys(_) | Scope::Pairs(_) => None,
-            Scope::Prefix(_) | Scope::AllKeys | Scope::Listing | Scope::Internal => None,
+            Scope::Prefix(_) | Scope::AllKeys | Scope::Channel { .. } | Scope::Listing | Scope::Internal => {
+                None
+            }
         }
     }
 

@@ -75,6 +75,7 @@ impl WriteOp for Increment<'_> {
         store
             .keys
             .put(key, &Bytes::from(sum.to_string()), store.applied, kept);
+        store.notify(EventClass::String, "incrby", key);
         Reply::Integer(sum)
     }
 }
@@ -93,6 +94,7 @@ impl WriteOp for IncrementFloat<'_> {
             Ok(sum) => {
                 let sum = Bytes::from(sum.to_string());
                 store.keys.put(key, &sum, store.applied, kept);
+                store.notify(EventClass::String, "incrbyfloat", key);
                 Reply::Value(sum)
             }
             Err(problem) => Reply::error(Code::Err, problem.text()),

@@ -52,7 +52,7 @@ impl WriteOp for Delete<'_> {
         let mut count = 0usize;
         for key in keys {
             if store.get_for_write(key).is_some() {
-                store.keys.remove(key);
+                store.delete(key);
                 count += 1;
             }
         }
@@ -73,7 +73,7 @@ impl WriteOp for DeleteIfEqual<'_> {
         let (key, old) = (self.key, self.old);
         let equal = store.get_for_write(key).is_some_and(|record| record.value == old);
         if equal {
-            store.keys.remove(key);
+            store.delete(key);
         }
         Reply::Integer(equal.into())
     }
@@ -95,10 +95,9 @@ impl WriteOp for GetDelete<'_> {
     fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
         let key = self.key;
         // An expired key is removed but not returned.
-        if store.get_for_write(key).is_none() {
-            return Reply::Nil;
-        }
-        store.keys.remove(key).map_or(Reply::Nil, Reply::Value)
+        let value = value_or_nil(store.get_for_write(key));
+        store.delete(key);
+        value
     }
 
     fn returned_key(&self) -> Option<&Bytes> {
@@ -139,9 +138,9 @@ impl WriteOp for GetExpire<'_> {
             return Reply::error(Code::Err, "invalid expire time in 'getex' command");
         }
         let value = value_or_nil(store.get_for_write(key));
-        match at_ms.flatten().map(|at_ms| store.future_expiry(at_ms)) {
-            Some(Some(at)) => store.keys.set_expiry(key, store.applied, Some(at)),
-            Some(None) => drop(store.keys.remove(key)),
+        match at_ms.flatten() {
+            _ if value == Reply::Nil => {}
+            Some(at_ms) => store.expire_at(key, at_ms),
             None => drop(Persist { key }.execute(store, context)),
         }
         value

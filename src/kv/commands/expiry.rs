@@ -113,10 +113,7 @@ impl WriteOp for Expire<'_> {
         if !condition.holds(record.life.expiry.map(NonZeroU64::get), at_ms) {
             return Reply::Integer(0);
         }
-        match store.future_expiry(at_ms) {
-            Some(at) => store.keys.set_expiry(key, store.applied, Some(at)),
-            None => drop(store.keys.remove(key)),
-        }
+        store.expire_at(key, at_ms);
         Reply::Integer(1)
     }
 
@@ -158,6 +155,7 @@ impl WriteOp for Persist<'_> {
             .is_some_and(|record| record.life.expiry.is_some());
         if expiring {
             store.keys.set_expiry(key, store.applied, None);
+            store.notify(EventClass::Generic, "persist", key);
         }
         Reply::Integer(expiring.into())
     }
@@ -272,6 +270,15 @@ enum_field!(Moment, "unknown kind of timestamp";
     0 => In(ms), 1 => At(ms));
 
 impl Store {
+    /// Sets the expiry of an existing key, or deletes the key if that time has passed.
+    pub(super) fn expire_at(&mut self, key: &[u8], at_ms: u64) {
+        let Some(at) = self.future_expiry(at_ms) else {
+            return self.delete(key);
+        };
+        self.keys.set_expiry(key, self.applied, Some(at));
+        self.notify(EventClass::Generic, "expire", key);
+    }
+
     /// Converts a moment to log time, clamped at 0. Returns `None` if its Unix time exceeds `i64::MAX`.
     pub(super) fn resolve(&self, moment: Moment) -> Option<u64> {
         let offset_ms = i128::from(self.clock_offset_ms());

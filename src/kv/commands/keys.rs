@@ -69,6 +69,8 @@ impl WriteOp for Rename<'_> {
             // Remove first, so that the lease never exceeds its key limit.
             store.keys.remove(from);
             store.keys.put(to, &value, store.applied, life);
+            store.notify(EventClass::Generic, "rename_from", from);
+            store.notify(EventClass::Generic, "rename_to", to);
         }
         if if_absent {
             Reply::Integer(moves.into())
@@ -121,6 +123,7 @@ impl WriteOp for Copy<'_> {
             store
                 .keys
                 .put(to, &value, store.applied, Life::until(life.expiry));
+            store.notify(EventClass::Generic, "copy_to", to);
         }
         Reply::Integer(copies.into())
     }
@@ -169,7 +172,7 @@ impl WriteOp for DeletePrefix {
         };
         for (key, is_live) in &keys {
             if *is_live {
-                store.keys.remove(key.as_slice());
+                store.delete(key.as_slice());
             } else {
                 store.keys.expire(key.as_slice());
             }

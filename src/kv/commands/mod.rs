@@ -19,6 +19,7 @@ pub(super) mod expiry;
 pub(super) mod keys;
 pub(super) mod leases;
 mod prelude;
+pub(super) mod pubsub;
 pub(super) mod sessions;
 pub(super) mod spec;
 pub(super) mod strings;
@@ -35,6 +36,7 @@ pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] = by_tag(&[
     expiry::WRITES,
     keys::WRITES,
     leases::WRITES,
+    pubsub::WRITES,
     sessions::WRITES,
     strings::WRITES,
     transaction::WRITES,
@@ -49,6 +51,7 @@ pub(super) static READS: [Option<Decoder<Read>>; 256] = by_tag(&[
     expiry::READS,
     keys::READS,
     leases::READS,
+    pubsub::READS,
     sessions::READS,
     strings::READS,
     transaction::READS,
@@ -65,6 +68,7 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
         ("generic", CommandSpec::LEASES),
         ("generic", CommandSpec::SESSIONS),
         ("generic", CommandSpec::DATABASE),
+        ("pubsub", CommandSpec::PUBSUB),
     ];
     families
         .into_iter()

@@ -65,6 +65,9 @@ pub(crate) enum Flag {
     Connection,
     /// Allowed before `AUTH`.
     NoAuth,
+    PubSub,
+    /// May wait for an element.
+    Blocking,
 }
 
 /// The positions of the keys among the arguments. A `last` of -1 means the last argument.

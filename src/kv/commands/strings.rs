@@ -307,7 +307,14 @@ impl WriteOp for Set<'_> {
             match end {
                 SetEnd::Kept => store.keys.put(key, value, store.applied, kept),
                 SetEnd::Given(life) => store.keys.put(key, value, store.applied, life),
-                SetEnd::Passed => drop(store.keys.remove(key)),
+                SetEnd::Passed => {
+                    store.delete(key);
+                    return reply;
+                }
+            }
+            store.notify(EventClass::String, "set", key);
+            if let SetExpiry::At(_) = expiry {
+                store.notify(EventClass::Generic, "expire", key);
             }
         }
         reply
@@ -391,6 +398,7 @@ impl WriteOp for MultiSet<'_> {
         let pairs = self.pairs;
         for (key, value) in pairs {
             store.keys.put(key, value, store.applied, Life::default());
+            store.notify(EventClass::String, "set", key);
         }
         Reply::Ok
     }
@@ -438,6 +446,7 @@ impl WriteOp for Append<'_> {
         }
         let whole = Bytes::from([old, value].concat());
         store.keys.put(key, &whole, store.applied, kept);
+        store.notify(EventClass::String, "append", key);
         integer(length)
     }
 }
@@ -480,6 +489,7 @@ impl WriteOp for SetRange<'_> {
         }
         let length = whole.len();
         store.keys.put(key, &Bytes::from(whole), store.applied, kept);
+        store.notify(EventClass::String, "setrange", key);
         integer(length)
     }
 }

@@ -18,6 +18,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::LOOKUP_BATCH_SIZE;
 use super::feed::Changes;
+use super::notify::{EventClass, Outbox};
 use crate::base::tree::{Tree, fetch};
 use key::Key;
 
@@ -120,6 +121,7 @@ pub(super) struct Keyspace {
     expired: u64,
     /// What was done since the last entry.
     changes: Changes,
+    outbox: Outbox,
 }
 
 impl Keyspace {
@@ -193,6 +195,7 @@ impl Keyspace {
                 self.bytes += key.as_slice().len() as u64;
                 record.value = own(value);
                 self.map.insert(key.clone(), record);
+                self.outbox.notify(EventClass::New, "new", key.as_slice());
                 Life::default()
             }
         };
@@ -227,6 +230,7 @@ impl Keyspace {
         let key = Key::new(key);
         if self.take(&key).is_some() {
             self.expired += 1;
+            self.outbox.notify(EventClass::Expired, "expired", key.as_slice());
             self.changes.expire(key);
         }
     }
@@ -235,11 +239,13 @@ impl Keyspace {
     pub(super) fn clear(&mut self) -> Keyspace {
         let mut changes = std::mem::take(&mut self.changes);
         changes.clear(self.map.clone());
+        let outbox = std::mem::take(&mut self.outbox);
         let (written_bytes, expired) = (self.written_bytes, self.expired);
         std::mem::replace(
             self,
             Keyspace {
                 changes,
+                outbox,
                 written_bytes,
                 expired,
                 ..Keyspace::default()
@@ -285,6 +291,10 @@ impl Keyspace {
     /// What was done since the last entry.
     pub(super) fn changes(&mut self) -> &mut Changes {
         &mut self.changes
+    }
+
+    pub(super) fn outbox(&mut self) -> &mut Outbox {
+        &mut self.outbox
     }
 
     pub(super) fn map(&self) -> &Tree<Key, Record> {

@@ -13,6 +13,7 @@ use crate::kv::dedup::session::Session;
 use crate::kv::keyspace::key::Key;
 use crate::kv::keyspace::{Record, digest};
 use crate::kv::lease::Lease;
+use crate::kv::notify::EventFilter;
 use crate::kv::ops::control::Settings;
 use crate::kv::store::state_hash;
 use crate::kv::timed::{Timed, weigh};
@@ -129,6 +130,10 @@ impl View {
     /// [`Store::clock_offset_ms`] when the view was taken.
     pub fn clock_offset_ms(&self) -> i64 {
         self.settings.clock_offset_ms
+    }
+
+    pub(in crate::kv) fn event_filter(&self) -> EventFilter {
+        self.settings.events
     }
 
     /// [`Store::bytes`] when the view was taken.

@@ -2,7 +2,7 @@
 
 use crate::kv::keyspace::hash_words;
 use crate::kv::reply::integer;
-use crate::kv::{Code, FeatureLevel, Reply, Store, lease};
+use crate::kv::{Code, EventFilter, FeatureLevel, Reply, Store, lease};
 
 /// A log entry that a leader proposes itself. It has no encoding as a request, so it cannot be forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +27,8 @@ pub(in crate::kv) struct Settings {
     pub(in crate::kv) level: FeatureLevel,
     /// Unix time minus log time. Always 0 at the base level.
     pub(in crate::kv) clock_offset_ms: i64,
+    /// The enabled keyspace notifications. None at the base level.
+    pub(in crate::kv) events: EventFilter,
 }
 
 impl Settings {
@@ -36,7 +38,12 @@ impl Settings {
             return 0;
         }
         let tag = u64::from_le_bytes(*b"settings");
-        hash_words([tag, self.level.0.into(), self.clock_offset_ms.cast_unsigned()])
+        hash_words([
+            tag,
+            self.level.0.into(),
+            self.clock_offset_ms.cast_unsigned(),
+            self.events.bits(),
+        ])
     }
 }
 

@@ -1,0 +1,95 @@
+//! Publishing, and the setting that enables keyspace notifications. Subscriptions belong to connections.
+
+use super::prelude::*;
+use crate::kv::{EventFilter, KEY_MAX_BYTES, Message, VALUE_MAX_BYTES};
+
+/// The maximum length of a channel or a pattern. The notification channel of the longest key fits.
+const CHANNEL_MAX_BYTES: usize = KEY_MAX_BYTES + 64;
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(super) const PUBSUB: &'static [Self] = &[
+        spec("PUBLISH", 3, &[Flag::Write, Flag::PubSub, Flag::Fast], Keys::NONE)
+            .syntax("channel message")
+            .summary("sends the message to subscribers on all nodes; returns their number on this node")
+            .parser(|args| publish(args, false)),
+        spec(
+            "SPUBLISH",
+            3,
+            &[Flag::Write, Flag::PubSub, Flag::Fast],
+            Keys::NONE,
+        )
+        .syntax("shardchannel message")
+        .summary("the same as PUBLISH, for clients that use SSUBSCRIBE")
+        .parser(|args| publish(args, true)),
+    ];
+}
+
+operations! {
+    writes {
+        85 => V2("PUBLISH") Publish { channel: Bytes, payload: Bytes, is_sharded: bool }
+            in Scope::Channel { name: channel, is_sharded: *is_sharded };
+        86 => V2("notify-keyspace-events") SetEventFilter { filter: EventFilter } in Scope::Internal;
+    }
+    reads {
+        85 => V2("notify-keyspace-events") GetEventFilter {} in Scope::Keys(&[]);
+    }
+}
+
+impl Args<'_> {
+    /// Parses a channel or a pattern. It is copied, because a subscription outlives its request.
+    pub(crate) fn channel(&self, at: usize) -> Result<Bytes, Error> {
+        match self.bytes(at).len() {
+            0..=CHANNEL_MAX_BYTES => Ok(Bytes::copy_from_slice(self.bytes(at))),
+            len => Err(err(format!(
+                "a channel or pattern can have at most {CHANNEL_MAX_BYTES} bytes; argument {at} has {len}"
+            ))),
+        }
+    }
+}
+
+fn publish<A: Parsed>(args: &Args<'_>, is_sharded: bool) -> Result<A, Error> {
+    let (channel, payload) = (args.channel(1)?, args.word(2));
+    if payload.len() > VALUE_MAX_BYTES {
+        return Err(err(format!("a message can have at most {VALUE_MAX_BYTES} bytes")));
+    }
+    Ok(Mutation::from(Publish {
+        channel,
+        payload,
+        is_sharded,
+    })
+    .into())
+}
+
+impl WriteOp for Publish {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::new(0, self.payload.len())
+    }
+
+    /// Replies 0, because the store knows no subscribers. The connection substitutes the number on its node.
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        store.keys.outbox().publish(Message {
+            channel: self.channel.clone(),
+            payload: self.payload.clone(),
+            is_sharded: self.is_sharded,
+            key: None,
+        });
+        Reply::Integer(0)
+    }
+}
+
+impl WriteOp for SetEventFilter {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        store.settings.events = self.filter;
+        Reply::Ok
+    }
+}
+
+impl ReadOp for GetEventFilter {
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        Reply::Value(store.settings.events.to_string().into())
+    }
+}
