@@ -18,7 +18,7 @@ use crate::kv::parse_integer;
 /// The most bytes of one reply, with its framing: what Redis allows one value.
 pub(super) const REPLY_MAX_BYTES: usize = 512 << 20;
 /// How deep lists stand in lists.
-const DEPTH_MAX: usize = 32;
+const DEPTH_MAX: usize = crate::kv::REPLY_DEPTH_MAX + 2;
 /// The longest line: of a text, an error or a number.
 const LINE_MAX_BYTES: usize = 4 << 20;
 /// How many items are made room for before they arrive.
@@ -389,7 +389,7 @@ mod tests {
         ] {
             assert!(decode(rubbish).is_err(), "{rubbish:?}");
         }
-        assert!(text(&b"*1\r\n".repeat(40)).contains("32 deep"));
+        assert!(text(&b"*1\r\n".repeat(140)).contains("130 deep"));
         assert!(decode(b"$99999999999\r\n").is_err());
         assert!(decode(&vec![b'+'; LINE_MAX_BYTES + 1]).is_err());
     }

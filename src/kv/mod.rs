@@ -38,6 +38,7 @@ mod level;
 mod notify;
 mod ops;
 mod reply;
+mod shape;
 mod snapshot;
 mod store;
 mod timed;
@@ -74,6 +75,7 @@ pub(crate) use notify::{EventFilter, Message};
 pub(crate) use ops::mutation::{Mutation, Statement};
 pub(crate) use ops::read::Read;
 pub(crate) use ops::write::{Dedup, Unsupported};
+pub(crate) use shape::{REPLY_DEPTH_MAX, Shape, format_double};
 
 /// The maximum length of a key. The minimum is 1.
 pub const KEY_MAX_BYTES: usize = 4096;

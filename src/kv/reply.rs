@@ -1,6 +1,7 @@
 //! Replies and errors.
 
 use std::borrow::Cow;
+use std::fmt;
 
 use bytes::Bytes;
 
@@ -28,7 +29,6 @@ pub enum Reply {
 
 /// An error reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{} {text}", code.as_str())]
 pub struct Error {
     /// The class, which says whether the command may have taken effect.
     pub code: Code,
@@ -42,6 +42,38 @@ impl Error {
         let text = text.into();
         Error { code, text }
     }
+
+    /// An error that clients see as `line`, which starts with any code, such as `WRONGTYPE`. Its class is always
+    /// [`Code::Err`], so a script cannot make a node retry a request.
+    pub(crate) fn custom(line: impl AsRef<str>) -> Error {
+        let line = single_line(line.as_ref());
+        match line.strip_prefix("ERR ") {
+            Some(text) => Error::new(Code::Err, text.to_owned()),
+            None => Error::new(Code::Err, format!("{CUSTOM}{line}")),
+        }
+    }
+}
+
+/// Starts the text of an error that includes its own code. Other texts start with fixed words.
+const CUSTOM: char = '\n';
+
+impl fmt::Display for Error {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.text.strip_prefix(CUSTOM) {
+            Some(line) => out.write_str(line),
+            None => write!(out, "{} {}", self.code.as_str(), self.text),
+        }
+    }
+}
+
+impl From<Error> for Reply {
+    fn from(error: Error) -> Reply {
+        Reply::Error(error)
+    }
+}
+
+pub(super) fn single_line(text: &str) -> String {
+    text.replace(['\r', '\n'], " ")
 }
 
 /// The classes of errors. All but `UnknownResult` mean: not done, and never will be.

@@ -16,6 +16,7 @@ use super::request::State;
 use super::{Connection, Phase, timed_out};
 use crate::client::commands::err;
 use crate::client::protocol::reply::{CHUNK_BYTES, Encoding, Response};
+use crate::client::protocol::resp::Scalars;
 use crate::client::scan;
 use crate::client::scan::walk::{RandomKey, Walker, random};
 use crate::client::service::pins::{Held, PinGuard};
@@ -84,10 +85,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         let _pin;
         match response {
             // A long list of large values is never buffered in full.
-            Response::Reply(Reply::List(replies)) => {
+            Response::Reply(list @ Reply::List(replies)) => {
                 _pin = self.pinning.pin_list(replies);
-                encoding.put_list_head(replies.len() as u64, self.output.buffer());
-                for reply in replies {
+                let mut scalars = Scalars::new(list, encoding == Encoding::Resp3);
+                while let Some(reply) = scalars.next(self.output.buffer()) {
                     match reply {
                         Reply::Value(value) => self.put_value(encoding, value).await?,
                         reply => encoding.put(reply, self.output.buffer()),

@@ -16,7 +16,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use memchr::memchr2;
 
 use crate::base::escape;
-use crate::kv::Reply;
+use crate::kv::{Reply, Shape};
 
 /// U+FEFF in UTF-8, which some editors write at the start of a file.
 pub(crate) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -127,22 +127,19 @@ pub(crate) fn is_http(line: &[u8]) -> bool {
 
 /// Appends the reply, each line ended by CR LF.
 pub(crate) fn encode(reply: &Reply, out: &mut BytesMut) {
-    match reply {
-        Reply::Ok => out.put_slice(b"+OK"),
-        Reply::Text(text) => encode_text(text.as_bytes(), out),
-        Reply::Value(value) => encode_text(value, out),
-        Reply::Integer(number) => super::resp::put_number(b':', *number, out),
-        Reply::Nil => out.put_slice(b"_"),
-        Reply::Error(error) => {
-            out.put_u8(b'-');
-            out.put_slice(error.code.as_str().as_bytes());
-            out.put_u8(b' ');
-            escape::sentence(&error.text, out);
+    match reply.shape() {
+        Shape::Status("OK") => out.put_slice(b"+OK"),
+        Shape::Status(text) | Shape::Double(text) | Shape::BigNumber(text) => {
+            encode_text(text.as_bytes(), out)
         }
-        Reply::List(replies) => {
-            super::resp::head(b'*', replies.len() as u64, out);
-            replies.iter().for_each(|reply| encode(reply, out));
-            return;
+        Shape::Bulk(text) | Shape::Verbatim { text, .. } => encode_text(text, out),
+        Shape::Integer(number) => super::resp::put_number(b':', number, out),
+        Shape::Boolean(value) => super::resp::put_number(b':', value.into(), out),
+        Shape::Null | Shape::NullArray => out.put_slice(b"_"),
+        Shape::Error(error) => return super::resp::encode_error(error, out),
+        Shape::Array(all) | Shape::Set(all) | Shape::Map(all) | Shape::Pairs(all) => {
+            super::resp::head(b'*', all.len() as u64, out);
+            return all.iter().for_each(|reply| encode(reply, out));
         }
     }
     out.put_slice(b"\r\n");

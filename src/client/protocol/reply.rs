@@ -157,7 +157,7 @@ impl Encoding {
         }
         let text: String = lines.iter().flat_map(|line| [line, end]).collect();
         match self {
-            Encoding::Resp3 => resp::encode_verbatim(&text, out),
+            Encoding::Resp3 => resp::encode_verbatim(b"txt", text.as_bytes(), out),
             _ => resp::encode_bulk(text.as_bytes(), out),
         }
     }
@@ -300,6 +300,41 @@ mod tests {
              *2\r\n$5\r\nproto\r\n*1\r\n:3\r\n\
              *2\r\n+proto\r\n*1\r\n:3\r\n"
         );
+    }
+
+    #[test]
+    fn typed_replies_survive_forwarding_in_every_protocol() {
+        let pair = || (value("a"), Reply::double(1.5));
+        let nested = Reply::set([Reply::map([]), Reply::null_array()]);
+        for (reply, expected) in [
+            (
+                Reply::map([pair()]),
+                ["%1 $1 a ,1.5", "*2 $1 a $3 1.5", "*2 +a +1.5"],
+            ),
+            (
+                Reply::pairs([pair(), (Reply::Ok, Reply::Nil)]),
+                [
+                    "*2 *2 $1 a ,1.5 *2 +OK _",
+                    "*4 $1 a $3 1.5 +OK $-1",
+                    "*4 +a +1.5 +OK _",
+                ],
+            ),
+            (nested, ["~2 %0 _", "*2 *0 *-1", "*2 *0 _"]),
+            (Reply::boolean(false), ["#f", ":0", ":0"]),
+            (Reply::big_number("12"), ["(12", "$2 12", "+12"]),
+            (Reply::verbatim(b"mkdn", "x".into()), ["=5 mkd:x", "$1 x", "+x"]),
+            (Error::custom("MINE").into(), ["-MINE"; 3]),
+        ] {
+            let reply = crate::kv::decode_reply(crate::kv::encode_reply(&reply)).unwrap();
+            for (encoding, lines) in [Encoding::Resp3, Encoding::Resp2, Encoding::Line]
+                .iter()
+                .zip(expected)
+            {
+                let mut out = BytesMut::new();
+                encoding.put(&reply, &mut out);
+                assert_eq!(out, format!("{lines} ").replace(' ', "\r\n"));
+            }
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use bytes::{BufMut, BytesMut};
 
-use crate::kv::{Reply, parse_integer};
+use crate::kv::{Error, Reply, Shape, parse_integer};
 
 use super::codec::Limits;
 
@@ -190,26 +190,82 @@ fn put_line(kind: u8, number: i64, end: &[u8], out: &mut BytesMut) {
 /// Appends the reply; `resp3` chooses the version.
 pub(crate) fn encode(reply: &Reply, resp3: bool, out: &mut BytesMut) {
     match reply {
+        // The replies to SET and GET need no classification.
         Reply::Ok => out.put_slice(b"+OK\r\n"),
-        Reply::Text(text) => encode_text(text, out),
         Reply::Value(value) => encode_bulk(value, out),
-        Reply::Integer(number) => {
-            put_number(b':', *number, out);
-            out.put_slice(b"\r\n");
-        }
-        Reply::Nil => out.put_slice(if resp3 { b"_\r\n" } else { b"$-1\r\n" }),
-        Reply::Error(error) => {
-            out.put_u8(b'-');
-            out.put_slice(error.code.as_str().as_bytes());
-            out.put_u8(b' ');
-            crate::base::escape::sentence(&error.text, out);
-            out.put_slice(b"\r\n");
-        }
-        Reply::List(replies) => {
-            head(b'*', replies.len() as u64, out);
-            replies.iter().for_each(|reply| encode(reply, resp3, out));
+        reply => encode_shape(reply, resp3, out),
+    }
+}
+
+#[inline(never)]
+fn encode_shape(reply: &Reply, resp3: bool, out: &mut BytesMut) {
+    match reply.shape() {
+        Shape::Status(text) => encode_text(b'+', text, out),
+        Shape::Error(error) => encode_error(error, out),
+        Shape::Integer(number) => put_line(b':', number, b"\r\n", out),
+        Shape::Null | Shape::NullArray if resp3 => out.put_slice(b"_\r\n"),
+        Shape::Null => out.put_slice(b"$-1\r\n"),
+        Shape::NullArray => out.put_slice(b"*-1\r\n"),
+        Shape::Boolean(value) if resp3 => encode_text(b'#', if value { "t" } else { "f" }, out),
+        Shape::Boolean(value) => put_line(b':', value.into(), b"\r\n", out),
+        Shape::Double(digits) if resp3 => encode_text(b',', digits, out),
+        Shape::BigNumber(digits) if resp3 => encode_text(b'(', digits, out),
+        Shape::Double(digits) | Shape::BigNumber(digits) => encode_bulk(digits.as_bytes(), out),
+        Shape::Verbatim { format, text } if resp3 => encode_verbatim(format, text, out),
+        Shape::Bulk(text) | Shape::Verbatim { text, .. } => encode_bulk(text, out),
+        Shape::Array(_) | Shape::Set(_) | Shape::Map(_) | Shape::Pairs(_) => {
+            let mut scalars = Scalars::new(reply, resp3);
+            while let Some(scalar) = scalars.next(out) {
+                encode(scalar, resp3, out);
+            }
         }
     }
+}
+
+/// Traverses a nested reply, so that the caller can encode it in parts.
+pub(crate) struct Scalars<'a> {
+    resp3: bool,
+    /// The remaining elements of each open aggregate, and whether they are sent as pairs.
+    open: Vec<(&'a [Reply], bool)>,
+}
+
+impl<'a> Scalars<'a> {
+    pub(crate) fn new(reply: &'a Reply, resp3: bool) -> Scalars<'a> {
+        let mut open = Vec::with_capacity(4);
+        open.push((std::slice::from_ref(reply), false));
+        Scalars { resp3, open }
+    }
+
+    /// Returns the next scalar, after appending the heads of the aggregates that precede it.
+    pub(crate) fn next(&mut self, out: &mut BytesMut) -> Option<&'a Reply> {
+        loop {
+            let (remaining, is_paired) = self.open.last_mut()?;
+            let Some(reply) = remaining.split_off_first() else {
+                self.open.pop();
+                continue;
+            };
+            if *is_paired && remaining.len() % 2 == 1 {
+                head(b'*', 2, out);
+            }
+            let (kind, len, open) = match reply.shape() {
+                Shape::Set(all) if self.resp3 => (b'~', all.len(), (all, false)),
+                Shape::Map(all) if self.resp3 => (b'%', all.len() / 2, (all, false)),
+                Shape::Pairs(all) if self.resp3 => (b'*', all.len() / 2, (all, true)),
+                Shape::Array(all) | Shape::Set(all) | Shape::Map(all) | Shape::Pairs(all) => {
+                    (b'*', all.len(), (all, false))
+                }
+                _ => return Some(reply),
+            };
+            head(kind, len as u64, out);
+            self.open.push(open);
+        }
+    }
+}
+
+pub(crate) fn encode_error(error: &Error, out: &mut BytesMut) {
+    out.put_u8(b'-');
+    crate::base::escape::sentence(&error.to_string(), out);
+    out.put_slice(b"\r\n");
 }
 
 /// Appends the head of a list (`*`), map (`%`), set (`~`), bulk (`$`) or verbatim string (`=`) of `len`.
@@ -225,19 +281,20 @@ pub(crate) fn encode_bulk(bytes: &[u8], out: &mut BytesMut) {
 }
 
 /// Appends a text as RESP3's verbatim string, which programs show as it is.
-pub(crate) fn encode_verbatim(text: &str, out: &mut BytesMut) {
-    head(b'=', text.len() as u64 + 4, out);
-    out.put_slice(b"txt:");
-    out.put_slice(text.as_bytes());
+pub(crate) fn encode_verbatim(format: &[u8], text: &[u8], out: &mut BytesMut) {
+    head(b'=', (format.len() + 1 + text.len()) as u64, out);
+    out.put_slice(format);
+    out.put_u8(b':');
+    out.put_slice(text);
     out.put_slice(b"\r\n");
 }
 
 /// A simple string cannot hold a line end; a text that has one goes as a bulk string.
-fn encode_text(text: &str, out: &mut BytesMut) {
+fn encode_text(kind: u8, text: &str, out: &mut BytesMut) {
     if text.bytes().any(|b| b == b'\r' || b == b'\n') {
         return encode_bulk(text.as_bytes(), out);
     }
-    out.put_u8(b'+');
+    out.put_u8(kind);
     out.put_slice(text.as_bytes());
     out.put_slice(b"\r\n");
 }

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 
 use super::fields::{Malformed, Reader, put_bytes, put_number, put_signed};
-use crate::kv::{Code, Error, Reply};
+use crate::kv::{Code, Error, REPLY_DEPTH_MAX, Reply};
 
 const VERSION: u8 = 1;
 
-/// A list of lists of lists … at most so deep. No command answers with more than two.
-const DEPTH_MAX: u32 = 8;
+/// The maximum nesting of lists. A transaction and a verbatim string each add a level to a command's reply.
+const DEPTH_MAX: u32 = REPLY_DEPTH_MAX as u32 + 2;
 
 const OK: u8 = 1;
 const TEXT: u8 = 2;
@@ -18,7 +18,7 @@ const NIL: u8 = 5;
 const LIST: u8 = 6;
 const ERROR: u8 = 7;
 
-/// The bytes of a reply. Lists more than eight deep become errors, which no command makes necessary.
+/// The bytes of a reply. Lists that are nested more deeply than any command returns become errors.
 pub fn encode_reply(reply: &Reply) -> Bytes {
     let mut out = vec![VERSION];
     put_reply(&mut out, reply, 0);
@@ -182,8 +182,11 @@ mod tests {
 
     #[test]
     fn depth_is_bounded() {
-        assert_eq!(decode_reply(encode_reply(&nested(8))), Ok(nested(8)));
-        let cut = format!("{:?}", decode_reply(encode_reply(&nested(9))));
+        assert_eq!(
+            decode_reply(encode_reply(&nested(DEPTH_MAX))),
+            Ok(nested(DEPTH_MAX))
+        );
+        let cut = format!("{:?}", decode_reply(encode_reply(&nested(DEPTH_MAX + 1))));
         assert!(cut.contains("too deeply"), "{cut}");
         let deep = [&[VERSION][..], &[LIST, 1].repeat(100_000)].concat();
         assert!(decode_reply(deep.into()).is_err());
