@@ -38,6 +38,7 @@ mod level;
 mod notify;
 mod ops;
 mod reply;
+mod scripts;
 mod shape;
 mod snapshot;
 mod store;
@@ -64,6 +65,7 @@ pub use reply::{Code, Error, Reply};
 pub use snapshot::{CHUNK_MAX_BYTES, Restore, RestoreError};
 pub use store::{Garbage, Store};
 
+pub(crate) use access::grants::Grants;
 pub(crate) use access::scope::Scope;
 pub(crate) use access::user::User;
 pub(crate) use commands::args::{Args, Words, err};
@@ -75,6 +77,8 @@ pub(crate) use notify::{EventFilter, Message};
 pub(crate) use ops::mutation::{Mutation, Statement};
 pub(crate) use ops::read::Read;
 pub(crate) use ops::write::{Dedup, Unsupported};
+pub(crate) use scripts::draft::Draft;
+pub(crate) use scripts::request::{Caller, ScriptAction, ScriptRequest};
 pub(crate) use shape::{REPLY_DEPTH_MAX, Shape, format_double};
 
 /// The maximum length of a key. The minimum is 1.

@@ -21,6 +21,7 @@
 //! **Feature levels.** The layout above is that of the base level. From level 2 on, the head starts with
 //! `2 │ 1 │ level │ clock offset │ event filter` instead of `1 │ 1`, and a lease ends with a flag: whether its grace
 //! period is used. Each lease, session and token then starts with its owner, encoded like the user of a write.
+//! Cached scripts follow the tokens, in chunks of kind 20: `rank │ source`.
 //!
 //! **Trust.** Chunks come from a disk or from another node. Each is checked as it comes, the whole when it
 //! has come: a [`Restore`] gives the state that the stream was made of, or a reason, and takes memory for what
@@ -48,6 +49,7 @@ use super::encoding::write::{put_user, read_user};
 use super::keyspace::key::Key;
 use super::keyspace::{Life, Record};
 use super::lease::{LEASES_MAX, Lease};
+use super::scripts::cache::{CachedScript, SOURCE_MAX_BYTES};
 use super::timed::Ledger;
 use super::{FeatureLevel, KEY_MAX_BYTES, Store, User, VALUE_MAX_BYTES, View, decode_reply};
 
@@ -61,6 +63,7 @@ const LEASES: u8 = 4;
 const SESSIONS: u8 = 5;
 const ANSWERS: u8 = 6;
 const TOKENS: u8 = 7;
+const SCRIPTS: u8 = 20;
 
 /// A chunk is full from here on. It may exceed this by a record without its value.
 const CHUNK_BYTES: usize = 128 << 10;
@@ -127,7 +130,8 @@ impl View {
         });
         let sessions = sessions.iter().map(|(id, session)| Item::Session(*id, session));
         let tokens = self.tokens().iter().map(|(token, then)| Item::Token(token, then));
-        let tables = leases.chain(sessions).chain(answers).chain(tokens);
+        let scripts = self.scripts().map(Item::Script);
+        let tables = leases.chain(sessions).chain(answers).chain(tokens).chain(scripts);
         Chunks {
             head: Some(head(self)),
             level: self.level(),
@@ -172,6 +176,7 @@ enum Item<'a> {
     Session(u64, &'a Session),
     CachedReply(u64, u64, &'a CachedReply),
     Token(&'a TokenId, &'a Token),
+    Script(&'a CachedScript),
     /// With the kind of its chunk.
     Record(u8, &'a Key, &'a Record),
 }
@@ -184,6 +189,7 @@ impl<'a> Item<'a> {
             Item::Session(..) => SESSIONS,
             Item::CachedReply(..) => ANSWERS,
             Item::Token(..) => TOKENS,
+            Item::Script(_) => SCRIPTS,
             Item::Record(kind, ..) => *kind,
         }
     }
@@ -193,7 +199,7 @@ impl<'a> Item<'a> {
             Item::Lease(_, lease) => Some(&lease.owner),
             Item::Session(_, session) => Some(&session.owner),
             Item::Token(id, _) => Some(&id.owner),
-            Item::CachedReply(..) | Item::Record(..) => None,
+            Item::CachedReply(..) | Item::Script(_) | Item::Record(..) => None,
         }
     }
 
@@ -222,6 +228,10 @@ impl<'a> Item<'a> {
                 put_bytes(out, id.token.as_slice());
                 put_number(out, then.deadline_ms);
                 put_answer(out, &then.answer)
+            }
+            Item::Script(script) => {
+                put_numbers(out, [script.rank, script.source.len() as u64]);
+                &script.source
             }
             Item::Record(kind, key, record) => {
                 put_bytes(out, key.as_slice());
@@ -331,6 +341,9 @@ enum Start {
         deadline_ms: u64,
         fingerprint: u64,
     },
+    Script {
+        rank: u64,
+    },
     Record {
         kind: u8,
         key: Bytes,
@@ -345,6 +358,7 @@ impl Start {
         match self {
             Start::CachedReply { .. } => ANSWERS,
             Start::Token { .. } => TOKENS,
+            Start::Script { .. } => SCRIPTS,
             Start::Record { kind, .. } => *kind,
         }
     }
@@ -409,7 +423,7 @@ impl Restore {
             (HEAD, None) => self.read_head(&chunk, has_level, &mut reader),
             (HEAD, Some(_)) => Err(reader.malformed("duplicate header")),
             (_, None) => Err(reader.malformed("chunk before the header")),
-            (kind @ RECORDS..=TOKENS, Some(head)) => {
+            (kind @ (RECORDS..=TOKENS | SCRIPTS), Some(head)) => {
                 let keys_max = head.count;
                 self.read_items(&mut reader, kind, keys_max)
             }
@@ -472,6 +486,9 @@ impl Restore {
                 }
                 ANSWERS => self.start_of_answer(reader)?,
                 TOKENS => self.start_of_token(reader)?,
+                SCRIPTS => Start::Script {
+                    rank: reader.number()?,
+                },
                 _ if self.len() >= keys_max => {
                     return Err(reader.malformed("more keys than the header declares"));
                 }
@@ -480,6 +497,9 @@ impl Restore {
             let rest = usize::try_from(reader.number()?).unwrap_or(usize::MAX);
             if rest > VALUE_MAX_BYTES && matches!(start, Start::Record { .. }) {
                 return Err(reader.malformed("value too long"));
+            }
+            if rest > SOURCE_MAX_BYTES && kind == SCRIPTS {
+                return Err(reader.malformed("script too long"));
             }
             let value = Vec::new();
             self.take_value(Partial { start, value, rest }, reader)?;
@@ -664,6 +684,7 @@ impl Restore {
                 let answer = answer(fingerprint)?;
                 self.store.tokens.put(token, Token { deadline_ms, answer });
             }
+            Start::Script { rank } => self.store.put_script(&value, rank),
             Start::Record {
                 key, revision, life, ..
             } => {

@@ -5,7 +5,6 @@ use std::fmt;
 use arrayvec::ArrayVec;
 use bytes::Bytes;
 
-use crate::kv::commands::keys::Visited;
 use crate::kv::dedup::once::Tokens;
 use crate::kv::dedup::session::Sessions;
 use crate::kv::keyspace::{COLD_FROM, Keyspace, Record, hash_words};
@@ -14,15 +13,17 @@ use crate::kv::ops::compat::{with_command, with_query};
 use crate::kv::ops::control::Settings;
 use crate::kv::ops::{Context, Operation, ReadOp, WriteOp};
 use crate::kv::reply::copy_or_nil;
+use crate::kv::scripts::cache::Scripts;
 use crate::kv::{Command, LOOKUP_BATCH_SIZE, Query, Reply, User, View};
 
-/// The replicated state.
+/// The replicated state. A clone shares its memory, so cloning does not take longer for more keys.
 #[derive(Clone, Default)]
 pub struct Store {
     pub(super) keys: Keyspace,
     pub(super) leases: Leases,
     pub(super) sessions: Sessions,
     pub(super) tokens: Tokens,
+    pub(super) scripts: Scripts,
     pub(super) settings: Settings,
     /// Log time in milliseconds, as stamped by leaders. It never decreases, and is 0 before the first entry.
     pub(super) time_ms: u64,
@@ -71,11 +72,7 @@ impl Store {
             return self.apply_write(index, time_ms, &command.clone().into());
         }
         self.begin_entry(index, time_ms);
-        let context = &mut Context {
-            user: &User::ANONYMOUS,
-            is_cached: false,
-            visited: Visited::default(),
-        };
+        let context = &mut Context::new(&User::ANONYMOUS, false);
         with_command!(command, op => {
             let error = op.scope().key_error().or_else(|| op.validation_error());
             error.unwrap_or_else(|| op.execute(self, context))
@@ -250,6 +247,7 @@ impl Store {
             self.leases.sum(),
             self.sessions.sum(),
             self.tokens.sum(),
+            self.scripts.sum(),
             self.settings.weight(),
         ];
         sums.into_iter().fold(self.keys.sum(), u64::wrapping_add)
@@ -397,7 +395,7 @@ mod tests {
 
     #[test]
     fn a_store_and_its_view_may_go_to_another_thread() {
-        fn sent<T: Send + Sync + 'static>() {}
+        fn sent<T: Send + Sync + Unpin + std::panic::UnwindSafe + std::panic::RefUnwindSafe + 'static>() {}
         sent::<Store>();
         sent::<View>();
         sent::<Garbage>();

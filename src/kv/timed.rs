@@ -4,7 +4,9 @@
 //! - `sum` is the wrapping sum of [`Timed::weight`] over all of them, as in `keyspace`.
 //! - `ledger` counts them and their [`Timed::bytes`], in total and per owner.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+
+use imbl::OrdSet;
 
 use super::User;
 use crate::base::tree::{Headed, Tree};
@@ -86,7 +88,7 @@ impl Ledger {
 #[derive(Clone)]
 pub(super) struct Table<K, V> {
     map: Tree<K, V>,
-    deadlines: BTreeSet<(u64, K)>,
+    deadlines: OrdSet<(u64, K)>,
     sum: u64,
     ledger: Ledger,
 }
@@ -95,7 +97,7 @@ impl<K, V> Default for Table<K, V> {
     fn default() -> Table<K, V> {
         Table {
             map: Tree::default(),
-            deadlines: BTreeSet::new(),
+            deadlines: OrdSet::new(),
             sum: 0,
             ledger: Ledger::default(),
         }
@@ -155,12 +157,12 @@ impl<K: Headed, V: Timed<K>> Table<K, V> {
 
     /// The first entry by (deadline, key), if it ends at or before this time.
     pub(super) fn first_due(&self, time_ms: u64) -> Option<K> {
-        let (deadline, key) = self.deadlines.first()?;
+        let (deadline, key) = self.deadlines.get_min()?;
         (*deadline <= time_ms).then(|| key.clone())
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.deadlines.first().map(|(deadline, _)| *deadline)
+        self.deadlines.get_min().map(|(deadline, _)| *deadline)
     }
 
     /// All entries, in the order of their keys; a copy is O(1).

@@ -212,6 +212,14 @@ impl Access {
         }
     }
 
+    /// The permissions that apply inside this connection's scripts.
+    pub(crate) fn grants(&self) -> Option<Arc<kv::Grants>> {
+        match &self.identity {
+            Identity::Open | Identity::Anonymous => None,
+            Identity::Known(account) => Some(Arc::clone(account.permissions.grants())),
+        }
+    }
+
     /// The user's name; empty before AUTH.
     pub(crate) fn user(&self) -> &str {
         match &self.identity {

@@ -6,10 +6,11 @@
 //! store checks that.
 
 use std::fmt;
+use std::sync::Arc;
 
 use crate::base::escape;
 use crate::base::glob::Glob;
-use crate::kv::{self, Error, Scope, prefix_end};
+use crate::kv::{self, Error, Grants, Scope};
 
 use super::auth::User;
 use crate::client::commands::administration::Administration;
@@ -43,19 +44,11 @@ const CATEGORIES: [(&str, RuleTarget); 5] = [
 /// The compiled rules of one user.
 #[derive(Debug)]
 pub(crate) struct Permissions {
-    user: kv::User,
+    grants: Arc<Grants>,
     /// Whether each command is allowed, by its index in the table.
     commands: Vec<bool>,
     /// Whether the category `admin` is allowed as a whole.
     is_admin: bool,
-    keys: Vec<Pattern>,
-}
-
-#[derive(Debug)]
-struct Pattern {
-    glob: Glob,
-    /// The prefix, if the pattern matches every key with it: `app/` for `app/*`.
-    covers: Option<Vec<u8>>,
 }
 
 impl Rule {
@@ -124,21 +117,24 @@ impl Permissions {
         };
         let may_use =
             |spec: &&CommandSpec| is_unrestricted(spec) || is_allowed(&|rule| rule.applies_to(spec));
-        let keys: Vec<Pattern> = user.keys.iter().map(|key| Pattern::new(key.as_bytes())).collect();
-        let has_all_keys = keys.iter().any(|pattern| pattern.covers(b"", None));
+        let names: Vec<&str> = commands::specs().filter(may_use).map(|spec| spec.name).collect();
+        let patterns = user.keys.iter().map(|key| key.clone().into()).collect();
         Permissions {
-            user: kv::User::new(&user.name, has_all_keys),
+            grants: Arc::new(Grants::new(&user.name, names.join(" ").into(), patterns)),
             commands: commands::sorted().iter().map(may_use).collect(),
             is_admin: is_allowed(&|rule| {
                 matches!(rule.target, RuleTarget::All | RuleTarget::Flagged(Flag::Admin))
             }),
-            keys,
         }
     }
 
     /// The user as the store knows it.
     pub(crate) fn user(&self) -> &kv::User {
-        &self.user
+        self.grants.user()
+    }
+
+    pub(crate) fn grants(&self) -> &Arc<Grants> {
+        &self.grants
     }
 
     /// Checks a parsed request, whose command is at `place` in the table.
@@ -162,27 +158,27 @@ impl Permissions {
         let sub = words.get(1).filter(|_| is_for_admins);
         let sub = sub.map_or(String::new(), |sub| format!("|{}", escape::excerpt(sub, 32)));
         let command = format!("{name}{sub}").to_ascii_lowercase();
-        Err(self.user.denied(&format!("run the '{command}' command")))
+        Err(self.user().denied(&format!("run the '{command}' command")))
     }
 
     fn check_keys(&self, action: &Action) -> Result<(), Error> {
         match action {
-            Action::Write(mutation) => self.check_scope(mutation.scope()),
-            Action::Repeatable(_, mutation) => self.check_scope(mutation.scope()),
-            Action::Read(read) => self.check_scope(read.scope()),
-            Action::OfValue(query, ..) => self.check_scope(query.scope()),
-            Action::RandomKey | Action::Backup => self.check_scope(Scope::AllKeys),
-            Action::Walk(walk) => self.check_range(&walk.scan.from, walk.scan.to.as_deref()),
+            Action::Write(mutation) => self.grants.check_scope(mutation.scope()),
+            Action::Repeatable(_, mutation) => self.grants.check_scope(mutation.scope()),
+            Action::Read(read) => self.grants.check_scope(read.scope()),
+            Action::OfValue(query, ..) => self.grants.check_scope(query.scope()),
+            Action::RandomKey | Action::Backup => self.grants.check_scope(Scope::AllKeys),
+            Action::Walk(walk) => self.grants.check_range(&walk.scan.from, walk.scan.to.as_deref()),
             Action::Scan(step) => {
                 let pattern = step.pattern.as_deref().unwrap_or_default();
-                self.check_prefix(&Glob::new(pattern).prefix())
+                self.grants.check_prefix(&Glob::new(pattern).prefix())
             }
-            Action::Feed { prefix, .. } => self.check_prefix(prefix),
+            Action::Feed { prefix, .. } => self.grants.check_prefix(prefix),
             Action::Transaction(TransactionAction::Watch(keys)) => {
-                keys.iter().try_for_each(|key| self.check_key(key))
+                keys.iter().try_for_each(|key| self.grants.check_key(key))
             }
             // It shows other users' arguments.
-            Action::Administer(Administration::SlowlogGet(_)) => self.check_range(b"", None),
+            Action::Administer(Administration::SlowlogGet(_)) => self.grants.check_range(b"", None),
             // The steps of EXEC were checked when they were queued.
             Action::Transaction(_)
             | Action::Unfeed
@@ -192,66 +188,6 @@ impl Permissions {
             | Action::Answer(_)
             | Action::Connection(_) => Ok(()),
         }
-    }
-
-    fn check_scope(&self, scope: Scope<'_>) -> Result<(), Error> {
-        match scope {
-            Scope::Key(_) | Scope::LeasedKey(..) | Scope::TwoKeys(..) | Scope::Keys(_) | Scope::Pairs(_) => {
-                scope.keys().try_for_each(|key| self.check_key(key))
-            }
-            Scope::Prefix(prefix) => self.check_prefix(prefix),
-            Scope::Channel { name, .. } => self.check_key(name),
-            Scope::AllKeys | Scope::Internal => self.check_range(b"", None),
-            // The store checks ownership.
-            Scope::Owned(_) | Scope::Listing => Ok(()),
-        }
-    }
-
-    fn check_key(&self, key: &[u8]) -> Result<(), Error> {
-        if self.keys.iter().any(|pattern| pattern.glob.matches(key)) {
-            return Ok(());
-        }
-        Err(self
-            .user
-            .denied(&format!("access the key '{}'", escape::excerpt(key, 128))))
-    }
-
-    fn check_prefix(&self, prefix: &[u8]) -> Result<(), Error> {
-        self.check_range(prefix, prefix_end(prefix).as_deref())
-    }
-
-    /// From ≤ key < to; `None` is the end of the keys.
-    fn check_range(&self, from: &[u8], to: Option<&[u8]>) -> Result<(), Error> {
-        if self.keys.iter().any(|pattern| pattern.covers(from, to)) {
-            return Ok(());
-        }
-        Err(self.user.denied_range())
-    }
-}
-
-impl Pattern {
-    fn new(pattern: &[u8]) -> Pattern {
-        let glob = Glob::new(pattern);
-        let prefix = glob.prefix();
-        // The rest of the pattern matches both the empty string and a single byte, so it is a lone star.
-        let is_star = glob.matches(&prefix) && glob.matches(&[&prefix[..], b"\0"].concat());
-        Pattern {
-            covers: is_star.then_some(prefix),
-            glob,
-        }
-    }
-
-    /// Whether it matches every key of the range.
-    fn covers(&self, from: &[u8], to: Option<&[u8]>) -> bool {
-        let Some(prefix) = self.covers.as_deref() else {
-            return false;
-        };
-        let ends_within = match (to, prefix_end(prefix)) {
-            (_, None) => true,
-            (None, Some(_)) => false,
-            (Some(to), Some(end)) => *to <= *end,
-        };
-        from >= prefix && ends_within
     }
 }
 

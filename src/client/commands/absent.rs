@@ -205,18 +205,8 @@ const FAMILIES: &[Family] = &[
         ],
     },
     Family {
-        instead: "scripts are not supported: for an atomic conditional write, use SET with NX, IFEQ or IFREV, \
-             or MULTI with WATCH",
-        names: &[
-            "EVAL",
-            "EVALSHA",
-            "EVALSHA_RO",
-            "EVAL_RO",
-            "FCALL",
-            "FCALL_RO",
-            "FUNCTION",
-            "SCRIPT",
-        ],
+        instead: "functions are not supported: use EVAL",
+        names: &["FCALL", "FCALL_RO", "FUNCTION"],
     },
     Family {
         instead: "Pub/Sub is not supported: FEED delivers every key change without loss",

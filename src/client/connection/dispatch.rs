@@ -342,7 +342,11 @@ impl<'a> Dispatcher<'a> {
     }
 
     #[inline]
-    fn write(&self, repeat: Repeat, mutation: Mutation) -> Task {
+    fn write(&self, repeat: Repeat, mut mutation: Mutation) -> Task {
+        if let Some(caller) = mutation.caller_mut() {
+            caller.resp3 = self.session.resp3();
+            caller.grants = self.session.access().grants();
+        }
         let dedup = match repeat {
             Repeat::No => None,
             Repeat::Once(token) => Some(Dedup::Once {

@@ -1,5 +1,6 @@
 //! Users, what they own, and their quotas.
 
+pub(super) mod grants;
 pub(super) mod ownership;
 pub(super) mod quota;
 pub(super) mod scope;

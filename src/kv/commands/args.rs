@@ -46,10 +46,9 @@ impl Words {
     }
 }
 
-#[cfg(any(test, feature = "fuzzing"))]
 impl FromIterator<Bytes> for Words {
     fn from_iter<T: IntoIterator<Item = Bytes>>(words: T) -> Words {
-        let (mut text, mut places) = (Vec::new(), Vec::new());
+        let (mut text, mut places) = (Vec::with_capacity(64), Vec::new());
         for word in words {
             places.push(text.len()..text.len() + word.len());
             text.extend_from_slice(&word);

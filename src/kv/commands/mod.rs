@@ -20,10 +20,14 @@ pub(super) mod keys;
 pub(super) mod leases;
 mod prelude;
 pub(super) mod pubsub;
+pub(super) mod scripts;
 pub(super) mod sessions;
 pub(super) mod spec;
 pub(super) mod strings;
 pub(super) mod transaction;
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use crate::kv::ops::Decoder;
 use crate::kv::{Args, CommandSpec, Error, Mutation, Parsed, Read, Statement, Words};
@@ -37,6 +41,7 @@ pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] = by_tag(&[
     keys::WRITES,
     leases::WRITES,
     pubsub::WRITES,
+    scripts::WRITES,
     sessions::WRITES,
     strings::WRITES,
     transaction::WRITES,
@@ -52,6 +57,7 @@ pub(super) static READS: [Option<Decoder<Read>>; 256] = by_tag(&[
     keys::READS,
     leases::READS,
     pubsub::READS,
+    scripts::READS,
     sessions::READS,
     strings::READS,
     transaction::READS,
@@ -68,6 +74,7 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
         ("generic", CommandSpec::LEASES),
         ("generic", CommandSpec::SESSIONS),
         ("generic", CommandSpec::DATABASE),
+        ("scripting", CommandSpec::SCRIPTS),
         ("pubsub", CommandSpec::PUBSUB),
     ];
     families
@@ -77,14 +84,16 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
 
 impl Statement {
     /// Parses a command from its name and arguments. Returns `None` if the state machine has no such command.
-    #[cfg_attr(
-        not(test),
-        expect(dead_code, reason = "connections parse through their larger table")
-    )]
     pub(crate) fn parse(words: &Words) -> Option<Result<Statement, Error>> {
-        let name = words.get(0)?;
-        let spec = specs::<Statement>().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))?;
-        Some(Args::new(&spec, words).and_then(|args| (spec.parse)(&args)))
+        let spec = Statement::spec(words)?;
+        Some(Args::new(spec, words).and_then(|args| (spec.parse)(&args)))
+    }
+
+    /// Looks up the command of a request, ignoring case.
+    pub(crate) fn spec(words: &Words) -> Option<&'static CommandSpec<Statement>> {
+        static BY_NAME: LazyLock<BTreeMap<&[u8], CommandSpec<Statement>>> =
+            LazyLock::new(|| specs().map(|spec| (spec.name.as_bytes(), spec)).collect());
+        BY_NAME.get(words.get(0)?.to_ascii_uppercase().as_slice())
     }
 }
 

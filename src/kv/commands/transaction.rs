@@ -33,7 +33,7 @@ fn read_max_bytes(steps: &[Statement]) -> usize {
 }
 
 /// The maximum value bytes that a transaction reads or writes, which takes about 50 ms.
-const PROCESSED_MAX_BYTES: usize = 64 << 20;
+pub(in crate::kv) const PROCESSED_MAX_BYTES: usize = 64 << 20;
 
 operations! {
     writes {}

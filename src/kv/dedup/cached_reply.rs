@@ -115,6 +115,9 @@ fn without_wording(reply: Reply) -> Reply {
 
 /// Ignores watched keys, because a retry on another connection has watched other revisions, or none.
 fn fingerprint(mutation: &Mutation) -> u64 {
+    if let Some(effects) = mutation.effects() {
+        return effects.fingerprint;
+    }
     let mut out = Vec::new();
     match mutation {
         Mutation::Transaction { watched, steps } if !watched.is_empty() => {

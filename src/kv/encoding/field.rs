@@ -81,7 +81,7 @@ impl Field for bool {
     }
 }
 
-impl Field for [u8; 16] {
+impl<const N: usize> Field for [u8; N] {
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(self);
     }

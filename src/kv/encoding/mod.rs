@@ -21,7 +21,8 @@ use bytes::Bytes;
 use crate::kv::encoding::fields::{Reader, put_bytes, put_number};
 use crate::kv::ops::compat::with_command;
 use crate::kv::ops::{Decoder, Operation};
-use crate::kv::{Command, Mutation};
+use crate::kv::scripts::effects::Effects;
+use crate::kv::{Command, Mutation, ScriptRequest};
 
 use crate::base::copies::Copies;
 
@@ -29,7 +30,7 @@ pub(super) mod entry;
 mod field;
 pub(super) mod fields;
 mod reply;
-mod step;
+pub(super) mod step;
 pub(super) mod write;
 
 pub use entry::{decode_control, decode_time};
@@ -49,10 +50,14 @@ const ONCE: u8 = 44;
 const SEQ: u8 = 46;
 /// Since feature level 2.
 const BY_USER: u8 = 48;
+pub(super) const SCRIPT_REQUEST: u8 = 60;
+pub(super) const SCRIPT_EFFECTS: u8 = 61;
 
 /// The tags that no family may use. The last three are valid only as prefixes of a write.
 pub(super) const RESERVED_TAGS: &[(u8, Decoder<Mutation>)] = &[
     (TRANSACTION, step::transaction),
+    (SCRIPT_REQUEST, ScriptRequest::decode),
+    (SCRIPT_EFFECTS, Effects::decode),
     (ONCE, unknown),
     (SEQ, unknown),
     (BY_USER, unknown),
@@ -147,7 +152,7 @@ fn command(reader: &mut Reader) -> Result<Command, Malformed> {
     let tag = write::next_tag(reader)?;
     match write::mutation(reader, tag)? {
         Mutation::Base(command) => Ok(command),
-        Mutation::Transaction { .. } | Mutation::Extension(_) => unknown(reader),
+        Mutation::Transaction { .. } | Mutation::Extension(_) | Mutation::Script(_) => unknown(reader),
     }
 }
 

@@ -6,8 +6,8 @@
 //!          tag │ fields                 a read
 //! ```
 
-use super::TRANSACTION;
 use super::write::{mutation, next_tag};
+use super::{SCRIPT_EFFECTS, TRANSACTION};
 use crate::kv::commands::READS;
 use crate::kv::commands::transaction::Exec;
 use crate::kv::encoding::fields::{Reader, put_number};
@@ -72,10 +72,10 @@ fn step(reader: &mut Reader) -> Result<Statement, Malformed> {
     }
 }
 
-fn write_step(reader: &mut Reader) -> Result<Mutation, Malformed> {
+pub(in crate::kv) fn write_step(reader: &mut Reader) -> Result<Mutation, Malformed> {
     let step = match next_tag(reader)? {
         // Rejected before its fields are read, which bounds the recursion.
-        TRANSACTION => None,
+        TRANSACTION | SCRIPT_EFFECTS => None,
         tag => Some(mutation(reader, tag)?).filter(Mutation::may_be_step),
     };
     step.ok_or_else(|| reader.malformed("command not allowed in a transaction"))

@@ -9,11 +9,11 @@
 pub(super) mod key;
 pub(super) mod view;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 
 use arrayvec::ArrayVec;
 use bytes::Bytes;
+use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::LOOKUP_BATCH_SIZE;
@@ -111,8 +111,8 @@ const VISITED_AS_BYTES: u64 = 128;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keyspace {
     map: Tree<Key, Record>,
-    expiries: BTreeSet<(NonZeroU64, Key)>,
-    leased: BTreeMap<NonZeroU64, BTreeSet<Key>>,
+    expiries: OrdSet<(NonZeroU64, Key)>,
+    leased: OrdMap<NonZeroU64, OrdSet<Key>>,
     bytes: u64,
     sum: u64,
     /// See [`Store::written_bytes`](super::Store::written_bytes).
@@ -264,7 +264,7 @@ impl Keyspace {
 
     /// Removes the first key by (expiry, key) whose expiry is at or before this time.
     pub(super) fn remove_first_due(&mut self, time_ms: u64) -> bool {
-        match self.expiries.first() {
+        match self.expiries.get_min() {
             Some((at, key)) if at.get() <= time_ms => {
                 let key = key.clone();
                 self.expire(key.as_slice());
@@ -281,11 +281,11 @@ impl Keyspace {
 
     /// How many they are.
     pub(super) fn leased_len(&self, lease: NonZeroU64) -> usize {
-        self.leased.get(&lease).map_or(0, BTreeSet::len)
+        self.leased.get(&lease).map_or(0, OrdSet::len)
     }
 
     pub(super) fn next_expiry(&self) -> Option<u64> {
-        self.expiries.first().map(|(at, _)| at.get())
+        self.expiries.get_min().map(|(at, _)| at.get())
     }
 
     /// What was done since the last entry.

@@ -15,6 +15,7 @@ use crate::kv::keyspace::{Record, digest};
 use crate::kv::lease::Lease;
 use crate::kv::notify::EventFilter;
 use crate::kv::ops::control::Settings;
+use crate::kv::scripts::cache::CachedScript;
 use crate::kv::store::state_hash;
 use crate::kv::timed::{Timed, weigh};
 use crate::kv::{FeatureLevel, Scan, Store};
@@ -27,6 +28,7 @@ pub struct View {
     leases: Tree<NonZeroU64, Lease>,
     sessions: Tree<u64, Session>,
     tokens: Tree<TokenId, Token>,
+    scripts: Tree<Key, CachedScript>,
     settings: Settings,
     time_ms: u64,
     applied: u64,
@@ -42,6 +44,7 @@ impl View {
             leases: store.leases.map().clone(),
             sessions: store.sessions.map().clone(),
             tokens: store.tokens.map().clone(),
+            scripts: store.scripts.map().clone(),
             settings: store.settings,
             time_ms: store.time_ms,
             applied: store.applied,
@@ -149,7 +152,9 @@ impl View {
     /// The hash counted anew from every byte; another one than [`View::hash`] means that memory or this
     /// program is broken. Takes as long as reading all values.
     pub fn recompute_hash(&self) -> u64 {
-        let mut sum = weigh(&self.leases).wrapping_add(weigh(&self.tokens));
+        let mut sum = weigh(&self.leases)
+            .wrapping_add(weigh(&self.tokens))
+            .wrapping_add(weigh(&self.scripts));
         for (id, session) in &self.sessions {
             sum = sum.wrapping_add(session.recounted().weight(id));
         }
@@ -182,6 +187,10 @@ impl View {
     /// All tokens in the order of their bytes.
     pub(in crate::kv) fn tokens(&self) -> &Tree<TokenId, Token> {
         &self.tokens
+    }
+
+    pub(in crate::kv) fn scripts(&self) -> impl Iterator<Item = &CachedScript> + Send {
+        self.scripts.iter().map(|(_, script)| script)
     }
 
     fn records<'a>(&'a self, scan: &Scan) -> impl Iterator<Item = (&'a Key, &'a Record)> + use<'a> {

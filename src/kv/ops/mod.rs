@@ -19,6 +19,7 @@ use bytes::Bytes;
 
 use crate::kv::commands::keys::Visited;
 use crate::kv::encoding::fields::Reader;
+use crate::kv::scripts::effects::Effects;
 use crate::kv::{FeatureLevel, Malformed, Reply, Scope, Store, User};
 
 /// What reads and writes have in common. Implemented by `operations!`.
@@ -62,6 +63,10 @@ pub(crate) trait WriteOp: Operation {
     fn finds_keys(&self, store: &Store) -> bool {
         self.scope().keys().any(|key| store.get(key).is_some())
     }
+
+    fn as_effects(&self) -> Option<&Effects> {
+        None
+    }
 }
 
 /// A read that the store serves at once.
@@ -87,6 +92,17 @@ pub(crate) struct Context<'a> {
     /// Whether the reply is cached for `ONCE` or `SEQ`, which lowers its size limit.
     pub(super) is_cached: bool,
     pub(super) visited: Visited,
+}
+
+impl<'a> Context<'a> {
+    #[inline]
+    pub(super) fn new(user: &'a User, is_cached: bool) -> Context<'a> {
+        Context {
+            user,
+            is_cached,
+            visited: Visited::default(),
+        }
+    }
 }
 
 /// Upper bounds on the resources that a write uses, in bytes.

@@ -8,7 +8,7 @@ use crate::kv::commands::transaction::Exec;
 use crate::kv::encoding::{COMMAND_VERSION, FIXED_FIELDS_BYTES};
 use crate::kv::ops::compat::with_command;
 use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
-use crate::kv::{Command, Read, Reply, Scope, Store};
+use crate::kv::{Command, Read, Reply, Scope, ScriptRequest, Store};
 
 /// A change to the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +22,8 @@ pub(crate) enum Mutation {
     },
     /// An operation of a later feature level.
     Extension(Arc<dyn WriteOp>),
+    /// A script, which the leader replaces with its effects.
+    Script(Box<ScriptRequest>),
 }
 
 /// A parsed command, such as a step of a transaction.
@@ -41,6 +43,7 @@ macro_rules! with_op {
                 $body
             }
             Mutation::Extension($op) => $body,
+            Mutation::Script($op) => $body,
         }
     };
 }
@@ -57,6 +60,7 @@ impl Mutation {
             Mutation::Base(command) => command.scope(),
             Mutation::Transaction { .. } => Scope::Internal,
             Mutation::Extension(op) => op.scope(),
+            Mutation::Script(request) => request.scope(),
         }
     }
 
@@ -72,7 +76,8 @@ impl Mutation {
 
     /// Whether its reply may contain values.
     pub(crate) fn answers_values(&self) -> bool {
-        matches!(self, Mutation::Transaction { .. }) || with_op!(self, op => op.returned_key().is_some())
+        matches!(self, Mutation::Transaction { .. } | Mutation::Script(_))
+            || with_op!(self, op => op.returned_key().is_some())
     }
 
     pub(crate) fn only_removes(&self) -> bool {
@@ -131,7 +136,7 @@ impl Mutation {
     }
 
     /// The approximate length of the encoding.
-    pub(in crate::kv) fn size_hint(&self) -> usize {
+    pub(crate) fn size_hint(&self) -> usize {
         FIXED_FIELDS_BYTES + with_op!(self, op => op.size_hint())
     }
 

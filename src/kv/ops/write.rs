@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use crate::kv::access::user::NAME_MAX_BYTES;
-use crate::kv::commands::keys::Visited;
 use crate::kv::keyspace::hash_words;
 use crate::kv::ops::control::level_too_low;
 use crate::kv::ops::{Context, Feature};
@@ -49,7 +48,11 @@ impl Write {
     /// Records the user if the outcome can depend on it. Other writes stay anonymous, which keeps their entries short.
     #[inline]
     pub(crate) fn by(mut self, user: &User) -> Write {
-        if !user.is_anonymous() && (self.dedup.is_some() || self.mutation.accesses().next().is_some()) {
+        if !user.is_anonymous()
+            && (self.dedup.is_some()
+                || self.mutation.has_script()
+                || self.mutation.accesses().next().is_some())
+        {
             self.user = user.clone();
         }
         self
@@ -130,11 +133,7 @@ impl Store {
         if let Err(error) = self.authorize(write) {
             return Reply::Error(error);
         }
-        let context = &mut Context {
-            user: &write.user,
-            is_cached: write.dedup.is_some(),
-            visited: Visited::default(),
-        };
+        let context = &mut Context::new(&write.user, write.dedup.is_some());
         match write.dedup() {
             None => write.mutation.execute(self, context),
             Some(Dedup::Once { token, window_ms }) => self.once(token, *window_ms, &write.mutation, context),

@@ -1,0 +1,165 @@
+//! `EVAL` and its variants, and `SCRIPT`. See `kv::scripts` for what becomes of a script request.
+
+use super::prelude::*;
+use crate::kv::scripts::cache::{SOURCE_MAX_BYTES, ScriptId, Scripts, script_id};
+use crate::kv::{ScriptAction, ScriptRequest};
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(super) const SCRIPTS: &'static [Self] = &[
+        spec("EVAL", -3, &[Flag::Write], Keys::NONE)
+            .syntax("script numkeys [key …] [arg …]")
+            .summary("runs a Lua script atomically and returns its result")
+            .parser(|args| eval(args, by_source(args.word(1), ScriptAction::Eval)?)),
+        spec("EVALSHA", -3, &[Flag::Write], Keys::NONE)
+            .syntax("sha1 numkeys [key …] [arg …]")
+            .summary("like EVAL, for a cached script; NOSCRIPT if it is not cached")
+            .parser(|args| eval(args, by_id(args.bytes(1), ScriptAction::Eval))),
+        spec("EVAL_RO", -3, &[Flag::Read], Keys::NONE)
+            .syntax("script numkeys [key …] [arg …]")
+            .summary("like EVAL, but the script may not write")
+            .parser(|args| eval(args, by_source(args.word(1), ScriptAction::EvalReadOnly)?)),
+        spec("EVALSHA_RO", -3, &[Flag::Read], Keys::NONE)
+            .syntax("sha1 numkeys [key …] [arg …]")
+            .summary("like EVALSHA, but the script may not write")
+            .parser(|args| eval(args, by_id(args.bytes(1), ScriptAction::EvalReadOnly))),
+        spec("SCRIPT", -2, &[Flag::Write], Keys::NONE)
+            .syntax("LOAD|EXISTS|FLUSH|KILL|HELP …")
+            .summary("manages the cluster's script cache, or stops the running script")
+            .subcommands(&[
+                Subcommand(
+                    "LOAD",
+                    "script",
+                    "caches a script on all nodes and returns its SHA-1",
+                ),
+                Subcommand(
+                    "EXISTS",
+                    "sha1 …",
+                    "returns 1 for each script that is cached, otherwise 0",
+                ),
+                Subcommand("FLUSH", "[ASYNC|SYNC]", "empties the cache"),
+                Subcommand("KILL", "", "stops the running script and discards its writes"),
+            ])
+            .parser(script),
+    ];
+}
+
+operations! {
+    writes {
+        62 => V2("SCRIPT") AddScript { source: Bytes, is_loaded: bool } in Scope::Keys(&[]);
+        63 => V2("SCRIPT") FlushScripts {} in Scope::AllKeys;
+    }
+    reads {
+        60 => V2("SCRIPT") ScriptsExist { ids: Vec<Bytes> } in Scope::Keys(&[]);
+    }
+}
+
+fn by_source(source: Bytes, action: ScriptAction) -> Result<ScriptRequest, Error> {
+    check_length(&source)?;
+    let (id, source) = (script_id(&source), Some(source));
+    Ok(ScriptRequest {
+        action,
+        id,
+        source,
+        ..ScriptRequest::default()
+    })
+}
+
+/// A malformed SHA-1 becomes one that no script has: as in Redis, it fails when it runs, not when it is queued.
+fn by_id(hex: &[u8], action: ScriptAction) -> ScriptRequest {
+    let id = parse_id(hex).unwrap_or_default();
+    ScriptRequest {
+        action,
+        id,
+        ..ScriptRequest::default()
+    }
+}
+
+fn parse_id(hex: &[u8]) -> Option<ScriptId> {
+    let mut digits = hex.iter().map(|digit| char::from(*digit).to_digit(16));
+    let mut id = ScriptId::default();
+    for byte in &mut id {
+        *byte = (digits.next()?? * 16 + digits.next()??) as u8;
+    }
+    digits.next().is_none().then_some(id)
+}
+
+fn check_length(source: &[u8]) -> Result<(), Error> {
+    match source.len() {
+        0..=SOURCE_MAX_BYTES => Ok(()),
+        len => Err(err(format!(
+            "a script can be at most {SOURCE_MAX_BYTES} bytes long; this one has {len}"
+        ))),
+    }
+}
+
+fn eval<A: Parsed>(args: &Args<'_>, mut request: ScriptRequest) -> Result<A, Error> {
+    let keys = usize::try_from(args.integer(2)?).map_err(|_| err("Number of keys can't be negative"))?;
+    if keys > args.len() - 3 {
+        return Err(err("Number of keys can't be greater than number of args"));
+    }
+    request.keys = (3..3 + keys).map(|at| args.word(at)).collect();
+    request.args = (3 + keys..args.len()).map(|at| args.word(at)).collect();
+    Ok(Mutation::Script(Box::new(request)).into())
+}
+
+fn script<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let has_mode = args.is(2, "ASYNC") || args.is(2, "SYNC");
+    let request = match (args.bytes(1).to_ascii_uppercase().as_slice(), args.len()) {
+        (b"LOAD", 3) => by_source(args.word(2), ScriptAction::Load)?,
+        (b"KILL", 2) => ScriptRequest {
+            action: ScriptAction::Kill,
+            ..ScriptRequest::default()
+        },
+        (b"EXISTS", 3..) => return Ok(Read::from(ScriptsExist { ids: args.rest(2) }).into()),
+        (b"FLUSH", len) if len == 2 + usize::from(has_mode) => {
+            return Ok(Mutation::from(FlushScripts {}).into());
+        }
+        (b"FLUSH", _) => return Err(err("SCRIPT FLUSH only support SYNC|ASYNC option")),
+        (b"LOAD" | b"KILL" | b"EXISTS", _) => return Err(args.wrong_subcommand_arity()),
+        _ => return Err(args.unknown_subcommand()),
+    };
+    Ok(Mutation::Script(Box::new(request)).into())
+}
+
+impl ReadOp for ScriptsExist {
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        let exists = |hex: &Bytes| parse_id(hex).is_some_and(|id| store.script(&id).is_some());
+        Reply::List(self.ids.iter().map(|hex| integer(exists(hex))).collect())
+    }
+}
+
+impl WriteOp for AddScript {
+    /// The cache has its own bound, and does not count towards `max_memory`.
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::new(0, self.source.len())
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        store.add_script(&self.source, self.is_loaded);
+        Reply::Ok
+    }
+
+    fn validation_error(&self) -> Option<Reply> {
+        check_length(&self.source).err().map(Reply::Error)
+    }
+
+    /// On a full disk, a client must still be able to load the script that releases its lock.
+    fn only_removes(&self) -> bool {
+        true
+    }
+}
+
+impl WriteOp for FlushScripts {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        store.scripts = Scripts::default();
+        Reply::Ok
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+}

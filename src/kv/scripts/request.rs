@@ -1,0 +1,167 @@
+//! A request that needs the leader's interpreter. It is forwarded like any write, but never logged.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::cache::ScriptId;
+use crate::kv::encoding::fields::Reader;
+use crate::kv::encoding::{Field, SCRIPT_REQUEST, enum_field};
+use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
+use crate::kv::{Code, FeatureLevel, Grants, Malformed, Mutation, Reply, Scope, Statement, Store};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ScriptAction {
+    #[default]
+    Eval,
+    EvalReadOnly,
+    Load,
+    Kill,
+}
+
+enum_field!(ScriptAction, "unknown script action"; 0 => Eval, 1 => EvalReadOnly, 2 => Load, 3 => Kill);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ScriptRequest {
+    pub(crate) action: ScriptAction,
+    pub(crate) id: ScriptId,
+    /// `None` for `EVALSHA`.
+    pub(crate) source: Option<Bytes>,
+    pub(crate) keys: Vec<Bytes>,
+    pub(crate) args: Vec<Bytes>,
+    /// In a transaction only the first script has it, so that many short steps do not each repeat the ACL.
+    pub(in crate::kv) caller: Caller,
+}
+
+/// What the leader needs to know about the connection that sent a script.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Caller {
+    pub(crate) resp3: bool,
+    /// `None` on a node without `[auth]`.
+    pub(crate) grants: Option<Arc<Grants>>,
+}
+
+impl ScriptRequest {
+    pub(in crate::kv) fn decode(reader: &mut Reader) -> Result<Mutation, Malformed> {
+        Ok(Mutation::Script(Box::new(ScriptRequest {
+            action: reader.field()?,
+            id: reader.field()?,
+            keys: reader.field()?,
+            args: reader.field()?,
+            source: reader.field()?,
+            caller: Caller {
+                resp3: reader.field()?,
+                grants: reader.field()?,
+            },
+        })))
+    }
+
+    /// Encodes what a retry has in common with the first attempt, on any connection and as `EVAL` or `EVALSHA`.
+    fn encode_identity(&self, out: &mut Vec<u8>) {
+        out.push(SCRIPT_REQUEST);
+        self.action.encode(out);
+        self.id.encode(out);
+        self.keys.encode(out);
+        self.args.encode(out);
+    }
+}
+
+impl Operation for ScriptRequest {
+    fn feature(&self) -> Option<Feature> {
+        let name = match self.action {
+            ScriptAction::Eval | ScriptAction::EvalReadOnly => "EVAL",
+            ScriptAction::Load | ScriptAction::Kill => "SCRIPT",
+        };
+        let level = FeatureLevel::V2;
+        Some(Feature { level, name })
+    }
+
+    fn scope(&self) -> Scope<'_> {
+        match self.action {
+            ScriptAction::Kill => Scope::AllKeys,
+            _ => Scope::Keys(&self.keys),
+        }
+    }
+
+    fn size_hint(&self) -> usize {
+        let lists = self.keys.size_hint() + self.args.size_hint();
+        self.id.len() + lists + self.source.size_hint() + self.caller.grants.size_hint()
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_identity(out);
+        self.source.encode(out);
+        self.caller.resp3.encode(out);
+        self.caller.grants.encode(out);
+    }
+}
+
+/// The request passes the checks of memory and disk space. The leader applies them to its effects.
+impl WriteOp for ScriptRequest {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, _: &mut Store, _: &mut Context<'_>) -> Reply {
+        Reply::error(Code::Err, "only a leader runs scripts; nothing was done")
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+
+    fn finds_keys(&self, _: &Store) -> bool {
+        true
+    }
+}
+
+impl Mutation {
+    /// Whether it is a script request, or a transaction that contains one.
+    #[inline]
+    pub(crate) fn has_script(&self) -> bool {
+        self.caller().is_some()
+    }
+
+    /// The caller of its scripts, if it has any.
+    #[inline]
+    pub(crate) fn caller(&self) -> Option<&Caller> {
+        match self {
+            Mutation::Script(request) => Some(&request.caller),
+            Mutation::Transaction { steps, .. } => steps.iter().find_map(|step| match step {
+                Statement::Write(Mutation::Script(request)) => Some(&request.caller),
+                _ => None,
+            }),
+            Mutation::Base(_) | Mutation::Extension(_) => None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn caller_mut(&mut self) -> Option<&mut Caller> {
+        match self {
+            Mutation::Script(request) => Some(&mut request.caller),
+            Mutation::Transaction { steps, .. } => steps.iter_mut().find_map(|step| match step {
+                Statement::Write(Mutation::Script(request)) => Some(&mut request.caller),
+                _ => None,
+            }),
+            Mutation::Base(_) | Mutation::Extension(_) => None,
+        }
+    }
+
+    /// Identifies a mutation with scripts for `ONCE` and `SEQ`.
+    pub(super) fn script_fingerprint(&self) -> u64 {
+        let mut out = vec![self.steps().is_empty().into()];
+        if let Mutation::Script(request) = self {
+            request.encode_identity(&mut out);
+        }
+        for step in self.steps() {
+            out.push(step.mutation().is_some().into());
+            match step {
+                Statement::Write(Mutation::Script(request)) => request.encode_identity(&mut out),
+                Statement::Write(mutation) => mutation.encode(&mut out),
+                Statement::Read(read) => read.with_op(|op| op.encode(&mut out)),
+            }
+        }
+        xxh3_64(&out)
+    }
+}
