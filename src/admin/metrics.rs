@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric, NoLabelSet, text};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::family::Family;
@@ -18,7 +18,7 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
 use crate::base::histogram::Distribution;
-use crate::node::{Role, Stages, Status};
+use crate::node::{MemberProgress, Role, Stages, Status};
 
 /// Put before every name.
 const PREFIX: &str = "raftline";
@@ -29,23 +29,8 @@ pub struct Metrics {
     registry: Registry,
 }
 
-#[derive(Clone, Copy, Debug)]
-enum Kind {
-    Counter,
-    Gauge,
-}
-
-struct Read<F> {
-    name: &'static str,
-    help: &'static str,
-    kind: Kind,
-    read: F,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct MemberLabels {
-    member: u64,
-}
+/// The name and help of a metric, and the function that builds it on each scrape.
+struct Lazy<F>(&'static str, &'static str, F);
 
 impl Metrics {
     /// No metrics but those of the status.
@@ -62,13 +47,8 @@ impl Metrics {
         help: &'static str,
         read: impl Fn() -> u64 + Send + Sync + 'static,
     ) {
-        let kind = Kind::Counter;
-        self.registry.register_collector(Box::new(Read {
-            name,
-            help,
-            kind,
-            read,
-        }));
+        self.registry
+            .register_collector(Box::new(Lazy(name, help, move || ConstCounter::new(read()))));
     }
 
     /// Adds a number that goes up and down; the page shows it as `raftline_{name}`.
@@ -78,13 +58,8 @@ impl Metrics {
         help: &'static str,
         read: impl Fn() -> u64 + Send + Sync + 'static,
     ) {
-        let kind = Kind::Gauge;
-        self.registry.register_collector(Box::new(Read {
-            name,
-            help,
-            kind,
-            read,
-        }));
+        self.registry
+            .register_collector(Box::new(Lazy(name, help, move || ConstGauge::new(read()))));
     }
 
     /// Adds how long writes take; the page shows it as the histogram `raftline_write_stage_seconds`, by `stage`.
@@ -130,32 +105,23 @@ impl Default for Metrics {
     }
 }
 
-impl<F> fmt::Debug for Read<F> {
+impl<F> fmt::Debug for Lazy<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Read")
-            .field("name", &self.name)
-            .finish_non_exhaustive()
+        f.write_str(self.0)
     }
 }
 
-impl<F: Fn() -> u64 + Send + Sync + 'static> Collector for Read<F> {
+impl<M: EncodeMetric, F: Fn() -> M + Send + Sync + 'static> Collector for Lazy<F> {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
-        let value = (self.read)();
-        match self.kind {
-            Kind::Counter => encode(&mut encoder, self.name, self.help, ConstCounter::new(value)),
-            Kind::Gauge => encode(&mut encoder, self.name, self.help, ConstGauge::new(value)),
-        }
+        let Lazy(name, help, build) = self;
+        let metric = build();
+        metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)
     }
 }
 
 /// Reads the histograms of a node.
 #[derive(Debug)]
 struct OfStages(Arc<Stages>);
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct StageLabels {
-    stage: &'static str,
-}
 
 /// The powers of two between which nanoseconds are told apart here: from 1 µs to 17 s.
 const STAGE_POWERS: RangeInclusive<u32> = 10..=34;
@@ -166,7 +132,7 @@ impl Collector for OfStages {
         let unit = Some(&Unit::Seconds);
         let mut family = encoder.encode_descriptor(name, help, unit, MetricType::Histogram)?;
         for (stage, distribution) in self.0.read() {
-            let labels = StageLabels { stage: stage.name() };
+            let labels = [("stage", stage.name())];
             let (sum, count) = (distribution.sum() as f64 / 1e9, distribution.count());
             let buckets = seconds(&distribution);
             family
@@ -188,16 +154,6 @@ fn seconds(distribution: &Distribution) -> Vec<(f64, u64)> {
     let mut buckets: Vec<(f64, u64)> = bounded.collect();
     buckets.push((f64::INFINITY, between(distribution.count())));
     buckets
-}
-
-fn encode(
-    encoder: &mut DescriptorEncoder,
-    name: &str,
-    help: &str,
-    metric: impl EncodeMetric,
-) -> Result<(), fmt::Error> {
-    let encoder = encoder.encode_descriptor(name, help, None, metric.metric_type())?;
-    metric.encode(encoder)
 }
 
 /// What the status says, as metrics; the words are those of the paper and of `/status`.
@@ -272,47 +228,24 @@ fn numbers(status: &Status) -> [(&'static str, &'static str, u64); 18] {
     ]
 }
 
-/// What the leader knows of each member; nothing on the others.
+/// Replication progress, which only the leader knows.
 fn of_members(registry: &mut Registry, status: &Status) {
-    let match_index = Family::<MemberLabels, Gauge>::default();
-    let next_index = Family::<MemberLabels, Gauge>::default();
-    let inflight = Family::<MemberLabels, Gauge>::default();
-    for member in &status.members {
-        let Some(progress) = member.progress else {
-            continue;
-        };
-        let labels = MemberLabels { member: member.id.0 };
-        let clamp = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-        match_index
-            .get_or_create(&labels)
-            .set(clamp(progress.match_index.0));
-        next_index
-            .get_or_create(&labels)
-            .set(clamp(progress.next_index.0));
-        inflight
-            .get_or_create(&labels)
-            .set(clamp(progress.inflight as u64));
-    }
-    let families = [
-        (
-            "member_match_index",
-            "The highest index known to be on the member (leader only)",
-            match_index,
-        ),
-        (
-            "member_next_index",
-            "The next index to send to the member (leader only)",
-            next_index,
-        ),
-        (
-            "member_inflight",
-            "AppendEntries requests in flight to the member (leader only)",
-            inflight,
-        ),
-    ];
-    for (name, help, family) in families {
-        registry.register(name, help, family);
-    }
+    let mut register = |name: &str, help: &str, read: fn(MemberProgress) -> u64| {
+        let family = Family::<[(&str, u64); 1], Gauge>::default();
+        for member in &status.members {
+            if let Some(progress) = member.progress {
+                let value = i64::try_from(read(progress)).unwrap_or(i64::MAX);
+                family.get_or_create(&[("member", member.id.0)]).set(value);
+            }
+        }
+        registry.register(name, format!("{help} (leader only)"), family);
+    };
+    let help = "The highest index known to be on the member";
+    register("member_match_index", help, |progress| progress.match_index.0);
+    let help = "The next index to send to the member";
+    register("member_next_index", help, |progress| progress.next_index.0);
+    let help = "AppendEntries requests in flight to the member";
+    register("member_inflight", help, |progress| progress.inflight as u64);
 }
 
 #[cfg(test)]

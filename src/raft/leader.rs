@@ -136,25 +136,15 @@ impl Raft {
     /// Steps down if no quorum responds, since there may be a new leader (Diss. 6.2). Only responses count: a leader
     /// that can send but not receive would otherwise suppress elections forever.
     fn check_quorum(&mut self) {
-        let Role::Leader(leader) = &mut self.role else {
-            return;
-        };
-        if self.now < leader.quorum_check_due {
+        if !matches!(&self.role, Role::Leader(leader) if self.now >= leader.quorum_check_due) {
             return;
         }
-        let (id, now, timeout_ms) = (self.options.id, self.now, self.options.election_timeout_ms);
-        let last_response = |peer| {
-            if peer == id {
-                now
-            } else {
-                leader.last_response(peer)
-            }
-        };
-        let heard = quorum::majority_value(self.memberships.latest(), last_response).unwrap_or(now);
-        if now.since(heard) >= timeout_ms {
+        let heard = self.last_contact().unwrap_or(self.now);
+        let timeout_ms = self.options.election_timeout_ms;
+        if self.now.since(heard) >= timeout_ms {
             tracing::warn!(term = %self.hard_state.term, timeout_ms, "no response from a quorum; stepping down");
             self.become_follower(self.hard_state.term, None);
-        } else {
+        } else if let Role::Leader(leader) = &mut self.role {
             leader.quorum_check_due = heard.after(timeout_ms);
         }
     }

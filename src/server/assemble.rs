@@ -9,12 +9,12 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::metrics::metrics;
 use super::{Parts, Running, ServerError, files};
-use crate::admin::Metrics;
 use crate::base::address::is_unspecified;
 use crate::client::{self, Service};
 use crate::config::{Config, Extensions, REQUEST_MAX_BYTES};
-use crate::kv::{self, Code, Reply};
+use crate::kv::{self, Reply};
 use crate::net::Tls;
 use crate::node::{self, MachineOptions, Node, NodeError, Operation, Outcome, Pulse, ReadMode};
 use crate::raft::{self, Addresses, Membership, Window};
@@ -312,135 +312,6 @@ fn first_membership(config: &Config) -> Membership {
         ..Membership::default()
     }
 }
-
-/// The counters of the client and the peer port, and how long writes take. The peer port's are 0 until the data folder
-/// is read.
-fn metrics(node: &Node, service: &Arc<Service>, transport: &Arc<OnceLock<Arc<Transport>>>) -> Metrics {
-    let mut metrics = Metrics::new();
-    for (name, help, read) in CLIENT_COUNTERS {
-        let service = Arc::clone(service);
-        metrics.counter(name, help, move || read(service.counters()));
-    }
-    let clients = Arc::clone(service);
-    metrics.gauge("client_connections", "Open client connections", move || {
-        clients.counters().connections()
-    });
-    let clients = Arc::clone(service);
-    let help = "Bytes of requests and replies buffered by all connections, beyond a small allowance for each";
-    metrics.gauge("client_buffered_bytes", help, move || clients.buffered_bytes());
-    let clients = Arc::clone(service);
-    let help = "Old views and shared values that unread replies keep alive; part of client_buffered_bytes";
-    metrics.gauge("client_pinned_bytes", help, move || clients.pinned_bytes());
-    let clients = Arc::clone(service);
-    let help = "Connections closed because unread replies pinned too much memory";
-    metrics.counter("client_evicted", help, move || clients.evicted_readers());
-    for (name, help, read) in PEER_COUNTERS {
-        let transport = Arc::clone(transport);
-        metrics.counter(name, help, move || {
-            transport.get().map_or(0, |transport| read(transport.counters()))
-        });
-    }
-    let transport = Arc::clone(transport);
-    let help = "Frames from other nodes that failed their checksum";
-    metrics.counter("peer_corrupt_frames", help, move || {
-        transport.get().map_or(0, |transport| transport.corrupt_frames())
-    });
-    let handle = node.clone();
-    metrics.gauge(
-        "feature_level",
-        "The cluster feature level that this node has applied",
-        move || handle.versions().level.0.into(),
-    );
-    metrics.stages(Arc::clone(node.stages()));
-    metrics
-}
-
-type Row<C> = (&'static str, &'static str, fn(&C) -> u64);
-
-const CLIENT_COUNTERS: [Row<client::Counters>; 14] = [
-    (
-        "client_connections_received",
-        "Client connections accepted",
-        |c| c.connections_received(),
-    ),
-    (
-        "client_connections_rejected",
-        "Client connections rejected because of limits.max_connections",
-        |c| c.connections_rejected(),
-    ),
-    ("client_commands", "Requests read from clients", |c| c.commands()),
-    ("client_errors", "Error replies sent to clients", |c| c.errors()),
-    ("client_received_bytes", "Bytes read from clients", |c| {
-        c.bytes_in()
-    }),
-    ("client_sent_bytes", "Bytes written to clients", |c| c.bytes_out()),
-    (
-        "client_protocol_errors",
-        "Connections closed because of a malformed request or one larger than limits.max_request",
-        |c| c.protocol_errors(),
-    ),
-    (
-        "client_idle_closed",
-        "Connections closed after limits.idle_timeout",
-        |c| c.idle_closed(),
-    ),
-    (
-        "client_stalled",
-        "Connections closed because the client did not read its replies",
-        |c| c.stalled(),
-    ),
-    ("client_killed", "Connections closed by CLIENT KILL", |c| {
-        c.killed()
-    }),
-    (
-        "client_over_budget",
-        "Requests rejected because the shared client buffer limit was reached",
-        |c| c.over_budget(),
-    ),
-    (
-        "client_errors_busy",
-        "BUSY replies: limits.max_pending was reached, or the node was overloaded",
-        |c| c.errors_of(Code::Busy),
-    ),
-    ("client_errors_oom", "OOM replies: over limits.max_memory", |c| {
-        c.errors_of(Code::Oom)
-    }),
-    (
-        "client_errors_unknown_result",
-        "UNKNOWNRESULT replies: the outcome did not arrive within limits.request_timeout, or leadership was lost",
-        |c| c.errors_of(Code::UnknownResult),
-    ),
-];
-
-const PEER_COUNTERS: [Row<transport::Counters>; 7] = [
-    (
-        "peer_connections_opened",
-        "Peer connections that completed the handshake",
-        |c| c.connections_opened.load(),
-    ),
-    ("peer_received_frames", "Frames received from other nodes", |c| {
-        c.frames_in.load()
-    }),
-    ("peer_sent_frames", "Frames sent to other nodes", |c| {
-        c.frames_out.load()
-    }),
-    ("peer_received_bytes", "Bytes received from other nodes", |c| {
-        c.bytes_in.load()
-    }),
-    ("peer_sent_bytes", "Bytes sent to other nodes", |c| {
-        c.bytes_out.load()
-    }),
-    (
-        "peer_sends_dropped",
-        "Peer messages dropped because there was no connection or the queue was full",
-        |c| c.sends_dropped.load(),
-    ),
-    (
-        "peer_refused",
-        "Rejected handshakes and malformed frames on the peer port",
-        |c| c.handshakes_refused.load() + c.malformed_frames.load(),
-    ),
-];
 
 fn to_usize(bytes: u64) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)

@@ -5,6 +5,7 @@
 
 mod assemble;
 mod files;
+mod metrics;
 mod reload;
 mod signals;
 

@@ -34,7 +34,7 @@ enum Stage {
     /// Not started, because Raft is busy with a change of its own.
     Waiting,
     /// Its first entry has this index and term. `bound` is the member's previous incarnation.
-    Begun {
+    Proposed {
         index: Index,
         term: Option<Term>,
         bound: Option<u64>,
@@ -69,15 +69,6 @@ impl<C> Changes<C> {
         self.pending.iter().map(|pending| pending.deadline).min()
     }
 
-    /// The command of the change in flight.
-    fn in_flight(&self) -> Option<String> {
-        let pending = self
-            .pending
-            .iter()
-            .find(|pending| pending.stage != Stage::Promoting)?;
-        Some(pending.change.to_string())
-    }
-
     /// Queues a change, or rejects it and returns `false` if another is in flight.
     pub fn push(
         &mut self,
@@ -86,7 +77,8 @@ impl<C> Changes<C> {
         origin: Origin<C>,
         host: &mut impl Host<CallId = C>,
     ) -> bool {
-        if let Some(other) = self.in_flight() {
+        let in_flight = self.pending.iter().find(|other| other.stage != Stage::Promoting);
+        if let Some(Pending { change: other, .. }) = in_flight {
             let text = format!("{other} is in progress; nothing was done, try again when it is finished");
             origin.reply(Reply::error(Code::Conflict, text), host);
             return false;
@@ -109,22 +101,17 @@ impl<C> Changes<C> {
         host: &mut impl Host<CallId = C>,
     ) {
         for mut pending in std::mem::take(&mut self.pending) {
-            loop {
-                match step(cx, roster, rebuilds, &pending) {
-                    Step::Go(stage) => pending.stage = stage,
-                    Step::Stay => {
-                        self.pending.push(pending);
-                        break;
-                    }
-                    Step::Reply(reply) => {
-                        pending.origin.reply(reply, host);
-                        break;
-                    }
-                    Step::Forward => {
-                        let request = PeerRequest::Change(pending.change);
-                        router.park_new(cx, &request, pending.deadline, pending.origin);
-                        break;
-                    }
+            let mut next = step(cx, roster, rebuilds, &pending);
+            while let Step::Go(stage) = next {
+                pending.stage = stage;
+                next = step(cx, roster, rebuilds, &pending);
+            }
+            match next {
+                Step::Stay | Step::Go(_) => self.pending.push(pending),
+                Step::Reply(reply) => pending.origin.reply(reply, host),
+                Step::Forward => {
+                    let request = PeerRequest::Change(pending.change);
+                    router.park_new(cx, &request, pending.deadline, pending.origin);
                 }
             }
         }
@@ -136,7 +123,7 @@ impl<C> Changes<C> {
                 Stage::Waiting => {
                     Reply::error(Code::TryAgain, "the leader is shutting down; nothing was done")
                 }
-                Stage::Begun { .. } => unfinished(&pending.change),
+                Stage::Proposed { .. } => unfinished(&pending.change),
                 Stage::Promoting => unpromoted(pending.change.id()),
             };
             pending.origin.reply(reply, host);
@@ -216,7 +203,7 @@ fn step<C>(cx: &mut Context, roster: &Roster, rebuilds: &Rebuilds, pending: &Pen
             "another membership change is in progress; nothing was done, see STATUS for what it is waiting for",
         )),
         Stage::Waiting => begin(cx, roster, rebuilds, change),
-        Stage::Begun { index, term, bound } => {
+        Stage::Proposed { index, term, bound } => {
             let done = raft.commit_index >= index && change.is_done(raft.committed_membership, bound);
             match (done, change.waits_for_voter()) {
                 (true, true) => Step::Go(Stage::Promoting),
@@ -249,18 +236,14 @@ fn begin(cx: &mut Context, roster: &Roster, rebuilds: &Rebuilds, change: &Member
     if let Some(id) = rebuilds.spared(cx) {
         return Step::Reply(is_being_rebuilt(id));
     }
-    let before = cx.raft.membership().incarnations.get(&change.id()).copied();
+    let bound = cx.raft.membership().incarnations.get(&change.id()).copied();
     let is_wiped = roster.is_wiped(change.id());
     match cx.raft.change_membership(change.to_core(is_wiped)) {
         Ok(()) => {
             tracing::info!("changing the membership: {change}");
             let index = cx.raft.membership_index();
             let term = cx.raft.log().term_at(index);
-            Step::Go(Stage::Begun {
-                index,
-                term,
-                bound: before,
-            })
+            Step::Go(Stage::Proposed { index, term, bound })
         }
         // Retry when this leader has committed an entry in its term, or its transfer has ended.
         Err(ChangeError::InProgress | ChangeError::NotLeader | ChangeError::Transferring) => Step::Stay,

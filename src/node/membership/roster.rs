@@ -117,11 +117,7 @@ impl Roster {
     /// Keeps the transport at the latest membership, which takes effect when it is appended (Diss. 4.1).
     pub fn sync<C>(&mut self, cx: &Context, waiters: &Waiters<C>, retired: bool, host: &mut impl Host) {
         let (now, version) = (cx.now.ticks, cx.raft.membership_version());
-        match (cx.raft.is_changing(), self.changing) {
-            (true, None) => self.changing = Some(now),
-            (false, Some(_)) => self.changing = None,
-            _ => {}
-        }
+        self.changing = cx.raft.is_changing().then(|| self.changing.unwrap_or(now));
         let restored = cx.founding.restored(&cx.raft);
         let published = Some((version, cx.raft.log().last().term, retired, restored));
         let has_changed = self.published != published;

@@ -1,0 +1,97 @@
+//! Registers the counters of the client and peer ports as metrics.
+
+use std::sync::{Arc, OnceLock};
+
+use crate::admin::Metrics;
+use crate::client::Service;
+use crate::kv::Code;
+use crate::node::Node;
+use crate::transport::{Counters, Transport};
+
+/// Registers metrics that each read a clone of `$source`. The doc comment is the help text.
+macro_rules! register {
+    ($metrics:ident, $source:ident; $(#[doc = $help:literal] $kind:ident $name:ident = $value:expr;)*) => {$({
+        let $source = $source.clone();
+        $metrics.$kind(stringify!($name), $help.trim(), move || $value);
+    })*};
+}
+
+pub(super) fn metrics(
+    node: &Node,
+    service: &Arc<Service>,
+    transport: &Arc<OnceLock<Arc<Transport>>>,
+) -> Metrics {
+    let mut metrics = client_metrics(service);
+    register! { metrics, transport;
+        /// Peer connections that completed the handshake
+        counter peer_connections_opened = peers(&transport, |c| c.connections_opened.load());
+        /// Frames received from other nodes
+        counter peer_received_frames = peers(&transport, |c| c.frames_in.load());
+        /// Frames sent to other nodes
+        counter peer_sent_frames = peers(&transport, |c| c.frames_out.load());
+        /// Bytes received from other nodes
+        counter peer_received_bytes = peers(&transport, |c| c.bytes_in.load());
+        /// Bytes sent to other nodes
+        counter peer_sent_bytes = peers(&transport, |c| c.bytes_out.load());
+        /// Peer messages dropped because there was no connection or the queue was full
+        counter peer_sends_dropped = peers(&transport, |c| c.sends_dropped.load());
+        /// Rejected handshakes and malformed frames on the peer port
+        counter peer_refused = peers(&transport, |c| c.handshakes_refused.load() + c.malformed_frames.load());
+        /// Frames from other nodes that failed their checksum
+        counter peer_corrupt_frames = transport.get().map_or(0, |transport| transport.corrupt_frames());
+    }
+    register! { metrics, node;
+        /// The cluster feature level that this node has applied
+        gauge feature_level = node.versions().level.0.into();
+    }
+    metrics.stages(Arc::clone(node.stages()));
+    metrics
+}
+
+/// The transport starts after the data directory is loaded. Its counters are 0 until then.
+fn peers(transport: &OnceLock<Arc<Transport>>, read: fn(&Counters) -> u64) -> u64 {
+    transport.get().map_or(0, |transport| read(transport.counters()))
+}
+
+fn client_metrics(service: &Arc<Service>) -> Metrics {
+    let mut metrics = Metrics::new();
+    register! { metrics, service;
+        /// Client connections accepted
+        counter client_connections_received = service.counters().connections_received();
+        /// Client connections rejected because of limits.max_connections
+        counter client_connections_rejected = service.counters().connections_rejected();
+        /// Requests read from clients
+        counter client_commands = service.counters().commands();
+        /// Error replies sent to clients
+        counter client_errors = service.counters().errors();
+        /// Bytes read from clients
+        counter client_received_bytes = service.counters().bytes_in();
+        /// Bytes written to clients
+        counter client_sent_bytes = service.counters().bytes_out();
+        /// Connections closed because of a malformed request or one larger than limits.max_request
+        counter client_protocol_errors = service.counters().protocol_errors();
+        /// Connections closed after limits.idle_timeout
+        counter client_idle_closed = service.counters().idle_closed();
+        /// Connections closed because the client did not read its replies
+        counter client_stalled = service.counters().stalled();
+        /// Connections closed by CLIENT KILL
+        counter client_killed = service.counters().killed();
+        /// Requests rejected because the shared client buffer limit was reached
+        counter client_over_budget = service.counters().over_budget();
+        /// BUSY replies: limits.max_pending was reached, or the node was overloaded
+        counter client_errors_busy = service.counters().errors_of(Code::Busy);
+        /// OOM replies: over limits.max_memory
+        counter client_errors_oom = service.counters().errors_of(Code::Oom);
+        /// UNKNOWNRESULT replies: the outcome did not arrive within limits.request_timeout, or the quorum was lost
+        counter client_errors_unknown_result = service.counters().errors_of(Code::UnknownResult);
+        /// Open client connections
+        gauge client_connections = service.counters().connections();
+        /// Bytes of requests and replies buffered by all connections, beyond a small allowance for each
+        gauge client_buffered_bytes = service.buffered_bytes();
+        /// Old views and shared values that unread replies keep alive; part of client_buffered_bytes
+        gauge client_pinned_bytes = service.pinned_bytes();
+        /// Connections closed because unread replies pinned too much memory
+        counter client_evicted = service.evicted_readers();
+    }
+    metrics
+}
