@@ -22,10 +22,12 @@ pub use api::{
     Request, Role, Stage, Stages, Stamp, Status, Submission, Versions,
 };
 pub(crate) use api::{Task, Tasks};
+pub(crate) use cluster::SWITCH_MASTER;
 pub use context::{
     APPLY_WRITTEN_BYTES, Host, Now, Options as MachineOptions, Received, Settings, SnapshotEvent,
 };
 pub use feeds::Feed;
+pub(crate) use feeds::{Broker, Delivery, Subscription, TopicKind};
 pub use replica::{Replica, Replica as Machine, UnreadableEntry};
 pub use runtime::{
     Loaded, Node, NodeError, Options, Pulse, Queue, open, persist_batch, run, run_with, stopping,

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crate::kv::{self, Code, Error};
+use crate::node::Delivery;
 
 use super::permissions::{Permissions, Rule};
 use crate::client::commands::login::{DEFAULT_USER, Login, PasswordHash};
@@ -217,6 +218,23 @@ impl Access {
         match &self.identity {
             Identity::Open | Identity::Anonymous => None,
             Identity::Known(account) => Some(Arc::clone(account.permissions.grants())),
+        }
+    }
+
+    /// `None` without `[auth]`, and before AUTH.
+    pub(crate) fn permissions(&self) -> Option<&Permissions> {
+        match &self.identity {
+            Identity::Open | Identity::Anonymous => None,
+            Identity::Known(account) => Some(&account.permissions),
+        }
+    }
+
+    /// Whether the user may see a message. Fails if the user may no longer hold the subscription.
+    pub(crate) fn may_receive(&self, delivery: &Delivery) -> Result<bool, Error> {
+        match &self.identity {
+            Identity::Open => Ok(true),
+            Identity::Anonymous => Err(no_auth("the login is no longer valid")),
+            Identity::Known(account) => account.permissions.may_receive(delivery),
         }
     }
 

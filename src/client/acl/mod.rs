@@ -1,4 +1,5 @@
 //! Access control: `auth` identifies the user of a connection, and `permissions` checks each request.
 
 pub(super) mod auth;
+mod channels;
 pub(super) mod permissions;

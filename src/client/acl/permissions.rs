@@ -8,9 +8,11 @@
 use std::fmt;
 use std::sync::Arc;
 
+use super::channels::Channels;
 use crate::base::escape;
 use crate::base::glob::Glob;
 use crate::kv::{self, Error, Grants, Scope};
+use crate::node::{Delivery, SWITCH_MASTER, TopicKind};
 
 use super::auth::User;
 use crate::client::commands::administration::Administration;
@@ -33,12 +35,14 @@ enum RuleTarget {
 }
 
 /// The categories of rules.
-const CATEGORIES: [(&str, RuleTarget); 5] = [
+const CATEGORIES: [(&str, RuleTarget); 7] = [
     ("all", RuleTarget::All),
     ("read", RuleTarget::Flagged(Flag::Read)),
     ("write", RuleTarget::Flagged(Flag::Write)),
     ("admin", RuleTarget::Flagged(Flag::Admin)),
     ("connection", RuleTarget::Flagged(Flag::Connection)),
+    ("blocking", RuleTarget::Flagged(Flag::Blocking)),
+    ("pubsub", RuleTarget::Flagged(Flag::PubSub)),
 ];
 
 /// The compiled rules of one user.
@@ -49,6 +53,9 @@ pub(crate) struct Permissions {
     commands: Vec<bool>,
     /// Whether the category `admin` is allowed as a whole.
     is_admin: bool,
+    /// Whether any command that reads keys is allowed.
+    reads_keys: bool,
+    channels: Channels,
 }
 
 impl Rule {
@@ -122,6 +129,10 @@ impl Permissions {
         Permissions {
             grants: Arc::new(Grants::new(&user.name, names.join(" ").into(), patterns)),
             commands: commands::sorted().iter().map(may_use).collect(),
+            reads_keys: commands::specs()
+                .filter(may_use)
+                .any(|spec| spec.flags.contains(&Flag::Read) && spec.keys.first > 0),
+            channels: Channels::new(&user.keys),
             is_admin: is_allowed(&|rule| {
                 matches!(rule.target, RuleTarget::All | RuleTarget::Flagged(Flag::Admin))
             }),
@@ -161,6 +172,47 @@ impl Permissions {
         Err(self.user().denied(&format!("run the '{command}' command")))
     }
 
+    /// Whether the user may see a message. Fails if the user may no longer hold the subscription.
+    pub(super) fn may_receive(&self, delivery: &Delivery) -> Result<bool, Error> {
+        let ((kind, name), message) = (delivery.topic(), delivery.message());
+        let command = match kind {
+            TopicKind::Channel => "subscribe",
+            TopicKind::Pattern => "psubscribe",
+            TopicKind::Shard => "ssubscribe",
+        };
+        if commands::place(command.as_bytes()).and_then(|place| self.commands.get(place.index()))
+            != Some(&true)
+        {
+            return Err(self.user().denied(&format!("run the '{command}' command")));
+        }
+        self.check_topic(kind, name)?;
+        Ok(match &message.key {
+            Some(key) => self.may_read(key),
+            None => self.channels.contains(&message.channel) || message.channel == SWITCH_MASTER,
+        })
+    }
+
+    /// Whether PUBSUB may show this channel.
+    pub(crate) fn may_inspect(&self, channel: &[u8]) -> bool {
+        match channel.strip_prefix(b"__keyspace@0__:") {
+            Some(key) => self.may_read(key),
+            None => self.channels.contains(channel),
+        }
+    }
+
+    fn may_read(&self, key: &[u8]) -> bool {
+        self.reads_keys && self.grants.check_key(key).is_ok()
+    }
+
+    fn check_topic(&self, kind: TopicKind, name: &[u8]) -> Result<(), Error> {
+        if self.channels.allows(kind, name) {
+            return Ok(());
+        }
+        Err(self
+            .user()
+            .denied(&format!("access the channel '{}'", escape::excerpt(name, 128))))
+    }
+
     fn check_keys(&self, action: &Action) -> Result<(), Error> {
         match action {
             Action::Write(mutation) => self.grants.check_scope(mutation.scope()),
@@ -177,11 +229,17 @@ impl Permissions {
             Action::Transaction(TransactionAction::Watch(keys)) => {
                 keys.iter().try_for_each(|key| self.grants.check_key(key))
             }
+            Action::Subscription(change) if change.subscribes => change
+                .names
+                .iter()
+                .try_for_each(|name| self.check_topic(change.kind, name)),
             // It shows other users' arguments.
             Action::Administer(Administration::SlowlogGet(_)) => self.grants.check_range(b"", None),
             // The steps of EXEC were checked when they were queued.
             Action::Transaction(_)
             | Action::Unfeed
+            | Action::Subscription(_)
+            | Action::Topics(_)
             | Action::Operate(_)
             | Action::Page(_)
             | Action::Administer(_)

@@ -209,20 +209,6 @@ const FAMILIES: &[Family] = &[
         names: &["FCALL", "FCALL_RO", "FUNCTION"],
     },
     Family {
-        instead: "Pub/Sub is not supported: FEED delivers every key change without loss",
-        names: &[
-            "PSUBSCRIBE",
-            "PUBLISH",
-            "PUBSUB",
-            "PUNSUBSCRIBE",
-            "SPUBLISH",
-            "SSUBSCRIBE",
-            "SUBSCRIBE",
-            "SUNSUBSCRIBE",
-            "UNSUBSCRIBE",
-        ],
-    },
-    Family {
         instead: "replication is automatic: manage members with RAFT ADD and RAFT REMOVE",
         names: &[
             "FAILOVER",

@@ -6,7 +6,7 @@ use super::administration::Administration;
 use super::login::Login;
 use crate::client::protocol::reply::Response;
 use crate::kv::{Mutation, Query, Read, Reply, Scan};
-use crate::node::{Operation, ReadMode, Task};
+use crate::node::{Operation, ReadMode, Task, TopicKind};
 
 /// A parsed request.
 #[derive(Debug)]
@@ -29,6 +29,10 @@ pub(crate) enum Action {
         from: Option<u64>,
     },
     Unfeed,
+    /// SUBSCRIBE, UNSUBSCRIBE and their variants.
+    Subscription(TopicChange),
+    /// PUBSUB.
+    Topics(TopicQuery),
     /// A cluster operation: transfer leadership, change the membership, or compare states.
     Operate(Task),
     /// A reply derived from a value: the read, its key, and the derivation. Nil if the key is absent.
@@ -65,6 +69,24 @@ pub(crate) struct Walk {
     pub(crate) pattern: Option<Bytes>,
     /// Whether each key's value follows it.
     pub(crate) values: bool,
+}
+
+/// Topics to add to or remove from a connection's subscriptions.
+#[derive(Debug)]
+pub(crate) struct TopicChange {
+    pub(crate) kind: TopicKind,
+    pub(crate) subscribes: bool,
+    /// Empty for all that the connection has of this kind.
+    pub(crate) names: Vec<Bytes>,
+}
+
+/// A subcommand of PUBSUB.
+#[derive(Debug)]
+pub(crate) enum TopicQuery {
+    /// The channels with subscribers, optionally filtered by a pattern.
+    Names(TopicKind, Option<Bytes>),
+    Subscribers(TopicKind, Vec<Bytes>),
+    Patterns,
 }
 
 /// One step of SCAN.
@@ -185,13 +207,18 @@ impl Action {
             | Action::Scan(_)
             | Action::RandomKey
             | Action::Backup
+            | Action::Subscription(_)
             | Action::Feed { .. }
             | Action::Page(_) => Kind::Read,
             Action::Transaction(TransactionAction::Watch(_)) => Kind::Read,
             Action::Transaction(TransactionAction::Multi) => Kind::Local,
             // These must wait for the reply to an earlier WATCH.
             Action::Transaction(_) | Action::Connection(ConnectionAction::Reset) => Kind::Write,
-            Action::Answer(_) | Action::Administer(_) | Action::Connection(_) | Action::Unfeed => Kind::Local,
+            Action::Answer(_)
+            | Action::Administer(_)
+            | Action::Connection(_)
+            | Action::Topics(_)
+            | Action::Unfeed => Kind::Local,
         }
     }
 

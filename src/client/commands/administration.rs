@@ -41,6 +41,7 @@ pub(crate) struct Filter {
     /// The minimum age of the connection, in seconds.
     pub(crate) age_min_s: Option<u64>,
     pub(crate) user: Option<String>,
+    pub(crate) is_subscriber: Option<bool>,
     /// Set for a client type that does not exist here.
     pub(crate) nobody: bool,
     /// The ID of a client to exclude.

@@ -107,7 +107,7 @@ fn list(args: &Args<'_>) -> Result<Action, Error> {
     let mut at = 2;
     while at < args.len() {
         if args.is(at, "TYPE") && at + 1 < args.len() {
-            filter.nobody |= !is_normal(args, at + 1)?;
+            select_type(args, at + 1, &mut filter)?;
             at += 2;
         } else if args.is(at, "ID") && at + 1 < args.len() {
             let ids = (at + 1..args.len()).map(|at| id(args, at));
@@ -135,7 +135,7 @@ fn kill(args: &Args<'_>) -> Result<Action, Error> {
             b"ID" => filter.ids = Some(BTreeSet::from([id(args, at + 1)?])),
             b"ADDR" => filter.address = Some(args.text(at + 1)),
             b"LADDR" => filter.local_address = Some(args.text(at + 1)),
-            b"TYPE" => filter.nobody |= !is_normal(args, at + 1)?,
+            b"TYPE" => select_type(args, at + 1, &mut filter)?,
             b"USER" => filter.user = Some(args.text(at + 1)),
             b"MAXAGE" => {
                 let age = args.integer(at + 1)?;
@@ -155,13 +155,14 @@ fn kill(args: &Args<'_>) -> Result<Action, Error> {
     }))
 }
 
-/// Whether this is the type that every client here has; the others exist for Redis alone.
-fn is_normal(args: &Args<'_>, at: usize) -> Result<bool, Error> {
+fn select_type(args: &Args<'_>, at: usize, filter: &mut Filter) -> Result<(), Error> {
     match args.bytes(at).to_ascii_lowercase().as_slice() {
-        b"normal" => Ok(true),
-        b"master" | b"slave" | b"replica" | b"pubsub" => Ok(false),
-        _ => Err(err(format!("Unknown client type '{}'", args.shown(at)))),
+        b"normal" => filter.is_subscriber = Some(false),
+        b"pubsub" => filter.is_subscriber = Some(true),
+        b"master" | b"slave" | b"replica" => filter.nobody = true,
+        _ => return Err(err(format!("Unknown client type '{}'", args.shown(at)))),
     }
+    Ok(())
 }
 
 fn id(args: &Args<'_>, at: usize) -> Result<u64, Error> {

@@ -36,7 +36,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
 ];
 
 /// The categories of permission, as Redis names them.
-const CATEGORIES: [&str; 9] = [
+const CATEGORIES: [&str; 11] = [
     "read",
     "write",
     "keyspace",
@@ -46,6 +46,8 @@ const CATEGORIES: [&str; 9] = [
     "fast",
     "slow",
     "connection",
+    "pubsub",
+    "blocking",
 ];
 
 fn command(args: &Args<'_>) -> Result<Action, Error> {
@@ -267,6 +269,8 @@ pub(super) fn categories(spec: &CommandSpec) -> impl Iterator<Item = &'static st
         has(Flag::Fast),
         !has(Flag::Fast),
         has(Flag::Connection),
+        has(Flag::PubSub),
+        has(Flag::Blocking),
     ];
     CATEGORIES
         .into_iter()

@@ -14,6 +14,7 @@ mod feeds;
 pub(super) mod login;
 mod node;
 mod once;
+mod pubsub;
 mod scans;
 mod server;
 mod syntax;
@@ -27,18 +28,20 @@ use crate::kv::{self, Args, Error, Keys, Reply, Subcommand, Words, spec};
 
 pub(crate) use crate::kv::{Flag, err};
 pub(crate) use action::{
-    Action, ConnectionAction, Kind, LibraryField, Page, Repeat, ScanStep, TransactionAction, Walk,
+    Action, ConnectionAction, Kind, LibraryField, Page, Repeat, ScanStep, TopicChange, TopicQuery,
+    TransactionAction, Walk,
 };
 
 pub(crate) type CommandSpec = kv::CommandSpec<Action>;
 
 /// This layer's families: Redis's name for the group, the commands, and the `kv` command that they precede in `HELP`.
-const FAMILIES: [(&str, &[CommandSpec], Option<&str>); 9] = [
+const FAMILIES: [(&str, &[CommandSpec], Option<&str>); 10] = [
     ("generic", &[scans::RANDOM_KEY], Some("LEASE")),
     ("generic", &[once::ONCE], Some("SESSION")),
     ("generic", &[once::SEQ], Some("DBSIZE")),
     ("generic", scans::SPECS, Some("DBSIZE")),
     ("transactions", transaction::SPECS, None),
+    ("pubsub", pubsub::SPECS, Some("PUBLISH")),
     ("pubsub", feeds::SPECS, None),
     ("server", node::SPECS, None),
     ("server", server::SPECS, None),

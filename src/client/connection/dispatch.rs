@@ -11,10 +11,10 @@ use super::pipeline::{Pipeline, Slot};
 use super::push::Push;
 use super::request::{Continuation, Request, State, Trace};
 use super::session::Session;
-use super::transaction::{Begun, Transaction, with_locals};
+use super::transaction::{Begun, Transaction, count_receivers, with_locals};
 use crate::client::commands::administration::Administration;
 use crate::client::commands::{self, Action, ConnectionAction, Kind, Repeat, err};
-use crate::client::introspection::administration;
+use crate::client::introspection::{administration, event_config::EventConfig, pubsub};
 use crate::client::protocol::codec::{Frame, Protocol};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::scan::Cursor;
@@ -260,20 +260,38 @@ impl<'a> Dispatcher<'a> {
             Action::Answer(response) => return Err(response),
             Action::Unfeed => return Err(Reply::Ok.into()),
             Action::Connection(action) => return Err(self.update_session(action, input)),
-            Action::Administer(command) => return Err(self.administer(command, input)),
+            Action::Administer(command) => self.route_administration(command, input)?,
+            Action::Topics(query) => {
+                return Err(
+                    pubsub::inspect(self.service.node.broker(), self.session.access(), &query).into(),
+                );
+            }
+            Action::Subscription(change) => (
+                Continuation::Subscription(Box::new(change)),
+                self.read(Read::Base(Query::Size), linearizable(mode)),
+            ),
             Action::Transaction(action) => match self.transaction.perform(action)? {
                 Begun::Watch(keys) => {
                     let read = Read::Base(Query::Revisions(keys.clone()));
                     (Continuation::Watch(keys), self.read(read, linearizable(mode)))
                 }
-                Begun::Exec(repeat, write, locals) => (Continuation::Exec(locals), self.write(repeat, write)),
+                Begun::Exec(repeat, write, locals) => (
+                    Continuation::Exec(count_receivers(locals, self.service.node.broker())),
+                    self.write(repeat, write),
+                ),
                 Begun::Local(locals) => {
                     let now = self.service.node.unix_time();
                     return Err(with_locals(Reply::List(vec![]), locals, now));
                 }
             },
-            Action::Write(write) => (Continuation::for_write(&write), self.write(Repeat::No, write)),
-            Action::Repeatable(id, write) => (Continuation::for_write(&write), self.write(id, *write)),
+            Action::Write(write) => (
+                Continuation::for_write(&write, self.service),
+                self.write(Repeat::No, write),
+            ),
+            Action::Repeatable(id, write) => (
+                Continuation::for_write(&write, self.service),
+                self.write(id, *write),
+            ),
             Action::Operate(task) => (Continuation::Write, task),
             Action::Read(Read::Base(Query::Slice { key, start, end })) => (
                 Continuation::Slice(start, end),
@@ -300,11 +318,27 @@ impl<'a> Dispatcher<'a> {
         if let Some(error) = self.admission_error(&task, input.phase()) {
             return Err(match continuation {
                 Continuation::Watch(keys) => self.transaction.on_watched(keys, Reply::Error(error)),
+                Continuation::Config(config) => config.finish(self.service, Reply::Error(error)),
                 _ => error.into(),
             });
         }
         pipeline.add_task(task, &continuation);
         Ok(continuation)
+    }
+
+    fn route_administration(
+        &mut self,
+        command: Administration,
+        input: &mut Input,
+    ) -> Result<(Continuation, Task), Response> {
+        let (config, task) = match (EventConfig::is_in(&command), command) {
+            (true, Administration::ConfigGet(patterns)) => {
+                EventConfig::get(self.service, &patterns, self.session.mode())
+            }
+            (true, Administration::ConfigSet(pairs)) => EventConfig::set(self.service, &pairs)?,
+            (_, command) => return Err(self.administer(command, input)),
+        };
+        Ok((Continuation::Config(Box::new(config)), task))
     }
 
     fn administer(&mut self, command: Administration, input: &mut Input) -> Response {

@@ -6,6 +6,7 @@
 
 mod dispatch;
 mod input;
+mod messages;
 mod output;
 mod pinning;
 mod pipeline;
@@ -13,6 +14,7 @@ mod push;
 mod read_ahead;
 mod request;
 mod session;
+mod subscriber;
 mod transaction;
 mod writer;
 
@@ -28,7 +30,9 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::client::acl::auth::Access;
-use crate::client::commands::Action;
+use crate::client::commands::{Action, ConnectionAction};
+use crate::client::introspection::event_config::EventConfig;
+use crate::client::protocol::reply::Encoding;
 use crate::client::service::Service;
 use crate::client::service::budget::{ALLOWANCE_BYTES, Share};
 use crate::kv::{Code, Error};
@@ -41,6 +45,7 @@ use push::Push;
 use read_ahead::ReadAhead;
 use request::Request;
 use session::Session;
+use subscriber::Subscriber;
 
 /// How long a connection is idle before it frees its buffers. A busy one would need them again for the next batch.
 const SHRINK_AFTER: Duration = Duration::from_millis(200);
@@ -94,6 +99,9 @@ struct Connection<'a, S> {
     pipeline: Pipeline,
     output: Output,
     push: Push,
+    subscriber: Option<Box<Subscriber>>,
+    /// Whether the last request that started must be the only one in the pipeline.
+    is_exclusive: bool,
     pinning: Pinning<'a>,
     share: Share<'a>,
     /// Whether the buffers have outgrown the connection's allowance.
@@ -111,6 +119,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             pipeline: Pipeline::new(),
             output: Output::default(),
             push: Push::default(),
+            subscriber: None,
+            is_exclusive: false,
             share: service.budget.share(),
             has_grown: false,
         }
@@ -120,6 +130,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let mut cancelled = pin!(shutdown.cancelled());
         let mut last_active = Instant::now();
         loop {
+            if self.subscriber.is_some() {
+                self.put_messages().await?;
+                self.dispatcher.on_written();
+            }
             self.start_requests();
             if self.input.phase() == Phase::HalfClosed && self.input.is_empty() {
                 // No EXEC can follow, but a feed may keep the connection open for a long time.
@@ -133,6 +147,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 continue;
             }
             if self.is_done() {
+                self.put_subscriber_error();
                 self.write_feed_error().await?;
                 return self.input.close(&mut self.stream).await;
             }
@@ -158,7 +173,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     async fn wait(&mut self, cancelled: Pin<&mut impl Future>, last_active: &mut Instant) -> io::Result<()> {
         let (service, phase, is_idle) = (self.service, self.input.phase(), self.pipeline.is_empty());
         let idle_timeout = service.settings.idle_timeout();
-        let may_time_out = !idle_timeout.is_zero() && is_idle && !self.push.is_active();
+        let may_time_out =
+            !idle_timeout.is_zero() && is_idle && !self.push.is_active() && self.subscriber.is_none();
         let may_read = phase == Phase::Open && self.pipeline.has_capacity() && !self.input.has_deferred();
         let wanted = may_read.then(|| self.input.read_size(service.node.piece_bytes()));
         let read_bytes = wanted.map_or(0, |wanted| self.share.may_read(wanted));
@@ -187,6 +203,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             }
             _ = cancelled, if matches!(phase, Phase::Open | Phase::HalfClosed) => self.input.drain(),
             () = self.push.due(), if self.push.is_active() && phase != Phase::Closing => self.write_events().await?,
+            () = Subscriber::ready(self.subscriber.as_deref()), if self.subscriber.is_some() => {}
             () = elapsed(Some(*last_active), idle_timeout), if may_time_out => {
                 service.counters.on_idle_closed();
                 return Err(timed_out("idle for too long"));
@@ -212,7 +229,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     fn update_budget(&mut self) {
         let requests = self.input.memory_bytes() + self.dispatcher.memory_bytes();
         let replies = self.pipeline.memory_bytes() + self.output.unsent().len();
-        self.share.set(requests + replies);
+        let topics = self.subscriber.as_deref().map_or(0, Subscriber::memory_bytes);
+        self.share.set(requests + replies + topics);
     }
 
     /// Starts buffered requests while the pipeline has capacity, and submits them to the node as one batch.
@@ -226,11 +244,17 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             && let Some(mut request) = self.dispatcher.next_request(&mut self.input, &mut self.output)
         {
             self.check_budget(&mut request);
-            if let Ok(action) = &request.action
-                && self.dispatcher.must_wait(action, &self.pipeline, &self.push)
+            let is_exclusive = self.needs_exclusion(&request);
+            let must_wait = |action| self.dispatcher.must_wait(action, &self.pipeline, &self.push);
+            if ((is_exclusive || self.is_exclusive) && !self.pipeline.is_empty())
+                || request.action.as_ref().is_ok_and(must_wait)
             {
                 self.input.defer(request);
                 break;
+            }
+            self.is_exclusive = is_exclusive;
+            if self.subscriber.is_some() {
+                self.on_request_while_subscribed(&mut request);
             }
             self.start(request);
         }
@@ -247,10 +271,30 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         self.update_budget();
     }
 
+    /// Whether the request must neither overlap with earlier nor with later ones, whose meaning it can change.
+    #[inline]
+    fn needs_exclusion(&self, request: &Request) -> bool {
+        match &request.action {
+            Ok(Action::Subscription(_)) => true,
+            Ok(Action::Connection(_)) => self.subscriber.is_some(),
+            Ok(Action::Administer(command)) => EventConfig::is_in(command),
+            _ => false,
+        }
+    }
+
+    fn on_request_while_subscribed(&mut self, request: &mut Request) {
+        if matches!(request.action, Ok(Action::Connection(ConnectionAction::Reset))) {
+            self.drop_subscriber();
+        } else if Encoding::of(request.protocol, self.dispatcher.session().resp3()) == Encoding::Resp2 {
+            subscriber::restrict_resp2(request);
+        }
+    }
+
     fn check_budget(&self, request: &mut Request) {
         let is_rejected = match request.action {
             // EXEC needs no more memory, and a client takes a rejected EXEC as the end of its MULTI.
             Ok(Action::Transaction(_)) | Err(_) => false,
+            Ok(Action::Subscription(ref change)) if !change.subscribes => false,
             // A view pins data that is being overwritten, which may include large values.
             Ok(Action::Walk(_) | Action::Scan(_) | Action::Backup) => self.service.budget.is_over(),
             Ok(_) => !self.share.is_within_budget(),

@@ -92,7 +92,7 @@ fn held_by(slot: &Slot) -> Option<Held> {
             Some(Held::values([value]))
         }
         State::Ready(Response::Reply(Reply::List(replies))) => Some(Held::values(values(replies))),
-        State::Ready(_) | State::Waiting(_) | State::Feed(..) => None,
+        State::Ready(_) | State::Waiting(_) | State::Feed(..) | State::Subscription(_) => None,
     }
 }
 

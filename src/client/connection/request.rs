@@ -5,13 +5,13 @@ use tokio::time::Instant;
 
 use super::transaction::{Local, Transaction, with_locals};
 use crate::client::acl::auth::Access;
-use crate::client::commands::{self, Action, Page, ScanStep, Walk, err};
-use crate::client::introspection::{info::info_while_loading, pages};
+use crate::client::commands::{self, Action, Page, ScanStep, TopicChange, Walk, err};
+use crate::client::introspection::{event_config::EventConfig, info::info_while_loading, pages};
 use crate::client::protocol::codec::{Protocol, decode_arguments};
 use crate::client::protocol::reply::Response;
 use crate::client::scan::Cursor;
 use crate::client::service::{Service, registry::Client, slowlog, stats::Completion};
-use crate::kv::{Code, Error, Mutation, Reply};
+use crate::kv::{Code, Error, Mutation, Reply, Scope};
 use crate::node::{Feed, HeldView, Outcome};
 
 pub(super) struct Request {
@@ -91,6 +91,7 @@ pub(super) enum State {
     Ready(Response),
     Slice(Box<Slice>),
     Feed(Feed, Box<Access>),
+    Subscription(Box<TopicChange>),
     Walk(HeldView, Box<Walk>),
     Scan(HeldView, Box<(Option<Cursor>, ScanStep)>),
     RandomKey(HeldView),
@@ -121,6 +122,10 @@ pub(super) enum Continuation {
     Derive(Box<(Bytes, Derive)>),
     /// Start a feed under the permissions that were checked for the request.
     Feed(Box<Access>),
+    Subscription(Box<TopicChange>),
+    /// Reply with this number of receivers.
+    Publish(usize),
+    Config(Box<EventConfig>),
     Walk(Box<Walk>),
     Scan(Box<(Option<Cursor>, ScanStep)>),
     RandomKey,
@@ -129,7 +134,12 @@ pub(super) enum Continuation {
 }
 
 impl Continuation {
-    pub(super) fn for_write(mutation: &Mutation) -> Self {
+    pub(super) fn for_write(mutation: &Mutation, service: &Service) -> Self {
+        if mutation.base().is_none()
+            && let Scope::Channel { name, is_sharded } = mutation.scope()
+        {
+            return Self::Publish(service.node.broker().receivers(name, is_sharded));
+        }
         match mutation.answers_values() {
             true => Self::Exchange,
             false => Self::Write,
@@ -137,7 +147,10 @@ impl Continuation {
     }
 
     pub(super) fn is_write(&self) -> bool {
-        matches!(self, Self::Write | Self::Exchange | Self::Exec(_))
+        matches!(
+            self,
+            Self::Write | Self::Publish(_) | Self::Exchange | Self::Exec(_)
+        )
     }
 
     pub(super) fn is_exchange(&self) -> bool {
@@ -152,6 +165,16 @@ impl Continuation {
             (Self::RandomKey, Outcome::View(view)) => State::RandomKey(view),
             (Self::Backup, Outcome::View(view)) => State::Backup(view),
             (Self::Feed(access), Outcome::Feed(feed)) => State::Feed(feed, access),
+            // Unsubscribing works without a quorum.
+            (Self::Subscription(change), Outcome::Reply(reply))
+                if !(change.subscribes && matches!(reply, Reply::Error(_))) =>
+            {
+                State::Subscription(change)
+            }
+            (Self::Publish(receivers), Outcome::Reply(Reply::Integer(_))) => {
+                State::Ready(Reply::Integer(receivers as i64).into())
+            }
+            (Self::Config(config), Outcome::Reply(reply)) => State::Ready(config.finish(service, reply)),
             (Self::Page(page), Outcome::Status(status)) => {
                 State::Ready(pages::render(&page, &status, service))
             }

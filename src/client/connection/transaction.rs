@@ -17,7 +17,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::kv::{Code, Error, Mutation, Read, Reply, STEPS_MAX, Statement};
+use crate::kv::{Code, Error, Mutation, Read, Reply, STEPS_MAX, Scope, Statement};
+use crate::node::Broker;
 
 use super::session;
 use crate::client::commands::{Action, ConnectionAction, Repeat, TransactionAction, err};
@@ -60,6 +61,12 @@ pub(crate) enum Local {
     Reply(Reply),
     /// TIME, as of the reply to EXEC.
     Time,
+    /// The reply to PUBLISH, if the step succeeds.
+    Receivers {
+        channel: Bytes,
+        is_sharded: bool,
+        count: usize,
+    },
     /// A reply derived from the value that the step read, if any.
     OfValue(Bytes, fn(&[u8], &[u8]) -> Reply),
 }
@@ -135,7 +142,12 @@ impl Transaction {
         match action {
             // There will be no EXEC, and what is kept may be a small part of a large buffer.
             _ if queue.is_spoiled && !matches!(action, Action::Unfeed) => {}
-            Action::Write(mutation) if mutation.may_be_step() => queue.steps.push(Statement::Write(mutation)),
+            Action::Write(mutation) if mutation.may_be_step() => {
+                queue
+                    .locals
+                    .extend(receivers(&mutation).map(|local| (place, local)));
+                queue.steps.push(Statement::Write(mutation));
+            }
             Action::Read(read) if !read.is_listing() => queue.steps.push(Statement::Read(read)),
             Action::OfValue(query, key, derive) => {
                 queue.steps.push(Statement::Read(Read::Base(query)));
@@ -276,6 +288,32 @@ impl Transaction {
     }
 }
 
+fn receivers(mutation: &Mutation) -> Option<Local> {
+    let Scope::Channel { name, is_sharded } = mutation.scope() else {
+        return None;
+    };
+    Some(Local::Receivers {
+        channel: name.clone(),
+        is_sharded,
+        count: 0,
+    })
+}
+
+/// Counts the receivers of each PUBLISH when EXEC starts. By its end, they may have received the message and left.
+pub(crate) fn count_receivers(mut locals: Vec<(usize, Local)>, broker: &Broker) -> Vec<(usize, Local)> {
+    for (_, local) in &mut locals {
+        if let Local::Receivers {
+            channel,
+            is_sharded,
+            count,
+        } = local
+        {
+            *count = broker.receivers(channel, *is_sharded);
+        }
+    }
+    locals
+}
+
 /// Merges local replies into the node's reply to EXEC. `now` is the Unix time.
 pub(crate) fn with_locals(reply: Reply, locals: Vec<(usize, Local)>, now: Duration) -> Response {
     match reply {
@@ -288,6 +326,10 @@ pub(crate) fn with_locals(reply: Reply, locals: Vec<(usize, Local)>, now: Durati
                 all.extend(match local {
                     Local::Reply(reply) => Some(reply),
                     Local::Time => Some(session::time(now)),
+                    Local::Receivers { count, .. } => replies.next().map(|reply| match reply {
+                        Reply::Integer(_) => Reply::Integer(count as i64),
+                        error => error,
+                    }),
                     Local::OfValue(key, derive) => replies.next().map(|reply| match reply {
                         Reply::Value(value) => derive(&key, &value),
                         reply => reply,

@@ -30,7 +30,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Writes the replies at the front of the pipeline, and returns their number.
     pub(super) async fn write_ready(&mut self) -> io::Result<usize> {
         if !self.output.unsent().is_empty() {
-            // Telnet negotiation. Replies can become ready during a flush, and the caller must not wait for those.
+            // Messages or telnet negotiation. The caller must not wait for replies that become ready during a flush.
             self.flush().await?;
         }
         let mut count = 0;
@@ -53,6 +53,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                         self.put(encoding, &Reply::Ok.into()).await?;
                     }
                 }
+                State::Subscription(change) => self.change_topics(encoding, *change).await?,
                 _ if slot.is_silent => {}
                 State::Feed(..) => self.put(encoding, &err(SECOND_FEED).into()).await?,
                 State::Scan(view, step) => {
@@ -109,7 +110,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     }
 
     /// Encodes a value in chunks, so that a large one is never copied in full.
-    async fn put_value(&mut self, encoding: Encoding, value: &[u8]) -> io::Result<()> {
+    pub(super) async fn put_value(&mut self, encoding: Encoding, value: &[u8]) -> io::Result<()> {
         let mut from = Some(0);
         while let Some(at) = from {
             self.flush_if_full().await?;
@@ -228,7 +229,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         self.flush().await
     }
 
-    async fn flush_if_full(&mut self) -> io::Result<()> {
+    pub(super) async fn flush_if_full(&mut self) -> io::Result<()> {
         if self.output.is_full(&self.service.budget) {
             self.flush().await?;
         }

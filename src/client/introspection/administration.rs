@@ -37,7 +37,7 @@ pub(crate) fn execute(
         }
         Administration::ListUsers => Response::words(service.users.lines()),
         Administration::UserNames => Response::words(service.users.names()),
-        Administration::ConfigGet(patterns) => config::matching(service, &patterns),
+        Administration::ConfigGet(patterns) => Response::Map(config::matching(service, &patterns)),
         Administration::ConfigSet(pairs) => config::set(service, &pairs)?.into(),
         Administration::ResetStat => {
             service.commands.reset();

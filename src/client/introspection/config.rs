@@ -152,29 +152,39 @@ fn to_i64(count: usize) -> i64 {
 }
 
 /// CONFIG GET: the settings that match one of the lowercase patterns.
-pub(crate) fn matching(service: &Service, patterns: &[Vec<u8>]) -> Response {
+pub(crate) fn matching(service: &Service, patterns: &[Vec<u8>]) -> Vec<(String, Response)> {
     let globs: Vec<Glob> = patterns.iter().map(|pattern| Glob::new(pattern)).collect();
     let is_asked = |setting: &&Setting| globs.iter().any(|glob| glob.matches(setting.name.as_bytes()));
     let found = SETTINGS.iter().filter(is_asked);
-    Response::map(found.map(|setting| (setting.name, value((setting.get)(service)))))
+    found
+        .map(|setting| (setting.name.into(), value((setting.get)(service)).into()))
+        .collect()
 }
 
 /// CONFIG SET: applies all pairs or none. An error names the setting and the cause in Redis's wording.
 pub(crate) fn set(service: &Service, pairs: &[(String, String)]) -> Result<Reply, Error> {
+    for (set, number) in parse(service, pairs)? {
+        (set.store)(service, number);
+    }
+    Ok(Reply::Ok)
+}
+
+/// Returns the error that [`set`] would.
+pub(super) fn check(service: &Service, pairs: &[(String, String)]) -> Result<(), Error> {
+    parse(service, pairs).map(drop)
+}
+
+fn parse(service: &Service, pairs: &[(String, String)]) -> Result<Vec<(Set, i64)>, Error> {
     let names = pairs.iter().map(|(name, _)| changeable(name));
     let sets: Vec<Set> = names.collect::<Result<_, _>>()?;
     let numbers = sets.iter().zip(pairs).map(|(set, (name, text))| {
         let number = set.parse(text).map_err(|why| failure(name, &why))?;
         let is_good = (set.range)(service).contains(&number);
         is_good
-            .then_some(number)
+            .then_some((*set, number))
             .ok_or_else(|| failure(name, set.expected))
     });
-    let numbers: Vec<i64> = numbers.collect::<Result<_, _>>()?;
-    for (set, number) in sets.iter().zip(numbers) {
-        (set.store)(service, number);
-    }
-    Ok(Reply::Ok)
+    numbers.collect()
 }
 
 fn changeable(name: &str) -> Result<Set, Error> {
@@ -186,7 +196,7 @@ fn changeable(name: &str) -> Result<Set, Error> {
     setting.set.ok_or_else(|| failure(name, why))
 }
 
-fn failure(name: &str, why: &str) -> Error {
+pub(super) fn failure(name: &str, why: &str) -> Error {
     err(format!(
         "CONFIG SET failed (possibly related to argument '{name}') - {why}"
     ))

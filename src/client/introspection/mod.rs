@@ -2,5 +2,7 @@
 
 pub(super) mod administration;
 mod config;
+pub(super) mod event_config;
 pub(super) mod info;
 pub(super) mod pages;
+pub(super) mod pubsub;

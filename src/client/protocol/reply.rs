@@ -73,6 +73,11 @@ impl Encoding {
         }
     }
 
+    /// Appends the head of a push of `len` fields. RESP2 has no such type and gets a list.
+    pub(crate) fn put_push_head(self, len: u64, out: &mut BytesMut) {
+        resp::head(if self == Encoding::Resp2 { b'*' } else { b'>' }, len, out);
+    }
+
     /// Appends an event of a change feed: revision, kind, key, value.
     pub(crate) fn put_event(self, event: &Event, out: &mut BytesMut) {
         self.put_event_head(event, out);
@@ -81,9 +86,7 @@ impl Encoding {
 
     /// Appends an event without its value, which must follow.
     pub(crate) fn put_event_head(self, event: &Event, out: &mut BytesMut) {
-        // RESP2 has no push type.
-        let head = if self == Encoding::Resp2 { b'*' } else { b'>' };
-        resp::head(head, 4, out);
+        self.put_push_head(4, out);
         let revision = i64::try_from(event.revision()).unwrap_or(i64::MAX);
         self.put(&Reply::Integer(revision), out);
         self.put(&Reply::Text(event.kind().into()), out);

@@ -59,6 +59,21 @@ pub(crate) struct Details {
     pub(crate) bytes_out: u64,
     /// Bytes received but not yet decoded.
     pub(crate) input_bytes: usize,
+    pub(crate) topics: TopicCounts,
+}
+
+/// The number of a client's subscriptions of each kind.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TopicCounts {
+    pub(crate) channels: usize,
+    pub(crate) patterns: usize,
+    pub(crate) shards: usize,
+}
+
+impl TopicCounts {
+    pub(crate) fn is_empty(self) -> bool {
+        self.channels + self.patterns + self.shards == 0
+    }
 }
 
 impl Registry {
@@ -94,6 +109,7 @@ impl Registry {
                 bytes_in: 0,
                 bytes_out: 0,
                 input_bytes: 0,
+                topics: TopicCounts::default(),
             }),
         });
         clients.by_id.insert(client.id, Arc::clone(&client));
@@ -117,6 +133,9 @@ impl Filter {
             |wanted: &Option<String>, address: &str| wanted.as_deref().is_none_or(|wanted| wanted == address);
         !self.nobody
             && self.skip != Some(client.id)
+            && self
+                .is_subscriber
+                .is_none_or(|wanted| wanted != client.details().topics.is_empty())
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
             && is(&self.address, &client.address)
             && is(&self.local_address, &client.local_address)

@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::kv::{Reply, Store, Write};
+use crate::kv::{History, Reply, Store, Write};
 use crate::node::{
     Answer, Feeds, Member, MemberProgress, Node, Operation, Outcome, Queue, ReadMode, Role, Stamp, Status,
     Task, Views,
@@ -78,7 +78,10 @@ impl Fake {
 }
 
 async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Duration) {
-    let (mut store, feeds) = (Store::at_latest_level(), Feeds::new(0));
+    let (mut store, feeds) = (
+        Store::at_latest_level(),
+        Feeds::from_history(History::new(0), queue.broker.clone()),
+    );
     while let Some(submission) = queue.recv_tasks().await {
         seen.send(submission.requests.len()).ok();
         if !delay.is_zero() {

@@ -2,6 +2,7 @@
 
 mod clocks;
 mod expiry;
+mod failover;
 mod gating;
 mod health;
 mod level;
@@ -10,6 +11,8 @@ mod space;
 
 pub use clocks::{ClockSync, learn_time_from, wall_clock_error_ms};
 pub use expiry::Expiry;
+pub use failover::FailoverAnnouncer;
+pub(crate) use failover::SWITCH_MASTER;
 pub use gating::{lower, readable_by};
 pub use health::{HealthMonitor, health_problems, unfit_successor};
 #[cfg(test)]

@@ -7,11 +7,13 @@
 //! The lock is held for at most one batch of events. Each feed (at most one per connection) adds two table entries.
 
 mod archive;
+mod broker;
 mod freshness;
+mod prefixes;
+mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -21,7 +23,10 @@ use tokio::sync::Notify;
 use crate::kv::{Code, Cursor, Error, Event, History, Store};
 
 pub use archive::Archive;
+pub(crate) use broker::{Broker, Delivery, Subscription};
 pub use freshness::Freshness;
+use prefixes::matching;
+pub(crate) use topics::TopicKind;
 
 /// The estimated main thread time to deliver a batch of events: a fixed cost to wake and write, and a cost per byte.
 const BATCH_NS: u64 = 20_000;
@@ -34,9 +39,10 @@ const SHARE: u64 = 8;
 /// The maximum pause between two batches.
 const PACE_MAX: Duration = Duration::from_secs(10);
 
-/// The feeds of a node. Clones are handles to the same feeds.
+/// The feeds and subscriptions of a node. Clones are handles to the same ones.
 #[derive(Clone, Debug)]
 pub(crate) struct Feeds {
+    broker: Broker,
     shared: Arc<Mutex<Shared>>,
 }
 
@@ -64,12 +70,13 @@ struct Reader {
 impl Feeds {
     /// Starts with an empty history at this applied index.
     pub fn new(applied: u64) -> Feeds {
-        Feeds::from_history(History::new(applied))
+        Feeds::from_history(History::new(applied), Broker::default())
     }
 
     /// No readers, and a history that leads to the current state.
-    pub fn from_history(history: History) -> Feeds {
+    pub fn from_history(history: History, broker: Broker) -> Feeds {
         Feeds {
+            broker,
             shared: Arc::new(Mutex::new(Shared {
                 unnotified: history.end(),
                 history,
@@ -80,19 +87,26 @@ impl Feeds {
         }
     }
 
+    pub fn broker(&self) -> &Broker {
+        &self.broker
+    }
+
     /// Calls `read` with the history locked. It must return quickly, because applying entries needs the lock.
     pub fn with_history<T>(&self, read: impl FnOnce(&History) -> T) -> T {
         read(&lock(&self.shared).history)
     }
 
-    /// Records what the last entry has changed.
+    /// Records what the last entry has changed, and delivers its messages.
     pub fn record(&self, store: &mut Store) {
+        self.broker.publish(store.messages());
         store.record_changes(&mut lock(&self.shared).history);
     }
 
     /// A snapshot has replaced the state.
     pub fn jump(&self, index: u64) {
         lock(&self.shared).history.jump(index);
+        let why = "this node caught up from a snapshot and may have skipped messages";
+        self.broker.disconnect_all(Code::Compacted, why);
     }
 
     /// Notifies the readers of the events recorded since the last call.
@@ -130,10 +144,11 @@ impl Feeds {
         lock(&self.shared).readers.len()
     }
 
-    /// Ends all feeds with the advice to resume them on another node.
+    /// Ends all subscriptions, and all feeds with the advice to resume them on another node.
     pub fn redirect(&self, code: Code, why: &str) {
         let text = format!("{why}: the feed ends; resume it on another node");
         self.end(&Error::new(code, text));
+        self.broker.disconnect_all(code, why);
     }
 
     /// Ends all feeds with this error.
@@ -190,27 +205,6 @@ impl Reader {
         self.has_events = true;
         self.wakeup.notify_one();
     }
-}
-
-/// The entries whose prefix this key begins with, the longest first. Each step looks at the last prefix up to a bound
-/// and lowers the bound to what it shares with the key, so that there are not many more steps than results.
-fn matching<'a, T>(
-    by_prefix: &'a BTreeMap<Bytes, T>,
-    key: &[u8],
-) -> impl Iterator<Item = (&'a Bytes, &'a T)> {
-    let mut bound = Some(key);
-    std::iter::from_fn(move || {
-        loop {
-            let upto = Bound::Included(bound?);
-            let (prefix, found) = by_prefix.range::<[u8], _>((Bound::Unbounded, upto)).next_back()?;
-            let common = prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
-            if common == prefix.len() {
-                bound = common.checked_sub(1).and_then(|shorter| key.get(..shorter));
-                return Some((prefix, found));
-            }
-            bound = key.get(..common);
-        }
-    })
 }
 
 /// One reader's position in the history. Dropping it ends the feed.

@@ -15,9 +15,9 @@ use std::sync::Arc;
 use crate::base::copies::Copies;
 use crate::kv::{History, Reply, Store};
 use crate::node::api::{Stages, WriteTimings};
-use crate::node::cluster::{ClockSync, Expiry, HealthMonitor, Space};
+use crate::node::cluster::{ClockSync, Expiry, FailoverAnnouncer, HealthMonitor, Space};
 use crate::node::context::{Context, Host, Local, Now, Options, Settings};
-use crate::node::feeds::Feeds;
+use crate::node::feeds::{Broker, Feeds};
 use crate::node::integrity::{Divergence, Rebuilds, Verifications};
 use crate::node::membership::{Changes, LeaderTasks, Roster};
 use crate::node::requests::{Reads, ReservedMemory, Router, Transfers};
@@ -55,6 +55,7 @@ pub struct Replica<C> {
     space: Space,
     clocks: ClockSync,
     expiry: Expiry,
+    failovers: FailoverAnnouncer,
     compaction: Compaction,
     stages: Arc<Stages>,
     timings: WriteTimings,
@@ -90,6 +91,7 @@ impl<C> Replica<C> {
             space: Space::new(now.ticks),
             clocks: ClockSync::new(now),
             expiry: Expiry::default(),
+            failovers: FailoverAnnouncer::default(),
             compaction: Compaction::new(&cx),
             stages: Arc::default(),
             timings: WriteTimings::default(),
@@ -111,9 +113,9 @@ impl<C> Replica<C> {
         self
     }
 
-    /// Starts with a saved feed history, which must lead to the current state.
-    pub(in crate::node) fn with_history(self, history: History) -> Replica<C> {
-        let reads = Reads::new(&self.cx, Feeds::from_history(history));
+    /// Starts with a saved feed history, which must lead to the current state, and delivers messages to `broker`.
+    pub(in crate::node) fn with_history(self, history: History, broker: Broker) -> Replica<C> {
+        let reads = Reads::new(&self.cx, Feeds::from_history(history, broker));
         Replica { reads, ..self }
     }
 
@@ -168,6 +170,7 @@ impl<C> Replica<C> {
             self.divergence.start_if_due(cx, feeds);
         }
         self.expiry.advance(cx);
+        self.failovers.advance(cx, feeds.broker());
         self.space.measure_if_due(cx, host);
         self.divergence.advance(cx, feeds, host);
         let conditions = self.conditions();

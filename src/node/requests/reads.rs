@@ -126,7 +126,8 @@ impl Reads {
 
     /// Runs before Raft's output is collected, so that a new probe is sent in the same iteration.
     pub fn end_stale_feeds(&mut self, cx: &mut Context) {
-        let (applied, has_feeds) = (Index(cx.store.applied()), self.feeds.len() > 0);
+        let applied = Index(cx.store.applied());
+        let has_feeds = self.feeds.len() + self.feeds.broker().subscribers() > 0;
         let now = cx.now.ticks;
         if let Some(reason) = self.freshness.check(&mut cx.raft, now, applied, has_feeds) {
             self.feeds.redirect(Code::ClusterDown, reason);

@@ -9,11 +9,13 @@ use tokio::sync::mpsc;
 use super::pressure::Pressure;
 use crate::kv::{Code, Error, Reply};
 use crate::node::api::{Answer, Operation, Outcome, Request, Stages, Stamp, Submission, Tasks, Versions};
+use crate::node::feeds::Broker;
 
 /// A handle to a running node; cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Node {
     submissions: mpsc::Sender<Tasks>,
+    broker: Broker,
     pressure: Arc<Pressure>,
     stages: Arc<Stages>,
     /// Cluster time minus the wall clock, if they disagree.
@@ -25,6 +27,7 @@ pub struct Node {
 #[derive(Debug)]
 pub struct Queue {
     pub(super) submissions: mpsc::Receiver<Tasks>,
+    pub(crate) broker: Broker,
     pub(super) pressure: Arc<Pressure>,
     pub(super) stages: Arc<Stages>,
     pub(super) clock_error_ms: Arc<AtomicI64>,
@@ -58,6 +61,7 @@ impl Node {
         let stages = Arc::default();
         let node = Node {
             submissions: sender,
+            broker: Broker::default(),
             pressure: Arc::clone(&pressure),
             stages: Arc::clone(&stages),
             clock_error_ms: Arc::default(),
@@ -65,6 +69,7 @@ impl Node {
         };
         let queue = Queue {
             submissions: receiver,
+            broker: node.broker.clone(),
             pressure,
             stages,
             clock_error_ms: Arc::clone(&node.clock_error_ms),
@@ -141,6 +146,11 @@ impl Node {
         } else {
             wall.saturating_add(error)
         }
+    }
+
+    /// This node's pub/sub subscribers.
+    pub(crate) fn broker(&self) -> &Broker {
+        &self.broker
     }
 
     /// Whether the driver has ended.

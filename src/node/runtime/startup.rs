@@ -71,7 +71,7 @@ pub async fn run_with(
     let (disk, done) = Disk::start(storage, snapshots.remover()).map_err(no_thread)?;
     disk.submit(Job::MeasureFreeSpace);
     let replica = Replica::new(options.machine, raft, loaded.store, clock.now())
-        .with_history(history)
+        .with_history(history, queue.broker.clone())
         .with_settings(settings)
         .measured_in(Arc::clone(&queue.stages));
     let io = Io {

@@ -1,0 +1,67 @@
+//! CONFIG GET and SET with `notify-keyspace-events`. Unlike the other settings it is replicated, so the node serves it.
+
+use super::config;
+use crate::base::glob::Glob;
+use crate::client::commands::administration::Administration;
+use crate::client::protocol::reply::Response;
+use crate::client::service::Service;
+use crate::kv::{Error, EventFilter, GetEventFilter, Reply, SetEventFilter, User, Write};
+use crate::node::{ReadMode, Task};
+
+const NAME: &str = "notify-keyspace-events";
+const INVALID: &str = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
+
+/// The local settings of a CONFIG request that waits for the node.
+pub(crate) enum EventConfig {
+    Get(Vec<(String, Response)>),
+    Set(Vec<(String, String)>),
+}
+
+impl EventConfig {
+    pub(crate) fn is_in(command: &Administration) -> bool {
+        match command {
+            Administration::ConfigGet(patterns) => patterns
+                .iter()
+                .any(|pattern| Glob::new(pattern).matches(NAME.as_bytes())),
+            Administration::ConfigSet(pairs) => pairs.iter().any(|(name, _)| name == NAME),
+            _ => false,
+        }
+    }
+
+    pub(crate) fn get(service: &Service, patterns: &[Vec<u8>], mode: ReadMode) -> (EventConfig, Task) {
+        let local = config::matching(service, patterns);
+        // The local settings must be available without a quorum.
+        let mode = if local.is_empty() { mode } else { ReadMode::Stale };
+        (
+            EventConfig::Get(local),
+            Task::Read(GetEventFilter {}.into(), User::ANONYMOUS, mode),
+        )
+    }
+
+    pub(crate) fn set(service: &Service, pairs: &[(String, String)]) -> Result<(EventConfig, Task), Error> {
+        let (replicated, local): (Vec<_>, Vec<_>) = pairs.iter().cloned().partition(|(name, _)| name == NAME);
+        let [(_, text)] = replicated.as_slice() else {
+            return Err(config::failure(NAME, "duplicate parameter"));
+        };
+        let filter = EventFilter::parse(text.as_bytes()).ok_or_else(|| config::failure(NAME, INVALID))?;
+        config::check(service, &local)?;
+        Ok((
+            EventConfig::Set(local),
+            Task::Write(Write::new(SetEventFilter { filter }.into(), None)),
+        ))
+    }
+
+    /// Combines the node's reply with the local settings.
+    pub(crate) fn finish(self, service: &Service, reply: Reply) -> Response {
+        match (self, reply) {
+            (EventConfig::Get(local), Reply::Error(_)) if !local.is_empty() => Response::Map(local),
+            (_, Reply::Error(error)) => error.into(),
+            (EventConfig::Get(mut local), value) => {
+                let at = local.partition_point(|(name, _)| name.as_str() < NAME);
+                local.insert(at, (NAME.into(), value.into()));
+                Response::Map(local)
+            }
+            (EventConfig::Set(local), _) => config::set(service, &local).unwrap_or_else(Reply::Error).into(),
+        }
+    }
+}
