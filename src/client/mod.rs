@@ -27,8 +27,9 @@ mod testing;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use acl::auth::User;
+pub use acl::password::PasswordHash;
 pub use acl::permissions::Rule;
-pub use commands::login::PasswordHash;
+pub(crate) use commands::secrets::has_secret;
 pub use connection::{Ends, serve_connection};
 pub use listener::serve;
 pub(crate) use listener::serve_bounded;

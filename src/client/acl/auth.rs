@@ -5,12 +5,15 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use crate::kv::{self, Code, Error};
 use crate::node::Delivery;
 
+use super::password::PasswordHash;
 use super::permissions::{Permissions, Rule};
-use crate::client::commands::login::{DEFAULT_USER, Login, PasswordHash};
+use super::verifier::Verifier;
+use crate::client::commands::login::{DEFAULT_USER, Login};
 use crate::client::commands::{self, Action, Flag, Place, err};
 use crate::client::lock;
 use crate::client::protocol::words::Words;
@@ -35,11 +38,14 @@ pub(crate) struct Users {
     accounts: Mutex<Option<Vec<Arc<Account>>>>,
     /// Incremented by each reload.
     version: AtomicU64,
+    /// Held while a slow password hash is computed.
+    hashing: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Debug)]
 struct Account {
     user: User,
+    verifier: Arc<Verifier>,
     permissions: Permissions,
 }
 
@@ -66,6 +72,7 @@ impl Users {
         let made = Users {
             accounts: Mutex::new(None),
             version: AtomicU64::new(0),
+            hashing: Arc::default(),
         };
         made.replace(users);
         made
@@ -75,11 +82,16 @@ impl Users {
     pub(crate) fn replace(&self, users: Option<Vec<User>>) {
         let mut accounts = lock(&self.accounts);
         let before = accounts.take().unwrap_or_default();
+        let verifier = |hash| match before.iter().find(|account| account.user.password == hash) {
+            Some(same) => Arc::clone(&same.verifier),
+            None => Arc::new(Verifier::new(hash, Arc::clone(&self.hashing))),
+        };
         let account = |user: User| match before.iter().find(|account| account.user == user) {
             // Connections compare pointers to detect a change.
             Some(same) => Arc::clone(same),
             None => Arc::new(Account {
                 permissions: Permissions::new(&user),
+                verifier: verifier(user.password),
                 user,
             }),
         };
@@ -102,18 +114,47 @@ impl Users {
         }
     }
 
-    /// Looks up a name and password.
-    fn identity(&self, login: Option<(&[u8], &PasswordHash)>) -> Identity {
+    pub(crate) fn are_configured(&self) -> bool {
+        lock(&self.accounts).is_some()
+    }
+
+    /// The name in the login, if there is such a user.
+    pub(crate) fn known_name(&self, login: &Login) -> Option<String> {
+        self.account(login).map(|account| account.user.name.clone())
+    }
+
+    /// Whether the login must wait for [`Users::hash`] before it can be executed.
+    pub(crate) fn needs_hash(&self, login: &Login) -> bool {
+        !login.is_hashed
+            && self
+                .account(login)
+                .is_some_and(|account| account.verifier.needs_hash())
+    }
+
+    /// See [`Verifier::hash`].
+    pub(crate) async fn hash(&self, login: &Login, wait_max: Duration) -> Result<(), Error> {
+        match self.account(login) {
+            Some(account) => account.verifier.hash(login.password.clone(), wait_max).await,
+            None => Ok(()),
+        }
+    }
+
+    fn account(&self, login: &Login) -> Option<Arc<Account>> {
+        let accounts = lock(&self.accounts);
+        accounts
+            .iter()
+            .flatten()
+            .find(|account| account.user.name == login.user)
+            .cloned()
+    }
+
+    /// The identity of the first account that matches.
+    fn identity(&self, matches: impl Fn(&Account) -> bool) -> Identity {
         let accounts = lock(&self.accounts);
         let Some(accounts) = &*accounts else {
             return Identity::Open;
         };
-        let matches = |account: &&Arc<Account>| {
-            login.is_some_and(|(name, password)| {
-                account.user.name.as_bytes() == name && account.user.password == *password
-            })
-        };
-        let account = accounts.iter().find(matches).cloned();
+        let account = accounts.iter().find(|account| matches(account)).cloned();
         account.map_or(Identity::Anonymous, Identity::Known)
     }
 }
@@ -131,7 +172,7 @@ impl Access {
     pub(crate) fn new(users: Arc<Users>) -> Access {
         Access {
             version: users.version.load(Ordering::Acquire),
-            identity: users.identity(None),
+            identity: users.identity(|_| false),
             users,
         }
     }
@@ -143,11 +184,12 @@ impl Access {
             return false;
         }
         self.version = version;
-        let login = match &self.identity {
-            Identity::Known(account) => Some((account.user.name.as_bytes(), &account.user.password)),
-            Identity::Open | Identity::Anonymous => None,
-        };
-        let now = self.users.identity(login);
+        let now = self.users.identity(|account| match &self.identity {
+            Identity::Known(own) => {
+                own.user.name == account.user.name && own.user.password == account.user.password
+            }
+            Identity::Open | Identity::Anonymous => false,
+        });
         let is_same = match (&self.identity, &now) {
             (Identity::Known(before), Identity::Known(now)) => Arc::ptr_eq(before, now),
             (Identity::Open, Identity::Open) | (Identity::Anonymous, Identity::Anonymous) => true,
@@ -178,7 +220,9 @@ impl Access {
 
     /// Executes AUTH. A wrong password, or the absence of users, is an error and changes nothing.
     pub(crate) fn log_in(&mut self, login: &Login) -> Result<(), Error> {
-        match self.users.identity(Some((&login.user, &login.password))) {
+        let matches =
+            |account: &Account| account.user.name == login.user && account.verifier.accepts(&login.password);
+        match self.users.identity(matches) {
             // As in Redis, a client that sends an unnecessary password still works.
             Identity::Open if login.is_named && login.user == DEFAULT_USER => Ok(()),
             Identity::Open if !login.is_named => Err(err(
@@ -198,7 +242,7 @@ impl Access {
 
     /// Returns to the state before AUTH.
     pub(crate) fn log_out(&mut self) {
-        self.identity = self.users.identity(None);
+        self.identity = self.users.identity(|_| false);
     }
 
     pub(crate) fn needs_auth(&self) -> bool {
@@ -255,6 +299,7 @@ pub(crate) fn no_auth(text: &'static str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::commands::login::Password;
 
     fn user(name: &str, password: &str) -> User {
         User {
@@ -269,7 +314,8 @@ mod tests {
         Login {
             user: user.into(),
             is_named: true,
-            password: PasswordHash::of(password.as_bytes()),
+            password: Password::new(password.as_bytes()),
+            is_hashed: false,
         }
     }
 

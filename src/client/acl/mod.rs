@@ -2,4 +2,6 @@
 
 pub(super) mod auth;
 mod channels;
+pub(super) mod password;
 pub(super) mod permissions;
+mod verifier;

@@ -19,7 +19,7 @@ use crate::client::commands::administration::Administration;
 use crate::client::commands::{self, Action, CommandSpec, Flag, Place, Repeat, TransactionAction};
 use crate::client::protocol::words::Words;
 
-/// `+read`, `-flushall`: whether these commands are allowed.
+/// `+read`, `+@read`, `-flushall`: whether these commands are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rule {
     allows: bool,
@@ -67,9 +67,10 @@ impl Rule {
             ("-", name) => (false, name),
             _ => return None,
         };
+        let bare = name.strip_prefix('@').unwrap_or(name);
         let category = CATEGORIES
             .iter()
-            .find(|(category, _)| name.eq_ignore_ascii_case(category));
+            .find(|(category, _)| bare.eq_ignore_ascii_case(category));
         let target = match category {
             Some((_, target)) => *target,
             None => RuleTarget::Command(commands::place(name.as_bytes())?),
@@ -254,7 +255,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::client::commands::login::PasswordHash;
+    use crate::client::PasswordHash;
 
     fn permissions(commands: &[&str], keys: &[&str]) -> Permissions {
         Permissions::new(&User {
@@ -419,6 +420,7 @@ mod tests {
     fn rules_are_words_that_mean_something() {
         for (text, shown) in [
             ("+read", "+@read"),
+            ("+@read", "+@read"),
             ("-ALL", "-@all"),
             ("+Get", "+get"),
             ("+ping", "+ping"),
@@ -431,7 +433,7 @@ mod tests {
             "+",
             "read",
             "+reads",
-            "+@read",
+            "+@get",
             "é",
             "-ping",
             "-connection",

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::login::{DEFAULT_USER, Login, PasswordHash};
+use super::login::{DEFAULT_USER, Login, Password};
 use crate::kv::{Code, Error, Reply};
 use crate::node::ReadMode;
 
@@ -97,12 +97,12 @@ fn read_mode(args: &Args<'_>) -> Result<Action, Error> {
     connection(ConnectionAction::ReadMode(mode))
 }
 
-/// The password itself goes no further than here.
 fn login(user: Option<Bytes>, password: &[u8]) -> Login {
     Login {
         is_named: user.is_some(),
         user: user.unwrap_or_else(|| DEFAULT_USER.into()),
-        password: PasswordHash::of(password),
+        password: Password::new(password),
+        is_hashed: false,
     }
 }
 

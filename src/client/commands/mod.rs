@@ -16,6 +16,7 @@ mod node;
 mod once;
 mod pubsub;
 mod scans;
+pub(super) mod secrets;
 mod server;
 mod syntax;
 mod transaction;

@@ -18,7 +18,7 @@ use crate::client::introspection::{administration, event_config::EventConfig, pu
 use crate::client::protocol::codec::{Frame, Protocol};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::scan::Cursor;
-use crate::client::service::Service;
+use crate::client::service::{Service, audit};
 use crate::kv::{Code, Dedup, Error, Mutation, Query, Read, Reply, TRANSACTION_MAX_BYTES, User, Write};
 use crate::node::{Answer, Operation, Outcome, ReadMode, Stage, Stamp, Task, stopping};
 
@@ -133,6 +133,9 @@ impl<'a> Dispatcher<'a> {
                     }
                     (arguments, command) = (words.len(), commands::place_of(&words));
                     let action = self.session.access().parse(command, &words);
+                    if action.as_ref().is_ok_and(audit::applies_to) {
+                        audit::log_command(self.session.client(), &words);
+                    }
                     (protocol, action, input.codec().recycle(words))
                 }
                 Ok(Frame::Invalid(message)) => (Protocol::Line, Err(err(message)), Bytes::new()),
@@ -168,7 +171,14 @@ impl<'a> Dispatcher<'a> {
     #[inline]
     pub(super) fn must_wait(&self, action: &Action, pipeline: &Pipeline, push: &Push) -> bool {
         pipeline.blocks(action)
+            || matches!(action, Action::Connection(action) if self.needs_hash(action))
             || (pipeline.conflicts_with(action, push.is_active()) && !self.transaction.queues(action))
+    }
+
+    fn needs_hash(&self, action: &ConnectionAction) -> bool {
+        action
+            .login()
+            .is_some_and(|login| self.service.users.needs_hash(login))
     }
 
     /// Appends a request to the pipeline, either complete or with a task for the node.
@@ -357,7 +367,18 @@ impl<'a> Dispatcher<'a> {
             ConnectionAction::Reset => self.transaction.reset(),
             _ => {}
         }
+        let user = action
+            .login()
+            .and_then(|login| self.service.users.known_name(login));
         let response = self.session.perform(action, &self.service.node);
+        if response
+            .error()
+            .is_some_and(|error| error.code == Code::WrongPass)
+        {
+            self.service
+                .failed_logins()
+                .on_rejected(self.session.client(), user.as_deref());
+        }
         self.on_access_changed(input);
         response
     }

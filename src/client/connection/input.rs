@@ -109,6 +109,10 @@ impl Input {
         self.deferred.is_some()
     }
 
+    pub(super) fn deferred_mut(&mut self) -> Option<&mut Request> {
+        self.deferred.as_deref_mut()
+    }
+
     pub(super) fn take_deferred(&mut self) -> Option<Box<Request>> {
         self.deferred.take()
     }

@@ -6,6 +6,7 @@
 
 mod dispatch;
 mod input;
+mod login;
 mod messages;
 mod output;
 mod pinning;
@@ -74,7 +75,7 @@ where
     let access = Access::new(Arc::clone(&service.users));
     let session = Session::new(Arc::clone(registered.client()), access, mode);
     let mut connection = Connection::new(&service, stream, session);
-    let ended = Abortable::new(connection.run(&shutdown), killable).await;
+    let ended = Abortable::new(connection.run_with_login_deadline(&shutdown), killable).await;
     let ended = match ended {
         Ok(ended) => ended,
         Err(Aborted) if registered.client().is_evicted() => connection.close_evicted().await,
@@ -144,6 +145,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             if replies > 0 {
                 // The pipeline has capacity again, and a client that was reading replies was not idle.
                 last_active = self.dispatcher.on_written();
+                continue;
+            }
+            if self.input.has_deferred() && self.hash_deferred_login().await {
                 continue;
             }
             if self.is_done() {

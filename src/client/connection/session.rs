@@ -140,7 +140,9 @@ impl Session {
 
     fn log_in(&mut self, login: &Login) -> Result<(), Error> {
         self.access.log_in(login)?;
-        self.client.details().user = self.access.user().into();
+        let mut details = self.client.details();
+        details.user = self.access.user().into();
+        details.has_logged_in = true;
         Ok(())
     }
 

@@ -1,5 +1,6 @@
 //! The state that all connections of a node share.
 
+pub(super) mod audit;
 pub(super) mod budget;
 pub(super) mod counters;
 pub(super) mod options;
@@ -32,6 +33,8 @@ pub struct Service {
     pub(super) snapshots: saves::BackgroundSaves,
     pub(super) budget: budget::Budget,
     pub(super) users: Arc<Users>,
+    failed_logins: audit::FailedLogins,
+    login_timeout: Mutex<Duration>,
     pub(super) cursors: Mutex<scan::Cursors>,
     pub(super) pins: Arc<pins::Pins>,
     pub(super) started: Instant,
@@ -53,6 +56,8 @@ impl Service {
             slowlog: Mutex::new(slowlog::Slowlog::new()),
             snapshots: saves::BackgroundSaves::default(),
             cursors: Mutex::default(),
+            failed_logins: audit::FailedLogins::default(),
+            login_timeout: Mutex::default(),
             started: Instant::now(),
         })
     }
@@ -85,6 +90,24 @@ impl Service {
     /// Replaces the users after a reload of `[auth]`. Also applies to existing connections.
     pub fn set_users(&self, users: Option<Vec<User>>) {
         self.users.replace(users);
+    }
+
+    /// Sets how long new connections have to log in. Zero, the initial value, means no limit.
+    pub(crate) fn set_login_timeout(&self, timeout: Duration) {
+        *lock(&self.login_timeout) = timeout;
+    }
+
+    pub(super) fn login_timeout(&self) -> Option<Duration> {
+        Some(*lock(&self.login_timeout)).filter(|timeout| !timeout.is_zero())
+    }
+
+    pub(crate) fn failed_logins(&self) -> &audit::FailedLogins {
+        &self.failed_logins
+    }
+
+    /// The current limit on connections, which CONFIG SET may have lowered.
+    pub(crate) fn max_connections(&self) -> usize {
+        self.settings.max_connections()
     }
 
     pub(super) fn uptime(&self) -> Duration {

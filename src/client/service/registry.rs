@@ -46,6 +46,8 @@ pub(crate) struct Details {
     pub(crate) name: String,
     /// Empty before AUTH.
     pub(crate) user: String,
+    /// Stays set after RESET.
+    pub(crate) has_logged_in: bool,
     pub(crate) library_name: String,
     pub(crate) library_version: String,
     pub(crate) resp3: bool,
@@ -99,6 +101,7 @@ impl Registry {
             details: Mutex::new(Details {
                 name: String::new(),
                 user: String::new(),
+                has_logged_in: false,
                 library_name: String::new(),
                 library_version: String::new(),
                 resp3: false,

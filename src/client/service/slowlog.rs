@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 
 use super::registry::Client;
+use crate::client::commands::secrets::has_secret;
 use crate::client::protocol::reply::{Response, value};
 use crate::kv::Reply;
 
@@ -113,12 +114,7 @@ impl Slowlog {
 
 /// Truncates a command's arguments for the log. Commands that contain a password are omitted.
 pub(crate) fn loggable_arguments(mut words: Vec<Bytes>) -> Vec<Bytes> {
-    let is = |name: &str| {
-        words
-            .first()
-            .is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
-    };
-    if is("AUTH") || is("HELLO") {
+    if has_secret(&words) {
         return Vec::new();
     }
     if words.len() <= WORDS_MAX {

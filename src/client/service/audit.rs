@@ -1,0 +1,86 @@
+//! Logs failed logins and administrative commands, with the client's user and address.
+
+use bytes::Bytes;
+
+use super::registry::Client;
+use crate::base::counter::Counter;
+use crate::base::escape::excerpt;
+use crate::client::commands::Action;
+use crate::client::commands::administration::Administration;
+use crate::client::commands::secrets::has_secret;
+use crate::kv::{Command, Mutation, Words};
+use crate::net::LogLimit;
+
+const TARGET: &str = "raftline::audit";
+
+/// How much of a command is logged.
+const ARGUMENTS_MAX: usize = 16;
+const ARGUMENT_MAX_BYTES: usize = 128;
+
+/// Counts failed logins, and limits the rate at which they are logged.
+#[derive(Debug, Default)]
+pub(crate) struct FailedLogins {
+    rejected: Counter,
+    timed_out: Counter,
+    limit: LogLimit,
+}
+
+impl FailedLogins {
+    pub(crate) fn rejected(&self) -> u64 {
+        self.rejected.load()
+    }
+
+    pub(crate) fn timed_out(&self) -> u64 {
+        self.timed_out.load()
+    }
+
+    /// `user` is `None` for an unknown name, which is not logged because it may be a misplaced password.
+    pub(in crate::client) fn on_rejected(&self, client: &Client, user: Option<&str>) {
+        self.rejected.add(1);
+        if let Some(suppressed) = self.limit.allow() {
+            let user = user.unwrap_or("(unknown user)");
+            tracing::warn!(target: TARGET, user, address = client.address, suppressed, "login failed");
+        }
+    }
+
+    pub(in crate::client) fn on_timed_out(&self) {
+        self.timed_out.add(1);
+    }
+}
+
+/// Whether the action changes the cluster or the node, or copies or deletes all data.
+#[inline]
+pub(in crate::client) fn applies_to(action: &Action) -> bool {
+    let is_flush = |mutation: &Mutation| matches!(mutation.base(), Some(Command::FlushAll));
+    match action {
+        Action::Write(mutation) => is_flush(mutation),
+        Action::Repeatable(_, mutation) => is_flush(mutation),
+        Action::Operate(_) | Action::Backup => true,
+        Action::Administer(command) => matches!(
+            command,
+            Administration::KillClients { .. }
+                | Administration::KillClient(_)
+                | Administration::ConfigSet(_)
+                | Administration::ResetStat
+                | Administration::SlowlogReset
+                | Administration::SaveInBackground
+        ),
+        _ => false,
+    }
+}
+
+/// Logs a permitted command before it runs.
+#[cold]
+pub(in crate::client) fn log_command(client: &Client, words: &Words) {
+    let mut words: Vec<Bytes> = words.iter().take(ARGUMENTS_MAX).collect();
+    if has_secret(&words) {
+        words.truncate(2);
+        words.push("(redacted)".into());
+    }
+    let words: Vec<String> = words
+        .iter()
+        .map(|word| excerpt(word, ARGUMENT_MAX_BYTES))
+        .collect();
+    let (user, command) = (client.details().user.clone(), words.join(" "));
+    tracing::info!(target: TARGET, user, address = client.address, command, "administrative command");
+}
