@@ -274,12 +274,9 @@ impl Caller {
         }
     }
 
-    /// Tells that a feed goes on elsewhere, and what that costs.
-    pub(super) fn lost_feed(&mut self, error: &io::Error, loss: &str) {
-        note(format_args!(
-            "{}: {error}; resuming the feed{loss}",
-            self.address()
-        ));
+    /// Reports why a feed or a subscription ended and what happens next, and turns to the next address.
+    pub(super) fn lost_stream(&mut self, error: &io::Error, next: &str) {
+        note(format_args!("{}: {error}; {next}", self.address()));
         self.at = (self.at + 1) % self.addresses.len().max(1);
     }
 
@@ -393,7 +390,16 @@ async fn talk(
         }
     }
     link.send(std::slice::from_ref(request)).await?;
-    link.receive(patience).await
+    let first = link.receive(patience).await?;
+    if !name(request).ends_with(b"UNSUBSCRIBE") || request.len() <= 2 || first.code().is_some() {
+        return Ok(first);
+    }
+    // Each channel has its own confirmation.
+    let mut all = vec![first];
+    for _ in 2..request.len() {
+        all.push(link.receive(patience).await?);
+    }
+    Ok(Reply::List(all))
 }
 
 /// Whether a command would harm another node than the one that is meant: it must not go to whichever answers.

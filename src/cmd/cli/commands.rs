@@ -13,6 +13,8 @@ use crate::cmd::resp::Reply;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Effect {
     Writes,
+    /// A write that may wait for any time, and cannot run under a token.
+    Blocks,
     /// Is for operators: it may do something to one node, or take its time.
     Administers,
     /// Reads, or concerns the connection.
@@ -120,6 +122,10 @@ impl Commands {
                 _ => plan(Safety::Bound, true, false),
             },
             (_, Some(Effect::Administers)) => plan(Safety::Bound, true, takes_long(&name, words)),
+            (_, Some(Effect::Blocks)) if session.is_bound() => {
+                plan(Safety::Bound, true, !session.in_transaction())
+            }
+            (_, Some(Effect::Blocks)) => plan(Safety::Once, true, true),
             _ if session.is_bound() => plan(Safety::Bound, effect != Some(Effect::Harmless), false),
             // The user's own token.
             (b"ONCE" | b"SEQ", Some(_)) => plan(Safety::Repeatable, true, false),
@@ -161,6 +167,8 @@ fn effect(row: &Reply) -> Option<(Vec<u8>, Effect)> {
     };
     let effect = if has(b"admin") {
         Effect::Administers
+    } else if has(b"blocking") {
+        Effect::Blocks
     } else if has(b"write") {
         Effect::Writes
     } else {

@@ -50,6 +50,14 @@ pub(super) fn is_feed(words: &[Bytes]) -> bool {
     name(words) == b"FEED"
 }
 
+/// Whether a request starts a stream that lasts until the user interrupts it.
+pub(super) fn is_stream(words: &[Bytes]) -> bool {
+    matches!(
+        name(words).as_slice(),
+        b"FEED" | b"SUBSCRIBE" | b"PSUBSCRIBE" | b"SSUBSCRIBE"
+    )
+}
+
 /// Shows changes until it cannot go on.
 pub(super) async fn run(caller: &mut Caller, words: &[Bytes], style: Style, out: &mut impl Write) -> Ended {
     let mut position = Position::new(words);
@@ -95,13 +103,13 @@ pub(super) async fn run(caller: &mut Caller, words: &[Bytes], style: Style, out:
         } else {
             ""
         };
-        caller.lost_feed(&error, loss);
+        caller.lost_stream(&error, &format!("resuming the feed{loss}"));
     }
 }
 
 /// Waits until nobody can read any more what is printed, as after `| head -1`. Where nothing changes, nothing is
 /// written, and no write would say so.
-async fn reader_is_gone() {
+pub(super) async fn reader_is_gone() {
     const LOOK_EVERY: Duration = Duration::from_millis(500);
     let out = io::stdout();
     loop {

@@ -17,6 +17,7 @@ mod print;
 mod prompt;
 mod script;
 mod session;
+mod subscription;
 mod syntax;
 
 use std::ffi::OsString;
@@ -231,8 +232,12 @@ impl Shell {
 /// Does one command and prints what comes of it.
 async fn execute(caller: &mut Caller, words: &[Bytes], style: Style) -> Result<Done, Stop> {
     let mut out = BufWriter::new(io::stdout().lock());
-    let reply = if feed::is_feed(words) && !caller.in_transaction() {
-        match feed::run(caller, words, style, &mut out).await {
+    let reply = if feed::is_stream(words) && !caller.in_transaction() {
+        let ended = match feed::is_feed(words) {
+            true => feed::run(caller, words, style, &mut out).await,
+            false => subscription::run(caller, words, style, &mut out).await,
+        };
+        match ended {
             Ended::Refused(reply) => reply,
             Ended::Unwritable(error) => return Err(error.into()),
             Ended::Unreachable(error, Some(again)) => {

@@ -120,7 +120,7 @@ impl Shell {
             Some(Err(Stop::Unreachable(error))) => say(format_args!("(error) {error}")),
             Some(Err(Stop::Failed(error))) => return Err(Failure::Work(error)),
             None => {
-                say(if feed::is_feed(words) {
+                say(if feed::is_stream(words) {
                     ""
                 } else {
                     "\n(interrupted; the command may have been executed)"
