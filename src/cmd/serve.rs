@@ -29,13 +29,17 @@ pub(super) struct Arguments {
     /// Exit when the parent process with this PID exits (used by dev)
     #[arg(long, hide = true, value_name = "PID")]
     exit_with_parent: Option<i32>,
+    /// Read simulated network faults from standard input (used by dev)
+    #[arg(long, hide = true, requires = "exit_with_parent")]
+    faults_from_stdin: bool,
 }
 
 pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     if let Some(parent) = arguments.exit_with_parent {
         exit_with_parent(parent).map_err(Failure::Work)?;
     }
-    let settings = Settings::load(&arguments.config).map_err(|error| Failure::Usage(error.into()))?;
+    let mut settings = Settings::load(&arguments.config).map_err(|error| Failure::Usage(error.into()))?;
+    settings.extensions.faults_from_stdin = arguments.faults_from_stdin;
     let logging = Logging::start(&settings.config.log).map_err(|error| Failure::Usage(error.into()))?;
     server::run_with(&arguments.config, &settings, &logging).map_err(|error| match error {
         ServerError::Interrupted => Failure::Interrupted,

@@ -19,6 +19,8 @@ pub struct Extensions {
     pub allow_unauthenticated_clients: bool,
     /// `listen.allow_plaintext_peers`: a peer port without TLS is intended, so there is no warning.
     pub allow_plaintext_peers: bool,
+    /// Set by `raftline dev` on the command line. It has no key, so that no configuration can enable faults.
+    pub(crate) faults_from_stdin: bool,
 }
 
 impl Extensions {
@@ -30,6 +32,7 @@ impl Extensions {
             fixed_snapshot_interval,
             allow_unauthenticated_clients: _,
             allow_plaintext_peers: _,
+            faults_from_stdin: _,
         } = newer;
         let keys = [
             (

@@ -2,11 +2,13 @@
 //!
 //! [`run`] runs a node, and callers submit requests through its [`Node`] handle. The [`Replica`] makes all decisions.
 //! It uses no sockets, files or clocks, so the simulator runs it unchanged. Each directory uses only earlier ones:
-//! `feeds`, `api`, `context`, `snapshot`, `cluster`, `integrity`, `requests`, `membership`, `replica`, `runtime`.
+//! `feeds`, `api`, `context`, `snapshot`, `cluster`, `integrity`, `requests`, `membership`, `diagnostics`,
+//! `replica`, `runtime`.
 
 mod api;
 mod cluster;
 mod context;
+mod diagnostics;
 mod feeds;
 mod integrity;
 mod membership;
@@ -21,14 +23,17 @@ pub use api::{
     Answer, Answers, HeldView, Member, MemberProgress, MembershipChange, Operation, Outcome, ReadMode,
     Request, Role, Stage, Stages, Stamp, Status, Submission, Versions,
 };
+pub(crate) use api::{Cursor, Cursors, Inspection};
 pub(crate) use api::{Task, Tasks};
 pub(crate) use cluster::SWITCH_MASTER;
 pub use context::{
     APPLY_WRITTEN_BYTES, Host, Now, Options as MachineOptions, Received, Settings, SnapshotEvent,
 };
+pub(crate) use diagnostics::{ClusterView, MemberView, VIEW_MAX_BYTES};
 pub use feeds::Feed;
 pub(crate) use feeds::{Broker, Delivery, Subscription, TopicKind};
 pub use replica::{Replica, Replica as Machine, UnreadableEntry};
+pub(crate) use runtime::Faults;
 pub use runtime::{
     Loaded, Node, NodeError, Options, Pulse, Queue, open, persist_batch, run, run_with, stopping,
     yield_to_requests,

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use super::journal::{Decision, Denial, LeaderLoss};
 use super::message::{Message, RequestVote, TimeoutNow, VoteResponse};
 use super::node::{Raft, Role};
 use super::quorum::{self, VoteResult};
@@ -28,7 +29,7 @@ pub(super) struct Candidate {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     PreVote,
     Vote,
 }
@@ -79,6 +80,7 @@ impl Raft {
             {
                 self.undecided_elections += 1;
             }
+            self.note_leader_loss(|last_heard| LeaderLoss::TimedOut { last_heard });
             self.campaign(Phase::PreVote, false);
         } else {
             self.restart_election_timer();
@@ -98,6 +100,7 @@ impl Raft {
         {
             follower.leader = None;
             follower.election_deadline = follower.election_deadline.min(deadline);
+            self.note(Decision::LostLeader(peer, LeaderLoss::Disconnected));
             self.reads.retry();
         }
     }
@@ -126,6 +129,7 @@ impl Raft {
         });
         self.reads.retry();
         tracing::debug!(term = %self.hard_state.term, ?phase, "campaigning");
+        self.note(Decision::Campaigned(phase));
         let request = RequestVote {
             round,
             last_log: self.log.last(),
@@ -154,17 +158,34 @@ impl Raft {
     }
 
     pub(super) fn on_pre_vote(&mut self, from: NodeId, term: Term, request_id: u64, request: RequestVote) {
-        let vote_granted = term >= self.hard_state.term
-            && self.is_up_to_date(request.last_log)
-            && !self.has_live_leader(from)
-            && !self.is_disk_stalled()
-            && !self.awaits_candidate(from)
-            && self.may_vote();
+        let conditions = [
+            (term >= self.hard_state.term, Denial::StaleTerm),
+            (self.is_up_to_date(request.last_log), Denial::StaleLog),
+            (!self.has_live_leader(from), Denial::LiveLeader),
+            (!self.is_disk_stalled(), Denial::DiskStalled),
+            (!self.awaits_candidate(from), Denial::AlreadyVoted),
+            (self.may_vote(), Denial::Ineligible),
+        ];
+        let vote_granted = self.decide_vote(Phase::PreVote, from, &conditions);
         let response = VoteResponse {
             round: request.round,
             vote_granted,
         };
         self.send(from, request_id, Message::PreVoteResponse(response));
+    }
+
+    /// Returns whether all conditions for a vote hold, and notes the first that does not.
+    fn decide_vote(&mut self, phase: Phase, candidate: NodeId, conditions: &[(bool, Denial)]) -> bool {
+        let denial = conditions
+            .iter()
+            .find(|(holds, _)| !holds)
+            .map(|(_, denial)| *denial);
+        self.note(Decision::Voted {
+            phase,
+            candidate,
+            denial,
+        });
+        denial.is_none()
     }
 
     /// The election restriction (Raft 5.4.1): whether the candidate's log is at least as up-to-date as this one.
@@ -217,11 +238,17 @@ impl Raft {
             self.become_follower(term, None);
         }
         let HardState { term: current, vote } = self.hard_state;
-        let vote_granted = term == current
-            && !is_sticky
-            && self.may_vote()
-            && vote.is_none_or(|voted_for| voted_for == from)
-            && self.is_up_to_date(request.last_log);
+        let conditions = [
+            (!is_sticky, Denial::LiveLeader),
+            (term == current, Denial::StaleTerm),
+            (self.may_vote(), Denial::Ineligible),
+            (
+                vote.is_none_or(|voted_for| voted_for == from),
+                Denial::AlreadyVoted,
+            ),
+            (self.is_up_to_date(request.last_log), Denial::StaleLog),
+        ];
+        let vote_granted = self.decide_vote(Phase::Vote, from, &conditions);
         if vote_granted && vote.is_none() {
             self.hard_state.vote = Some(from);
             self.durability.hard_state_changed();
@@ -262,12 +289,21 @@ impl Raft {
         ) {
             (VoteResult::Pending, _) => {}
             (VoteResult::Won, Phase::PreVote) => self.campaign(Phase::Vote, false),
-            (VoteResult::Won, Phase::Vote) => self.become_leader(),
+            (VoteResult::Won, Phase::Vote) => {
+                let granted = candidate.votes.iter().filter(|(_, granted)| **granted);
+                let voters = granted.map(|(id, _)| *id).collect();
+                self.note(Decision::Elected { voters });
+                self.become_leader();
+            }
             // The others have a live leader or more up-to-date logs.
-            (VoteResult::Lost, Phase::PreVote) => self.become_follower(self.hard_state.term, None),
+            (VoteResult::Lost, Phase::PreVote) => {
+                self.note(Decision::Defeated(phase));
+                self.become_follower(self.hard_state.term, None);
+            }
             // The pre-vote succeeded, so there is no leader and the vote was split. Retry after a short random delay
             // instead of a full election timeout.
             (VoteResult::Lost, Phase::Vote) => {
+                self.note(Decision::Defeated(phase));
                 let wait_ms = self.random_short_wait_ms();
                 let deadline = self.now.after(wait_ms);
                 self.become_follower(self.hard_state.term, None);
@@ -289,6 +325,7 @@ impl Raft {
             self.log.last() == request.last_log && self.durability.log_durable() >= request.last_log.index;
         let holds = holds && !self.is_disk_stalled() && self.may_vote();
         if follower.leader == Some(from) && holds && self.memberships.latest().is_voter(self.options.id) {
+            self.note(Decision::LostLeader(from, LeaderLoss::Transferred));
             self.campaign(Phase::Vote, true);
         }
     }

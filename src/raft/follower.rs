@@ -1,5 +1,6 @@
 //! Rules for followers (Raft 5.3): accepting or rejecting entries, and advancing the commit index.
 
+use super::journal::Decision;
 use super::message::{
     AppendEntries, AppendEntriesResponse, Conflict, Heartbeat, HeartbeatResponse, InstallSnapshotResponse,
     Message, ReadIndexResponse,
@@ -94,6 +95,7 @@ impl Raft {
                 follower.leader = Some(from);
                 follower.last_heard = self.now;
                 if is_new {
+                    self.note(Decision::Followed(from));
                     self.reads.retry();
                 }
             }
@@ -149,6 +151,7 @@ impl Raft {
     }
 
     fn append_entries(&mut self, entries: Vec<Entry>) -> bool {
+        let last = self.log.last().index;
         match self.log.merge(entries, self.commit_index) {
             Err(conflict) => {
                 tracing::error!(
@@ -159,6 +162,9 @@ impl Raft {
             }
             Ok(None) => {}
             Ok(Some(changed)) => {
+                if changed <= last {
+                    self.note(Decision::Truncated { first: changed, last });
+                }
                 self.durability.log_changed_from(changed);
                 self.memberships.truncate(changed);
                 self.note_memberships(changed);

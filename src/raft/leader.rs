@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use super::journal::StepDown;
 use super::lease::Lease;
 use super::message::{
     AppendEntries, AppendEntriesResponse, Heartbeat, HeartbeatResponse, Message, TimeoutNow,
@@ -143,7 +144,7 @@ impl Raft {
         let timeout_ms = self.options.election_timeout_ms;
         if self.now.since(heard) >= timeout_ms {
             tracing::warn!(term = %self.hard_state.term, timeout_ms, "no response from a quorum; stepping down");
-            self.become_follower(self.hard_state.term, None);
+            self.step_down(StepDown::NoQuorum);
         } else if let Role::Leader(leader) = &mut self.role {
             leader.quorum_check_due = heard.after(timeout_ms);
         }
@@ -165,7 +166,7 @@ impl Raft {
         }
         let timeout_ms = self.options.disk_stall_timeout_ms;
         tracing::error!(term = %self.hard_state.term, timeout_ms, "the disk is stalled; stepping down");
-        self.become_follower(self.hard_state.term, None);
+        self.step_down(StepDown::DiskStalled);
     }
 
     /// Resends requests that got no response (Raft 5.3, "retries indefinitely").

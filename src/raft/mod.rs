@@ -28,7 +28,9 @@ mod catch_up;
 mod election;
 mod follower;
 mod health;
+mod inspect;
 pub mod invariants;
+mod journal;
 mod leader;
 mod lease;
 mod log;
@@ -50,7 +52,9 @@ mod types;
 mod tests;
 
 pub use catch_up::CatchUpStatus;
+pub(crate) use election::Phase;
 pub(crate) use health::{AppendPolicy, Health};
+pub(crate) use journal::{Decision, Denial, LeaderLoss, StepDown};
 pub use log::{CommittedConflict, Log};
 pub use message::{
     AppendEntries, AppendEntriesResponse, Conflict, Envelope, Heartbeat, HeartbeatResponse, InstallSnapshot,

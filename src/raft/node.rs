@@ -9,6 +9,7 @@ use super::catch_up::CatchUpStatus;
 use super::election::{Candidate, Phase};
 use super::follower::Follower;
 use super::health::{AppendPolicy, Health};
+use super::journal::{Decision, StepDown};
 use super::leader::Leader;
 use super::lease::Promise;
 use super::log::Log;
@@ -131,6 +132,8 @@ pub struct Raft {
     pub(super) append_policy: AppendPolicy,
     /// The last ID assigned to an election, session or request. IDs are not reused, even across restarts.
     pub(super) numbers: u64,
+    /// See [`Raft::take_journal`].
+    pub(super) journal: Vec<(Term, Decision)>,
 }
 
 impl Raft {
@@ -185,6 +188,7 @@ impl Raft {
             disk_busy_since: None,
             peer_health: BTreeMap::new(),
             append_policy: AppendPolicy::All,
+            journal: Vec::new(),
             options,
         };
         raft.become_follower(raft.hard_state.term, None);
@@ -299,8 +303,13 @@ impl Raft {
     /// Converts to follower in `term` (Raft 5.1).
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         if term > self.hard_state.term {
+            self.note_end_of_term();
             self.hard_state = HardState { term, vote: None };
             self.durability.hard_state_changed();
+            self.note(Decision::AdoptedTerm);
+        }
+        if let Some(leader) = leader {
+            self.note(Decision::Followed(leader));
         }
         if let Role::Leader(_) = &self.role {
             tracing::info!(%term, "stepped down");
@@ -313,6 +322,12 @@ impl Raft {
             ..Follower::default()
         });
         self.reads.retry();
+    }
+
+    /// Gives up leadership within the current term.
+    pub(super) fn step_down(&mut self, reason: StepDown) {
+        self.note(Decision::SteppedDown(reason));
+        self.become_follower(self.hard_state.term, None);
     }
 
     /// When the write in flight will count as stalled.

@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::catch_up::{CatchUp, CatchUpStatus};
+use super::journal::StepDown;
 use super::node::{ProposeError, Raft, Role};
 use super::progress::Progress;
 use super::types::{Addresses, Index, Membership, NodeId, Ticks};
@@ -405,7 +406,7 @@ impl Raft {
         };
         let has_tried = std::mem::replace(&mut leader.reconfiguration.is_retiring, true);
         if has_tried || self.transfer(None).is_err() {
-            self.become_follower(self.hard_state.term, None);
+            self.step_down(StepDown::Removed);
         }
     }
 

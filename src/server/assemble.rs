@@ -242,6 +242,7 @@ fn node_options(config: &Config, mut watchdog: Watchdog, tls: Option<Tls>) -> no
 fn node_settings(extensions: &Extensions) -> node::Settings {
     node::Settings {
         max_feature_level: extensions.max_feature_level,
+        faults_from_stdin: extensions.faults_from_stdin,
         fixed_snapshot_interval: extensions.fixed_snapshot_interval,
     }
 }

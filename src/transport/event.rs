@@ -117,7 +117,7 @@ impl Notice {
 /// A peer's call. It belongs to one connection, and its answer goes nowhere else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CallId {
-    pub(super) peer: NodeId,
+    pub(crate) peer: NodeId,
     pub(super) connection: u64,
     pub(super) request_id: u64,
 }

@@ -5,7 +5,7 @@ use std::iter::once;
 use crate::base::address::{is_address, is_unspecified};
 use crate::client::protocol::reply::value;
 use crate::kv::{Error, Reply};
-use crate::node::{MembershipChange, Operation, Task};
+use crate::node::{Inspection, MembershipChange, Operation, Task};
 use crate::raft::{Addresses, NodeId};
 
 use super::{
@@ -28,7 +28,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
             Ok(Action::Page(Page::Info(sections.collect())))
         }),
     spec("RAFT", -2, &[Flag::Admin], Keys::NONE)
-        .syntax("STATUS|MEMBERS|ADD|PROMOTE|REMOVE|TRANSFER|SNAPSHOT|BACKUP|VERIFY|REBUILD|SYNCTIME|HELP")
+        .syntax("STATUS|MEMBERS|CLUSTER|EVENTS|ADD|PROMOTE|REMOVE|TRANSFER|SNAPSHOT|BACKUP|VERIFY|REBUILD|SYNCTIME|HELP")
         .summary("inspects and administers the cluster; see RAFT HELP")
         .subcommands(SUBCOMMANDS)
         .parser(raft),
@@ -44,6 +44,16 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         "MEMBERS",
         "",
         "lists each member's id, role, peer address, client address and match index (_ except on the leader)",
+    ),
+    Subcommand(
+        "CLUSTER",
+        "",
+        "returns the cluster's health and every member's view as a JSON object",
+    ),
+    Subcommand(
+        "EVENTS",
+        "[count]",
+        "lists this node's latest elections, votes and other events, oldest first; 50 by default",
     ),
     Subcommand(
         "ADD",
@@ -100,6 +110,8 @@ fn raft(args: &Args<'_>) -> Result<Action, Error> {
         b"MEMBERS" => args.expect_len(2).map(|()| Action::Page(Page::Members)),
         b"TRANSFER" if args.len() == 2 => Ok(Action::operate(Operation::Transfer(None))),
         b"TRANSFER" => Ok(Action::operate(Operation::Transfer(Some(only_id(args)?)))),
+        b"CLUSTER" => args.expect_len(2).map(|()| inspect(Inspection::Cluster(None))),
+        b"EVENTS" => events(args),
         b"ADD" => add(args),
         b"PROMOTE" => Ok(change(MembershipChange::Promote(only_id(args)?))),
         b"REMOVE" => Ok(change(MembershipChange::Remove(only_id(args)?))),
@@ -110,6 +122,23 @@ fn raft(args: &Args<'_>) -> Result<Action, Error> {
         b"BACKUP" => args.expect_len(2).map(|()| Action::Backup),
         _ => Err(args.unknown_subcommand()),
     }
+}
+
+fn inspect(inspection: Inspection) -> Action {
+    Action::Operate(Task::Inspect(inspection))
+}
+
+fn events(args: &Args<'_>) -> Result<Action, Error> {
+    const DEFAULT_COUNT: usize = 50;
+    if args.len() == 2 {
+        return Ok(inspect(Inspection::Events(DEFAULT_COUNT)));
+    }
+    args.expect_len(3)?;
+    let count = args
+        .text(2)
+        .parse()
+        .map_err(|_| err("the count must be a non-negative integer"))?;
+    Ok(inspect(Inspection::Events(count)))
 }
 
 fn change(change: MembershipChange) -> Action {

@@ -46,7 +46,7 @@ pub(super) fn is_page(words: &[Bytes]) -> bool {
     };
     match name(words).as_slice() {
         b"HELP" | b"INFO" | b"STATUS" => true,
-        b"RAFT" => under(&[b"STATUS", b"HELP"]),
+        b"RAFT" => under(&[b"STATUS", b"CLUSTER", b"EVENTS", b"HELP"]),
         b"LATENCY" => under(&[b"DOCTOR", b"HELP"]),
         b"CLIENT" => under(&[b"INFO", b"LIST", b"HELP"]),
         b"COMMAND" | b"CONFIG" | b"LEASE" | b"SESSION" => under(&[b"HELP"]),

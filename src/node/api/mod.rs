@@ -1,11 +1,13 @@
 //! The types that callers exchange with a node: requests, outcomes, status and latency metrics.
 
+mod inspection;
 mod request;
 mod stages;
 mod status;
 mod task;
 mod views;
 
+pub(crate) use inspection::{Cursor, Cursors, Inspection};
 pub use request::{Answer, Answers, MembershipChange, Operation, Outcome, ReadMode, Request, Submission};
 pub use stages::{Stage, Stages, Stamp, WriteTimings};
 pub use status::{Member, MemberProgress, Role, Status, Versions};

@@ -31,7 +31,7 @@ impl Stamp {
     }
 
     /// The nanoseconds until `later`: 0 if that is earlier, `None` if either is unset.
-    fn until(self, later: Stamp) -> Option<u64> {
+    pub(in crate::node) fn until(self, later: Stamp) -> Option<u64> {
         let took = later.0?.saturating_duration_since(self.0?);
         Some(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX))
     }
@@ -114,6 +114,13 @@ impl Stages {
         if let (Some(histogram), Some(took)) = (self.histograms.get(stage as usize), from.until(to)) {
             histogram.record_n(took, n);
         }
+    }
+
+    pub(in crate::node) fn read_one(&self, stage: Stage) -> Distribution {
+        self.histograms
+            .get(stage as usize)
+            .map(Histogram::read)
+            .unwrap_or_default()
     }
 
     /// What was recorded so far, in the order of [`Stage::ALL`].

@@ -159,6 +159,7 @@ impl Status {
                 match_index: m.progress.map(|p| p.match_index.0),
                 next_index: m.progress.map(|p| p.next_index.0),
                 inflight: m.progress.map(|p| p.inflight),
+                silent_ms: m.progress.map(|p| p.silent_ms),
                 version: release(m).map(|release| release.version.as_str()),
                 max_feature_level: release(m).map(|release| release.max_level),
             })
@@ -179,6 +180,7 @@ impl Status {
             members,
             version: env!("CARGO_PKG_VERSION"),
             feature_level: versions.map(|versions| versions.level.0),
+            problems: &self.problems,
         };
         // Serializing plain numbers and strings cannot fail; an empty object would show if it did.
         serde_json::to_string(&json).unwrap_or_else(|_| "{}".into())
@@ -203,6 +205,7 @@ struct JsonStatus<'a> {
     version: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     feature_level: Option<u32>,
+    problems: &'a [String],
 }
 
 #[derive(Serialize)]
@@ -217,6 +220,8 @@ struct JsonMember<'a> {
     next_index: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     inflight: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    silent_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,5 +1,6 @@
 //! Requests as a node handles them: the extensible counterparts of [`Operation`] and [`Submission`].
 
+use super::inspection::Inspection;
 use super::request::{Answer, Answers, Operation, Outcome, ReadMode, Request, Submission};
 use super::stages::Stamp;
 use crate::kv::{Code, Read, Reply, User, Write};
@@ -11,6 +12,7 @@ pub(crate) enum Task {
     Read(Read, User, ReadMode),
     /// `RAFT SYNCTIME`. Forwarded to the leader.
     SyncTime,
+    Inspect(Inspection),
     /// An operation of release 0.1.0.
     Base(Operation),
 }
@@ -30,6 +32,7 @@ impl Task {
     pub(crate) fn waits(&self) -> bool {
         match self {
             Task::Write(_) | Task::Read(..) | Task::SyncTime => true,
+            Task::Inspect(_) => false,
             Task::Base(operation) => operation.waits(),
         }
     }
@@ -53,7 +56,7 @@ impl Task {
                     _ => None,
                 }
             }
-            Task::SyncTime => None,
+            Task::SyncTime | Task::Inspect(_) => None,
         };
         operation.ok_or_else(|| {
             Reply::error(

@@ -17,7 +17,7 @@ use log_end::LogEnd;
 use log_time::LogClock;
 pub use options::{APPLY_WRITTEN_BYTES, Options, Settings};
 pub use origin::{Local, Origin};
-pub use peer_request::{PeerRequest, is_for_any_member, is_write};
+pub use peer_request::{PROBE, PeerRequest, is_for_any_member, is_write};
 pub use peers::list;
 use peers::{Peers, TimedReport};
 

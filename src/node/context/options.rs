@@ -37,6 +37,8 @@ pub struct Options {
 pub struct Settings {
     /// `cluster.max_feature_level`: while this node is a member, the leader does not raise the level above it.
     pub max_feature_level: Option<u32>,
+    /// Whether `raftline dev` injects network faults through standard input.
+    pub(crate) faults_from_stdin: bool,
     /// `storage.fixed_snapshot_interval`: the interval between snapshots does not grow with the state.
     pub fixed_snapshot_interval: bool,
 }

@@ -32,6 +32,8 @@ const VERIFY: u8 = 6;
 const HASH_AT: u8 = 7;
 const SPARE: u8 = 8;
 const SYNC_TIME: u8 = 9;
+/// A diagnostic call, which `diagnostics` decodes and serves even under overload.
+pub const PROBE: u8 = 32;
 
 const ADDRESS_MAX_BYTES: usize = 1024;
 

@@ -7,6 +7,7 @@ use crate::kv::{self, Code, Reply, User, Write};
 use crate::node::api::{Operation, Outcome, ReadMode, Stage, Submission, Task, Tasks};
 use crate::node::cluster::lower;
 use crate::node::context::{Host, Local, Origin, PeerRequest, is_for_any_member, is_write};
+use crate::node::diagnostics::Probe;
 use crate::node::membership::deadline_for;
 use crate::node::requests::{Read, ReadKind, not_leader, unavailable};
 use crate::raft::{ProposeError, Term, Ticks};
@@ -33,6 +34,11 @@ impl<C> Replica<C> {
                 Task::Write(write) => self.write(write, Origin::Local(local), host),
                 Task::Read(read, user, mode) => self.query(ReadKind::Read(read, user), mode, local),
                 Task::SyncTime => self.submit_to_leader(&PeerRequest::SyncTime, local, host),
+                Task::Inspect(inspection) => {
+                    let status = self.status();
+                    self.diagnostics
+                        .inspect(&mut self.cx, status, inspection, local, host);
+                }
                 Task::Base(operation) => self.operate(operation, local, host),
             }
         }
@@ -84,6 +90,7 @@ impl<C> Replica<C> {
     }
 
     fn query(&mut self, kind: ReadKind, mode: ReadMode, local: Local) {
+        self.diagnostics.count_read();
         let read = Read { kind, local };
         self.reads.submit(&self.cx, self.is_diverged(), read, mode);
     }
@@ -136,6 +143,11 @@ impl<C> Replica<C> {
 
     /// Handles a request from a peer that believes this node to lead in `term`, or a query from the leader.
     pub fn on_call(&mut self, call: C, term: Term, request: &Bytes, host: &mut impl Host<CallId = C>) {
+        if let Some(probe) = Probe::decode(request) {
+            let status = self.status();
+            let response = self.diagnostics.on_probe(&mut self.cx, status, probe, host);
+            return host.answer(call, response);
+        }
         let origin = Origin::Remote(call);
         if self.pending() >= self.cx.options.max_pending {
             let text = "too many requests are pending on the leader; nothing was done, try again later";
@@ -170,6 +182,9 @@ impl<C> Replica<C> {
     /// Handles the response to a [`Host::call`], or the reason why there is none.
     pub fn on_answer(&mut self, sequence: u64, result: Result<Bytes, CallError>) {
         if !self.verifications.on_response(sequence, &result)
+            && !self
+                .diagnostics
+                .on_response(&self.cx, sequence, result.as_ref().ok())
             && !self.rebuilds.on_response(&self.cx, sequence, &result)
         {
             self.router.on_response(&self.cx, &self.stages, sequence, result);

@@ -25,7 +25,11 @@ impl<C> Replica<C> {
             }
             _ => {}
         }
+        let traced = self.diagnostics.trace().on_received(&self.cx, &envelope);
         self.cx.raft.step(envelope);
+        if let Some(traced) = traced {
+            self.diagnostics.trace().on_handled(&self.cx, traced);
+        }
         self.notice_election();
     }
 
@@ -37,6 +41,7 @@ impl<C> Replica<C> {
     /// Records a new connection to a peer with this incarnation.
     pub fn on_connected(&mut self, peer: NodeId, incarnation: u64) {
         self.roster.connected(peer);
+        self.diagnostics.on_connected(&self.cx, peer);
         self.cx.peers.connected(peer);
         self.health.report_now();
         self.cx.raft.set_refused(self.roster.is_refused());
@@ -54,6 +59,7 @@ impl<C> Replica<C> {
     /// Records that the last connection to a peer has closed.
     pub fn on_unreachable(&mut self, peer: NodeId) {
         self.roster.unreachable(peer, self.cx.now.ticks);
+        self.diagnostics.on_unreachable(&self.cx, peer);
         self.cx.peers.forget_report(peer);
         self.health.review_now();
     }

@@ -17,6 +17,7 @@ use crate::kv::{History, Reply, Store};
 use crate::node::api::{Stages, WriteTimings};
 use crate::node::cluster::{ClockSync, Expiry, FailoverAnnouncer, HealthMonitor, Space};
 use crate::node::context::{Context, Host, Local, Now, Options, Settings};
+use crate::node::diagnostics::Diagnostics;
 use crate::node::feeds::{Broker, Feeds};
 use crate::node::integrity::{Divergence, Rebuilds, Verifications};
 use crate::node::membership::{Changes, LeaderTasks, Roster};
@@ -57,6 +58,7 @@ pub struct Replica<C> {
     expiry: Expiry,
     failovers: FailoverAnnouncer,
     compaction: Compaction,
+    diagnostics: Diagnostics,
     stages: Arc<Stages>,
     timings: WriteTimings,
     /// Holds the commands from other nodes that the log keeps.
@@ -93,6 +95,7 @@ impl<C> Replica<C> {
             expiry: Expiry::default(),
             failovers: FailoverAnnouncer::default(),
             compaction: Compaction::new(&cx),
+            diagnostics: Diagnostics::new(&cx),
             stages: Arc::default(),
             timings: WriteTimings::default(),
             arrived: Copies::default(),
@@ -175,6 +178,7 @@ impl<C> Replica<C> {
         self.divergence.advance(cx, feeds, host);
         let conditions = self.conditions();
         let more_to_drop = self.compaction.advance(&mut self.cx, conditions, feeds, host);
+        self.diagnostics.observe(&mut self.cx, &self.stages);
         Ok(more_to_drop || self.cx.raft.has_more())
     }
 
@@ -208,6 +212,7 @@ impl<C> Replica<C> {
         // Only the leader knows that this node has lost entries, and must not forget it before the mark is durable. Nor
         // may it count on a node that is about to be rebuilt, however long the marking takes.
         if !self.rebuilds.is_ending() {
+            self.diagnostics.trace().on_sent(&self.cx, &messages);
             messages.into_iter().for_each(|envelope| host.send(envelope));
         }
         if let Some(batch) = batch {
@@ -216,6 +221,7 @@ impl<C> Replica<C> {
             }
             host.persist(batch);
         }
+        self.diagnostics.trace().on_sent(&self.cx, &chunks_to_send);
         chunks_to_send
             .into_iter()
             .for_each(|chunk| host.send_chunk(chunk));
@@ -293,5 +299,6 @@ impl<C> Replica<C> {
         self.changes.stop(host);
         self.verifications.stop(host);
         self.rebuilds.stop();
+        self.diagnostics.stop(&self.cx);
     }
 }

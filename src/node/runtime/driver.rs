@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 use tokio::time::Sleep;
 use tokio_util::sync::CancellationToken;
 
+use super::faults::FaultInjector;
 use super::handle::{Queue, reject_all};
 use super::io::{Io, stop_threads};
 use super::persist::{Done, Job};
@@ -37,6 +38,7 @@ pub struct Driver {
     snapshot_events: mpsc::UnboundedReceiver<SnapshotEvent>,
     pulse: Option<Pulse>,
     next_pulse: Instant,
+    faults: Option<FaultInjector>,
     /// Fires at the next deadline, or earlier.
     timer: Pin<Box<Sleep>>,
 }
@@ -52,6 +54,7 @@ impl Driver {
         pulse: Option<Pulse>,
     ) -> Driver {
         Driver {
+            faults: FaultInjector::start(replica.context()),
             replica,
             io,
             share: ThreadShare::new(Arc::clone(&queue.pressure)),
@@ -93,6 +96,9 @@ impl Driver {
                 self.share.resume();
             }
             self.drain(inputs);
+            if let Some(faults) = &mut self.faults {
+                faults.apply(self.io.clock.now().ticks, &mut inputs.events);
+            }
             more = self.iterate(inputs)?;
         }
         Ok(())
@@ -103,6 +109,9 @@ impl Driver {
         let mut due = self.io.clock.instant(self.replica.deadline());
         if self.pulse.is_some() {
             due = due.min(self.next_pulse);
+        }
+        if let Some(held) = self.faults.as_ref().and_then(FaultInjector::deadline) {
+            due = due.min(self.io.clock.instant(held));
         }
         // Most deadlines move with each message. An occasional early wake-up is cheaper than resetting every time.
         if self.timer.is_elapsed() || due < self.timer.deadline().into_std() {

@@ -8,7 +8,9 @@ use tokio::sync::mpsc;
 
 use super::pressure::Pressure;
 use crate::kv::{Code, Error, Reply};
-use crate::node::api::{Answer, Operation, Outcome, Request, Stages, Stamp, Submission, Tasks, Versions};
+use crate::node::api::{
+    Answer, Inspection, Operation, Outcome, Stages, Stamp, Submission, Task, Tasks, Versions,
+};
 use crate::node::feeds::Broker;
 
 /// A handle to a running node; cheap to clone.
@@ -107,11 +109,20 @@ impl Node {
 
     /// Submits one operation and waits for its outcome; `None` if the queue is full or the node has stopped.
     pub async fn ask(&self, operation: Operation) -> Option<Outcome> {
+        self.perform(operation.into()).await
+    }
+
+    /// Like [`Node::ask`], for diagnostics.
+    pub(crate) async fn inspect(&self, inspection: Inspection) -> Option<Outcome> {
+        self.perform(Task::Inspect(inspection)).await
+    }
+
+    async fn perform(&self, task: Task) -> Option<Outcome> {
         // Bounded by the single request.
         let (answers, mut inbox) = mpsc::unbounded_channel();
-        let requests = vec![Request { ticket: 0, operation }];
+        let requests = vec![(0, task)];
         let at = Stamp::now();
-        self.submit(Submission {
+        self.submit_tasks(Tasks {
             requests,
             answers,
             at,
@@ -193,6 +204,7 @@ fn reject(submission: Tasks, error: &Error) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::api::Request;
 
     #[tokio::test]
     async fn whoever_the_driver_has_not_come_to_is_answered_when_it_ends() {

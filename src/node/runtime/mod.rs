@@ -2,6 +2,7 @@
 
 mod clock;
 mod driver;
+mod faults;
 mod handle;
 mod io;
 mod persist;
@@ -18,6 +19,7 @@ use crate::node::snapshot::SnapshotError;
 use crate::raft::{self, Membership};
 use crate::storage;
 use crate::transport;
+pub(crate) use faults::Faults;
 #[cfg(test)]
 pub(crate) use handle::answer_loading;
 pub use handle::{Node, Queue, stopping};

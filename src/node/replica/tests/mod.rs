@@ -1,6 +1,7 @@
 //! Machines on a network that works when a test says so, with disks that write at once.
 
 mod clocks;
+mod diagnostics;
 mod gating;
 mod leases;
 mod levels;
@@ -312,6 +313,7 @@ impl World {
         let max_feature_level = self.pinned.contains(&id).then_some(1);
         let machine = Replica::new(options, raft, store, self.now_at(id)).with_settings(Settings {
             max_feature_level,
+            faults_from_stdin: false,
             fixed_snapshot_interval: self.fixed_snapshot_interval,
         });
         self.nodes

@@ -1,0 +1,73 @@
+//! An entry of the flight recorder.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use time::OffsetDateTime;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Event {
+    /// Unix time on the recording node.
+    pub at_ms: u64,
+    /// That node's term.
+    pub term: u64,
+    pub kind: Kind,
+    /// The other node involved.
+    pub peer: Option<u64>,
+    pub text: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    Started,
+    Term,
+    Following,
+    LeaderLost,
+    PreVote,
+    Vote,
+    Elected,
+    SteppedDown,
+    Truncated,
+    Snapshot,
+    Membership,
+    PeerUp,
+    PeerLost,
+    DiskStalled,
+    DiskRecovered,
+    /// Recorded by a newer release.
+    #[serde(other)]
+    Other,
+}
+
+/// A line of `RAFT EVENTS`.
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(self.at_ms) * 1_000_000)
+            .unwrap_or(OffsetDateTime::UNIX_EPOCH);
+        let (hour, minute, second, ms) = at.to_hms_milli();
+        write!(f, "{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z ", at.date())?;
+        self.kind.serialize(&mut *f)?;
+        write!(f, " term {}: {}", self.term, self.text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_has_the_utc_time_the_kind_and_the_term() {
+        let event = Event {
+            at_ms: 951_786_245_006,
+            term: 8,
+            kind: Kind::PeerLost,
+            peer: None,
+            text: "text".into(),
+        };
+        assert_eq!(
+            event.to_string(),
+            "2000-02-29T01:04:05.006Z peer_lost term 8: text"
+        );
+    }
+}

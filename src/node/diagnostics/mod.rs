@@ -1,0 +1,181 @@
+//! The flight recorder and the data behind the console. Nothing here affects consensus or the state.
+
+mod event;
+mod links;
+mod member;
+mod narrator;
+mod overview;
+mod probe;
+mod recorder;
+mod ring;
+mod samples;
+mod survey;
+mod trace;
+
+use bytes::Bytes;
+
+use crate::kv::Reply;
+use crate::node::api::{Cursor, Inspection, Stages, Status};
+use crate::node::context::{Context, Host, Local};
+use crate::raft::NodeId;
+use links::Links;
+use member::History;
+pub use member::MemberView;
+pub use overview::ClusterView;
+pub(super) use probe::Probe;
+use recorder::Recorder;
+use samples::Sampler;
+pub use survey::VIEW_MAX_BYTES;
+use survey::{Surveys, cursor_of, to_json};
+use trace::Trace;
+
+/// The number of events in a view that was requested without a cursor.
+const SUMMARY_EVENTS: u64 = 16;
+
+#[derive(Debug)]
+pub(super) struct Diagnostics {
+    started_ms: u64,
+    recorder: Recorder,
+    sampler: Sampler,
+    trace: Trace,
+    links: Links,
+    surveys: Surveys,
+}
+
+impl Diagnostics {
+    pub fn new(cx: &Context) -> Diagnostics {
+        Diagnostics {
+            started_ms: cx.now.wall_ms,
+            recorder: Recorder::new(cx),
+            sampler: Sampler::default(),
+            trace: Trace::default(),
+            links: Links::default(),
+            surveys: Surveys::default(),
+        }
+    }
+
+    /// Call it at the end of each iteration.
+    pub fn observe(&mut self, cx: &mut Context, stages: &Stages) {
+        self.recorder.observe(cx);
+        self.links.review_if_due(cx, &mut self.recorder);
+        self.sampler.sample_if_due(cx, stages);
+    }
+
+    pub fn trace(&mut self) -> &mut Trace {
+        &mut self.trace
+    }
+
+    pub fn count_read(&mut self) {
+        self.sampler.count_read();
+    }
+
+    pub fn on_connected(&mut self, cx: &Context, peer: NodeId) {
+        self.links.on_connected(cx, peer, &mut self.recorder);
+    }
+
+    pub fn on_unreachable(&mut self, cx: &Context, peer: NodeId) {
+        self.links.on_unreachable(cx, peer, &mut self.recorder);
+    }
+
+    /// Returns whether the call was a probe. `response` is `None` if it failed.
+    pub fn on_response(&mut self, cx: &Context, sequence: u64, response: Option<&Bytes>) -> bool {
+        self.links.on_response(cx, sequence, response.is_some())
+            || self.surveys.on_response(cx, sequence, response)
+    }
+
+    /// Returns the response to a peer's probe.
+    pub fn on_probe(
+        &mut self,
+        cx: &mut Context,
+        status: Status,
+        probe: Probe,
+        host: &mut impl Host,
+    ) -> Bytes {
+        match probe {
+            Probe::Ping => Bytes::new(),
+            Probe::Describe(cursor) => to_json(&self.describe(cx, status, cursor, host)),
+        }
+    }
+
+    pub fn inspect(
+        &mut self,
+        cx: &mut Context,
+        status: Status,
+        inspection: Inspection,
+        caller: Local,
+        host: &mut impl Host,
+    ) {
+        match inspection {
+            Inspection::Events(count) => {
+                let events = self.recorder.events().latest(count);
+                caller.reply(Reply::List(
+                    events
+                        .map(|event| Reply::Value(event.to_string().into()))
+                        .collect(),
+                ));
+            }
+            Inspection::Member(cursor) => {
+                caller.reply(Reply::Value(to_json(&self.describe(cx, status, cursor, host))))
+            }
+            Inspection::Cluster(cursors) => {
+                let cursor = cursor_of(cursors.as_ref(), cx.raft.id());
+                let own = self.describe(cx, status, cursor, host);
+                self.surveys
+                    .start(cx, &self.links, own, cursors.as_ref(), caller, host);
+            }
+        }
+    }
+
+    pub fn stop(&mut self, cx: &Context) {
+        self.surveys.stop(cx);
+    }
+
+    fn describe(
+        &mut self,
+        cx: &mut Context,
+        status: Status,
+        cursor: Option<Cursor>,
+        host: &mut impl Host,
+    ) -> MemberView {
+        self.links.review_if_due(cx, &mut self.recorder);
+        let view = MemberView::new(cx, status, &self.links, self.history(cursor));
+        if cursor.is_some() {
+            self.trace.keep_on(cx.now.ticks);
+            self.links.ping_if_due(cx, host);
+        }
+        view
+    }
+
+    fn history(&self, seen: Option<Cursor>) -> History {
+        let (events, samples, messages) = (
+            self.recorder.events(),
+            self.sampler.samples(),
+            self.trace.messages(),
+        );
+        let cursor = Cursor {
+            started_ms: self.started_ms,
+            events: events.end(),
+            samples: samples.end(),
+            messages: messages.end(),
+        };
+        let seen = match seen {
+            Some(seen) if seen.started_ms == self.started_ms => seen,
+            // A new viewer has no use for the messages that were traced for an earlier one.
+            Some(_) => Cursor {
+                events: 0,
+                samples: 0,
+                ..cursor
+            },
+            None => Cursor {
+                events: cursor.events.saturating_sub(SUMMARY_EVENTS),
+                ..cursor
+            },
+        };
+        History {
+            cursor,
+            events: events.since(seen.events).cloned().collect(),
+            samples: samples.since(seen.samples).cloned().collect(),
+            messages: messages.since(seen.messages).cloned().collect(),
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! The diagnostic calls between members. Requests and responses are JSON, so that releases can add fields.
+
+use serde::{Deserialize, Serialize};
+
+use crate::node::api::{Cursor, Inspection};
+use crate::node::context::{Context, Host, PROBE};
+use crate::raft::NodeId;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Probe {
+    /// The response is empty.
+    Ping,
+    /// The response is a `MemberView`.
+    Describe(Option<Cursor>),
+}
+
+impl Probe {
+    /// Returns `None` for any other call.
+    pub fn decode(request: &[u8]) -> Option<Probe> {
+        serde_json::from_slice(request.strip_prefix(&[PROBE])?).ok()
+    }
+
+    /// Returns the call's sequence number, or `None` if the peer is disconnected or runs 0.1.0, which has no probes.
+    pub fn send(self, cx: &mut Context, to: NodeId, host: &mut impl Host) -> Option<u64> {
+        cx.peers.release(to)?;
+        let mut request = vec![PROBE];
+        serde_json::to_writer(&mut request, &self).ok()?;
+        let (sequence, deadline) = (
+            cx.next_sequence(),
+            cx.now.ticks.after(Inspection::PEER_TIMEOUT_MS),
+        );
+        host.call(to, cx.raft.term(), sequence, request.into(), deadline)
+            .then_some(sequence)
+    }
+}

@@ -1,0 +1,178 @@
+//! The flight recorder and the cluster view.
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::node::{ClusterView, Cursors, Inspection, Task, Tasks};
+
+fn start(world: &mut World, id: u64, inspection: Inspection) -> mpsc::UnboundedReceiver<Answer> {
+    let (answers, inbox) = mpsc::unbounded_channel();
+    let tasks = Tasks {
+        requests: vec![(0, Task::Inspect(inspection))],
+        answers,
+        at: Stamp::default(),
+    };
+    let (replica, effects) = world.nodes.get_mut(&id).unwrap();
+    replica.submit_tasks(tasks, effects);
+    inbox
+}
+
+fn cluster(world: &mut World, id: u64, cursors: Option<&mut Cursors>) -> Value {
+    let mut inbox = start(world, id, Inspection::Cluster(cursors.as_deref().cloned()));
+    world.settle();
+    let Some(Reply::Value(json)) = answer(&mut inbox) else {
+        panic!("no view")
+    };
+    if let Some(cursors) = cursors {
+        serde_json::from_slice::<ClusterView>(&json)
+            .unwrap()
+            .advance(cursors);
+    }
+    serde_json::from_slice(&json).unwrap()
+}
+
+fn events(world: &mut World, id: u64) -> String {
+    format!(
+        "{:?}",
+        answer(&mut start(world, id, Inspection::Events(usize::MAX)))
+    )
+}
+
+#[track_caller]
+fn assert_recorded(world: &mut World, id: u64, text: &str) {
+    let events = events(world, id);
+    assert!(events.contains(text), "{events}");
+}
+
+fn led_by_node_1(legacy: &[u64]) -> World {
+    let mut world = World::new(3, |_| {});
+    world.legacy = legacy.to_vec();
+    world.wait_for_leader();
+    world.pass(1100);
+    world.transfer_to(1);
+    world
+}
+
+#[test]
+fn an_election_is_explained_by_its_cause() {
+    let mut world = led_by_node_1(&[]);
+    world.transfer_to(3);
+    assert_recorded(
+        &mut world,
+        3,
+        "ms after leader 1 requested a transfer; votes from",
+    );
+    assert_recorded(&mut world, 1, "stepped down: a peer has a higher term");
+    world.cut = vec![3];
+    for id in [1, 2] {
+        world.machine(id).on_disconnected(NodeId(3), true);
+    }
+    world.pass(3000);
+    let leader = world.wait_for_leader();
+    assert_recorded(
+        &mut world,
+        leader,
+        "after the connection to leader 3 was reset; votes from 1 and 2",
+    );
+    assert_recorded(
+        &mut world,
+        3 - leader,
+        &format!("granted a vote to node {leader}"),
+    );
+}
+
+#[test]
+fn a_denied_vote_has_a_reason() {
+    let mut world = led_by_node_1(&[]);
+    world.machine(2).on_disconnected(NodeId(1), true);
+    world.machine(2).cx.raft.tick(Ticks(1 << 20));
+    world.settle();
+    assert_recorded(
+        &mut world,
+        3,
+        "denied a pre-vote to node 2: the current leader has not timed out",
+    );
+}
+
+#[test]
+fn a_partition_is_seen_from_both_sides_and_does_not_flood_the_recorder() {
+    let mut world = led_by_node_1(&[]);
+    assert_eq!(cluster(&mut world, 2, None)["health"], "healthy");
+    world.cut = vec![1];
+    world.write(1, set("k", "lost"));
+    world.pass(10_000);
+    let before = events(&mut world, 1);
+    world.pass(10_000);
+    assert_eq!(events(&mut world, 1), before);
+    assert_recorded(&mut world, 1, "stepped down: no quorum responded");
+    assert_eq!(cluster(&mut world, 1, None)["health"], "no_quorum");
+    let view = cluster(&mut world, 2, None);
+    assert_eq!(view["health"], "degraded");
+    assert_eq!(view["members"][0]["reachable"], false);
+    assert_recorded(
+        &mut world,
+        view["leader"].as_u64().unwrap(),
+        "after the last message from leader 1; votes",
+    );
+    world.cut.clear();
+    world.pass(3000);
+    assert_recorded(&mut world, 1, "replaced uncommitted entr");
+    assert_eq!(cluster(&mut world, 1, None)["health"], "healthy");
+}
+
+#[test]
+fn snapshots_and_membership_changes_are_recorded() {
+    let mut world = led_by_node_1(&[]);
+    assert_eq!(world.reply(1, Operation::Snapshot), Reply::Ok);
+    assert_recorded(&mut world, 1, "wrote a snapshot up to index");
+    assert_eq!(
+        world.reply(1, Operation::Change(MembershipChange::Remove(NodeId(3)))),
+        Reply::Ok
+    );
+    assert_recorded(
+        &mut world,
+        2,
+        "changed to voters 1 and 2; outgoing voters 1, 2 and 3",
+    );
+}
+
+#[test]
+fn a_member_of_the_first_release_is_never_probed() {
+    let mut world = led_by_node_1(&[3]);
+    world.pass(5000);
+    start(&mut world, 2, Inspection::Cluster(Some(Cursors::new())));
+    let called: BTreeSet<u64> = world.nodes[&2].1.calls.iter().map(|(to, ..)| to.0).collect();
+    assert_eq!(called, [1].into());
+    let view = cluster(&mut world, 2, None);
+    assert_eq!(view["health"], "healthy");
+    let old = &view["members"][2];
+    assert_eq!(
+        json!([old["version"], old["reachable"], old["view"]]),
+        json!(["0.1.0", true, null])
+    );
+}
+
+#[test]
+fn messages_are_traced_only_for_a_viewer_and_without_their_contents() {
+    let (mut world, mut cursors) = (led_by_node_1(&[]), Cursors::new());
+    cluster(&mut world, 2, Some(&mut cursors));
+    assert_eq!(cursors[&1].messages, 0);
+    world.write(1, set("secret", "secret"));
+    world.pass(4000);
+    let view = cluster(&mut world, 2, Some(&mut cursors)).to_string();
+    assert!(
+        view.contains("AppendEntriesResponse") && !view.contains("secret"),
+        "{view}"
+    );
+    assert!(
+        !view.contains("elected"),
+        "the viewer has seen the election: {view}"
+    );
+    let mut traced_later = || {
+        world.pass(4000);
+        cluster(&mut world, 1, None)["members"][0]["view"]["history"]["cursor"]["messages"]
+            .as_u64()
+            .unwrap()
+    };
+    assert_eq!(traced_later(), traced_later());
+}
