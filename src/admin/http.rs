@@ -1,64 +1,36 @@
-//! Four routes and a page, over HTTP/1 with hyper. Every bound on what a client may send or hold is here.
+//! The routes of a node's admin port.
 
-use std::convert::Infallible;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use hyper::header::ACCEPT;
+use hyper::{Method, Request, StatusCode};
+use tokio::net::TcpListener;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use crate::kv::Reply as KvReply;
-use crate::net::Acceptor;
-use crate::node::{Node, Operation, Outcome, Status};
+use crate::node::{ClusterView, Cursors, Inspection, Node, Operation, Outcome, Status};
 
 use super::Metrics;
+use super::console::{Source, Viewers, asset, last_event_id};
+use super::listener::{Options, Routes, serve_routes};
 use super::metrics::in_plain_text;
 use super::ready::probe;
+use super::reply::{Reply, json, method_not_allowed, plain, reply};
 
-/// Bounds on what clients may do.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// Connections at once; more wait in the kernel's queue. Default 64.
-    pub connections_max: usize,
-    /// How long the node may take for an answer. Default 1 s.
-    pub patience: Duration,
-    /// How long a client may take for the head of a request, the next one on a kept connection included.
-    /// Default 10 s.
-    pub head_timeout: Duration,
-    /// How long a connection may live in all; it is closed between requests. A client that does not read takes a place
-    /// for so long. Default 30 s.
-    pub life_max: Duration,
-}
-
-impl Default for Options {
-    fn default() -> Options {
-        Options {
-            connections_max: 64,
-            patience: Duration::from_secs(1),
-            head_timeout: Duration::from_secs(10),
-            life_max: Duration::from_secs(30),
-        }
-    }
-}
-
-type Reply = Response<Full<Bytes>>;
+const PAGES: [&str; 8] = [
+    "/", "/healthz", "/readyz", "/status", "/metrics", "/cluster", "/member", "/events",
+];
+const NOT_RESPONDING: &str = "the node is not responding: it is overloaded or has stopped";
 
 struct Admin {
     node: Node,
     metrics: Metrics,
-    options: Options,
+    patience: Duration,
+    viewers: Viewers,
 }
 
 /// Serves until `stop`; then what is being answered is answered, and connections close.
@@ -69,91 +41,56 @@ pub async fn serve(
     options: Options,
     stop: CancellationToken,
 ) {
-    let acceptor = Acceptor::new(listener, options.connections_max);
-    // Beyond them callers wait in the kernel's queue: there is nothing to refuse them with.
-    let places = Arc::new(Semaphore::new(options.connections_max));
-    let connections = TaskTracker::new();
-    let admin = Arc::new(Admin {
+    let admin = Admin {
         node,
         metrics,
-        options,
-    });
-    loop {
-        let place = tokio::select! {
-            place = Arc::clone(&places).acquire_owned() => place,
-            () = stop.cancelled() => break,
-        };
-        let accepted = tokio::select! {
-            accepted = acceptor.accept() => accepted,
-            () = stop.cancelled() => break,
-        };
-        let (admin, stop) = (Arc::clone(&admin), stop.clone());
-        connections.spawn(async move {
-            connection(admin, accepted.stream, stop).await;
-            drop(place);
-        });
-    }
-    connections.close();
-    connections.wait().await;
+        patience: options.patience,
+        viewers: Viewers::new(options.connections_max),
+    };
+    serve_routes(listener, admin, options, stop).await;
 }
 
-async fn connection(admin: Arc<Admin>, socket: TcpStream, stop: CancellationToken) {
-    const HEAD_BYTES_MAX: usize = 16 << 10;
-    const GRACE: Duration = Duration::from_secs(1);
-    let life_max = admin.options.life_max;
-    let service = service_fn(|request| {
-        let admin = Arc::clone(&admin);
-        async move { Ok::<_, Infallible>(admin.answer(&request).await) }
-    });
-    let serving = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(admin.options.head_timeout)
-        .max_buf_size(HEAD_BYTES_MAX)
-        .max_headers(64)
-        .half_close(true)
-        .serve_connection(TokioIo::new(socket), service);
-    let mut serving = pin!(serving);
-    let ended = tokio::select! {
-        ended = serving.as_mut() => Some(ended),
-        () = stop.cancelled() => None,
-        () = sleep(life_max) => None,
-    };
-    // A client that does not read its answer is cut off after the grace.
-    let ended = match ended {
-        Some(ended) => Ok(ended),
-        None => {
-            serving.as_mut().graceful_shutdown();
-            timeout(GRACE, serving).await
-        }
-    };
-    if let Ok(Err(error)) = ended {
-        tracing::debug!(%error, "admin: connection failed");
-    }
-}
-
-impl Admin {
-    async fn answer(&self, request: &Request<Incoming>) -> Reply {
-        let path = request.uri().path();
-        if !["/", "/healthz", "/readyz", "/status", "/metrics"].contains(&path) {
-            let text = "no such page; available pages: /, /healthz, /readyz, /status and /metrics\n";
-            return plain(StatusCode::NOT_FOUND, text.into());
-        }
+impl Routes for Admin {
+    async fn respond(self: Arc<Self>, request: Request<Incoming>, closing: CancellationToken) -> Reply {
+        let (path, headers) = (request.uri().path(), request.headers());
         if ![Method::GET, Method::HEAD].contains(request.method()) {
-            let mut reply = plain(
-                StatusCode::METHOD_NOT_ALLOWED,
-                "only GET and HEAD are allowed\n".into(),
-            );
-            reply
-                .headers_mut()
-                .insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
-            return reply;
+            return if PAGES.contains(&path) {
+                method_not_allowed("GET, HEAD")
+            } else {
+                not_found()
+            };
         }
         match path {
             "/healthz" => self.healthz(),
             "/readyz" => self.readyz().await,
             "/status" => self.status_json().await,
-            "/metrics" => self.metrics(request).await,
-            _ => reply(StatusCode::OK, "text/html; charset=utf-8", PAGE.into()),
+            "/metrics" => self.metrics(&request).await,
+            "/cluster" => json(self.inspect(Inspection::Cluster(None)).await),
+            "/member" => json(self.inspect(Inspection::Member(last_event_id(headers))).await),
+            "/events" => self.viewers.stream(Arc::clone(&self), headers, closing),
+            _ => asset(path).unwrap_or_else(not_found),
+        }
+    }
+}
+
+impl Source for Admin {
+    async fn next_view(&self, cursors: &mut Cursors) -> Result<Bytes, String> {
+        let json = self.inspect(Inspection::Cluster(Some(cursors.clone()))).await?;
+        let view: ClusterView = serde_json::from_slice(&json).map_err(|error| error.to_string())?;
+        view.advance(cursors);
+        Ok(json)
+    }
+}
+
+impl Admin {
+    async fn inspect(&self, inspection: Inspection) -> Result<Bytes, String> {
+        let patience = self
+            .patience
+            .saturating_add(Duration::from_millis(Inspection::PEER_TIMEOUT_MS));
+        match timeout(patience, self.node.inspect(inspection)).await {
+            Ok(Some(Outcome::Reply(KvReply::Value(json)))) => Ok(json),
+            Ok(Some(Outcome::Reply(KvReply::Error(error)))) => Err(error.to_string()),
+            _ => Err(NOT_RESPONDING.into()),
         }
     }
 
@@ -165,7 +102,7 @@ impl Admin {
     }
 
     async fn readyz(&self) -> Reply {
-        match probe(&self.node, self.options.patience).await {
+        match probe(&self.node, self.patience).await {
             Ok(()) => plain(StatusCode::OK, "ready\n".into()),
             Err(why) => {
                 let problems = self.status().await.map(|status| status.problems);
@@ -214,29 +151,20 @@ impl Admin {
 
     /// The node's picture of itself, or a line that says why there is none.
     async fn status(&self) -> Result<Box<Status>, String> {
-        match timeout(self.options.patience, self.node.ask(Operation::Status)).await {
+        match timeout(self.patience, self.node.ask(Operation::Status)).await {
             Ok(Some(Outcome::Status(status))) => Ok(status),
             // While it reads its data folder.
             Ok(Some(Outcome::Reply(KvReply::Error(error)))) => Err(format!("{error}\n")),
-            _ => Err("the node is not responding: it is overloaded or has stopped\n".into()),
+            _ => Err(format!("{NOT_RESPONDING}\n")),
         }
     }
 }
 
-/// The live page: it asks for `/status` again and again.
-const PAGE: &str = include_str!("page.html");
-
-fn plain(status: StatusCode, text: String) -> Reply {
-    reply(status, "text/plain; charset=utf-8", text)
-}
-
-fn reply(status: StatusCode, content_type: &'static str, body: String) -> Reply {
-    let mut reply = Response::new(Full::new(Bytes::from(body)));
-    *reply.status_mut() = status;
-    let headers = reply.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    reply
+fn not_found() -> Reply {
+    plain(
+        StatusCode::NOT_FOUND,
+        format!("no such page; available pages: {}\n", PAGES.join(", ")),
+    )
 }
 
 #[cfg(test)]
@@ -244,6 +172,7 @@ mod tests {
     use std::net::SocketAddr;
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
 
     use super::*;
     use crate::kv::Code;
@@ -316,6 +245,8 @@ mod tests {
             ("/status?x=1", "200 OK", "content-type: application/json"),
             ("/metrics", "200 OK", "raftline_term 0\n"),
             ("/", "200 OK", "<!doctype html>"),
+            ("/", "200 OK", "content-security-policy: default-src 'none'"),
+            ("/control", "404 Not Found", "no such page"),
             ("/nothing", "404 Not Found", "available pages: /"),
         ] {
             let answer = get(address, path).await;

@@ -2,22 +2,26 @@
 //!
 //! The nodes are in process groups of their own, so that Ctrl-C in the terminal reaches this process alone, which
 //! stops them in an orderly way; and each is tied to this process's life by the kernel, so that none stays
-//! behind even if this one is killed. A node that dies is told of and left as it is.
+//! behind even if this one is killed. A node that dies is reported, and the console can restart it.
 
+mod console;
+mod control;
 mod folder;
 mod nodes;
 mod watch;
 
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use clap::Args;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::mpsc;
 
 use super::{Failure, runtime, say};
+use console::Call;
 use folder::Folder;
 use nodes::{Nodes, Plan};
 
@@ -105,9 +109,13 @@ fn ports_are_free(plans: &[Plan]) -> Result<(), Failure> {
 
 async fn cluster(plans: &[Plan], folder: &Folder) -> Result<(), Failure> {
     let mut signals = Signals::new().map_err(|error| Failure::Work(error.into()))?;
+    let (address, calls) = console::start(plans)
+        .await
+        .context("cannot start the console")
+        .map_err(Failure::Work)?;
     let mut nodes = Nodes::start(plans, folder).map_err(Failure::Work)?;
-    greet(&nodes, folder);
-    let ran = run_until_asked(&mut nodes, plans, &mut signals).await;
+    greet(&nodes, folder, address);
+    let ran = run_until_asked(&mut nodes, plans, &mut signals, calls).await;
     say(format_args!(
         "{}stopping {} nodes",
         if ran.is_ok() { "\n" } else { "" },
@@ -117,8 +125,13 @@ async fn cluster(plans: &[Plan], folder: &Folder) -> Result<(), Failure> {
     ran.and(stopped)
 }
 
-/// Tells of leaders and of deaths until a signal comes.
-async fn run_until_asked(nodes: &mut Nodes, plans: &[Plan], signals: &mut Signals) -> Result<(), Failure> {
+/// Reports leaders and exits, and serves the console, until a signal arrives.
+async fn run_until_asked(
+    nodes: &mut Nodes,
+    plans: &[Plan],
+    signals: &mut Signals,
+    mut calls: mpsc::Receiver<Call>,
+) -> Result<(), Failure> {
     let mut since = Instant::now();
     let mut is_ready = false;
     let mut leader = Box::pin(watch::leader(plans));
@@ -143,6 +156,10 @@ async fn run_until_asked(nodes: &mut Nodes, plans: &[Plan], signals: &mut Signal
                     is_watching = true;
                 }
             }
+            Some(call) = calls.recv() => match call {
+                Call::Conditions(result) => drop(result.send(nodes.conditions())),
+                Call::Control(control, result) => drop(result.send(nodes.control(control))),
+            },
             found = leader.as_mut(), if is_watching => {
                 is_watching = false;
                 let word = if is_ready { "again" } else { "ready" };
@@ -183,9 +200,10 @@ async fn stop(nodes: &mut Nodes, signals: &mut Signals) -> Result<(), Failure> {
     }
 }
 
-fn greet(nodes: &Nodes, folder: &Folder) {
+fn greet(nodes: &Nodes, folder: &Folder, console: SocketAddr) {
     say(format_args!("{folder}\n"));
     say(nodes);
+    say(format_args!("Console: http://{console}/\n"));
     say(format_args!(
         "In another terminal:\n\n  {}\n\nCtrl-C stops all nodes.\n",
         nodes.line_to_paste()

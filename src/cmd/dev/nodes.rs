@@ -1,15 +1,21 @@
 //! The processes of a `dev` cluster.
 
 use std::fs::{self, OpenOptions};
+use std::io::Write;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::{env, fmt, process};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
+use serde::Serialize;
 
+use super::control::{Action, Control};
 use super::folder::Folder;
+use crate::cmd::say;
+use crate::node::Faults;
+use crate::storage::is_in_use;
 
 /// Where one node listens, all on 127.0.0.1.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +30,7 @@ pub(super) struct Plan {
 pub(super) struct Nodes {
     program: PathBuf,
     nodes: Vec<Node>,
+    faults: Faults,
 }
 
 struct Node {
@@ -31,8 +38,19 @@ struct Node {
     pid: u32,
     /// `None` once it has ended.
     process: Option<Child>,
+    is_paused: bool,
     config: PathBuf,
     log: PathBuf,
+}
+
+/// What `dev` has done to a node.
+#[derive(Debug, Serialize)]
+pub(super) struct Condition {
+    pub id: u64,
+    running: bool,
+    pub paused: bool,
+    isolated: bool,
+    delayed: bool,
 }
 
 /// How a node ended, for people.
@@ -48,6 +66,7 @@ impl Nodes {
         let mut nodes = Nodes {
             program,
             nodes: Vec::new(),
+            faults: Faults::default(),
         };
         for plan in plans {
             let (config, log) = (folder.config(plan.id), folder.log(plan.id));
@@ -57,11 +76,51 @@ impl Nodes {
                 plan: *plan,
                 pid: process.id(),
                 process: Some(process),
+                is_paused: false,
                 config,
                 log,
             });
         }
         Ok(nodes)
+    }
+
+    pub(super) fn conditions(&self) -> Vec<Condition> {
+        let condition = |node: &Node| {
+            let (id, running) = (node.plan.id.into(), node.process.is_some());
+            Condition {
+                id,
+                running,
+                paused: running && node.is_paused,
+                isolated: self.faults.isolated.contains(&id),
+                delayed: self.faults.delayed.contains(&id),
+            }
+        };
+        self.nodes.iter().map(condition).collect()
+    }
+
+    pub(super) fn control(&mut self, control: Control) -> anyhow::Result<()> {
+        let id = u64::from(control.node);
+        let node = self.nodes.iter_mut().find(|node| node.plan.id == control.node);
+        let node = node.with_context(|| format!("there is no node {id}"))?;
+        match control.action {
+            Action::Kill => node.signal(Signal::KILL)?,
+            Action::Pause => node.signal(Signal::STOP)?,
+            Action::Resume => node.signal(Signal::CONT)?,
+            Action::Restart => node.restart(&self.program)?,
+            Action::Isolate => self.faults.isolated.extend([id]),
+            Action::Delay => self.faults.delayed.extend([id]),
+            Action::Heal => {
+                self.faults.isolated.remove(&id);
+                self.faults.delayed.remove(&id);
+            }
+        }
+        let line = serde_json::to_string(&self.faults)? + "\n";
+        let awake = self.nodes.iter().filter(|node| !node.is_paused);
+        for mut pipe in awake.filter_map(|node| node.process.as_ref()?.stdin.as_ref()) {
+            // The node may have just exited, which `reap` reports.
+            pipe.write_all(line.as_bytes()).ok();
+        }
+        Ok(())
     }
 
     /// How many run.
@@ -105,6 +164,7 @@ impl Nodes {
     /// Asks every node to stop.
     pub(super) fn terminate(&mut self) {
         self.signal(Signal::TERM);
+        self.signal(Signal::CONT);
     }
 
     /// Ends every node at once, and says which those were.
@@ -120,10 +180,9 @@ impl Nodes {
         killed
     }
 
-    fn signal(&self, signal: Signal) {
-        for process in self.nodes.iter().filter_map(|node| node.process.as_ref()) {
-            // It has not been waited for, so its number is still its own.
-            kill_process(Pid::from_child(process), signal).ok();
+    fn signal(&mut self, signal: Signal) {
+        for node in &mut self.nodes {
+            node.signal(signal).ok();
         }
     }
 }
@@ -156,6 +215,33 @@ impl fmt::Display for Nodes {
 }
 
 impl Node {
+    fn signal(&mut self, signal: Signal) -> anyhow::Result<()> {
+        let process = self.process.as_ref();
+        let process =
+            process.with_context(|| format!("node {} is not running under raftline dev", self.plan.id))?;
+        // It has not been waited for, so its pid cannot have been reused.
+        kill_process(Pid::from_child(process), signal)?;
+        self.is_paused = signal == Signal::STOP;
+        Ok(())
+    }
+
+    fn restart(&mut self, program: &Path) -> anyhow::Result<()> {
+        let id = self.plan.id;
+        if let Some(mut process) = self.process.take() {
+            process.kill()?;
+            process.wait()?;
+        }
+        ensure!(
+            !is_in_use(&self.config.with_file_name("data")),
+            "node {id} was started separately; stop it first"
+        );
+        let process = spawn(program, &self.config, &self.log)?;
+        (self.pid, self.is_paused) = (process.id(), false);
+        self.process = Some(process);
+        say(format_args!("node {id} (pid {}) restarted", self.pid));
+        Ok(())
+    }
+
     fn obituary(&self, status: ExitStatus, program: &Path) -> String {
         let mut text = format!("node {} (pid {}) ended: {status}", self.plan.id, self.pid);
         if status.signal().is_none() {
@@ -196,7 +282,8 @@ fn spawn(program: &Path, config: &Path, log: &Path) -> anyhow::Result<Child> {
         .args(["serve", "--config"])
         .arg(config)
         .args(["--exit-with-parent", &process::id().to_string()])
-        .stdin(Stdio::null())
+        .arg("--faults-from-stdin")
+        .stdin(Stdio::piped())
         .stdout(log.try_clone()?)
         .stderr(log)
         .process_group(0);

@@ -1,4 +1,4 @@
-//! Looks for the leader of a `dev` cluster through the nodes' admin HTTP.
+//! Queries the nodes of a `dev` cluster through their admin ports.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::nodes::Plan;
+use crate::node::{Cursor, MemberView, VIEW_MAX_BYTES};
 
 /// A node that leads, by its own word, and that a quorum confirms.
 #[derive(Debug)]
@@ -31,7 +32,7 @@ pub(super) async fn leader(plans: &[Plan]) -> Leader {
 }
 
 async fn leads(admin: u16) -> Option<Leader> {
-    let status: serde_json::Value = serde_json::from_str(&get(admin, "/status").await?).ok()?;
+    let status: serde_json::Value = serde_json::from_str(&get(admin, "/status", "").await?).ok()?;
     if status.get("role")?.as_str()? != "leader" {
         return None;
     }
@@ -39,19 +40,31 @@ async fn leads(admin: u16) -> Option<Leader> {
         id: status.get("node")?.as_u64()?,
         term: status.get("term")?.as_u64()?,
     };
-    get(admin, "/readyz").await.map(|_| leader)
+    get(admin, "/readyz", "").await.map(|_| leader)
+}
+
+/// A node's view of itself, if it responds.
+pub(super) async fn member(admin: u16, cursor: Option<Cursor>) -> Option<MemberView> {
+    let header = match cursor {
+        Some(cursor) => format!("Last-Event-ID: {}\r\n", serde_json::to_string(&cursor).ok()?),
+        None => String::new(),
+    };
+    serde_json::from_str(&get(admin, "/member", &header).await?).ok()
 }
 
 /// The body of a page that is answered with 200.
-async fn get(port: u16, path: &str) -> Option<String> {
+async fn get(port: u16, path: &str, headers: &str) -> Option<String> {
     const PATIENCE: Duration = Duration::from_secs(2);
-    const BYTES_MAX: u64 = 1 << 20;
     let exchange = async {
         let mut socket = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.ok()?;
-        let request = format!("GET {path} HTTP/1.0\r\n\r\n");
+        let request = format!("GET {path} HTTP/1.0\r\n{headers}\r\n");
         socket.write_all(request.as_bytes()).await.ok()?;
         let mut answer = String::new();
-        socket.take(BYTES_MAX).read_to_string(&mut answer).await.ok()?;
+        socket
+            .take(VIEW_MAX_BYTES as u64)
+            .read_to_string(&mut answer)
+            .await
+            .ok()?;
         let (head, body) = answer.split_once("\r\n\r\n")?;
         let status = head.split(' ').nth(1)?;
         (status == "200").then(|| body.to_string())

@@ -1,0 +1,157 @@
+//! The console of a `dev` cluster. It queries each node's admin port, so it sees both sides of a partition and
+//! outlives any node.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use anyhow::{Context, anyhow, ensure};
+use bytes::Bytes;
+use futures::future::join_all;
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper::header::CONTENT_TYPE;
+use hyper::{Method, Request, StatusCode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
+
+use super::control::{Command, Control, check_origin};
+use super::nodes::{Condition, Plan};
+use super::watch;
+use crate::admin::console::{Source, Viewers, asset};
+use crate::admin::reply::{Reply, json, method_not_allowed, plain};
+use crate::admin::{Options, Routes, serve_routes};
+use crate::node::{ClusterView, Cursors};
+
+const BODY_MAX_BYTES: usize = 16 << 10;
+
+/// A request to the loop that owns the processes.
+pub(super) enum Call {
+    Conditions(oneshot::Sender<Vec<Condition>>),
+    Control(Control, oneshot::Sender<anyhow::Result<()>>),
+}
+
+struct Console {
+    plans: Vec<Plan>,
+    calls: mpsc::Sender<Call>,
+    viewers: Viewers,
+}
+
+#[derive(Serialize)]
+struct DevView {
+    #[serde(flatten)]
+    cluster: ClusterView,
+    dev: Vec<Condition>,
+}
+
+/// Serves the console on the port after node 1's admin port, or on any free port if that one is taken.
+pub(super) async fn start(plans: &[Plan]) -> io::Result<(SocketAddr, mpsc::Receiver<Call>)> {
+    let preferred = plans
+        .first()
+        .and_then(|plan| plan.admin.checked_add(1))
+        .unwrap_or(0);
+    let addresses = [preferred, 0].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+    let listener = TcpListener::bind(addresses.as_slice()).await?;
+    let address = listener.local_addr()?;
+    let options = Options::default();
+    let (calls, receiver) = mpsc::channel(options.connections_max);
+    let console = Console {
+        plans: plans.to_vec(),
+        calls,
+        viewers: Viewers::new(options.connections_max),
+    };
+    tokio::spawn(serve_routes(listener, console, options, CancellationToken::new()));
+    Ok((address, receiver))
+}
+
+impl Routes for Console {
+    async fn respond(self: Arc<Self>, request: Request<Incoming>, closing: CancellationToken) -> Reply {
+        if let Err(reason) = check_origin(request.headers()) {
+            return plain(StatusCode::FORBIDDEN, format!("{reason}\n"));
+        }
+        match (request.method(), request.uri().path()) {
+            (&Method::POST, "/control") => outcome(self.control(request).await),
+            (&Method::POST, "/command") => outcome(self.command(request).await),
+            (_, "/control" | "/command") => method_not_allowed("POST"),
+            (&Method::GET | &Method::HEAD, path) => match path {
+                "/events" => self.viewers.stream(Arc::clone(&self), request.headers(), closing),
+                "/cluster" => json(self.view(None).await.map_err(|error| error.to_string())),
+                _ => asset(path).unwrap_or_else(|| plain(StatusCode::NOT_FOUND, "no such page\n".into())),
+            },
+            _ => method_not_allowed("GET, HEAD"),
+        }
+    }
+}
+
+impl Source for Console {
+    async fn next_view(&self, cursors: &mut Cursors) -> Result<Bytes, String> {
+        self.view(Some(cursors)).await.map_err(|error| error.to_string())
+    }
+}
+
+impl Console {
+    async fn call<T>(&self, call: impl FnOnce(oneshot::Sender<T>) -> Call) -> anyhow::Result<T> {
+        let (sender, result) = oneshot::channel();
+        // A failed send drops `sender`.
+        self.calls.send(call(sender)).await.ok();
+        result.await.context("raftline dev is stopping")
+    }
+
+    async fn view(&self, cursors: Option<&mut Cursors>) -> anyhow::Result<Bytes> {
+        let dev = self.call(Call::Conditions).await?;
+        let mut requests = Vec::new();
+        for (plan, condition) in self.plans.iter().zip(&dev) {
+            if !condition.paused {
+                let cursor = cursors
+                    .as_ref()
+                    .map(|all| all.get(&condition.id).copied().unwrap_or_default());
+                requests.push(watch::member(plan.admin, cursor));
+            }
+        }
+        let cluster = ClusterView::new(None, join_all(requests).await.into_iter().flatten().collect());
+        if let Some(cursors) = cursors {
+            cluster.advance(cursors);
+        }
+        Ok(serde_json::to_vec(&DevView { cluster, dev })?.into())
+    }
+
+    async fn control(&self, request: Request<Incoming>) -> anyhow::Result<String> {
+        let control = read_json(request).await?;
+        self.call(|result| Call::Control(control, result)).await??;
+        Ok("ok".into())
+    }
+
+    async fn command(&self, request: Request<Incoming>) -> anyhow::Result<String> {
+        let command: Command = read_json(request).await?;
+        let plan = self.plans.iter().find(|plan| plan.id == command.node);
+        command
+            .send(
+                plan.with_context(|| format!("there is no node {}", command.node))?
+                    .client,
+            )
+            .await
+    }
+}
+
+async fn read_json<T: DeserializeOwned>(request: Request<Incoming>) -> anyhow::Result<T> {
+    // An HTML form cannot send this type, even in a browser that omits Origin.
+    let content_type = request.headers().get(CONTENT_TYPE);
+    ensure!(
+        content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/json")),
+        "Content-Type must be application/json"
+    );
+    let body = Limited::new(request.into_body(), BODY_MAX_BYTES).collect().await;
+    let body =
+        body.map_err(|error| anyhow!("cannot read a body of at most {BODY_MAX_BYTES} bytes: {error}"))?;
+    serde_json::from_slice(&body.to_bytes()).context("invalid request")
+}
+
+fn outcome(result: anyhow::Result<String>) -> Reply {
+    match result {
+        Ok(text) => plain(StatusCode::OK, format!("{text}\n")),
+        Err(error) => plain(StatusCode::BAD_REQUEST, format!("{error:#}\n")),
+    }
+}
