@@ -25,7 +25,7 @@ pub use api::{
 };
 pub(crate) use api::{Cursor, Cursors, Inspection};
 pub(crate) use api::{Task, Tasks};
-pub(crate) use cluster::SWITCH_MASTER;
+pub(crate) use cluster::{Replication, SWITCH_MASTER};
 pub use context::{
     APPLY_WRITTEN_BYTES, Host, Now, Options as MachineOptions, Received, Settings, SnapshotEvent,
 };

@@ -97,7 +97,7 @@ async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Dura
             outcome: match task {
                 Task::Write(write) => apply(&mut store, &feeds, &write),
                 Task::Read(read, user, _) => Outcome::Reply(store.read(&read, &user, NOW_MS)),
-                Task::Inspect(_) | Task::SyncTime => Outcome::Reply(Reply::Ok),
+                Task::Inspect(_) | Task::Replication(_) | Task::SyncTime => Outcome::Reply(Reply::Ok),
                 Task::Base(operation) => outcome(&mut store, &feeds, operation),
             },
         });

@@ -1,6 +1,6 @@
 //! The status of a node and its cluster, for RAFT STATUS, RAFT MEMBERS, STATUS, INFO and the admin page.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
@@ -116,6 +116,8 @@ pub struct Versions {
     pub level: FeatureLevel,
     /// This node, and each member that it has connected to since it started.
     pub members: BTreeMap<NodeId, Release>,
+    /// The other members that are disconnected or have stopped reporting.
+    pub(crate) silent: BTreeSet<NodeId>,
 }
 
 impl Role {

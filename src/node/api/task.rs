@@ -4,6 +4,7 @@ use super::inspection::Inspection;
 use super::request::{Answer, Answers, Operation, Outcome, ReadMode, Request, Submission};
 use super::stages::Stamp;
 use crate::kv::{Code, Read, Reply, User, Write};
+use crate::raft::Index;
 
 /// What a node is asked to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,6 +13,8 @@ pub(crate) enum Task {
     Read(Read, User, ReadMode),
     /// `RAFT SYNCTIME`. Forwarded to the leader.
     SyncTime,
+    /// For `WAIT`: how many followers have this index. Forwarded to the leader.
+    Replication(Index),
     Inspect(Inspection),
     /// An operation of release 0.1.0.
     Base(Operation),
@@ -31,7 +34,7 @@ impl Task {
     /// See [`Operation::waits`].
     pub(crate) fn waits(&self) -> bool {
         match self {
-            Task::Write(_) | Task::Read(..) | Task::SyncTime => true,
+            Task::Write(_) | Task::Read(..) | Task::SyncTime | Task::Replication(_) => true,
             Task::Inspect(_) => false,
             Task::Base(operation) => operation.waits(),
         }
@@ -56,7 +59,7 @@ impl Task {
                     _ => None,
                 }
             }
-            Task::SyncTime | Task::Inspect(_) => None,
+            Task::SyncTime | Task::Replication(_) | Task::Inspect(_) => None,
         };
         operation.ok_or_else(|| {
             Reply::error(

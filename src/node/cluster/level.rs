@@ -15,8 +15,10 @@ const FIRST_RELEASE: &str = "0.1.0";
 /// The cluster's feature level and the releases of its members.
 pub fn versions(cx: &Context) -> Versions {
     let ids = cx.raft.membership().addresses.keys();
+    let others = cx.raft.membership().others(cx.raft.id());
     Versions {
         level: cx.store.level(),
+        silent: others.filter(|id| cx.peers.is_silent(*id)).collect(),
         members: ids.filter_map(|id| Some((*id, release_of(cx, *id)?))).collect(),
     }
 }

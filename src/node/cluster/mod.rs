@@ -6,6 +6,7 @@ mod failover;
 mod gating;
 mod health;
 mod level;
+mod replication;
 mod skew;
 mod space;
 
@@ -18,4 +19,5 @@ pub use health::{HealthMonitor, health_problems, unfit_successor};
 #[cfg(test)]
 pub use level::level_error;
 pub use level::{allowed_level, level_problem, raise_level, versions};
+pub(crate) use replication::Replication;
 pub use space::Space;

@@ -21,6 +21,8 @@ pub enum PeerRequest {
     Spare(NodeId),
     /// Set the cluster's time to the voters' wall clocks. Needs feature level 2.
     SyncTime,
+    /// Count the followers that have this index. Needs feature level 2.
+    Replication(Index),
 }
 
 const WRITE: u8 = 1;
@@ -32,6 +34,7 @@ const VERIFY: u8 = 6;
 const HASH_AT: u8 = 7;
 const SPARE: u8 = 8;
 const SYNC_TIME: u8 = 9;
+const REPLICATION: u8 = 20;
 /// A diagnostic call, which `diagnostics` decodes and serves even under overload.
 pub const PROBE: u8 = 32;
 
@@ -67,6 +70,10 @@ impl PeerRequest {
             }
             PeerRequest::Verify => bytes.put_u8(VERIFY),
             PeerRequest::SyncTime => bytes.put_u8(SYNC_TIME),
+            PeerRequest::Replication(index) => {
+                bytes.put_u8(REPLICATION);
+                bytes.put_u64(index.0);
+            }
             PeerRequest::HashAt(index) => {
                 bytes.put_u8(HASH_AT);
                 bytes.put_u64(index.0);
@@ -98,6 +105,7 @@ impl PeerRequest {
             )?)))),
             Some(&VERIFY) => Ok(PeerRequest::Verify),
             Some(&SYNC_TIME) => Ok(PeerRequest::SyncTime),
+            Some(&REPLICATION) => Ok(PeerRequest::Replication(Index(number(bytes)?))),
             Some(&HASH_AT) => Ok(PeerRequest::HashAt(Index(number(bytes)?))),
             Some(&SPARE) => Ok(PeerRequest::Spare(NodeId(number(bytes)?))),
             Some(kind) => Err(format!("unknown forwarded request kind {kind}")),
@@ -179,6 +187,7 @@ mod tests {
             PeerRequest::Verify,
             PeerRequest::SyncTime,
             PeerRequest::HashAt(Index(9)),
+            PeerRequest::Replication(Index(9)),
             PeerRequest::Spare(NodeId(3)),
         ];
         for request in requests {

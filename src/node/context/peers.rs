@@ -57,6 +57,11 @@ impl Peers {
         matches!(self.releases.get(&peer), Some(None))
     }
 
+    /// Whether the peer seems to be down. This cannot be known of a peer that never reports.
+    pub fn is_silent(&self, peer: NodeId) -> bool {
+        !self.reports.contains_key(&peer) && !self.is_legacy(peer)
+    }
+
     pub fn set_report(&mut self, peer: NodeId, report: Report, at: Ticks) {
         self.reports.insert(peer, TimedReport { report, at });
     }

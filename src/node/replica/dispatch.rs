@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::Replica;
 use crate::kv::{self, Code, Reply, User, Write};
 use crate::node::api::{Operation, Outcome, ReadMode, Stage, Submission, Task, Tasks};
+use crate::node::cluster::Replication;
 use crate::node::cluster::lower;
 use crate::node::context::{Host, Local, Origin, PeerRequest, is_for_any_member, is_write};
 use crate::node::diagnostics::Probe;
@@ -33,6 +34,9 @@ impl<C> Replica<C> {
             match task {
                 Task::Write(write) => self.write(write, Origin::Local(local), host),
                 Task::Read(read, user, mode) => self.query(ReadKind::Read(read, user), mode, local),
+                Task::Replication(index) => {
+                    self.submit_to_leader(&PeerRequest::Replication(index), local, host)
+                }
                 Task::SyncTime => self.submit_to_leader(&PeerRequest::SyncTime, local, host),
                 Task::Inspect(inspection) => {
                     let status = self.status();
@@ -233,6 +237,7 @@ impl<C> Replica<C> {
                 Ok(id) => self.router.on_proposed(id, deadline, origin),
                 Err(error) => origin.reply(error, host),
             },
+            PeerRequest::Replication(index) => origin.reply(Replication::report(&self.cx, index), host),
             PeerRequest::Verify => self.verifications.start(&mut self.cx, deadline, origin, host),
             PeerRequest::Spare(id) => origin.reply(self.rebuilds.grant(&mut self.cx, id), host),
             PeerRequest::HashAt(index) => {

@@ -213,6 +213,9 @@ impl Driver {
         );
         let clock_error_ms = wall_clock_error_ms(self.replica.context());
         self.queue.clock_error_ms.store(clock_error_ms, Ordering::Relaxed);
+        let raft = &self.replica.context().raft;
+        let leading_term = if raft.is_leader() { raft.term().0 } else { 0 };
+        self.queue.leading_term.store(leading_term, Ordering::Relaxed);
         self.beat();
         Ok(more)
     }

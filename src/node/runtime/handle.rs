@@ -1,6 +1,6 @@
 //! The handle through which callers submit requests, and the queue that the driver reads.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -12,6 +12,7 @@ use crate::node::api::{
     Answer, Inspection, Operation, Outcome, Stages, Stamp, Submission, Task, Tasks, Versions,
 };
 use crate::node::feeds::Broker;
+use crate::raft::Term;
 
 /// A handle to a running node; cheap to clone.
 #[derive(Clone, Debug)]
@@ -22,6 +23,8 @@ pub struct Node {
     stages: Arc<Stages>,
     /// Cluster time minus the wall clock, if they disagree.
     clock_error_ms: Arc<AtomicI64>,
+    /// The current term while this node leads, otherwise 0.
+    leading_term: Arc<AtomicU64>,
     versions: Arc<Mutex<Versions>>,
 }
 
@@ -33,6 +36,7 @@ pub struct Queue {
     pub(super) pressure: Arc<Pressure>,
     pub(super) stages: Arc<Stages>,
     pub(super) clock_error_ms: Arc<AtomicI64>,
+    pub(super) leading_term: Arc<AtomicU64>,
     versions: Arc<Mutex<Versions>>,
 }
 
@@ -67,6 +71,7 @@ impl Node {
             pressure: Arc::clone(&pressure),
             stages: Arc::clone(&stages),
             clock_error_ms: Arc::default(),
+            leading_term: Arc::default(),
             versions: Arc::default(),
         };
         let queue = Queue {
@@ -75,6 +80,7 @@ impl Node {
             pressure,
             stages,
             clock_error_ms: Arc::clone(&node.clock_error_ms),
+            leading_term: Arc::clone(&node.leading_term),
             versions: Arc::clone(&node.versions),
         };
         (node, queue)
@@ -117,7 +123,7 @@ impl Node {
         self.perform(Task::Inspect(inspection)).await
     }
 
-    async fn perform(&self, task: Task) -> Option<Outcome> {
+    pub(crate) async fn perform(&self, task: Task) -> Option<Outcome> {
         // Bounded by the single request.
         let (answers, mut inbox) = mpsc::unbounded_channel();
         let requests = vec![(0, task)];
@@ -162,6 +168,11 @@ impl Node {
     /// This node's pub/sub subscribers.
     pub(crate) fn broker(&self) -> &Broker {
         &self.broker
+    }
+
+    /// The current term, if this node believes that it leads.
+    pub(crate) fn leading_term(&self) -> Option<Term> {
+        Some(Term(self.leading_term.load(Ordering::Relaxed))).filter(|term| term.0 > 0)
     }
 
     /// Whether the driver has ended.
