@@ -11,5 +11,6 @@ pub mod glob;
 pub mod histogram;
 pub mod mutant;
 pub mod rng;
+pub(crate) mod sequence;
 pub mod tree;
 pub mod units;

@@ -55,6 +55,7 @@ enum Change {
     /// The next so many bytes of `values` are the value.
     Set(Key, usize),
     SetLarge(Key, Bytes),
+    Collection(Key),
     Delete(Key),
     Expire(Key),
     /// FLUSHALL: these keys are gone.
@@ -81,6 +82,11 @@ impl Changes {
             Change::SetLarge(key, value.clone())
         };
         self.list.push(change);
+    }
+
+    /// The key holds a collection that was created or changed. The elements are not recorded.
+    pub(super) fn collection(&mut self, key: Key) {
+        self.list.push(Change::Collection(key));
     }
 
     pub(super) fn delete(&mut self, key: Key) {
@@ -123,6 +129,7 @@ pub struct Event {
 #[derive(Clone, PartialEq, Eq)]
 enum What {
     Set(Key, Bytes),
+    Collection(Key),
     Delete(Key),
     Expire(Key),
     Mark,
@@ -140,10 +147,11 @@ impl Event {
         self.revision
     }
 
-    /// `set`, `del`, `expire` or `mark`.
+    /// `set`, `change` (of a collection), `del`, `expire` or `mark`.
     pub fn kind(&self) -> &'static str {
         match self.what {
             What::Set(..) => "set",
+            What::Collection(_) => "change",
             What::Delete(_) => "del",
             What::Expire(_) => "expire",
             What::Mark => "mark",
@@ -153,7 +161,9 @@ impl Event {
     /// The key; none of a mark.
     pub fn key(&self) -> Option<&[u8]> {
         match &self.what {
-            What::Set(key, _) | What::Delete(key) | What::Expire(key) => Some(key.as_slice()),
+            What::Set(key, _) | What::Collection(key) | What::Delete(key) | What::Expire(key) => {
+                Some(key.as_slice())
+            }
             What::Mark => None,
         }
     }
@@ -162,7 +172,7 @@ impl Event {
     pub fn value(&self) -> Option<&Bytes> {
         match &self.what {
             What::Set(_, value) => Some(value),
-            What::Delete(_) | What::Expire(_) | What::Mark => None,
+            What::Collection(_) | What::Delete(_) | What::Expire(_) | What::Mark => None,
         }
     }
 }
@@ -173,6 +183,7 @@ impl From<Recorded<'_>> for Event {
         let what = match recorded.kind {
             Kind::Set(value) => What::Set(key, Bytes::copy_from_slice(value)),
             Kind::SetLarge(value) => What::Set(key, value.clone()),
+            Kind::Collection => What::Collection(key),
             Kind::Delete => What::Delete(key),
             Kind::Expire => What::Expire(key),
         };
@@ -276,6 +287,7 @@ impl History {
                     (key, Kind::Set(value))
                 }
                 Change::SetLarge(key, value) => (key, Kind::SetLarge(value)),
+                Change::Collection(key) => (key, Kind::Collection),
                 Change::Delete(key) => (key, Kind::Delete),
                 Change::Expire(key) => (key, Kind::Expire),
                 Change::Clear(keys) => {

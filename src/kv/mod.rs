@@ -26,6 +26,7 @@
 //! who may. `encoding` frames log entries, `snapshot` streams a state in chunks, and `feed` records changes.
 
 mod access;
+mod collection;
 mod commands;
 mod dedup;
 mod encoding;
@@ -68,12 +69,14 @@ pub use store::{Garbage, Store};
 pub(crate) use access::grants::Grants;
 pub(crate) use access::scope::Scope;
 pub(crate) use access::user::User;
+pub(crate) use collection::ValueType;
 pub(crate) use commands::args::{Args, Words, err};
 pub(crate) use commands::pubsub::{GetEventFilter, SetEventFilter};
 pub(crate) use commands::spec::{CommandSpec, Flag, Keys, Parsed, Subcommand, spec};
 pub(crate) use commands::specs;
 pub(crate) use commands::strings::slice;
 pub(crate) use notify::{EventFilter, Message};
+pub(crate) use ops::budget::Budget;
 pub(crate) use ops::mutation::{Mutation, Statement};
 pub(crate) use ops::read::Read;
 pub(crate) use ops::write::{Dedup, Unsupported};

@@ -164,17 +164,29 @@ impl Reply {
     }
 }
 
+#[cold]
+pub(super) fn wrong_type() -> Error {
+    Error::custom("WRONGTYPE Operation against a key holding the wrong kind of value")
+}
+
+/// The string in a record, or `WRONGTYPE`.
+pub(super) fn string_of(record: Option<&Record>) -> Result<Option<&Bytes>, Error> {
+    record
+        .map(|record| record.value.string().ok_or_else(wrong_type))
+        .transpose()
+}
+
 pub(super) fn value_or_nil(record: Option<&Record>) -> Reply {
-    record.map_or(Reply::Nil, |record| Reply::Value(record.value.clone()))
+    string_of(record).map_or_else(Reply::Error, |value| {
+        value.cloned().map_or(Reply::Nil, Reply::Value)
+    })
 }
 
 #[inline]
 pub(super) fn copy_or_nil(record: Option<&Record>) -> Reply {
-    match record {
-        Some(record) if record.value.len() <= COPIED_MAX_BYTES => {
-            Reply::Value(Bytes::copy_from_slice(&record.value))
-        }
-        record => value_or_nil(record),
+    match record.and_then(|record| record.value.string()) {
+        Some(value) if value.len() <= COPIED_MAX_BYTES => Reply::Value(Bytes::copy_from_slice(value)),
+        _ => value_or_nil(record),
     }
 }
 

@@ -23,6 +23,9 @@
 //! period is used. Each lease, session and token then starts with its owner, encoded like the user of a write.
 //! Cached scripts follow the tokens, in chunks of kind 20: `rank │ source`.
 //!
+//! **Collections.** If there is any, all records are of kind 8, which is kind 3 with a type byte before the value. In
+//! place of its value, a collection has the number of its elements. Each element then follows as an item of its own.
+//!
 //! **Trust.** Chunks come from a disk or from another node. Each is checked as it comes, the whole when it
 //! has come: a [`Restore`] gives the state that the stream was made of, or a reason, and takes memory for what
 //! has arrived and not for what was announced.
@@ -30,6 +33,7 @@
 //! **Memory.** A [`View`] is O(1); a chunk is made when it is asked for, and nothing else is copied. What
 //! writes overwrite meanwhile stays in memory as long as the view does.
 
+mod collections;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod fuzzing;
 
@@ -40,6 +44,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::access::user::NAME_MAX_BYTES;
+use super::collection::Collection;
 use super::dedup::cached_reply::CachedReply;
 use super::dedup::once::{TOKEN_MAX_BYTES, Token, TokenId};
 use super::dedup::session::{SESSIONS_MAX, Session};
@@ -47,11 +52,13 @@ use super::encoding::entry::level;
 use super::encoding::fields::{Malformed, Reader, put_bytes, put_number, put_signed};
 use super::encoding::write::{put_user, read_user};
 use super::keyspace::key::Key;
+use super::keyspace::value::Value;
 use super::keyspace::{Life, Record};
 use super::lease::{LEASES_MAX, Lease};
 use super::scripts::cache::{CachedScript, SOURCE_MAX_BYTES};
 use super::timed::Ledger;
 use super::{FeatureLevel, KEY_MAX_BYTES, Store, User, VALUE_MAX_BYTES, View, decode_reply};
+use collections::PartialCollection;
 
 const VERSION: u8 = 1;
 /// The version of a head that states the feature level.
@@ -63,6 +70,7 @@ const LEASES: u8 = 4;
 const SESSIONS: u8 = 5;
 const ANSWERS: u8 = 6;
 const TOKENS: u8 = 7;
+const TYPED_RECORDS: u8 = 8;
 const SCRIPTS: u8 = 20;
 
 /// A chunk is full from here on. It may exceed this by a record without its value.
@@ -114,15 +122,22 @@ impl View {
 
     /// The same in chunks of another size: each is full from so many bytes on, from 3 bytes to 128 KiB.
     pub fn chunks_of(&self, bytes: usize) -> impl Iterator<Item = Bytes> + Send + use<'_> {
-        let kind = if self.leases().is_empty() {
+        let kind = if self.has_collections() {
+            TYPED_RECORDS
+        } else if self.leases().is_empty() {
             RECORDS
         } else {
             RECORDS_AND_LEASES
         };
         let leases = self.leases().iter().map(|(id, lease)| Item::Lease(*id, lease));
-        let records = self
-            .all()
-            .map(move |(key, record)| Item::Record(kind, key, record));
+        let records = self.all().flat_map(move |(key, record)| {
+            let elements = record
+                .value
+                .collection()
+                .into_iter()
+                .flat_map(Collection::encoded);
+            std::iter::once(Item::Record(kind, key, record)).chain(elements.map(Item::Element))
+        });
         let sessions = self.sessions();
         let answers = sessions.iter().flat_map(|(id, session)| {
             let answers = session.answers().iter();
@@ -179,6 +194,7 @@ enum Item<'a> {
     Script(&'a CachedScript),
     /// With the kind of its chunk.
     Record(u8, &'a Key, &'a Record),
+    Element(&'a [u8]),
 }
 
 impl<'a> Item<'a> {
@@ -191,6 +207,7 @@ impl<'a> Item<'a> {
             Item::Token(..) => TOKENS,
             Item::Script(_) => SCRIPTS,
             Item::Record(kind, ..) => *kind,
+            Item::Element(_) => TYPED_RECORDS,
         }
     }
 
@@ -199,7 +216,7 @@ impl<'a> Item<'a> {
             Item::Lease(_, lease) => Some(&lease.owner),
             Item::Session(_, session) => Some(&session.owner),
             Item::Token(id, _) => Some(&id.owner),
-            Item::CachedReply(..) | Item::Script(_) | Item::Record(..) => None,
+            Item::CachedReply(..) | Item::Script(_) | Item::Record(..) | Item::Element(_) => None,
         }
     }
 
@@ -237,11 +254,22 @@ impl<'a> Item<'a> {
                 put_bytes(out, key.as_slice());
                 put_number(out, record.revision);
                 put_number(out, record.life.expiry.map_or(0, NonZeroU64::get));
-                if *kind == RECORDS_AND_LEASES {
+                if *kind != RECORDS {
                     put_number(out, record.life.lease.map_or(0, NonZeroU64::get));
                 }
-                put_number(out, record.value.len() as u64);
-                &record.value
+                if *kind == TYPED_RECORDS {
+                    out.push(record.value.kind() as u8);
+                }
+                let (length, bytes): (_, &[u8]) = match &record.value {
+                    Value::String(string) => (string.len(), string),
+                    Value::Collection(collection) => (collection.len(), &[]),
+                };
+                put_number(out, length as u64);
+                bytes
+            }
+            Item::Element(element) => {
+                put_number(out, element.len() as u64);
+                element
             }
         }
     }
@@ -309,6 +337,7 @@ pub struct Restore {
     later: Vec<(Bytes, Bytes, u64, Life)>,
     is_later: bool,
     partial: Option<Partial>,
+    collection: Option<PartialCollection>,
     chunks: u64,
 }
 
@@ -331,6 +360,7 @@ struct Partial {
 /// What comes before the value of an item.
 #[derive(Debug)]
 enum Start {
+    Element,
     CachedReply {
         session: u64,
         n: u64,
@@ -360,6 +390,7 @@ impl Start {
             Start::Token { .. } => TOKENS,
             Start::Script { .. } => SCRIPTS,
             Start::Record { kind, .. } => *kind,
+            Start::Element => TYPED_RECORDS,
         }
     }
 }
@@ -401,7 +432,7 @@ impl Restore {
         let Some(head) = self.head else {
             return Err(RestoreError::Incomplete { found, expected: 0 });
         };
-        if found != head.count || self.partial.is_some() {
+        if found != head.count || self.partial.is_some() || self.collection.is_some() {
             let expected = head.count;
             return Err(RestoreError::Incomplete { found, expected });
         }
@@ -423,7 +454,10 @@ impl Restore {
             (HEAD, None) => self.read_head(&chunk, has_level, &mut reader),
             (HEAD, Some(_)) => Err(reader.malformed("duplicate header")),
             (_, None) => Err(reader.malformed("chunk before the header")),
-            (kind @ (RECORDS..=TOKENS | SCRIPTS), Some(head)) => {
+            (TYPED_RECORDS, _) if self.store.level() < FeatureLevel::V2 => {
+                Err(reader.malformed("collections at the base feature level"))
+            }
+            (kind @ (RECORDS..=TYPED_RECORDS | SCRIPTS), Some(head)) => {
                 let keys_max = head.count;
                 self.read_items(&mut reader, kind, keys_max)
             }
@@ -476,6 +510,8 @@ impl Restore {
         }
         while !reader.is_empty() {
             let start = match kind {
+                TYPED_RECORDS if self.collection.is_some() => Start::Element,
+                _ if self.collection.is_some() => return Err(reader.malformed("incomplete collection")),
                 LEASES => {
                     self.read_lease(reader)?;
                     continue;
@@ -492,7 +528,10 @@ impl Restore {
                 _ if self.len() >= keys_max => {
                     return Err(reader.malformed("more keys than the header declares"));
                 }
-                _ => self.start_of_record(reader, kind)?,
+                _ => match self.start_of_record(reader, kind)? {
+                    Some(start) => start,
+                    None => continue,
+                },
             };
             let rest = usize::try_from(reader.number()?).unwrap_or(usize::MAX);
             if rest > VALUE_MAX_BYTES && matches!(start, Start::Record { .. }) {
@@ -500,6 +539,9 @@ impl Restore {
             }
             if rest > SOURCE_MAX_BYTES && kind == SCRIPTS {
                 return Err(reader.malformed("script too long"));
+            }
+            if rest > Collection::ENCODED_MAX_BYTES && matches!(start, Start::Element) {
+                return Err(reader.malformed("element too long"));
             }
             let value = Vec::new();
             self.take_value(Partial { start, value, rest }, reader)?;
@@ -608,7 +650,8 @@ impl Restore {
         })
     }
 
-    fn start_of_record(&self, reader: &mut Reader, kind: u8) -> Result<Start, Malformed> {
+    /// Returns `None` for a collection, whose elements are the next items.
+    fn start_of_record(&mut self, reader: &mut Reader, kind: u8) -> Result<Option<Start>, Malformed> {
         let key = reader.bytes()?;
         if key.len() > KEY_MAX_BYTES {
             return Err(reader.malformed("key too long"));
@@ -629,12 +672,18 @@ impl Restore {
             return Err(reader.malformed("key attached to an unknown lease"));
         }
         let life = Life { expiry, lease };
-        Ok(Start::Record {
+        if kind == TYPED_RECORDS
+            && let Some(collection) = PartialCollection::read(reader, &key, revision, life)?
+        {
+            (self.collection, self.last_key) = (Some(collection), key);
+            return Ok(None);
+        }
+        Ok(Some(Start::Record {
             kind,
             key,
             revision,
             life,
-        })
+        }))
     }
 
     /// Takes the value, or as much of it as is there.
@@ -683,6 +732,11 @@ impl Restore {
             } => {
                 let answer = answer(fingerprint)?;
                 self.store.tokens.put(token, Token { deadline_ms, answer });
+            }
+            Start::Element => {
+                if let Some(collection) = self.collection.take() {
+                    self.collection = collection.push(&value, &mut self.store.keys, reader)?;
+                }
             }
             Start::Script { rank } => self.store.put_script(&value, rank),
             Start::Record {

@@ -35,7 +35,7 @@ pub struct Store {
     pub(super) garbage: Option<Garbage>,
 }
 
-/// Flushed keys or a replaced state. Dropping a million keys takes a large part of a second.
+/// Flushed keys, large collections or a replaced state. Dropping a million keys takes a large part of a second.
 #[derive(Clone)]
 pub struct Garbage {
     pub(super) keys: Keyspace,
@@ -45,7 +45,10 @@ pub struct Garbage {
 impl Garbage {
     /// Whether dropping it is cheaper than starting a thread to do so.
     pub fn is_small(&self) -> bool {
-        self.rest.is_none() && self.keys.len() < 1000 && self.keys.bytes() < 1 << 20
+        self.rest.is_none()
+            && !self.keys.has_retired()
+            && self.keys.len() < 1000
+            && self.keys.bytes() < 1 << 20
     }
 }
 
@@ -93,6 +96,7 @@ impl Store {
         );
         self.applied = index;
         self.garbage = None;
+        self.keys.retired().clear();
         self.keys.changes().forget();
         self.keys.outbox().reset(self.settings.events);
     }
@@ -238,6 +242,13 @@ impl Store {
     /// Takes what the last entry removed, so that the caller can drop it in the background. Otherwise the next entry
     /// drops it.
     pub fn take_garbage(&mut self) -> Option<Garbage> {
+        if !self.keys.retired().is_empty() {
+            let garbage = self.garbage.get_or_insert_with(|| Garbage {
+                keys: Keyspace::default(),
+                rest: None,
+            });
+            garbage.keys.retired().append(self.keys.retired());
+        }
         self.garbage.take()
     }
 
@@ -278,11 +289,19 @@ impl Store {
     #[inline]
     pub(super) fn put_growth(&self, key: &[u8], length: usize, is_next: bool) -> usize {
         let old = self.overwritten(key, is_next);
-        (key.len() + length).saturating_sub(old.map_or(0, |old| key.len() + old.value.len()))
+        (key.len() + length).saturating_sub(old.map_or(0, |old| key.len() + old.value.bytes()))
     }
 
+    /// The size of a value of any type.
+    pub(super) fn size(&self, key: &[u8]) -> usize {
+        self.get(key).map_or(0, |record| record.value.bytes())
+    }
+
+    /// The length of a string; 0 for other types.
     pub(super) fn length(&self, key: &[u8]) -> usize {
-        self.get(key).map_or(0, |record| record.value.len())
+        self.get(key)
+            .and_then(|record| record.value.string())
+            .map_or(0, Bytes::len)
     }
 
     pub(super) fn revision(&self, key: &[u8]) -> u64 {

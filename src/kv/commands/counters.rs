@@ -56,7 +56,7 @@ fn increment<A: Parsed>(args: &Args<'_>, by: i64) -> A {
 impl WriteOp for Increment<'_> {
     fn cost(&self, store: &Store, is_next: bool) -> Cost {
         let old = store.overwritten(self.key, is_next);
-        let sum = old.and_then(|old| parse_integer(&old.value)?.checked_add(*self.by));
+        let sum = old.and_then(|old| parse_integer(old.value.string()?)?.checked_add(*self.by));
         // The longest number is -9223372036854775808.
         let length = sum.map_or(20, |sum| sum.to_string().len());
         Cost::new(store.put_growth(self.key, length, is_next), 0).with_source(Source::Computed)
@@ -64,9 +64,10 @@ impl WriteOp for Increment<'_> {
 
     fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
         let (key, by) = (self.key, *self.by);
-        let old = store.get_for_write(key);
-        let kept = old.map(|record| record.life).unwrap_or_default();
-        let Some(number) = old.map_or(Some(0), |record| parse_integer(&record.value)) else {
+        let Some((old, kept)) = store.string_for_write(key) else {
+            return wrong_type().into();
+        };
+        let Some(number) = old.map_or(Some(0), |old| parse_integer(old)) else {
             return Reply::error(Code::Err, "value is not an integer or out of range");
         };
         let Some(sum) = number.checked_add(by) else {
@@ -88,8 +89,9 @@ impl WriteOp for IncrementFloat<'_> {
 
     fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
         let (key, by) = (self.key, self.by);
-        let old = store.get_for_write(key);
-        let kept = old.map(|record| record.life).unwrap_or_default();
+        let Some((old, kept)) = store.string_for_write(key) else {
+            return wrong_type().into();
+        };
         match sum_of_floats(old, by) {
             Ok(sum) => {
                 let sum = Bytes::from(sum.to_string());
@@ -102,8 +104,8 @@ impl WriteOp for IncrementFloat<'_> {
     }
 }
 
-fn sum_of_floats(old: Option<&Record>, by: &[u8]) -> Result<Decimal, NoDecimal> {
-    let number = old.map_or(Ok(Decimal::ZERO), |record| parse_float(&record.value));
+fn sum_of_floats(old: Option<&Bytes>, by: &[u8]) -> Result<Decimal, NoDecimal> {
+    let number = old.map_or(Ok(Decimal::ZERO), |old| parse_float(old));
     match (number, parse_float(by)) {
         // As in Redis, a malformed number is reported before an infinite one.
         (Err(NoDecimal::Malformed), _) | (_, Err(NoDecimal::Malformed)) => Err(NoDecimal::Malformed),
@@ -114,7 +116,7 @@ fn sum_of_floats(old: Option<&Record>, by: &[u8]) -> Result<Decimal, NoDecimal> 
 /// As in Redis, a text of this length or more is not a float. This bounds the parsing time.
 const FLOAT_END_BYTES: usize = 5120;
 
-fn parse_float(text: &[u8]) -> Result<Decimal, NoDecimal> {
+pub(super) fn parse_float(text: &[u8]) -> Result<Decimal, NoDecimal> {
     if text.len() >= FLOAT_END_BYTES {
         return Err(NoDecimal::Malformed);
     }

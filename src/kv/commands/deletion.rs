@@ -71,7 +71,10 @@ impl WriteOp for DeleteIfEqual<'_> {
 
     fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
         let (key, old) = (self.key, self.old);
-        let equal = store.get_for_write(key).is_some_and(|record| record.value == old);
+        let Some((value, _)) = store.string_for_write(key) else {
+            return wrong_type().into();
+        };
+        let equal = value == Some(old);
         if equal {
             store.delete(key);
         }
@@ -83,7 +86,9 @@ impl WriteOp for DeleteIfEqual<'_> {
     }
 
     fn finds_keys(&self, store: &Store) -> bool {
-        store.get(self.key).is_some_and(|record| record.value == self.old)
+        store
+            .get(self.key)
+            .is_some_and(|record| record.value.string() == Some(self.old))
     }
 }
 
@@ -96,7 +101,9 @@ impl WriteOp for GetDelete<'_> {
         let key = self.key;
         // An expired key is removed but not returned.
         let value = value_or_nil(store.get_for_write(key));
-        store.delete(key);
+        if let Reply::Value(_) = value {
+            store.delete(key);
+        }
         value
     }
 
@@ -139,7 +146,7 @@ impl WriteOp for GetExpire<'_> {
         }
         let value = value_or_nil(store.get_for_write(key));
         match at_ms.flatten() {
-            _ if value == Reply::Nil => {}
+            _ if !matches!(value, Reply::Value(_)) => {}
             Some(at_ms) => store.expire_at(key, at_ms),
             None => drop(Persist { key }.execute(store, context)),
         }

@@ -55,7 +55,9 @@ fn rename<A: Parsed>(args: &Args<'_>, if_absent: bool) -> A {
 impl WriteOp for Rename<'_> {
     fn cost(&self, store: &Store, _: bool) -> Cost {
         let growth = self.to.len().saturating_sub(self.from.len());
-        Cost::new(growth, store.length(self.from)).with_source(Source::Moved)
+        Cost::new(growth, store.length(self.from))
+            .with_source(Source::Moved)
+            .with_source_bytes(store.size(self.from))
     }
 
     fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
@@ -68,7 +70,7 @@ impl WriteOp for Rename<'_> {
         if moves && let Some(Record { value, life, .. }) = store.get_for_write(from).cloned() {
             // Remove first, so that the lease never exceeds its key limit.
             store.keys.remove(from);
-            store.keys.put(to, &value, store.applied, life);
+            store.keys.put_value(to, value, store.applied, life);
             store.notify(EventClass::Generic, "rename_from", from);
             store.notify(EventClass::Generic, "rename_to", to);
         }
@@ -105,9 +107,13 @@ fn copy<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 
 impl WriteOp for Copy<'_> {
     fn cost(&self, store: &Store, _: bool) -> Cost {
-        let length = store.get(self.from).map(|record| record.value.len());
+        let length = store.get(self.from).map(|record| record.value.bytes());
         let growth = length.map_or(0, |length| self.to.len() + length);
-        Cost::new(growth, length.unwrap_or(0)).with_source(Source::Copied(self.to.len()))
+        Cost {
+            growth,
+            processed: store.length(self.from),
+            ..Cost::copy(self.to.len(), length.unwrap_or(0))
+        }
     }
 
     fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
@@ -122,7 +128,7 @@ impl WriteOp for Copy<'_> {
         if copies {
             store
                 .keys
-                .put(to, &value, store.applied, Life::until(life.expiry));
+                .put_value(to, value, store.applied, Life::until(life.expiry));
             store.notify(EventClass::Generic, "copy_to", to);
         }
         Reply::Integer(copies.into())

@@ -11,6 +11,7 @@
 //! `DELPREFIX` in `keys` is an example of a write, and `LEASE LIST` in `leases` of a read.
 
 pub(super) mod args;
+mod collections;
 pub(super) mod counters;
 pub(super) mod database;
 mod decimal;
@@ -34,6 +35,8 @@ use crate::kv::{Args, CommandSpec, Error, Mutation, Parsed, Read, Statement, Wor
 
 /// The decoder of each write, by log tag.
 pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] = by_tag(&[
+    collections::hashes::WRITES,
+    collections::tables::WRITES,
     counters::WRITES,
     database::WRITES,
     deletion::WRITES,
@@ -50,6 +53,8 @@ pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] = by_tag(&[
 
 /// The decoder of each read, by its tag as a step of a transaction.
 pub(super) static READS: [Option<Decoder<Read>>; 256] = by_tag(&[
+    collections::hashes::READS,
+    collections::tables::READS,
     counters::READS,
     database::READS,
     deletion::READS,
@@ -74,6 +79,7 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
         ("generic", CommandSpec::LEASES),
         ("generic", CommandSpec::SESSIONS),
         ("generic", CommandSpec::DATABASE),
+        ("hash", CommandSpec::HASHES),
         ("scripting", CommandSpec::SCRIPTS),
         ("pubsub", CommandSpec::PUBSUB),
     ];

@@ -3,12 +3,12 @@
 pub(super) use bytes::Bytes;
 
 pub(super) use crate::kv::encoding::fields::Reader;
-pub(super) use crate::kv::encoding::{Field, enum_field};
+pub(super) use crate::kv::encoding::{Field, enum_field, struct_field};
 pub(super) use crate::kv::keyspace::{Life, Record};
 pub(super) use crate::kv::notify::EventClass;
 pub(super) use crate::kv::ops::declare::operations;
 pub(super) use crate::kv::ops::{Context, Cost, ReadOp, Source, WriteOp};
-pub(super) use crate::kv::reply::{integer, value_or_nil};
+pub(super) use crate::kv::reply::{integer, string_of, value_or_nil, wrong_type};
 pub(super) use crate::kv::{
     Args, Code, Command, CommandSpec, Error, Flag, Keys, Malformed, Mutation, Parsed, Query, Read, Reply,
     Scope, Store, Subcommand, User, err, spec,

@@ -76,6 +76,8 @@ pub(crate) struct Keys {
     pub(crate) first: i32,
     pub(crate) last: i32,
     pub(crate) step: i32,
+    /// The position of a `numkeys` argument, which further keys follow. The parser checks those.
+    pub(crate) count_at: Option<u8>,
 }
 
 impl Keys {
@@ -86,7 +88,23 @@ impl Keys {
     pub(crate) const PAIRS: Keys = Keys::new(1, -1, 2);
 
     pub(crate) const fn new(first: i32, last: i32, step: i32) -> Keys {
-        Keys { first, last, step }
+        Keys {
+            first,
+            last,
+            step,
+            count_at: None,
+        }
+    }
+
+    pub(crate) const fn counted(at: u8) -> Keys {
+        Keys::NONE.and_counted(at)
+    }
+
+    pub(crate) const fn and_counted(self, at: u8) -> Keys {
+        Keys {
+            count_at: Some(at),
+            ..self
+        }
     }
 
     /// The positions of the keys in a request with this number of arguments.

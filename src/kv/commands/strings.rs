@@ -34,7 +34,7 @@ impl<A: Parsed> CommandSpec<A> {
             .parser(get_range),
         spec("TYPE", 2, &[Flag::Read, Flag::Fast], Keys::FIRST)
             .syntax("key")
-            .summary("returns string, or none if there is no such key")
+            .summary("returns string, hash, list, set or zset; none if there is no such key")
             .parser(|args| Ok(A::query(Query::Type(args.word(1))))),
         spec("REV", 2, &[Flag::Read, Flag::Fast], Keys::FIRST)
             .syntax("key")
@@ -111,7 +111,14 @@ impl ReadOp for Get<'_> {
 
 impl ReadOp for MultiGet<'_> {
     fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
-        Reply::List(self.keys.iter().map(|key| value_or_nil(store.get(key))).collect())
+        // As in Redis, a collection reads as absent.
+        let string = |key: &Bytes| store.get(key)?.value.string().cloned().map(Reply::Value);
+        Reply::List(
+            self.keys
+                .iter()
+                .map(|key| string(key).unwrap_or(Reply::Nil))
+                .collect(),
+        )
     }
 }
 
@@ -123,13 +130,18 @@ impl ReadOp for Exists<'_> {
 
 impl ReadOp for Length<'_> {
     fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
-        integer(store.length(self.key))
+        string_of(store.get(self.key)).map_or_else(Reply::Error, |value| integer(value.map_or(0, Bytes::len)))
     }
 }
 
 impl ReadOp for Type<'_> {
     fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
-        Reply::Text(store.get(self.key).map_or("none", |_| "string").into())
+        Reply::Text(
+            store
+                .get(self.key)
+                .map_or("none", |record| record.value.kind().name())
+                .into(),
+        )
     }
 }
 
@@ -147,8 +159,10 @@ fn get_range<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 
 impl ReadOp for Slice<'_> {
     fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
-        let value = store.get(self.key).map(|record| record.value.clone());
-        Reply::Value(slice(value.unwrap_or_default(), *self.start, *self.end))
+        match string_of(store.get(self.key)) {
+            Ok(value) => Reply::Value(slice(value.cloned().unwrap_or_default(), *self.start, *self.end)),
+            Err(error) => error.into(),
+        }
     }
 }
 
@@ -295,6 +309,11 @@ impl WriteOp for Set<'_> {
         let plain =
             *condition == Condition::Always && expiry != SetExpiry::Keep && answer != SetAnswer::OldValue;
         let old = if plain { None } else { store.get_for_write(key) };
+        if old.is_some_and(|old| old.value.string().is_none())
+            && (answer == SetAnswer::OldValue || matches!(condition, Condition::IfEqual(_)))
+        {
+            return wrong_type().into();
+        }
         let holds = condition.holds(old);
         let kept = old.map(|record| record.life).unwrap_or_default();
         let reply = match (answer, holds) {
@@ -364,7 +383,7 @@ impl Condition {
             Condition::Always => true,
             Condition::IfAbsent => old.is_none(),
             Condition::IfPresent => old.is_some(),
-            Condition::IfEqual(value) => old.is_some_and(|record| record.value == value),
+            Condition::IfEqual(value) => old.is_some_and(|record| record.value.string() == Some(value)),
             Condition::IfRevision(revision) => old.map_or(0, |record| record.revision) == *revision,
         }
     }
@@ -437,9 +456,10 @@ impl WriteOp for Append<'_> {
 
     fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
         let (key, value) = (self.key, self.value);
-        let old = store.get_for_write(key);
-        let kept = old.map(|record| record.life).unwrap_or_default();
-        let old = old.map_or(&[][..], |record| &record.value);
+        let Some((old, kept)) = store.string_for_write(key) else {
+            return wrong_type().into();
+        };
+        let old = old.map_or(&[][..], Bytes::as_ref);
         let length = old.len() + value.len();
         if length > VALUE_MAX_BYTES {
             return value_too_long();
@@ -471,9 +491,10 @@ impl WriteOp for SetRange<'_> {
 
     fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
         let (key, value, offset) = (self.key, self.value, *self.offset);
-        let old = store.get_for_write(key);
-        let kept = old.map(|record| record.life).unwrap_or_default();
-        let old = old.map_or(&[][..], |record| &record.value);
+        let Some((old, kept)) = store.string_for_write(key) else {
+            return wrong_type().into();
+        };
+        let old = old.map_or(&[][..], Bytes::as_ref);
         if value.is_empty() {
             return integer(old.len());
         }
@@ -491,6 +512,16 @@ impl WriteOp for SetRange<'_> {
         store.keys.put(key, &Bytes::from(whole), store.applied, kept);
         store.notify(EventClass::String, "setrange", key);
         integer(length)
+    }
+}
+
+impl Store {
+    /// The key's string, and the expiry and lease that a change keeps. Returns `None` if the key holds another type.
+    pub(super) fn string_for_write(&mut self, key: &[u8]) -> Option<(Option<&Bytes>, Life)> {
+        match self.get_for_write(key) {
+            Some(record) => Some((Some(record.value.string()?), record.life)),
+            None => Some((None, Life::default())),
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use std::num::NonZeroU64;
 
 use super::prelude::*;
 use crate::kv::access::scope::invalid_key;
-use crate::kv::{LEASE_KEYS_MAX, REMEMBERED_MAX_BYTES, Statement, VALUE_MAX_BYTES, Write};
+use crate::kv::{Budget, LEASE_KEYS_MAX, REMEMBERED_MAX_BYTES, Shape, Statement, VALUE_MAX_BYTES, Write};
 
 /// The maximum number of steps in a transaction. Clients send pipelines as transactions, and this many short steps
 /// take about 0.1 s.
@@ -80,12 +80,19 @@ impl WriteOp for Exec<'_> {
             // The value that a step would overwrite may have moved to another key by then.
             is_next &= cost.source != Source::Moved;
             if let Source::Moved | Source::Copied(_) = cost.source {
-                longest = cost.processed.max(longest);
+                longest = cost.source_bytes.max(longest);
             }
         }
+        // Only a collection can outgrow the limit on values.
+        let only_strings = self.writes().all(|step| step.base().is_some());
+        let largest = if only_strings {
+            longest.max(VALUE_MAX_BYTES)
+        } else {
+            usize::MAX
+        };
         let growth = self.writes().zip(costs).fold(0, |sum: usize, (step, cost)| {
             let growth = match cost.source {
-                Source::Copied(key) => return sum.saturating_add(key + longest.min(VALUE_MAX_BYTES)),
+                Source::Copied(key) => return sum.saturating_add(key + longest.min(largest)),
                 Source::Arguments if is_next => step.cost(store, true).growth,
                 Source::Arguments | Source::Computed | Source::Moved => cost.growth,
             };
@@ -109,12 +116,13 @@ impl WriteOp for Exec<'_> {
         } else {
             (RETURNED_MAX_BYTES, read_max_bytes(steps))
         };
-        let mut budget = Budget {
+        let mut allowance = Allowance {
             returned,
             processed: PROCESSED_MAX_BYTES,
             read,
+            collection_reads: Budget::for_reads(),
         };
-        let replies = steps.iter().map(|step| store.step(step, &mut budget, context));
+        let replies = steps.iter().map(|step| store.step(step, &mut allowance, context));
         Reply::List(replies.collect())
     }
 
@@ -140,14 +148,15 @@ impl WriteOp for Exec<'_> {
 }
 
 /// The bytes left for the remaining steps.
-struct Budget {
+struct Allowance {
     returned: usize,
     processed: usize,
     /// See [`read_max_bytes`].
     read: usize,
+    collection_reads: Budget,
 }
 
-impl Budget {
+impl Allowance {
     fn take(&mut self, processed: usize, returned: usize) -> bool {
         let fits = processed <= self.processed && returned <= self.returned;
         if fits {
@@ -165,18 +174,22 @@ impl Budget {
 }
 
 impl Store {
-    fn step(&mut self, step: &Statement, budget: &mut Budget, context: &mut Context<'_>) -> Reply {
+    fn step(&mut self, step: &Statement, allowance: &mut Allowance, context: &mut Context<'_>) -> Reply {
         match step {
             Statement::Write(mutation) => {
-                if budget.take(mutation.cost(self, false).processed, mutation.reply_bytes(self)) {
-                    return mutation
+                if allowance.take(mutation.cost(self, false).processed, mutation.reply_bytes(self)) {
+                    *context.budget.reply_left() = allowance.returned;
+                    let reply = mutation
                         .validation_error()
                         .unwrap_or_else(|| mutation.execute(self, context));
+                    allowance.returned = *context.budget.reply_left();
+                    return reply;
                 }
             }
             Statement::Read(read) => {
-                let reply = self.read(read, context.user, self.time_ms);
-                if budget.take(0, length(&reply)) || budget.take_for_read(length(&reply)) {
+                let reply =
+                    self.read_within(read, context.user, self.time_ms, &mut allowance.collection_reads);
+                if allowance.take(0, length(&reply)) || allowance.take_for_read(length(&reply)) {
                     return match (read, reply) {
                         // A substring would keep the whole value alive until the client reads it.
                         (Read::Base(Query::Slice { .. }), Reply::Value(part)) => {
@@ -198,9 +211,10 @@ impl Store {
         if write.dedup.is_none() {
             return 0;
         }
+        let budget = &mut Budget::for_reads();
         let of_steps = write.mutation.steps().iter().map(|step| match step {
             Statement::Write(mutation) => mutation.reply_bytes(self),
-            Statement::Read(read) => length(&self.read(read, &write.user, self.time_ms)),
+            Statement::Read(read) => length(&self.read_within(read, &write.user, self.time_ms, budget)),
         });
         write.mutation.reply_bytes(self) + of_steps.sum::<usize>()
     }
@@ -234,6 +248,7 @@ fn length(reply: &Reply) -> usize {
     match reply {
         Reply::Value(value) => value.len(),
         Reply::List(replies) => replies.iter().map(|reply| length(reply) + 10).sum(),
+        Reply::Text(text) if matches!(reply.shape(), Shape::Double(_)) => text.len(),
         Reply::Ok | Reply::Text(_) | Reply::Integer(_) | Reply::Nil | Reply::Error(_) => 0,
     }
 }

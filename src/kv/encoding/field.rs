@@ -121,7 +121,7 @@ impl<T: Field> Field for Vec<T> {
     }
 }
 
-impl<T: Field> Field for (Bytes, T) {
+impl<A: Field, B: Field> Field for (A, B) {
     fn encode(&self, out: &mut Vec<u8>) {
         self.0.encode(out);
         self.1.encode(out);
@@ -163,4 +163,23 @@ macro_rules! enum_field {
     };
 }
 
-pub(in crate::kv) use enum_field;
+/// Implements [`Field`] for a struct: its fields in the given order.
+macro_rules! struct_field {
+    ($type:ty: $($field:ident),*) => {
+        impl Field for $type {
+            fn encode(&self, out: &mut Vec<u8>) {
+                $(self.$field.encode(out);)*
+            }
+
+            fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+                Ok(Self { $($field: reader.field()?),* })
+            }
+
+            fn size_hint(&self) -> usize {
+                0 $(+ self.$field.size_hint())*
+            }
+        }
+    };
+}
+
+pub(in crate::kv) use {enum_field, struct_field};

@@ -37,7 +37,7 @@ pub use entry::{decode_control, decode_time};
 pub use fields::Malformed;
 pub use reply::{decode_reply, encode_reply};
 
-pub(super) use field::{Field, enum_field};
+pub(super) use field::{Field, enum_field, struct_field};
 
 const ENTRY_VERSION: u8 = 1;
 pub(super) const COMMAND_VERSION: u8 = 1;

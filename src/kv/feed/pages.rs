@@ -25,6 +25,7 @@ pub(super) enum Kind<'a> {
     Set(&'a [u8]),
     /// A value that is shared with the map.
     SetLarge(&'a Bytes),
+    Collection,
     Delete,
     Expire,
 }
@@ -34,7 +35,7 @@ impl Kind<'_> {
         match self {
             Kind::Set(value) => value.len(),
             Kind::SetLarge(value) => value.len(),
-            Kind::Delete | Kind::Expire => 0,
+            Kind::Collection | Kind::Delete | Kind::Expire => 0,
         }
     }
 }
@@ -67,6 +68,7 @@ enum What {
     Set,
     /// It is the one with this number in `large`.
     SetLarge(usize),
+    Collection,
     Delete,
     Expire,
 }
@@ -96,6 +98,7 @@ impl Page {
                 self.large.push(value.clone());
                 What::SetLarge(self.large.len() - 1)
             }
+            Kind::Collection => What::Collection,
             Kind::Delete => What::Delete,
             Kind::Expire => What::Expire,
         };
@@ -116,6 +119,7 @@ impl Page {
         let kind = match place.what {
             What::Set => Kind::Set(self.text.get(place.after_key..end)?),
             What::SetLarge(number) => Kind::SetLarge(self.large.get(number)?),
+            What::Collection => Kind::Collection,
             What::Delete => Kind::Delete,
             What::Expire => Kind::Expire,
         };

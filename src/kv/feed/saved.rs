@@ -20,6 +20,7 @@ const VERSION: u8 = 1;
 const SET: u8 = 0;
 const DELETE: u8 = 1;
 const EXPIRE: u8 = 2;
+const COLLECTION: u8 = 3;
 
 /// A chunk ends with the event that takes it past this size.
 const CHUNK_BYTES: usize = 128 << 10;
@@ -87,6 +88,7 @@ impl History {
                 value = reader.bytes()?;
                 Kind::Set(&value)
             }
+            COLLECTION => Kind::Collection,
             DELETE => Kind::Delete,
             EXPIRE => Kind::Expire,
             _ => return Err(reader.malformed("unknown event kind")),
@@ -110,6 +112,7 @@ fn put_event(out: &mut Vec<u8>, event: Recorded<'_>) {
     let (tag, value) = match event.kind {
         Kind::Set(value) => (SET, Some(value)),
         Kind::SetLarge(value) => (SET, Some(value.as_ref())),
+        Kind::Collection => (COLLECTION, None),
         Kind::Delete => (DELETE, None),
         Kind::Expire => (EXPIRE, None),
     };

@@ -1,12 +1,14 @@
 //! The ordered map of keys, and what is counted along with every change to it: bytes, expiries, the hash.
 //!
-//! - `bytes` is the sum of the lengths of all keys and values.
+//! - `bytes` is the sum of the lengths of all keys and of [`Value::bytes`].
 //! - `expiries` has (expiry, key) for exactly the keys that have an expiry.
 //! - `leased` has exactly the keys that hang on a lease, by lease; no lease without keys.
 //! - `sum` is the wrapping sum of [`Record::weight`] over all keys. A sum, so that one change costs one
 //!   subtraction and one addition and the order of the changes leaves no trace.
 
+mod collections;
 pub(super) mod key;
+pub(super) mod value;
 pub(super) mod view;
 
 use std::num::NonZeroU64;
@@ -14,13 +16,14 @@ use std::num::NonZeroU64;
 use arrayvec::ArrayVec;
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::LOOKUP_BATCH_SIZE;
 use super::feed::Changes;
 use super::notify::{EventClass, Outbox};
 use crate::base::tree::{Tree, fetch};
 use key::Key;
+use value::{Value, string_digest};
 
 /// A value shorter than this is copied out of the entry it came in. A slice would keep its whole buffer
 /// alive, which may be a frame of many entries: a store of small values could hold hundreds of times its
@@ -30,12 +33,12 @@ pub(super) const COPY_BELOW_BYTES: usize = 64 << 10;
 /// What the map holds for a key.
 #[derive(Clone, Debug)]
 pub(super) struct Record {
-    pub(super) value: Bytes,
+    pub(super) value: Value,
     /// The index of the last write, at least 1.
     pub(super) revision: u64,
     /// How long the key stays.
     pub(super) life: Life,
-    /// [`digest`] of key and value, kept so that deleting a large value needs no second pass over it.
+    /// A hash of key and value, kept so that deleting a large value needs no second pass over it.
     pub(super) digest: u64,
 }
 
@@ -64,34 +67,39 @@ impl Record {
 
     /// Something of each cache line that the record lies in.
     fn sample(&self) -> u64 {
-        self.value.len() as u64 ^ self.revision ^ self.digest ^ self.life.lease.map_or(0, NonZeroU64::get)
+        self.value.string().map_or(0, Bytes::len) as u64
+            ^ self.revision
+            ^ self.digest
+            ^ self.life.lease.map_or(0, NonZeroU64::get)
     }
 
     /// The same of the first part of its value.
     fn sample_value(&self) -> u64 {
-        let lines = (0..LINES_MAX).map_while(|line| self.value.get(line * LINE_BYTES));
-        let last = self.value.last().copied().unwrap_or(0);
+        let Some(value) = self.value.string() else {
+            return 0;
+        };
+        let lines = (0..LINES_MAX).map_while(|line| value.get(line * LINE_BYTES));
+        let last = value.last().copied().unwrap_or(0);
         lines.fold(last, |all, byte| all ^ byte).into()
     }
 
     /// What the key adds to the state's hash.
     pub(super) fn weight(&self) -> u64 {
-        let expiry = self.life.expiry.map_or(0, NonZeroU64::get);
-        match self.life.lease {
-            None => hash_words([self.digest, self.revision, expiry]),
-            Some(lease) => hash_words([self.digest, self.revision, expiry, lease.get()]),
-        }
+        weight(self.digest, self.revision, self.life)
+    }
+}
+
+fn weight(digest: u64, revision: u64, life: Life) -> u64 {
+    let expiry = life.expiry.map_or(0, NonZeroU64::get);
+    match life.lease {
+        None => hash_words([digest, revision, expiry]),
+        Some(lease) => hash_words([digest, revision, expiry, lease.get()]),
     }
 }
 
 /// A hash of a few numbers.
 pub(super) fn hash_words<const N: usize>(words: [u64; N]) -> u64 {
     xxh3_64(words.map(u64::to_le_bytes).as_flattened())
-}
-
-/// A hash of key and value; hashed one by one, so that moving a byte from one to the other changes it.
-pub(super) fn digest(key: &[u8], value: &[u8]) -> u64 {
-    xxh3_64_with_seed(value, xxh3_64(key))
 }
 
 /// A map of fewer keys is in the processor's caches anyway.
@@ -122,6 +130,8 @@ pub(super) struct Keyspace {
     /// What was done since the last entry.
     changes: Changes,
     outbox: Outbox,
+    collections: usize,
+    retired: Vec<Value>,
 }
 
 impl Keyspace {
@@ -174,26 +184,36 @@ impl Keyspace {
         revision: u64,
         life: Life,
     ) {
-        let mut record = Record {
-            value: Bytes::new(),
-            revision,
-            life,
-            digest: digest(key.as_slice(), value),
-        };
-        self.sum = self.sum.wrapping_add(record.weight());
+        let digest = string_digest(key.as_slice(), value);
+        self.sum = self.sum.wrapping_add(weight(digest, revision, life));
         self.bytes += value.len() as u64;
         self.written_bytes += value.len() as u64;
         let old_life = match self.map.get_mut(&key) {
             Some(slot) => {
                 self.sum = self.sum.wrapping_sub(slot.weight());
-                self.bytes -= slot.value.len() as u64;
-                let old = std::mem::take(&mut slot.value);
-                record.value = overwrite(old, value).unwrap_or_else(|| own(value));
-                std::mem::replace(slot, record).life
+                self.bytes -= slot.value.bytes() as u64;
+                let old_life = std::mem::replace(&mut slot.life, life);
+                (slot.revision, slot.digest) = (revision, digest);
+                match &mut slot.value {
+                    Value::String(old) => {
+                        *old = overwrite(std::mem::take(old), value).unwrap_or_else(|| own(value))
+                    }
+                    Value::Collection(old) => {
+                        let old = old.clone();
+                        slot.value = Value::String(own(value));
+                        self.retire(old);
+                    }
+                }
+                old_life
             }
             None => {
                 self.bytes += key.as_slice().len() as u64;
-                record.value = own(value);
+                let record = Record {
+                    value: Value::String(own(value)),
+                    revision,
+                    life,
+                    digest,
+                };
                 self.map.insert(key.clone(), record);
                 self.outbox.notify(EventClass::New, "new", key.as_slice());
                 Life::default()
@@ -213,12 +233,15 @@ impl Keyspace {
         let life = Life { expiry, ..old_life };
         (record.life, record.revision) = (life, revision);
         self.sum = self.sum.wrapping_add(record.weight());
-        self.changes.keep(key.clone(), &record.value);
+        match &record.value {
+            Value::String(value) => self.changes.keep(key.clone(), value),
+            Value::Collection(_) => self.changes.collection(key.clone()),
+        }
         self.index_life(&key, old_life, life);
     }
 
     /// Takes a key away and gives its value.
-    pub(super) fn remove(&mut self, key: &[u8]) -> Option<Bytes> {
+    pub(super) fn remove(&mut self, key: &[u8]) -> Option<Value> {
         let key = Key::new(key);
         let value = self.take(&key)?;
         self.changes.delete(key);
@@ -240,12 +263,14 @@ impl Keyspace {
         let mut changes = std::mem::take(&mut self.changes);
         changes.clear(self.map.clone());
         let outbox = std::mem::take(&mut self.outbox);
+        let retired = std::mem::take(&mut self.retired);
         let (written_bytes, expired) = (self.written_bytes, self.expired);
         std::mem::replace(
             self,
             Keyspace {
                 changes,
                 outbox,
+                retired,
                 written_bytes,
                 expired,
                 ..Keyspace::default()
@@ -253,10 +278,13 @@ impl Keyspace {
         )
     }
 
-    fn take(&mut self, key: &Key) -> Option<Bytes> {
+    fn take(&mut self, key: &Key) -> Option<Value> {
         let old = self.map.remove(key)?;
         self.sum = self.sum.wrapping_sub(old.weight());
-        self.bytes -= (key.as_slice().len() + old.value.len()) as u64;
+        self.bytes -= (key.as_slice().len() + old.value.bytes()) as u64;
+        if let Value::Collection(collection) = &old.value {
+            self.retire(collection.clone());
+        }
         self.written_bytes += TAKEN_AS_BYTES;
         self.index_life(key, old.life, Life::default());
         Some(old.value)
@@ -383,11 +411,11 @@ impl Keyspace {
     pub(super) fn check(&self) {
         let mut again = Keyspace::default();
         for (key, record) in &self.map {
-            assert_eq!(record.digest, digest(key.as_slice(), &record.value));
-            again.restore(key.as_slice(), &record.value, record.revision, record.life);
+            assert_eq!(record.digest, record.value.recompute_digest(key.as_slice()));
+            again.put_value(key.as_slice(), record.value.clone(), record.revision, record.life);
         }
         assert_eq!(self.bytes, again.bytes);
-        assert_eq!(self.sum, again.sum);
+        assert_eq!((self.sum, self.collections), (again.sum, again.collections));
         assert_eq!(self.expiries, again.expiries);
         assert_eq!(self.leased, again.leased);
     }
@@ -414,22 +442,33 @@ mod tests {
         let mut put = |value: &'static str, revision| {
             let _before = keys.clone();
             keys.put(b"k", &Bytes::from(value), revision, Life::default());
-            keys.get(b"k").map(|record| record.value.clone())
+            keys.get(b"k")
+                .map(|record| record.value.string().unwrap().clone())
         };
         let read = [put("one", 1), put("two", 2), put("six", 3)];
         assert_eq!(read, ["one", "two", "six"].map(|value| Some(value.into())));
         drop(read);
-        let (before, place) = (keys.clone(), keys.get(b"k").map(|record| record.value.as_ptr()));
+        let (before, place) = (
+            keys.clone(),
+            keys.get(b"k")
+                .map(|record| record.value.string().unwrap().as_ptr()),
+        );
         keys.put(b"k", &Bytes::from("ten"), 4, Life::default());
         assert_eq!(
-            before.get(b"k").map(|record| &record.value[..]),
+            before.get(b"k").map(|record| &record.value.string().unwrap()[..]),
             Some(&b"six"[..])
         );
         drop(before);
         keys.put(b"k", &Bytes::from("one"), 5, Life::default());
-        let now = keys.get(b"k").map(|record| record.value.as_ptr());
+        let now = keys
+            .get(b"k")
+            .map(|record| record.value.string().unwrap().as_ptr());
         keys.put(b"k", &Bytes::from("two"), 6, Life::default());
-        assert_eq!(keys.get(b"k").map(|record| record.value.as_ptr()), now);
+        assert_eq!(
+            keys.get(b"k")
+                .map(|record| record.value.string().unwrap().as_ptr()),
+            now
+        );
         assert_ne!(now, place);
         keys.check();
     }

@@ -10,15 +10,15 @@ use bytes::Bytes;
 use crate::base::tree::Tree;
 use crate::kv::dedup::once::{Token, TokenId};
 use crate::kv::dedup::session::Session;
+use crate::kv::keyspace::Record;
 use crate::kv::keyspace::key::Key;
-use crate::kv::keyspace::{Record, digest};
 use crate::kv::lease::Lease;
 use crate::kv::notify::EventFilter;
 use crate::kv::ops::control::Settings;
 use crate::kv::scripts::cache::CachedScript;
 use crate::kv::store::state_hash;
 use crate::kv::timed::{Timed, weigh};
-use crate::kv::{FeatureLevel, Scan, Store};
+use crate::kv::{FeatureLevel, Scan, Store, ValueType};
 
 /// An O(1) copy of all keys as they were when one entry had been applied. It holds on to what was overwritten
 /// since; drop it when done, and a big one where nobody waits.
@@ -35,6 +35,7 @@ pub struct View {
     cluster_id: Option<[u8; 16]>,
     bytes: u64,
     hash: u64,
+    has_collections: bool,
 }
 
 impl View {
@@ -51,27 +52,47 @@ impl View {
             cluster_id: store.cluster_id,
             bytes: store.bytes(),
             hash: store.hash(),
+            has_collections: store.keys.collections_len() > 0,
         }
     }
 
     /// The keys of a scan with their values, in byte order, without those that have expired by the view's
-    /// time. Lazy: a key costs its time when the iterator comes to it.
+    /// time. Lazy: a key costs its time when the iterator comes to it. A collection appears as an empty value.
     pub fn scan<'a>(&'a self, scan: &Scan) -> impl Iterator<Item = (Bytes, Bytes)> + use<'a> {
         let limit = scan.limit.map_or(usize::MAX, to_usize);
         self.records(scan)
             .filter(|(_, record)| !record.is_expired(self.time_ms))
-            .map(|(key, record)| (Bytes::copy_from_slice(key.as_slice()), record.value.clone()))
+            .map(|(key, record)| {
+                (
+                    Bytes::copy_from_slice(key.as_slice()),
+                    record.value.string().cloned().unwrap_or_default(),
+                )
+            })
             .take(limit)
     }
 
     /// Walks a piece of a scan: shows each key and value to `visit` until that answers `false`, or after
     /// `keys_max` keys, at least one (expired ones are not shown but counted, for they cost time too). Gives
     /// what is left to scan; `None` when nothing is. O(log n) to start with, so pieces may be small.
+    /// A collection appears as an empty value.
     pub fn visit(
         &self,
         scan: &Scan,
         keys_max: usize,
         mut visit: impl FnMut(&[u8], &Bytes) -> bool,
+    ) -> Option<Scan> {
+        let empty = Bytes::new();
+        self.visit_typed(scan, keys_max, |key, _, string| {
+            visit(key, string.unwrap_or(&empty))
+        })
+    }
+
+    /// Like [`View::visit`], with each key's type, and its value only if that is a string.
+    pub(crate) fn visit_typed(
+        &self,
+        scan: &Scan,
+        keys_max: usize,
+        mut visit: impl FnMut(&[u8], ValueType, Option<&Bytes>) -> bool,
     ) -> Option<Scan> {
         let mut left = scan.limit;
         let mut on = true;
@@ -89,7 +110,7 @@ impl View {
             if record.is_expired(self.time_ms) {
                 continue;
             }
-            on = visit(key.as_slice(), &record.value);
+            on = visit(key.as_slice(), record.value.kind(), record.value.string());
             left = left.map(|left| left - 1);
         }
         None
@@ -160,7 +181,7 @@ impl View {
         }
         for (key, record) in &self.map {
             let counted = Record {
-                digest: digest(key.as_slice(), &record.value),
+                digest: record.value.recompute_digest(key.as_slice()),
                 ..record.clone()
             };
             sum = sum.wrapping_add(counted.weight());
@@ -172,6 +193,10 @@ impl View {
     /// All keys in byte order, expired ones that were not removed included.
     pub(in crate::kv) fn all(&self) -> impl Iterator<Item = (&Key, &Record)> + Send {
         self.map.iter()
+    }
+
+    pub(in crate::kv) fn has_collections(&self) -> bool {
+        self.has_collections
     }
 
     /// All leases by their numbers.

@@ -4,6 +4,7 @@
 //! `write` adds the user and the retry identity. `entry` is the content of a log entry: a write or a `control`.
 
 pub(super) mod base;
+pub(super) mod budget;
 pub(super) mod compat;
 pub(super) mod control;
 pub(super) mod declare;
@@ -20,7 +21,7 @@ use bytes::Bytes;
 use crate::kv::commands::keys::Visited;
 use crate::kv::encoding::fields::Reader;
 use crate::kv::scripts::effects::Effects;
-use crate::kv::{FeatureLevel, Malformed, Reply, Scope, Store, User};
+use crate::kv::{Budget, FeatureLevel, Malformed, Reply, Scope, Store, User};
 
 /// What reads and writes have in common. Implemented by `operations!`.
 pub(crate) trait Operation: Debug + Send + Sync + RefUnwindSafe {
@@ -54,6 +55,11 @@ pub(crate) trait WriteOp: Operation {
         None
     }
 
+    /// Whether its reply may contain values or elements.
+    fn returns_values(&self) -> bool {
+        self.returned_key().is_some()
+    }
+
     /// Whether it only deletes data or schedules its deletion. Such writes are admitted on a full disk.
     fn only_removes(&self) -> bool {
         false
@@ -73,6 +79,11 @@ pub(crate) trait WriteOp: Operation {
 pub(crate) trait ReadOp: Operation {
     /// Runs after authorization. `now_ms` is as for [`Store::query`], but never before the store's time.
     fn execute(&self, store: &Store, user: &User, now_ms: u64) -> Reply;
+
+    /// Like `execute`. A read whose work depends on the data overrides this and pays the budget.
+    fn execute_within(&self, store: &Store, user: &User, now_ms: u64, _: &mut Budget) -> Reply {
+        self.execute(store, user, now_ms)
+    }
 }
 
 /// Reads the fields that follow a tag.
@@ -92,6 +103,7 @@ pub(crate) struct Context<'a> {
     /// Whether the reply is cached for `ONCE` or `SEQ`, which lowers its size limit.
     pub(super) is_cached: bool,
     pub(super) visited: Visited,
+    pub(super) budget: Budget,
 }
 
 impl<'a> Context<'a> {
@@ -101,6 +113,7 @@ impl<'a> Context<'a> {
             user,
             is_cached,
             visited: Visited::default(),
+            budget: Budget::for_entry(is_cached),
         }
     }
 }
@@ -113,6 +126,8 @@ pub(crate) struct Cost {
     /// The values read or written. This decides which steps of a transaction run, so it is frozen once released.
     pub(super) processed: usize,
     pub(super) source: Source,
+    /// The current size of what is moved or copied.
+    pub(super) source_bytes: usize,
 }
 
 /// Where a written value comes from, and so how earlier steps of a transaction can invalidate its [`Cost`].
@@ -135,7 +150,19 @@ impl Cost {
             growth,
             processed,
             source: Source::Arguments,
+            source_bytes: 0,
         }
+    }
+
+    /// The cost of copying up to `bytes` from other keys to a key of this length.
+    pub(super) fn copy(key_bytes: usize, bytes: usize) -> Cost {
+        Cost::new(key_bytes.saturating_add(bytes), 0)
+            .with_source(Source::Copied(key_bytes))
+            .with_source_bytes(bytes)
+    }
+
+    pub(super) fn with_source_bytes(self, source_bytes: usize) -> Cost {
+        Cost { source_bytes, ..self }
     }
 
     pub(super) fn with_source(self, source: Source) -> Cost {

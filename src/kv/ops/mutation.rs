@@ -77,7 +77,7 @@ impl Mutation {
     /// Whether its reply may contain values.
     pub(crate) fn answers_values(&self) -> bool {
         matches!(self, Mutation::Transaction { .. } | Mutation::Script(_))
-            || with_op!(self, op => op.returned_key().is_some())
+            || with_op!(self, op => op.returns_values())
     }
 
     pub(crate) fn only_removes(&self) -> bool {

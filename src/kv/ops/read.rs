@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::kv::ops::ReadOp;
 use crate::kv::ops::compat::with_query;
-use crate::kv::{Query, Reply, Scope, Store, User};
+use crate::kv::{Budget, Query, Reply, Scope, Store, User};
 
 /// A read that the store serves at once.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +51,11 @@ impl Read {
 impl Store {
     /// Replies to a user's read. `now_ms` is as for [`Store::query`].
     pub(crate) fn read(&self, read: &Read, user: &User, now_ms: u64) -> Reply {
+        self.read_within(read, user, now_ms, &mut Budget::for_reads())
+    }
+
+    /// Like [`Store::read`], with a budget that several reads may share.
+    pub(crate) fn read_within(&self, read: &Read, user: &User, now_ms: u64, budget: &mut Budget) -> Reply {
         if let Some(Err(error)) = read
             .scope()
             .access()
@@ -60,7 +65,7 @@ impl Store {
         }
         match read {
             Read::Base(query) => self.query(query, now_ms),
-            Read::Extension(op) => op.execute(self, user, now_ms.max(self.time_ms)),
+            Read::Extension(op) => op.execute_within(self, user, now_ms.max(self.time_ms), budget),
         }
     }
 }

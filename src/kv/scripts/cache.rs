@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use sha1::{Digest, Sha1};
 
+use crate::kv::keyspace::hash_words;
 use crate::kv::keyspace::key::Key;
-use crate::kv::keyspace::{digest, hash_words};
+use crate::kv::keyspace::value::string_digest;
 use crate::kv::timed::{Table, Timed};
 use crate::kv::{Store, User};
 
@@ -37,7 +38,7 @@ impl Timed<Key> for CachedScript {
     }
 
     fn weight(&self, id: &Key) -> u64 {
-        hash_words([digest(id.as_slice(), &self.source), self.rank])
+        hash_words([string_digest(id.as_slice(), &self.source), self.rank])
     }
 
     fn owner(&self, _: &Key) -> &User {

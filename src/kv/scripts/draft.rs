@@ -10,8 +10,8 @@ use crate::kv::commands::scripts::AddScript;
 use crate::kv::commands::transaction::PROCESSED_MAX_BYTES;
 use crate::kv::ops::{Context, Operation};
 use crate::kv::{
-    Command, Error, Garbage, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply, STEPS_MAX, Statement,
-    Store, TRANSACTION_MAX_BYTES, User, Write, answer_too_long, decode_reply, encode_reply, err,
+    Budget, Command, Error, Garbage, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply, STEPS_MAX,
+    Statement, Store, TRANSACTION_MAX_BYTES, User, Write, answer_too_long, decode_reply, encode_reply, err,
 };
 
 /// The maximum number of items in the reply, which other nodes must be able to decode.
@@ -24,6 +24,7 @@ pub(crate) struct Draft<'a> {
     store: &'a mut Store,
     request: &'a Write,
     context: Context<'a>,
+    reads: Budget,
     writes: Vec<Mutation>,
     initial_bytes: u64,
     entry_bytes: usize,
@@ -40,6 +41,7 @@ impl<'a> Draft<'a> {
             store,
             request,
             context: Context::new(&request.user, false),
+            reads: Budget::for_reads(),
             writes: Vec::new(),
             entry_bytes: 0,
             processed_bytes: 0,
@@ -64,7 +66,10 @@ impl<'a> Draft<'a> {
     /// Runs a command. Its own failure is an error reply; `Err` means that the entry exceeds a limit.
     pub(crate) fn execute(&mut self, statement: Statement) -> Result<Reply, Error> {
         let write = match statement {
-            Statement::Read(read) => return Ok(self.store.read(&read, self.user(), self.store.time_ms)),
+            Statement::Read(read) => {
+                let (user, now_ms) = (&self.request.user, self.store.time_ms);
+                return Ok(self.store.read_within(&read, user, now_ms, &mut self.reads));
+            }
             Statement::Write(write) => write,
         };
         if let Some(error) = write.validation_error() {

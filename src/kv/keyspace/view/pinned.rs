@@ -10,14 +10,14 @@ impl View {
     pub(crate) fn unshared_bytes(&self, newer: &View) -> usize {
         let keys = self.map.unshared_bytes(&newer.map, |key, old, new| {
             let is_unchanged = new.is_some_and(|new| new.revision == old.revision);
-            let is_same_value = new.is_some_and(|new| new.value.as_ptr() == old.value.as_ptr());
+            let value_bytes = old.value.unshared_bytes(new.map(|new| &new.value));
             // A key that was written may have been deleted and allocated again in between.
-            let key_bytes = if is_unchanged && is_same_value {
+            let key_bytes = if is_unchanged && value_bytes == 0 {
                 0
             } else {
                 key.as_slice().len()
             };
-            key_bytes + if is_same_value { 0 } else { old.value.len() }
+            key_bytes + value_bytes
         });
         keys + unshared(&self.leases, &newer.leases)
             + unshared(&self.sessions, &newer.sessions)

@@ -1,0 +1,212 @@
+//! A persistent sequence of byte strings, with O(1) clones and O(log n) access, insertion and removal by index.
+//!
+//! It is a B+ tree that counts the items below each node and packs the items of a leaf into one allocation, at two
+//! bytes of overhead each. A caller that keeps the items sorted also gets their ranks in O(log n).
+//!
+//! [`Tree`](super::tree::Tree) and `imbl::OrdMap` have no ranks and allocate a full node for a single item. They and
+//! `imbl::Vector` also need 24 bytes or more per string, several times what Redis uses for a short list element.
+
+mod block;
+mod node;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use block::Block;
+use node::Node;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sequence {
+    root: Node,
+}
+
+impl Sequence {
+    pub(crate) fn len(&self) -> usize {
+        self.root.len()
+    }
+
+    pub(crate) fn get(&self, index: usize) -> Option<&[u8]> {
+        self.root.find(index).map(|(block, index)| block.item(index))
+    }
+
+    /// The number of items below `probe`. The sequence must be sorted.
+    pub(crate) fn rank(&self, probe: &[u8]) -> usize {
+        self.root.rank(probe)
+    }
+
+    pub(crate) fn iter(&self) -> Iter<'_> {
+        self.range(0..self.len())
+    }
+
+    /// Iterates over the part of `range` that exists.
+    pub(crate) fn range(&self, range: Range<usize>) -> Iter<'_> {
+        Iter {
+            root: &self.root,
+            range: range.start..range.end.min(self.len()),
+            block: None,
+        }
+    }
+
+    pub(crate) fn insert(&mut self, index: usize, item: Vec<u8>) {
+        self.root.splice_root(index, 0, &Block::single(item));
+    }
+
+    pub(crate) fn replace(&mut self, index: usize, item: Vec<u8>) {
+        self.root.splice_root(index, 1, &Block::single(item));
+    }
+
+    /// Removes the part of `range` that exists, in O(log n) per block.
+    pub(crate) fn remove(&mut self, range: Range<usize>) {
+        let kept = self.len() - self.range(range.clone()).len();
+        while self.len() > kept {
+            self.root
+                .splice_root(range.start, self.len() - kept, &Block::default());
+        }
+    }
+
+    /// Sorts the items without copying the large ones.
+    pub(crate) fn sort(&mut self) {
+        let mut items: Vec<_> = (0..self.len())
+            .filter_map(|index| self.root.find(index))
+            .collect();
+        items.sort_by_key(|&(block, index)| block.item(index));
+        let mut root = Node::default();
+        for (block, index) in items {
+            root.splice_root(root.len(), 0, &block.slice(index..index + 1));
+        }
+        self.root = root;
+    }
+
+    /// The size of the blocks that `other` does not share.
+    pub(crate) fn unshared_bytes(&self, other: &Sequence) -> usize {
+        let shared: BTreeSet<_> = other.blocks().map(<[u8]>::as_ptr).collect();
+        self.blocks()
+            .filter(|block| !shared.contains(&block.as_ptr()))
+            .map(<[u8]>::len)
+            .sum()
+    }
+
+    fn blocks(&self) -> impl Iterator<Item = &[u8]> {
+        let mut index = 0;
+        std::iter::from_fn(move || {
+            let (block, _) = self.root.find(index)?;
+            index += block.len();
+            Some(block.data())
+        })
+    }
+}
+
+/// The items in a range of indexes.
+#[derive(Clone, Debug)]
+pub(crate) struct Iter<'a> {
+    root: &'a Node,
+    range: Range<usize>,
+    /// The block that was read last, and the index of its first item.
+    block: Option<(&'a Block, usize)>,
+}
+
+impl<'a> Iter<'a> {
+    fn read(&mut self, index: usize) -> Option<&'a [u8]> {
+        if self
+            .block
+            .is_none_or(|(block, first)| !(first..first + block.len()).contains(&index))
+        {
+            self.block = self
+                .root
+                .find(index)
+                .map(|(block, within)| (block, index - within));
+        }
+        self.block.map(|(block, first)| block.item(index - first))
+    }
+}
+
+impl<'a> Iterator for Iter<'a> {
+    type Item = &'a [u8];
+
+    fn next(&mut self) -> Option<&'a [u8]> {
+        self.range.next().and_then(|index| self.read(index))
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.range.size_hint()
+    }
+}
+
+impl DoubleEndedIterator for Iter<'_> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.range.next_back().and_then(|index| self.read(index))
+    }
+}
+
+impl ExactSizeIterator for Iter<'_> {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::rng::Rng;
+
+    fn below(rng: &mut Rng, bound: usize) -> usize {
+        rng.below(bound as u64) as usize
+    }
+
+    fn any_item(rng: &mut Rng, longest: usize) -> Vec<u8> {
+        let length = if rng.one_in(500) {
+            70_000
+        } else {
+            below(rng, longest)
+        };
+        let mut item = vec![rng.below(3) as u8; length];
+        item.iter_mut()
+            .rev()
+            .take(2)
+            .for_each(|byte| *byte = rng.below(256) as u8);
+        item
+    }
+
+    #[test]
+    fn behaves_like_a_vector_and_leaves_clones_unchanged() {
+        for longest in [2, 20, 300, 3000] {
+            let rng = &mut Rng::new(longest as u64);
+            let (mut sequence, mut model, mut clones) = (Sequence::default(), Vec::new(), Vec::new());
+            for step in 0..6000 {
+                let at = [0, model.len(), below(rng, model.len())][below(rng, 3)];
+                let item = any_item(rng, longest);
+                if step > 4000 || rng.one_in(30) {
+                    let end = at + below(rng, 12);
+                    sequence.remove(at..end);
+                    model.drain(at..end.min(model.len()));
+                } else if at < model.len() && rng.one_in(5) {
+                    sequence.replace(at, item.clone());
+                    model[at] = item;
+                } else {
+                    sequence.insert(at, item.clone());
+                    model.insert(at, item);
+                }
+                assert_eq!(sequence.get(at), model.get(at).map(Vec::as_slice));
+                if step % 700 == 0 {
+                    clones.push((sequence.clone(), model.clone()));
+                }
+            }
+            for (mut sequence, mut model) in clones {
+                assert!(sequence.iter().rev().eq(model.iter().rev()));
+                sequence.sort();
+                model.sort();
+                assert!(sequence.iter().eq(&model));
+                for probe in model.iter().chain([&any_item(rng, longest)]) {
+                    assert_eq!(sequence.rank(probe), model.partition_point(|item| item < probe));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_change_copies_one_block_and_sparse_blocks_are_merged() {
+        let mut sequence = Sequence::default();
+        (0..10_000u64).for_each(|n| sequence.insert(0, n.to_be_bytes().to_vec()));
+        let before = sequence.clone();
+        sequence.replace(5000, vec![]);
+        assert!((1..=2048).contains(&before.unshared_bytes(&sequence)));
+        (0..1000).for_each(|n| sequence.remove(n..n + 9));
+        assert!(sequence.blocks().count() < 20);
+    }
+}

@@ -1,0 +1,175 @@
+//! The nodes of a sequence's B+ tree. All leaves have the same depth, and only the root may be empty.
+
+use triomphe::Arc;
+
+use super::block::Block;
+
+const CHILDREN_MAX: usize = 32;
+
+/// A subtree, with the summary that lets a search skip it without following a pointer.
+#[derive(Clone, Debug)]
+pub(super) struct Node {
+    len: usize,
+    /// The [`head`] of its first item.
+    head: u64,
+    body: Body,
+}
+
+#[derive(Clone, Debug)]
+enum Body {
+    Leaf(Block),
+    Branch(Arc<Vec<Node>>),
+}
+
+/// The first eight bytes, padded with zeros. Items with different heads are ordered like their heads.
+fn head(item: &[u8]) -> u64 {
+    let mut bytes = [0; 8];
+    bytes.iter_mut().zip(item).for_each(|(to, byte)| *to = *byte);
+    u64::from_be_bytes(bytes)
+}
+
+fn total(nodes: &[Node]) -> usize {
+    nodes.iter().map(Node::len).sum()
+}
+
+/// Returns the child that holds `index`, or else the last one, and the index within that child.
+fn locate(children: &[Node], mut index: usize) -> (usize, usize) {
+    let mut at = 0;
+    while let Some([child, _, ..]) = children.get(at..)
+        && index >= child.len
+    {
+        index -= child.len;
+        at += 1;
+    }
+    (at, index)
+}
+
+impl Body {
+    fn summary(&self) -> (usize, u64) {
+        match self {
+            Body::Leaf(block) => (block.len(), head(block.item(0))),
+            Body::Branch(children) => (total(children), children.first().map_or(0, |first| first.head)),
+        }
+    }
+}
+
+impl Default for Node {
+    fn default() -> Node {
+        Node::leaf(Block::default())
+    }
+}
+
+impl Node {
+    fn new(body: Body) -> Node {
+        let (len, head) = body.summary();
+        Node { len, head, body }
+    }
+
+    fn leaf(block: Block) -> Node {
+        Node::new(Body::Leaf(block))
+    }
+
+    fn branch(children: Vec<Node>) -> Node {
+        Node::new(Body::Branch(Arc::new(children)))
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Returns the block that holds `index`, and the index within it.
+    pub(super) fn find(&self, index: usize) -> Option<(&Block, usize)> {
+        match &self.body {
+            Body::Leaf(block) => (index < block.len()).then_some((block, index)),
+            Body::Branch(children) => {
+                let (at, index) = locate(children, index);
+                children.get(at)?.find(index)
+            }
+        }
+    }
+
+    /// The number of items below `probe` in a sorted subtree.
+    pub(super) fn rank(&self, probe: &[u8]) -> usize {
+        let children = match &self.body {
+            Body::Leaf(block) => return block.rank(probe),
+            Body::Branch(children) => children,
+        };
+        let head = head(probe);
+        let starts_below = |child: &Node| {
+            child.head < head
+                || child.head == head && child.find(0).is_some_and(|(block, _)| block.item(0) < probe)
+        };
+        match children.split_at(children.partition_point(starts_below)).0 {
+            [below @ .., last] => total(below) + last.rank(probe),
+            [] => 0,
+        }
+    }
+
+    /// Removes up to `count` items at `index`, stopping at the end of their block, and inserts `new` there.
+    pub(super) fn splice_root(&mut self, index: usize, count: usize, new: &Block) {
+        let mut siblings = self.splice(index, count, new);
+        if !siblings.is_empty() {
+            siblings.insert(0, std::mem::take(self));
+            *self = Node::branch(siblings);
+        }
+        while let Body::Branch(children) = &self.body
+            && children.len() < 2
+        {
+            *self = children.first().cloned().unwrap_or_default();
+        }
+    }
+
+    /// Returns the nodes that follow this one if it had to be split.
+    fn splice(&mut self, index: usize, count: usize, new: &Block) -> Vec<Node> {
+        let siblings = match &mut self.body {
+            Body::Leaf(block) => {
+                let range = index.min(self.len)..(index + count).min(self.len);
+                block.splice(range, new).into_iter().map(Node::leaf).collect()
+            }
+            Body::Branch(children) => {
+                let children = Arc::make_mut(children);
+                let (at, index) = locate(children, index);
+                let added = children.get_mut(at).map(|child| child.splice(index, count, new));
+                rebalance(children, at, added.unwrap_or_default())
+                    .into_iter()
+                    .collect()
+            }
+        };
+        (self.len, self.head) = self.body.summary();
+        siblings
+    }
+
+    fn merged(&self, next: &Node) -> Option<Node> {
+        match (&self.body, &next.body) {
+            (Body::Leaf(left), Body::Leaf(right)) => left.merged(right).map(Node::leaf),
+            (Body::Branch(left), Body::Branch(right)) if left.len() + right.len() <= CHILDREN_MAX * 3 / 4 => {
+                Some(Node::branch([left.as_slice(), right.as_slice()].concat()))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Restores the size limits after the child at `at` changed and split off `added`. Returns the excess as a new branch.
+fn rebalance(children: &mut Vec<Node>, at: usize, added: Vec<Node>) -> Option<Node> {
+    let last = at + added.len();
+    if !added.is_empty() {
+        children.reserve_exact(added.len());
+        children.splice(at + 1..at + 1, added);
+    } else if children.get(at).is_some_and(|child| child.len == 0) {
+        children.remove(at);
+    }
+    for at in (at.saturating_sub(1)..=last).rev() {
+        if let Some([left, right, ..]) = children.get_mut(at..)
+            && let Some(merged) = left.merged(right)
+        {
+            *left = merged;
+            children.remove(at + 1);
+        }
+    }
+    (children.len() > CHILDREN_MAX).then(|| {
+        let right = children.split_off(children.len() / 2);
+        children.shrink_to_fit();
+        Node::branch(right)
+    })
+}

@@ -1,0 +1,145 @@
+//! A map from names to values: the fields of a hash, or the members of a set or sorted set.
+//!
+//! ```text
+//! item    hash of the name u32 │ entry
+//! entry   length of the name: u8, or 255 and u32 │ name │ value
+//! ```
+//!
+//! A small table keeps insertion order, as in Redis. A larger one is sorted by its items, and so by hash, which makes a
+//! hash a scan cursor that is valid on any node and after any change. Colliding names do not degrade lookups.
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::summary::Summary;
+use crate::base::sequence::Sequence;
+
+const SMALL_MAX: usize = 128;
+pub(super) const HASH_BYTES: usize = 4;
+const LONG_NAME: u8 = u8::MAX;
+
+/// A name and its value.
+pub(in crate::kv) type Entry<'a> = (&'a [u8], &'a [u8]);
+
+#[derive(Clone, Debug, Default)]
+pub(in crate::kv) struct Table {
+    items: Sequence,
+    summary: Summary,
+}
+
+impl Table {
+    pub(in crate::kv) fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    pub(in crate::kv) fn get(&self, name: &[u8]) -> Option<&[u8]> {
+        let prefix = prefix(name, 0);
+        self.find(&prefix).1?.get(prefix.len()..)
+    }
+
+    pub(in crate::kv) fn nth(&self, index: usize) -> Entry<'_> {
+        self.items.get(index).map(entry).unwrap_or_default()
+    }
+
+    pub(in crate::kv) fn iter(&self) -> impl ExactSizeIterator<Item = Entry<'_>> {
+        self.items.iter().map(entry)
+    }
+
+    /// Returns the next cursor, which is 0 at the end, and about `count` entries. A small table is returned whole.
+    pub(in crate::kv) fn scan(&self, cursor: u64, count: usize) -> (u64, impl Iterator<Item = Entry<'_>>) {
+        let rank =
+            |cursor| u32::try_from(cursor).map_or(self.len(), |hash| self.items.rank(&hash.to_be_bytes()));
+        let hash = |index| {
+            Some(u64::from(u32::from_be_bytes(
+                *self.items.get(index)?.first_chunk()?,
+            )))
+        };
+        let mut range = 0..self.len();
+        if self.len() > SMALL_MAX {
+            range.start = rank(cursor);
+            // A cursor cannot point between names with the same hash.
+            let last = hash(range.start.saturating_add(count.saturating_sub(1)));
+            range.end = last.map_or(range.end, |last| rank(last + 1));
+        }
+        (hash(range.end).unwrap_or(0), self.items.range(range).map(entry))
+    }
+
+    /// Returns whether the name is new.
+    pub(in crate::kv) fn insert(&mut self, name: &[u8], value: &[u8]) -> bool {
+        let mut item = prefix(name, value.len());
+        let (index, old) = self.find(&item);
+        let old = old.map(summarize);
+        item.extend_from_slice(value);
+        self.summary += summarize(&item);
+        if let Some(old) = old {
+            self.summary -= old;
+            self.items.replace(index, item);
+        } else {
+            self.items.insert(index, item);
+            if self.len() == SMALL_MAX + 1 {
+                self.items.sort();
+            }
+        }
+        old.is_none()
+    }
+
+    /// Returns whether the name was present.
+    pub(in crate::kv) fn remove(&mut self, name: &[u8]) -> bool {
+        let (index, Some(old)) = self.find(&prefix(name, 0)) else {
+            return false;
+        };
+        let old = summarize(old);
+        self.summary -= old;
+        self.items.remove(index..index + 1);
+        true
+    }
+
+    pub(super) fn parts(&self) -> (&Sequence, Summary) {
+        (&self.items, self.summary)
+    }
+
+    /// Returns the index at which the item with this prefix is or belongs, and the item.
+    fn find(&self, prefix: &[u8]) -> (usize, Option<&[u8]>) {
+        let index = if self.len() > SMALL_MAX {
+            self.items.rank(prefix)
+        } else {
+            let matches = |item: &[u8]| item.first() == prefix.first() && item.starts_with(prefix);
+            self.items.iter().position(matches).unwrap_or(self.len())
+        };
+        (
+            index,
+            self.items.get(index).filter(|item| item.starts_with(prefix)),
+        )
+    }
+}
+
+/// The part of an item before its value, with capacity for the value.
+fn prefix(name: &[u8], value_bytes: usize) -> Vec<u8> {
+    let short = u8::try_from(name.len()).unwrap_or(LONG_NAME);
+    let long = (name.len() as u32).to_be_bytes();
+    let long = if short == LONG_NAME { long.as_slice() } else { &[] };
+    let mut item = Vec::with_capacity(HASH_BYTES + 1 + long.len() + name.len() + value_bytes);
+    item.extend((xxh3_64(name) as u32).to_be_bytes());
+    item.push(short);
+    item.extend_from_slice(long);
+    item.extend_from_slice(name);
+    item
+}
+
+pub(super) fn decode_entry(encoded: &[u8]) -> Option<Entry<'_>> {
+    match encoded.split_first()? {
+        (&LONG_NAME, rest) => {
+            let (length, rest) = rest.split_first_chunk()?;
+            rest.split_at_checked(u32::from_be_bytes(*length) as usize)
+        }
+        (&length, rest) => rest.split_at_checked(length.into()),
+    }
+}
+
+fn entry(item: &[u8]) -> Entry<'_> {
+    item.get(HASH_BYTES..).and_then(decode_entry).unwrap_or_default()
+}
+
+fn summarize(item: &[u8]) -> Summary {
+    let (name, value) = entry(item);
+    Summary::element(name.len() + value.len(), xxh3_64(item))
+}

@@ -1,0 +1,131 @@
+//! Typed access to the collections in a store. As in Redis, an absent key and an empty collection are the same.
+
+use std::sync::LazyLock;
+
+use triomphe::Arc;
+
+use crate::kv::collection::{Collection, List, SortedSet, Table};
+use crate::kv::commands::prelude::*;
+use crate::kv::keyspace::value::Value;
+
+/// Selects a variant of [`Collection`].
+pub(super) trait Family {
+    type Data: Default + 'static;
+    const EVENTS: EventClass;
+
+    fn empty() -> &'static Self::Data;
+    fn wrap(data: Self::Data) -> Collection;
+    fn get(collection: &Collection) -> Option<&Self::Data>;
+    fn get_mut(collection: &mut Collection) -> Option<&mut Self::Data>;
+}
+
+macro_rules! family {
+    ($name:ident, $variant:ident, $data:ty) => {
+        pub(super) struct $name;
+
+        impl Family for $name {
+            type Data = $data;
+            const EVENTS: EventClass = EventClass::$variant;
+
+            fn empty() -> &'static $data {
+                static EMPTY: LazyLock<$data> = LazyLock::new(Default::default);
+                &EMPTY
+            }
+
+            fn wrap(data: $data) -> Collection {
+                Collection::$variant(data)
+            }
+
+            fn get(collection: &Collection) -> Option<&$data> {
+                if let Collection::$variant(data) = collection {
+                    Some(data)
+                } else {
+                    None
+                }
+            }
+
+            fn get_mut(collection: &mut Collection) -> Option<&mut $data> {
+                if let Collection::$variant(data) = collection {
+                    Some(data)
+                } else {
+                    None
+                }
+            }
+        }
+    };
+}
+
+family!(Hashes, Hash, Table);
+family!(Lists, List, List);
+family!(Sets, Set, Table);
+family!(SortedSets, SortedSet, SortedSet);
+
+impl Store {
+    pub(super) fn any_collection(&self, key: &[u8]) -> Result<Option<&Collection>, Error> {
+        self.get(key)
+            .map(|record| record.value.collection().ok_or_else(wrong_type))
+            .transpose()
+    }
+
+    pub(super) fn collection<F: Family>(&self, key: &[u8]) -> Result<&F::Data, Error> {
+        self.any_collection(key)?
+            .map_or(Some(F::empty()), F::get)
+            .ok_or_else(wrong_type)
+    }
+
+    /// Edits a collection whose type the caller has checked, creating or deleting its key as needed. Returns the result
+    /// of `edit`, its number of changes. Without changes, there is no new revision and no notification.
+    pub(super) fn edit<F: Family>(
+        &mut self,
+        key: &[u8],
+        event: &'static str,
+        edit: impl FnOnce(&mut F::Data) -> usize,
+    ) -> usize {
+        if self.get_for_write(key).is_none() {
+            let mut data = F::Data::default();
+            let changes = edit(&mut data);
+            self.replace::<F>(key, event, data);
+            return changes;
+        }
+        let edit = |collection: &mut Collection| F::get_mut(collection).map_or(0, edit);
+        let (changes, is_removed) = self
+            .keys
+            .edit_collection(key, self.applied, edit)
+            .unwrap_or_default();
+        if changes > 0 {
+            self.notify(F::EVENTS, event, key);
+        }
+        if is_removed {
+            self.notify(EventClass::Generic, "del", key);
+        }
+        changes
+    }
+
+    /// Removes all elements of a collection whose type the caller has checked, in O(1).
+    pub(super) fn clear<F: Family>(&mut self, key: &[u8], event: &'static str) {
+        if self.get_for_write(key).is_some() {
+            self.keys.remove(key);
+            self.notify(F::EVENTS, event, key);
+            self.notify(EventClass::Generic, "del", key);
+        }
+    }
+
+    /// Overwrites a key of any type, dropping its expiry and lease. Returns the number of elements.
+    pub(super) fn replace<F: Family>(&mut self, key: &[u8], event: &'static str, data: F::Data) -> usize {
+        let collection = F::wrap(data);
+        let (len, exists) = (collection.len(), self.get_for_write(key).is_some());
+        if len > 0 {
+            self.keys.put_value(
+                key,
+                Value::Collection(Arc::new(collection)),
+                self.applied,
+                Life::default(),
+            );
+            self.notify(F::EVENTS, event, key);
+        } else if exists {
+            self.keys.remove(key);
+            self.notify(EventClass::Generic, "del", key);
+        }
+        len
+    }
+}

@@ -1,0 +1,78 @@
+//! The traits of operations that run within a [`Budget`].
+
+use crate::kv::Budget;
+use crate::kv::collection::ELEMENT_BYTES;
+use crate::kv::commands::prelude::*;
+use crate::kv::ops::Operation;
+
+pub(super) trait CollectionRead: Operation {
+    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error>;
+}
+
+pub(super) trait CollectionWrite: Operation {
+    /// Whether the reply may contain elements.
+    const RETURNS_ELEMENTS: bool = false;
+
+    /// See [`WriteOp::only_removes`].
+    const ONLY_REMOVES: bool = false;
+
+    /// The maximum growth of the state.
+    fn growth(&self, _: &Store) -> Cost {
+        const {
+            assert!(
+                Self::ONLY_REMOVES,
+                "an operation that adds data must implement `growth`"
+            )
+        };
+        Cost::NONE
+    }
+
+    /// Must not fail after its first change.
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error>;
+}
+
+/// The cost of adding elements with these lengths to a key.
+pub(super) fn growth(key: &[u8], lengths: impl IntoIterator<Item = usize>) -> Cost {
+    let elements: usize = lengths.into_iter().map(|length| length + ELEMENT_BYTES).sum();
+    Cost::new(key.len() + elements, 0)
+}
+
+/// A command that fails has sent no elements, so it leaves the reply bytes to later steps.
+fn refunding(budget: &mut Budget, run: impl FnOnce(&mut Budget) -> Result<Reply, Error>) -> Reply {
+    let before = *budget.reply_left();
+    run(budget).unwrap_or_else(|error| {
+        *budget.reply_left() = before;
+        Reply::Error(error)
+    })
+}
+
+impl<T: CollectionRead> ReadOp for T {
+    fn execute(&self, store: &Store, user: &User, now_ms: u64) -> Reply {
+        self.execute_within(store, user, now_ms, &mut Budget::for_reads())
+    }
+
+    fn execute_within(&self, store: &Store, _: &User, _: u64, budget: &mut Budget) -> Reply {
+        refunding(budget, |budget| self.run(store, budget))
+    }
+}
+
+impl<T: CollectionWrite> WriteOp for T {
+    fn cost(&self, store: &Store, _: bool) -> Cost {
+        self.growth(store)
+    }
+
+    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+        let before = context.budget.work_left();
+        let reply = refunding(&mut context.budget, |budget| self.run(store, budget));
+        store.keys.count_work(before - context.budget.work_left());
+        reply
+    }
+
+    fn returns_values(&self) -> bool {
+        T::RETURNS_ELEMENTS
+    }
+
+    fn only_removes(&self) -> bool {
+        T::ONLY_REMOVES
+    }
+}

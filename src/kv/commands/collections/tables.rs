@@ -1,0 +1,241 @@
+//! The reads that hashes, sets and sorted sets share: size, lookup by name, scans and random picks.
+
+use std::collections::BTreeMap;
+
+use super::prelude::*;
+use crate::base::glob::Glob;
+use crate::base::rng::Rng;
+use crate::kv::format_double;
+
+operations! {
+    writes {}
+    reads {
+        100 => V2("HLEN, SCARD or ZCARD") TableLength { key: Bytes, kind: Kind } in Scope::Key(key);
+        101 => V2("HGET, SISMEMBER or ZSCORE") TableGet { key: Bytes, kind: Kind, name: Bytes } in Scope::Key(key);
+        102 => V2("HMGET, SMISMEMBER or ZMSCORE") TableMultiGet { key: Bytes, kind: Kind, names: Vec<Bytes> }
+            in Scope::Key(key);
+        103 => V2("HSCAN, SSCAN or ZSCAN")
+            TableScan { key: Bytes, kind: Kind, cursor: u64, count: u64, pattern: Option<Bytes> } in Scope::Key(key);
+        104 => V2("HRANDFIELD, SRANDMEMBER or ZRANDMEMBER")
+            TableSample { key: Bytes, kind: Kind, count: Option<i64>, with_values: bool } in Scope::Key(key);
+    }
+}
+
+/// The types that have a [`Table`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Hash,
+    Set,
+    SortedSet,
+}
+
+enum_field!(Kind, "unknown collection type"; 0 => Hash, 1 => Set, 2 => SortedSet);
+
+impl Kind {
+    fn table<'a>(self, store: &'a Store, key: &[u8]) -> Result<&'a Table, Error> {
+        match self {
+            Kind::Hash => store.collection::<Hashes>(key),
+            Kind::Set => store.collection::<Sets>(key),
+            Kind::SortedSet => store.collection::<SortedSets>(key).map(SortedSet::table),
+        }
+    }
+
+    /// The reply for the result of a lookup.
+    fn reply(self, value: Option<&[u8]>, budget: &mut Budget) -> Result<Reply, Error> {
+        match (self, value) {
+            (Kind::Set, _) => budget.output(0).map(|()| integer(value.is_some())),
+            (Kind::SortedSet, Some(score)) => budget.score(Score::from_bytes(score).unwrap_or_default()),
+            _ => budget.value_or_nil(value),
+        }
+    }
+}
+
+pub(super) fn length<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
+    read(TableLength {
+        key: args.word(1),
+        kind,
+    })
+}
+
+impl CollectionRead for TableLength {
+    fn run(&self, store: &Store, _: &mut Budget) -> Result<Reply, Error> {
+        Ok(integer(self.kind.table(store, &self.key)?.len()))
+    }
+}
+
+pub(super) fn get<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
+    let (key, name) = (args.word(1), args.word(2));
+    read(TableGet { key, kind, name })
+}
+
+impl CollectionRead for TableGet {
+    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+        self.kind
+            .reply(self.kind.table(store, &self.key)?.get(&self.name), budget)
+    }
+}
+
+pub(super) fn multi_get<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
+    let (key, names) = (args.word(1), args.rest(2));
+    read(TableMultiGet { key, kind, names })
+}
+
+impl CollectionRead for TableMultiGet {
+    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let table = self.kind.table(store, &self.key)?;
+        budget.lookups(self.names.len())?;
+        let replies = self
+            .names
+            .iter()
+            .map(|name| self.kind.reply(table.get(name), budget));
+        replies.collect::<Result<_, _>>().map(Reply::List)
+    }
+}
+
+pub(super) fn scan<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
+    let cursor = args.text(2).parse().map_err(|_| err("invalid cursor"))?;
+    let (mut count, mut pattern) = (10, None);
+    for at in (3..args.len()).step_by(2) {
+        if args.is_option(at, "COUNT", 1) {
+            count = args.positive(at + 1, "syntax error: COUNT must be a positive integer")?;
+        } else if args.is_option(at, "MATCH", 1) {
+            pattern = Some(args.word(at + 1));
+        } else {
+            return Err(args.syntax(at));
+        }
+    }
+    read(TableScan {
+        key: args.word(1),
+        kind,
+        cursor,
+        count,
+        pattern,
+    })
+}
+
+impl CollectionRead for TableScan {
+    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+        /// The price of comparing one byte with one token of a pattern.
+        const STEP_BYTES: usize = 4;
+        let (cursor, entries) = self
+            .kind
+            .table(store, &self.key)?
+            .scan(self.cursor, to_usize(self.count));
+        let pattern = self.pattern.as_deref().unwrap_or(b"*");
+        budget.spend(STEP_BYTES * pattern.len())?;
+        let (glob, mut replies) = (Glob::new(pattern), Vec::new());
+        for (name, value) in entries {
+            budget.visit(name)?;
+            budget.spend((STEP_BYTES * name.len()).saturating_mul(pattern.len()))?;
+            if !glob.matches(name) {
+                continue;
+            }
+            replies.push(budget.value(name)?);
+            match (self.kind, Score::from_bytes(value)) {
+                (Kind::Set, _) => {}
+                (Kind::SortedSet, Some(score)) => {
+                    replies.push(budget.value(format_double(score.get()).as_bytes())?)
+                }
+                _ => replies.push(budget.value(value)?),
+            }
+        }
+        Ok(Reply::List(vec![
+            budget.value(cursor.to_string().as_bytes())?,
+            Reply::List(replies),
+        ]))
+    }
+}
+
+pub(super) fn sample<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
+    let with_values = args.len() > 3;
+    if with_values && kind == Kind::Set {
+        return Err(args.syntax(3));
+    }
+    let count = (args.len() > 2).then(|| args.symmetric(2)).transpose()?;
+    let keyword = if kind == Kind::Hash {
+        "WITHVALUES"
+    } else {
+        "WITHSCORES"
+    };
+    if with_values && (args.len() > 4 || !args.is(3, keyword)) {
+        return Err(args.syntax(args.len() - 1));
+    }
+    if with_values && count.is_some_and(|count| count.abs() > i64::MAX / 2) {
+        return Err(err("value is out of range"));
+    }
+    read(TableSample {
+        key: args.word(1),
+        kind,
+        count,
+        with_values,
+    })
+}
+
+impl CollectionRead for TableSample {
+    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let table = self.kind.table(store, &self.key)?;
+        let mut rng = budget.rng(store.time_ms ^ store.applied.rotate_left(32));
+        let count = self.count.unwrap_or(1);
+        let wanted = to_usize(count.unsigned_abs());
+        let entries = if count < 0 && table.len() > 0 {
+            budget.lookups(wanted)?;
+            (0..wanted)
+                .map(|_| table.nth(rng.below(table.len() as u64) as usize))
+                .collect()
+        } else {
+            pick_distinct(table, wanted, rng, budget)?
+        };
+        let mut names = entries.iter().map(|(name, _)| *name);
+        if self.count.is_none() {
+            return budget.value_or_nil(names.next());
+        }
+        if !self.with_values {
+            return budget.values(names).map(Reply::List);
+        }
+        let pair =
+            |(name, value): &Entry<'_>| Ok((budget.value(name)?, self.kind.reply(Some(value), budget)?));
+        entries
+            .iter()
+            .map(pair)
+            .collect::<Result<Vec<_>, _>>()
+            .map(Reply::pairs)
+    }
+}
+
+/// Picks up to `count` entries uniformly, with a Fisher-Yates shuffle that stores only the displaced indexes.
+pub(super) fn pick_distinct<'a>(
+    table: &'a Table,
+    count: usize,
+    mut rng: Rng,
+    budget: &mut Budget,
+) -> Result<Vec<Entry<'a>>, Error> {
+    budget.lookups(count.min(table.len()))?;
+    if count >= table.len() {
+        return Ok(table.iter().collect());
+    }
+    let mut displaced = BTreeMap::new();
+    let pick = |next: usize| {
+        let drawn = next + rng.below((table.len() - next) as u64) as usize;
+        let replacement = displaced.get(&next).copied().unwrap_or(next);
+        table.nth(displaced.insert(drawn, replacement).unwrap_or(drawn))
+    };
+    Ok((0..count).map(pick).collect())
+}
+
+/// Executes `HDEL` or `SREM`.
+pub(super) fn remove<F: Family<Data = Table>>(
+    store: &mut Store,
+    key: &[u8],
+    event: &'static str,
+    names: &[Bytes],
+    budget: &mut Budget,
+) -> Result<Reply, Error> {
+    let table = store.collection::<F>(key)?;
+    for name in names {
+        budget.lookup(name)?;
+        budget.spend(table.get(name).map_or(0, <[u8]>::len))?;
+    }
+    Ok(integer(store.edit::<F>(key, event, |table| {
+        names.iter().filter(|name| table.remove(name)).count()
+    })))
+}

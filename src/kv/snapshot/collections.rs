@@ -1,0 +1,63 @@
+//! Restores a collection, whose elements follow its record and may span any number of chunks.
+
+use bytes::Bytes;
+use triomphe::Arc;
+
+use crate::kv::collection::{Collection, ValueType};
+use crate::kv::encoding::fields::{Malformed, Reader};
+use crate::kv::keyspace::{Keyspace, Life};
+
+/// A collection that still lacks elements.
+#[derive(Debug)]
+pub(super) struct PartialCollection {
+    key: Bytes,
+    revision: u64,
+    life: Life,
+    collection: Collection,
+    len: u64,
+}
+
+impl PartialCollection {
+    /// Reads a record's type and, unless it is a string, the number of its elements.
+    pub(super) fn read(
+        reader: &mut Reader,
+        key: &[u8],
+        revision: u64,
+        life: Life,
+    ) -> Result<Option<Self>, Malformed> {
+        let kind = ValueType::ALL.get(usize::from(reader.byte()?));
+        let Some(collection) =
+            Collection::empty(*kind.ok_or_else(|| reader.malformed("unknown value type"))?)
+        else {
+            return Ok(None);
+        };
+        let (key, len) = (Bytes::copy_from_slice(key), reader.number()?);
+        if len == 0 {
+            return Err(reader.malformed("empty collection"));
+        }
+        Ok(Some(PartialCollection {
+            key,
+            revision,
+            life,
+            collection,
+            len,
+        }))
+    }
+
+    /// Adds an element. After the last one, moves the collection into `keys` and returns `None`.
+    pub(super) fn push(
+        mut self,
+        element: &[u8],
+        keys: &mut Keyspace,
+        reader: &Reader,
+    ) -> Result<Option<Self>, Malformed> {
+        if !self.collection.push_encoded(element) {
+            return Err(reader.malformed("invalid or duplicate element"));
+        }
+        if (self.collection.len() as u64) < self.len {
+            return Ok(Some(self));
+        }
+        keys.place_collection(&self.key, Arc::new(self.collection), self.revision, self.life);
+        Ok(None)
+    }
+}
