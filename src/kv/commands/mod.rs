@@ -36,6 +36,9 @@ use crate::kv::{Args, CommandSpec, Error, Mutation, Parsed, Read, Statement, Wor
 /// The decoder of each write, by log tag.
 pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] = by_tag(&[
     collections::hashes::WRITES,
+    collections::sorted_algebra::WRITES,
+    collections::sorted_ranges::WRITES,
+    collections::sorted_sets::WRITES,
     collections::tables::WRITES,
     counters::WRITES,
     database::WRITES,
@@ -54,6 +57,9 @@ pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] = by_tag(&[
 /// The decoder of each read, by its tag as a step of a transaction.
 pub(super) static READS: [Option<Decoder<Read>>; 256] = by_tag(&[
     collections::hashes::READS,
+    collections::sorted_algebra::READS,
+    collections::sorted_ranges::READS,
+    collections::sorted_sets::READS,
     collections::tables::READS,
     counters::READS,
     database::READS,
@@ -80,6 +86,9 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
         ("generic", CommandSpec::SESSIONS),
         ("generic", CommandSpec::DATABASE),
         ("hash", CommandSpec::HASHES),
+        ("sorted-set", CommandSpec::SORTED_SETS),
+        ("sorted-set", CommandSpec::SORTED_RANGES),
+        ("sorted-set", CommandSpec::SORTED_ALGEBRA),
         ("scripting", CommandSpec::SCRIPTS),
         ("pubsub", CommandSpec::PUBSUB),
     ];

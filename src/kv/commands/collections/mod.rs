@@ -4,9 +4,14 @@
 //! will do. It then makes its changes through `Store::edit`, which cannot fail. An error therefore changes nothing.
 
 mod access;
+mod algebra;
 mod arguments;
 pub(super) mod hashes;
+mod interval;
 mod operation;
 pub(super) mod position;
 mod prelude;
+pub(super) mod sorted_algebra;
+pub(super) mod sorted_ranges;
+pub(super) mod sorted_sets;
 pub(super) mod tables;

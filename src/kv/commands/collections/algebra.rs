@@ -1,0 +1,172 @@
+//! Union, intersection and difference of sets and sorted sets. The members of a set have the score 1.
+
+use super::prelude::*;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Operator {
+    Union,
+    Intersection,
+    Difference,
+}
+
+enum_field!(Operator, "unknown set operator"; 0 => Union, 1 => Intersection, 2 => Difference);
+
+impl Operator {
+    /// The cost of storing the result in the first key. `size` is what a source can contribute.
+    pub(super) fn cost(self, keys: &[Bytes], size: impl Fn(&Bytes) -> usize) -> Cost {
+        let mut sizes = keys.iter().skip(1).map(size);
+        let bytes = match self {
+            Operator::Union => sizes.reduce(usize::saturating_add),
+            Operator::Intersection => sizes.min(),
+            Operator::Difference => sizes.next(),
+        };
+        Cost::copy(keys.first().map_or(0, Bytes::len), bytes.unwrap_or(0))
+    }
+}
+
+/// How the scores of one member are combined.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Aggregate {
+    Sum,
+    Min,
+    Max,
+}
+
+enum_field!(Aggregate, "unknown aggregate"; 0 => Sum, 1 => Min, 2 => Max);
+
+impl Aggregate {
+    /// As in Redis, a sum that is NaN becomes 0, and the minimum and maximum ignore NaN.
+    fn apply(self, total: Score, next: f64) -> Score {
+        let result = match self {
+            Aggregate::Sum => total.get() + next,
+            Aggregate::Min => total.get().min(next),
+            Aggregate::Max => total.get().max(next),
+        };
+        Score::new(result).unwrap_or_default()
+    }
+}
+
+struct Operand<'a> {
+    table: &'a Table,
+    weight: f64,
+}
+
+impl<'a> Operand<'a> {
+    fn weighted(&self, value: &[u8]) -> f64 {
+        self.weight * Score::from_bytes(value).map_or(1.0, Score::get)
+    }
+
+    fn members(&self) -> impl Iterator<Item = Scored<'a>> {
+        self.table
+            .iter()
+            .map(|(member, value)| (member, Score::new(self.weighted(value)).unwrap_or_default()))
+    }
+}
+
+pub(super) struct Operands<'a> {
+    operands: Vec<Operand<'a>>,
+    aggregate: Aggregate,
+}
+
+impl<'a> Operands<'a> {
+    pub(super) fn sets(store: &'a Store, keys: &[Bytes]) -> Result<Self, Error> {
+        Operands::new(keys.iter().map(|key| store.collection::<Sets>(key)))
+    }
+
+    pub(super) fn sets_or_sorted_sets(store: &'a Store, keys: &[Bytes]) -> Result<Self, Error> {
+        Operands::new(keys.iter().map(|key| match store.any_collection(key)? {
+            Some(Collection::SortedSet(set)) => Ok(set.table()),
+            _ => store.collection::<Sets>(key),
+        }))
+    }
+
+    fn new(tables: impl Iterator<Item = Result<&'a Table, Error>>) -> Result<Self, Error> {
+        let operands = tables.map(|table| table.map(|table| Operand { table, weight: 1.0 }));
+        Ok(Operands {
+            operands: operands.collect::<Result<_, _>>()?,
+            aggregate: Aggregate::Sum,
+        })
+    }
+
+    pub(super) fn weighted(mut self, weights: &[Score], aggregate: Aggregate) -> Self {
+        for (operand, weight) in self.operands.iter_mut().zip(weights) {
+            operand.weight = weight.get();
+        }
+        Operands { aggregate, ..self }
+    }
+
+    pub(super) fn combine(self, operator: Operator, budget: &mut Budget) -> Result<Vec<Scored<'a>>, Error> {
+        match operator {
+            Operator::Union => self.smallest_first().union(budget),
+            Operator::Intersection => self.smallest_first().filter(true, 0, budget),
+            Operator::Difference => self.filter(false, 0, budget),
+        }
+    }
+
+    /// The size of the intersection, up to `limit` unless that is 0.
+    pub(super) fn count_common(self, limit: u64, budget: &mut Budget) -> Result<Reply, Error> {
+        Ok(integer(self.smallest_first().filter(true, limit, budget)?.len()))
+    }
+
+    /// This is also the order in which Redis adds scores, which affects rounding.
+    fn smallest_first(mut self) -> Self {
+        self.operands.sort_by_key(|operand| operand.table.len());
+        self
+    }
+
+    fn union(&self, budget: &mut Budget) -> Result<Vec<Scored<'a>>, Error> {
+        let mut members = Vec::new();
+        for (member, score) in self.operands.iter().flat_map(Operand::members) {
+            budget.lookup(member)?;
+            members.push((member, score));
+        }
+        members.sort_by_key(|&(member, _)| member);
+        members.dedup_by(|(next, score), (member, total)| {
+            let is_duplicate = next == member;
+            if is_duplicate {
+                *total = self.aggregate.apply(*total, score.get());
+            }
+            is_duplicate
+        });
+        Ok(members)
+    }
+
+    /// Keeps the members of the first operand that are in all others, or in none.
+    fn filter(&self, in_all: bool, limit: u64, budget: &mut Budget) -> Result<Vec<Scored<'a>>, Error> {
+        let mut members = Vec::new();
+        'members: for (member, mut score) in self.operands.iter().take(1).flat_map(Operand::members) {
+            budget.visit(member)?;
+            for other in self.operands.iter().skip(1) {
+                budget.lookup(member)?;
+                match (other.table.get(member), in_all) {
+                    (Some(value), true) => score = self.aggregate.apply(score, other.weighted(value)),
+                    (None, false) => {}
+                    _ => continue 'members,
+                }
+            }
+            members.push((member, score));
+            if members.len() as u64 == limit {
+                break;
+            }
+        }
+        Ok(members)
+    }
+}
+
+/// Splits the keys of a `…STORE` command into its destination and its sources.
+pub(super) fn split_destination(keys: &[Bytes]) -> Result<(&Bytes, &[Bytes]), Error> {
+    keys.split_first()
+        .ok_or_else(|| err("the destination key is missing"))
+}
+
+impl Args<'_> {
+    /// Parses the `[LIMIT n]` of `SINTERCARD` and `ZINTERCARD`.
+    pub(super) fn count_limit(&self, from: usize) -> Result<u64, Error> {
+        (from..self.len())
+            .step_by(2)
+            .try_fold(0, |_, at| match self.is_option(at, "LIMIT", 1) {
+                true => self.at_least(at + 1, 0, "LIMIT can't be negative"),
+                false => Err(self.syntax(at)),
+            })
+    }
+}
