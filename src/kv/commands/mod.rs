@@ -36,6 +36,8 @@ use crate::kv::{Args, CommandSpec, Error, Mutation, Parsed, Read, Statement, Wor
 /// The decoder of each write, by log tag.
 pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] = by_tag(&[
     collections::hashes::WRITES,
+    collections::list_elements::WRITES,
+    collections::lists::WRITES,
     collections::sorted_algebra::WRITES,
     collections::sorted_ranges::WRITES,
     collections::sorted_sets::WRITES,
@@ -57,6 +59,8 @@ pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] = by_tag(&[
 /// The decoder of each read, by its tag as a step of a transaction.
 pub(super) static READS: [Option<Decoder<Read>>; 256] = by_tag(&[
     collections::hashes::READS,
+    collections::list_elements::READS,
+    collections::lists::READS,
     collections::sorted_algebra::READS,
     collections::sorted_ranges::READS,
     collections::sorted_sets::READS,
@@ -89,6 +93,8 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
         ("sorted-set", CommandSpec::SORTED_SETS),
         ("sorted-set", CommandSpec::SORTED_RANGES),
         ("sorted-set", CommandSpec::SORTED_ALGEBRA),
+        ("list", CommandSpec::LISTS),
+        ("list", CommandSpec::LIST_ELEMENTS),
         ("scripting", CommandSpec::SCRIPTS),
         ("pubsub", CommandSpec::PUBSUB),
     ];

@@ -8,6 +8,8 @@ mod algebra;
 mod arguments;
 pub(super) mod hashes;
 mod interval;
+pub(super) mod list_elements;
+pub(super) mod lists;
 mod operation;
 pub(super) mod position;
 mod prelude;
