@@ -38,6 +38,7 @@ pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] = by_tag(&[
     collections::hashes::WRITES,
     collections::list_elements::WRITES,
     collections::lists::WRITES,
+    collections::sets::WRITES,
     collections::sorted_algebra::WRITES,
     collections::sorted_ranges::WRITES,
     collections::sorted_sets::WRITES,
@@ -61,6 +62,7 @@ pub(super) static READS: [Option<Decoder<Read>>; 256] = by_tag(&[
     collections::hashes::READS,
     collections::list_elements::READS,
     collections::lists::READS,
+    collections::sets::READS,
     collections::sorted_algebra::READS,
     collections::sorted_ranges::READS,
     collections::sorted_sets::READS,
@@ -95,6 +97,7 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
         ("sorted-set", CommandSpec::SORTED_ALGEBRA),
         ("list", CommandSpec::LISTS),
         ("list", CommandSpec::LIST_ELEMENTS),
+        ("set", CommandSpec::SETS),
         ("scripting", CommandSpec::SCRIPTS),
         ("pubsub", CommandSpec::PUBSUB),
     ];

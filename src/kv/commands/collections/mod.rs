@@ -13,6 +13,7 @@ pub(super) mod lists;
 mod operation;
 pub(super) mod position;
 mod prelude;
+pub(super) mod sets;
 pub(super) mod sorted_algebra;
 pub(super) mod sorted_ranges;
 pub(super) mod sorted_sets;
