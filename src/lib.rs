@@ -53,6 +53,7 @@
 pub mod base;
 pub mod kv;
 pub mod raft;
+mod script;
 pub mod wire;
 
 pub mod net;

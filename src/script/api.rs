@@ -1,0 +1,66 @@
+//! The inputs and results of a script.
+
+use bytes::Bytes;
+
+use super::sha::Sha;
+use crate::kv::{Error, Reply};
+
+/// A script with its inputs.
+pub(crate) struct Invocation<'a> {
+    /// The digest of `source`.
+    pub sha: Sha,
+    pub source: &'a [u8],
+    pub keys: &'a [Bytes],
+    pub args: &'a [Bytes],
+    /// Seeds `math.random`.
+    pub seed: u64,
+    pub budget: Budget,
+}
+
+/// The resources that one invocation may use.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Budget {
+    /// Lua instructions, plus the equivalent work of library functions. This only approximates time, because one
+    /// instruction may copy or compare long strings. [`Host::interrupt`] enforces a deadline.
+    pub steps: u64,
+    /// The growth of the Lua heap.
+    pub memory_bytes: usize,
+    /// The strings of the reply, plus 16 bytes for each element.
+    pub reply_bytes: usize,
+}
+
+impl Default for Budget {
+    fn default() -> Budget {
+        Budget {
+            steps: 50_000_000,
+            memory_bytes: 32 << 20,
+            reply_bytes: 8 << 20,
+        }
+    }
+}
+
+/// The server, as a running script sees it.
+pub(crate) trait Host {
+    /// Executes a command. `args` starts with its name. A command that fails returns an error reply, which the script
+    /// may handle; `Err` aborts the script.
+    fn call(&mut self, args: Vec<Bytes>) -> Result<Reply, Error>;
+
+    /// Whether the caller's ACL permits a command, or `None` if the command is unknown.
+    fn is_permitted(&mut self, args: Vec<Bytes>) -> Option<bool>;
+
+    /// Polled frequently while the script runs. An error aborts the script.
+    fn interrupt(&mut self) -> Option<Error>;
+}
+
+/// How a script ended.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// It returned this reply, which may be an error.
+    Returned(Reply),
+    /// It raised this error. As in Redis, its effects so far are kept.
+    Failed(Reply),
+    /// It does not compile, so it did not run.
+    Rejected(Error),
+    /// It exceeded a limit or was interrupted. The caller must discard its effects.
+    Aborted(Error),
+}

@@ -1,0 +1,174 @@
+//! One Lua interpreter, and the steps of an invocation.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
+
+use super::api::{Budget, Host, Invocation, Outcome};
+use super::cache::{CACHE_BYTES_MAX, Cache};
+use super::flags::Flags;
+use super::library::Libraries;
+use super::runtime::{Compiler, Context, Fallible, Limit, c_text, to_reply};
+use super::sha::Sha;
+use crate::kv::{Error, Reply};
+
+const CHUNK_NAME: &str = "@user_script";
+/// How many stack frames are searched for the line that failed.
+const FRAMES_MAX: usize = 16;
+/// A heap of this size is collected as soon as the script has ended.
+const IDLE_BYTES_MAX: usize = 2 * CACHE_BYTES_MAX;
+
+/// Its methods return `Err` when the script is aborted. The engine must then be dropped.
+pub(super) struct Engine {
+    context: Rc<Context>,
+    compiler: Compiler,
+    libraries: Libraries,
+    cache: Cache,
+    /// The real globals. Scripts see a read-only view.
+    globals: Table,
+    xpcall: Function,
+    /// The error handler, which sets `failed_line`.
+    locate: Function,
+    failed_line: Rc<Cell<Option<usize>>>,
+    lua: Lua,
+}
+
+impl Engine {
+    pub(super) fn new() -> mlua::Result<Engine> {
+        let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
+        let globals = lua.globals();
+        let xpcall = globals.get("xpcall")?;
+        let context = Rc::new(Context::new(&lua)?);
+        let compiler = Compiler::new(&lua)?;
+        let libraries = Libraries::install(&lua, &context, &compiler)?;
+        let failed_line = Rc::new(Cell::new(None));
+        let line = failed_line.clone();
+        let locate = lua.create_function(move |lua, error: Value| {
+            line.set(current_line(lua));
+            Ok(error)
+        })?;
+        Ok(Engine {
+            context,
+            compiler,
+            libraries,
+            cache: Cache::default(),
+            globals,
+            xpcall,
+            locate,
+            failed_line,
+            lua,
+        })
+    }
+
+    pub(super) fn check(
+        &mut self,
+        sha: Sha,
+        source: &[u8],
+        budget: Budget,
+        host: &mut dyn Host,
+    ) -> Result<Result<(), Error>, Error> {
+        let (lua, context) = (self.lua.clone(), self.context.clone());
+        let result = context
+            .bridge()
+            .lend(&lua, host, || self.compiled(sha, source, budget));
+        Ok(context.finish(result)?.map(drop))
+    }
+
+    pub(super) fn run(&mut self, invocation: &Invocation<'_>, host: &mut dyn Host) -> Result<Outcome, Error> {
+        let (lua, context) = (self.lua.clone(), self.context.clone());
+        let result = context.bridge().lend(&lua, host, || {
+            match self.compiled(invocation.sha, invocation.source, invocation.budget)? {
+                Ok(function) => self.execute(&function, invocation),
+                Err(error) => Ok(Outcome::Rejected(error)),
+            }
+        });
+        context.finish(result)
+    }
+
+    /// Compilation has a budget of its own, so that the result of a script does not depend on the cache.
+    fn compiled(&mut self, sha: Sha, source: &[u8], budget: Budget) -> Fallible<Result<Function, Error>> {
+        if let Some(function) = self.cache.get(&self.lua, sha)? {
+            return Ok(Ok(function));
+        }
+        let code = match Flags::split(source) {
+            Ok((_, code)) => code,
+            Err(error) => return Ok(Err(error)),
+        };
+        self.release_memory()?;
+        let compiled = self.context.metered(&self.lua, budget, || {
+            self.compiler
+                .compile(&self.lua, &self.context, code, CHUNK_NAME.as_bytes())
+        })?;
+        Ok(match compiled {
+            Ok(chunk) => {
+                self.cache.insert(&self.lua, sha, &chunk.function, chunk.bytes)?;
+                Ok(chunk.function)
+            }
+            Err(problem) => Err(Error::custom(format!(
+                "ERR Error compiling script (new function): {problem}"
+            ))),
+        })
+    }
+
+    fn execute(&self, function: &Function, invocation: &Invocation<'_>) -> Fallible<Outcome> {
+        for (name, strings) in [("KEYS", invocation.keys), ("ARGV", invocation.args)] {
+            self.globals.raw_set(
+                name,
+                self.lua
+                    .create_sequence_from(strings.iter().map(LuaString::wrap))?,
+            )?;
+        }
+        self.libraries.reset(invocation.seed);
+        let (returned, value): (bool, Value) = self.context.metered(&self.lua, invocation.budget, || {
+            Ok(self.xpcall.call((function, &self.locate))?)
+        })?;
+        let outcome = if returned {
+            Outcome::Returned(to_reply(&self.context, value, self.libraries.is_resp3())?)
+        } else {
+            Outcome::Failed(self.error_reply(value, invocation)?)
+        };
+        self.release_memory()?;
+        Ok(outcome)
+    }
+
+    fn error_reply(&self, error: Value, invocation: &Invocation<'_>) -> Fallible<Reply> {
+        let message = match self.context.caught(&self.lua, error)? {
+            Value::Table(table) => match self.lua.coerce_string(table.raw_get("err")?)? {
+                Some(text) => c_text(&text),
+                None => "ERR unknown error".into(),
+            },
+            Value::String(text) => format!("ERR {}", c_text(&text)),
+            other => format!("ERR {}", other.to_string()?),
+        };
+        if message.len() > invocation.budget.reply_bytes {
+            return Err(Limit::Reply.into());
+        }
+        let line = self
+            .failed_line
+            .take()
+            .map(|line| format!(", on {CHUNK_NAME}:{line}."));
+        let text = format!("{message} script: {}{}", invocation.sha, line.unwrap_or_default());
+        Ok(Reply::Error(Error::custom(text)))
+    }
+
+    fn release_memory(&self) -> mlua::Result<()> {
+        if self.lua.used_memory() > IDLE_BYTES_MAX {
+            self.globals.raw_set("KEYS", false)?;
+            self.globals.raw_set("ARGV", false)?;
+            self.lua.gc_collect()?;
+        }
+        Ok(())
+    }
+}
+
+/// The line that the script's innermost function is executing.
+fn current_line(lua: &Lua) -> Option<usize> {
+    (1..=FRAMES_MAX).find_map(|level| {
+        lua.inspect_stack(level, |frame| {
+            frame
+                .current_line()
+                .filter(|_| frame.source().source.as_deref() == Some(CHUNK_NAME))
+        })?
+    })
+}

@@ -1,0 +1,68 @@
+//! The functions that scripts can call.
+//!
+//! The instruction hook does not fire inside C functions. One of Lua's own functions is therefore exposed unchanged
+//! only if its time is at most linear in the size of the heap. The others are guarded or replaced.
+
+mod base;
+mod bit;
+mod json;
+mod math;
+mod msgpack;
+mod pattern;
+mod redis;
+mod string;
+mod structs;
+mod table;
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use mlua::Lua;
+
+use super::runtime::{Compiler, Context, Module, SANDBOX_NAME};
+
+/// The library state that a script can change.
+#[derive(Default)]
+pub(super) struct Libraries {
+    redis: Rc<redis::Session>,
+    random: Rc<math::Random>,
+    json: Rc<Cell<json::Settings>>,
+}
+
+impl Libraries {
+    /// Installs the libraries as globals, and makes the compiler's environment a read-only view of them.
+    pub(super) fn install(lua: &Lua, context: &Rc<Context>, compiler: &Compiler) -> mlua::Result<Libraries> {
+        let load = |source: &'static str| lua.load(source).set_name(format!("={SANDBOX_NAME}"));
+        let libraries = Libraries::default();
+        let globals = Module::new(lua, context, lua.globals());
+        let strings = globals.child("string")?;
+        let views = base::Views::new(lua)?;
+        let helpers = globals.child("helpers")?;
+        base::install(&globals, &helpers, compiler, &views)?;
+        json::install(&globals.child("cjson")?, &libraries.json, &strings.get("format")?)?;
+        string::install(
+            &strings,
+            &helpers,
+            load("return function(table, key) return table[key] end").call(())?,
+        )?;
+        table::install(&globals.child("table")?, &views)?;
+        math::install(&globals.child("math")?, &libraries.random)?;
+        bit::install(&globals.child("bit")?)?;
+        msgpack::install(&globals.child("cmsgpack")?)?;
+        structs::install(&globals.child("struct")?)?;
+        redis::install(&globals.child("redis")?, &libraries.redis)?;
+        load(include_str!("sandbox.lua")).call::<()>((compiler.environment(), views.targets()))?;
+        Ok(libraries)
+    }
+
+    /// Prepares for the next script.
+    pub(super) fn reset(&self, seed: u64) {
+        self.redis.reset();
+        self.random.reset(seed);
+        self.json.take();
+    }
+
+    pub(super) fn is_resp3(&self) -> bool {
+        self.redis.is_resp3()
+    }
+}

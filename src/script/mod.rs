@@ -1,0 +1,50 @@
+//! Runs Lua scripts in a sandbox that provides the environment of Redis 7 (see `docs/scripts.md`).
+//!
+//! Each thread keeps one interpreter. It is only a cache: a script cannot change what later scripts see, so callers
+//! own no engine state. The caller's [`Host`] executes commands and watches the clock.
+
+mod api;
+mod cache;
+mod engine;
+mod flags;
+mod library;
+mod runtime;
+mod sha;
+
+use std::cell::Cell;
+
+pub(crate) use api::{Budget, Host, Invocation, Outcome};
+pub(crate) use flags::Flags;
+pub(crate) use sha::Sha;
+
+use crate::kv::Error;
+use engine::Engine;
+use runtime::abort_reason;
+
+thread_local! {
+    static ENGINE: Cell<Option<Box<Engine>>> = const { Cell::new(None) };
+}
+
+/// Runs a script, compiling it first unless it is cached.
+pub(crate) fn run(invocation: Invocation<'_>, host: &mut dyn Host) -> Outcome {
+    with_engine(|engine| engine.run(&invocation, host)).unwrap_or_else(Outcome::Aborted)
+}
+
+/// Checks that a script compiles within the budget. Uses `host` only for interrupts.
+pub(crate) fn check(sha: Sha, source: &[u8], budget: Budget, host: &mut dyn Host) -> Result<(), Error> {
+    with_engine(|engine| engine.check(sha, source, budget, host))?
+}
+
+/// Replaces the interpreter after an abort, which may have interrupted the sandbox's own code.
+fn with_engine<T>(work: impl FnOnce(&mut Engine) -> Result<T, Error>) -> Result<T, Error> {
+    let mut engine = match ENGINE.take() {
+        Some(engine) => engine,
+        None => Box::new(Engine::new().map_err(|error| abort_reason(&error))?),
+    };
+    let result = work(&mut engine)?;
+    ENGINE.set(Some(engine));
+    Ok(result)
+}
+
+#[cfg(test)]
+mod tests;

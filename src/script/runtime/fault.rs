@@ -1,0 +1,105 @@
+//! The errors of library functions, and the limits that abort a script.
+
+use mlua::Value;
+
+use crate::kv::{Code, Error};
+
+/// The recursion limit of the pattern matcher and the codecs. Lua has the same limit for nested C calls.
+pub const DEPTH_MAX: usize = 200;
+
+pub type Fallible<T> = Result<T, Fault>;
+
+/// Why a library function failed. Scripts can catch all but `Abort`.
+#[derive(Debug)]
+pub enum Fault {
+    /// Raised as a string, after the caller's position.
+    Message(String),
+    /// Like `Message`, for the argument with this number.
+    Argument(usize, String),
+    /// Raised as the table `{err = ...}`.
+    Reply(&'static str),
+    /// Raised unchanged.
+    Value(Value),
+    Abort(Error),
+}
+
+impl Fault {
+    pub fn message(text: impl Into<String>) -> Fault {
+        Fault::Message(text.into())
+    }
+
+    pub fn argument(number: usize, text: impl Into<String>) -> Fault {
+        Fault::Argument(number, text.into())
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Limit {
+    Steps,
+    Memory,
+    Nesting,
+    Values,
+    Reply,
+}
+
+impl Limit {
+    /// Recognises the interpreter's own limits. Lua reports them only by their messages.
+    pub fn reported_by(message: &[u8]) -> Option<Limit> {
+        match message {
+            b"not enough memory" => Some(Limit::Memory),
+            b"error in error handling" => Some(Limit::Nesting),
+            _ if message.ends_with(b": stack overflow") || message.ends_with(b"C stack overflow") => {
+                Some(Limit::Nesting)
+            }
+            b"stack overflow" => Some(Limit::Nesting),
+            _ => None,
+        }
+    }
+
+    pub fn error(self) -> Error {
+        let limit = match self {
+            Limit::Steps => "instruction limit",
+            Limit::Memory => "memory limit",
+            Limit::Nesting => "nesting limit (stack overflow)",
+            Limit::Values => "limit on the arguments and results of one call",
+            Limit::Reply => "reply size limit",
+        };
+        Error::new(
+            Code::Err,
+            format!("script exceeded the {limit}; nothing was written"),
+        )
+    }
+}
+
+/// mlua fails only when a resource is exhausted, because the engine runs all of a script's code under `pcall`.
+pub fn abort_reason(error: &mlua::Error) -> Error {
+    match error {
+        mlua::Error::CallbackError { cause, .. } => abort_reason(cause),
+        mlua::Error::MemoryError(_) => Limit::Memory.error(),
+        mlua::Error::StackError => Limit::Values.error(),
+        other => {
+            let text = other.to_string();
+            let line = text.lines().next().unwrap_or_default();
+            let line = line.trim_start_matches("runtime error: ");
+            match Limit::reported_by(line.as_bytes()) {
+                Some(limit) => limit.error(),
+                None => Error::new(
+                    Code::Err,
+                    format!("the Lua interpreter failed ({line}); nothing was written"),
+                ),
+            }
+        }
+    }
+}
+
+impl From<Limit> for Fault {
+    fn from(limit: Limit) -> Fault {
+        Fault::Abort(limit.error())
+    }
+}
+
+impl From<mlua::Error> for Fault {
+    fn from(error: mlua::Error) -> Fault {
+        Fault::Abort(abort_reason(&error))
+    }
+}

@@ -1,0 +1,14 @@
+//! What the engine and the libraries share: limits, errors, access to the host, and conversions.
+
+mod bridge;
+mod call;
+mod compiler;
+mod context;
+mod convert;
+mod fault;
+
+pub(super) use call::{Buffer, Call, Module, c_string, c_text, number_of, type_name};
+pub(super) use compiler::Compiler;
+pub(super) use context::{Context, SANDBOX_NAME, VALUE_STEPS};
+pub(super) use convert::{from_reply, to_reply};
+pub(super) use fault::{DEPTH_MAX, Fallible, Fault, Limit, abort_reason};
