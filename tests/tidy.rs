@@ -12,11 +12,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The layers of `docs/internals/architecture.md`. A module uses only modules of a smaller number.
-const LAYERS: [(&str, u32); 16] = [
+const LAYERS: [(&str, u32); 17] = [
     ("base", 1),
     ("raft", 2),
     ("kv", 2),
     ("wire", 3),
+    ("script", 3),
     ("storage", 4),
     ("net", 4),
     ("transport", 4),
