@@ -1,0 +1,115 @@
+// The health banner: the verdict, the latest election, and the problems of STATUS with their remedies.
+
+import { find, html, patch } from "./dom.js";
+import { age, integer, nodes } from "./format.js";
+import { isDown, leaderOf, linkBetween } from "./model.js";
+
+const banner = find("banner", HTMLElement);
+
+/** @typedef {{ tone: string, title: string, text: string }} Verdict */
+
+/**
+ * @param {Frame} frame
+ * @returns {Verdict}
+ */
+function verdictOf(frame) {
+  const voters = frame.members.filter(({ voter }) => voter);
+  const needed = Math.floor(voters.length / 2) + 1;
+  if (voters.length === 0) return { tone: "warn", title: "Not a member", text: "This node has not joined a cluster." };
+  if (frame.health === "no_quorum") {
+    const scope = frame.observer ? ` through node ${frame.observer}` : "";
+    const text = `Writes and consistent reads${scope} fail until ${needed} of ${voters.length} voters are in contact.`;
+    return { tone: "bad", title: "No quorum", text };
+  }
+  const leader = leaderOf(frame);
+  if (frame.health === "leaderless" || (leader && isDown(leader))) {
+    return { tone: "bad", title: "No leader", text: "A quorum is connected. Requests wait for an election." };
+  }
+  const lost = frame.members.filter(
+    (member) => isDown(member) || (leader && ["down", "silent"].includes(linkBetween(leader, member).state)),
+  );
+  const cutOff = lost.filter((member) => member !== leader);
+  const spare = voters.filter((voter) => !cutOff.includes(voter)).length - needed;
+  let margin = `The cluster tolerates ${spare} ${cutOff.length > 0 ? "more " : ""}failure${spare === 1 ? "" : "s"}.`;
+  if (spare === 0) margin = `One ${cutOff.length > 0 ? "more " : ""}failure stops the cluster.`;
+  if (spare < 0) margin = "It cannot commit.";
+  if (cutOff.length > 0) {
+    const text = `The leader cannot reach ${nodes(cutOff.map(({ id }) => id))}. ${margin}`;
+    return { tone: "warn", title: "Degraded", text };
+  }
+  if (frame.health === "healthy") return { tone: "good", title: "Healthy", text: margin };
+  return { tone: "warn", title: "Degraded", text: "The cluster has a leader, but a member or link needs attention." };
+}
+
+/**
+ * Lists a problem once, even if several members report it with different durations.
+ * @param {Frame} frame
+ */
+function problemsOf(frame) {
+  /** @type {Map<string, { text: string, ids: number[] }>} */
+  const groups = new Map();
+  for (const { id, view } of frame.members) {
+    for (const text of view?.problems ?? []) {
+      const key = text.replace(/ for \d+ s/, "");
+      groups.set(key, { text, ids: [...(groups.get(key)?.ids ?? []), id] });
+    }
+  }
+  return [...groups.values()].map(({ text, ids }) => {
+    // The remedy follows the first colon outside parentheses.
+    const [, fault = text, remedy] = /^(.*?)(: (?![^(]*\)).*)$/s.exec(text) ?? [];
+    return html("li", {}, html("span", {}, html("b", {}, fault), remedy), html("small", {}, `on ${nodes(ids)}`));
+  });
+}
+
+/**
+ * @param {Verdict} verdict
+ * @param {import("./dom.js").Child[]} details
+ */
+function show({ tone, title, text }, ...details) {
+  banner.className = `card ${tone}`;
+  document.title = `${title} · raftline`;
+  const sign = html("span", { class: "sign", "aria-hidden": "true" }, tone === "good" ? "✓" : "!");
+  const words = html("div", {}, html("h2", { "aria-live": "polite" }, title), html("p", {}, text));
+  patch(banner, html("div", "verdict", sign, words), ...details);
+}
+
+/**
+ * @param {Frame} frame
+ * @param {TimelineEvent[]} events
+ */
+export function renderBanner(frame, events) {
+  const election = events.findLast(({ kind, term }) => kind === "elected" && term === frame.term);
+  const commits = frame.members.flatMap(({ view }) => view?.commit ?? []);
+  const figures = Object.entries({
+    Leader: frame.leader ? `node ${frame.leader}` : "none",
+    Term: commits.length > 0 ? frame.term : "–",
+    Commit: commits.length > 0 ? integer(Math.max(...commits)) : "–",
+    Up: `${frame.members.filter((member) => !isDown(member)).length} of ${frame.members.length}`,
+  });
+  const problems = problemsOf(frame);
+  show(
+    verdictOf(frame),
+    html("dl", {}, ...figures.map(([name, value]) => html("div", {}, html("dt", {}, name), html("dd", {}, value)))),
+    html("ul", { id: "problems", hidden: problems.length === 0 && "", tabindex: 0 }, ...problems),
+    election &&
+      election.receivedAt <= frame.at &&
+      html(
+        "p",
+        { id: "election" },
+        html("span", {}, `term ${election.term}: ${election.text}`),
+        html("small", {}, `${age(frame.at - election.at_ms)} ago`),
+      ),
+  );
+}
+
+/**
+ * Replaces the verdict, which can no longer be trusted.
+ * @param {Frame | undefined} last
+ * @param {string} reason
+ */
+export function renderOutage(last, reason) {
+  if (!last) return show({ tone: reason && "bad", title: reason ? "No data" : "Connecting", text: reason });
+  const advice = last.dev ? "Check that raftline dev is running." : "Try the console of another member.";
+  const text = `The last update was ${age(Date.now() - last.at)} ago. ${reason} ${advice}`;
+  show({ tone: "bad", title: "Stale data", text });
+}

@@ -1,0 +1,68 @@
+// Connects the event stream to the panels.
+
+import { renderBanner, renderOutage } from "./banner.js";
+import { renderCharts } from "./charts.js";
+import { connect } from "./connection.js";
+import { Controls } from "./controls.js";
+import { find, html, patch } from "./dom.js";
+import { age, clock } from "./format.js";
+import { renderLogs } from "./logs.js";
+import { renderMembers } from "./members.js";
+import { freezePackets, launchPackets } from "./packets.js";
+import { Recording } from "./recording.js";
+import { Timeline } from "./timeline.js";
+import { renderTopology } from "./topology.js";
+
+const STALE_MS = 3000;
+
+const panels = find("panels", HTMLElement);
+const recording = new Recording();
+const controls = new Controls(render);
+const timeline = new Timeline(recording, () => {
+  freezePackets(timeline.frozen);
+  render();
+});
+let failure = "";
+
+const isStale = () => Date.now() - (recording.frames.at(-1)?.at ?? 0) > STALE_MS;
+
+function drawMode() {
+  const { frozen, current } = timeline;
+  if (!frozen) return isStale() ? html("span", "chip dot bad", "Disconnected") : html("span", "chip dot good", "Live");
+  // The page has no frame of an event that happened while it was not watching.
+  const gap = current ? frozen.at - current.at_ms : 0;
+  return html("span", "chip dot warn", `Frozen at ${clock(frozen.at)}`, gap > 1000 && `, ${age(gap)} after the event`);
+}
+
+function render() {
+  const latest = recording.frames.at(-1);
+  if (!latest) return renderOutage(undefined, failure);
+  const frame = timeline.frozen ?? latest;
+  const isOutage = isStale() && !timeline.frozen;
+  panels.hidden = false;
+  panels.classList.toggle("stale", isOutage);
+  const source = frame.dev ? "dev cluster" : `${frame.cluster}, seen from node ${frame.observer}`;
+  patch(find("source", HTMLElement), source);
+  patch(find("mode", HTMLElement), drawMode());
+  if (isOutage) renderOutage(latest, failure);
+  else renderBanner(frame, recording.events);
+  renderLogs(frame);
+  renderTopology(frame, controls.selected);
+  renderCharts(frame, recording.samples, recording.events);
+  renderMembers(frame);
+  timeline.render();
+  controls.render(latest);
+}
+
+connect(
+  (view) => {
+    failure = "";
+    const frame = recording.add(view, Date.now());
+    if (!timeline.frozen) launchPackets(frame);
+    render();
+  },
+  (reason) => (failure = reason),
+);
+setInterval(() => isStale() && !document.hidden && render(), 500);
+addEventListener("resize", render);
+render();

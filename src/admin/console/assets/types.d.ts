@@ -1,0 +1,120 @@
+// The JSON of /events, as src/node/diagnostics/ defines it, and the types that the console derives from it.
+
+interface ClusterView {
+  cluster: string;
+  observer: number | null;
+  health: "healthy" | "degraded" | "leaderless" | "no_quorum";
+  term: number;
+  leader: number | null;
+  members: ClusterMember[];
+  dev?: Condition[];
+}
+
+interface ClusterMember {
+  id: number;
+  voter: boolean;
+  peer: string;
+  client: string;
+  version: string | null;
+  reachable: boolean;
+  view: MemberView | null;
+}
+
+interface Condition {
+  id: number;
+  running: boolean;
+  paused: boolean;
+  isolated: boolean;
+  delayed: boolean;
+}
+
+interface MemberView {
+  at_ms: number;
+  role: string;
+  term: number;
+  election_in_ms: number | null;
+  election_timeout_ms: number;
+  commit: number;
+  applied: number;
+  durable: number;
+  last_index: number;
+  snapshot_index: number;
+  tail: number[];
+  keys: number;
+  bytes: number;
+  problems: string[];
+  peers: { id: number; link: Link | null; progress: Progress | null }[];
+  history: { cursor: Cursor; events: RaftEvent[]; samples: Sample[]; messages: Traced[] };
+}
+
+interface Cursor {
+  started_ms: number;
+  events: number;
+  samples: number;
+  messages: number;
+}
+
+interface Link {
+  state: "up" | "silent" | "down";
+  silent_ms: number | null;
+  rtt_us: number | null;
+}
+
+interface Progress {
+  state: string;
+  match_index: number;
+  next_index: number;
+  inflight: number;
+  requests: { id: number; last_index: number }[];
+}
+
+interface RaftEvent {
+  at_ms: number;
+  term: number;
+  kind: string;
+  text: string;
+}
+
+interface Sample {
+  at_ms: number;
+  span_ms: number;
+  reads: number;
+  writes: number;
+  commit: { p50_us: number; p99_us: number } | null;
+  fsync: { p50_us: number; p99_us: number } | null;
+  lag: number;
+}
+
+interface Traced {
+  at_ms: number;
+  from: number;
+  to: number;
+  name: string;
+  rejected: boolean;
+  append?: { id: number; last_index: number; match_before: number | null; match_after: number | null };
+}
+
+interface Member extends ClusterMember {
+  /** The latest view that was received, and when. It outlives `view`. */
+  known?: { view: MemberView; at: number };
+  condition?: Condition;
+  /** Its latest responses to AppendEntries in this term. */
+  responses: Traced[];
+}
+
+/** The cluster at one moment. Times from here on are by the browser's clock. */
+interface Frame extends ClusterView {
+  at: number;
+  members: Member[];
+}
+
+interface TimelineEvent extends RaftEvent {
+  key: string;
+  node: number;
+  receivedAt: number;
+}
+
+interface Point {
+  x: number;
+  y: number;
+}
