@@ -27,6 +27,12 @@ pub fn is_address(text: &str, port_min: u16) -> bool {
     host_is_good && digits && port.parse::<u16>().is_ok_and(|port| port >= port_min)
 }
 
+/// Splits `HOST:PORT`. The brackets around an IPv6 address are not part of the host.
+pub(crate) fn split_address(address: &str) -> (&str, &str) {
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
+    (host.trim_matches(['[', ']']), port)
+}
+
 /// Whether the host is `0.0.0.0` or `[::]`, which one can listen on but not connect to.
 pub fn is_unspecified(text: &str) -> bool {
     text.parse::<SocketAddr>()
@@ -71,6 +77,12 @@ mod tests {
         }
         assert!(is_address("h:0", 0));
         assert!(is_unspecified("0.0.0.0:7") && is_unspecified("[::]:7") && !is_unspecified("h:7"));
+    }
+
+    #[test]
+    fn an_ipv6_host_has_no_brackets() {
+        assert_eq!(split_address("[::1]:7238"), ("::1", "7238"));
+        assert_eq!(split_address("db-1:7238"), ("db-1", "7238"));
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! The client port: the line protocol and RESP. It knows the cluster only through [`Node`](crate::node::Node).
 //!
 //! Each subdirectory imports only those before it: `protocol` (bytes to arguments, replies to bytes), `commands`
-//! (arguments to actions), `acl`, `scan`, `service` (shared state), `introspection`, `connection` and `listener`.
+//! (arguments to actions), `acl`, `scan`, `discovery`, `service` (shared state), `introspection`, `connection` and
+//! `listener`.
 //!
 //! **Order.** A connection sees the effects of its requests in order, on any node. Writes are pipelined, and reach the
 //! leader in order. A read waits for earlier writes, and a write for earlier reads. MULTI queues commands locally, and
@@ -17,6 +18,7 @@
 mod acl;
 mod commands;
 mod connection;
+mod discovery;
 mod introspection;
 mod listener;
 mod protocol;

@@ -16,7 +16,9 @@ use crate::node::{Delivery, SWITCH_MASTER, TopicKind};
 
 use super::auth::User;
 use crate::client::commands::administration::Administration;
-use crate::client::commands::{self, Action, CommandSpec, Flag, Place, Repeat, TransactionAction};
+use crate::client::commands::{
+    self, Action, CommandSpec, ConnectionAction, Flag, Place, Repeat, TransactionAction,
+};
 use crate::client::protocol::words::Words;
 
 /// `+read`, `+@read`, `-flushall`: whether these commands are allowed.
@@ -123,8 +125,13 @@ impl Permissions {
             let last = user.commands.iter().rev().find(|rule| applies_to(rule));
             last.is_some_and(|rule| rule.allows)
         };
-        let may_use =
-            |spec: &&CommandSpec| is_unrestricted(spec) || is_allowed(&|rule| rule.applies_to(spec));
+        let may_use = |spec: &&CommandSpec| {
+            let names_it =
+                |rule: &Rule| matches!(rule.target, RuleTarget::Command(_)) && rule.applies_to(spec);
+            // Clients need discovery to connect, so only a rule with the command's name denies it.
+            let is_default = spec.group == "cluster" && !user.commands.iter().any(names_it);
+            is_unrestricted(spec) || is_default || is_allowed(&|rule| rule.applies_to(spec))
+        };
         let names: Vec<&str> = commands::specs().filter(may_use).map(|spec| spec.name).collect();
         let patterns = user.keys.iter().map(|key| key.clone().into()).collect();
         Permissions {
@@ -234,8 +241,9 @@ impl Permissions {
                 .names
                 .iter()
                 .try_for_each(|name| self.check_topic(change.kind, name)),
-            // It shows other users' arguments.
-            Action::Administer(Administration::SlowlogGet(_)) => self.grants.check_range(b"", None),
+            // These show other users' arguments.
+            Action::Administer(Administration::SlowlogGet(_))
+            | Action::Connection(ConnectionAction::Monitor) => self.grants.check_range(b"", None),
             // The steps of EXEC were checked when they were queued.
             Action::Transaction(_)
             | Action::Unfeed

@@ -101,29 +101,19 @@ const FAMILIES: &[Family] = &[
     },
     Family {
         instead: "functions are not supported: use EVAL",
-        names: &["FCALL", "FCALL_RO", "FUNCTION"],
+        names: &["FCALL", "FCALL_RO"],
     },
     Family {
         instead: "replication is automatic: manage members with RAFT ADD and RAFT REMOVE",
-        names: &[
-            "FAILOVER",
-            "MIGRATE",
-            "PSYNC",
-            "REPLCONF",
-            "REPLICAOF",
-            "SENTINEL",
-            "SLAVEOF",
-            "SYNC",
-        ],
+        names: &["FAILOVER", "MIGRATE", "REPLICAOF", "SLAVEOF"],
     },
     Family {
         instead: "only database 0 exists: use COPY to copy a key, and RANGE or PREFIX to read many",
         names: &["DUMP", "MOVE", "RESTORE", "RESTORE-ASKING", "SWAPDB"],
     },
     Family {
-        instead: "monitoring other clients is not supported: SLOWLOG lists slow commands, and INFO commandstats \
-             counts all commands",
-        names: &["MONITOR"],
+        instead: "RDB files and Redis replicas are not supported: use raftline backup, or RAFT ADD",
+        names: &["PSYNC", "REPLCONF", "SYNC"],
     },
 ];
 

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::administration::Administration;
+use super::discovery::Discovery;
 use super::login::Login;
 use crate::client::protocol::reply::Response;
 use crate::kv::{Mutation, Query, Read, Reply, Scan};
@@ -113,7 +114,12 @@ pub(crate) enum Page {
     /// RAFT MEMBERS.
     Members,
     Role,
-    Wait,
+    Wait {
+        count: i64,
+        timeout_ms: u64,
+    },
+    /// SENTINEL, CLUSTER.
+    Discovery(Box<Discovery>),
     LastSave,
     /// MEMORY STATS.
     MemoryStats,
@@ -160,8 +166,9 @@ pub(crate) enum ConnectionAction {
     Login(Login),
     /// ACL WHOAMI.
     WhoAmI,
-    /// READ, READONLY.
+    /// READ.
     ReadMode(ReadMode),
+    ReadOnly,
     /// READWRITE.
     DefaultReadMode,
     /// CLIENT REPLY ON, OFF.
@@ -178,6 +185,7 @@ pub(crate) enum ConnectionAction {
     Id,
     /// CLIENT INFO.
     Info,
+    Monitor,
     Time,
     Quit,
     Reset,

@@ -75,7 +75,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
     }),
     spec("READONLY", 1, &[Flag::Connection, Flag::Fast], Keys::NONE)
         .summary("the same as READ stale: this connection reads this node's local state")
-        .parser(|_| connection(ConnectionAction::ReadMode(ReadMode::Stale))),
+        .parser(|_| connection(ConnectionAction::ReadOnly)),
     spec("READWRITE", 1, &[Flag::Connection, Flag::Fast], Keys::NONE)
         .summary("resets this connection's read mode to raft.read_mode")
         .parser(|_| connection(ConnectionAction::DefaultReadMode)),

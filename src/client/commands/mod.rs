@@ -10,6 +10,7 @@ pub(super) mod administration;
 mod client;
 mod command;
 mod connection;
+pub(super) mod discovery;
 mod feeds;
 pub(super) mod login;
 mod node;
@@ -36,7 +37,7 @@ pub(crate) use action::{
 pub(crate) type CommandSpec = kv::CommandSpec<Action>;
 
 /// This layer's families: Redis's name for the group, the commands, and the `kv` command that they precede in `HELP`.
-const FAMILIES: [(&str, &[CommandSpec], Option<&str>); 10] = [
+const FAMILIES: [(&str, &[CommandSpec], Option<&str>); 11] = [
     ("generic", &[scans::RANDOM_KEY], Some("LEASE")),
     ("generic", &[once::ONCE], Some("SESSION")),
     ("generic", &[once::SEQ], Some("DBSIZE")),
@@ -46,6 +47,7 @@ const FAMILIES: [(&str, &[CommandSpec], Option<&str>); 10] = [
     ("pubsub", feeds::SPECS, None),
     ("server", node::SPECS, None),
     ("server", server::SPECS, None),
+    ("cluster", discovery::SPECS, None),
     ("connection", connection::SPECS, None),
 ];
 
@@ -137,6 +139,16 @@ pub(crate) fn parse(words: &Words) -> Result<Action, Error> {
 /// Looks up the command of a request.
 pub(crate) fn place_of(words: &Words) -> Option<Place> {
     words.get(0).and_then(place)
+}
+
+/// The names of a request's command and subcommand.
+pub(crate) fn subcommand_of(words: &Words) -> Option<(&'static str, &'static str)> {
+    let (asked, spec) = (words.get(1)?, find(words.get(0)?)?);
+    let mut names = spec.subcommands.iter().map(|Subcommand(name, ..)| *name);
+    Some((
+        spec.name,
+        names.find(|name| name.as_bytes().eq_ignore_ascii_case(asked))?,
+    ))
 }
 
 /// Like [`parse`], for a request that was already looked up with [`place_of`].

@@ -5,7 +5,9 @@ use crate::client::protocol::reply::{Response, value};
 use crate::kv::{Error, Query, Reply};
 use crate::node::Operation;
 
-use super::{Action, Args, CommandSpec, Flag, Keys, Page, Subcommand, acl, answer, err, spec};
+use super::{
+    Action, Args, CommandSpec, ConnectionAction, Flag, Keys, Page, Subcommand, acl, answer, err, spec,
+};
 
 pub(super) const SPECS: &[CommandSpec] = &[
     spec("CONFIG", -2, &[Flag::Admin], Keys::NONE)
@@ -25,13 +27,16 @@ pub(super) const SPECS: &[CommandSpec] = &[
     spec("WAIT", 3, &[Flag::Connection], Keys::NONE)
         .syntax("count ms")
         .summary(
-            "returns how many other nodes are known to hold all acknowledged writes; never blocks, \
-             because a majority always does",
+            "waits until count followers, or all running ones, hold all acknowledged writes; returns how many do",
         )
-        .parser(|args| match (args.integer(1), args.integer(2)) {
-            (Ok(_), Ok(ms)) if ms < 0 => Err(err("timeout is negative")),
-            (count, ms) => count.and(ms).map(|_| Action::Page(Page::Wait)),
+        .parser(|args| {
+            let count = args.integer(1)?;
+            let timeout_ms = u64::try_from(args.integer(2)?).map_err(|_| err("timeout is negative"))?;
+            Ok(Action::Page(Page::Wait { count, timeout_ms }))
         }),
+    spec("MONITOR", 1, &[Flag::Admin], Keys::NONE)
+        .summary("streams the commands that this node receives, without passwords, until RESET")
+        .parser(|_| Ok(Action::Connection(ConnectionAction::Monitor))),
     spec("SLOWLOG", -2, &[Flag::Admin], Keys::NONE)
         .syntax("GET|LEN|RESET|HELP")
         .summary("inspects recent commands that took longer than CONFIG slowlog-log-slower-than")
@@ -82,10 +87,10 @@ pub(super) const SPECS: &[CommandSpec] = &[
         .summary("inspects users and permissions")
         .subcommands(acl::SUBCOMMANDS)
         .parser(acl::acl),
-    spec("CLUSTER", -2, &[Flag::Admin], Keys::NONE)
-        .syntax("INFO|NODES|SLOTS|…")
-        .summary("not supported: there are no slots, and every node serves every key; see RAFT MEMBERS")
-        .parser(|_| Err(err("This instance has cluster support disabled"))),
+    spec("FUNCTION", -2, &[], Keys::NONE)
+        .syntax("LIST|FLUSH")
+        .summary("functions are not supported: LIST returns an empty list, and FLUSH has no effect")
+        .parser(function),
     spec("DEBUG", -2, &[Flag::Admin], Keys::NONE)
         .syntax("…")
         .summary("not supported: use STATUS or RAFT STATUS to inspect a node")
@@ -188,6 +193,16 @@ fn config(args: &Args<'_>) -> Result<Action, Error> {
                      nothing was done",
         )),
         _ => Err(args.unknown_subcommand()),
+    }
+}
+
+fn function(args: &Args<'_>) -> Result<Action, Error> {
+    match (args.bytes(1).to_ascii_uppercase().as_slice(), args.len()) {
+        (b"LIST", _) => answer(Reply::List(vec![])),
+        (b"FLUSH", 2) => answer(Reply::Ok),
+        (b"FLUSH", 3) if args.is(2, "SYNC") || args.is(2, "ASYNC") => answer(Reply::Ok),
+        (b"FLUSH", _) => Err(err("FUNCTION FLUSH only supports SYNC|ASYNC option")),
+        _ => Err(err("functions are not supported: use EVAL or SCRIPT LOAD")),
     }
 }
 

@@ -6,9 +6,11 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::input::{Input, Phase};
+use super::monitor::Monitor;
 use super::output::Output;
 use super::pipeline::{Pipeline, Slot};
 use super::push::Push;
+use super::readonly::{HANDSHAKE_MAX, READY_CHECK};
 use super::request::{Continuation, Request, State, Trace};
 use super::session::Session;
 use super::transaction::{Begun, Transaction, count_receivers, with_locals};
@@ -17,6 +19,7 @@ use crate::client::commands::{self, Action, ConnectionAction, Kind, Repeat, err}
 use crate::client::introspection::{administration, event_config::EventConfig, pubsub};
 use crate::client::protocol::codec::{Frame, Protocol};
 use crate::client::protocol::reply::{Encoding, Response};
+use crate::client::protocol::words::Words;
 use crate::client::scan::Cursor;
 use crate::client::service::{Service, audit};
 use crate::kv::{Code, Dedup, Error, Mutation, Query, Read, Reply, TRANSACTION_MAX_BYTES, User, Write};
@@ -35,6 +38,7 @@ pub(super) struct Dispatcher<'a> {
     /// The number of requests that INFO and CLIENT LIST do not show yet.
     unpublished: u64,
     last_command: Option<commands::Place>,
+    last_subcommand: Option<(&'static str, &'static str)>,
 }
 
 impl<'a> Dispatcher<'a> {
@@ -48,11 +52,20 @@ impl<'a> Dispatcher<'a> {
             last_progress: Instant::now(),
             unpublished: 0,
             last_command: None,
+            last_subcommand: None,
         }
     }
 
     pub(super) fn session(&self) -> &Session {
         &self.session
+    }
+
+    pub(super) fn monitor(&mut self) -> Option<&mut Monitor> {
+        self.session.monitor()
+    }
+
+    pub(super) fn has_deferred_steps(&self) -> bool {
+        self.transaction.has_deferred()
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -115,6 +128,31 @@ impl<'a> Dispatcher<'a> {
             .last_command
             .and_then(commands::at)
             .map_or("", |spec| spec.name);
+        details.subcommand = self
+            .last_subcommand
+            .take()
+            .filter(|(of, _)| *of == details.command)
+            .map(|(_, name)| name);
+        self.transaction.describe(&mut details);
+    }
+
+    /// Inspects the arguments of a valid request. Reads and writes come here only while there is a monitor.
+    #[cold]
+    fn observe(&mut self, words: &Words) {
+        let (service, client) = (self.service, self.session.client());
+        if service.monitors.is_active() {
+            service
+                .monitors
+                .show(words, &client.address, service.node.unix_time());
+        }
+        self.last_subcommand = commands::subcommand_of(words);
+        let previous = self.last_command.and_then(commands::at);
+        if words.text == READY_CHECK
+            && previous.is_none_or(|spec| spec.flags.contains(&commands::Flag::Connection))
+            && client.details().commands + self.unpublished < HANDSHAKE_MAX
+        {
+            self.session.on_ready_check(&service.node);
+        }
     }
 
     /// Returns the deferred request, or parses the next one.
@@ -133,6 +171,11 @@ impl<'a> Dispatcher<'a> {
                     }
                     (arguments, command) = (words.len(), commands::place_of(&words));
                     let action = self.session.access().parse(command, &words);
+                    match action {
+                        Ok(Action::Write(_) | Action::Read(_)) if !self.service.monitors.is_active() => {}
+                        Ok(_) => self.observe(&words),
+                        Err(_) => {}
+                    }
                     if action.as_ref().is_ok_and(audit::applies_to) {
                         audit::log_command(self.session.client(), &words);
                     }
@@ -289,6 +332,9 @@ impl<'a> Dispatcher<'a> {
                     Continuation::Exec(count_receivers(locals, self.service.node.broker())),
                     self.write(repeat, write),
                 ),
+                Begun::Local(locals) if locals.iter().any(|(_, local)| local.is_deferred()) => {
+                    (Continuation::Exec(locals), Operation::Status.into())
+                }
                 Begun::Local(locals) => {
                     let now = self.service.node.unix_time();
                     return Err(with_locals(Reply::List(vec![]), locals, now));
@@ -370,7 +416,7 @@ impl<'a> Dispatcher<'a> {
         let user = action
             .login()
             .and_then(|login| self.service.users.known_name(login));
-        let response = self.session.perform(action, &self.service.node);
+        let response = self.session.perform(action, self.service);
         if response
             .error()
             .is_some_and(|error| error.code == Code::WrongPass)

@@ -4,15 +4,18 @@
 //! One task loops: start as many requests as the pipeline holds, write the replies that are ready, then wait. It starts
 //! nothing while it writes, so a client that does not read its replies stalls only itself, until `stall_timeout`.
 
+mod deferred;
 mod dispatch;
 mod input;
 mod login;
 mod messages;
+mod monitor;
 mod output;
 mod pinning;
 mod pipeline;
 mod push;
 mod read_ahead;
+mod readonly;
 mod request;
 mod session;
 mod subscriber;
@@ -31,7 +34,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::client::acl::auth::Access;
-use crate::client::commands::{Action, ConnectionAction};
+use crate::client::commands::{Action, ConnectionAction, Page};
 use crate::client::introspection::event_config::EventConfig;
 use crate::client::protocol::reply::Encoding;
 use crate::client::service::Service;
@@ -39,6 +42,7 @@ use crate::client::service::budget::{ALLOWANCE_BYTES, Share};
 use crate::kv::{Code, Error};
 use dispatch::Dispatcher;
 use input::{Input, Phase};
+use monitor::Monitor;
 use output::Output;
 use pinning::Pinning;
 use pipeline::Pipeline;
@@ -93,7 +97,7 @@ where
 }
 
 struct Connection<'a, S> {
-    service: &'a Service,
+    service: &'a Arc<Service>,
     stream: ReadAhead<'a, S>,
     input: Input,
     dispatcher: Dispatcher<'a>,
@@ -177,8 +181,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     async fn wait(&mut self, cancelled: Pin<&mut impl Future>, last_active: &mut Instant) -> io::Result<()> {
         let (service, phase, is_idle) = (self.service, self.input.phase(), self.pipeline.is_empty());
         let idle_timeout = service.settings.idle_timeout();
-        let may_time_out =
-            !idle_timeout.is_zero() && is_idle && !self.push.is_active() && self.subscriber.is_none();
+        let is_monitor = self.dispatcher.monitor().is_some();
+        let may_time_out = !is_monitor
+            && !idle_timeout.is_zero()
+            && is_idle
+            && !self.push.is_active()
+            && self.subscriber.is_none();
         let may_read = phase == Phase::Open && self.pipeline.has_capacity() && !self.input.has_deferred();
         let wanted = may_read.then(|| self.input.read_size(service.node.piece_bytes()));
         let read_bytes = wanted.map_or(0, |wanted| self.share.may_read(wanted));
@@ -208,6 +216,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             _ = cancelled, if matches!(phase, Phase::Open | Phase::HalfClosed) => self.input.drain(),
             () = self.push.due(), if self.push.is_active() && phase != Phase::Closing => self.write_events().await?,
             () = Subscriber::ready(self.subscriber.as_deref()), if self.subscriber.is_some() => {}
+            lines = Monitor::next(self.dispatcher.monitor()), if is_monitor && is_idle => self.put_monitored(lines),
             () = elapsed(Some(*last_active), idle_timeout), if may_time_out => {
                 service.counters.on_idle_closed();
                 return Err(timed_out("idle for too long"));
@@ -279,7 +288,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     #[inline]
     fn needs_exclusion(&self, request: &Request) -> bool {
         match &request.action {
-            Ok(Action::Subscription(_)) => true,
+            Ok(Action::Subscription(_) | Action::Page(Page::Wait { .. } | Page::Discovery(_))) => true,
+            Ok(Action::Transaction(_)) => self.dispatcher.has_deferred_steps(),
             Ok(Action::Connection(_)) => self.subscriber.is_some(),
             Ok(Action::Administer(command)) => EventConfig::is_in(command),
             _ => false,

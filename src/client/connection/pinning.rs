@@ -92,7 +92,11 @@ fn held_by(slot: &Slot) -> Option<Held> {
             Some(Held::values([value]))
         }
         State::Ready(Response::Reply(Reply::List(replies))) => Some(Held::values(values(replies))),
-        State::Ready(_) | State::Waiting(_) | State::Feed(..) | State::Subscription(_) => None,
+        State::Ready(_)
+        | State::Waiting(_)
+        | State::Deferred(_)
+        | State::Feed(..)
+        | State::Subscription(_) => None,
     }
 }
 

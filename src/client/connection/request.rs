@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::deferred::Deferred;
 use super::transaction::{Local, Transaction, with_locals};
 use crate::client::acl::auth::Access;
 use crate::client::commands::{self, Action, Page, ScanStep, TopicChange, Walk, err};
-use crate::client::introspection::{event_config::EventConfig, info::info_while_loading, pages};
+use crate::client::introspection::{event_config::EventConfig, info::info_while_loading};
 use crate::client::protocol::codec::{Protocol, decode_arguments};
 use crate::client::protocol::reply::Response;
 use crate::client::scan::Cursor;
@@ -89,6 +90,7 @@ impl Trace {
 pub(super) enum State {
     Waiting(Continuation),
     Ready(Response),
+    Deferred(Box<Deferred>),
     Slice(Box<Slice>),
     Feed(Feed, Box<Access>),
     Subscription(Box<TopicChange>),
@@ -176,7 +178,7 @@ impl Continuation {
             }
             (Self::Config(config), Outcome::Reply(reply)) => State::Ready(config.finish(service, reply)),
             (Self::Page(page), Outcome::Status(status)) => {
-                State::Ready(pages::render(&page, &status, service))
+                State::Deferred(Box::new(Deferred::Page(page, status)))
             }
             (Self::Page(Page::Info(_)), Outcome::Reply(Reply::Error(error)))
                 if error.code == Code::Loading =>
@@ -187,9 +189,8 @@ impl Continuation {
                 let (key, derive) = *wanted;
                 State::Ready(derive(&key, &value).into())
             }
-            (Self::Exec(locals), Outcome::Reply(reply)) => {
-                State::Ready(with_locals(reply, locals, service.node.unix_time()))
-            }
+            (Self::Exec(locals), Outcome::Reply(reply)) => executed(service, reply, locals),
+            (Self::Exec(locals), Outcome::Status(_)) => executed(service, Reply::List(vec![]), locals),
             (Self::Watch(keys), Outcome::Reply(reply)) => State::Ready(transaction.on_watched(keys, reply)),
             (Self::Slice(start, end), Outcome::Reply(reply)) => sliced(service, reply, start, end),
             (Self::Read, Outcome::Reply(reply)) => {
@@ -199,6 +200,15 @@ impl Continuation {
             (_, Outcome::Reply(reply)) => State::Ready(reply.into()),
             _ => State::Ready(err("internal error: the node returned the wrong kind of reply").into()),
         }
+    }
+}
+
+fn executed(service: &Service, reply: Reply, locals: Vec<(usize, Local)>) -> State {
+    match reply {
+        Reply::List(replies) if locals.iter().any(|(_, local)| local.is_deferred()) => {
+            State::Deferred(Box::new(Deferred::Exec(replies, locals)))
+        }
+        reply => State::Ready(with_locals(reply, locals, service.node.unix_time())),
     }
 }
 

@@ -6,12 +6,14 @@ use std::time::Duration;
 use crate::kv::{Error, Reply};
 use crate::node::{Node, ReadMode};
 
+use super::monitor::Monitor;
+use super::readonly::ReadOnlyOrigin;
 use crate::client::acl::auth::{Access, no_auth};
 use crate::client::commands::login::Login;
 use crate::client::commands::{ConnectionAction, LibraryField};
 use crate::client::protocol::REDIS_VERSION;
 use crate::client::protocol::reply::{Response, value};
-use crate::client::service::registry::Client;
+use crate::client::service::{Service, registry::Client};
 
 /// The state that other connections can see is in [`Client`].
 #[derive(Debug)]
@@ -23,6 +25,8 @@ pub(crate) struct Session {
     /// Set by HELLO 3.
     resp3: bool,
     replies: Replies,
+    readonly: ReadOnlyOrigin,
+    monitor: Option<Box<Monitor>>,
 }
 
 /// CLIENT REPLY.
@@ -44,6 +48,8 @@ impl Session {
             default_mode: mode,
             resp3: false,
             replies: Replies::On,
+            readonly: ReadOnlyOrigin::Unknown,
+            monitor: None,
         }
     }
 
@@ -89,7 +95,7 @@ impl Session {
     }
 
     /// Executes a connection command. For QUIT, the caller closes the connection.
-    pub(crate) fn perform(&mut self, action: ConnectionAction, node: &Node) -> Response {
+    pub(crate) fn perform(&mut self, action: ConnectionAction, service: &Service) -> Response {
         let reply = match action {
             ConnectionAction::Hello { resp3, login, name } => {
                 return self.hello(resp3, login, name).unwrap_or_else(Response::from);
@@ -100,13 +106,13 @@ impl Session {
             ConnectionAction::Name if self.client.details().name.is_empty() => Reply::Nil,
             ConnectionAction::Name => value(self.client.details().name.clone()),
             ConnectionAction::Id => Reply::Integer(self.client.id as i64),
-            ConnectionAction::Time => time(node.unix_time()),
+            ConnectionAction::Time => time(service.node.unix_time()),
             ConnectionAction::Reset => {
                 self.reset();
                 Reply::Text("RESET".into())
             }
             change => {
-                self.change(change);
+                self.change(change, service);
                 Reply::Ok
             }
         };
@@ -114,9 +120,22 @@ impl Session {
     }
 
     /// Executes the commands that reply with OK.
-    fn change(&mut self, action: ConnectionAction) {
+    fn change(&mut self, action: ConnectionAction, service: &Service) {
         match action {
-            ConnectionAction::ReadMode(mode) => self.read_as(mode),
+            ConnectionAction::ReadMode(mode) => {
+                self.readonly = ReadOnlyOrigin::Application;
+                self.read_as(mode);
+            }
+            ConnectionAction::ReadOnly if self.readonly.on_readonly(service.node.leading_term()) => {
+                self.read_as(ReadMode::Stale)
+            }
+            ConnectionAction::Monitor if self.monitor.is_none() => {
+                self.monitor = Some(Box::new(Monitor::new(
+                    service.monitors.subscribe(),
+                    self.access.clone(),
+                )));
+                self.client.details().is_monitor = true;
+            }
             ConnectionAction::DefaultReadMode => self.read_as(self.default_mode),
             ConnectionAction::SetName(name) => self.client.details().name = name,
             ConnectionAction::SetLibrary(LibraryField::Name, value) => {
@@ -130,6 +149,16 @@ impl Session {
             // This one and the next.
             ConnectionAction::SkipReply if self.replies != Replies::Off => self.replies = Replies::Skip(2),
             _ => {}
+        }
+    }
+
+    pub(super) fn monitor(&mut self) -> Option<&mut Monitor> {
+        self.monitor.as_deref_mut()
+    }
+
+    pub(super) fn on_ready_check(&mut self, node: &Node) {
+        if self.readonly.on_ready_check(node.leading_term()) {
+            self.read_as(self.default_mode);
         }
     }
 
@@ -150,9 +179,10 @@ impl Session {
         self.access.log_out();
         self.read_as(self.default_mode);
         self.resp3 = false;
+        (self.readonly, self.monitor) = (ReadOnlyOrigin::Unknown, None);
         self.replies = Replies::On;
         let mut details = self.client.details();
-        details.resp3 = false;
+        (details.resp3, details.is_monitor) = (false, false);
         details.name.clear();
         details.user = self.access.user().into();
     }

@@ -21,11 +21,16 @@ use crate::kv::{Code, Error, Mutation, Read, Reply, STEPS_MAX, Scope, Statement}
 use crate::node::Broker;
 
 use super::session;
-use crate::client::commands::{Action, ConnectionAction, Repeat, TransactionAction, err};
+use crate::client::commands::administration::Administration;
+use crate::client::commands::{Action, ConnectionAction, Page, Repeat, TransactionAction, err};
 use crate::client::protocol::reply::Response;
+use crate::client::service::registry::Details;
 
 /// The overhead counted for each argument and watched key.
 const STEP_BYTES: usize = 16;
+
+/// The maximum number of commands such as INFO, whose replies are much longer than their requests.
+const DEFERRED_MAX: usize = 64;
 
 /// The transaction of one connection.
 #[derive(Debug)]
@@ -50,6 +55,8 @@ struct Queue {
     locals: Vec<(usize, Local)>,
     /// How many commands there are.
     len: usize,
+    /// How many of them are deferred.
+    deferred: usize,
     /// A command was rejected.
     is_spoiled: bool,
 }
@@ -61,6 +68,8 @@ pub(crate) enum Local {
     Reply(Reply),
     /// TIME, as of the reply to EXEC.
     Time,
+    Page(Page),
+    Config(Box<Administration>),
     /// The reply to PUBLISH, if the step succeeds.
     Receivers {
         channel: Bytes,
@@ -69,6 +78,13 @@ pub(crate) enum Local {
     },
     /// A reply derived from the value that the step read, if any.
     OfValue(Bytes, fn(&[u8], &[u8]) -> Reply),
+}
+
+impl Local {
+    /// Whether it runs on this node after the commit, which must replace it with its reply.
+    pub(crate) fn is_deferred(&self) -> bool {
+        matches!(self, Local::Page(_) | Local::Config(_))
+    }
 }
 
 /// The request to send to the node.
@@ -80,6 +96,58 @@ pub(crate) enum Begun {
     Exec(Repeat, Mutation, Vec<(usize, Local)>),
     /// Nothing: these are all the replies to EXEC.
     Local(Vec<(usize, Local)>),
+}
+
+impl Queue {
+    fn push(&mut self, action: Action) -> Result<(), Error> {
+        let place = self.len;
+        self.len += 1;
+        match action {
+            // There will be no EXEC, and what is kept may be a small part of a large buffer.
+            _ if self.is_spoiled && !matches!(action, Action::Unfeed) => {}
+            Action::Write(mutation) if mutation.may_be_step() => {
+                self.locals
+                    .extend(receivers(&mutation).map(|local| (place, local)));
+                self.steps.push(Statement::Write(mutation));
+            }
+            Action::Read(read) if !read.is_listing() => self.steps.push(Statement::Read(read)),
+            Action::OfValue(query, key, derive) => {
+                self.steps.push(Statement::Read(Read::Base(query)));
+                self.locals.push((place, Local::OfValue(key, derive)));
+            }
+            // A list such as HELP's is much longer than its request, and would be buffered until EXEC.
+            Action::Answer(Response::Reply(reply)) if !matches!(reply, Reply::List(_)) => {
+                self.locals.push((place, Local::Reply(reply)));
+            }
+            Action::Connection(ConnectionAction::Time) => self.locals.push((place, Local::Time)),
+            // EXEC forgets what was watched in any case.
+            Action::Transaction(TransactionAction::Unwatch) => {
+                self.locals.push((place, Local::Reply(Reply::Ok)));
+            }
+            Action::Page(page) => self.defer(place, Local::Page(page))?,
+            Action::Administer(command @ (Administration::ConfigGet(_) | Administration::ConfigSet(_))) => {
+                self.defer(place, Local::Config(Box::new(command)))?
+            }
+            _ => {
+                return Err(err(
+                    "this command cannot be part of a transaction: commands that stream their reply, change the \
+                     connection or administer the cluster are not allowed inside a transaction",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn defer(&mut self, place: usize, local: Local) -> Result<(), Error> {
+        if self.deferred == DEFERRED_MAX {
+            return Err(err(format!(
+                "a transaction can have at most {DEFERRED_MAX} commands such as INFO and CONFIG"
+            )));
+        }
+        self.deferred += 1;
+        self.locals.push((place, local));
+        Ok(())
+    }
 }
 
 impl Transaction {
@@ -103,6 +171,16 @@ impl Transaction {
     /// How much memory it takes, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.memory_bytes
+    }
+
+    pub(crate) fn has_deferred(&self) -> bool {
+        self.queue.as_ref().is_some_and(|queue| queue.deferred > 0)
+    }
+
+    /// Updates the fields of CLIENT LIST.
+    pub(crate) fn describe(&self, details: &mut Details) {
+        details.queued = self.queue.as_ref().map(|queue| queue.len);
+        (details.watched, details.transaction_bytes) = (self.watched.len(), self.memory_bytes);
     }
 
     /// Whether this is to be queued rather than done now.
@@ -137,41 +215,11 @@ impl Transaction {
         }
         self.bytes = bytes;
         self.memory_bytes += memory_bytes;
-        let place = queue.len;
-        queue.len += 1;
-        match action {
-            // There will be no EXEC, and what is kept may be a small part of a large buffer.
-            _ if queue.is_spoiled && !matches!(action, Action::Unfeed) => {}
-            Action::Write(mutation) if mutation.may_be_step() => {
-                queue
-                    .locals
-                    .extend(receivers(&mutation).map(|local| (place, local)));
-                queue.steps.push(Statement::Write(mutation));
-            }
-            Action::Read(read) if !read.is_listing() => queue.steps.push(Statement::Read(read)),
-            Action::OfValue(query, key, derive) => {
-                queue.steps.push(Statement::Read(Read::Base(query)));
-                queue.locals.push((place, Local::OfValue(key, derive)));
-            }
-            // A list such as HELP's is much longer than its request, and would be buffered until EXEC.
-            Action::Answer(Response::Reply(reply)) if !matches!(reply, Reply::List(_)) => {
-                queue.locals.push((place, Local::Reply(reply)));
-            }
-            Action::Connection(ConnectionAction::Time) => queue.locals.push((place, Local::Time)),
-            // EXEC forgets what was watched in any case.
-            Action::Transaction(TransactionAction::Unwatch) => {
-                queue.locals.push((place, Local::Reply(Reply::Ok)));
-            }
-            _ => {
-                queue.is_spoiled = true;
-                return err(
-                    "this command cannot be part of a transaction: only commands that read or write specific \
-                     keys and reply immediately are allowed",
-                )
-                .into();
-            }
-        }
-        Reply::Text("QUEUED".into()).into()
+        let result = queue.push(action);
+        queue.is_spoiled |= result.is_err();
+        result
+            .map_or_else(Reply::Error, |()| Reply::Text("QUEUED".into()))
+            .into()
     }
 
     /// A request was rejected; if it was to be queued, there will be no EXEC.
@@ -325,6 +373,9 @@ pub(crate) fn with_locals(reply: Reply, locals: Vec<(usize, Local)>, now: Durati
                 all.extend(replies.by_ref().take(before));
                 all.extend(match local {
                     Local::Reply(reply) => Some(reply),
+                    Local::Page(_) | Local::Config(_) => {
+                        Some(err("internal error: the step did not run").into())
+                    }
                     Local::Time => Some(session::time(now)),
                     Local::Receivers { count, .. } => replies.next().map(|reply| match reply {
                         Reply::Integer(_) => Reply::Integer(count as i64),

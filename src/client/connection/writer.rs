@@ -11,12 +11,13 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::codec::Encoder;
 
+use super::deferred::Deferred;
 use super::output::{Output, WRITE_BYTES};
 use super::request::State;
 use super::{Connection, Phase, timed_out};
 use crate::client::commands::err;
 use crate::client::protocol::reply::{CHUNK_BYTES, Encoding, Response};
-use crate::client::protocol::resp::Scalars;
+use crate::client::protocol::resp::{Scalars, encode_error};
 use crate::client::scan;
 use crate::client::scan::walk::{RandomKey, Walker, random};
 use crate::client::service::pins::{Held, PinGuard};
@@ -54,6 +55,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                     }
                 }
                 State::Subscription(change) => self.change_topics(encoding, *change).await?,
+                State::Deferred(deferred) => self.put_deferred(encoding, *deferred, slot.is_silent).await?,
                 _ if slot.is_silent => {}
                 State::Feed(..) => self.put(encoding, &err(SECOND_FEED).into()).await?,
                 State::Scan(view, step) => {
@@ -107,6 +109,32 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
         }
         self.flush_if_full().await
+    }
+
+    async fn put_deferred(
+        &mut self,
+        encoding: Encoding,
+        deferred: Deferred,
+        is_silent: bool,
+    ) -> io::Result<()> {
+        let client = self.dispatcher.session().client();
+        // Boxed, so that it does not enlarge the task of every connection.
+        let response = Box::pin(deferred.finish(self.service, client, encoding)).await;
+        if is_silent {
+            return Ok(());
+        }
+        self.put(encoding, &response).await
+    }
+
+    /// Buffers lines of MONITOR, or the error with which the connection closes.
+    pub(super) fn put_monitored(&mut self, lines: Result<BytesMut, Error>) {
+        match lines {
+            Ok(lines) => self.output.buffer().unsplit(lines),
+            Err(error) => {
+                encode_error(&error, self.output.buffer());
+                self.input.stop();
+            }
+        }
     }
 
     /// Encodes a value in chunks, so that a large one is never copied in full.

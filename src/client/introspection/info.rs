@@ -5,7 +5,8 @@ use std::fs;
 use crate::kv::Code;
 use crate::node::{Role, Status};
 
-use super::pages::{last_save, leader_address, replicas_online, split_address};
+use super::pages::{last_save, leader_address, replicas_online};
+use crate::base::address::split_address;
 use crate::client::Service;
 use crate::client::protocol::REDIS_VERSION;
 

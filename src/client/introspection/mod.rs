@@ -5,4 +5,5 @@ mod config;
 pub(super) mod event_config;
 pub(super) mod info;
 pub(super) mod pages;
+pub(super) mod polling;
 pub(super) mod pubsub;

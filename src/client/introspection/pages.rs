@@ -8,11 +8,13 @@ use crate::node::{Member, MemberProgress, Role, Status, Versions};
 use crate::raft::Index;
 
 use super::info::{Memory, info};
-use crate::client::Service;
+use crate::base::address::split_address;
 use crate::client::commands::Page;
+use crate::client::discovery::{self, Topology};
 use crate::client::protocol::reply::{Response, value};
+use crate::client::service::{Service, registry::Client};
 
-pub(crate) fn render(page: &Page, status: &Status, service: &Service) -> Response {
+pub(crate) fn render(page: &Page, status: &Status, service: &Service, client: &Client) -> Response {
     match page {
         Page::Info(sections) => Response::Page(info(sections, status, service)),
         Page::Status => Response::words(overview(status, service)),
@@ -22,7 +24,11 @@ pub(crate) fn render(page: &Page, status: &Status, service: &Service) -> Respons
             Response::Reply(Reply::List(members.collect()))
         }
         Page::Role => role(status).into(),
-        Page::Wait => Reply::Integer(replicas(status)).into(),
+        Page::Discovery(query) => {
+            let silent = service.node.versions().silent;
+            discovery::render(query, &Topology::new(status, &silent, &client.local_address))
+        }
+        Page::Wait { .. } => Reply::Integer(replicas(status)).into(),
         Page::LastSave => Reply::Integer(last_save(status, service) as i64).into(),
         Page::MemoryStats => memory_stats(status, service),
     }
@@ -94,14 +100,8 @@ pub(super) fn leader_address(status: &Status) -> (&str, u16) {
     (host, port.parse().unwrap_or(0))
 }
 
-/// Splits `HOST:PORT`. The brackets around an IPv6 address are not part of the host.
-pub(super) fn split_address(address: &str) -> (&str, &str) {
-    let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
-    (host.trim_matches(['[', ']']), port)
-}
-
 /// How many followers are known to hold all acknowledged writes. Only the leader can vouch for more than a majority.
-fn replicas(status: &Status) -> i64 {
+pub(super) fn replicas(status: &Status) -> i64 {
     let voters = status.members.iter().filter(|member| member.voter).count();
     if status.role != Role::Leader {
         return (voters / 2) as i64;
@@ -225,15 +225,4 @@ fn member_line(status: &Status, member: &Member) -> String {
         );
     }
     line
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_ipv6_host_has_no_brackets() {
-        assert_eq!(split_address("[::1]:7238"), ("::1", "7238"));
-        assert_eq!(split_address("db-1:7238"), ("db-1", "7238"));
-    }
 }

@@ -65,14 +65,6 @@ impl Encoding {
         resp::head(b'*', len, out);
     }
 
-    /// Appends the null array.
-    pub(crate) fn put_no_list(self, out: &mut BytesMut) {
-        match self {
-            Encoding::Resp2 => out.extend_from_slice(b"*-1\r\n"),
-            Encoding::Line | Encoding::Resp3 => self.put(&Reply::Nil, out),
-        }
-    }
-
     /// Appends the head of a push of `len` fields. RESP2 has no such type and gets a list.
     pub(crate) fn put_push_head(self, len: u64, out: &mut BytesMut) {
         resp::head(if self == Encoding::Resp2 { b'*' } else { b'>' }, len, out);
@@ -135,44 +127,7 @@ impl Encoding {
     pub(crate) fn put_response(self, response: &Response, out: &mut BytesMut) {
         match response {
             Response::Reply(reply) => self.put(reply, out),
-            Response::NoList => self.put_no_list(out),
-            Response::Page(lines) => self.put_page(lines, "\r\n", out),
-            Response::Lines(lines) => self.put_page(lines, "\n", out),
-            Response::Map(pairs) => self.put_map(pairs, out),
-            Response::List(all) => self.put_all(b'*', all, out),
-            Response::Set(all) if self == Encoding::Resp3 => self.put_all(b'~', all, out),
-            Response::Set(all) => self.put_all(b'*', all, out),
-        }
-    }
-
-    fn put_all(self, kind: u8, all: &[Response], out: &mut BytesMut) {
-        resp::head(kind, all.len() as u64, out);
-        all.iter().for_each(|response| self.put_response(response, out));
-    }
-
-    fn put_page(self, lines: &[String], end: &str, out: &mut BytesMut) {
-        if self == Encoding::Line {
-            self.put_list_head(lines.len() as u64, out);
-            lines
-                .iter()
-                .for_each(|text| line::encode_value(text.as_bytes(), out));
-            return;
-        }
-        let text: String = lines.iter().flat_map(|line| [line, end]).collect();
-        match self {
-            Encoding::Resp3 => resp::encode_verbatim(b"txt", text.as_bytes(), out),
-            _ => resp::encode_bulk(text.as_bytes(), out),
-        }
-    }
-
-    fn put_map(self, pairs: &[(String, Response)], out: &mut BytesMut) {
-        match self {
-            Encoding::Resp3 => resp::head(b'%', pairs.len() as u64, out),
-            _ => self.put_list_head(pairs.len() as u64 * 2, out),
-        }
-        for (name, response) in pairs {
-            self.put_value(name.as_bytes(), out);
-            self.put_response(response, out);
+            other => self.put(&other.clone().into_reply(self), out),
         }
     }
 }
@@ -195,6 +150,33 @@ impl Response {
     pub(crate) fn map<V: Into<Response>>(pairs: impl IntoIterator<Item = (&'static str, V)>) -> Response {
         let pairs = pairs.into_iter();
         Response::Map(pairs.map(|(name, value)| (name.into(), value.into())).collect())
+    }
+
+    /// The equivalent reply. A page is a list of lines in the line protocol.
+    pub(crate) fn into_reply(self, encoding: Encoding) -> Reply {
+        let convert = |response: Response| response.into_reply(encoding);
+        let page = |lines: Vec<String>, end| match encoding {
+            Encoding::Line => Reply::List(lines.into_iter().map(value).collect()),
+            _ => Reply::verbatim(
+                b"txt",
+                lines
+                    .into_iter()
+                    .map(|line| line + end)
+                    .collect::<String>()
+                    .into(),
+            ),
+        };
+        match self {
+            Response::Reply(reply) => reply,
+            Response::Page(lines) => page(lines, "\r\n"),
+            Response::Lines(lines) => page(lines, "\n"),
+            Response::NoList => Reply::null_array(),
+            Response::Map(all) => {
+                Reply::map(all.into_iter().map(|(name, field)| (value(name), convert(field))))
+            }
+            Response::List(all) => Reply::List(all.into_iter().map(convert).collect()),
+            Response::Set(all) => Reply::set(all.into_iter().map(convert)),
+        }
     }
 
     /// Whether it is a list in RESP2.

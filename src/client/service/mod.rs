@@ -3,6 +3,7 @@
 pub(super) mod audit;
 pub(super) mod budget;
 pub(super) mod counters;
+mod monitors;
 pub(super) mod options;
 pub(super) mod pins;
 pub(super) mod registry;
@@ -29,6 +30,7 @@ pub struct Service {
     pub(super) settings: settings::Settings,
     pub(super) commands: stats::CommandStats,
     pub(super) clients: Arc<registry::Registry>,
+    pub(super) monitors: monitors::Monitors,
     slowlog: Mutex<slowlog::Slowlog>,
     pub(super) snapshots: saves::BackgroundSaves,
     pub(super) budget: budget::Budget,
@@ -53,6 +55,7 @@ impl Service {
             counters: Counters::default(),
             commands: stats::CommandStats::new(),
             clients: Arc::default(),
+            monitors: monitors::Monitors::default(),
             slowlog: Mutex::new(slowlog::Slowlog::new()),
             snapshots: saves::BackgroundSaves::default(),
             cursors: Mutex::default(),

@@ -54,6 +54,12 @@ pub(crate) struct Details {
     pub(crate) mode: ReadMode,
     /// The name of its last command.
     pub(crate) command: &'static str,
+    pub(crate) subcommand: Option<&'static str>,
+    /// The number of commands after MULTI.
+    pub(crate) queued: Option<usize>,
+    pub(crate) watched: usize,
+    pub(crate) transaction_bytes: usize,
+    pub(crate) is_monitor: bool,
     /// The time of the last input.
     pub(crate) active: Instant,
     pub(crate) commands: u64,
@@ -107,6 +113,11 @@ impl Registry {
                 resp3: false,
                 mode,
                 command: "",
+                subcommand: None,
+                queued: None,
+                watched: 0,
+                transaction_bytes: 0,
+                is_monitor: false,
                 active: now,
                 commands: 0,
                 bytes_in: 0,
@@ -188,7 +199,7 @@ impl Client {
         lock(&self.details)
     }
 
-    /// The client's line of CLIENT LIST. Redis's fields that mean nothing here are left out.
+    /// The client's line of CLIENT LIST. Clients expect all of Redis's fields, so those not tracked are constant.
     pub(crate) fn line(&self) -> String {
         let details = self.details();
         let mut line = format!(
@@ -198,12 +209,13 @@ impl Client {
         // Writing to a string cannot fail.
         let _ = write!(
             line,
-            " name={} age={} idle={} flags=N db=0 qbuf={} cmd={} user={} lib-name={} lib-ver={} resp={}",
+            " name={} age={} idle={} flags={} db=0 qbuf={} cmd={} user={} lib-name={} lib-ver={} resp={}",
             details.name,
             self.since.elapsed().as_secs(),
             details.active.elapsed().as_secs(),
+            details.flags(),
             details.input_bytes,
-            shown_command(details.command),
+            details.last_command(),
             details.user,
             details.library_name,
             details.library_version,
@@ -221,16 +233,44 @@ impl Client {
             details.bytes_out,
             details.commands,
         );
+        let TopicCounts {
+            channels,
+            patterns,
+            shards,
+        } = details.topics;
+        let _ = write!(
+            line,
+            " sub={channels} psub={patterns} ssub={shards} multi={} watch={} multi-mem={} tot-mem={} fd=-1 \
+             qbuf-free=0 argv-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 events=r redir=-1",
+            details.queued.map_or(-1, |queued| queued as i64),
+            details.watched,
+            details.transaction_bytes,
+            details.transaction_bytes + details.input_bytes,
+        );
         line
     }
 }
 
-/// Formats the last command as Redis does.
-fn shown_command(name: &str) -> String {
-    if name.is_empty() {
-        "NULL".into()
-    } else {
-        name.to_ascii_lowercase()
+impl Details {
+    fn flags(&self) -> String {
+        let flags = [
+            (self.is_monitor, 'O'),
+            (!self.topics.is_empty(), 'P'),
+            (self.queued.is_some(), 'x'),
+        ];
+        let flags: String = flags
+            .into_iter()
+            .filter_map(|(is_set, flag)| is_set.then_some(flag))
+            .collect();
+        if flags.is_empty() { "N".into() } else { flags }
+    }
+
+    fn last_command(&self) -> String {
+        match (self.command, self.subcommand) {
+            ("", _) => "NULL".into(),
+            (name, None) => name.to_ascii_lowercase(),
+            (name, Some(subcommand)) => format!("{name}|{subcommand}").to_ascii_lowercase(),
+        }
     }
 }
 

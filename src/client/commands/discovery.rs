@@ -1,0 +1,147 @@
+//! SENTINEL and CLUSTER, with which Redis clients find the members and the leader.
+
+use super::{Action, Args, CommandSpec, Flag, Keys, Page, Subcommand, answer, err, spec};
+use crate::kv::{Error, Reply};
+
+/// The number of hash slots in Redis Cluster.
+pub(crate) const SLOTS: u16 = 16384;
+
+/// A SENTINEL subcommand that concerns one service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ServiceQuery {
+    Address,
+    Master,
+    Replicas,
+    Sentinels,
+    Quorum,
+}
+
+/// A request for the members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Discovery {
+    Masters,
+    /// With the name of the service.
+    Service(ServiceQuery, String),
+    Slots,
+    Shards,
+    Nodes,
+    /// With the node name of the master.
+    Replicas(String),
+    Info,
+    MyId,
+}
+
+pub(super) const SPECS: &[CommandSpec] = &[
+    spec("SENTINEL", -2, &[Flag::Admin], Keys::NONE)
+        .syntax("GET-MASTER-ADDR-BY-NAME|MASTERS|MASTER|REPLICAS|SLAVES|SENTINELS|CKQUORUM|MYID|HELP")
+        .summary("describes the members to Redis Sentinel clients; the service name is cluster.name")
+        .subcommands(SENTINEL)
+        .parser(sentinel),
+    spec("CLUSTER", -2, &[Flag::Admin], Keys::NONE)
+        .syntax("SLOTS|SHARDS|NODES|REPLICAS|SLAVES|INFO|MYID|KEYSLOT|HELP")
+        .summary("describes the members to Redis Cluster clients, as one shard with all slots")
+        .subcommands(CLUSTER)
+        .parser(cluster),
+];
+
+const SENTINEL: &[Subcommand] = &[
+    Subcommand(
+        "GET-MASTER-ADDR-BY-NAME",
+        "name",
+        "returns the leader's host and port",
+    ),
+    Subcommand("MASTERS", "", "returns a list that describes the leader"),
+    Subcommand("MASTER", "name", "describes the leader"),
+    Subcommand("REPLICAS", "name", "describes all members except the leader"),
+    Subcommand("SLAVES", "name", "the same as REPLICAS"),
+    Subcommand("SENTINELS", "name", "describes all members except this node"),
+    Subcommand(
+        "CKQUORUM",
+        "name",
+        "checks that this node hears from a majority of the voters",
+    ),
+    Subcommand("MYID", "", "returns this node's id as 40 hexadecimal digits"),
+    Subcommand("HELP", "", "lists the subcommands"),
+];
+
+const CLUSTER: &[Subcommand] = &[
+    Subcommand(
+        "SLOTS",
+        "",
+        "returns one slot range with the leader and the other running members",
+    ),
+    Subcommand("SHARDS", "", "returns one shard with all members"),
+    Subcommand("NODES", "", "returns one line for each member"),
+    Subcommand(
+        "REPLICAS",
+        "id",
+        "returns the lines of all members except the given leader",
+    ),
+    Subcommand("SLAVES", "id", "the same as REPLICAS"),
+    Subcommand(
+        "INFO",
+        "",
+        "returns the cluster's state, which is ok while a leader is known",
+    ),
+    Subcommand("MYID", "", "returns this node's id as 40 hexadecimal digits"),
+    Subcommand("KEYSLOT", "key", "returns the key's hash slot in Redis Cluster"),
+    Subcommand("HELP", "", "lists the subcommands"),
+];
+
+fn sentinel(args: &Args<'_>) -> Result<Action, Error> {
+    let query = match args.bytes(1).to_ascii_uppercase().as_slice() {
+        b"MASTERS" => return discover(args, 2, Discovery::Masters),
+        b"MYID" => return discover(args, 2, Discovery::MyId),
+        b"GET-MASTER-ADDR-BY-NAME" => ServiceQuery::Address,
+        b"MASTER" => ServiceQuery::Master,
+        b"REPLICAS" | b"SLAVES" => ServiceQuery::Replicas,
+        b"SENTINELS" => ServiceQuery::Sentinels,
+        b"CKQUORUM" => ServiceQuery::Quorum,
+        _ => return Err(unsupported(args)),
+    };
+    discover(args, 3, Discovery::Service(query, args.text(2)))
+}
+
+fn cluster(args: &Args<'_>) -> Result<Action, Error> {
+    match args.bytes(1).to_ascii_uppercase().as_slice() {
+        b"SLOTS" => discover(args, 2, Discovery::Slots),
+        b"SHARDS" => discover(args, 2, Discovery::Shards),
+        b"NODES" => discover(args, 2, Discovery::Nodes),
+        b"REPLICAS" | b"SLAVES" => discover(args, 3, Discovery::Replicas(args.shown(2))),
+        b"INFO" => discover(args, 2, Discovery::Info),
+        b"MYID" => discover(args, 2, Discovery::MyId),
+        b"KEYSLOT" => {
+            args.expect_len(3)?;
+            answer(Reply::Integer(key_slot(args.bytes(2)).into()))
+        }
+        _ => Err(unsupported(args)),
+    }
+}
+
+fn discover(args: &Args<'_>, len: usize, query: Discovery) -> Result<Action, Error> {
+    args.expect_len(len)?;
+    Ok(Action::Page(Page::Discovery(Box::new(query))))
+}
+
+fn unsupported(args: &Args<'_>) -> Error {
+    match args.bytes(1).to_ascii_uppercase().as_slice() {
+        b"FAILOVER" => err("use RAFT TRANSFER to change the leader; nothing was done"),
+        b"MEET" | b"FORGET" | b"REPLICATE" | b"MONITOR" | b"REMOVE" => {
+            err("use RAFT ADD and RAFT REMOVE to change the members; nothing was done")
+        }
+        _ => args.unknown_subcommand(),
+    }
+}
+
+/// The CRC-16/XMODEM of the key's hash tag or of the whole key, modulo the number of slots.
+fn key_slot(key: &[u8]) -> u16 {
+    let shift = |crc: u16, _| (crc << 1) ^ if crc >> 15 == 1 { 0x1021 } else { 0 };
+    let update = |crc: u16, byte: &u8| (0..8).fold(crc ^ (u16::from(*byte) << 8), shift);
+    hash_tag(key).unwrap_or(key).iter().fold(0, update) % SLOTS
+}
+
+fn hash_tag(key: &[u8]) -> Option<&[u8]> {
+    let rest = key.get(memchr::memchr(b'{', key)? + 1..)?;
+    rest.get(..memchr::memchr(b'}', rest)?)
+        .filter(|tag| !tag.is_empty())
+}

@@ -1,0 +1,70 @@
+//! Replies that are completed at the front of the pipeline, because that may take further requests to the node.
+
+use std::sync::Arc;
+
+use super::transaction::{Local, with_locals};
+use crate::client::commands::Page;
+use crate::client::commands::administration::Administration;
+use crate::client::introspection::event_config::EventConfig;
+use crate::client::introspection::{administration, pages, polling};
+use crate::client::protocol::reply::{Encoding, Response};
+use crate::client::service::{Service, registry::Client};
+use crate::kv::{Code, Error, Reply};
+use crate::node::{Outcome, ReadMode, Status};
+
+pub(super) enum Deferred {
+    Page(Page, Box<Status>),
+    /// The replies of a committed transaction whose INFO or CONFIG commands have yet to run.
+    Exec(Vec<Reply>, Vec<(usize, Local)>),
+}
+
+impl Deferred {
+    pub(super) async fn finish(
+        self,
+        service: &Arc<Service>,
+        client: &Client,
+        encoding: Encoding,
+    ) -> Response {
+        let (replies, mut locals) = match self {
+            Deferred::Page(page, status) => return polling::settle(&page, status, service, client).await,
+            Deferred::Exec(replies, locals) => (replies, locals),
+        };
+        for (_, local) in &mut locals {
+            let result = match local {
+                Local::Page(page) => {
+                    let status = polling::current_status(&service.node)
+                        .await
+                        .ok_or_else(unavailable);
+                    status.map(|status| pages::render(page, &status, service, client))
+                }
+                Local::Config(command) => configure((**command).clone(), service, client).await,
+                _ => continue,
+            };
+            *local = Local::Reply(result.map_or_else(Reply::Error, |response| response.into_reply(encoding)));
+        }
+        with_locals(Reply::List(replies), locals, service.node.unix_time())
+    }
+}
+
+async fn configure(
+    command: Administration,
+    service: &Arc<Service>,
+    client: &Client,
+) -> Result<Response, Error> {
+    let (config, task) = match (EventConfig::is_in(&command), command) {
+        (true, Administration::ConfigGet(patterns)) => EventConfig::get(service, &patterns, ReadMode::Quorum),
+        (true, Administration::ConfigSet(pairs)) => EventConfig::set(service, &pairs)?,
+        (_, command) => return administration::execute(service, command, client),
+    };
+    match service.node.perform(task).await {
+        Some(Outcome::Reply(reply)) => Ok(config.finish(service, reply)),
+        _ => Err(unavailable()),
+    }
+}
+
+fn unavailable() -> Error {
+    Error::new(
+        Code::Err,
+        "the node is overloaded or shutting down; this step was not done",
+    )
+}

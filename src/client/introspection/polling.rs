@@ -1,0 +1,78 @@
+//! Pages that wait for a state of the cluster, for at most `limits.request_timeout`.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::pages::{render, replicas};
+use crate::client::Service;
+use crate::client::commands::Page;
+use crate::client::commands::discovery::Discovery;
+use crate::client::discovery::Topology;
+use crate::client::protocol::reply::Response;
+use crate::client::service::registry::Client;
+use crate::kv::{FeatureLevel, Reply};
+use crate::node::{Node, Operation, Outcome, Replication, Status, Task};
+use crate::raft::Index;
+
+const PAUSE_MAX: Duration = Duration::from_millis(50);
+
+/// Renders a page, after waiting for what it needs.
+pub(crate) async fn settle(
+    page: &Page,
+    mut status: Box<Status>,
+    service: &Service,
+    client: &Client,
+) -> Response {
+    let (node, limit) = (&service.node, service.options.request_timeout);
+    match page {
+        Page::Wait { count, timeout_ms } if node.versions().level >= FeatureLevel::V2 => {
+            let limit = match timeout_ms {
+                0 => limit,
+                ms => limit.min(Duration::from_millis(*ms)),
+            };
+            let mut known = replicas(&status);
+            let _ = timeout(limit, await_replicas(node, *count, &mut known)).await;
+            return Reply::Integer(known).into();
+        }
+        // Clients ask just after they lost the leader, and some give up if no node names another.
+        Page::Discovery(query) if **query != Discovery::MyId => {
+            let _ = timeout(limit, await_leader(node, &mut status)).await;
+        }
+        _ => {}
+    }
+    render(page, &status, service, client)
+}
+
+/// `None` if the node is overloaded or has stopped.
+pub(crate) async fn current_status(node: &Node) -> Option<Box<Status>> {
+    match node.ask(Operation::Status).await? {
+        Outcome::Status(status) => Some(status),
+        _ => None,
+    }
+}
+
+async fn await_leader(node: &Node, status: &mut Box<Status>) {
+    while Topology::new(status, &node.versions().silent, "").expects_leader() {
+        sleep(PAUSE_MAX).await;
+        let Some(current) = current_status(node).await else {
+            return;
+        };
+        *status = current;
+    }
+}
+
+/// Updates `known` until `wanted` followers, or all responsive ones, have what was committed at the start.
+async fn await_replicas(node: &Node, wanted: i64, known: &mut i64) {
+    let (mut index, mut pause) = (Index(0), Duration::from_millis(1));
+    while let Some(Outcome::Reply(reply)) = node.perform(Task::Replication(index)).await
+        && let Some(replication) = Replication::from_reply(&reply)
+    {
+        (index, *known) = (replication.index, replication.complete.max(*known));
+        if *known >= wanted || replication.catching_up == 0 {
+            return;
+        }
+        sleep(pause).await;
+        pause = PAUSE_MAX.min(pause * 2);
+    }
+}
