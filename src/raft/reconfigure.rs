@@ -101,15 +101,7 @@ impl Raft {
     /// # Errors
     /// See [`ChangeError`].
     pub fn change_membership(&mut self, change: Change) -> Result<(), ChangeError> {
-        if !self.has_committed_in_term() {
-            return Err(ChangeError::NotLeader);
-        }
-        if self.is_transferring() {
-            return Err(ChangeError::Transferring);
-        }
-        if self.is_changing() {
-            return Err(ChangeError::InProgress);
-        }
+        self.check_may_change()?;
         let next = match change {
             Change::Add {
                 id,
@@ -120,6 +112,44 @@ impl Raft {
             Change::Remove(id) => self.membership_without(id)?,
             Change::Bind(id, incarnation) => self.membership_binding(id, incarnation)?,
         };
+        self.append_membership(next)
+    }
+
+    /// Changes the addresses of a working member. It keeps its vote and its incarnation, so no quorum changes.
+    pub(crate) fn move_member(&mut self, id: NodeId, addresses: Addresses) -> Result<(), ChangeError> {
+        self.check_may_change()?;
+        self.check_unused(id, &addresses)?;
+        let mut next = self.memberships.latest().clone();
+        let Some(recorded) = next.addresses.get_mut(&id) else {
+            return rejected(format!("node {id} is not a member"));
+        };
+        // A mistyped address cuts a follower off, and correcting it takes a quorum. A leader keeps its connections.
+        if id != self.options.id
+            && recorded.peer != addresses.peer
+            && let Some(why) = self.why_not_spared(id)
+        {
+            return rejected(format!(
+                "the quorum depends on node {id} ({why}); make it the leader before changing its peer address"
+            ));
+        }
+        *recorded = addresses;
+        self.append_membership(next)
+    }
+
+    fn check_may_change(&self) -> Result<(), ChangeError> {
+        if !self.has_committed_in_term() {
+            return Err(ChangeError::NotLeader);
+        }
+        if self.is_transferring() {
+            return Err(ChangeError::Transferring);
+        }
+        if self.is_changing() {
+            return Err(ChangeError::InProgress);
+        }
+        Ok(())
+    }
+
+    fn append_membership(&mut self, next: Membership) -> Result<(), ChangeError> {
         if next == *self.memberships.latest() {
             return Ok(());
         }
@@ -198,16 +228,22 @@ impl Raft {
             };
             return rejected(format!("node {id} is already a member, {how}"));
         }
+        self.check_unused(id, &addresses)?;
+        let mut next = latest.clone();
+        next.addresses.insert(id, addresses);
+        self.reset_to_learner(id, &mut next)?;
+        Ok(next)
+    }
+
+    fn check_unused(&self, id: NodeId, addresses: &Addresses) -> Result<(), ChangeError> {
+        let latest = self.memberships.latest();
         let is_taken = |other: &Addresses| other.peer == addresses.peer || other.client == addresses.client;
         let mut others = latest.addresses.iter().filter(|(other, _)| **other != id);
         if let Some((other, _)) = others.find(|(_, theirs)| is_taken(theirs)) {
             // With a shared address, messages for one member would reach the other.
             return rejected(format!("node {other} already has one of these addresses"));
         }
-        let mut next = latest.clone();
-        next.addresses.insert(id, addresses);
-        self.reset_to_learner(id, &mut next)?;
-        Ok(next)
+        Ok(())
     }
 
     /// Makes the server a learner with no recorded incarnation.
@@ -347,6 +383,11 @@ impl Raft {
         };
         let held = leader.progress.get(&id).map(|progress| progress.match_index);
         held.is_some_and(|held| held >= self.memberships.latest_index())
+    }
+
+    /// Whether this is the leader itself, or an up-to-date follower that responds.
+    pub(crate) fn is_working(&self, id: NodeId) -> bool {
+        self.why_not_up_to_date(id).is_none() && !self.has_other_incarnation(id)
     }
 
     /// Explains why a quorum should not depend on this server; `None` if it can.

@@ -10,7 +10,7 @@ use crate::node::api::MembershipChange;
 use crate::node::context::{Context, Host, Origin, PeerRequest};
 use crate::node::integrity::{Rebuilds, is_being_rebuilt};
 use crate::node::requests::Router;
-use crate::raft::{Change, ChangeError, Index, Membership, NodeId, Term, Ticks};
+use crate::raft::{Addresses, Change, ChangeError, Index, Membership, NodeId, Term, Ticks};
 
 /// How long `RAFT ADD … VOTER` waits at least for the learner to catch up.
 const PROMOTION_MS: u64 = 60_000;
@@ -232,13 +232,29 @@ fn is_replaced(cx: &Context, index: Index, term: Option<Term>) -> bool {
     cx.raft.commit_index() >= index && there.is_some() && there != term
 }
 
+/// Whether RAFT ADD gives a working member other addresses. Any other member is readmitted as a learner.
+fn is_move(cx: &Context, roster: &Roster, id: NodeId, addresses: &Addresses) -> bool {
+    let recorded = cx.raft.membership().addresses.get(&id);
+    recorded.is_some_and(|recorded| recorded != addresses)
+        && (id == cx.raft.id() || roster.is_connected(id))
+        && cx.raft.is_working(id)
+}
+
 fn begin(cx: &mut Context, roster: &Roster, rebuilds: &Rebuilds, change: &MembershipChange) -> Step {
     if let Some(id) = rebuilds.spared(cx) {
         return Step::Reply(is_being_rebuilt(id));
     }
-    let bound = cx.raft.membership().incarnations.get(&change.id()).copied();
-    let is_wiped = roster.is_wiped(change.id());
-    match cx.raft.change_membership(change.to_core(is_wiped)) {
+    let id = change.id();
+    let (bound, proposed) = match change {
+        MembershipChange::Add { addresses, .. } if is_move(cx, roster, id, addresses) => {
+            (None, cx.raft.move_member(id, addresses.clone()))
+        }
+        _ => (
+            cx.raft.membership().incarnations.get(&id).copied(),
+            cx.raft.change_membership(change.to_core(roster.is_wiped(id))),
+        ),
+    };
+    match proposed {
         Ok(()) => {
             tracing::info!("changing the membership: {change}");
             let index = cx.raft.membership_index();
