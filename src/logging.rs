@@ -4,12 +4,16 @@
 //! synced to, and no node may miss its heartbeats for a line. The journal's own socket (`format = "journald"`) is
 //! written to at once: that waits while the journal hangs.
 
-use std::io::{self, IsTerminal};
+mod journal;
+
+use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 
 use rustix::fs::fstat;
+use tracing::Level;
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::{EnvFilter, ParseError};
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::registry::Registry;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
@@ -81,26 +85,44 @@ type Filtered = tracing_subscriber::layer::Layered<reload::Layer<EnvFilter, Regi
 
 /// The layer that writes lines, and why it is not the one asked for.
 fn lines(format: LogFormat, stderr: NonBlocking) -> (Lines<Filtered>, Option<io::Error>) {
+    let stderr = match is_journal() {
+        true => BoxMakeWriter::new(journal::Prefixed(stderr, Level::INFO)),
+        false => BoxMakeWriter::new(stderr),
+    };
     match format {
         LogFormat::Text => (text(stderr), None),
         LogFormat::Json => (fmt::layer().json().with_writer(stderr).boxed(), None),
-        LogFormat::Journald => match tracing_journald::layer() {
+        LogFormat::Journald => match journal::Native::connect() {
             Ok(layer) => (layer.boxed(), None),
             Err(error) => (text(stderr), Some(error)),
         },
     }
 }
 
-fn text(stderr: NonBlocking) -> Lines<Filtered> {
+fn text(stderr: BoxMakeWriter) -> Lines<Filtered> {
     let layer = fmt::layer()
         .with_ansi(io::stderr().is_terminal())
         .with_writer(stderr);
-    let stream = std::env::var("JOURNAL_STREAM").unwrap_or_default();
     // The journal stamps each line itself.
-    match is_stream(io::stderr(), &stream) {
+    match is_journal() {
         true => layer.without_time().boxed(),
         false => layer.boxed(),
     }
+}
+
+/// Prints an error directly to standard error. In the journal, it gets the priority of an error.
+pub(crate) fn print_error(text: &str) {
+    let text = match is_journal() {
+        true => journal::with_priority(Level::ERROR, text),
+        false => text.into(),
+    };
+    // There is nowhere else to report a failure.
+    let _ = writeln!(io::stderr(), "{text}");
+}
+
+/// Whether standard error is connected to the journal.
+fn is_journal() -> bool {
+    std::env::var("JOURNAL_STREAM").is_ok_and(|stream| is_stream(io::stderr(), &stream))
 }
 
 /// Whether JOURNAL_STREAM names this output, by device and inode. A process inherits the variable also when its output

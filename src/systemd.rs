@@ -14,10 +14,21 @@ use sd_notify::NotifyState;
 use tokio::time::sleep;
 
 use crate::admin;
+use crate::base::escape::excerpt;
 use crate::node::{Node, Operation, Outcome, Status};
 
 /// How long a cluster that has never had a leader may take to get one before its nodes call themselves started.
 const FORMING_GRACE: Duration = Duration::from_secs(2);
+/// How long a node waits for a leader before it completes its start without one, so that the machine can boot.
+const LEADERLESS_GRACE: Duration = Duration::from_secs(10);
+/// How long a node that has a leader may take to catch up before it completes its start anyway.
+const CATCH_UP_GRACE: Duration = Duration::from_secs(600);
+/// The start timeout that a node requests, in microseconds, each time it finds that it is not ready.
+const EXTENSION_US: u32 = 60_000_000;
+/// The time between two updates of the status line.
+const STATUS_INTERVAL: Duration = Duration::from_secs(2);
+/// systemd discards notifications above 4096 bytes.
+const PROBLEM_MAX_BYTES: usize = 400;
 /// How long one read may take that tells whether the node is ready.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// The longest pause between two such reads.
@@ -50,33 +61,76 @@ impl Systemd {
         }
     }
 
-    /// Says READY when the node has served its first linearizable read, or, where the cluster has never had
-    /// a leader, after a short grace, with a STATUS that says so. Returns when the read has been served.
+    /// Sends READY when the node has served its first linearizable read. If it cannot, READY follows after a grace
+    /// period, with a STATUS that gives the reason. Returns when the read has been served.
     pub async fn announce(&self, node: &Node) {
         const PAUSE_MIN: Duration = Duration::from_millis(20);
         if !self.is_there {
             return;
         }
-        let start = Instant::now();
+        let (mut loaded, mut led) = (Instant::now(), Instant::now());
         let mut pause = PAUSE_MIN;
         loop {
             let probed = admin::probe(node, PATIENCE).await;
-            let status = ask_status(node).await;
-            match (probed, status) {
-                (Ok(()), status) => return self.ready(&serving(status.as_deref())),
-                (Err(why), Some(status)) if status.is_forming => {
-                    let text = format!("listening; the cluster is still forming: {why}");
-                    if start.elapsed() < FORMING_GRACE {
-                        self.status(&text);
-                    } else {
-                        self.ready(&text);
-                    }
+            let (text, is_overdue) = match (probed, ask_status(node).await) {
+                (Ok(()), status) => return self.ready(&status.as_deref().map_or("serving".into(), summary)),
+                (Err(why), None) => {
+                    (loaded, led) = (Instant::now(), Instant::now());
+                    (format!("not ready: {why}"), false)
                 }
-                (Err(why), _) => self.status(&format!("not ready: {why}")),
+                (Err(why), Some(status)) if status.is_forming => {
+                    let text = format!(
+                        "listening; the cluster is still forming: {why}{}",
+                        problems(&status)
+                    );
+                    (text, loaded.elapsed() >= FORMING_GRACE)
+                }
+                (Err(_), Some(status)) if status.leader.is_none() => {
+                    (summary(&status), led.elapsed() >= LEADERLESS_GRACE)
+                }
+                (Err(why), Some(status)) => {
+                    led = Instant::now();
+                    (
+                        format!("not ready: {why}{}", problems(&status)),
+                        loaded.elapsed() >= CATCH_UP_GRACE,
+                    )
+                }
+            };
+            if self.is_ready.load(Ordering::Relaxed) {
+                self.status(&text);
+            } else if is_overdue {
+                self.ready(&text);
+            } else {
+                self.notify(&[
+                    NotifyState::Status(&text),
+                    NotifyState::ExtendTimeoutUsec(EXTENSION_US),
+                ]);
             }
             sleep(pause).await;
             pause = PAUSE_MAX.min(pause * 2);
         }
+    }
+
+    /// Announces the node, then keeps STATUS up to date until the node stops.
+    pub(crate) async fn report(&self, node: &Node) {
+        self.announce(node).await;
+        let mut shown = String::new();
+        while self.is_there && !node.is_stopped() {
+            sleep(STATUS_INTERVAL).await;
+            let text = ask_status(node)
+                .await
+                .as_deref()
+                .map_or("not responding".into(), summary);
+            if text != shown {
+                self.status(&text);
+                shown = text;
+            }
+        }
+    }
+
+    /// Whether a service manager started this process.
+    pub(crate) fn is_present(&self) -> bool {
+        self.is_there
     }
 
     /// STATUS: one line for `systemctl status`.
@@ -171,10 +225,27 @@ async fn ask_status(node: &Node) -> Option<Box<Status>> {
     }
 }
 
-fn serving(status: Option<&Status>) -> String {
-    match status {
-        // What stays true: this line is not written again. `raftline cli STATUS` has the rest.
-        Some(status) => format!("serving as node {} of cluster {}", status.node, status.cluster),
-        None => "serving".into(),
-    }
+fn summary(status: &Status) -> String {
+    let state = match status.leader {
+        None => "no quorum for",
+        Some(_) if status.problems.is_empty() => "serving as",
+        Some(_) => "degraded:",
+    };
+    format!(
+        "{state} node {} of cluster {}{}",
+        status.node,
+        status.cluster,
+        problems(status)
+    )
+}
+
+/// The number of problems and the first of them, as a suffix for the status line.
+fn problems(status: &Status) -> String {
+    status.problems.first().map_or(String::new(), |first| {
+        let (count, first) = (
+            status.problems.len(),
+            excerpt(first.as_bytes(), PROBLEM_MAX_BYTES),
+        );
+        format!("; PROBLEM (1 of {count}): {first}")
+    })
 }

@@ -520,7 +520,7 @@ fn wrong_users_are_named() {
         ),
         (
             user("").replace(SECRET, "secret"),
-            "auth.users[1].password_hash: found \"secret\", expected the SHA-256",
+            "auth.users[1].password_hash: found an invalid value (not shown), expected the SHA-256",
         ),
         (
             user("").replace(SECRET, EMPTY),

@@ -9,6 +9,9 @@ use crate::net;
 use super::source::Source;
 use super::{Config, Member};
 
+/// The maximum length of `cluster.members`.
+pub(crate) const MEMBERS_MAX: usize = 64;
+
 /// Complains of keys that are good alone and wrong together.
 pub(super) fn config(source: &mut Source, config: &Config) {
     timers(source, config);
@@ -118,7 +121,6 @@ fn users(source: &mut Source, config: &Config) {
 }
 
 fn membership(source: &mut Source, config: &Config, members: &[Member]) {
-    const MEMBERS_MAX: usize = 64;
     if members.len() > MEMBERS_MAX {
         let expected = format!("at most {MEMBERS_MAX}");
         source.refuse_key(

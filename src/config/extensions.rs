@@ -6,6 +6,11 @@
 //!
 //! [`Config`]: super::Config
 
+use std::time::Duration;
+
+/// The default of `auth.login_timeout`: long enough to type AUTH into netcat.
+pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// The values of all keys that [`Config`](super::Config) does not hold. The default is that of a file without them.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
@@ -19,11 +24,18 @@ pub struct Extensions {
     pub allow_unauthenticated_clients: bool,
     /// `listen.allow_plaintext_peers`: a peer port without TLS is intended, so there is no warning.
     pub allow_plaintext_peers: bool,
+    /// `auth.login_timeout`; `None` without `[auth]`.
+    pub(super) login_timeout: Option<Duration>,
     /// Set by `raftline dev` on the command line. It has no key, so that no configuration can enable faults.
     pub(crate) faults_from_stdin: bool,
 }
 
 impl Extensions {
+    /// How long a new connection has to log in; zero means no limit.
+    pub(crate) fn login_timeout(&self) -> Duration {
+        self.login_timeout.unwrap_or(LOGIN_TIMEOUT)
+    }
+
     /// The keys that differ in `newer` and take effect only after a restart.
     pub(super) fn needs_restart(&self, newer: &Extensions) -> Vec<&'static str> {
         // No `..` here: a new field must be classified before this compiles.
@@ -32,6 +44,7 @@ impl Extensions {
             fixed_snapshot_interval,
             allow_unauthenticated_clients: _,
             allow_plaintext_peers: _,
+            login_timeout: _,
             faults_from_stdin: _,
         } = newer;
         let keys = [

@@ -24,8 +24,10 @@ use crate::client::User;
 use crate::net::TlsFiles;
 use crate::raft::NodeId;
 
+pub(crate) use check::MEMBERS_MAX;
 pub(crate) use exposure::Exposure;
 pub use extensions::Extensions;
+pub(crate) use read::is_name;
 pub use settings::Settings;
 
 /// The core keys of the configuration. [`Settings`] holds these and all others.
@@ -243,6 +245,12 @@ impl Config {
             ));
         }
         warnings
+    }
+
+    /// This node's entry in `cluster.members`.
+    pub(crate) fn own_member(&self) -> Option<&Member> {
+        let mut members = self.cluster.members.iter();
+        members.find(|member| member.id == self.node.id && !self.cluster.join)
     }
 
     /// One line for people: who this node is and where it listens.

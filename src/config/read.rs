@@ -13,6 +13,7 @@ use crate::net::TlsFiles;
 use crate::raft::NodeId;
 use crate::storage::{is_inhabited, owner};
 
+use super::extensions::LOGIN_TIMEOUT;
 use super::source::{Item, Source, Table};
 use super::{
     Cluster, Config, Extensions, Identity, Limits, Listen, Log, LogFormat, Member, REQUEST_MAX_BYTES, Raft,
@@ -50,7 +51,7 @@ pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option
     let storage = storage(source, extensions);
     let limits = limits(source);
     let log = log(source);
-    let users = auth(source);
+    let users = auth(source, extensions);
     let tls = tls(source);
     source.refuse_rest(SECTIONS);
     Some(Config {
@@ -272,7 +273,11 @@ fn tls(source: &mut Source) -> Tls {
 /// The files of one port. Nodes must be able to tell each other from strangers, so between them `ca` is needed.
 fn tls_files(source: &mut Source, table: &mut Table, key: &str, needs_ca: bool) -> Option<TlsFiles> {
     const EXPECTED: &str = "the path of a PEM file";
-    let path = |item: &Item| item.string().filter(|path| !path.is_empty()).map(PathBuf::from);
+    let path = |item: &Item| {
+        item.string()
+            .filter(|path| !path.is_empty() && !item.is_pem())
+            .map(PathBuf::from)
+    };
     let item = source.take(table, key)?;
     let mut files = source.table(&item, &["cert", "key", "ca"])?;
     let cert = source.require(&mut files, "cert", EXPECTED, path);
@@ -283,18 +288,26 @@ fn tls_files(source: &mut Source, table: &mut Table, key: &str, needs_ca: bool) 
         source.read(&mut files, "ca", EXPECTED, path)
     };
     Some(TlsFiles {
-        cert: cert?,
-        key: private?,
-        ca,
+        cert: source.locate(cert?),
+        key: source.locate(private?),
+        ca: ca.map(|ca| source.locate(ca)),
     })
 }
 
-fn auth(source: &mut Source) -> Option<Vec<User>> {
+fn auth(source: &mut Source, extensions: &mut Extensions) -> Option<Vec<User>> {
     const EXPECTED: &str = "a list of { name, password_hash, keys, commands }";
     if !source.has_section("auth", "users") {
         return None;
     }
-    let mut table = source.section("auth", &["users"]);
+    let mut table = source.section("auth", &["users", "login_timeout"]);
+    let timeout = span(
+        source,
+        &mut table,
+        "login_timeout",
+        Duration::ZERO..=DAY,
+        LOGIN_TIMEOUT,
+    );
+    extensions.login_timeout = Some(timeout);
     let Some(item) = source.take(&mut table, "users") else {
         source.miss(&table, "users", EXPECTED);
         return None;
@@ -309,8 +322,8 @@ fn auth(source: &mut Source) -> Option<Vec<User>> {
 
 fn user(source: &mut Source, item: &Item) -> Option<User> {
     const NAME: &str = "a name of 1 to 64 printable ASCII characters without spaces";
-    const PASSWORD: &str = "the SHA-256 of a non-empty password as 64 hex digits; use `printf %s PASSWORD | \
-                            sha256sum`";
+    const PASSWORD: &str = "the SHA-256 of a non-empty password as 64 hex digits, or preferably an Argon2id \
+                            hash from `raftline hash-password` (at most m=262144, t=10, p=16)";
     const KEY: &str = "a key pattern such as \"app/*\"";
     const COMMAND: &str = "+ or - followed by read, write, admin, connection, all or a command name; commands \
                            that every user may run cannot be denied";
@@ -438,7 +451,8 @@ fn address(item: &Item, port_min: u16) -> Option<String> {
     is_address(text, port_min).then(|| text.to_string())
 }
 
-fn is_name(text: &str) -> bool {
+/// Whether this is a valid `cluster.name`.
+pub(crate) fn is_name(text: &str) -> bool {
     (1..=64).contains(&text.len())
         && text
             .bytes()

@@ -33,10 +33,15 @@ impl Settings {
                 ":{line}: this is not UTF-8; save the file as UTF-8, which TOML requires"
             ))
         })?;
+        Settings::with_environment(&path.display().to_string(), &text)
+    }
+
+    /// Parses `text` and the variables of this process.
+    pub(crate) fn with_environment(file: &str, text: &str) -> Result<Settings, ConfigError> {
         let environment = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
         });
-        Settings::parse(&path.display().to_string(), &text, environment)
+        Settings::parse(file, text, environment)
     }
 
     /// Parses `text` and the `RAFTLINE_SECTION__KEY` variables in `environment`. `file` is the name used in errors.

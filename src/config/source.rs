@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
+use std::path::{Path, PathBuf};
 
 use toml::de::{DeTable, DeValue};
 
@@ -273,6 +274,14 @@ impl Source {
             || self.others.contains_key(&format!("{name}_{key}"))
     }
 
+    /// Resolves a relative path against the file's directory if it exists there, and otherwise leaves it unchanged.
+    pub(super) fn locate(&self, path: PathBuf) -> PathBuf {
+        let beside = Path::new(&self.file)
+            .parent()
+            .map(|directory| directory.join(&path));
+        beside.filter(|beside| beside.exists()).unwrap_or(path)
+    }
+
     /// Whether anything was wrong so far.
     pub(super) fn is_wrong(&self) -> bool {
         !self.problems.is_empty()
@@ -361,6 +370,19 @@ impl From<&DeValue<'_>> for Value {
 }
 
 impl Item {
+    /// Whether the value may be a password, a hash or a pasted private key, which no message may repeat.
+    fn may_be_secret(&self) -> bool {
+        let is_harmless = [".name", ".keys", ".commands"]
+            .iter()
+            .any(|part| self.key.contains(part));
+        (self.key.starts_with("auth") && !is_harmless) || self.is_pem()
+    }
+
+    /// Whether the value is the content of a PEM file.
+    pub(super) fn is_pem(&self) -> bool {
+        self.string().is_some_and(|text| text.contains("-----BEGIN"))
+    }
+
     /// A string; a variable may give it bare.
     pub(super) fn string(&self) -> Option<&str> {
         match &self.value {
@@ -398,11 +420,12 @@ impl Item {
 impl fmt::Display for Item {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.value {
+            Some(Value::List(_)) => f.write_str("a list"),
+            Some(Value::Table(_)) => f.write_str("a table"),
+            _ if self.may_be_secret() => f.write_str("an invalid value (not shown)"),
             Some(Value::String(text)) => write!(f, "{text:?}"),
             Some(Value::Integer(text, _) | Value::Float(text) | Value::Datetime(text)) => f.write_str(text),
             Some(Value::Boolean(value)) => value.fmt(f),
-            Some(Value::List(_)) => f.write_str("a list"),
-            Some(Value::Table(_)) => f.write_str("a table"),
             None => write!(f, "{:?}", self.raw.as_deref().unwrap_or_default()),
         }
     }

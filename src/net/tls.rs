@@ -3,6 +3,8 @@
 //! A [`Tls`] is what one port shows of itself and whom it believes, read from PEM files. It can be read again while
 //! connections are open: they go on as they began, and the next ones go by the new files.
 
+mod certificate;
+
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,8 +18,12 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig};
+use tokio_rustls::rustls::{self, ClientConfig, ClientConnection, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+
+use certificate::{Certificates, explain};
+
+const KEY_TYPES: &str = "ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
 
 /// Where the certificate, its key and the authority that others are believed by are found.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +66,7 @@ pub struct Tls(Arc<Mutex<Keys>>);
 #[derive(Clone)]
 struct Keys {
     acceptor: TlsAcceptor,
+    certificates: Certificates,
     /// Without an authority nobody is dialed.
     client: Option<TlsClient>,
 }
@@ -77,6 +84,11 @@ impl Tls {
     pub fn replace(&self, other: &Tls) {
         let keys = other.keys();
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = keys;
+    }
+
+    /// The certificates that new connections use.
+    pub(crate) fn certificates(&self) -> Certificates {
+        self.keys().certificates
     }
 
     fn keys(&self) -> Keys {
@@ -104,9 +116,33 @@ impl Tls {
     }
 }
 
-/// Says of an error what it is about.
+/// Explains a failed handshake.
 fn of_tls(error: io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("TLS: {error}"))
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    let text = cause.map_or_else(|| error.to_string(), explain);
+    io::Error::new(error.kind(), format!("TLS: {text}"))
+}
+
+/// Attributes the failure to use a certificate with its key to one of the two files.
+fn of_pair(cert: &Path, key: &Path, error: &rustls::Error) -> TlsError {
+    let problem = match error {
+        rustls::Error::InvalidCertificate(_) => return TlsError::of("cert", cert)(&explain(error)),
+        rustls::Error::InconsistentKeys(_) => {
+            format!(
+                "the key does not match the first certificate in {}",
+                cert.display()
+            )
+        }
+        _ => format!("the key is malformed or of an unsupported type; use {KEY_TYPES}"),
+    };
+    TlsError::of("key", key)(&problem)
+}
+
+/// The name that a certificate needs for `HOST:PORT`.
+fn server_name(address: &str) -> io::Result<ServerName<'static>> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
+    name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))
 }
 
 impl fmt::Debug for Tls {
@@ -132,7 +168,7 @@ impl TlsClient {
         let config = match identity {
             Some((cert, key)) => builder
                 .with_client_auth_cert(certificates("cert", cert)?, private_key(key)?)
-                .map_err(|error| TlsError::of("key", key)(&error))?,
+                .map_err(|error| of_pair(cert, key, &error))?,
             None => builder.with_no_client_auth(),
         };
         Ok(TlsClient(Arc::new(config).into()))
@@ -143,12 +179,26 @@ impl TlsClient {
     /// # Errors
     /// The same.
     pub async fn connect(&self, stream: TcpStream, address: &str) -> io::Result<Stream> {
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        let name = ServerName::try_from(host);
-        let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let stream = self.0.connect(name, stream).await.map_err(of_tls)?;
+        let stream = self
+            .0
+            .connect(server_name(address)?, stream)
+            .await
+            .map_err(of_tls)?;
         Ok(Stream::Tls(Box::new(stream.into())))
+    }
+
+    /// Like [`TlsClient::connect`], on a blocking socket.
+    pub(crate) fn handshake(
+        &self,
+        socket: &mut std::net::TcpStream,
+        address: &str,
+    ) -> io::Result<ClientConnection> {
+        let session = ClientConnection::new(Arc::clone(self.0.config()), server_name(address)?);
+        let mut session = session.map_err(io::Error::other)?;
+        while session.is_handshaking() {
+            session.complete_io(socket).map_err(of_tls)?;
+        }
+        Ok(session)
     }
 }
 
@@ -173,11 +223,14 @@ impl Keys {
             }
             None => builder.with_no_client_auth(),
         };
-        let config = builder.with_single_cert(certificates("cert", cert)?, private_key(key)?);
-        let config = config.map_err(|error| wrong_key(&error))?;
+        let chain = certificates("cert", cert)?;
+        let trusted = ca.as_deref().map(|ca| certificates("ca", ca)).transpose()?;
+        let config = builder.with_single_cert(chain.clone(), private_key(key)?);
+        let config = config.map_err(|error| of_pair(cert, key, &error))?;
         let client = ca.as_deref().map(|ca| TlsClient::load(ca, Some((cert, key))));
         Ok(Keys {
             acceptor: Arc::new(config).into(),
+            certificates: Certificates::new(chain, trusted.unwrap_or_default()),
             client: client.transpose()?,
         })
     }
@@ -206,6 +259,9 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let wrong = TlsError::of("key", path);
     let text = read_pem(path).map_err(|error| wrong(&error))?;
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
+        _ if text.contains("ENCRYPTED") => {
+            wrong(&"the key is encrypted; remove its passphrase with `openssl pkey -in FILE -out NEW-FILE`")
+        }
         pem::Error::NoItemsFound => wrong(&"no private key found; it must be in PEM format and unencrypted"),
         error => wrong(&describe(&error)),
     })
@@ -245,6 +301,15 @@ pub enum Stream {
 }
 
 impl Stream {
+    /// The certificates that the other side presented; `None` without TLS.
+    pub(crate) fn peer_certificates(&self) -> Option<Certificates> {
+        let Stream::Tls(stream) = self else {
+            return None;
+        };
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        Some(Certificates::new(chain.to_vec(), Vec::new()))
+    }
+
     /// The socket underneath.
     pub fn socket(&self) -> &TcpStream {
         match self {

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::metrics;
-use super::{Parts, Running, ServerError, files};
+use super::{Health, Parts, Running, ServerError, files};
 use crate::base::address::is_unspecified;
 use crate::client::{self, Service};
 use crate::config::{Config, Extensions, REQUEST_MAX_BYTES};
@@ -72,9 +72,11 @@ pub(super) fn assemble(parts: Parts) -> Running {
         budget,
     } = parts;
     let (node, queue) = Node::channel(SUBMISSIONS_MAX);
-    let service = service(&node, &config, &client, budget.clients, tls.client);
+    let service = service(&node, &config, &client, budget.clients, tls.client.clone());
+    service.set_login_timeout(extensions.login_timeout());
     let transport = Arc::new(OnceLock::new());
-    let metrics = metrics(&node, &service, &transport);
+    let metrics = metrics(&node, &service, &transport, &tls);
+    let health = Health::install(&node, &config, tls.clone(), &service, &transport);
 
     let (stop_clients, stop_node) = (CancellationToken::new(), CancellationToken::new());
     let clients = tokio::spawn(client::serve_bounded(
@@ -108,6 +110,7 @@ pub(super) fn assemble(parts: Parts) -> Running {
         node,
         service,
         metrics,
+        health,
         ended: Box::pin(ended),
     }
 }
@@ -275,12 +278,7 @@ fn raft_options(config: &Config) -> raft::Options {
 
 /// Where others reach this node, as far as the configuration knows: for the command that adds it.
 fn own_addresses(config: &Config) -> Addresses {
-    let own = config
-        .cluster
-        .members
-        .iter()
-        .find(|member| member.id == config.node.id && !config.cluster.join);
-    if let Some(member) = own {
+    if let Some(member) = config.own_member() {
         return Addresses {
             peer: member.peer.clone(),
             client: member.client.clone(),

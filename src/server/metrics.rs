@@ -2,9 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
+use super::ports::Ports;
 use crate::admin::Metrics;
 use crate::client::Service;
 use crate::kv::Code;
+use crate::net::Tls;
 use crate::node::Node;
 use crate::transport::{Counters, Transport};
 
@@ -20,6 +22,7 @@ pub(super) fn metrics(
     node: &Node,
     service: &Arc<Service>,
     transport: &Arc<OnceLock<Arc<Transport>>>,
+    tls: &Ports,
 ) -> Metrics {
     let mut metrics = client_metrics(service);
     register! { metrics, transport;
@@ -44,8 +47,19 @@ pub(super) fn metrics(
         /// The cluster feature level that this node has applied
         gauge feature_level = node.versions().level.0.into();
     }
+    register! { metrics, tls;
+        /// Unix time at which the first certificate in the client port's chain expires; 0 without TLS
+        gauge tls_client_expiry_timestamp_seconds = expiry(tls.client.as_ref());
+        /// Unix time at which the first certificate in the peer port's chain expires; 0 without TLS
+        gauge tls_peer_expiry_timestamp_seconds = expiry(tls.peer.as_ref());
+    }
     metrics.stages(Arc::clone(node.stages()));
     metrics
+}
+
+fn expiry(port: Option<&Tls>) -> u64 {
+    let expiry = port.and_then(|tls| tls.certificates().expiry());
+    expiry.map_or(0, |expiry| expiry.unix_time().unsigned_abs())
 }
 
 /// The transport starts after the data directory is loaded. Its counters are 0 until then.
@@ -84,6 +98,10 @@ fn client_metrics(service: &Arc<Service>) -> Metrics {
         counter client_errors_oom = service.counters().errors_of(Code::Oom);
         /// UNKNOWNRESULT replies: the outcome did not arrive within limits.request_timeout, or the quorum was lost
         counter client_errors_unknown_result = service.counters().errors_of(Code::UnknownResult);
+        /// Logins rejected because of a wrong user name or password
+        counter client_auth_failures = service.failed_logins().rejected();
+        /// Connections closed after auth.login_timeout
+        counter client_login_timeouts = service.failed_logins().timed_out();
         /// Open client connections
         gauge client_connections = service.counters().connections();
         /// Bytes of requests and replies buffered by all connections, beyond a small allowance for each

@@ -5,7 +5,9 @@
 
 mod assemble;
 mod files;
+mod health;
 mod metrics;
+mod ports;
 mod reload;
 mod signals;
 
@@ -22,14 +24,17 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admin::{self, Metrics};
 use crate::client::Service;
-use crate::config::{self, Config, Exposure, Extensions, Listen, Settings};
+use crate::config::{Config, Exposure, Extensions, Listen, Settings};
 use crate::logging::Logging;
-use crate::net::{self, ListenError, Tls, TlsError};
+use crate::net::{self, ListenError, TlsError};
 use crate::node::{Node, NodeError};
 use crate::systemd::{Systemd, Watchdog};
 
 use self::assemble::assemble;
 use self::files::Budget;
+use self::health::Health;
+use self::ports::Ports;
+pub(crate) use self::ports::check_certificates;
 use self::reload::Reloader;
 use self::signals::{Asked, Signals};
 
@@ -78,42 +83,12 @@ struct Parts {
     budget: Budget,
 }
 
-/// What the two ports go by that may speak TLS.
-#[derive(Clone)]
-struct Ports {
-    client: Option<Tls>,
-    peer: Option<Tls>,
-}
-
-impl Ports {
-    fn load(config: &config::Tls) -> Result<Ports, TlsError> {
-        let load = |files: &Option<_>| files.as_ref().map(Tls::load).transpose();
-        Ok(Ports {
-            client: load(&config.client)?,
-            peer: load(&config.peer)?,
-        })
-    }
-
-    /// Goes by newer files, for connections that are still to come.
-    fn replace(&self, newer: &Ports) {
-        for (name, port, newer) in [
-            ("tls.client", &self.client, &newer.client),
-            ("tls.peer", &self.peer, &newer.peer),
-        ] {
-            match (port, newer) {
-                (Some(port), Some(newer)) => port.replace(newer),
-                (None, None) => {}
-                _ => tracing::warn!("enabling or disabling {name} takes effect only after a restart"),
-            }
-        }
-    }
-}
-
 /// A node at work.
 struct Running {
     node: Node,
     service: Arc<Service>,
     metrics: Metrics,
+    health: Arc<Health>,
     /// Ends when all parts have ended: after `stop` was cancelled, or with the error that ended them.
     ended: Pin<Box<dyn Future<Output = Result<(), ServerError>>>>,
 }
@@ -135,6 +110,15 @@ pub fn run(config_file: &Path, config: Config, logging: &Logging) -> Result<(), 
 /// # Errors
 /// The same as [`run`].
 pub fn run_with(config_file: &Path, settings: &Settings, logging: &Logging) -> Result<(), ServerError> {
+    run_from(Some(config_file), settings, logging)
+}
+
+/// Like [`run_with`]. Without a file, SIGHUP reloads only the TLS files.
+pub(crate) fn run_from(
+    config_file: Option<&Path>,
+    settings: &Settings,
+    logging: &Logging,
+) -> Result<(), ServerError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -145,7 +129,11 @@ pub fn run_with(config_file: &Path, settings: &Settings, logging: &Logging) -> R
     result
 }
 
-async fn serve(config_file: &Path, settings: &Settings, logging: &Logging) -> Result<(), ServerError> {
+async fn serve(
+    config_file: Option<&Path>,
+    settings: &Settings,
+    logging: &Logging,
+) -> Result<(), ServerError> {
     let config = &settings.config;
     let mut signals = Signals::new().map_err(ServerError::Start)?;
     tracing::info!(
@@ -154,7 +142,7 @@ async fn serve(config_file: &Path, settings: &Settings, logging: &Logging) -> Re
         config.summary()
     );
     let budget = Budget::acquire(config).map_err(ServerError::Start)?;
-    let tls = Ports::load(&config.tls)?;
+    let tls = Ports::open(config)?;
     let (client, peer, admin) = bind(&config.listen).await?;
     let address = |listener: &TcpListener| listener.local_addr().map_err(ServerError::Start);
     let exposure = Exposure::bound(address(&client)?, address(&peer)?, tls.peer.is_some());
@@ -178,7 +166,8 @@ async fn serve(config_file: &Path, settings: &Settings, logging: &Logging) -> Re
     let running = assemble(parts);
     let announcer = Arc::clone(&systemd);
     let (node, service) = (running.node.clone(), Arc::clone(&running.service));
-    tokio::spawn(async move { announcer.announce(&node).await });
+    let reporter = tokio::spawn(async move { announcer.report(&node).await });
+    let health = Arc::clone(&running.health);
     let mut ended = start_admin(running, admin, budget.admin, stop.clone());
     let reason = loop {
         tokio::select! {
@@ -187,13 +176,14 @@ async fn serve(config_file: &Path, settings: &Settings, logging: &Logging) -> Re
                 Asked::Stop(reason) => break reason,
                 Asked::Reload => {
                     systemd.reloading();
-                    reloader.reload(logging, &service);
+                    reloader.reload(logging, &service, &health);
                     systemd.reloaded();
                 }
             },
         }
     };
     tracing::info!("{reason}: shutting down");
+    reporter.abort();
     systemd.stopping(reason);
     stop.cancel();
     stopped(ended, signals).await

@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use super::Ports;
+use super::{Health, Ports};
 use crate::client::Service;
 use crate::config::{Exposure, Settings};
 use crate::logging::Logging;
 
 /// Applies an edited configuration file to a running node.
 pub(super) struct Reloader<'a> {
-    file: &'a Path,
+    file: Option<&'a Path>,
     started_with: &'a Settings,
     exposure: Exposure,
     tls: Ports,
@@ -19,7 +19,7 @@ pub(super) struct Reloader<'a> {
 
 impl<'a> Reloader<'a> {
     pub(super) fn new(
-        file: &'a Path,
+        file: Option<&'a Path>,
         started_with: &'a Settings,
         exposure: Exposure,
         tls: Ports,
@@ -34,21 +34,34 @@ impl<'a> Reloader<'a> {
     }
 
     /// Applies all reloadable keys, or none if the file is invalid, and logs the result.
-    pub(super) fn reload(&mut self, logging: &Logging, service: &Service) {
-        if let Err(error) = self.try_reload(logging, service) {
-            tracing::error!(file = ?self.file, "configuration not reloaded; keeping the previous one: {error}");
+    pub(super) fn reload(&mut self, logging: &Logging, service: &Service, health: &Health) {
+        if let Err(error) = self.try_reload(logging, service, health) {
+            health.on_reload_failed();
+            tracing::error!(
+                file = self.file.map(debug),
+                "configuration not reloaded; keeping the previous one: {error}"
+            );
         }
     }
 
-    fn try_reload(&mut self, logging: &Logging, service: &Service) -> anyhow::Result<()> {
-        let settings = Settings::load(self.file)?;
+    fn try_reload(&mut self, logging: &Logging, service: &Service, health: &Health) -> anyhow::Result<()> {
+        let settings = match self.file {
+            Some(file) => Settings::load(file)?,
+            None => self.started_with.clone(),
+        };
         let config = &settings.config;
         let tls = Ports::load(&config.tls)?;
+        tls.verify(&config.tls, health.peer_address().as_deref())?;
         logging.set_level(&config.log.level)?;
         service.set_users(config.users.clone());
-        self.tls.replace(&tls);
+        service.set_login_timeout(settings.extensions.login_timeout());
+        let toggled = self.tls.replace(&tls);
+        self.tls.log_warnings();
 
-        let changed = self.started_with.needs_restart(&settings).join(", ");
+        let changed = [self.started_with.needs_restart(&settings), toggled]
+            .concat()
+            .join(", ");
+        health.on_reloaded(config, &changed);
         if !changed.is_empty() {
             tracing::warn!(changed, "these changes take effect only after a restart");
         }
@@ -63,7 +76,12 @@ impl<'a> Reloader<'a> {
             tracing::warn!("{warning}");
         }
         let users = config.users.as_ref().map_or(0, Vec::len);
-        tracing::info!(level = config.log.level, users, file = ?self.file, "reloaded");
+        tracing::info!(
+            level = config.log.level,
+            users,
+            file = self.file.map(debug),
+            "reloaded"
+        );
         Ok(())
     }
 }

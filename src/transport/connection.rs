@@ -91,6 +91,10 @@ impl Link {
         })
     }
 
+    pub(super) fn age(&self) -> Duration {
+        self.began.elapsed()
+    }
+
     /// This connection takes the place of an older one of the same peer, which still stands.
     pub(super) fn replaces(&self, older: &Link) {
         const SOON: Duration = Duration::from_secs(5);

@@ -54,8 +54,8 @@ pub(super) enum HandshakeError {
         is_stranger: bool,
     },
     /// We refuse the other side.
-    #[error("rejected: {0}")]
-    Refused(String),
+    #[error("rejected: {reason}")]
+    Refused { peer: NodeId, reason: String },
     /// We refuse the other side, for it is not the data folder that its node had.
     #[error("rejected: {reason}")]
     Wiped {
@@ -135,7 +135,7 @@ impl Objection {
         if is_wiped {
             HandshakeError::Wiped { peer, reason }
         } else {
-            HandshakeError::Refused(reason)
+            HandshakeError::Refused { peer, reason }
         }
     }
 }
@@ -295,6 +295,20 @@ impl Identity {
         ))
     }
 
+    /// A node that dials must show a certificate that it could also be dialed with. The host of a non-member, which may
+    /// lead a newer membership, is unknown.
+    fn check_certificate(&self, stream: &Stream, peer: NodeId) -> Result<(), String> {
+        let Some(certificates) = stream.peer_certificates() else {
+            return Ok(());
+        };
+        let host = self
+            .members
+            .peer(peer)
+            .map_or(Ok(()), |address| certificates.check_host(address));
+        let checked = host.and_then(|()| certificates.check_for_clients());
+        checked.map_err(|reason| format!("the certificate does not identify node {peer}: {reason}"))
+    }
+
     fn check_member(&self, claim: &Claim) -> Result<(), Objection> {
         let Some(reason) = self.members.objection(claim) else {
             return Ok(());
@@ -395,7 +409,7 @@ pub(super) async fn dial(
         has_our_id: us.cluster_id.is_some(),
     };
     us.check_peer(&info, info.cluster_id)
-        .map_err(HandshakeError::Refused)?;
+        .map_err(|reason| HandshakeError::Refused { peer, reason })?;
     Ok((info, unread))
 }
 
@@ -418,6 +432,7 @@ pub(super) async fn accept(us: &Identity, stream: &mut Stream) -> Result<(PeerIn
     };
     let welcome = us.welcome(&hello).and_then(|welcome| {
         us.check_peer(&info, info.cluster_id)?;
+        us.check_certificate(stream, hello.node_id)?;
         Ok(Welcome { version, ..welcome })
     });
     match welcome {

@@ -68,6 +68,10 @@ async fn serve(shared: Arc<Shared>, accepted: Accepted, hurry: CancellationToken
         Err(HandshakeError::Corrupt) => shared.on_corrupt(&from.to_string()),
         Err(error) => {
             shared.on_refused(from, &error.to_string());
+            if let HandshakeError::Refused { peer, reason } | HandshakeError::Wiped { peer, reason } = &error
+            {
+                shared.state().incidents.on_rejected(*peer, from.ip(), reason);
+            }
             if let HandshakeError::Wiped { peer, .. } = error {
                 shared.report_refusal(peer, Refusal::Wiped).await;
             }
@@ -130,15 +134,16 @@ async fn keep(shared: &Arc<Shared>, from: SocketAddr, greeted: Greeted) {
         shared.on_refused(from, "too many connections from nodes that are not members");
         return;
     }
-    if link.rivals.load(Ordering::Relaxed) >= RIVALS_MIN
-        && let Some(unsaid) = shared.log_rivals.allow()
-    {
-        tracing::error!(
-            %from, unsaid,
+    if link.rivals.load(Ordering::Relaxed) >= RIVALS_MIN {
+        let text = format!(
             "node {peer} keeps connecting while already connected: two processes are running with the data \
              directory of node {peer}, or with copies of it. Stop one of them immediately, or acknowledged \
              writes may be lost"
         );
+        if let Some(unsaid) = shared.log_rivals.allow() {
+            tracing::error!(%from, unsaid, "{text}");
+        }
+        shared.state().incidents.on_duplicate(peer, text);
     }
     shared.close_if_unfit(&link);
     shared.counters.connections_opened.add(1);

@@ -112,6 +112,17 @@ impl Members {
         addresses.map(|(id, addresses)| (*id, addresses.peer.as_str()))
     }
 
+    pub(super) fn peer(&self, id: NodeId) -> Option<&str> {
+        self.membership
+            .addresses
+            .get(&id)
+            .map(|addresses| addresses.peer.as_str())
+    }
+
+    pub(super) fn is_voter(&self, id: NodeId) -> bool {
+        self.membership.is_voter(id)
+    }
+
     /// Every member.
     pub fn ids(&self) -> impl Iterator<Item = NodeId> {
         self.membership.addresses.keys().copied()

@@ -35,6 +35,7 @@ mod event;
 pub mod fuzzing;
 mod handshake;
 mod inbound;
+mod incidents;
 mod limits;
 mod members;
 mod outbox;
@@ -254,6 +255,7 @@ struct State {
     handshakes: VecDeque<CancellationToken>,
     /// The file descriptor budget, if there is one.
     descriptors_max: Option<usize>,
+    incidents: incidents::Incidents,
 }
 
 impl Transport {
@@ -271,6 +273,7 @@ impl Transport {
         let kill = CancellationToken::new();
         let state = State {
             descriptors_max: None,
+            incidents: incidents::Incidents::default(),
             cluster_id: options.cluster_id,
             required_level: 1,
             membership: Arc::default(),
@@ -612,6 +615,7 @@ impl State {
         if let Some(member) = member {
             member.is_there.notify_one();
         }
+        self.incidents.on_accepted(peer);
         if let Some(older) = self.inbound.insert(peer, Arc::clone(link)) {
             link.replaces(&older);
         }

@@ -227,7 +227,7 @@ impl Dialer {
                 is_stranger: *is_stranger,
             }),
             HandshakeError::Wiped { .. } => Some(Refusal::Wiped),
-            HandshakeError::Refused(reason) => Some(Refusal::ByUs(reason.clone())),
+            HandshakeError::Refused { reason, .. } => Some(Refusal::ByUs(reason.clone())),
             // What was said before still holds: a wiped member must be let in again, and a cluster that does not know
             // this node is only away.
             _ if lock(&self.member.refusal).as_ref().is_some_and(outlives_silence) => None,

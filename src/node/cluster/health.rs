@@ -30,11 +30,21 @@ pub struct HealthMonitor {
     blind_transfer_at: Ticks,
     /// The level that the host requires of peers.
     enforced_level: FeatureLevel,
+    /// Problems that the host found outside the replica.
+    host_problems: Vec<String>,
 }
 
 impl HealthMonitor {
     pub fn deadline(&self) -> Ticks {
         self.report_at
+    }
+
+    pub fn host_problems(&self) -> &[String] {
+        &self.host_problems
+    }
+
+    pub fn set_host_problems(&mut self, problems: Vec<String>) {
+        self.host_problems = problems;
     }
 
     pub fn report_now(&mut self) {

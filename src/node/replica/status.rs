@@ -21,6 +21,11 @@ impl<C> Replica<C> {
         versions(&self.cx)
     }
 
+    /// Replaces the problems that the host contributes to the status.
+    pub(in crate::node) fn set_host_problems(&mut self, problems: Vec<String>) {
+        self.health.set_host_problems(problems);
+    }
+
     /// This node's current status.
     pub fn status(&self) -> Status {
         let raft = self.cx.raft.status();
@@ -166,6 +171,7 @@ impl<C> Replica<C> {
         health_problems(&self.cx, &mut problems);
         self.clocks.problems(&mut problems);
         problems.extend(level_problem(&self.cx));
+        problems.extend_from_slice(self.health.host_problems());
         problems
     }
 }

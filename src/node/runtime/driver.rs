@@ -201,7 +201,7 @@ impl Driver {
             arrived += submission.requests.len();
             self.share.took(submission.requests.len());
             if submission.asks_for_status() {
-                self.queue.publish(self.replica.versions());
+                self.prepare_status();
             }
             self.replica.submit_tasks(submission, &mut self.io);
         }
@@ -218,6 +218,13 @@ impl Driver {
         self.queue.leading_term.store(leading_term, Ordering::Relaxed);
         self.beat();
         Ok(more)
+    }
+
+    /// Brings the parts of a status that come from outside the replica up to date.
+    fn prepare_status(&mut self) {
+        self.queue.publish(self.replica.versions());
+        let problems = self.queue.health_check.run(self.replica.raft().membership());
+        self.replica.set_host_problems(problems);
     }
 
     fn on_event(&mut self, event: Event) {

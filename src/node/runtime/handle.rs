@@ -6,18 +6,21 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
 
+use super::health_check::HealthCheck;
 use super::pressure::Pressure;
 use crate::kv::{Code, Error, Reply};
 use crate::node::api::{
     Answer, Inspection, Operation, Outcome, Stages, Stamp, Submission, Task, Tasks, Versions,
 };
 use crate::node::feeds::Broker;
+use crate::raft::Membership;
 use crate::raft::Term;
 
 /// A handle to a running node; cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Node {
     submissions: mpsc::Sender<Tasks>,
+    health_check: HealthCheck,
     broker: Broker,
     pressure: Arc<Pressure>,
     stages: Arc<Stages>,
@@ -32,6 +35,7 @@ pub struct Node {
 #[derive(Debug)]
 pub struct Queue {
     pub(super) submissions: mpsc::Receiver<Tasks>,
+    pub(super) health_check: HealthCheck,
     pub(crate) broker: Broker,
     pub(super) pressure: Arc<Pressure>,
     pub(super) stages: Arc<Stages>,
@@ -67,6 +71,7 @@ impl Node {
         let stages = Arc::default();
         let node = Node {
             submissions: sender,
+            health_check: HealthCheck::default(),
             broker: Broker::default(),
             pressure: Arc::clone(&pressure),
             stages: Arc::clone(&stages),
@@ -76,6 +81,7 @@ impl Node {
         };
         let queue = Queue {
             submissions: receiver,
+            health_check: node.health_check.clone(),
             broker: node.broker.clone(),
             pressure,
             stages,
@@ -173,6 +179,11 @@ impl Node {
     /// The current term, if this node believes that it leads.
     pub(crate) fn leading_term(&self) -> Option<Term> {
         Some(Term(self.leading_term.load(Ordering::Relaxed))).filter(|term| term.0 > 0)
+    }
+
+    /// Adds the problems that `check` returns to every status. It runs on the driver, so it must not block.
+    pub(crate) fn set_health_check(&self, check: impl Fn(&Membership) -> Vec<String> + Send + 'static) {
+        self.health_check.set(Box::new(check));
     }
 
     /// Whether the driver has ended.

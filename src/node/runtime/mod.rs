@@ -4,6 +4,7 @@ mod clock;
 mod driver;
 mod faults;
 mod handle;
+mod health_check;
 mod io;
 mod persist;
 mod pressure;

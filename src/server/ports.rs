@@ -1,0 +1,142 @@
+//! The TLS state of the client and peer ports, and what is wrong with their certificates.
+
+use crate::config::{self, Config};
+use crate::net::{Tls, TlsError};
+
+/// The TLS state of the two ports; `None` for a port without TLS. Clones share the state.
+#[derive(Clone)]
+pub(super) struct Ports {
+    pub(super) client: Option<Tls>,
+    pub(super) peer: Option<Tls>,
+}
+
+/// Verifies the certificates of a configuration, and returns warnings about them.
+pub(crate) fn check_certificates(config: &Config) -> Result<Vec<String>, TlsError> {
+    let ports = Ports::load(&config.tls)?;
+    ports.verify(&config.tls, config.own_member().map(|own| own.peer.as_str()))?;
+    Ok([ports.problems(None), ports.advice()].concat())
+}
+
+impl Ports {
+    pub(super) fn load(config: &config::Tls) -> Result<Ports, TlsError> {
+        let load = |files: &Option<_>| files.as_ref().map(Tls::load).transpose();
+        Ok(Ports {
+            client: load(&config.client)?,
+            peer: load(&config.peer)?,
+        })
+    }
+
+    /// Loads the files at startup. Only a bad peer certificate prevents the start: with a bad client certificate, the
+    /// node still counts toward the quorum.
+    pub(super) fn open(config: &Config) -> Result<Ports, TlsError> {
+        let ports = Ports::load(&config.tls)?;
+        // At boot, the clock may not have been set yet.
+        if !ports
+            .peer
+            .as_ref()
+            .is_some_and(|tls| tls.certificates().is_not_valid_yet())
+        {
+            // The data directory may record a newer address than the file.
+            let own = config.own_member().filter(|_| !config.cluster.ignores_members);
+            blame(
+                ports.peer_fault(own.map(|own| own.peer.as_str())),
+                config.tls.peer.as_ref(),
+            )?;
+        }
+        ports.log_warnings();
+        Ok(ports)
+    }
+
+    /// Fails if peers or clients would reject a certificate. `address` is the one that peers dial, if known.
+    pub(super) fn verify(&self, files: &config::Tls, address: Option<&str>) -> Result<(), TlsError> {
+        blame(self.peer_fault(address), files.peer.as_ref())?;
+        blame(self.client_fault(), files.client.as_ref())
+    }
+
+    /// Uses newer files for new connections. Returns the keys of the ports that would have to turn TLS on or off.
+    pub(super) fn replace(&self, newer: &Ports) -> Vec<&'static str> {
+        let mut needs_restart = Vec::new();
+        for (key, port, newer) in [
+            ("tls.client", &self.client, &newer.client),
+            ("tls.peer", &self.peer, &newer.peer),
+        ] {
+            match (port, newer) {
+                (Some(port), Some(newer)) => port.replace(newer),
+                (None, None) => {}
+                _ => needs_restart.push(key),
+            }
+        }
+        needs_restart
+    }
+
+    /// One line for each port whose certificate is unusable or about to expire.
+    pub(super) fn problems(&self, address: Option<&str>) -> Vec<String> {
+        let expiry = |port: &Option<Tls>| port.as_ref()?.certificates().expiry()?.warning();
+        let client = self
+            .client_fault()
+            .or_else(|| expiry(&self.client).map(|text| format!("tls.client: {text}")));
+        let peer = self
+            .peer_fault(address)
+            .or_else(|| expiry(&self.peer).map(|text| format!("tls.peer: {text}")));
+        client.into_iter().chain(peer).collect()
+    }
+
+    pub(super) fn log_warnings(&self) {
+        for warning in [self.problems(None), self.advice()].concat() {
+            tracing::warn!("{warning}");
+        }
+    }
+
+    /// Warnings about set-ups that work, but perhaps not as intended.
+    fn advice(&self) -> Vec<String> {
+        let mut advice = Vec::new();
+        let Some(client) = self.client.as_ref().map(Tls::certificates) else {
+            return advice;
+        };
+        if let Err(reason) = client.check_extensions() {
+            advice.push(format!(
+                "tls.client: raftline cli and some other clients cannot connect: {reason}"
+            ));
+        }
+        if self
+            .peer
+            .as_ref()
+            .is_some_and(|peer| peer.certificates().shares_a_ca_with(&client))
+        {
+            advice.push(
+                "tls.client.ca and tls.peer.ca share a certificate authority, so a client's certificate also opens \
+                 the peer port. Issue client certificates from a separate CA"
+                    .into(),
+            );
+        }
+        advice
+    }
+
+    fn client_fault(&self) -> Option<String> {
+        let reason = self.client.as_ref()?.certificates().check_for_clients().err()?;
+        Some(format!("tls.client.cert fails new connections: {reason}"))
+    }
+
+    fn peer_fault(&self, address: Option<&str>) -> Option<String> {
+        let certificates = self.peer.as_ref()?.certificates();
+        let reason = certificates.check_for_peers().err().or_else(|| {
+            let reason = certificates.check_host(address?).err()?;
+            Some(format!(
+                "{reason}; it must name the host of this member's peer address"
+            ))
+        })?;
+        Some(format!("tls.peer.cert fails new connections: {reason}"))
+    }
+}
+
+/// Turns a fault into an error that names the certificate file.
+fn blame(fault: Option<String>, files: Option<&crate::net::TlsFiles>) -> Result<(), TlsError> {
+    match fault.zip(files) {
+        Some((problem, files)) => Err(TlsError {
+            which: "cert",
+            path: files.cert.clone(),
+            problem,
+        }),
+        None => Ok(()),
+    }
+}
