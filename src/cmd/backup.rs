@@ -3,6 +3,7 @@
 //! One node sends its state as of one moment, in chunks that go to the file as they come: neither side has it in memory
 //! a second time, and writes go on.
 
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use indicatif::{HumanBytes, HumanCount};
 
 use super::link::{Link, Words};
 use super::resp::{Head, Reply};
-use super::{Failure, NodeArguments, runtime, say};
+use super::{Failure, NodeArguments, retention, runtime, say};
 use crate::net::TlsClient;
 use crate::raft::Index;
 use crate::storage::{BackupWriter, DiskError};
@@ -33,21 +34,47 @@ only once it is complete and synced to disk.
 
 Examples:
   raftline backup --addr 10.0.0.1,10.0.0.2 monday.raftline
+  raftline backup --dir backups --keep 7
   raftline inspect monday.raftline
   raftline restore monday.raftline --data-dir /var/lib/raftline")]
 pub(super) struct Arguments {
     #[command(flatten)]
     nodes: NodeArguments,
     /// The backup file to write
-    file: PathBuf,
+    #[arg(required_unless_present = "dir", conflicts_with_all = ["dir", "keep"])]
+    file: Option<PathBuf>,
+    /// Write a file named after the current time to this directory
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// After a successful backup, delete all but the newest N that --dir has written
+    #[arg(long, value_name = "N", requires = "dir")]
+    keep: Option<NonZeroUsize>,
 }
 
 pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
-    let (login, tls) = arguments.nodes.credentials("backup")?;
+    let Some(directory) = &arguments.dir else {
+        return back_up(&arguments.nodes, &arguments.file.unwrap_or_default());
+    };
+    let failed =
+        |action| move |error| Failure::Work(anyhow!("cannot {action} {}: {error}", directory.display()));
+    std::fs::create_dir_all(directory).map_err(failed("create"))?;
+    let file = retention::next_file(directory);
+    back_up(&arguments.nodes, &file)?;
+    let keep = arguments.keep.map_or(usize::MAX, NonZeroUsize::get);
+    retention::prune(directory, &file, keep).map_err(failed("delete old backups in"))
+}
+
+fn back_up(nodes: &NodeArguments, file: &Path) -> Result<(), Failure> {
+    if file == Path::new("-") || file == Path::new("/dev/stdout") {
+        let text =
+            "backup cannot write to standard output, because it syncs and renames its file; give a file name";
+        return Err(Failure::Usage(anyhow!(text)));
+    }
+    let (login, tls) = nodes.credentials("backup")?;
     let runtime = runtime()?;
     let mut problems = Vec::new();
-    for address in &arguments.nodes.addr {
-        match runtime.block_on(fetch(address, tls.as_ref(), login.clone(), &arguments.file)) {
+    for address in &nodes.addr {
+        match runtime.block_on(fetch(address, tls.as_ref(), login.clone(), file)) {
             Ok(said) => {
                 say(said);
                 return Ok(());
@@ -69,12 +96,7 @@ async fn fetch(
     file: &Path,
 ) -> anyhow::Result<String> {
     let mut link = Link::connect(address, tls, CONNECT_PATIENCE).await?;
-    if let Some(login) = login {
-        link.send(&[login]).await?;
-        if let Reply::Error(text) = link.receive(Some(PATIENCE)).await? {
-            bail!("{}", String::from_utf8_lossy(&text));
-        }
-    }
+    link.log_in(login.as_ref()).await?;
     link.send(&[vec![Bytes::from_static(b"RAFT"), Bytes::from_static(b"BACKUP")]])
         .await?;
     let chunks = match link.receive_head(Some(PATIENCE)).await? {

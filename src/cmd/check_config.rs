@@ -6,6 +6,7 @@ use clap::Args;
 
 use super::{Failure, say};
 use crate::config::{Exposure, Settings};
+use crate::server::check_certificates;
 
 /// Arguments of `raftline check-config`.
 #[derive(Debug, Args)]
@@ -20,13 +21,14 @@ pub(super) struct Arguments {
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let settings = Settings::load(&arguments.file).map_err(|error| Failure::Usage(error.into()))?;
     let config = &settings.config;
+    let of_certificates = check_certificates(config).map_err(|error| Failure::Usage(error.into()))?;
     say(format_args!(
         "{}: OK: {}",
         arguments.file.display(),
         config.summary()
     ));
     let exposed = Exposure::configured(config).warnings(&settings);
-    for warning in config.warnings().iter().chain(&exposed) {
+    for warning in config.warnings().iter().chain(&exposed).chain(&of_certificates) {
         say(format_args!("warning: {warning}"));
     }
     Ok(())

@@ -19,6 +19,8 @@ pub(super) type Words = Vec<Bytes>;
 
 /// How long a node that is gone without a word may stay unnoticed while nothing is expected of it.
 const KEEPALIVE: Duration = Duration::from_secs(10);
+/// How long a node may take to verify a password.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How much is read at once.
 const READ_BYTES: usize = 64 << 10;
 
@@ -60,6 +62,18 @@ impl Link {
             input: BytesMut::new(),
             decoder: Decoder::default(),
         })
+    }
+
+    /// Sends the AUTH request, if there is one, and fails if the node rejects it.
+    pub(super) async fn log_in(&mut self, login: Option<&Words>) -> io::Result<()> {
+        let Some(login) = login else {
+            return Ok(());
+        };
+        self.send(std::slice::from_ref(login)).await?;
+        match self.receive(Some(LOGIN_TIMEOUT)).await? {
+            Reply::Error(text) => Err(io::Error::other(String::from_utf8_lossy(&text).into_owned())),
+            _ => Ok(()),
+        }
     }
 
     /// Sends requests.

@@ -10,10 +10,14 @@ mod dev;
 mod folder;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod generate;
+mod hash_password;
+mod init;
 mod inspect;
 mod link;
 mod resp;
 mod restore;
+mod retention;
 mod serve;
 
 use std::fmt;
@@ -24,7 +28,7 @@ use std::process::ExitCode;
 
 use anyhow::anyhow;
 use bytes::Bytes;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 use tokio::runtime::Runtime;
 
 use crate::base::address::is_address;
@@ -44,7 +48,9 @@ struct Arguments {
 const EXAMPLES: &str = "\
 Examples:
   raftline dev                                            run three nodes on this machine
-  raftline serve --config /etc/raftline/raftline.toml     run one node
+  raftline serve --data-dir data                          run one durable node on this machine
+  raftline init --dir prod HOST1 HOST2 HOST3              prepare a cluster with TLS and passwords
+  raftline serve --config /etc/raftline/raftline.toml     run one node of a cluster
   raftline cli SET greeting hello                         send a command; omit it to get a prompt
   raftline bench                                          measure throughput and latency
   raftline backup monday.raftline                         back up a running cluster
@@ -70,6 +76,14 @@ enum Command {
     Backup(backup::Arguments),
     /// Create a new cluster from a backup
     Restore(restore::Arguments),
+    /// Generate the configuration, certificates and passwords of a cluster
+    Init(init::Arguments),
+    /// Hash a password for the configuration file
+    HashPassword(hash_password::Arguments),
+    /// Print a shell completion script
+    Completions(generate::Completions),
+    /// Write the man pages to a directory
+    Man(generate::Man),
 }
 
 /// The port of a node's clients by default.
@@ -94,6 +108,8 @@ enum Failure {
     Usage(anyhow::Error),
     /// 1: the work failed, and it was said.
     Told,
+    /// This exit code; any error has been reported.
+    Exit(u8),
     /// 130: Ctrl-C cut it short.
     Interrupted,
 }
@@ -109,16 +125,20 @@ pub fn run() -> ExitCode {
         Command::Inspect(arguments) => inspect::run(&arguments),
         Command::Backup(arguments) => backup::run(arguments),
         Command::Restore(arguments) => restore::run(&arguments),
+        Command::Init(arguments) => init::run(&arguments),
+        Command::HashPassword(_) => hash_password::run(),
+        Command::Completions(arguments) => generate::completions(&arguments, Arguments::command()),
+        Command::Man(arguments) => generate::man(&arguments, Arguments::command()),
     };
     let (code, error) = match result {
         Ok(()) => return ExitCode::SUCCESS,
         Err(Failure::Work(error)) => (1, error),
         Err(Failure::Usage(error)) => (2, error),
         Err(Failure::Told) => return ExitCode::from(1),
+        Err(Failure::Exit(code)) => return ExitCode::from(code),
         Err(Failure::Interrupted) => return ExitCode::from(130),
     };
-    // With stderr gone there is nobody left to tell.
-    writeln!(io::stderr(), "raftline: {error:#}").ok();
+    crate::logging::print_error(&format!("raftline: {error:#}"));
     ExitCode::from(code)
 }
 
@@ -135,17 +155,17 @@ struct NodeArguments {
         value_parser = address
     )]
     addr: Vec<String>,
-    /// User to authenticate as, with the password in RAFTLINE_PASSWORD [default: "default", if a password is set]
+    /// User to authenticate as, with the password in RAFTLINE_PASSWORD [default: RAFTLINE_USER, or "default"]
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     /// Use TLS, and verify nodes against these CA certificates (PEM)
     #[arg(long, value_name = "FILE", env = "RAFTLINE_CA")]
     ca: Option<PathBuf>,
     /// Client certificate, for nodes that require one (PEM)
-    #[arg(long, value_name = "FILE", requires_all = ["ca", "key"])]
+    #[arg(long, value_name = "FILE", env = "RAFTLINE_CERT", requires_all = ["ca", "key"])]
     cert: Option<PathBuf>,
     /// Private key of the client certificate (PEM)
-    #[arg(long, value_name = "FILE", requires = "cert")]
+    #[arg(long, value_name = "FILE", env = "RAFTLINE_KEY", requires = "cert")]
     key: Option<PathBuf>,
 }
 
@@ -177,6 +197,11 @@ fn login(tool: &str, user: Option<String>) -> Result<Option<Words>, Failure> {
         }
         return Ok(None);
     };
+    let user = user.or_else(|| {
+        std::env::var("RAFTLINE_USER")
+            .ok()
+            .filter(|user| !user.is_empty())
+    });
     let user = user.unwrap_or_else(|| "default".into());
     Ok(Some(vec![
         Bytes::from_static(b"AUTH"),

@@ -1,17 +1,21 @@
 //! `raftline serve`: one node in the foreground.
 
-use std::path::PathBuf;
+use std::io::ErrorKind;
+use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use clap::Args;
+use clap::{ArgGroup, Args, value_parser};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 
-use super::Failure;
-use crate::config::Settings;
-use crate::logging::Logging;
+use super::{Failure, PORT};
+use crate::base::address::is_unspecified;
+use crate::config::{ConfigError, LogFormat, Settings};
+use crate::logging::{Logging, print_error};
 use crate::node::NodeError;
 use crate::server::{self, ServerError};
-use crate::storage::OpenError;
+use crate::storage::{OpenError, owner};
+use crate::systemd::Systemd;
 
 /// Arguments of `raftline serve`.
 #[derive(Debug, Args)]
@@ -20,12 +24,24 @@ Signals:
   SIGTERM, SIGINT   transfer leadership, finish in-flight requests, sync and exit (a second SIGINT exits at once)
   SIGHUP            reload the log level, users and TLS files
 
-Example:
+Examples:
+  raftline serve --data-dir data                          run a single node on 127.0.0.1:7238
+  raftline serve --data-dir data2 --port 7248 --join 2    run another node, which waits for RAFT ADD
   RAFTLINE_LOG__LEVEL=debug raftline serve --config /etc/raftline/raftline.toml")]
+#[command(group = ArgGroup::new("source").required(true))]
 pub(super) struct Arguments {
     /// The configuration file; RAFTLINE_SECTION__KEY environment variables override it
-    #[arg(long, value_name = "FILE")]
-    config: PathBuf,
+    #[arg(long, value_name = "FILE", group = "source")]
+    config: Option<PathBuf>,
+    /// Run on loopback without a configuration file, and keep the data in this directory
+    #[arg(long, value_name = "DIR", group = "source")]
+    data_dir: Option<String>,
+    /// With --data-dir: the client port; the peer port is the next one
+    #[arg(long, default_value_t = PORT, conflicts_with = "config", value_parser = value_parser!(u16).range(1..65535))]
+    port: u16,
+    /// With --data-dir: wait to be added to a cluster under this node ID
+    #[arg(long, value_name = "ID", conflicts_with = "config")]
+    join: Option<NonZeroU64>,
     /// Exit when the parent process with this PID exits (used by dev)
     #[arg(long, hide = true, value_name = "PID")]
     exit_with_parent: Option<i32>,
@@ -38,18 +54,92 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     if let Some(parent) = arguments.exit_with_parent {
         exit_with_parent(parent).map_err(Failure::Work)?;
     }
-    let mut settings = Settings::load(&arguments.config).map_err(|error| Failure::Usage(error.into()))?;
+    let file = arguments.config.as_deref();
+    let settings = file.map_or_else(|| without_file(&arguments), Settings::load);
+    let mut settings = settings.map_err(|error| Failure::Usage(error.into()))?;
     settings.extensions.faults_from_stdin = arguments.faults_from_stdin;
     let logging = Logging::start(&settings.config.log).map_err(|error| Failure::Usage(error.into()))?;
-    server::run_with(&arguments.config, &settings, &logging).map_err(|error| match error {
-        ServerError::Interrupted => Failure::Interrupted,
-        // It does not get better by itself.
-        ServerError::Node(NodeError::Open(OpenError::WrongNode { .. })) => {
-            let file = arguments.config.display().to_string();
-            Failure::Usage(anyhow::Error::new(error).context(file))
+    let (code, text) = match server::run_from(file, &settings, &logging) {
+        Ok(()) => return Ok(()),
+        Err(ServerError::Interrupted) => return Err(Failure::Interrupted),
+        Err(error) => describe(error, &settings.config.node.data_dir),
+    };
+    if settings.config.log.format != LogFormat::Text && tracing::enabled!(tracing::Level::ERROR) {
+        tracing::error!("{text}");
+    } else {
+        // Flushes the log, so that the error comes last.
+        drop(logging);
+        print_error(&format!("raftline: {text}"));
+    }
+    Err(Failure::Exit(code))
+}
+
+/// The settings for `--data-dir`. Environment variables override them as they would a file.
+fn without_file(arguments: &Arguments) -> Result<Settings, ConfigError> {
+    let directory = arguments.data_dir.as_deref().unwrap_or_default();
+    let id = arguments.join.map(NonZeroU64::get);
+    let id = id.or_else(|| Some(owner(Path::new(directory))?.0)).unwrap_or(1);
+    let base = format!(
+        "node.id = {id}\nnode.data_dir = {}\nlisten.client = '127.0.0.1:{}'\nlisten.peer = '127.0.0.1:{}'",
+        toml::Value::from(directory),
+        arguments.port,
+        arguments.port + 1
+    );
+    let parse =
+        |cluster: &str| Settings::with_environment("--data-dir", &format!("{base}\ncluster.{cluster}"));
+    let joining = parse("join = true")?;
+    // A node that was started with --join must not found a cluster if it restarts before it is added.
+    if arguments.join.is_some() || id != 1 {
+        return Ok(joining);
+    }
+    let advertised = |address: &str| match address.rsplit_once(':') {
+        Some((_, port)) if is_unspecified(address) => format!("127.0.0.1:{port}"),
+        _ => address.into(),
+    };
+    let (id, listen) = (joining.config.node.id, &joining.config.listen);
+    let (peer, client) = (advertised(&listen.peer), advertised(&listen.client));
+    parse(&format!(
+        "members = [{{ id = {id}, peer = '{peer}', client = '{client}' }}]"
+    ))
+}
+
+/// The exit code and the message for a fatal error. The systemd unit does not restart a node that exits with 2.
+fn describe(error: ServerError, data_dir: &Path) -> (u8, String) {
+    let permanent = if Systemd::from_environment().is_present() {
+        2
+    } else {
+        1
+    };
+    let directory = data_dir.display();
+    let (code, hint) = match &error {
+        ServerError::Tls(_) | ServerError::Node(NodeError::Open(OpenError::WrongNode { .. })) => (2, None),
+        ServerError::Node(NodeError::Open(OpenError::Disk(disk))) => match disk.error.kind() {
+            ErrorKind::ReadOnlyFilesystem => (
+                permanent,
+                Some(format!(
+                    "under systemd, add ReadWritePaths={directory} with `systemctl edit raftline`"
+                )),
+            ),
+            ErrorKind::PermissionDenied => (
+                permanent,
+                Some(format!(
+                    "the node's user must own {directory}, and the systemd unit hides /home and /root"
+                )),
+            ),
+            ErrorKind::NotADirectory | ErrorKind::AlreadyExists => (permanent, None),
+            _ => (1, None),
+        },
+        ServerError::Node(
+            NodeError::Open(OpenError::Format { .. } | OpenError::Senseless(_) | OpenError::Damage(_))
+            | NodeError::Unreadable(_),
+        ) => (permanent, None),
+        ServerError::Listen { error, .. } if error.error.kind() == ErrorKind::PermissionDenied => {
+            (permanent, None)
         }
-        error => Failure::Work(error.into()),
-    })
+        _ => (1, None),
+    };
+    let hint = hint.map_or(String::new(), |hint| format!("; {hint}"));
+    (code, format!("{:#}{hint}", anyhow::Error::new(error)))
 }
 
 /// Has the kernel kill this process when its parent ends, however that ends: even after kill -9 no node

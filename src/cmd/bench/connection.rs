@@ -2,8 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, anyhow, bail};
 use bytes::{Bytes, BytesMut};
@@ -12,10 +11,8 @@ use super::Greeting;
 use super::answers::{self, Answer};
 use super::record::Outcome;
 use super::requests::Requests;
+use super::socket::{Server, Socket};
 use crate::cmd::resp::{Decoder, Reply, encode_request};
-
-/// How long connecting, or the answer to one question, may take.
-const PATIENCE: Duration = Duration::from_secs(5);
 
 /// How much is read at once.
 const READ_BYTES: usize = 64 << 10;
@@ -31,8 +28,8 @@ struct Request {
 /// A connection and what is under way on it.
 #[derive(Debug)]
 pub(super) struct Connection {
-    pub(super) server: SocketAddr,
-    pub(super) stream: TcpStream,
+    pub(super) server: String,
+    pub(super) stream: Socket,
     under_way: VecDeque<Request>,
     output: BytesMut,
     /// How much of `output` is written.
@@ -48,11 +45,11 @@ pub(super) struct Connection {
 
 impl Connection {
     /// Connects, and says the greeting with the first requests.
-    pub(super) fn open(server: SocketAddr, greeting: Greeting) -> anyhow::Result<Connection> {
-        let stream = connect(server)?;
-        stream.set_nonblocking(true)?;
+    pub(super) fn open(server: &Server, greeting: Greeting) -> anyhow::Result<Connection> {
+        let stream = server.connect()?;
+        stream.tcp().set_nonblocking(true)?;
         Ok(Connection {
-            server,
+            server: server.to_string(),
             stream,
             under_way: VecDeque::new(),
             unasked: greeting.requests,
@@ -81,8 +78,15 @@ impl Connection {
 
     /// Writes as much as the socket takes.
     pub(super) fn write(&mut self) -> io::Result<()> {
-        while let Some(rest) = self.output.get(self.written..).filter(|rest| !rest.is_empty()) {
-            match self.stream.write(rest) {
+        loop {
+            let rest = self.output.get(self.written..).unwrap_or_default();
+            let sent = if rest.is_empty() {
+                self.stream.flush().map(|()| 0)
+            } else {
+                self.stream.write(rest)
+            };
+            match sent {
+                Ok(_) if rest.is_empty() => break,
                 Ok(count) => self.written += count,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     self.waits_for_room = true;
@@ -136,20 +140,13 @@ impl Connection {
     }
 }
 
-pub(super) fn connect(server: SocketAddr) -> anyhow::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&server, PATIENCE)
-        .with_context(|| format!("cannot connect to {server}"))?;
-    stream.set_nodelay(true)?;
-    Ok(stream)
-}
-
 /// One question on a connection of its own, answered by a string. `login` is said before, if it is not empty.
-pub(super) fn ask(server: SocketAddr, login: &[u8], words: &[Bytes]) -> anyhow::Result<Bytes> {
-    let mut stream = connect(server)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+pub(super) fn ask(server: &Server, login: &[u8], words: &[Bytes]) -> anyhow::Result<Bytes> {
+    let mut stream = server.connect()?;
     let mut output = BytesMut::from(login);
     encode_request(words, &mut output);
     stream.write_all(&output)?;
+    stream.flush()?;
     let mut is_let_in = login.is_empty();
     let (mut decoder, mut input, mut piece) = (Decoder::default(), BytesMut::new(), [0; 4096]);
     loop {

@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::io::IsTerminal;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -115,7 +114,7 @@ impl<'a> Load<'a> {
         };
         for n in 0..plan.connections {
             let connection = load
-                .connect(n, load.server(n))
+                .connect(n, n)
                 .with_context(|| format!("opened only {n} of {} connections", plan.connections))?;
             load.connections.push(Some(connection));
         }
@@ -135,20 +134,16 @@ impl<'a> Load<'a> {
         self.interrupted.load(Ordering::Relaxed)
     }
 
-    fn server(&self, n: usize) -> SocketAddr {
+    /// Opens connection `n`. `server` counts round the list of servers.
+    fn connect(&self, n: usize, server: usize) -> anyhow::Result<Connection> {
         let servers = &self.plan.servers;
-        let unspecified = SocketAddr::from(([0, 0, 0, 0], 0));
-        servers
-            .get(n % servers.len().max(1))
-            .copied()
-            .unwrap_or(unspecified)
-    }
-
-    fn connect(&self, n: usize, server: SocketAddr) -> anyhow::Result<Connection> {
+        let server = servers
+            .get(server % servers.len().max(1))
+            .context("no server given")?;
         let connection = Connection::open(server, self.plan.greeting.clone())?;
         epoll::add(
             &self.epoll,
-            &connection.stream,
+            connection.stream.tcp(),
             EventData::new_u64(n as u64),
             EventFlags::IN,
         )?;
@@ -185,7 +180,7 @@ impl<'a> Load<'a> {
             };
             Ok(epoll::modify(
                 &self.epoll,
-                &connection.stream,
+                connection.stream.tcp(),
                 EventData::new_u64(n as u64),
                 flags,
             )?)
@@ -290,7 +285,7 @@ impl<'a> Load<'a> {
             self.broken.pop_front();
             // Another server, if there is one: this one may be gone.
             self.reopened += 1;
-            match self.connect(n, self.server(n + self.reopened)) {
+            match self.connect(n, n + self.reopened) {
                 Ok(connection) => {
                     if let Some(place) = self.connections.get_mut(n) {
                         *place = Some(connection);

@@ -8,7 +8,7 @@
 //! `load` is the loop, one thread on all connections; `connection` one of them; `answers` counts replies in bytes;
 //! `record` is what was measured, `stages` what the servers say of it; `report` and `plot` show it.
 //!
-//! Missing: other commands than SET, GET, INCR and PING; keys that are not chosen uniformly; TLS.
+//! Missing: other commands than SET, GET, INCR and PING; keys that are not chosen uniformly.
 
 mod answers;
 mod connection;
@@ -17,6 +17,7 @@ mod plot;
 mod record;
 mod report;
 mod requests;
+mod socket;
 mod stages;
 
 use std::fs::OpenOptions;
@@ -31,26 +32,21 @@ use serde::Deserialize;
 
 use super::link::Words;
 use super::resp::encode_request;
-use super::{Failure, address, login, runtime, tell};
+use super::{Failure, NodeArguments, runtime, tell};
 use crate::base::units::{DURATION_SYNTAX, SIZE_SYNTAX, parse_duration, parse_size};
 use crate::kv::VALUE_MAX_BYTES;
-use connection::{ask, connect};
+use crate::net::TlsClient;
+use connection::ask;
 use requests::{Command, Workload};
+use socket::{Server, connect};
 
 /// Arguments of `raftline bench`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
+#[command(mut_arg("addr", |addr| addr.help("Comma-separated servers; connections are spread across them")))]
 pub(super) struct Arguments {
-    /// Comma-separated servers; connections are spread across them
-    #[arg(
-        long,
-        env = "RAFTLINE_ADDR",
-        default_value = "127.0.0.1:7238",
-        value_name = "HOST:PORT[,…]",
-        value_delimiter = ',',
-        value_parser = address
-    )]
-    addr: Vec<String>,
+    #[command(flatten)]
+    nodes: NodeArguments,
     /// Which servers receive the load
     #[arg(long, value_enum, default_value_t = Target::Named)]
     to: Target,
@@ -63,9 +59,6 @@ pub(super) struct Arguments {
     /// Read consistency, as for the READ command [default: the server's setting]
     #[arg(long, value_enum)]
     read_mode: Option<ReadMode>,
-    /// User to authenticate as, with the password in RAFTLINE_PASSWORD [default: "default", if a password is set]
-    #[arg(long, value_name = "NAME")]
-    user: Option<String>,
     /// Number of connections
     #[arg(short, long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     connections: u32,
@@ -132,9 +125,9 @@ enum ReadMode {
 /// What is to be done, with all names resolved.
 #[derive(Debug)]
 struct Plan {
-    servers: Vec<SocketAddr>,
+    servers: Vec<Server>,
     /// Those that are asked where the time goes, where that is wanted.
-    watched: Option<Vec<SocketAddr>>,
+    watched: Option<Vec<Server>>,
     connections: usize,
     workload: Workload,
     /// Requests under way on each connection, or requests per second in all.
@@ -166,7 +159,7 @@ enum Pace {
 /// How many requests may be under way on one connection in an open loop. Behind it they wait, and the clock runs on.
 const UNDER_WAY_MAX: usize = 10_000;
 
-pub(super) fn run(mut arguments: Arguments) -> Result<(), Failure> {
+pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     if arguments.duration.is_zero() {
         return Err(Failure::Usage(anyhow!("--duration must be greater than 0")));
     }
@@ -179,8 +172,8 @@ pub(super) fn run(mut arguments: Arguments) -> Result<(), Failure> {
             .with_context(|| format!("cannot write {}", file.display()))
             .map_err(Failure::Work)?;
     }
-    let login = login("bench", arguments.user.take())?;
-    let plan = plan(&arguments, login).map_err(Failure::Work)?;
+    let (login, tls) = arguments.nodes.credentials("bench")?;
+    let plan = plan(&arguments, login, tls.as_ref()).map_err(Failure::Work)?;
     let outcome = load::run(&plan, runtime()?).map_err(Failure::Work)?;
     if outcome.is_interrupted && outcome.seconds.is_empty() {
         return Err(Failure::Interrupted);
@@ -206,7 +199,7 @@ pub(super) fn run(mut arguments: Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-fn plan(arguments: &Arguments, login: Option<Words>) -> anyhow::Result<Plan> {
+fn plan(arguments: &Arguments, login: Option<Words>, tls: Option<&TlsClient>) -> anyhow::Result<Plan> {
     let mut greeting = Greeting {
         text: BytesMut::new(),
         requests: 0,
@@ -221,7 +214,8 @@ fn plan(arguments: &Arguments, login: Option<Words>) -> anyhow::Result<Plan> {
         encode_request(&["READ", &mode], &mut greeting.text);
         greeting.requests += 1;
     }
-    let named = resolve(&arguments.addr)?;
+    let resolve = |names: &[String]| resolve(names, tls);
+    let named = resolve(&arguments.nodes.addr)?;
     let servers = match arguments.to {
         Target::Named => named,
         Target::All => resolve(&cluster(&named, &login)?.all)?,
@@ -255,7 +249,7 @@ fn plan(arguments: &Arguments, login: Option<Words>) -> anyhow::Result<Plan> {
     })
 }
 
-fn resolve(names: &[String]) -> anyhow::Result<Vec<SocketAddr>> {
+fn resolve(names: &[String], tls: Option<&TlsClient>) -> anyhow::Result<Vec<Server>> {
     names
         .iter()
         .map(|name| {
@@ -263,7 +257,8 @@ fn resolve(names: &[String]) -> anyhow::Result<Vec<SocketAddr>> {
                 .to_socket_addrs()
                 .with_context(|| format!("cannot resolve '{name}'"))?;
             let found: Vec<_> = found.collect();
-            reached(&found).with_context(|| format!("'{name}' has no address"))
+            let address = reached(&found).with_context(|| format!("'{name}' has no address"))?;
+            Ok(Server::new(name, address, tls))
         })
         .collect()
 }
@@ -283,10 +278,10 @@ struct Cluster {
 }
 
 /// Asks the first server that answers who is in its cluster.
-fn cluster(servers: &[SocketAddr], login: &[u8]) -> anyhow::Result<Cluster> {
+fn cluster(servers: &[Server], login: &[u8]) -> anyhow::Result<Cluster> {
     let mut failed = anyhow!("no server given; use --addr");
     for server in servers {
-        match ask(*server, login, &["RAFT".into(), "STATUS".into()]).and_then(|json| cluster_of(&json)) {
+        match ask(server, login, &["RAFT".into(), "STATUS".into()]).and_then(|json| cluster_of(&json)) {
             Ok(cluster) => return Ok(cluster),
             Err(error) => failed = error.context(format!("cannot get the cluster membership from {server}")),
         }

@@ -123,7 +123,7 @@ pub(super) fn json(plan: &Plan, outcome: &Outcome) -> String {
         .map(|second| json!({"done": second.done, "p50": second.p50_us, "p99": second.p99_us, "max": second.max_us}))
         .collect();
     json!({
-        "servers": plan.servers,
+        "servers": plan.servers.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "connections": plan.connections,
         "pipeline": depth,
         "target_rate": rate,

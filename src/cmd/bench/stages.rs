@@ -1,7 +1,6 @@
 //! `--stages`: what the servers say of where the time of their writes went while the load was measured.
 
 use std::fmt::Write;
-use std::net::SocketAddr;
 use std::thread::{self, JoinHandle};
 
 use anyhow::{Context, bail};
@@ -10,6 +9,7 @@ use serde_json::json;
 
 use super::connection::ask;
 use super::record::Latencies;
+use super::socket::Server;
 use crate::base::histogram::Distribution;
 use crate::node::Stage;
 
@@ -18,7 +18,7 @@ type Counted = [Distribution; Stage::ALL.len()];
 
 /// Servers that have been asked when a measurement began.
 pub(super) struct Watch {
-    servers: Vec<SocketAddr>,
+    servers: Vec<Server>,
     login: BytesMut,
     /// Asked beside the load, which does not wait. In the order of the servers.
     begun: JoinHandle<Vec<anyhow::Result<Counted>>>,
@@ -35,7 +35,7 @@ pub(super) struct StageTimes {
 
 impl Watch {
     /// Asks the servers for the first time, after `login` if it is not empty.
-    pub(super) fn begin(servers: &[SocketAddr], login: &BytesMut) -> Watch {
+    pub(super) fn begin(servers: &[Server], login: &BytesMut) -> Watch {
         let (servers, login) = (servers.to_vec(), login.clone());
         let asked = (servers.clone(), login.clone());
         Watch {
@@ -69,9 +69,9 @@ impl Watch {
     }
 }
 
-fn ask_all(servers: &[SocketAddr], login: &[u8]) -> Vec<anyhow::Result<Counted>> {
-    let counted = |server: &SocketAddr| {
-        let page = ask(*server, login, &["INFO".into(), "stages".into()])?;
+fn ask_all(servers: &[Server], login: &[u8]) -> Vec<anyhow::Result<Counted>> {
+    let counted = |server: &Server| {
+        let page = ask(server, login, &["INFO".into(), "stages".into()])?;
         counted_in(&String::from_utf8_lossy(&page))
             .with_context(|| format!("cannot read INFO stages from {server}"))
     };

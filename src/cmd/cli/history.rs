@@ -6,10 +6,6 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
-
-use super::session::name;
-
 /// `$XDG_STATE_HOME/raftline/cli_history`, by default under `~/.local/state`; `None` for a user without a home.
 pub(super) fn path() -> Option<PathBuf> {
     let folder = |variable: &str| {
@@ -37,12 +33,6 @@ pub(super) fn prepare(path: &Path) -> io::Result<()> {
     file.set_permissions(fs::Permissions::from_mode(0o600))
 }
 
-/// Whether a request may be kept: not one that has a password in it.
-pub(super) fn may_be_kept(words: &[Bytes]) -> bool {
-    let is_auth = |word: &Bytes| word.eq_ignore_ascii_case(b"AUTH");
-    !(name(words) == b"AUTH" || name(words) == b"HELLO" && words.iter().any(is_auth))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -58,18 +48,5 @@ mod tests {
         }
         let mode = fs::metadata(path.parent().unwrap()).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o700);
-    }
-
-    #[test]
-    fn passwords_are_not_kept() {
-        let kept = |line: &str| {
-            let words: Vec<Bytes> = line
-                .split(' ')
-                .map(|word| Bytes::from(word.to_string()))
-                .collect();
-            may_be_kept(&words)
-        };
-        assert!(kept("SET auth x") && kept("HELLO 3"));
-        assert!(!kept("auth x") && !kept("hello 3 AUTH u p"));
     }
 }

@@ -217,8 +217,8 @@ impl Prompt {
 
     /// Keeps a line, at once: the process may be killed.
     fn keep(&mut self, line: &str, words: &[Bytes]) {
-        let is_new =
-            history::may_be_kept(words) && self.editor.add_history_entry(line.trim_end()).unwrap_or(false);
+        let is_new = !crate::client::has_secret(words)
+            && self.editor.add_history_entry(line.trim_end()).unwrap_or(false);
         if let Some(path) = self.history.as_ref().filter(|_| is_new) {
             self.editor.append_history(path).ok();
         }

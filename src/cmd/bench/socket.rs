@@ -1,0 +1,108 @@
+//! A server under load, and a socket to it with or without TLS.
+
+use std::fmt;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use anyhow::Context;
+use tokio_rustls::rustls::ClientConnection;
+
+use crate::net::TlsClient;
+
+/// The time limit for connecting, and for a blocking read.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug)]
+pub(super) struct Server {
+    /// `HOST:PORT` as given, which the certificate must match.
+    name: String,
+    address: SocketAddr,
+    tls: Option<TlsClient>,
+}
+
+/// Works in blocking and non-blocking mode. Unlike `rustls::Stream`, it reads while writes are pending: a server
+/// stops reading until its replies are taken.
+#[derive(Debug)]
+pub(super) struct Socket {
+    tcp: TcpStream,
+    tls: Option<Box<ClientConnection>>,
+}
+
+impl Server {
+    pub(super) fn new(name: &str, address: SocketAddr, tls: Option<&TlsClient>) -> Server {
+        Server {
+            name: name.into(),
+            address,
+            tls: tls.cloned(),
+        }
+    }
+
+    /// Opens a blocking socket.
+    pub(super) fn connect(&self) -> anyhow::Result<Socket> {
+        let mut tcp = connect(self.address)?;
+        let tls = self
+            .tls
+            .as_ref()
+            .map(|tls| tls.handshake(&mut tcp, &self.name).map(Box::new));
+        let tls = tls
+            .transpose()
+            .with_context(|| format!("cannot connect to {}", self.name))?;
+        Ok(Socket { tcp, tls })
+    }
+}
+
+impl fmt::Display for Server {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.address.fmt(f)
+    }
+}
+
+pub(super) fn connect(address: SocketAddr) -> anyhow::Result<TcpStream> {
+    let tcp = TcpStream::connect_timeout(&address, TIMEOUT)
+        .with_context(|| format!("cannot connect to {address}"))?;
+    tcp.set_nodelay(true)?;
+    tcp.set_read_timeout(Some(TIMEOUT))?;
+    Ok(tcp)
+}
+
+impl Socket {
+    pub(super) fn tcp(&self) -> &TcpStream {
+        &self.tcp
+    }
+}
+
+impl Read for Socket {
+    /// Leaves no decrypted data behind if `buffer` holds 64 KiB, so the caller can wait for the TCP socket.
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Some(tls) = &mut self.tls else {
+            return self.tcp.read(buffer);
+        };
+        loop {
+            match tls.reader().read(buffer) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(0),
+                read => return read,
+            }
+            tls.read_tls(&mut self.tcp)?;
+            tls.process_new_packets().map_err(io::Error::other)?;
+        }
+    }
+}
+
+impl Write for Socket {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.flush()?;
+        match &mut self.tls {
+            Some(tls) => tls.writer().write(bytes),
+            None => self.tcp.write(bytes),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        while let Some(tls) = self.tls.as_mut().filter(|tls| tls.wants_write()) {
+            tls.write_tls(&mut self.tcp)?;
+        }
+        Ok(())
+    }
+}

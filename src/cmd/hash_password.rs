@@ -1,0 +1,113 @@
+//! `raftline hash-password`: makes an Argon2id hash for `password_hash`.
+
+use std::io::{self, IsTerminal, Read};
+
+use anyhow::{Context, ensure};
+use clap::Args;
+use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
+
+use super::{Failure, tell};
+use crate::client::PasswordHash;
+
+const PASSWORD_MAX_BYTES: usize = 1024;
+
+/// Arguments of `raftline hash-password`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Asks for the password twice on a terminal. Otherwise reads it from standard input, without its line ending.
+
+Example:
+  raftline hash-password < password.txt")]
+pub(super) struct Arguments {}
+
+pub(super) fn run() -> Result<(), Failure> {
+    let input = if io::stdin().is_terminal() {
+        ask_twice()?
+    } else {
+        read_input()?
+    };
+    let password = password_in(&input).map_err(Failure::Usage)?;
+    tell(
+        PasswordHash::generate(password)
+            .context("cannot hash the password")
+            .map_err(Failure::Work)?,
+    )
+}
+
+fn read_input() -> Result<Vec<u8>, Failure> {
+    let mut input = Vec::new();
+    let read = io::stdin()
+        .take(2 * PASSWORD_MAX_BYTES as u64)
+        .read_to_end(&mut input);
+    read.context("cannot read standard input")
+        .map_err(Failure::Work)?;
+    Ok(input)
+}
+
+fn ask_twice() -> Result<Vec<u8>, Failure> {
+    let ask = |prompt| {
+        let line = ask(prompt)
+            .context("cannot read from the terminal")
+            .map_err(Failure::Work)?;
+        line.ok_or(Failure::Interrupted)
+    };
+    let password = ask("Password: ")?;
+    if password != ask("Repeat it: ")? {
+        return Err(Failure::Work(anyhow::anyhow!("the passwords do not match")));
+    }
+    Ok(password)
+}
+
+/// Reads a line without echo. Ctrl-C returns `None` instead of raising a signal, so that the echo is restored.
+fn ask(prompt: &str) -> io::Result<Option<Vec<u8>>> {
+    let normal = tcgetattr(io::stdin())?;
+    let (mut hidden, interrupt) = (normal.clone(), normal.special_codes[SpecialCodeIndex::VINTR]);
+    hidden.local_modes.remove(LocalModes::ECHO | LocalModes::ISIG);
+    hidden.special_codes[SpecialCodeIndex::VEOL] = interrupt;
+    tcsetattr(io::stdin(), OptionalActions::Now, &hidden)?;
+    eprint!("{prompt}");
+    // A terminal delivers one line per read.
+    let mut line = vec![0; 4096];
+    let count = io::stdin().read(&mut line);
+    tcsetattr(io::stdin(), OptionalActions::Now, &normal)?;
+    eprintln!();
+    line.truncate(count?);
+    Ok((line.last() != Some(&interrupt)).then_some(line))
+}
+
+/// Strips the byte order mark and the line endings that editors add.
+fn password_in(input: &[u8]) -> anyhow::Result<&[u8]> {
+    let mut password = input.strip_prefix("\u{feff}".as_bytes()).unwrap_or(input);
+    while let [rest @ .., b'\r' | b'\n'] = password {
+        password = rest;
+    }
+    ensure!(!password.is_empty(), "the password is empty");
+    ensure!(
+        password.len() <= PASSWORD_MAX_BYTES,
+        "the password is longer than {PASSWORD_MAX_BYTES} bytes"
+    );
+    ensure!(
+        !password.contains(&0),
+        "the password contains a NUL byte; if the input is UTF-16, save it as UTF-8"
+    );
+    ensure!(
+        !password.contains(&b'\n'),
+        "the input has more than one line; expected only the password"
+    );
+    Ok(password)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_endings_are_not_part_of_the_password_but_spaces_are() {
+        for input in [" p w ", " p w \n", "\u{feff} p w \r\n\r\n"] {
+            assert_eq!(password_in(input.as_bytes()).unwrap(), b" p w ");
+        }
+        for input in ["", "\n", "a\nb", "p\0w\0", &"x".repeat(1025)] {
+            assert!(password_in(input.as_bytes()).is_err(), "{input:?}");
+        }
+    }
+}

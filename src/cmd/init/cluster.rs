@@ -1,0 +1,195 @@
+//! What `init` remembers about a cluster, and the bundles that it generates from that.
+
+use anyhow::{Context, ensure};
+use rustix::rand::{GetRandomFlags, getrandom};
+use serde::Deserialize;
+
+use super::authority::{Authority, CERTIFICATE_FILE};
+use super::files::Files;
+use super::host::Host;
+use crate::client::PasswordHash;
+use crate::config::Settings;
+
+pub(super) const ADMIN_FILE: &str = "admin.env";
+const CLUSTER_FILE: &str = "cluster.toml";
+const USERS_FILE: &str = "users.toml";
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Cluster {
+    name: String,
+    backup_password: String,
+    nodes: Vec<Node>,
+    /// The `[[auth.users]]` tables.
+    #[serde(skip)]
+    users: String,
+}
+
+#[derive(Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Node {
+    pub(super) id: u64,
+    pub(super) host: Host,
+}
+
+impl Node {
+    /// The name of its bundle.
+    pub(super) fn directory(&self) -> String {
+        format!("node-{}", self.id)
+    }
+
+    fn record(&self) -> String {
+        format!(
+            "\n[[nodes]]\nid = {}\nhost = \"{}\"\n",
+            self.id,
+            self.host.client()
+        )
+    }
+}
+
+impl Cluster {
+    /// Generates the users and passwords of a new cluster.
+    pub(super) fn create(files: &mut Files, name: &str, hosts: &[Host]) -> anyhow::Result<Cluster> {
+        let (admin_password, backup_password) = (random_password()?, random_password()?);
+        let cluster = Cluster {
+            name: name.into(),
+            users: user("admin", &admin_password, "+all")?
+                + "\n"
+                + &user("backup", &backup_password, "+raft")?,
+            backup_password,
+            nodes: numbered(1, hosts),
+        };
+        let record = format!(
+            "# `raftline init` reads this file for --add and --renew. If a node moves, update its host.\n\
+             name = {name:?}\nbackup_password = {:?}\n{}",
+            cluster.backup_password,
+            cluster.nodes.iter().map(Node::record).collect::<String>()
+        );
+        files.add(CLUSTER_FILE, record);
+        files.add(USERS_FILE, cluster.users.clone());
+        let admin = format!(
+            "export RAFTLINE_ADDR='{}'\nexport RAFTLINE_CA={}\nexport RAFTLINE_USER=admin\n\
+             export RAFTLINE_PASSWORD={admin_password}\n",
+            hosts.iter().map(Host::client).collect::<Vec<_>>().join(","),
+            files.quoted(CERTIFICATE_FILE)
+        );
+        files.add(ADMIN_FILE, admin);
+        Ok(cluster)
+    }
+
+    pub(super) fn load(files: &Files) -> anyhow::Result<Cluster> {
+        let text = files.read(CLUSTER_FILE)?;
+        let mut cluster: Cluster = toml::from_str(&text).map_err(|error| {
+            // The full error would quote the line, which may hold the password.
+            let before = error
+                .span()
+                .and_then(|span| text.get(..span.start))
+                .unwrap_or_default();
+            let line = 1 + before.matches('\n').count();
+            anyhow::anyhow!(
+                "{}:{line}: {}",
+                files.path(CLUSTER_FILE).display(),
+                error.message()
+            )
+        })?;
+        cluster.users = files.read(USERS_FILE)?;
+        let path = files.path(USERS_FILE).display().to_string();
+        let text = format!(
+            "{}\n[node]\nid = 1\ndata_dir = '/nonexistent'\n[cluster]\njoin = true",
+            cluster.users
+        );
+        let users = Settings::parse(&path, &text, [])?.config.users;
+        ensure!(users.is_some(), "{path} has no [[auth.users]]");
+        Ok(cluster)
+    }
+
+    pub(super) fn nodes(&self) -> &[Node] {
+        &self.nodes
+    }
+
+    /// Records more nodes, under IDs that follow the highest one so far.
+    pub(super) fn add(&self, files: &mut Files, hosts: &[Host]) -> Vec<Node> {
+        let last = self.nodes.iter().map(|node| node.id).max().unwrap_or(0);
+        let nodes = numbered(last.saturating_add(1), hosts);
+        files.append(CLUSTER_FILE, nodes.iter().map(Node::record).collect());
+        nodes
+    }
+
+    /// Adds the files that belong in a node's `/etc/raftline`.
+    pub(super) fn bundle(&self, files: &mut Files, authority: &Authority, node: &Node) -> anyhow::Result<()> {
+        let directory = node.directory();
+        let backup = format!(
+            "# For raftline-backup.service.\nRAFTLINE_ADDR={}\nRAFTLINE_CA=/etc/raftline/{CERTIFICATE_FILE}\n\
+             RAFTLINE_USER=backup\nRAFTLINE_PASSWORD={}\n",
+            node.host.client(),
+            self.backup_password
+        );
+        files.add(&format!("{directory}/raftline.toml"), self.configuration(node));
+        files.add(&format!("{directory}/backup.env"), backup);
+        files.add(&format!("{directory}/{CERTIFICATE_FILE}"), authority.pem().into());
+        authority.issue(files, &directory, node.id, &node.host)
+    }
+
+    fn configuration(&self, node: &Node) -> String {
+        let member = |Node { id, host }: &Node| {
+            format!(
+                "  {{ id = {id}, peer = {:?}, client = {:?} }},\n",
+                host.peer(),
+                host.client()
+            )
+        };
+        let membership = match self.nodes.iter().any(|known| known.id == node.id) {
+            true => format!(
+                "members = [\n{}]",
+                self.nodes.iter().map(member).collect::<String>()
+            ),
+            false => "join = true".into(),
+        };
+        let [client, peer, admin] = node.host.listeners();
+        let (id, name, users) = (node.id, &self.name, &self.users);
+        format!(
+            r#"# Generated by `raftline init`. After editing, run `raftline check-config` on this file.
+
+[node]
+id = {id}
+data_dir = "/var/lib/raftline"
+
+[listen]
+client = "{client}"
+peer = "{peer}"
+admin = "{admin}"
+
+[cluster]
+name = {name:?}
+{membership}
+
+[tls]
+client = {{ cert = "client.pem", key = "client.key" }}
+peer = {{ cert = "peer.pem", key = "peer.key", ca = "{CERTIFICATE_FILE}" }}
+
+{users}"#
+        )
+    }
+}
+
+fn numbered(first: u64, hosts: &[Host]) -> Vec<Node> {
+    (first..=u64::MAX)
+        .zip(hosts.iter().cloned())
+        .map(|(id, host)| Node { id, host })
+        .collect()
+}
+
+fn user(name: &str, password: &str, rule: &str) -> anyhow::Result<String> {
+    let hash = PasswordHash::generate(password.as_bytes())?;
+    Ok(format!(
+        "[[auth.users]]\nname = {name:?}\npassword_hash = {hash:?}\nkeys = [\"*\"]\ncommands = [{rule:?}]\n"
+    ))
+}
+
+/// 128 random bits in hexadecimal, which needs no quoting in a shell or a URL.
+fn random_password() -> anyhow::Result<String> {
+    let mut bytes = [0u8; 16];
+    let count = getrandom(&mut bytes, GetRandomFlags::empty()).context("cannot get random bytes")?;
+    ensure!(count == bytes.len(), "cannot get enough random bytes");
+    Ok(format!("{:032x}", u128::from_le_bytes(bytes)))
+}

@@ -1,0 +1,102 @@
+//! Collects new files, then writes all of them or none. Only their owner can read them.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+
+pub(super) struct Files {
+    root: PathBuf,
+    new: Vec<(PathBuf, String)>,
+    appended: Option<(PathBuf, String)>,
+}
+
+impl Files {
+    pub(super) fn new(root: &Path) -> io::Result<Files> {
+        Ok(Files {
+            root: std::path::absolute(root)?,
+            new: Vec::new(),
+            appended: None,
+        })
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.root.join(name)
+    }
+
+    /// The path as one word for a shell.
+    pub(super) fn quoted(&self, name: &str) -> String {
+        let path = self.path(name).display().to_string();
+        match path
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
+        {
+            true => path,
+            false => format!("'{}'", path.replace('\'', r"'\''")),
+        }
+    }
+
+    /// Reads a file that an earlier run wrote.
+    pub(super) fn read(&self, name: &str) -> anyhow::Result<String> {
+        let path = self.path(name);
+        let text = fs::read_to_string(&path).with_context(|| {
+            format!(
+                "cannot read {}, which the first `raftline init` creates",
+                path.display()
+            )
+        })?;
+        Ok(text.trim_start_matches('\u{feff}').into())
+    }
+
+    pub(super) fn add(&mut self, name: &str, text: String) {
+        self.new.push((self.path(name), text));
+    }
+
+    /// Sets the text that is appended to a file after all new files are written.
+    pub(super) fn append(&mut self, name: &str, text: String) {
+        self.appended = Some((self.path(name), text));
+    }
+
+    pub(super) fn write(&self) -> anyhow::Result<()> {
+        if let Some((path, _)) = self.new.iter().find(|(path, _)| path.symlink_metadata().is_ok()) {
+            bail!(
+                "{} already exists, so nothing was written. Use a new directory for a new cluster, --add for another \
+                 node, or --renew for new certificates",
+                path.display()
+            );
+        }
+        let mut created = Vec::new();
+        let result = self.write_each(&mut created);
+        if result.is_err() {
+            for path in created {
+                let _ = fs::remove_file(path);
+            }
+        }
+        result
+    }
+
+    fn write_each<'a>(&'a self, created: &mut Vec<&'a Path>) -> anyhow::Result<()> {
+        let new = self.new.iter().map(|file| (file, true));
+        for ((path, text), is_new) in new.chain(self.appended.iter().map(|file| (file, false))) {
+            let mut write = || {
+                let directory = path.parent().unwrap_or(&self.root);
+                DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+                let mut file = OpenOptions::new()
+                    .append(true)
+                    .create_new(is_new)
+                    .mode(0o600)
+                    .open(path)?;
+                if is_new {
+                    created.push(path);
+                }
+                file.write_all(text.as_bytes())?;
+                file.sync_all()?;
+                File::open(directory)?.sync_all()
+            };
+            write().with_context(|| format!("cannot write {}", path.display()))?;
+        }
+        Ok(())
+    }
+}

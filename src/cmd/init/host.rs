@@ -1,0 +1,111 @@
+//! A node's host and ports.
+
+use std::net::{IpAddr, Ipv6Addr};
+use std::str::FromStr;
+
+use serde::Deserialize;
+use tokio_rustls::rustls::pki_types::ServerName;
+
+use crate::base::address::is_unspecified;
+use crate::cmd::address;
+
+/// A host and its client port. The peer port and the admin port are the next two.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(try_from = "String")]
+pub(super) struct Host {
+    /// An IPv6 address has brackets.
+    host: String,
+    port: u16,
+}
+
+impl Host {
+    /// The host as a certificate names it.
+    pub(super) fn name(&self) -> &str {
+        self.host.trim_matches(['[', ']'])
+    }
+
+    pub(super) fn client(&self) -> String {
+        format!("{}:{}", self.host, self.port)
+    }
+
+    pub(super) fn peer(&self) -> String {
+        format!("{}:{}", self.host, self.port + 1)
+    }
+
+    /// The addresses of the client, peer and admin listeners. The host may be behind NAT, so the first two use all
+    /// interfaces.
+    pub(super) fn listeners(&self) -> [String; 3] {
+        let (public, private) = match self.host.as_str() {
+            host if self.is_loopback() => (host, host),
+            host if host.starts_with('[') => ("[::]", "127.0.0.1"),
+            _ => ("0.0.0.0", "127.0.0.1"),
+        };
+        [(public, 0), (public, 1), (private, 2)]
+            .map(|(host, offset)| format!("{host}:{}", self.port + offset))
+    }
+
+    pub(super) fn is_loopback(&self) -> bool {
+        self.host == "localhost" || self.name().parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    }
+
+    pub(super) fn shares_a_port_with(&self, other: &Host) -> bool {
+        self.host == other.host && self.port.abs_diff(other.port) < 3
+    }
+}
+
+impl FromStr for Host {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Host, &'static str> {
+        const EXPECTED: &str =
+            "expected HOST or HOST:PORT, with a name or IP address that the other nodes can reach";
+        let text = text
+            .parse()
+            .map_or(text.to_ascii_lowercase(), |ip: Ipv6Addr| format!("[{ip}]"));
+        let address = address(&text)
+            .ok()
+            .filter(|address| !is_unspecified(address))
+            .ok_or(EXPECTED)?;
+        let (host, port) = address.rsplit_once(':').ok_or(EXPECTED)?;
+        let port = port.parse().ok().filter(|port| *port <= u16::MAX - 2);
+        let host = Host {
+            host: host.trim_end_matches('.').into(),
+            port: port.ok_or("the port must be at most 65533, because a node also uses the next two")?,
+        };
+        ServerName::try_from(host.name()).map_err(|_| EXPECTED)?;
+        Ok(host)
+    }
+}
+
+impl TryFrom<String> for Host {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Host, &'static str> {
+        text.parse()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_are_normalized_or_rejected() {
+        for (text, peer, listener) in [
+            ("DB1.example.", "db1.example:7239", "0.0.0.0:7238"),
+            ("2001:db8::1", "[2001:db8::1]:7239", "[::]:7238"),
+            ("127.0.0.2:9000", "127.0.0.2:9001", "127.0.0.2:9000"),
+        ] {
+            let host: Host = text.parse().unwrap();
+            assert_eq!(
+                (host.peer().as_str(), host.listeners()[0].as_str()),
+                (peer, listener)
+            );
+        }
+        for text in [
+            "", "0.0.0.0", "::", "a:0", "a:65534", "a..b", "-a", "../a", "a\"b", "root@a",
+        ] {
+            assert!(text.parse::<Host>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! The next steps that `init` prints.
+
+use super::authority::CERTIFICATE_FILE;
+use super::cluster::{ADMIN_FILE, Node};
+use super::files::Files;
+
+pub(super) fn created(files: &Files, nodes: &[Node]) -> String {
+    let mut text = format!(
+        "{}\nThen, on this machine:\n  . {}\n  raftline cli STATUS\n\n\
+         The password of the user admin is in {ADMIN_FILE}. Clients need {CERTIFICATE_FILE} to verify the nodes.\n\
+         Keep the directory, and keep it private: --add and --renew need the CA key in it.",
+        start(files, nodes),
+        files.quoted(ADMIN_FILE)
+    );
+    if nodes.len() % 2 == 0 {
+        text += "\nwarning: an even number of nodes tolerates no more failures than one node fewer.";
+    }
+    text
+}
+
+pub(super) fn added(files: &Files, nodes: &[Node]) -> String {
+    let add = |Node { id, host }: &Node| {
+        format!(
+            "\n  raftline cli --timeout 10m RAFT ADD {id} '{}' '{}' VOTER",
+            host.peer(),
+            host.client()
+        )
+    };
+    let (start, commands) = (start(files, nodes), nodes.iter().map(add).collect::<String>());
+    format!(
+        "{start}\nThen, on this machine:\n  . {}{commands}",
+        files.quoted(ADMIN_FILE)
+    )
+}
+
+pub(super) fn renewed(files: &Files, directory: &str, nodes: &[Node]) -> String {
+    let steps = install(files, &format!("{directory}/"), nodes, "reload");
+    format!("{steps}\nThe order does not matter, and open connections are not affected.")
+}
+
+fn start(files: &Files, nodes: &[Node]) -> String {
+    let mut text = install(files, "", nodes, "enable --now");
+    if nodes.iter().all(|node| node.host.is_loopback()) {
+        text += "\nOr run the bundles in place, without systemd:\n";
+        for node in nodes {
+            let data = files.quoted(&format!("data-{}", node.id));
+            let config = files.quoted(&format!("{}/raftline.toml", node.directory()));
+            text += &format!("  RAFTLINE_NODE__DATA_DIR={data} raftline serve --config {config} &\n");
+        }
+    }
+    text
+}
+
+fn install(files: &Files, prefix: &str, nodes: &[Node], verb: &str) -> String {
+    let copy = |node: &Node| {
+        format!(
+            "  {} -> {}\n",
+            files.quoted(&format!("{prefix}{}", node.directory())),
+            node.host.name()
+        )
+    };
+    format!(
+        "Copy each directory to its host, for example with scp -r:\n{}\n\
+         On each host, run as root in the copied directory, and then delete the copy:\n  \
+         install -m 640 -g raftline ./* /etc/raftline/\n  systemctl {verb} raftline\n",
+        nodes.iter().map(copy).collect::<String>()
+    )
+}
