@@ -151,7 +151,7 @@ fn metrics_and_their_types_match_the_endpoint() {
 #[test]
 fn runbook_phrases_occur_in_the_source() {
     let mut source = String::new();
-    let paths = [files("src/node", ".rs"), files("src/kv", ".rs")].concat();
+    let paths = files("src", ".rs");
     for file in paths.iter().filter(|file| !file.contains("tests")) {
         let text = read(file);
         let code = text
