@@ -54,7 +54,7 @@ pub(super) fn is_feed(words: &[Bytes]) -> bool {
 pub(super) fn is_stream(words: &[Bytes]) -> bool {
     matches!(
         name(words).as_slice(),
-        b"FEED" | b"SUBSCRIBE" | b"PSUBSCRIBE" | b"SSUBSCRIBE"
+        b"FEED" | b"MONITOR" | b"SUBSCRIBE" | b"PSUBSCRIBE" | b"SSUBSCRIBE"
     )
 }
 
