@@ -46,9 +46,9 @@ impl fmt::Display for Event {
         let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(self.at_ms) * 1_000_000)
             .unwrap_or(OffsetDateTime::UNIX_EPOCH);
         let (hour, minute, second, ms) = at.to_hms_milli();
-        write!(f, "{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z ", at.date())?;
+        write!(f, "{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z [", at.date())?;
         self.kind.serialize(&mut *f)?;
-        write!(f, " term {}: {}", self.term, self.text)
+        write!(f, "] term {}: {}", self.term, self.text)
     }
 }
 
@@ -67,7 +67,7 @@ mod tests {
         };
         assert_eq!(
             event.to_string(),
-            "2000-02-29T01:04:05.006Z peer_lost term 8: text"
+            "2000-02-29T01:04:05.006Z [peer_lost] term 8: text"
         );
     }
 }

@@ -39,9 +39,7 @@ impl Narrator {
                 Some(leader),
                 format!("following leader {leader}, {}", self.delay(now)),
             ),
-            Decision::LostLeader(leader, loss) => {
-                (Kind::LeaderLost, Some(leader), self.lose(leader, loss, now))
-            }
+            Decision::LostLeader(leader, loss) => self.lose(leader, loss, now),
             Decision::Campaigned(Phase::PreVote) => (Kind::PreVote, None, "requesting pre-votes".into()),
             Decision::Campaigned(Phase::Vote) => {
                 self.campaigns = self.campaigns.saturating_add(1);
@@ -101,7 +99,7 @@ impl Narrator {
         format!("{} after {}", span(now.since(self.since)), self.cause)
     }
 
-    fn lose(&mut self, leader: NodeId, loss: LeaderLoss, now: Ticks) -> String {
+    fn lose(&mut self, leader: NodeId, loss: LeaderLoss, now: Ticks) -> Description {
         *self = match loss {
             LeaderLoss::Disconnected => {
                 Narrator::after(now, format!("the connection to leader {leader} was reset"))
@@ -111,11 +109,15 @@ impl Narrator {
                 Narrator::after(last_heard, format!("the last message from leader {leader}"))
             }
         };
-        match loss {
-            LeaderLoss::Disconnected | LeaderLoss::Transferred => self.cause.clone(),
-            LeaderLoss::TimedOut { .. } => format!("the election timer expired {}", self.delay(now)),
-            LeaderLoss::Superseded { .. } => format!("the term ended {}", self.delay(now)),
-        }
+        let (kind, text) = match loss {
+            LeaderLoss::Disconnected | LeaderLoss::Transferred => (Kind::LeaderLost, self.cause.clone()),
+            LeaderLoss::TimedOut { .. } => (
+                Kind::LeaderLost,
+                format!("the election timer expired {}", self.delay(now)),
+            ),
+            LeaderLoss::Superseded { .. } => (Kind::Term, format!("the term ended {}", self.delay(now))),
+        };
+        (kind, Some(leader), text)
     }
 }
 

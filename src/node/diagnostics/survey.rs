@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::links::Links;
 use super::member::MemberView;
-use super::overview::ClusterView;
+use super::overview::{ClusterView, Health};
 use super::probe::Probe;
 use crate::kv::{Code, Reply};
 use crate::node::api::{Cursor, Cursors};
@@ -24,6 +24,8 @@ struct Survey {
     views: Vec<MemberView>,
     /// The calls in flight. The host ends each by its deadline, so a survey needs no timer.
     calls: BTreeMap<u64, NodeId>,
+    /// Whether a call has failed. That member may have problems that the view does not show.
+    is_partial: bool,
 }
 
 #[derive(Debug, Default)]
@@ -55,6 +57,7 @@ impl Surveys {
         self.0.push(Survey {
             caller,
             views: vec![own],
+            is_partial: false,
             calls,
         });
         self.finish(cx, |survey| survey.calls.is_empty());
@@ -71,7 +74,10 @@ impl Surveys {
         };
         let response = response.filter(|json| json.len() <= VIEW_MAX_BYTES);
         let view = response.and_then(|json| serde_json::from_slice::<MemberView>(json).ok());
-        survey.views.extend(view.filter(|view| view.id == peer.0));
+        match view.filter(|view| view.id == peer.0) {
+            Some(view) => survey.views.push(view),
+            None => survey.is_partial = true,
+        }
         self.finish(cx, |survey| survey.calls.is_empty());
         true
     }
@@ -83,7 +89,10 @@ impl Surveys {
 
     fn finish(&mut self, cx: &Context, is_done: fn(&mut Survey) -> bool) {
         for survey in self.0.extract_if(.., is_done) {
-            let view = ClusterView::new(Some(cx.raft.id().0), survey.views);
+            let mut view = ClusterView::new(Some(cx.raft.id().0), survey.views);
+            if survey.is_partial && view.health == Health::Healthy {
+                view.health = Health::Degraded;
+            }
             survey.caller.reply(Reply::Value(to_json(&view)));
         }
     }

@@ -16,6 +16,7 @@ function verdictOf(frame) {
   const voters = frame.members.filter(({ voter }) => voter);
   const needed = Math.floor(voters.length / 2) + 1;
   if (voters.length === 0) return { tone: "warn", title: "Not a member", text: "This node has not joined a cluster." };
+  if (frame.members.every(isDown)) return { tone: "bad", title: "Down", text: "No node responds." };
   if (frame.health === "no_quorum") {
     const scope = frame.observer ? ` through node ${frame.observer}` : "";
     const text = `Writes and consistent reads${scope} fail until ${needed} of ${voters.length} voters are in contact.`;
@@ -29,15 +30,17 @@ function verdictOf(frame) {
     (member) => isDown(member) || (leader && ["down", "silent"].includes(linkBetween(leader, member).state)),
   );
   const cutOff = lost.filter((member) => member !== leader);
-  const spare = voters.filter((voter) => !cutOff.includes(voter)).length - needed;
-  let margin = `The cluster tolerates ${spare} ${cutOff.length > 0 ? "more " : ""}failure${spare === 1 ? "" : "s"}.`;
-  if (spare === 0) margin = `One ${cutOff.length > 0 ? "more " : ""}failure stops the cluster.`;
-  if (spare < 0) margin = "It cannot commit.";
   if (cutOff.length > 0) {
+    const left = voters.filter((voter) => !cutOff.includes(voter)).length;
+    const margin = `It has ${left} of ${voters.length} voters, and needs ${needed}.`;
     const text = `The leader cannot reach ${nodes(cutOff.map(({ id }) => id))}. ${margin}`;
     return { tone: "warn", title: "Degraded", text };
   }
-  if (frame.health === "healthy") return { tone: "good", title: "Healthy", text: margin };
+  if (frame.health === "healthy") {
+    const spare = voters.length - needed;
+    const text = `The cluster tolerates ${spare || "no"} node failure${spare === 1 ? "" : "s"}.`;
+    return { tone: "good", title: "Healthy", text };
+  }
   return { tone: "warn", title: "Degraded", text: "The cluster has a leader, but a member or link needs attention." };
 }
 
@@ -97,7 +100,7 @@ export function renderBanner(frame, events) {
         "p",
         { id: "election" },
         html("span", {}, `term ${election.term}: ${election.text}`),
-        html("small", {}, `${age(frame.at - election.at_ms)} ago`),
+        html("small", {}, `last election, ${age(frame.at - election.at_ms)} ago`),
       ),
   );
 }

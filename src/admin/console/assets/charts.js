@@ -3,7 +3,7 @@
 import { find, html, patch, svg } from "./dom.js";
 import { compact, latency } from "./format.js";
 
-const SECONDS = 180;
+const MINUTES_MAX = 3;
 /** A member takes up to this long to complete a sample. */
 const DELAY_MS = 2000;
 const HEIGHT = 100;
@@ -51,7 +51,7 @@ function path(values, top) {
   const steps = values.map((value, x) => {
     if (value === null) return "";
     const point = `${x} ${(HEIGHT * (1 - value / top)).toFixed(1)}`;
-    return typeof values[x - 1] === "number" ? `L${point}` : `M${point}h.1`;
+    return typeof values[x - 1] === "number" ? `L${point}` : `M${point}m-1 0h1`;
   });
   return steps.join("");
 }
@@ -62,6 +62,7 @@ function path(values, top) {
  * @param {number[]} elections Their positions on the time axis.
  */
 function drawChart({ title, floor, format, series }, seconds, elections) {
+  const span = seconds.length - 1;
   const lines = Object.entries(series).map(([name, measure]) => ({ name, values: seconds.map(measure) }));
   const top = axisTop(Math.max(floor, ...lines.flatMap(({ values }) => values.map((value) => value ?? 0))));
   const legend = lines.map(({ name, values }, index) => {
@@ -70,8 +71,8 @@ function drawChart({ title, floor, format, series }, seconds, elections) {
   });
   const plot = svg(
     "svg",
-    { viewBox: `0 0 ${SECONDS} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": "true" },
-    svg("path", { class: "grid", d: [0, HEIGHT / 2, HEIGHT].map((y) => `M0 ${y}h${SECONDS}`).join("") }),
+    { viewBox: `0 0 ${span} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": "true" },
+    svg("path", { class: "grid", d: [0, HEIGHT / 2, HEIGHT].map((y) => `M0 ${y}h${span}`).join("") }),
     svg("path", { class: "elections", d: elections.map((x) => `M${x} 0v${HEIGHT}`).join("") }),
     ...lines.map(({ values }, index) => svg("path", { class: `series-${index}`, d: path(values, top) })).reverse(),
   );
@@ -82,7 +83,7 @@ function drawChart({ title, floor, format, series }, seconds, elections) {
     html("p", "legend", ...legend),
     html("small", {}, format(top)),
     plot,
-    html("footer", {}, html("small", {}, `${SECONDS / 60} min ago`), html("small", {}, "now")),
+    html("footer", {}, html("small", {}, `${span / 60} min ago`), html("small", {}, "now")),
   );
 }
 
@@ -92,16 +93,18 @@ function drawChart({ title, floor, format, series }, seconds, elections) {
  * @param {TimelineEvent[]} events
  */
 export function renderCharts(frame, samples, events) {
-  const start = Math.floor((frame.at - DELAY_MS) / 1000) - SECONDS;
+  const minutes = Math.ceil((frame.at - (events[0]?.at_ms ?? 0)) / 60_000);
+  const span = 60 * Math.max(1, Math.min(MINUTES_MAX, minutes));
+  const start = Math.floor((frame.at - DELAY_MS) / 1000) - span;
   /** @param {number} ms */
   const position = (ms) => Math.floor(ms / 1000) - start;
   /** @type {Sample[][]} */
-  const seconds = Array.from({ length: SECONDS + 1 }, () => []);
+  const seconds = Array.from({ length: span + 1 }, () => []);
   for (const sample of samples) {
-    const last = Math.min(SECONDS, position(sample.at_ms));
+    const last = Math.min(span, position(sample.at_ms));
     for (let x = Math.max(0, position(sample.at_ms - sample.span_ms) + 1); x <= last; x++) seconds[x]?.push(sample);
   }
   const elections = events.filter(({ kind }) => kind === "elected").map(({ at_ms }) => position(at_ms));
-  const visible = elections.filter((x) => x >= 0 && x <= SECONDS);
+  const visible = elections.filter((x) => x >= 0 && x <= span);
   patch(find("charts", HTMLElement), ...CHARTS.map((chart) => drawChart(chart, seconds, visible)));
 }

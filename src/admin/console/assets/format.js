@@ -1,7 +1,7 @@
 // Formats numbers, times and ids.
 
 export const integer = new Intl.NumberFormat("en").format;
-export const compact = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 }).format;
+export const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 2 }).format;
 const list = new Intl.ListFormat("en-GB");
 
 export const clock = new Intl.DateTimeFormat("en-GB", {

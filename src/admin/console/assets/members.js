@@ -17,10 +17,20 @@ function describeLink(member, frame) {
   return silence && state !== "up" ? html("b", "bad toned", `silent for ${age(silence)}`) : state;
 }
 
+/**
+ * @param {Member} member
+ * @param {Frame} frame
+ */
+function describeState(member, frame) {
+  const state = stateOf(frame, member);
+  const tone = state === "candidate" || !frame.leader ? "warn" : "good";
+  return html("span", `dot ${isDown(member) ? "bad toned" : tone}`, state);
+}
+
 /** @type {Record<string, (member: Member, frame: Frame) => import("./dom.js").Child>} */
 const COLUMNS = {
   Node: ({ id }) => html("b", {}, id),
-  State: (member, frame) => html("span", isDown(member) ? "dot bad toned" : "dot good", stateOf(frame, member)),
+  State: describeState,
   "Link to leader": describeLink,
   Term: ({ view }) => view?.term,
   Durable: ({ view }) => view && integer(view.durable),

@@ -8,16 +8,34 @@ const ROWS_MAX = 200;
 const RECENT_MS = 12 * 3600 * 1000;
 /** Every member records these, so they are shown on request. */
 const VERBOSE = new Set(["pre_vote", "vote", "term", "following", "peer_up"]);
+/** Several members notice the same change within ECHO_MS. */
+const SHARED = new Set(["leader_lost", "peer_lost", "membership"]);
+const ECHO_MS = 1500;
 
 /** @type {Record<string, string>} */
 const TONES = {
   elected: "good",
-  leader_lost: "bad",
+  leader_lost: "warn",
   disk_stalled: "bad",
-  peer_lost: "warn",
+  peer_lost: "bad",
   stepped_down: "warn",
   truncated: "warn",
 };
+
+/**
+ * Drops the verbose kinds, and events that another member has just reported in the same words.
+ * @param {TimelineEvent[]} events
+ */
+function summarize(events) {
+  /** @type {Map<string, TimelineEvent>} */
+  const shown = new Map();
+  return events.filter((event) => {
+    const first = SHARED.has(event.kind) && shown.get(event.text);
+    if (first && first.node !== event.node && event.at_ms - first.at_ms < ECHO_MS) return false;
+    shown.set(event.text, event);
+    return !VERBOSE.has(event.kind);
+  });
+}
 
 export class Timeline {
   /** @type {Frame | undefined} The frame to show instead of the latest. */
@@ -71,8 +89,7 @@ export class Timeline {
   /** Newest first. */
   #rows() {
     const events = this.frozen ? this.#held : this.#recording.events;
-    const wanted = events.filter(({ kind }) => this.#verbose.checked || !VERBOSE.has(kind));
-    return wanted.slice(-ROWS_MAX).reverse();
+    return (this.#verbose.checked ? events : summarize(events)).slice(-ROWS_MAX).reverse();
   }
 
   /** @param {number} offset */

@@ -83,8 +83,11 @@ function drawNode(frame, member, isSelected) {
  */
 export function renderTopology(frame, selected) {
   const { members } = frame;
+  const height = members.length <= 2 ? 160 : 390;
+  find("topology", SVGElement).setAttribute("viewBox", `-220 ${-height / 2} 440 ${height}`);
   const focus = selected ?? frame.leader ?? frame.observer;
   const links = members.flatMap((a, index) => members.slice(index + 1).map((b) => drawLink(frame, a, b, focus)));
-  patch(find("links", SVGElement), ...links.map(({ line }) => line), ...links.map(({ label }) => label));
+  patch(find("links", SVGElement), ...links.map(({ line }) => line));
+  patch(find("labels", SVGElement), ...links.map(({ label }) => label));
   patch(find("nodes", SVGElement), ...members.map((member) => drawNode(frame, member, member.id === selected)));
 }

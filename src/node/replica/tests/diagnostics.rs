@@ -99,6 +99,7 @@ fn a_partition_is_seen_from_both_sides_and_does_not_flood_the_recorder() {
     let mut world = led_by_node_1(&[]);
     assert_eq!(cluster(&mut world, 2, None)["health"], "healthy");
     world.cut = vec![1];
+    assert_eq!(cluster(&mut world, 2, None)["health"], "degraded");
     world.write(1, set("k", "lost"));
     world.pass(10_000);
     let before = events(&mut world, 1);
