@@ -7,14 +7,14 @@
     clippy::indexing_slicing
 )]
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use support::tools::require_tool;
+use support::tools::{require_tool, skip, which};
 use support::wait::wait_for;
 
 const NODES: u16 = 3;
@@ -98,7 +98,7 @@ fn free_ports(base: u16) -> u16 {
     let offset = (std::process::id() % 100) as u16 * 40;
     (0..10)
         .map(|n| base + (offset + n * 400) % 4000)
-        .find(|port| (0..23).all(|n| TcpListener::bind(("127.0.0.1", port + n)).is_ok()))
+        .find(|port| (0..43).all(|n| TcpListener::bind(("127.0.0.1", port + n)).is_ok()))
         .expect("free ports")
 }
 
@@ -251,4 +251,83 @@ fn a_death_is_told_and_a_given_folder_is_kept() {
         error.contains(&format!("use --nodes 3 --base-port {base_port}")),
         "{error}"
     );
+}
+
+fn http(port: u16, request: &str, headers: &str, body: &str) -> String {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    let request = format!(
+        "{request} HTTP/1.0\r\n{headers}Content-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    stream.write_all(request.as_bytes()).unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+#[test]
+fn the_controls_check_their_requests_and_outlive_node_1() {
+    const JSON: &str = "Host: localhost\r\nContent-Type: application/json\r\n";
+    const KILL: &str = r#"{"node":1,"action":"kill"}"#;
+    let base_port = free_ports(2000);
+    let mut dev = Dev::start(base_port, &[]);
+    dev.read_until("ready: node ");
+    let (console, admin) = (base_port + 3, base_port + 12);
+    for (port, headers, body, expected) in [
+        (admin, JSON, KILL, "404 Not Found"),
+        (console, "Host: other.test\r\n", KILL, "403 Forbidden"),
+        (console, &format!("{JSON}Origin: null\r\n"), KILL, "403 Forbidden"),
+        (console, "Host: localhost\r\n", KILL, "must be application/json"),
+        (console, JSON, "{", "invalid request"),
+        (console, JSON, &KILL.replace('1', "9"), "there is no node 9"),
+        (console, JSON, KILL, "200 OK"),
+    ] {
+        let response = http(port, "POST /control", headers, body);
+        assert!(response.contains(expected), "{response}");
+    }
+    for (port, request) in [
+        (console, "GET /cluster"),
+        (admin, "GET /cluster"),
+        (admin, "GET /status"),
+    ] {
+        wait_until("the problem is reported", || {
+            http(port, request, JSON, "").contains("no connection to node 1")
+        });
+    }
+    for (line, expected) in [
+        ("RAFT EVENTS 512", "lost the connection to node 1"),
+        ("RAFT EVENTS -1", "-ERR the count must be"),
+        ("PING\\nPING", "exactly one line"),
+    ] {
+        let response = http(
+            console,
+            "POST /command",
+            JSON,
+            &format!(r#"{{"node":2,"line":"{line}"}}"#),
+        );
+        assert!(response.contains(expected), "{response}");
+    }
+    dev.signal(Signal::TERM);
+    assert!(dev.process.wait().unwrap().success());
+}
+
+#[test]
+fn the_console_shows_elections_and_log_repair_in_a_browser() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    if !require_tool("node") || !require_tool("chromium") {
+        return;
+    }
+    if !root.join("node_modules/playwright-core").exists() {
+        return skip("playwright-core is not installed; run npm ci");
+    }
+    let output = Command::new("node")
+        .arg(root.join("tests/console/scenario.mjs"))
+        .arg(env!("CARGO_BIN_EXE_raftline"))
+        .arg(which("chromium").unwrap())
+        .arg(free_ports(10_000).to_string())
+        .output()
+        .unwrap();
+    let text = [output.stdout, output.stderr].concat();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&text));
 }

@@ -1,0 +1,124 @@
+// Operates the console as a user would. Usage: node scenario.mjs RAFTLINE CHROMIUM BASE_PORT
+
+import assert from "node:assert/strict";
+import { openBrowser, startDev } from "./harness.mjs";
+
+const [binary, chromium, port] = process.argv.slice(2);
+const [dev, { browser, page, errors }] = await Promise.all([
+  startDev(binary, "--nodes", "5", "--slow", "10", "--base-port", port),
+  openBrowser(chromium),
+]);
+
+const see = (selector, hasText) => page.locator(selector, { hasText }).first().waitFor({ state: "attached" });
+const press = (name) => page.getByRole("button", { name, exact: true }).press("Enter");
+
+async function leader(except = 0) {
+  return page.locator(`.node.leader:not([data-node="${except}"])`).getAttribute("data-node");
+}
+
+async function control(node, action) {
+  await page.getByLabel("Node to control").selectOption(node);
+  await press(action);
+  await see("#reply", `${action.toLowerCase()} node ${node}: ok`);
+}
+
+async function commandsAndRepliesStayText() {
+  await page.goto(dev.url);
+  await see("#banner h2", "Healthy");
+  await page.getByLabel("Command").fill('ECHO "<img src=x>"');
+  await press("Send");
+  await see("#reply", "+<img src=x>");
+  assert.equal(await page.locator("#reply img").count(), 0);
+}
+
+async function killingTheLeaderShowsTheElection() {
+  const old = await leader();
+  await Promise.all([see(".packet.vote"), control(old, "Kill")]);
+  const cause = `after the connection to leader ${old} was reset`;
+  await see("#election", new RegExp(`node ${await leader(old)} elected .* ${cause}; votes from \\d, \\d and \\d`));
+  await see("#banner h2", "Degraded");
+  await see("#problems", new RegExp(`no connection to node ${old} .*check that it is running`));
+  await control(old, "Restart");
+  await see("#banner h2", "Healthy");
+}
+
+async function theTimelineStepsBack() {
+  await page.emulateMedia({ reducedMotion: "reduce" });
+  await press("Freeze");
+  await page.locator("#events .elected").first().click();
+  await see("#mode", "Frozen at");
+  await see(".node.stopped");
+  await page.keyboard.press("ArrowLeft");
+  await see("#events .elected + [aria-current]");
+  await page.keyboard.press("Escape");
+  await see("#banner h2", "Healthy");
+}
+
+async function anIsolatedLeadersEntryIsReplaced() {
+  const old = await leader();
+  const log = `.log[data-node="${old}"]`;
+  await page.getByLabel("Command").fill("INCR secret");
+  await control(old, "Isolate");
+  await press("Send");
+  const entry = page.locator(`${log} .uncommitted`).first();
+  const [index, term] = [await entry.getAttribute("data-index"), await entry.textContent()];
+  await see("#election", `after the last message from leader ${old}`);
+  await control(old, "Heal");
+  const replacement = await page.locator(`${log} .committed[data-index="${index}"]`).textContent();
+  assert.ok(Number(replacement) > Number(term), `term ${replacement} replaces term ${term}`);
+  await see("#events .truncated", new RegExp(`replaced uncommitted entr(y|ies) ${index} `));
+  await see("#banner h2", "Healthy");
+  assert.equal(await page.locator(".packet").count(), 0, "nothing moves with reduced motion");
+}
+
+async function aLateResponseLeavesTheMatchIndex() {
+  const node = await leader();
+  await control(node, "Delay");
+  // Delays are random, so the responses to one burst may stay in order.
+  const burst = page.locator("#burst");
+  const timer = await burst.evaluate((button) => setInterval(() => button.click(), 1000));
+  await Promise.all([see(".chip.flying", /#\d+/), see(".chip", /#\d+ late, match stays \d+/)]);
+  await page.evaluate((id) => clearInterval(id), timer);
+  await control(node, "Heal");
+}
+
+async function aFollowerShowsTheClusterWithoutControls() {
+  const [follower, paused] = await page
+    .locator(".node.follower")
+    .evaluateAll((nodes) => nodes.map((node) => node.dataset.node));
+  await control(paused, "Pause");
+  await page.setViewportSize({ width: 360, height: 740 });
+  await page.goto(dev.urlOf(follower));
+  await see(`.node.unreachable[data-node="${paused}"]`);
+  await see("#problems", new RegExp(`node ${paused} `));
+  await see(`.log[data-node="${follower}"]`, /match \d+ · next \d+/);
+  assert.ok(await page.locator("#controls").isHidden());
+  assert.doesNotMatch(await page.content(), /secret/);
+  assert.equal(await page.locator("html").evaluate((root) => root.scrollWidth), 360);
+}
+
+async function lostUpdatesAreMarkedStale() {
+  assert.equal(await dev.stop(), 0, "dev stops a paused node too");
+  await see("#banner h2", "Stale data");
+}
+
+try {
+  for (const step of [
+    commandsAndRepliesStayText,
+    killingTheLeaderShowsTheElection,
+    theTimelineStepsBack,
+    anIsolatedLeadersEntryIsReplaced,
+    aLateResponseLeavesTheMatchIndex,
+    aFollowerShowsTheClusterWithoutControls,
+    lostUpdatesAreMarkedStale,
+  ]) {
+    console.log(step.name);
+    await step();
+    assert.deepEqual(errors, []);
+  }
+} catch (error) {
+  console.error(errors, await page.locator("body").innerText());
+  throw error;
+} finally {
+  await Promise.all([browser.close(), dev.stop()]);
+}
