@@ -247,6 +247,7 @@ fn empty_nodes_found_no_second_cluster_beside_the_first() {
     for id in others {
         wait_for_page(&cluster, id, "is not a member of this cluster");
     }
+    wait_for_page(&cluster, 1, "tries to connect and is rejected");
     // Time for some elections.
     let_pass(Duration::from_secs(3));
     for id in others {

@@ -11,6 +11,7 @@ use support::workload::put;
 use tempfile::TempDir;
 
 use crate::backup::tool;
+use crate::health::wait_for_status;
 
 /// An authority, and files of what it has signed.
 struct Authority {
@@ -41,7 +42,10 @@ impl Authority {
 
     /// A certificate for the address of all nodes of this process, and the files of a port that shows it.
     fn files(&self) -> String {
-        let host = Host::reserve().address(0).ip().to_string();
+        self.files_for(Host::reserve().address(0).ip().to_string())
+    }
+
+    fn files_for(&self, host: String) -> String {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new(vec![host]).unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
@@ -126,4 +130,32 @@ fn clients_speak_tls_where_it_is_wanted() {
     cluster.reload(1);
     cluster.told(1, &["not reloaded", "/no/such/file"]);
     assert_eq!(cli(&second, &["GET", "a"]), "1\n", "all stays as it was");
+}
+
+#[test]
+fn a_certificate_for_another_host_does_not_identify_a_member() {
+    let authority = Authority::new();
+    let peer = format!("peer = {{ {} }}", authority.mutual());
+    let mut cluster = Cluster::builder(2).set("tls", &peer).start();
+    cluster.whole();
+    cluster.kill_9(2);
+    authority.files_for("app.example".into());
+    cluster.restart(2);
+    wait_for_status(
+        &cluster,
+        2,
+        "node 1 rejects this node: the certificate does not identify node 2",
+    );
+    wait_for_status(&cluster, 2, "tls.peer.cert fails new connections");
+
+    cluster.reconfigure(
+        1,
+        &peer,
+        &format!("{peer}\nclient = {{ {} }}", authority.mutual()),
+    );
+    let (_, checked) = tool(&[
+        "check-config",
+        cluster.folder().join("node1.toml").to_str().unwrap(),
+    ]);
+    assert!(checked.contains("share a certificate authority"), "{checked}");
 }

@@ -1,0 +1,73 @@
+//! Operators' mistakes with members and addresses show in STATUS, and can be corrected.
+
+use std::fs;
+use std::process::Command;
+
+use support::client::Reply;
+use support::cluster::{Cluster, Host};
+use support::wait::{SOON, wait_until};
+
+pub fn wait_for_status(cluster: &Cluster, id: u64, expected: &str) {
+    cluster.answering(id);
+    wait_until(expected, SOON, || match cluster.page(id) {
+        page if page.contains(expected) => Ok(()),
+        page => Err(page),
+    });
+}
+
+#[test]
+fn a_cloned_member_is_a_problem() {
+    let mut cluster = Cluster::builder(2).steady().start();
+    let (leader, original) = (cluster.leader(), cluster.follower());
+    cluster.whole();
+    let clone = cluster.join();
+    cluster.answering(clone);
+    cluster.kill_9(clone);
+    cluster.kill_9(original);
+    fs::remove_dir_all(cluster.data_folder(clone)).unwrap();
+    let directories = [original, clone].map(|id| cluster.data_folder(id));
+    assert!(
+        Command::new("cp")
+            .arg("-r")
+            .args(directories)
+            .status()
+            .unwrap()
+            .success()
+    );
+    cluster.reconfigure(clone, &format!("id = {clone}"), &format!("id = {original}"));
+    cluster.restart(original);
+    cluster.restart(clone);
+    wait_for_status(&cluster, leader, &format!("node {original} keeps connecting"));
+    assert!(!cluster.http(leader, "/metrics").contains("raftline_problems 0"));
+}
+
+#[test]
+fn a_wrong_address_is_reported_and_can_be_corrected() {
+    let cluster = Cluster::builder(2).steady().start();
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    cluster.whole();
+    let unused = Host::reserve().address(0);
+    let mistype = |id| {
+        cluster.call(
+            leader,
+            &format!("RAFT ADD {id} {unused} {}", cluster.client_address(id)),
+        )
+    };
+    assert_eq!(
+        mistype(follower).code(),
+        Some("ERR"),
+        "the change could never commit"
+    );
+    assert_eq!(mistype(leader), Reply::ok());
+    wait_for_status(
+        &cluster,
+        leader,
+        &format!("node {follower} has no connection back"),
+    );
+    wait_for_status(&cluster, follower, &cluster.add_command(leader));
+
+    assert_eq!(cluster.call(leader, &cluster.add_command(leader)), Reply::ok());
+    wait_for_status(&cluster, leader, "all is well");
+    assert_eq!(cluster.voters(leader), [1, 2]);
+    assert_eq!(cluster.call(follower, "SET a 1"), Reply::ok());
+}

@@ -1,0 +1,289 @@
+//! Clusters that are set up with `raftline init` and `raftline serve --data-dir`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::process::{Child, Command};
+
+use support::cluster::Host;
+use support::tools::{raftline, require_tool};
+use support::wait::{SOON, wait_until};
+use tempfile::TempDir;
+
+/// A directory in which shell commands run, and the nodes that were started there.
+///
+/// `$N1`, `$N2` and `$N3` are free client addresses, and `$P1`, `$P2` and `$P3` their peer addresses.
+pub struct Deployment {
+    directory: TempDir,
+    host: Host,
+    nodes: Vec<Child>,
+}
+
+impl Deployment {
+    pub fn new() -> Deployment {
+        Deployment {
+            directory: TempDir::with_prefix("raftline's test ").unwrap(),
+            host: Host::reserve(),
+            nodes: Vec::new(),
+        }
+    }
+
+    fn command(&self, script: &str) -> Command {
+        let path = format!(
+            "{}:{}",
+            raftline().parent().unwrap().display(),
+            std::env::var("PATH").unwrap()
+        );
+        let mut command = Command::new("sh");
+        command
+            .args(["-ec", &format!("exec 2>&1; {script}")])
+            .current_dir(&self.directory);
+        command
+            .env_clear()
+            .env("PATH", path)
+            .env("RAFTLINE_STORAGE__SEGMENT_SIZE", "1MiB");
+        for id in 1..=3 {
+            command.env(format!("N{id}"), self.host.address(4 * id).to_string());
+            command.env(format!("P{id}"), self.host.address(4 * id + 1).to_string());
+        }
+        command
+    }
+
+    /// Runs a script, checks its exit code, and returns its output.
+    pub fn sh(&self, code: i32, script: &str) -> String {
+        let output = self.command(script).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout).trim_end().to_owned();
+        assert_eq!(output.status.code(), Some(code), "{script}\n{text}");
+        text
+    }
+
+    /// Repeats a script until its output contains `expected`.
+    pub fn wait_for(&self, script: &str, expected: &str) {
+        wait_until(expected, SOON, || {
+            let text = String::from_utf8(self.command(script).output().unwrap().stdout).unwrap();
+            if text.contains(expected) {
+                Ok(())
+            } else {
+                Err(text)
+            }
+        });
+    }
+
+    /// Starts a node from its bundle in `prod`, and returns its process ID.
+    pub fn start(&mut self, id: u64) -> u32 {
+        self.spawn(&format!(
+            "RAFTLINE_NODE__DATA_DIR=data-{id} raftline serve --config prod/node-{id}/raftline.toml"
+        ))
+    }
+
+    fn spawn(&mut self, command: &str) -> u32 {
+        self.nodes.push(
+            self.command(&format!("exec env {command} >>log 2>&1"))
+                .spawn()
+                .unwrap(),
+        );
+        self.nodes.last().unwrap().id()
+    }
+
+    fn kill_all(&mut self) {
+        for mut node in self.nodes.drain(..) {
+            node.kill().ok();
+            node.wait().ok();
+        }
+    }
+}
+
+impl Drop for Deployment {
+    fn drop(&mut self) {
+        self.kill_all();
+    }
+}
+
+const CLI: &str = ". prod/admin.env; raftline cli --timeout 1m";
+
+#[test]
+fn a_node_without_a_file_grows_into_a_secured_cluster() {
+    let mut it = Deployment::new();
+    it.spawn("RAFTLINE_LISTEN__CLIENT=$N3 RAFTLINE_LISTEN__PEER=$P3 raftline serve --data-dir data-1");
+    it.wait_for("raftline cli --addr $N3 SET precious data", "OK");
+    it.kill_all();
+
+    it.sh(0, "raftline init --dir prod $N1");
+    it.start(1);
+    let moved = it.sh(0, "echo RAFT ADD 1 $P1 $N1");
+    it.wait_for(&format!("{CLI} STATUS"), &moved);
+    assert_eq!(it.sh(0, &format!("{CLI} {moved} VOTER")), "OK");
+
+    let instructions = it.sh(0, "raftline init --dir prod --add $N2 $N3");
+    it.start(2);
+    it.start(3);
+    assert_eq!(
+        it.sh(0, instructions.split_once("on this machine:").unwrap().1),
+        "OK\nOK"
+    );
+    assert_eq!(it.sh(0, &format!("{CLI} --addr $N3 GET precious")), "data");
+    it.wait_for(&format!("{CLI} STATUS"), "all is well");
+    // Large values fill the socket buffers in both directions.
+    it.wait_for(
+        ". prod/admin.env; raftline bench --to leader -c 1 -p 64 --reads 50 --keys 2 --value-size 200kB --warmup 0 \
+         -d 1s --stages --json && echo measured",
+        "\nmeasured",
+    );
+}
+
+#[test]
+fn init_overwrites_nothing_and_keeps_its_files_private() {
+    let it = Deployment::new();
+    it.sh(0, "raftline init --dir prod db1.example,192.0.2.2 2001:db8::3");
+    const CONTENTS: &str = "cksum prod/*.* prod/node-*/*";
+    let before = it.sh(0, CONTENTS);
+    assert!(
+        it.sh(1, "raftline init --dir prod other")
+            .contains("already exists")
+    );
+    assert!(
+        it.sh(
+            0,
+            "raftline init --dir prod --renew; raftline init --dir prod --renew"
+        )
+        .contains("renewal-2")
+    );
+    assert_eq!(it.sh(0, CONTENTS), before);
+    for path in it.sh(0, "find prod").lines() {
+        let mode = fs::metadata(it.directory.path().join(path))
+            .unwrap()
+            .permissions()
+            .mode();
+        assert_eq!(mode & 0o77, 0, "{path}");
+    }
+    let checked = it.sh(
+        0,
+        "for file in prod/*/raftline.toml; do raftline check-config $file; done",
+    );
+    assert_eq!(checked.lines().count(), 3, "{checked}");
+
+    it.sh(2, "raftline init --dir new a a:7240");
+    it.sh(2, "raftline init --dir new a localhost");
+    it.sh(1, "raftline init --dir new --renew");
+    assert!(
+        it.sh(
+            1,
+            "cp prod/node-1/peer.key prod/ca.key; raftline init --dir prod --add b"
+        )
+        .contains("not the key")
+    );
+    it.sh(0, "test ! -e new; test ! -e prod/node-4");
+}
+
+#[test]
+fn expiry_is_a_problem_until_a_good_certificate_is_loaded() {
+    let mut it = Deployment::new();
+    it.sh(0, "raftline init --dir prod --valid-for 50m $N1");
+    let (pid, status) = (it.start(1), format!("{CLI} STATUS"));
+    it.wait_for(&status, "peer port\" expires on");
+    let install = |number| {
+        it.sh(
+            0,
+            &format!("cp prod/renewal-{number}/node-1/* prod/node-1; kill -HUP {pid}"),
+        )
+    };
+
+    it.sh(
+        0,
+        "raftline init --dir prod --renew; sed -i 's/^host.*/host = \"other\"/' prod/cluster.toml",
+    );
+    it.sh(0, "raftline init --dir prod --renew");
+    install(2);
+    it.wait_for(&status, "the last reload failed");
+    assert!(
+        it.sh(2, "raftline check-config prod/node-1/raftline.toml")
+            .contains("not valid for name")
+    );
+    install(1);
+    it.wait_for(&status, "all is well");
+}
+
+#[test]
+fn logins_and_administrative_commands_are_logged_without_secrets() {
+    let mut it = Deployment::new();
+    it.sh(
+        0,
+        r#"raftline init --dir prod $N1; hash=$(echo hunter2 | raftline hash-password)
+        printf '[[auth.users]]\nname = "app"\npassword_hash = "%s"\n' "$hash" >> prod/node-1/raftline.toml"#,
+    );
+    let pid = it.start(1);
+    it.wait_for(&format!("{CLI} AUTH app hunter2"), "OK");
+    it.sh(
+        0,
+        &format!("{CLI} CONFIG SET slowlog-log-slower-than 0; {CLI} FLUSHALL"),
+    );
+    for command in [
+        "AUTH admin hunter2",
+        "AUTH hunter2 app",
+        "ACL SETUSER a '>hunter2'",
+        "CONFIG SET requirepass hunter2",
+    ] {
+        it.sh(1, &format!("{CLI} {command}"));
+    }
+    it.sh(
+        0,
+        &format!(
+            "sed -i 's/^password_hash.*/password_hash = \"hunter2\"/' prod/node-1/*.toml; kill -HUP {pid}"
+        ),
+    );
+    it.wait_for("cat log", "not reloaded");
+    it.sh(
+        0,
+        r#"grep 'login failed user="admin" address="127' log; grep 'user="admin".*FLUSHALL' log"#,
+    );
+    let recorded = it.sh(0, &format!("cat log; {CLI} SLOWLOG GET 100"));
+    assert!(!recorded.contains("hunter2"), "{recorded}");
+}
+
+#[test]
+fn common_openssl_mistakes_are_explained() {
+    if !require_tool("openssl") {
+        return;
+    }
+    let it = Deployment::new();
+    it.sh(
+        0,
+        "raftline init --dir prod db1; openssl verify -x509_strict -CAfile prod/ca.pem prod/node-1/*.pem",
+    );
+    for (command, expected) in [
+        (
+            "req -new -key peer.key -subj /CN=db1 | openssl x509 -req -CA ca.pem -CAkey ../prod/ca.key -out peer.pem",
+            "no subjectAltName",
+        ),
+        ("req -x509 -key peer.key -subj /CN=db1 -out peer.pem", "CA:FALSE"),
+        (
+            "pkey -in client.key -aes256 -passout pass:word -out peer.key",
+            "is encrypted",
+        ),
+        (
+            "ec -in client.key -aes256 -passout pass:word -out peer.key",
+            "is encrypted",
+        ),
+        ("ecparam -name secp521r1 -genkey -out peer.key", "P-256 or P-384"),
+        ("pkey -in client.key -out peer.key", "does not match"),
+    ] {
+        it.sh(0, &format!("cp -rT prod/node-1 copy; cd copy; openssl {command}"));
+        let error = it.sh(2, "raftline check-config copy/raftline.toml");
+        assert!(error.contains(expected), "{command}: {error}");
+    }
+}
+
+#[test]
+fn errors_go_where_the_caller_expects_them() {
+    let it = Deployment::new();
+    assert!(
+        it.sh(2, "raftline backup --addr $N1 -")
+            .contains("standard output")
+    );
+    let log = it.sh(
+        1,
+        "touch file; RAFTLINE_LISTEN__CLIENT=$N1 RAFTLINE_LISTEN__PEER=$P1 RAFTLINE_LOG__FORMAT=json \
+         raftline serve --data-dir file/data",
+    );
+    let lines: Vec<serde_json::Value> = log.lines().map(|line| line.parse().expect(line)).collect();
+    assert_eq!(lines.last().unwrap()["level"], "ERROR");
+}

@@ -1,0 +1,156 @@
+//! The unit's life cycle, its status line and its journal.
+
+use std::fs;
+
+use crate::machine::{Machine, can_run};
+
+const STATUS: &str = "systemctl show -p ActiveState,StatusText raftline";
+
+/// The configuration of one of several nodes in one container. Node 1 is the unit's.
+fn config(id: u16, nodes: u16) -> String {
+    let addresses = |id| format!("client = '127.0.0.{id}:7238', peer = '127.0.0.{id}:7239'");
+    let members: String = (1..=nodes)
+        .map(|id| format!("{{ id = {id}, {} }},", addresses(id)))
+        .collect();
+    let directory = if id == 1 {
+        "/var/lib/raftline".into()
+    } else {
+        format!("/root/{id}")
+    };
+    format!(
+        "node = {{ id = {id}, data_dir = '{directory}' }}\nlisten = {{ {} }}\ncluster.members = [{members}]\n\
+         storage = {{ segment_size = '1MiB', min_free_space = 0 }}\n",
+        addresses(id)
+    )
+}
+
+fn start_others(machine: &Machine) {
+    for id in [2, 3] {
+        fs::write(machine.path(&format!("root/{id}.toml")), config(id, 3)).unwrap();
+        machine.sh(&format!(
+            "systemd-run --collect -u node{id} raftline serve --config /root/{id}.toml"
+        ));
+    }
+}
+
+fn three_nodes() -> Machine {
+    let machine = Machine::with_unit(&config(1, 3));
+    machine.sh("systemctl start raftline");
+    start_others(&machine);
+    machine.wait_for("raftline cli SET hello world", "OK");
+    machine
+}
+
+#[test]
+fn the_unit_starts_serves_survives_a_kill_and_stops() {
+    if !can_run() {
+        return;
+    }
+    let machine = Machine::with_unit(&config(1, 1));
+    assert_eq!(
+        machine.sh("systemctl start raftline; raftline cli SET hello world"),
+        "OK"
+    );
+    machine.wait_for(STATUS, "serving as node 1");
+    assert_eq!(machine.show("User"), "raftline");
+
+    machine.sh(&format!("kill -9 {}", machine.show("MainPID")));
+    machine.wait_for(
+        "systemctl show -p NRestarts raftline; systemctl is-active raftline",
+        "NRestarts=1",
+    );
+    assert_eq!(machine.sh("raftline cli GET hello"), "world");
+
+    machine.sh("systemctl reload raftline");
+    machine.wait_for("journalctl -u raftline", "reloaded");
+    machine.sh("systemctl stop raftline");
+    assert_eq!(
+        [machine.show("Result"), machine.show("ExecMainStatus")],
+        ["success", "0"]
+    );
+    for part in [
+        "status=9/KILL",
+        "SIGTERM: shutting down",
+        "stopped",
+        "Stopped raftline",
+    ] {
+        machine.wait_for("journalctl -u raftline", part);
+    }
+}
+
+/// RAFT REBUILD ends the process, and the unit's Restart= brings the node back.
+#[test]
+fn a_unit_that_is_rebuilt_comes_back_by_itself() {
+    if !can_run() {
+        return;
+    }
+    let machine = three_nodes();
+    machine.wait_for(
+        "raftline cli RAFT TRANSFER 2 || true; raftline cli RAFT REBUILD",
+        "OK",
+    );
+    machine.wait_for(
+        "systemctl show -p NRestarts raftline; systemctl is-active raftline",
+        "NRestarts=1",
+    );
+    machine.wait_for(STATUS, "serving as node 1");
+    assert_eq!(
+        machine.sh("raftline cli GET hello; raftline cli RAFT VERIFY"),
+        "world\nOK"
+    );
+    for part in ["because of RAFT REBUILD", "resync from the other nodes"] {
+        machine.wait_for("journalctl -u raftline", part);
+    }
+}
+
+#[test]
+fn the_status_follows_the_cluster_and_a_start_ends_without_a_quorum() {
+    if !can_run() {
+        return;
+    }
+    let machine = three_nodes();
+    machine.sh("systemctl stop raftline; raftline cli --addr 127.0.0.2 --timeout 1m SET hello again");
+    let read = machine.sh(r"systemctl start raftline; printf 'READ stale\nGET hello\n' | raftline cli");
+    assert_eq!(
+        read, "OK\nagain",
+        "with a quorum, the start waits for the node to catch up"
+    );
+
+    machine.sh("systemctl stop node3");
+    machine.wait_for(STATUS, "no connection to node 3");
+    machine.wait_for(
+        "journalctl -u raftline -p warning",
+        "failed to connect; retrying peer=3",
+    );
+    assert!(!machine.sh("journalctl -u raftline -p warning").contains("INFO"));
+    machine.sh("systemctl stop node2");
+    machine.wait_for(STATUS, "no quorum");
+
+    machine.sh("echo 'log.format = \"journald\"' >> /etc/raftline/raftline.toml");
+    machine.sh("timeout 100 systemctl restart raftline; timeout 100 systemctl reload raftline");
+    assert!(machine.show("StatusText").starts_with("no quorum"));
+    machine.wait_for(
+        "journalctl -p warning F_PEER=2",
+        "failed to connect; retrying peer=2",
+    );
+    start_others(&machine);
+    machine.wait_for(STATUS, "serving as node 1");
+}
+
+#[test]
+fn a_data_directory_outside_the_sandbox_fails_once_and_names_the_remedy() {
+    if !can_run() {
+        return;
+    }
+    let machine = Machine::with_unit(&config(1, 1).replace("/var/lib/raftline", "/srv/kv"));
+    machine.sh("install -d -o raftline /srv/kv");
+    assert!(machine.try_sh("systemctl start raftline").is_err());
+    assert_eq!(
+        [machine.show("ActiveState"), machine.show("NRestarts")],
+        ["failed", "0"]
+    );
+    machine.wait_for("journalctl -t raftline -p err", "ReadWritePaths=/srv/kv");
+    machine.sh(r"cd /etc/systemd/system; mkdir raftline.service.d
+        printf '[Service]\nReadWritePaths=/srv/kv\n' > raftline.service.d/override.conf
+        systemctl daemon-reload; systemctl start raftline");
+}
