@@ -4,7 +4,10 @@ use bytes::Bytes;
 
 use crate::base::fuzzing::parts;
 
-use super::{LogEntry, Restore, Store, decode_command, decode_reply, encode_command, encode_reply};
+use super::{
+    EntryEncoder, LogEntry, OriginTag, Restore, Store, decode_command, decode_reply, encode_command,
+    encode_reply,
+};
 
 pub use super::snapshot::fuzzing::chunks;
 
@@ -20,7 +23,11 @@ pub fn entries(data: &[u8]) {
             assert_eq!(encode_reply(&reply), bytes, "two encodings of one reply");
         }
         if let Ok((time_ms, entry)) = LogEntry::decode(bytes.clone()) {
-            assert_eq!(entry.encode(time_ms), bytes, "two encodings of one entry");
+            let encoded = match OriginTag::of(&bytes).zip(entry.write()) {
+                Some((tag, write)) => EntryEncoder::default().encode_tagged(time_ms, tag, write),
+                None => entry.encode(time_ms),
+            };
+            assert_eq!(encoded, bytes, "two encodings of one entry");
             let reply = store.apply_entry(store.applied() + 1, time_ms, &entry);
             assert_eq!(decode_reply(encode_reply(&reply)), Ok(reply));
         }

@@ -75,6 +75,7 @@ pub(crate) use commands::pubsub::{GetEventFilter, SetEventFilter};
 pub(crate) use commands::spec::{CommandSpec, Flag, Keys, Parsed, Subcommand, spec};
 pub(crate) use commands::specs;
 pub(crate) use commands::strings::slice;
+pub(crate) use encoding::entry::OriginTag;
 pub(crate) use notify::{EventFilter, Message};
 pub(crate) use ops::budget::Budget;
 pub(crate) use ops::mutation::{Mutation, Statement};

@@ -24,7 +24,7 @@ pub use api::{
     Request, Role, Stage, Stages, Stamp, Status, Submission, Versions,
 };
 pub(crate) use api::{Cursor, Cursors, Inspection};
-pub(crate) use api::{Task, Tasks};
+pub(crate) use api::{InFlight, Task, Tasks};
 pub(crate) use cluster::{Replication, SWITCH_MASTER};
 pub use context::{
     APPLY_WRITTEN_BYTES, Host, Now, Options as MachineOptions, Received, Settings, SnapshotEvent,

@@ -7,7 +7,7 @@ use super::message::{
 };
 use super::node::{Raft, Role};
 use super::ready::Needs;
-use super::types::{Entry, Index, NodeId, Payload, Term, Ticks};
+use super::types::{Entry, EntryId, Index, NodeId, Payload, Term, Ticks};
 
 /// Volatile state on followers.
 #[derive(Debug, Default)]
@@ -213,6 +213,14 @@ impl Raft {
             promised_ms: self.promised_ms(),
         };
         self.send(from, request_id, Message::HeartbeatResponse(response));
+    }
+
+    /// Advances the commit index to an entry that is known to be committed. Only an entry of the current term is
+    /// certain to be in the current leader's log.
+    pub(crate) fn learn_committed(&mut self, id: EntryId) {
+        if id.term == self.hard_state.term {
+            self.learn_commit_index(Index(0), id.index);
+        }
     }
 
     /// Advances the commit index from a ReadIndex response.

@@ -69,6 +69,11 @@ impl Raft {
         self.is_disk_stalled() || self.log_is_full()
     }
 
+    /// Differs on every start.
+    pub(crate) fn seed(&self) -> u64 {
+        self.options.seed
+    }
+
     pub(crate) fn election_timeout_ms(&self) -> u64 {
         self.options.election_timeout_ms
     }

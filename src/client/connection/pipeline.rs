@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use super::request::{Continuation, State, Trace};
 use crate::client::commands::{Action, ConnectionAction, Kind};
 use crate::client::protocol::reply::{Encoding, Response};
-use crate::node::{Answer, Stamp, Task, Tasks};
+use crate::node::{Answer, InFlight, Stamp, Task, Tasks};
 
 /// The limits on requests in flight. The last request may exceed the size limit.
 const REQUESTS_MAX: usize = 1024;
@@ -170,6 +170,7 @@ impl Pipeline {
             requests,
             answers: self.sender.clone(),
             at: Stamp::default(),
+            in_flight: InFlight::default(),
         })
     }
 

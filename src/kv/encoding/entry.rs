@@ -3,6 +3,7 @@
 //! ```text
 //! 1 │ time │ write           a write, see `write`
 //! 2 │ time │ tag │ fields    a control entry
+//! 3 │ time │ origin │ write  a forwarded write; the origin is the sender (8 bytes) and a position
 //! ```
 
 use bytes::Bytes;
@@ -12,10 +13,40 @@ use super::{ENTRY_VERSION, EntryEncoder, put_tag_and_number, write};
 use crate::kv::{Control, FeatureLevel, LogEntry, Write};
 
 const CONTROL_ENTRY: u8 = 2;
+const TAGGED_ENTRY: u8 = 3;
 
 const RAISE_LEVEL: u8 = 1;
 const SET_CLOCK_OFFSET: u8 = 2;
 const EXTEND_LEASES: u8 = 3;
+
+/// Lets the node that forwarded a write recognize its entry. It has no effect on the state. Needs feature level 2.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct OriginTag {
+    /// Identifies the forwarding process.
+    pub(crate) sender: u64,
+    /// The number of writes that the process accepted before this one.
+    pub(crate) position: u64,
+}
+
+impl OriginTag {
+    /// Returns an entry's tag. Reads only the first byte of an entry that has none.
+    #[inline]
+    pub(crate) fn of(entry: &Bytes) -> Option<OriginTag> {
+        if entry.first() != Some(&TAGGED_ENTRY) {
+            return None;
+        }
+        tagged_header(&mut Reader::new(entry.clone()))
+            .ok()
+            .map(|(_, tag)| tag)
+    }
+}
+
+fn tagged_header(reader: &mut Reader) -> Result<(u64, OriginTag), Malformed> {
+    reader.version(TAGGED_ENTRY)?;
+    let time_ms = reader.number()?;
+    let (sender, position) = (u64::from_le_bytes(reader.array()?), reader.number()?);
+    Ok((time_ms, OriginTag { sender, position }))
+}
 
 impl LogEntry {
     /// Returns the time and content of an entry. Keys and values are slices of the input.
@@ -29,10 +60,15 @@ impl LogEntry {
             Some(&CONTROL_ENTRY) => {
                 control_entry(input).map(|(time_ms, control)| (time_ms, LogEntry::Control(control)))
             }
-            _ => {
+            layout => {
+                let is_tagged = layout == Some(&TAGGED_ENTRY);
                 let mut reader = Reader::new(input);
-                reader.version(ENTRY_VERSION)?;
-                let time_ms = reader.number()?;
+                let time_ms = if is_tagged {
+                    tagged_header(&mut reader)?.0
+                } else {
+                    reader.version(ENTRY_VERSION)?;
+                    reader.number()?
+                };
                 let write = write::write(&mut reader)?;
                 reader.end()?;
                 Ok((time_ms, LogEntry::Write(write)))
@@ -40,7 +76,7 @@ impl LogEntry {
         }
     }
 
-    /// The inverse of [`LogEntry::decode`].
+    /// The inverse of [`LogEntry::decode`], except that it omits which node forwarded a write.
     pub fn encode(&self, time_ms: u64) -> Bytes {
         match self {
             LogEntry::Write(write) => EntryEncoder::default().encode_write(time_ms, write),
@@ -54,6 +90,16 @@ impl EntryEncoder {
     pub(crate) fn encode_write(&mut self, time_ms: u64, write: &Write) -> Bytes {
         self.out.clear();
         put_tag_and_number(&mut self.out, ENTRY_VERSION, time_ms);
+        write.encode(&mut self.out);
+        self.finish()
+    }
+
+    /// Encodes a forwarded write with the leader's time.
+    pub(crate) fn encode_tagged(&mut self, time_ms: u64, tag: OriginTag, write: &Write) -> Bytes {
+        self.out.clear();
+        put_tag_and_number(&mut self.out, TAGGED_ENTRY, time_ms);
+        self.out.extend(tag.sender.to_le_bytes());
+        put_number(&mut self.out, tag.position);
         write.encode(&mut self.out);
         self.finish()
     }
@@ -149,6 +195,21 @@ mod tests {
             assert_eq!(LogEntry::decode(entry), Ok((7, LogEntry::Control(control))));
         }
         assert_eq!(decode_control(&encode_entry(7, &Command::FlushAll)), None);
+    }
+
+    /// These bytes are stored in logs and must never change.
+    #[test]
+    fn golden_with_origin() {
+        let (sender, position) = (0x0102, 300);
+        let (tag, write) = (
+            OriginTag { sender, position },
+            Command::RenewLease { id: 9 }.into(),
+        );
+        let entry = EntryEncoder::default().encode_tagged(7, tag, &write);
+        assert_eq!(entry, &b"\x03\x07\x02\x01\0\0\0\0\0\0\xac\x02\x01\x29\x09"[..]);
+        assert_eq!((decode_time(&entry), OriginTag::of(&entry)), (Some(7), Some(tag)));
+        assert!((0..entry.len()).all(|length| LogEntry::decode(entry.slice(..length)).is_err()));
+        assert_eq!(LogEntry::decode(entry), Ok((7, LogEntry::Write(write))));
     }
 
     #[test]

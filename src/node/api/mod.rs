@@ -11,6 +11,6 @@ pub(crate) use inspection::{Cursor, Cursors, Inspection};
 pub use request::{Answer, Answers, MembershipChange, Operation, Outcome, ReadMode, Request, Submission};
 pub use stages::{Stage, Stages, Stamp, WriteTimings};
 pub use status::{Member, MemberProgress, Role, Status, Versions};
-pub(crate) use task::{Task, Tasks};
+pub(crate) use task::{InFlight, Task, Tasks};
 pub(crate) use views::Views;
 pub use views::{HeldView, discard};

@@ -28,6 +28,15 @@ pub(crate) struct Tasks {
     pub(crate) answers: Answers,
     /// The time of submission, if there are writes.
     pub(crate) at: Stamp,
+    pub(crate) in_flight: InFlight,
+}
+
+/// The caller's earlier requests that a new one must not overtake.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct InFlight {
+    pub(crate) reads: bool,
+    /// Includes reads that wait for writes.
+    pub(crate) writes: bool,
 }
 
 impl Task {
@@ -113,6 +122,7 @@ impl From<Submission> for Tasks {
             requests: submission.requests.into_iter().map(convert).collect(),
             answers: submission.answers,
             at: submission.at,
+            in_flight: InFlight::default(),
         }
     }
 }
@@ -136,6 +146,7 @@ mod tests {
             requests: (0..).zip(tasks).collect(),
             answers,
             at: Stamp::default(),
+            in_flight: InFlight::default(),
         };
         let requests = tasks.into_submission().requests;
         assert_eq!(requests.len(), 1);

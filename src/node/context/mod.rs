@@ -9,7 +9,7 @@ mod origin;
 mod peer_request;
 mod peers;
 
-use crate::kv::{Command, EntryEncoder, Store, Write};
+use crate::kv::{Command, EntryEncoder, OriginTag, Store, Write};
 use crate::raft::{EntryId, NodeId, ProposeError, Raft, Term, Ticks};
 pub use founding::Founding;
 pub use host::{Host, Now, Received, SnapshotEvent};
@@ -107,8 +107,16 @@ impl Context {
     }
 
     #[inline]
-    pub fn propose_write(&mut self, write: &Write) -> Result<EntryId, ProposeError> {
-        let entry = self.entries.encode_write(self.time_ms(), write);
+    pub fn propose_write(
+        &mut self,
+        write: &Write,
+        time_ms: u64,
+        tag: Option<OriginTag>,
+    ) -> Result<EntryId, ProposeError> {
+        let entry = match tag {
+            Some(tag) => self.entries.encode_tagged(time_ms, tag, write),
+            None => self.entries.encode_write(time_ms, write),
+        };
         self.raft.propose(entry)
     }
 
@@ -118,7 +126,16 @@ impl Context {
 
     /// Whether a leader parks requests: while it transfers leadership or paces writes, and until the cluster has an id.
     pub fn holds_requests(&self) -> bool {
-        self.raft.is_transferring() || !self.founding.is_done() || self.now.ticks < self.writes_paused_until
+        !self.accepts_streams() || self.pauses_writes()
+    }
+
+    /// Whether a leader takes the writes of streams. Otherwise they wait at their senders.
+    pub fn accepts_streams(&self) -> bool {
+        !self.raft.is_transferring() && self.founding.is_done()
+    }
+
+    pub fn pauses_writes(&self) -> bool {
+        self.now.ticks < self.writes_paused_until
     }
 
     /// Whether this leader was removed and is stepping down. It will not learn its successor, so peers must retry.

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::kv::Code;
 use crate::node::context::{Context, Host, list};
 use crate::node::feeds::Feeds;
-use crate::node::requests::Waiters;
 use crate::raft::{Addresses, FollowerStatus, Membership, NodeId, Status, Term, Ticks};
 use crate::transport::{Members, Refusal, Restored};
 
@@ -115,7 +114,13 @@ impl Roster {
     }
 
     /// Keeps the transport at the latest membership, which takes effect when it is appended (Diss. 4.1).
-    pub fn sync<C>(&mut self, cx: &Context, waiters: &Waiters<C>, retired: bool, host: &mut impl Host) {
+    pub fn sync(
+        &mut self,
+        cx: &Context,
+        is_awaited: impl Fn(NodeId) -> bool,
+        retired: bool,
+        host: &mut impl Host,
+    ) {
         let (now, version) = (cx.now.ticks, cx.raft.membership_version());
         self.changing = cx.raft.is_changing().then(|| self.changing.unwrap_or(now));
         let restored = cx.founding.restored(&cx.raft);
@@ -132,7 +137,7 @@ impl Roster {
         self.departing.retain(|id, _| {
             raft.followers.iter().any(|follower| follower.id == *id)
                 || raft.leader == Some(*id)
-                || waiters.is_forwarded_to(*id)
+                || is_awaited(*id)
         });
         if !has_changed && self.departing.len() == before {
             return;

@@ -4,27 +4,29 @@ use arrayvec::ArrayVec;
 use bytes::Bytes;
 
 use super::{Replica, UnreadableEntry};
-use crate::kv::{self, Command, LogEntry, TOGETHER};
+use crate::kv::{self, Command, LogEntry, OriginTag, TOGETHER};
 use crate::node::api::Stage;
 use crate::node::context::{Founding, Host, Origin, Received};
-use crate::node::requests::lookup_batches;
+use crate::node::requests::{StreamResponse, lookup_batches};
 use crate::raft::{Entry, EntryId, Index, Payload, Term};
 
 /// A committed entry.
 struct Decoded {
     id: EntryId,
+    tag: Option<OriginTag>,
     /// The entry's time and content; `None` for a no-op or a membership.
     command: Option<Result<(u64, LogEntry), kv::Malformed>>,
 }
 
 impl From<Entry> for Decoded {
     fn from(entry: Entry) -> Decoded {
-        let command = match entry.payload {
-            Payload::Command(bytes) => Some(LogEntry::decode(bytes)),
-            Payload::Noop | Payload::Membership(_) => None,
+        let (tag, command) = match entry.payload {
+            Payload::Command(bytes) => (OriginTag::of(&bytes), Some(LogEntry::decode(bytes))),
+            Payload::Noop | Payload::Membership(_) => (None, None),
         };
         Decoded {
             id: entry.id,
+            tag,
             command,
         }
     }
@@ -91,6 +93,10 @@ impl<C> Replica<C> {
         if self.cx.enter_applied_term(entry.id.term) {
             self.expiry.served_at(self.cx.store.time_ms());
         }
+        let own = self.own_writes.recognize(entry.id, entry.tag);
+        if let Some(position) = own {
+            self.reads.serve_before(&self.cx, self.is_diverged(), position);
+        }
         let keys = self.cx.store.len();
         let reply = match entry.command {
             Some(decoded) => {
@@ -116,8 +122,13 @@ impl<C> Replica<C> {
         self.reads.views().on_applied(keys.abs_diff(self.cx.store.len()));
         self.divergence.on_applied(index, self.cx.store.hash());
         self.reserved.applied(index);
-        match (self.router.on_applied(entry.id, host), reply) {
+        let own = own.and_then(|position| self.own_writes.on_applied(&self.cx, &self.stages, position));
+        let caller = self.router.on_applied(entry.id, host);
+        match (own.map(Origin::Local).or(caller), reply) {
             (Some(Origin::Local(local)), Some(reply)) => self.done.push((local, reply)),
+            (Some(Origin::Remote(call)), Some(reply)) if entry.tag.is_some() => {
+                host.answer(call, StreamResponse::Applied(index, reply).encode());
+            }
             (Some(origin), Some(reply)) => origin.reply(reply, host),
             _ => {}
         }
@@ -164,6 +175,8 @@ impl<C> Replica<C> {
         self.reads.feeds().jump(last.index.0);
         self.divergence.on_replaced(last.index, self.cx.store.hash());
         self.router.on_replaced(last, host);
+        self.own_writes.on_snapshot_installed(last);
+        self.reads.on_snapshot_installed();
         self.compaction.on_replaced(&self.cx, last);
         self.cx.founding.on_snapshot_installed(&self.cx.store);
         if let Some(cluster_id) = self.cx.store.cluster_id() {

@@ -3,15 +3,14 @@
 use bytes::Bytes;
 
 use super::Replica;
-use crate::kv::{self, Code, Reply, User, Write};
-use crate::node::api::{Operation, Outcome, ReadMode, Stage, Submission, Task, Tasks};
+use crate::kv::{self, Code, Reply, User};
+use crate::node::api::{InFlight, Operation, Outcome, ReadMode, Stage, Submission, Task, Tasks};
 use crate::node::cluster::Replication;
-use crate::node::cluster::lower;
 use crate::node::context::{Host, Local, Origin, PeerRequest, is_for_any_member, is_write};
 use crate::node::diagnostics::Probe;
 use crate::node::membership::deadline_for;
-use crate::node::requests::{Read, ReadKind, not_leader, unavailable};
-use crate::raft::{ProposeError, Term, Ticks};
+use crate::node::requests::{Proposer, Read, ReadKind, StreamRequest, not_leader, unavailable, undecodable};
+use crate::raft::{Term, Ticks};
 use crate::transport::CallError;
 
 impl<C> Replica<C> {
@@ -20,9 +19,32 @@ impl<C> Replica<C> {
         self.submit_tasks(submission.into(), host);
     }
 
+    /// Like [`submit`](Self::submit), for a connection that has reads or writes in flight. Each read sees the writes
+    /// submitted before it and none after it, provided that [`orders_pipelines`](Self::orders_pipelines) was true once.
+    pub fn submit_pipelined(&mut self, submission: Submission, host: &mut impl Host<CallId = C>) {
+        let in_flight = InFlight {
+            reads: true,
+            writes: true,
+        };
+        self.submit_tasks(
+            Tasks {
+                in_flight,
+                ..submission.into()
+            },
+            host,
+        );
+    }
+
+    /// Whether a connection may have reads and writes in flight together. This needs feature level 2. It is also false
+    /// until the node has caught up with the current term, because a snapshot would fail such reads.
+    pub fn orders_pipelines(&self) -> bool {
+        self.own_writes.is_active() && self.cx.has_applied_in_term()
+    }
+
     pub(in crate::node) fn submit_tasks(&mut self, submission: Tasks, host: &mut impl Host<CallId = C>) {
         self.stages
             .record_n(Stage::Queue, submission.at, self.cx.now.at, submission.writes());
+        let mut in_flight = submission.in_flight;
         // `repeat_n` saves the last clone.
         let answers = std::iter::repeat_n(submission.answers, submission.requests.len());
         for ((ticket, task), answers) in submission.requests.into_iter().zip(answers) {
@@ -31,9 +53,17 @@ impl<C> Replica<C> {
                 local.reply(error);
                 continue;
             }
+            if task.is_write() {
+                in_flight.writes = true;
+                if in_flight.reads {
+                    self.reads.precede(self.own_writes.next_position());
+                }
+            }
             match task {
-                Task::Write(write) => self.write(write, Origin::Local(local), host),
-                Task::Read(read, user, mode) => self.query(ReadKind::Read(read, user), mode, local),
+                Task::Write(write) => self.write(write, local, host),
+                Task::Read(read, user, mode) => {
+                    self.query(ReadKind::Read(read, user), mode, local, &mut in_flight)
+                }
                 Task::Replication(index) => {
                     self.submit_to_leader(&PeerRequest::Replication(index), local, host)
                 }
@@ -43,28 +73,35 @@ impl<C> Replica<C> {
                     self.diagnostics
                         .inspect(&mut self.cx, status, inspection, local, host);
                 }
-                Task::Base(operation) => self.operate(operation, local, host),
+                Task::Base(operation) => self.operate(operation, local, &mut in_flight, host),
             }
         }
     }
 
-    fn operate(&mut self, operation: Operation, local: Local, host: &mut impl Host<CallId = C>) {
+    fn operate(
+        &mut self,
+        operation: Operation,
+        local: Local,
+        in_flight: &mut InFlight,
+        host: &mut impl Host<CallId = C>,
+    ) {
         match operation {
-            Operation::Write(command) => self.write(command.into(), Origin::Local(local), host),
+            Operation::Write(command) => self.write(command.into(), local, host),
             Operation::Query(query, mode) => self.query(
                 ReadKind::Read(kv::Read::Base(query), User::ANONYMOUS),
                 mode,
                 local,
+                in_flight,
             ),
-            Operation::View(mode) => self.query(ReadKind::View, mode, local),
+            Operation::View(mode) => self.query(ReadKind::View, mode, local, in_flight),
             Operation::Feed { prefix, from, mode } => match from {
                 Some(revision) if revision <= self.cx.store.applied() => {
                     self.reads
                         .start_feed(&self.cx, self.is_diverged(), prefix, from, local)
                 }
                 // Another node may be ahead of this one.
-                Some(_) => self.query(ReadKind::Feed(prefix, from), ReadMode::Quorum, local),
-                None => self.query(ReadKind::Feed(prefix, from), mode, local),
+                Some(_) => self.query(ReadKind::Feed(prefix, from), ReadMode::Quorum, local, in_flight),
+                None => self.query(ReadKind::Feed(prefix, from), mode, local, in_flight),
             },
             Operation::Transfer(target) => self.submit_to_leader(&PeerRequest::Transfer(target), local, host),
             Operation::Snapshot => self.compaction.request(&self.cx, local),
@@ -93,24 +130,16 @@ impl<C> Replica<C> {
         None
     }
 
-    fn query(&mut self, kind: ReadKind, mode: ReadMode, local: Local) {
+    fn query(&mut self, kind: ReadKind, mode: ReadMode, local: Local, in_flight: &mut InFlight) {
         self.diagnostics.count_read();
-        let read = Read { kind, local };
+        in_flight.reads = true;
+        let read = Read {
+            kind,
+            local,
+            position: self.own_writes.next_position(),
+            follows_writes: in_flight.writes,
+        };
         self.reads.submit(&self.cx, self.is_diverged(), read, mode);
-    }
-
-    fn write(&mut self, write: Write, origin: Origin<C>, host: &mut impl Host<CallId = C>) {
-        let error = self.space.write_error(&self.cx, &write);
-        if let Some(error) = error.or_else(|| self.router.overload_error(&self.cx)) {
-            return origin.reply(error, host);
-        }
-        let deadline = self.cx.request_deadline();
-        let may_lead = self.cx.raft.is_leader() && !self.cx.holds_requests();
-        if may_lead && !self.router.has_backlog(&self.cx) {
-            self.propose(write, deadline, origin, host);
-        } else {
-            self.route(PeerRequest::Write(write).encode(), deadline, origin, host);
-        }
     }
 
     fn submit_to_leader(&mut self, request: &PeerRequest, local: Local, host: &mut impl Host<CallId = C>) {
@@ -122,7 +151,7 @@ impl<C> Replica<C> {
         self.route(request.encode(), deadline, Origin::Local(local), host);
     }
 
-    fn route(
+    pub(super) fn route(
         &mut self,
         request: Bytes,
         deadline: Ticks,
@@ -152,16 +181,18 @@ impl<C> Replica<C> {
             let response = self.diagnostics.on_probe(&mut self.cx, status, probe, host);
             return host.answer(call, response);
         }
+        if let Some(request) = StreamRequest::decode(request.clone()) {
+            return self.on_stream_request(call, term, request, host);
+        }
         let origin = Origin::Remote(call);
-        if self.pending() >= self.cx.options.max_pending {
-            let text = "too many requests are pending on the leader; nothing was done, try again later";
-            return origin.reply(Reply::error(Code::Busy, text), host);
+        if let Some(error) = self.capacity_error() {
+            return origin.reply(error, host);
         }
         if is_for_any_member(request) {
             return self.execute_encoded(request, self.cx.request_deadline(), origin, host);
         }
         if is_write(request)
-            && let Some(error) = self.router.overload_error(&self.cx)
+            && let Some(error) = self.overload_error()
         {
             return origin.reply(error, host);
         }
@@ -183,9 +214,18 @@ impl<C> Replica<C> {
         }
     }
 
+    /// The error for a peer's request if this node cannot take another.
+    pub(super) fn capacity_error(&self) -> Option<Reply> {
+        let text = "too many requests are pending on the leader; nothing was done, try again later";
+        (self.pending() >= self.cx.options.max_pending).then(|| Reply::error(Code::Busy, text))
+    }
+
     /// Handles the response to a [`Host::call`], or the reason why there is none.
     pub fn on_answer(&mut self, sequence: u64, result: Result<Bytes, CallError>) {
-        if !self.verifications.on_response(sequence, &result)
+        if self.own_writes.awaits(sequence) {
+            self.own_writes
+                .on_response(&mut self.cx, &self.stages, sequence, result);
+        } else if !self.verifications.on_response(sequence, &result)
             && !self
                 .diagnostics
                 .on_response(&self.cx, sequence, result.as_ref().ok())
@@ -204,13 +244,7 @@ impl<C> Replica<C> {
     ) {
         match PeerRequest::decode(request) {
             Ok(request) => self.execute(request, deadline, origin, host),
-            Err(reason) => {
-                let text = format!(
-                    "the leader cannot decode the request that this node forwarded ({reason}); nothing \
-                         was done"
-                );
-                origin.reply(Reply::error(Code::Err, text), host);
-            }
+            Err(reason) => origin.reply(undecodable(&reason), host),
         }
     }
 
@@ -223,7 +257,7 @@ impl<C> Replica<C> {
         host: &mut impl Host<CallId = C>,
     ) {
         match request {
-            PeerRequest::Write(write) => self.propose(write, deadline, origin, host),
+            PeerRequest::Write(write) => self.propose(write, deadline, Proposer::Direct(origin), host),
             PeerRequest::Transfer(target) => {
                 let (health, cx) = (self.own_report(), &mut self.cx);
                 self.transfers.start(cx, &health, target, deadline, origin, host);
@@ -243,47 +277,6 @@ impl<C> Replica<C> {
             PeerRequest::HashAt(index) => {
                 self.verifications.push_query(&self.cx, index, origin);
                 self.verifications.serve_queries(&self.cx, &self.divergence, host);
-            }
-        }
-    }
-
-    fn propose(
-        &mut self,
-        write: Write,
-        deadline: Ticks,
-        origin: Origin<C>,
-        host: &mut impl Host<CallId = C>,
-    ) {
-        let lowered = match lower(&self.cx, &write, self.cx.log_level()) {
-            Ok(lowered) => lowered,
-            Err(error) => return origin.reply(error, host),
-        };
-        let logged = lowered.as_ref().unwrap_or(&write);
-        if let Some(error) = self.space.write_error(&self.cx, logged) {
-            return origin.reply(error, host);
-        }
-        let growth = match self.reserved.admit(&self.cx, logged) {
-            Ok(growth) => growth,
-            Err(error) => return origin.reply(error, host),
-        };
-        match self.cx.propose_write(logged) {
-            Ok(id) => {
-                self.reserved.proposed(id.index, growth, write.retry_id());
-                self.timings.proposed(id, self.cx.now.at);
-                self.router.on_proposed(id, deadline, origin);
-            }
-            Err(ProposeError::TooMuchUncommitted) => {
-                let text = "the leader has too many uncommitted bytes; nothing was written, try again later";
-                origin.reply(Reply::error(Code::Busy, text), host);
-            }
-            Err(ProposeError::LogFull) => {
-                let text =
-                    "the leader's log is full until its next snapshot; nothing was written, try again later";
-                origin.reply(Reply::error(Code::Busy, text), host);
-            }
-            Err(ProposeError::NotLeader | ProposeError::Transferring) => {
-                let request = PeerRequest::Write(write);
-                self.router.park_new(&mut self.cx, &request, deadline, origin);
             }
         }
     }

@@ -9,6 +9,7 @@ mod events;
 mod status;
 #[cfg(test)]
 mod tests;
+mod writes;
 
 use std::sync::Arc;
 
@@ -21,7 +22,9 @@ use crate::node::diagnostics::Diagnostics;
 use crate::node::feeds::{Broker, Feeds};
 use crate::node::integrity::{Divergence, Rebuilds, Verifications};
 use crate::node::membership::{Changes, LeaderTasks, Roster};
-use crate::node::requests::{Reads, ReservedMemory, Router, Transfers};
+use crate::node::requests::{
+    InboundStreams, OwnWrites, ParkedWrites, Proposal, Reads, ReservedMemory, Router, Transfers,
+};
 use crate::node::snapshot::{Compaction, Conditions};
 use crate::raft::{Entry, Envelope, Index, Raft, ReadReady, Ready, Ticks};
 
@@ -43,6 +46,9 @@ pub struct UnreadableEntry {
 pub struct Replica<C> {
     cx: Context,
     router: Router<C>,
+    own_writes: OwnWrites,
+    inbound: InboundStreams,
+    paused: ParkedWrites<Proposal<C>>,
     reserved: ReservedMemory,
     reads: Reads,
     transfers: Transfers<C>,
@@ -80,6 +86,9 @@ impl<C> Replica<C> {
         let cx = Context::new(options, raft, store, now);
         Replica {
             router: Router::new(),
+            own_writes: OwnWrites::new(&cx),
+            inbound: InboundStreams::default(),
+            paused: ParkedWrites::new(),
             reserved: ReservedMemory::default(),
             reads: Reads::new(&cx, Feeds::new(cx.store.applied())),
             transfers: Transfers::new(),
@@ -135,6 +144,8 @@ impl<C> Replica<C> {
         let cx = &self.cx;
         let others = [
             self.router.deadline(),
+            self.own_writes.deadline(),
+            self.paused.front().map(|_| cx.writes_paused_until),
             self.reads.deadline(),
             self.changes.deadline(),
             self.verifications.deadline(),
@@ -157,7 +168,13 @@ impl<C> Replica<C> {
         let (committed, confirmed) = self.flush_ready(host);
         self.apply_all(committed, host)?;
         self.reads.feeds().tell();
-        self.reads.serve_ready(&self.cx, self.is_diverged(), confirmed);
+        self.advance_writes(host);
+        self.reads.serve_ready(
+            &self.cx,
+            self.is_diverged(),
+            confirmed,
+            self.own_writes.progress(),
+        );
         if self.transfers.len() > 0 {
             let health = self.own_report();
             self.transfers.advance(&mut self.cx, &health, host);
@@ -166,7 +183,9 @@ impl<C> Replica<C> {
         self.verifications.advance(&self.cx, &self.divergence, host);
         let retired = self.cx.raft.is_removed() && self.is_idle();
         let (cx, feeds) = (&mut self.cx, self.reads.feeds());
-        self.roster.sync(cx, self.router.waiters(), retired, host);
+        let is_awaited =
+            |id| self.router.waiters().is_forwarded_to(id) || self.own_writes.is_forwarded_to(id);
+        self.roster.sync(cx, is_awaited, retired, host);
         self.roster.notice_removal(cx, feeds);
         if cx.raft.has_committed_in_term() {
             self.leader_tasks.advance(cx, self.changes.is_waiting(), host);
@@ -282,7 +301,8 @@ impl<C> Replica<C> {
 
     pub(in crate::node) fn pending(&self) -> usize {
         let requests = self.transfers.len() + self.changes.len() + self.verifications.len();
-        self.router.waiters().len() + self.reads.len() + requests + self.compaction.waiting()
+        let writes = self.router.waiters().len() + self.own_writes.len() + self.paused.len();
+        writes + self.reads.len() + requests + self.compaction.waiting()
     }
 
     /// Whether no request waits for its outcome.
@@ -293,6 +313,7 @@ impl<C> Replica<C> {
     /// Replies to all pending requests, for shutdown.
     pub fn stop(&mut self, host: &mut impl Host<CallId = C>) {
         self.router.stop(&self.cx, host);
+        self.stop_writes(host);
         self.reads.stop();
         self.compaction.stop();
         self.transfers.stop(host);

@@ -1,15 +1,20 @@
 //! Client requests in flight: routing, admission, reads and leadership transfers.
 
 mod admission;
+mod errors;
 mod read_queue;
 mod reads;
 mod router;
 mod transfers;
 mod waiters;
+mod writes;
 
 pub use admission::{ReservedMemory, unavailable};
+pub use errors::{not_leader, too_many_parked, undecodable};
 pub use read_queue::{Read, ReadKind};
 pub use reads::{Reads, lookup_batches};
-pub use router::{Router, not_leader};
+pub use router::Router;
 pub use transfers::Transfers;
-pub use waiters::Waiters;
+pub use writes::{
+    Header, InboundStreams, OwnWrites, ParkedWrites, Proposal, Proposer, StreamRequest, StreamResponse,
+};

@@ -1,4 +1,10 @@
 //! Reads that wait until they are linearizable: confirmed by a quorum, and the state applied that far.
+//!
+//! The queue also orders reads with this node's writes, so that a connection can have both in flight:
+//!
+//! - A read that follows a write of its connection waits until all earlier writes are complete and applied here.
+//! - Every read is served before a write that arrived after it is applied. That needs no confirmation: the write's
+//!   entry was created after the read arrived, so it follows everything that was committed by then.
 
 use std::collections::VecDeque;
 
@@ -12,6 +18,10 @@ use crate::raft::{Index, ReadReady, Ticks};
 pub struct Read {
     pub kind: ReadKind,
     pub local: Local,
+    /// The number of writes that this node accepted before the read.
+    pub position: u64,
+    /// Whether the read must see those writes.
+    pub follows_writes: bool,
 }
 
 impl Read {
@@ -32,25 +42,57 @@ pub enum ReadKind {
     Feed(Bytes, Option<u64>),
 }
 
+/// How far this node's own writes are complete.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WriteProgress {
+    /// All writes below this position have their reply.
+    pub completed: u64,
+    /// Those that succeeded are either applied here, or in the log up to this index.
+    pub acknowledged: Index,
+}
+
 /// The pending reads. Those that arrive together are confirmed together. The caller bounds them by `max_pending`.
 #[derive(Debug, Default)]
 pub struct ReadQueue {
-    unbatched: Vec<Read>,
+    /// In the order of arrival. No batch is empty.
     batches: VecDeque<Batch>,
+    /// The last ticket that was given out. New reads share the next one.
     tickets: u64,
+    needs_ticket: bool,
     len: usize,
 }
 
-/// The ticket of batches that no quorum has to confirm.
-const LEASED: u64 = 0;
-
 #[derive(Debug)]
 struct Batch {
-    ticket: u64,
+    conditions: Conditions,
+    reads: VecDeque<Read>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct Conditions {
     deadline: Ticks,
-    reads: Vec<Read>,
-    /// The index that must be applied before the reads are served, once it is confirmed.
-    read_index: Option<Index>,
+    /// Set until a quorum has confirmed the reads.
+    ticket: Option<u64>,
+    /// Set until the earlier writes are complete.
+    awaits_writes: bool,
+    /// The index that must be applied before the reads are served.
+    index: Index,
+}
+
+impl Batch {
+    fn poll(&mut self, applied: Index, writes: WriteProgress) -> bool {
+        let needs = &mut self.conditions;
+        if needs.awaits_writes
+            && self
+                .reads
+                .back()
+                .is_some_and(|last| last.position <= writes.completed)
+        {
+            needs.awaits_writes = false;
+            needs.index = needs.index.max(writes.acknowledged);
+        }
+        needs.ticket.is_none() && !needs.awaits_writes && needs.index <= applied
+    }
 }
 
 impl ReadQueue {
@@ -58,56 +100,48 @@ impl ReadQueue {
         self.len
     }
 
-    pub fn push(&mut self, read: Read) {
-        self.unbatched.push(read);
+    /// Adds a read. Without a read index, a quorum must confirm it.
+    #[inline]
+    pub fn push(&mut self, read: Read, read_index: Option<Index>, deadline: Ticks) {
         self.len += 1;
-    }
-
-    /// Adds a read whose read index comes from the leader's lease.
-    pub fn push_confirmed(&mut self, read: Read, read_index: Index, deadline: Ticks) {
-        self.len += 1;
+        self.needs_ticket |= read_index.is_none();
+        let conditions = Conditions {
+            deadline,
+            ticket: read_index.is_none().then_some(self.tickets + 1),
+            awaits_writes: read.follows_writes,
+            index: read_index.unwrap_or_default(),
+        };
         match self.batches.back_mut() {
-            Some(last) if last.ticket == LEASED && last.read_index == Some(read_index) => {
-                last.reads.push(read)
-            }
+            Some(last) if last.conditions == conditions => last.reads.push_back(read),
             _ => self.batches.push_back(Batch {
-                ticket: LEASED,
-                deadline,
-                reads: vec![read],
-                read_index: Some(read_index),
+                conditions,
+                reads: [read].into(),
             }),
         }
     }
 
-    /// Turns the new reads into a batch, and returns the ticket to confirm.
-    pub fn start_batch(&mut self, deadline: Ticks) -> Option<u64> {
-        if self.unbatched.is_empty() {
-            return None;
-        }
-        self.tickets += 1;
-        // The next batch is likely to have the same size.
-        let next = Vec::with_capacity(self.unbatched.len());
-        let reads = std::mem::replace(&mut self.unbatched, next);
-        self.batches.push_back(Batch {
-            ticket: self.tickets,
-            deadline,
-            reads,
-            read_index: None,
-        });
-        Some(self.tickets)
+    /// Returns the ticket to confirm for the reads that arrived since the last call.
+    pub fn take_ticket(&mut self) -> Option<u64> {
+        std::mem::take(&mut self.needs_ticket).then(|| {
+            self.tickets += 1;
+            self.tickets
+        })
     }
 
     pub fn confirmed(&mut self, ready: ReadReady) {
-        if let Some(batch) = self.batches.iter_mut().find(|batch| batch.ticket == ready.ticket) {
-            batch.read_index = Some(ready.read_index);
+        let all = self.batches.iter_mut().map(|batch| &mut batch.conditions);
+        for needs in all.take_while(|needs| needs.ticket <= Some(ready.ticket)) {
+            if needs.ticket.take_if(|ticket| *ticket == ready.ticket).is_some() {
+                needs.index = needs.index.max(ready.read_index);
+            }
         }
     }
 
-    /// Removes the reads whose read index is applied.
-    pub fn take_ready(&mut self, applied: Index) -> Vec<Read> {
-        let mut ready = Vec::new();
+    /// Removes the reads that may be served from the state at `applied`.
+    pub fn take_ready(&mut self, applied: Index, writes: WriteProgress) -> VecDeque<Read> {
+        let mut ready = VecDeque::new();
         self.batches.retain_mut(|batch| {
-            let is_ready = batch.read_index.is_some_and(|index| index <= applied);
+            let is_ready = batch.poll(applied, writes);
             if is_ready && ready.is_empty() {
                 ready = std::mem::take(&mut batch.reads);
             } else if is_ready {
@@ -115,44 +149,46 @@ impl ReadQueue {
             }
             !is_ready
         });
-        self.emptied(ready)
+        self.len -= ready.len();
+        ready
+    }
+
+    /// Removes the oldest read, if it arrived before the write at this position.
+    #[inline]
+    pub fn pop_before(&mut self, position: u64) -> Option<Read> {
+        let reads = &mut self.batches.front_mut()?.reads;
+        if reads.front()?.position > position {
+            return None;
+        }
+        let read = reads.pop_front();
+        if reads.is_empty() {
+            self.batches.pop_front();
+        }
+        self.len -= 1;
+        read
     }
 
     pub fn deadline(&self) -> Option<Ticks> {
-        self.batches.front().map(|batch| batch.deadline)
+        self.batches.front().map(|batch| batch.conditions.deadline)
     }
 
     /// Removes the reads that have timed out. Also returns the lowest ticket that is still needed.
     pub fn take_overdue(&mut self, now: Ticks) -> (Vec<Read>, u64) {
         let count = self
             .batches
-            .iter()
-            .take_while(|batch| batch.deadline <= now)
-            .count();
-        let overdue = self
+            .partition_point(|batch| batch.conditions.deadline <= now);
+        let overdue: Vec<Read> = self
             .batches
             .drain(..count)
             .flat_map(|batch| batch.reads)
             .collect();
-        let needed = self
-            .batches
-            .iter()
-            .find(|batch| batch.ticket != LEASED)
-            .map_or(self.tickets + 1, |batch| batch.ticket);
-        (self.emptied(overdue), needed)
+        self.len -= overdue.len();
+        let needed = self.batches.iter().find_map(|batch| batch.conditions.ticket);
+        (overdue, needed.unwrap_or(self.tickets + 1))
     }
 
     pub fn take_all(&mut self) -> Vec<Read> {
-        let batches = std::mem::take(&mut self.batches)
-            .into_iter()
-            .flat_map(|batch| batch.reads);
-        let all = batches.chain(std::mem::take(&mut self.unbatched)).collect();
-        self.emptied(all)
-    }
-
-    fn emptied(&mut self, reads: Vec<Read>) -> Vec<Read> {
-        self.len -= reads.len();
-        reads
+        self.take_overdue(Ticks(u64::MAX)).0
     }
 }
 
@@ -161,43 +197,57 @@ mod tests {
     use super::*;
     use tokio::sync::mpsc;
 
-    fn read(ticket: u64) -> Read {
+    fn read(position: u64, follows_writes: bool) -> Read {
         let (answers, _) = mpsc::unbounded_channel();
         Read {
             kind: ReadKind::View,
-            local: Local { answers, ticket },
+            local: Local { answers, ticket: 0 },
+            position,
+            follows_writes,
         }
     }
 
-    fn tickets(reads: Vec<Read>) -> Vec<u64> {
-        reads.into_iter().map(|read| read.local.ticket).collect()
+    fn positions(reads: impl IntoIterator<Item = Read>) -> Vec<u64> {
+        reads.into_iter().map(|read| read.position).collect()
     }
 
     #[test]
     fn a_batch_waits_for_its_confirmation_and_for_the_state() {
-        let mut queue = ReadQueue::default();
-        queue.push(read(1));
-        queue.push(read(2));
-        let first = queue.start_batch(Ticks(10)).unwrap();
-        assert_eq!(queue.start_batch(Ticks(10)), None);
-        queue.push(read(3));
-        let second = queue.start_batch(Ticks(20)).unwrap();
-        assert!(queue.take_ready(Index(9)).is_empty());
-        queue.confirmed(ReadReady {
-            ticket: second,
+        let (mut queue, writes) = (ReadQueue::default(), WriteProgress::default());
+        let ready = |ticket| ReadReady {
+            ticket,
             read_index: Index(5),
-        });
-        assert!(queue.take_ready(Index(4)).is_empty());
-        assert_eq!(tickets(queue.take_ready(Index(5))), [3]);
+        };
+        queue.push(read(1, false), None, Ticks(10));
+        queue.push(read(2, false), None, Ticks(10));
+        let first = queue.take_ticket().unwrap();
+        assert_eq!(queue.take_ticket(), None);
+        queue.push(read(3, false), None, Ticks(20));
+        let second = queue.take_ticket().unwrap();
+        assert!(queue.take_ready(Index(9), writes).is_empty());
+        queue.confirmed(ready(second));
+        assert!(queue.take_ready(Index(4), writes).is_empty());
+        assert_eq!(positions(queue.take_ready(Index(5), writes)), [3]);
         let (overdue, needed) = queue.take_overdue(Ticks(10));
         assert_eq!(
-            (tickets(overdue), needed, queue.len()),
+            (positions(overdue), needed, queue.len()),
             (vec![1, 2], second + 1, 0)
         );
-        queue.confirmed(ReadReady {
-            ticket: first,
-            read_index: Index(5),
-        });
-        assert!(queue.take_ready(Index(9)).is_empty());
+        queue.confirmed(ready(first));
+        assert!(queue.take_ready(Index(9), writes).is_empty());
+    }
+
+    #[test]
+    fn a_read_waits_for_earlier_writes_and_not_for_later_ones() {
+        let mut queue = ReadQueue::default();
+        let writes = |completed, index| WriteProgress {
+            completed,
+            acknowledged: Index(index),
+        };
+        queue.push(read(1, true), Some(Index(0)), Ticks(10));
+        assert!(queue.pop_before(0).is_none());
+        assert!(queue.take_ready(Index(5), writes(0, 0)).is_empty());
+        assert!(queue.take_ready(Index(5), writes(1, 6)).is_empty());
+        assert_eq!(positions(queue.take_ready(Index(6), writes(2, 7))), [1]);
     }
 }

@@ -4,7 +4,7 @@ use arrayvec::ArrayVec;
 use bytes::Bytes;
 
 use super::admission::unavailable;
-use super::read_queue::{Read, ReadKind, ReadQueue};
+use super::read_queue::{Read, ReadKind, ReadQueue, WriteProgress};
 use crate::kv::{Code, Reply, TOGETHER};
 use crate::node::api::{Outcome, ReadMode, Views};
 use crate::node::context::{Context, Local};
@@ -15,6 +15,8 @@ use crate::raft::{Index, ReadReady, Ticks};
 #[derive(Debug)]
 pub struct Reads {
     queue: ReadQueue,
+    /// The position of the last write that followed a pending read of its connection.
+    last_overlap: Option<u64>,
     views: Views,
     feeds: Feeds,
     freshness: Freshness,
@@ -24,6 +26,7 @@ impl Reads {
     pub fn new(cx: &Context, feeds: Feeds) -> Reads {
         Reads {
             queue: ReadQueue::default(),
+            last_overlap: None,
             views: Views::default(),
             feeds,
             freshness: Freshness::new(cx.options.request_timeout_ms, cx.raft.election_timeout_ms()),
@@ -56,30 +59,36 @@ impl Reads {
                     "this node has no state yet; try again soon, or use another node; nothing was read";
                 read.local.reply(Reply::error(Code::ClusterDown, text));
             }
+            ReadMode::Stale if read.follows_writes => {
+                self.queue.push(read, Some(Index(0)), cx.request_deadline())
+            }
             ReadMode::Stale => self.serve(cx, is_diverged, read),
-            ReadMode::Quorum => self.queue.push(read),
+            ReadMode::Quorum => self.queue.push(read, None, cx.request_deadline()),
             // Without a lease, fall back to ReadIndex, which is always safe (Diss. 6.4).
-            ReadMode::Lease => match cx.raft.lease_read() {
-                Some(index) => self.queue.push_confirmed(read, index, cx.request_deadline()),
-                None => self.queue.push(read),
-            },
+            ReadMode::Lease => self.queue.push(read, cx.raft.lease_read(), cx.request_deadline()),
         }
     }
 
     /// Requests one read index for all reads that arrived since the last call.
     pub fn start_batch(&mut self, cx: &mut Context) {
-        if let Some(ticket) = self.queue.start_batch(cx.request_deadline()) {
+        if let Some(ticket) = self.queue.take_ticket() {
             cx.raft.read(ticket);
         }
     }
 
     /// Serves the confirmed reads whose read index is applied.
-    pub fn serve_ready(&mut self, cx: &Context, is_diverged: bool, confirmed: Vec<ReadReady>) {
+    pub fn serve_ready(
+        &mut self,
+        cx: &Context,
+        is_diverged: bool,
+        confirmed: Vec<ReadReady>,
+        writes: WriteProgress,
+    ) {
         for ready in confirmed {
             self.freshness.confirmed(ready);
             self.queue.confirmed(ready);
         }
-        for batch in lookup_batches(self.queue.take_ready(Index(cx.store.applied()))) {
+        for batch in lookup_batches(self.queue.take_ready(Index(cx.store.applied()), writes)) {
             let keys = batch.iter().filter_map(Read::key);
             let mut values = cx.store.get_many(keys).into_iter();
             for read in batch {
@@ -88,6 +97,31 @@ impl Reads {
                     None => self.serve(cx, is_diverged, read),
                 }
             }
+        }
+    }
+
+    /// Serves the reads that arrived before this node's write at `position`, which is applied next.
+    #[inline]
+    pub fn serve_before(&mut self, cx: &Context, is_diverged: bool, position: u64) {
+        while let Some(read) = self.queue.pop_before(position) {
+            self.serve(cx, is_diverged, read);
+        }
+    }
+
+    /// Records that a pending read must not see the write at this position.
+    pub fn precede(&mut self, position: u64) {
+        self.last_overlap = Some(position);
+    }
+
+    /// Fails the reads that might otherwise see a later write of their connection in the snapshot.
+    pub fn on_snapshot_installed(&mut self) {
+        let Some(position) = self.last_overlap.take() else {
+            return;
+        };
+        while let Some(read) = self.queue.pop_before(position) {
+            let text =
+                "a snapshot replaced the state before this read was served; nothing was read, try again";
+            read.local.reply(Reply::error(Code::TryAgain, text));
         }
     }
 

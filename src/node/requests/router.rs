@@ -1,9 +1,14 @@
 //! Routes a request for the leader: executed here, forwarded, or parked while there is no leader.
 //!
-//! A write is retried only if it certainly had no effect. Otherwise a leader change could apply it twice.
+//! A write is retried only if it certainly had no effect. Otherwise a leader change could apply it twice. From feature
+//! level 2 on, writes travel in streams instead (see `writes`), and only their calls wait here, on the leader.
 
 use bytes::Bytes;
 
+use super::errors::{
+    NOT_LEADER, covered_by_snapshot, never_sent, not_leader, removed, too_many_parked, unknown,
+    unknown_outcome,
+};
 use super::waiters::{Forwarded, Overdue, Parked, Waiters};
 use crate::kv::{self, Code, Reply};
 use crate::node::api::{Stage, Stages};
@@ -13,7 +18,7 @@ use crate::raft::{EntryId, NodeId, Term, Ticks};
 use crate::transport::CallError;
 
 /// How long a parked write waits before it is tried again with the same leader.
-const RETRY_MS: u64 = 20;
+pub const RETRY_MS: u64 = 20;
 
 /// How long a leader may still reply after another one is known.
 const GRACE_MS: u64 = 100;
@@ -71,19 +76,20 @@ impl<C> Router<C> {
     /// Fails the proposed writes that the leader's snapshot covers.
     pub fn on_replaced(&mut self, last: EntryId, host: &mut impl Host<CallId = C>) {
         for origin in self.waiters.covered(last.index) {
-            let text = "the write was proposed, but a snapshot replaced the log before its outcome was known; \
-                 read to check, or retry if the write is idempotent";
-            origin.reply(Reply::error(Code::UnknownResult, text), host);
+            origin.reply(covered_by_snapshot(), host);
         }
     }
 
     /// A leader rejects writes while its oldest one has used half of its timeout. Under overload, every write would
-    /// otherwise complete too late, and none be acknowledged.
+    /// otherwise complete too late, and none be acknowledged. `own_since` is when its own oldest write was proposed.
     #[inline]
-    pub fn overload_error(&mut self, cx: &Context) -> Option<Reply> {
+    pub fn overload_error(&mut self, cx: &Context, own_since: Option<Ticks>) -> Option<Reply> {
         let half = cx.now.ticks.after(cx.options.request_timeout_ms / 2);
         let is_late = |deadline: Ticks| deadline <= half;
-        if !cx.raft.is_leader() || !self.waiters.first_proposed_deadline().is_some_and(is_late) {
+        let own = own_since.map(|since| since.after(cx.options.request_timeout_ms));
+        if !cx.raft.is_leader()
+            || !(own.is_some_and(is_late) || self.waiters.first_proposed_deadline().is_some_and(is_late))
+        {
             return None;
         }
         let text = "writes have been queued on the leader for more than half of limits.request_timeout; nothing \
@@ -115,9 +121,7 @@ impl<C> Router<C> {
         host: &mut impl Host<CallId = C>,
     ) -> Option<Parked<C>> {
         if !self.waiters.has_capacity() && is_write(&request) {
-            let text =
-                "too many bytes of writes are waiting for a leader; nothing was written, try again later";
-            origin.reply(Reply::error(Code::Busy, text), host);
+            origin.reply(too_many_parked(), host);
             return None;
         }
         let parked = Parked::new(cx.next_sequence(), deadline, request, origin);
@@ -175,10 +179,7 @@ impl<C> Router<C> {
             _ if is_remote && (cx.raft.is_removed() || cx.is_retiring()) => {
                 parked.origin.reply(not_leader(), host);
             }
-            None if cx.raft.is_removed() => {
-                let text = "this node was removed from its cluster; use another node; nothing was done";
-                parked.origin.reply(Reply::error(Code::ClusterDown, text), host);
-            }
+            None if cx.raft.is_removed() => parked.origin.reply(removed(), host),
             _ => self.park(cx, parked),
         }
         None
@@ -304,33 +305,6 @@ fn fail<C>(cx: &Context, overdue: Overdue<C>, host: &mut impl Host<CallId = C>) 
             };
             forwarded.local.reply(reply);
         }
-        Overdue::Parked(parked) => {
-            let text = if cx.raft.leader().is_some() {
-                "the leader could not be reached in time; nothing was written"
-            } else {
-                "no leader is known; nothing was written"
-            };
-            parked.origin.reply(Reply::error(Code::ClusterDown, text), host);
-        }
+        Overdue::Parked(parked) => parked.origin.reply(never_sent(cx), host),
     }
-}
-
-/// A non-leader's reply to a forwarded request. Do not reword: the sender, which may run 0.1.0, compares it to retry.
-const NOT_LEADER: &str = "the leader is changing; nothing was written";
-
-pub fn not_leader() -> Reply {
-    Reply::error(Code::TryAgain, NOT_LEADER)
-}
-
-fn unknown() -> Reply {
-    let text = "the write was proposed, but its outcome did not arrive in time; read to check, or retry if the \
-         write is idempotent";
-    Reply::error(Code::UnknownResult, text)
-}
-
-/// The error for a forwarded request other than a write that got no reply.
-fn unknown_outcome() -> Reply {
-    let text = "the request was forwarded to the leader, but its reply did not arrive in time; check RAFT \
-         MEMBERS and STATUS for the outcome";
-    Reply::error(Code::UnknownResult, text)
 }

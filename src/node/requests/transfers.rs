@@ -1,6 +1,6 @@
 //! Requests that wait for a leadership transfer.
 
-use super::router::not_leader;
+use super::errors::not_leader;
 use crate::kv::{Code, Reply};
 use crate::node::cluster::unfit_successor;
 use crate::node::context::{Context, Host, Origin};

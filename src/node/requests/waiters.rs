@@ -12,7 +12,7 @@ use crate::node::context::{Local, Origin, is_write};
 use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
 
 /// The maximum size of parked writes. A leader accepts no more uncommitted bytes than this either.
-const PARKED_MAX_BYTES: usize = 64 << 20;
+pub const PARKED_MAX_BYTES: usize = 64 << 20;
 
 /// A write that was not proposed yet.
 #[derive(Debug)]
@@ -117,6 +117,14 @@ impl<C> Waiters<C> {
 
     pub fn has_parked(&self) -> bool {
         !self.parked.is_empty()
+    }
+
+    /// Whether a client of this node waits for a write.
+    pub fn has_local_write(&self) -> bool {
+        let parked = self.parked.values().filter(|parked| is_write(&parked.request));
+        let proposed = self.proposed.iter().map(|(_, origin)| origin);
+        let mut origins = proposed.chain(parked.map(|parked| &parked.origin));
+        self.first_forwarded_write().is_some() || origins.any(|origin| matches!(origin, Origin::Local(_)))
     }
 
     pub fn has_capacity(&self) -> bool {

@@ -10,7 +10,7 @@ use super::health_check::HealthCheck;
 use super::pressure::Pressure;
 use crate::kv::{Code, Error, Reply};
 use crate::node::api::{
-    Answer, Inspection, Operation, Outcome, Stages, Stamp, Submission, Task, Tasks, Versions,
+    Answer, InFlight, Inspection, Operation, Outcome, Stages, Stamp, Submission, Task, Tasks, Versions,
 };
 use crate::node::feeds::Broker;
 use crate::raft::Membership;
@@ -135,6 +135,7 @@ impl Node {
         let requests = vec![(0, task)];
         let at = Stamp::now();
         self.submit_tasks(Tasks {
+            in_flight: InFlight::default(),
             requests,
             answers,
             at,

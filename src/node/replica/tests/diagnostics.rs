@@ -8,6 +8,7 @@ use crate::node::{ClusterView, Cursors, Inspection, Task, Tasks};
 fn start(world: &mut World, id: u64, inspection: Inspection) -> mpsc::UnboundedReceiver<Answer> {
     let (answers, inbox) = mpsc::unbounded_channel();
     let tasks = Tasks {
+        in_flight: Default::default(),
         requests: vec![(0, Task::Inspect(inspection))],
         answers,
         at: Stamp::default(),

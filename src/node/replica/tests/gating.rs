@@ -10,6 +10,7 @@ fn submit(world: &mut World, id: u64, task: Task) -> mpsc::UnboundedReceiver<Ans
     let (machine, effects) = world.nodes.get_mut(&id).unwrap();
     machine.submit_tasks(
         Tasks {
+            in_flight: Default::default(),
             requests: vec![(7, task)],
             answers,
             at: Stamp::default(),

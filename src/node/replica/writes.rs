@@ -1,0 +1,242 @@
+//! The write path: from a client or a peer's stream, through admission, into the leader's log.
+
+use bytes::Bytes;
+
+use super::Replica;
+use crate::kv::{Code, FeatureLevel, Reply, Write};
+use crate::node::cluster::lower;
+use crate::node::context::{Host, Local, Origin, PeerRequest};
+use crate::node::requests::{
+    Header, Proposal, Proposer, StreamRequest, StreamResponse, too_many_parked, undecodable,
+};
+use crate::raft::{EntryId, ProposeError, Term, Ticks};
+
+impl<C> Replica<C> {
+    /// Accepts a write from a client of this node.
+    pub(super) fn write(&mut self, write: Write, local: Local, host: &mut impl Host<CallId = C>) {
+        let error = self.space.write_error(&self.cx, &write);
+        if let Some(error) = error.or_else(|| self.overload_error()) {
+            return local.reply(error);
+        }
+        if self.cx.store.level() >= FeatureLevel::V2 {
+            if let Some(proposal) = self.own_writes.submit(&mut self.cx, write, local, host) {
+                self.pace(proposal, host);
+            }
+            return;
+        }
+        let (deadline, origin) = (self.cx.request_deadline(), Origin::Local(local));
+        let may_lead = self.cx.raft.is_leader() && !self.cx.holds_requests();
+        if may_lead && !self.router.has_backlog(&self.cx) {
+            self.propose(write, deadline, Proposer::Direct(origin), host);
+        } else {
+            self.route(PeerRequest::Write(write).encode(), deadline, origin, host);
+        }
+    }
+
+    /// Runs after entries are applied, because they show which writes must be sent again.
+    pub(super) fn advance_writes(&mut self, host: &mut impl Host<CallId = C>) {
+        while !self.cx.pauses_writes()
+            && let Some(paused) = self.paused.pop_front()
+        {
+            self.propose(paused.write, paused.deadline, paused.proposer, host);
+        }
+        self.own_writes.advance(&mut self.cx, self.router.waiters(), host);
+        while let Some(proposal) = self.own_writes.send_parked(&mut self.cx, host) {
+            self.pace(proposal, host);
+        }
+    }
+
+    /// Proposes a write of a stream. While writes are paused, all streams wait in one queue, so that none starves.
+    #[inline]
+    fn pace(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
+        if self.paused.is_empty() && !self.cx.pauses_writes() {
+            self.propose(proposal.write, proposal.deadline, proposal.proposer, host);
+        } else if self.paused.has_capacity() {
+            self.paused.push_back(proposal);
+        } else {
+            self.reject(proposal.proposer, too_many_parked(), host);
+        }
+    }
+
+    pub(super) fn stop_writes(&mut self, host: &mut impl Host<CallId = C>) {
+        while let Some(paused) = self.paused.pop_front() {
+            self.turn_back(paused.write, paused.deadline, paused.proposer, host);
+        }
+        self.own_writes.stop(&self.cx, host);
+    }
+
+    pub(super) fn overload_error(&mut self) -> Option<Reply> {
+        self.router
+            .overload_error(&self.cx, self.own_writes.first_sent_at(&self.cx))
+    }
+
+    pub(super) fn on_stream_request(
+        &mut self,
+        call: C,
+        term: Term,
+        request: StreamRequest,
+        host: &mut impl Host<CallId = C>,
+    ) {
+        match request {
+            StreamRequest::Write(header, write) => self.on_stream_write(call, term, header, write, host),
+            StreamRequest::Close(stream) => {
+                self.inbound.close(stream);
+                // A former leader may have lost the end of its log.
+                let response = match self.leads_in(term) {
+                    true => StreamResponse::Closed(self.cx.raft.log().last().index),
+                    false => StreamResponse::Returned,
+                };
+                host.answer(call, response.encode());
+            }
+        }
+    }
+
+    fn on_stream_write(
+        &mut self,
+        call: C,
+        term: Term,
+        header: Header,
+        write: Bytes,
+        host: &mut impl Host<CallId = C>,
+    ) {
+        self.inbound.on_write(header);
+        // A diverged leader could reply wrongly, and is about to transfer leadership.
+        let is_serving =
+            self.cx.accepts_streams() && !self.is_diverged() && self.cx.log_level() >= FeatureLevel::V2;
+        if !is_serving || !self.is_stream_open(term, header) {
+            return self.return_to_peer(call, header, host);
+        }
+        let proposer = Proposer::Peer(call, term, header);
+        if let Some(error) = self.capacity_error().or_else(|| self.overload_error()) {
+            return self.reject(proposer, error, host);
+        }
+        let deadline = self.cx.request_deadline();
+        match Write::decode(write) {
+            Ok(write) => self.pace(
+                Proposal {
+                    write,
+                    deadline,
+                    proposer,
+                },
+                host,
+            ),
+            Err(reason) => self.reject(proposer, undecodable(&reason), host),
+        }
+    }
+
+    fn leads_in(&self, term: Term) -> bool {
+        self.cx.raft.is_leader() && self.cx.raft.term() == term
+    }
+
+    fn is_stream_open(&self, term: Term, header: Header) -> bool {
+        self.leads_in(term) && self.inbound.is_open(header.stream)
+    }
+
+    /// Every client write passes through here on the leader, in the order in which it must take effect.
+    pub(super) fn propose(
+        &mut self,
+        write: Write,
+        deadline: Ticks,
+        proposer: Proposer<C>,
+        host: &mut impl Host<CallId = C>,
+    ) {
+        if let Err(proposer) = self.append(&write, self.cx.time_ms(), deadline, proposer, host) {
+            self.turn_back(write, deadline, proposer, host);
+        }
+    }
+
+    /// Appends a write to the log, or rejects it. `Err` means that it must go to [`turn_back`](Self::turn_back).
+    pub(super) fn append(
+        &mut self,
+        write: &Write,
+        time_ms: u64,
+        deadline: Ticks,
+        proposer: Proposer<C>,
+        host: &mut impl Host<CallId = C>,
+    ) -> Result<(), Proposer<C>> {
+        let is_current = match &proposer {
+            Proposer::Own(attempt) => self.own_writes.is_current(&self.cx, *attempt),
+            Proposer::Peer(_, term, header) => self.is_stream_open(*term, *header),
+            Proposer::Direct(_) => true,
+        };
+        if !is_current {
+            return Err(proposer);
+        }
+        match self.admit(write, time_ms, &proposer) {
+            Ok(Some(id)) => match proposer {
+                Proposer::Own(attempt) => self.own_writes.on_appended(attempt, id.index),
+                Proposer::Peer(call, ..) => self.router.on_proposed(id, deadline, Origin::Remote(call)),
+                Proposer::Direct(origin) => self.router.on_proposed(id, deadline, origin),
+            },
+            Ok(None) => return Err(proposer),
+            Err(error) => self.reject(proposer, error, host),
+        }
+        Ok(())
+    }
+
+    /// Checks the limits and returns the new entry, or `None` if this node has stopped leading.
+    #[inline]
+    fn admit(
+        &mut self,
+        write: &Write,
+        time_ms: u64,
+        proposer: &Proposer<C>,
+    ) -> Result<Option<EntryId>, Reply> {
+        let lowered = lower(&self.cx, write, self.cx.log_level())?;
+        let logged = lowered.as_ref().unwrap_or(write);
+        if let Some(error) = self.space.write_error(&self.cx, logged) {
+            return Err(error);
+        }
+        let growth = self.reserved.admit(&self.cx, logged)?;
+        match self.cx.propose_write(logged, time_ms, proposer.tag()) {
+            Ok(id) => {
+                self.reserved.proposed(id.index, growth, write.retry_id());
+                self.timings.proposed(id, self.cx.now.at);
+                Ok(Some(id))
+            }
+            Err(ProposeError::TooMuchUncommitted) => {
+                let text = "the leader has too many uncommitted bytes; nothing was written, try again later";
+                Err(Reply::error(Code::Busy, text))
+            }
+            Err(ProposeError::LogFull) => {
+                let text =
+                    "the leader's log is full until its next snapshot; nothing was written, try again later";
+                Err(Reply::error(Code::Busy, text))
+            }
+            Err(ProposeError::NotLeader | ProposeError::Transferring) => Ok(None),
+        }
+    }
+
+    /// Fails a write that was not appended.
+    pub(super) fn reject(&mut self, proposer: Proposer<C>, error: Reply, host: &mut impl Host<CallId = C>) {
+        match proposer {
+            Proposer::Own(attempt) => self.own_writes.on_rejected(attempt, error),
+            Proposer::Peer(call, ..) => host.answer(call, StreamResponse::Failed(error).encode()),
+            Proposer::Direct(origin) => origin.reply(error, host),
+        }
+    }
+
+    /// Returns a write that was not appended to its sender, for a retry.
+    pub(super) fn turn_back(
+        &mut self,
+        write: Write,
+        deadline: Ticks,
+        proposer: Proposer<C>,
+        host: &mut impl Host<CallId = C>,
+    ) {
+        match proposer {
+            Proposer::Own(attempt) => self.own_writes.on_returned(attempt),
+            Proposer::Peer(call, _, header) => self.return_to_peer(call, header, host),
+            Proposer::Direct(origin) => {
+                let request = PeerRequest::Write(write);
+                self.router.park_new(&mut self.cx, &request, deadline, origin);
+            }
+        }
+    }
+
+    /// Also closes the stream, so that no later write overtakes this one.
+    fn return_to_peer(&mut self, call: C, header: Header, host: &mut impl Host<CallId = C>) {
+        self.inbound.close(header.stream);
+        host.answer(call, StreamResponse::Returned.encode());
+    }
+}

@@ -1,0 +1,56 @@
+//! The errors for requests that did not reach the leader, or whose outcome is unknown.
+
+use std::fmt::Display;
+
+use crate::kv::{Code, Reply};
+use crate::node::context::Context;
+
+/// A non-leader's reply to a forwarded request. Do not reword: the sender, which may run 0.1.0, compares it to retry.
+pub const NOT_LEADER: &str = "the leader is changing; nothing was written";
+
+pub fn not_leader() -> Reply {
+    Reply::error(Code::TryAgain, NOT_LEADER)
+}
+
+pub fn unknown() -> Reply {
+    let text = "the write was proposed, but its outcome did not arrive in time; read to check, or retry if the \
+         write is idempotent";
+    Reply::error(Code::UnknownResult, text)
+}
+
+/// The error for a forwarded request other than a write that got no reply.
+pub fn unknown_outcome() -> Reply {
+    let text = "the request was forwarded to the leader, but its reply did not arrive in time; check RAFT \
+         MEMBERS and STATUS for the outcome";
+    Reply::error(Code::UnknownResult, text)
+}
+
+pub fn covered_by_snapshot() -> Reply {
+    let text = "the write was proposed, but a snapshot replaced the log before its outcome was known; read to \
+         check, or retry if the write is idempotent";
+    Reply::error(Code::UnknownResult, text)
+}
+
+pub fn never_sent(cx: &Context) -> Reply {
+    let text = match cx.raft.leader() {
+        Some(_) => "the leader could not be reached in time; nothing was written",
+        None => "no leader is known; nothing was written",
+    };
+    Reply::error(Code::ClusterDown, text)
+}
+
+pub fn too_many_parked() -> Reply {
+    let text = "too many bytes of writes are waiting for a leader; nothing was written, try again later";
+    Reply::error(Code::Busy, text)
+}
+
+pub fn removed() -> Reply {
+    let text = "this node was removed from its cluster; use another node; nothing was done";
+    Reply::error(Code::ClusterDown, text)
+}
+
+pub fn undecodable(reason: &impl Display) -> Reply {
+    let text =
+        format!("the leader cannot decode the request that this node forwarded ({reason}); nothing was done");
+    Reply::error(Code::Err, text)
+}

@@ -1,0 +1,176 @@
+//! The requests and responses of a write stream. Numbers are 8 bytes, big-endian.
+//!
+//! ```text
+//! request    70 │ sender │ stream │ offset │ position │ write     append
+//!            71 │ sender │ stream                                 close
+//! response   70 │ index │ reply                                   applied
+//!            71 │ index                                           closed
+//!            72                                                   returned
+//!            reply                                                failed
+//! ```
+
+use bytes::{Buf, BufMut, Bytes};
+
+use crate::kv::{self, Reply, Write};
+use crate::raft::Index;
+
+/// These differ from the kinds of `PeerRequest`, and from the first byte of a reply.
+const WRITE: u8 = 70;
+const CLOSE: u8 = 71;
+const RETURNED: u8 = 72;
+
+/// Fits the header and a small write.
+const USUAL_BYTES: usize = 256;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StreamId {
+    /// Identifies the sending process.
+    pub sender: u64,
+    /// Increases with each of its streams.
+    pub number: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Header {
+    pub stream: StreamId,
+    /// The number of earlier writes in the stream.
+    pub offset: u64,
+    /// The number of earlier writes of the sender. It stays the same when the write is sent again.
+    pub position: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum StreamRequest {
+    /// An encoded [`Write`].
+    Write(Header, Bytes),
+    Close(StreamId),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum StreamResponse {
+    /// The write was committed at this index, in the stream's term.
+    Applied(Index, Reply),
+    /// The stream has no entry after this index, and never will.
+    Closed(Index),
+    /// Neither this write nor a later one of the stream is appended.
+    Returned,
+    /// The leader rejected the write, or gave up waiting for it.
+    Failed(Reply),
+}
+
+impl StreamId {
+    pub(super) fn encode_close(self) -> Bytes {
+        encode(CLOSE, &[self.sender, self.number]).into()
+    }
+}
+
+impl Header {
+    pub(super) fn encode_with(self, write: &Write) -> Bytes {
+        let StreamId { sender, number } = self.stream;
+        let mut out = encode(WRITE, &[sender, number, self.offset, self.position]);
+        write.encode(&mut out);
+        out.into()
+    }
+}
+
+impl StreamRequest {
+    /// Returns `None` for any other request.
+    pub fn decode(mut bytes: Bytes) -> Option<StreamRequest> {
+        let kind = bytes.try_get_u8().ok()?;
+        let mut number = || bytes.try_get_u64().ok();
+        let stream = StreamId {
+            sender: number()?,
+            number: number()?,
+        };
+        match kind {
+            WRITE => {
+                let (offset, position) = (number()?, number()?);
+                Some(StreamRequest::Write(
+                    Header {
+                        stream,
+                        offset,
+                        position,
+                    },
+                    bytes,
+                ))
+            }
+            CLOSE if bytes.is_empty() => Some(StreamRequest::Close(stream)),
+            _ => None,
+        }
+    }
+}
+
+impl StreamResponse {
+    pub fn encode(&self) -> Bytes {
+        match self {
+            StreamResponse::Applied(index, reply) => {
+                let parts: [&[u8]; 3] = [&[WRITE], &index.0.to_be_bytes(), &kv::encode_reply(reply)];
+                parts.concat().into()
+            }
+            StreamResponse::Closed(index) => encode(CLOSE, &[index.0]).into(),
+            StreamResponse::Returned => Bytes::from_static(&[RETURNED]),
+            StreamResponse::Failed(reply) => kv::encode_reply(reply),
+        }
+    }
+
+    pub(super) fn decode(bytes: Bytes) -> Option<StreamResponse> {
+        let (&kind, mut rest) = bytes.split_first()?;
+        Some(match kind {
+            WRITE => {
+                let index = Index(rest.try_get_u64().ok()?);
+                StreamResponse::Applied(index, kv::decode_reply(bytes.slice_ref(rest)).ok()?)
+            }
+            CLOSE => StreamResponse::Closed(Index(u64::from_be_bytes(rest.try_into().ok()?))),
+            RETURNED if rest.is_empty() => StreamResponse::Returned,
+            _ => StreamResponse::Failed(kv::decode_reply(bytes).ok()?),
+        })
+    }
+}
+
+fn encode(kind: u8, numbers: &[u64]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(USUAL_BYTES);
+    out.put_u8(kind);
+    numbers.iter().for_each(|number| out.put_u64(*number));
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{Code, Command};
+
+    #[test]
+    fn requests_round_trip_and_truncated_headers_are_rejected() {
+        let stream = StreamId {
+            sender: u64::MAX,
+            number: 2,
+        };
+        let header = Header {
+            stream,
+            offset: 3,
+            position: 4,
+        };
+        let write = header.encode_with(&Command::FlushAll.into());
+        assert!((0..33).all(|length| StreamRequest::decode(write.slice(..length)).is_none()));
+        let expected = StreamRequest::Write(header, kv::encode_command(&Command::FlushAll));
+        assert_eq!(StreamRequest::decode(write), Some(expected));
+        assert_eq!(
+            StreamRequest::decode(stream.encode_close()),
+            Some(StreamRequest::Close(stream))
+        );
+    }
+
+    #[test]
+    fn responses_round_trip_and_truncated_ones_are_rejected() {
+        for response in [
+            StreamResponse::Applied(Index(9), Reply::Integer(1)),
+            StreamResponse::Closed(Index(9)),
+            StreamResponse::Returned,
+            StreamResponse::Failed(Reply::error(Code::Busy, "full")),
+        ] {
+            let bytes = response.encode();
+            assert!((0..bytes.len()).all(|length| StreamResponse::decode(bytes.slice(..length)).is_none()));
+            assert_eq!(StreamResponse::decode(bytes), Some(response));
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Delivers each write exactly once and in order, across leader changes and lost connections. Needs feature level 2.
+//!
+//! A node sends its clients' writes in a *stream*, which is bound to one leader and one term. The leader may be the
+//! node itself. It appends a stream's writes in order and without gaps, and tags each forwarded entry with its sender.
+//! The sender takes the reply from the leader's response or from applying the entry, whichever comes first.
+//!
+//! A stream ends at a known place in the log: at the first entry of a later term, or where the leader closed it on
+//! request. Once the sender has applied the log that far, a write that it has not seen can never be committed, so it
+//! sends the write again in a new stream.
+
+mod inbound;
+mod message;
+mod outbound;
+mod own;
+mod parked;
+
+pub use inbound::InboundStreams;
+pub use message::{Header, StreamRequest, StreamResponse};
+pub use own::OwnWrites;
+pub use parked::ParkedWrites;
+
+use crate::kv::{OriginTag, Write};
+use crate::node::context::Origin;
+use crate::raft::{Term, Ticks};
+
+/// A write that has reached the leader.
+#[derive(Debug)]
+pub struct Proposal<C> {
+    pub write: Write,
+    pub deadline: Ticks,
+    pub proposer: Proposer<C>,
+}
+
+impl<C> AsRef<Write> for Proposal<C> {
+    fn as_ref(&self) -> &Write {
+        &self.write
+    }
+}
+
+/// The source of a proposal.
+#[derive(Debug)]
+pub enum Proposer<C> {
+    /// This node's own stream, and the number of the attempt.
+    Own(u64),
+    /// A peer's stream of this term.
+    Peer(C, Term, Header),
+    /// A node that is still at feature level 1.
+    Direct(Origin<C>),
+}
+
+impl<C> Proposer<C> {
+    /// The tag for the entry. A leader needs none for its own writes, because it knows their indexes.
+    pub fn tag(&self) -> Option<OriginTag> {
+        match self {
+            Proposer::Peer(_, _, header) => Some(OriginTag {
+                sender: header.stream.sender,
+                position: header.position,
+            }),
+            Proposer::Own(_) | Proposer::Direct(_) => None,
+        }
+    }
+}

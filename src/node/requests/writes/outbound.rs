@@ -1,0 +1,275 @@
+//! The sender's end of one write stream: what is known about each write in flight, and where the stream ends.
+
+use std::collections::VecDeque;
+
+use super::message::{Header, StreamId, StreamResponse};
+use crate::kv::{Code, Reply, Write};
+use crate::node::api::Stamp;
+use crate::node::context::{Context, Host, Local};
+use crate::node::requests::errors::{covered_by_snapshot, never_sent, unknown};
+use crate::node::requests::router::RETRY_MS;
+use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
+
+/// A client's write that has no reply yet.
+#[derive(Debug)]
+pub struct Pending {
+    pub position: u64,
+    pub deadline: Ticks,
+    pub write: Write,
+    pub local: Local,
+}
+
+impl AsRef<Write> for Pending {
+    fn as_ref(&self) -> &Write {
+        &self.write
+    }
+}
+
+/// A write in a stream.
+#[derive(Debug)]
+pub struct Attempt {
+    pub pending: Pending,
+    pub since: Stamp,
+    /// Also identifies the call to the leader.
+    number: u64,
+    sent_at: Ticks,
+    state: State,
+    /// Whether an installed snapshot may contain the write, so that its absence from the log proves nothing.
+    is_covered: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Sent,
+    /// This node appended it as the leader.
+    Appended(Index),
+    /// It is certainly not in any log.
+    Returned,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Open,
+    /// A write was returned. The earlier ones still get their responses.
+    Draining,
+    /// A response was lost. The leader is asked to close the stream at this time.
+    CloseAt(Ticks),
+    /// The call with this number asks the leader to close the stream.
+    Closing(u64),
+    /// No entry of the stream follows this index.
+    Closed(Index),
+}
+
+#[derive(Debug)]
+pub struct Outbound {
+    id: StreamId,
+    term: Term,
+    leader: NodeId,
+    phase: Phase,
+    next_offset: u64,
+    /// Sorted by position, number and deadline alike.
+    attempts: VecDeque<Attempt>,
+    /// The highest position of this stream that was applied here.
+    applied_position: Option<u64>,
+}
+
+impl Outbound {
+    pub fn new(id: StreamId, (term, leader): (Term, NodeId)) -> Outbound {
+        Outbound {
+            id,
+            term,
+            leader,
+            phase: Phase::Open,
+            next_offset: 0,
+            attempts: VecDeque::new(),
+            applied_position: None,
+        }
+    }
+
+    pub fn target(&self) -> (Term, NodeId) {
+        (self.term, self.leader)
+    }
+
+    pub fn len(&self) -> usize {
+        self.attempts.len()
+    }
+
+    pub fn first(&self) -> Option<&Pending> {
+        self.attempts.front().map(|attempt| &attempt.pending)
+    }
+
+    pub fn first_sent_at(&self) -> Option<Ticks> {
+        self.attempts.front().map(|attempt| attempt.sent_at)
+    }
+
+    pub fn deadline(&self) -> Option<Ticks> {
+        let timeout = self.first()?.deadline;
+        match self.phase {
+            Phase::CloseAt(at) => Some(timeout.min(at)),
+            _ => Some(timeout),
+        }
+    }
+
+    pub fn is_open(&self, cx: &Context) -> bool {
+        self.phase == Phase::Open && cx.leader_in_term() == Some(self.target())
+    }
+
+    /// Sends a write to the leader. Returns `false` if the transport cannot take it now.
+    pub fn forward(&self, number: u64, pending: &Pending, host: &mut impl Host) -> bool {
+        let header = Header {
+            stream: self.id,
+            offset: self.next_offset,
+            position: pending.position,
+        };
+        let request = header.encode_with(&pending.write);
+        host.call(self.leader, self.term, number, request, pending.deadline)
+    }
+
+    #[inline]
+    pub fn push(&mut self, cx: &Context, number: u64, pending: Pending) {
+        self.next_offset += 1;
+        self.attempts.push_back(Attempt {
+            pending,
+            since: cx.now.at,
+            number,
+            sent_at: cx.now.ticks,
+            state: State::Sent,
+            is_covered: false,
+        });
+    }
+
+    /// Nearly every search is for the newest attempt or the oldest.
+    #[inline]
+    fn find(&self, wanted: u64, key: impl Fn(&Attempt) -> u64) -> Option<usize> {
+        match (key(self.attempts.front()?), key(self.attempts.back()?)) {
+            (first, _) if wanted <= first => (wanted == first).then_some(0),
+            (_, last) if wanted == last => Some(self.attempts.len() - 1),
+            _ => self.attempts.binary_search_by_key(&wanted, key).ok(),
+        }
+    }
+
+    pub fn contains(&self, number: u64) -> bool {
+        self.find(number, |attempt| attempt.number).is_some()
+    }
+
+    fn get_mut(&mut self, number: u64) -> Option<&mut Attempt> {
+        self.attempts
+            .get_mut(self.find(number, |attempt| attempt.number)?)
+    }
+
+    pub fn remove(&mut self, number: u64) -> Option<Attempt> {
+        self.attempts.remove(self.find(number, |attempt| attempt.number)?)
+    }
+
+    pub fn on_appended(&mut self, number: u64, index: Index) {
+        if let Some(attempt) = self.get_mut(number) {
+            attempt.state = State::Appended(index);
+        }
+    }
+
+    pub fn on_returned(&mut self, number: u64) {
+        if let Some(attempt) = self.get_mut(number) {
+            attempt.state = State::Returned;
+            if self.phase == Phase::Open {
+                self.phase = Phase::Draining;
+            }
+        }
+    }
+
+    /// Records that only the log can tell the outcome of a write.
+    pub fn on_doubt(&mut self, now: Ticks) {
+        if matches!(self.phase, Phase::Open | Phase::Draining) {
+            self.phase = Phase::CloseAt(now);
+        }
+    }
+
+    pub fn close_if_due(&mut self, cx: &mut Context, host: &mut impl Host) {
+        if matches!(self.phase, Phase::CloseAt(at) if at <= cx.now.ticks) {
+            let (call, request) = (cx.next_sequence(), self.id.encode_close());
+            self.phase = match host.call(self.leader, self.term, call, request, cx.request_deadline()) {
+                true => Phase::Closing(call),
+                false => Phase::CloseAt(cx.now.ticks.after(RETRY_MS)),
+            };
+        }
+    }
+
+    pub fn is_closed_by(&self, call: u64) -> bool {
+        self.phase == Phase::Closing(call)
+    }
+
+    pub fn on_close_response(&mut self, now: Ticks, response: Option<&StreamResponse>) {
+        self.phase = match response {
+            Some(StreamResponse::Closed(last)) => Phase::Closed(*last),
+            _ => Phase::CloseAt(now.after(RETRY_MS)),
+        };
+    }
+
+    /// The position of the write that this node appended as this entry.
+    #[inline]
+    pub fn appended_as(&self, id: EntryId) -> Option<u64> {
+        let is_skipped =
+            |attempt: &Attempt| matches!(attempt.state, State::Appended(index) if index < id.index);
+        let next = self.attempts.iter().find(|attempt| !is_skipped(attempt))?;
+        (id.term == self.term && next.state == State::Appended(id.index)).then_some(next.pending.position)
+    }
+
+    #[inline]
+    pub fn on_applied(&mut self, position: u64) -> Option<Attempt> {
+        self.applied_position = Some(position);
+        self.attempts
+            .remove(self.find(position, |attempt| attempt.pending.position)?)
+    }
+
+    pub fn on_snapshot_installed(&mut self, last: EntryId) {
+        for attempt in &mut self.attempts {
+            attempt.is_covered |= match attempt.state {
+                State::Sent => self.term <= last.term,
+                State::Appended(index) => index <= last.index,
+                State::Returned => false,
+            };
+        }
+    }
+
+    /// Whether no remaining write can be committed after `applied`.
+    pub fn has_ended(&self, cx: &Context, applied: EntryId) -> bool {
+        let are_all_returned = || {
+            self.attempts
+                .iter()
+                .all(|attempt| attempt.state == State::Returned)
+        };
+        applied.term > self.term
+            || matches!(self.phase, Phase::Closed(last) if last <= applied.index)
+            || (!self.is_open(cx) && are_all_returned())
+    }
+
+    /// Consumes a stream that has ended. Returns the writes to send again, in order, and fails the others.
+    pub fn into_retries(self, host: &mut impl Host) -> Vec<Pending> {
+        let mut retries = Vec::new();
+        for attempt in self.attempts {
+            host.cancel(attempt.number);
+            if attempt.is_covered && attempt.state != State::Returned {
+                attempt.pending.local.reply(covered_by_snapshot());
+            } else if Some(attempt.pending.position) < self.applied_position {
+                // The leader skips only writes that it rejects. A retry would take effect out of order.
+                let text = "the leader rejected this write, and its reply was lost; nothing was written";
+                attempt.pending.local.reply(Reply::error(Code::TryAgain, text));
+            } else {
+                retries.push(attempt.pending);
+            }
+        }
+        retries
+    }
+
+    /// Fails the writes whose deadline is at most `until`.
+    pub fn time_out(&mut self, cx: &Context, until: Ticks, host: &mut impl Host) {
+        while self.first().is_some_and(|first| first.deadline <= until)
+            && let Some(attempt) = self.attempts.pop_front()
+        {
+            host.cancel(attempt.number);
+            attempt.pending.local.reply(match attempt.state {
+                State::Returned => never_sent(cx),
+                State::Sent | State::Appended(_) => unknown(),
+            });
+        }
+    }
+}

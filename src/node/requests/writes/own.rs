@@ -1,0 +1,314 @@
+//! The writes of this node's clients, from their arrival to their reply.
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::message::{StreamId, StreamResponse};
+use super::outbound::{Outbound, Pending};
+use super::{ParkedWrites, Proposal, Proposer};
+use crate::kv::{Code, FeatureLevel, OriginTag, Reply, Write};
+use crate::node::api::{Stage, Stages};
+use crate::node::context::{Context, Host, Local};
+use crate::node::requests::errors::{never_sent, removed, too_many_parked};
+use crate::node::requests::read_queue::WriteProgress;
+use crate::node::requests::router::RETRY_MS;
+use crate::node::requests::waiters::Waiters;
+use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
+use crate::transport::CallError;
+
+/// Numbers the writes by arrival. They take effect in the order of these positions, or not at all.
+#[derive(Debug)]
+pub struct OwnWrites {
+    /// Identifies this process in the log.
+    sender: u64,
+    next_position: u64,
+    /// Set once the writes that arrived at feature level 1 are complete.
+    is_active: bool,
+    stream: Option<Outbound>,
+    /// The writes that wait for an open stream. They follow those in `stream`.
+    parked: ParkedWrites<Pending>,
+    /// A leader that did not take a write, and when to try it again.
+    backoff: Option<((Term, NodeId), Ticks)>,
+    applied: EntryId,
+    /// The highest index at which a leader has reported a write as applied.
+    acknowledged: Index,
+}
+
+impl OwnWrites {
+    pub fn new(cx: &Context) -> OwnWrites {
+        let identity = [cx.raft.id().0, cx.raft.seed(), cx.now.wall_ms];
+        OwnWrites {
+            sender: xxh3_64(identity.map(u64::to_le_bytes).as_flattened()),
+            next_position: 0,
+            is_active: false,
+            stream: None,
+            parked: ParkedWrites::new(),
+            backoff: None,
+            applied: EntryId::default(),
+            acknowledged: Index(0),
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.parked.len() + self.stream.as_ref().map_or(0, Outbound::len)
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.is_active
+    }
+
+    pub fn next_position(&self) -> u64 {
+        self.next_position
+    }
+
+    pub fn progress(&self) -> WriteProgress {
+        let first = self
+            .stream
+            .as_ref()
+            .and_then(Outbound::first)
+            .or(self.parked.front());
+        WriteProgress {
+            completed: first.map_or(self.next_position, |first| first.position),
+            acknowledged: self.acknowledged,
+        }
+    }
+
+    pub fn deadline(&self) -> Option<Ticks> {
+        let deadlines = [
+            self.stream.as_ref().and_then(Outbound::deadline),
+            self.parked.front().map(|first| first.deadline),
+            self.backoff.map(|(_, until)| until),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// When the oldest write in flight was sent to the current leader.
+    #[inline]
+    pub fn first_sent_at(&self, cx: &Context) -> Option<Ticks> {
+        self.stream
+            .as_ref()
+            .filter(|stream| stream.is_open(cx))?
+            .first_sent_at()
+    }
+
+    pub fn is_forwarded_to(&self, id: NodeId) -> bool {
+        self.stream.as_ref().is_some_and(|stream| stream.target().1 == id)
+    }
+
+    /// Accepts a new write. If this node leads, the caller must propose it.
+    #[inline]
+    #[must_use]
+    pub fn submit<C>(
+        &mut self,
+        cx: &mut Context,
+        write: Write,
+        local: Local,
+        host: &mut impl Host,
+    ) -> Option<Proposal<C>> {
+        let pending = Pending {
+            position: self.next_position,
+            deadline: cx.request_deadline(),
+            write,
+            local,
+        };
+        self.next_position += 1;
+        if self.parked.is_empty() && self.open_stream(cx) {
+            return self.send(cx, pending, host);
+        }
+        if self.parked.has_capacity() {
+            self.parked.push_back(pending);
+        } else {
+            pending.local.reply(too_many_parked());
+        }
+        None
+    }
+
+    /// Sends parked writes, up to the first that the caller must propose.
+    #[must_use]
+    pub fn send_parked<C>(&mut self, cx: &mut Context, host: &mut impl Host) -> Option<Proposal<C>> {
+        while !self.parked.is_empty() && self.open_stream(cx) {
+            let pending = self.parked.pop_front()?;
+            if let Some(proposal) = self.send(cx, pending, host) {
+                return Some(proposal);
+            }
+        }
+        None
+    }
+
+    /// Starts a stream if there is none. Returns whether the stream takes writes now.
+    #[inline]
+    fn open_stream(&mut self, cx: &mut Context) -> bool {
+        let Some(target) = cx.leader_in_term().filter(|_| self.is_active) else {
+            return false;
+        };
+        let is_backing_off = self.backoff.is_some_and(|(tried, _)| tried == target);
+        if is_backing_off || cx.raft.is_leader() && !cx.accepts_streams() {
+            return false;
+        }
+        let stream = self.stream.get_or_insert_with(|| {
+            let (sender, number) = (self.sender, cx.next_sequence());
+            Outbound::new(StreamId { sender, number }, target)
+        });
+        stream.is_open(cx)
+    }
+
+    /// Adds the oldest unsent write to the open stream, or else parks it.
+    #[inline]
+    fn send<C>(&mut self, cx: &mut Context, pending: Pending, host: &mut impl Host) -> Option<Proposal<C>> {
+        let attempt = cx.next_sequence();
+        match &mut self.stream {
+            Some(stream) if cx.raft.is_leader() => {
+                let (write, deadline) = (pending.write.clone(), pending.deadline);
+                stream.push(cx, attempt, pending);
+                return Some(Proposal {
+                    proposer: Proposer::Own(attempt),
+                    write,
+                    deadline,
+                });
+            }
+            Some(stream) if stream.forward(attempt, &pending, host) => stream.push(cx, attempt, pending),
+            _ => {
+                self.backoff = cx.leader_in_term().zip(Some(cx.now.ticks.after(RETRY_MS)));
+                self.parked.push_front(pending);
+            }
+        }
+        None
+    }
+
+    /// Whether a [`Proposal`] may still be appended.
+    #[inline]
+    pub fn is_current(&self, cx: &Context, attempt: u64) -> bool {
+        self.stream
+            .as_ref()
+            .is_some_and(|stream| stream.is_open(cx) && stream.contains(attempt))
+    }
+
+    #[inline]
+    pub fn on_appended(&mut self, attempt: u64, index: Index) {
+        if let Some(stream) = &mut self.stream {
+            stream.on_appended(attempt, index);
+        }
+    }
+
+    pub fn on_returned(&mut self, attempt: u64) {
+        if let Some(stream) = &mut self.stream {
+            stream.on_returned(attempt);
+        }
+    }
+
+    pub fn on_rejected(&mut self, attempt: u64, error: Reply) {
+        if let Some(attempt) = self.stream.as_mut().and_then(|stream| stream.remove(attempt)) {
+            attempt.pending.local.reply(error);
+        }
+    }
+
+    /// Whether [`on_response`](Self::on_response) expects the result of this call.
+    pub fn awaits(&self, call: u64) -> bool {
+        self.stream
+            .as_ref()
+            .is_some_and(|stream| stream.contains(call) || stream.is_closed_by(call))
+    }
+
+    pub fn on_response(
+        &mut self,
+        cx: &mut Context,
+        stages: &Stages,
+        call: u64,
+        result: Result<Bytes, CallError>,
+    ) {
+        let Some(stream) = &mut self.stream else { return };
+        let response = match result {
+            Ok(bytes) => StreamResponse::decode(bytes),
+            Err(CallError::NotSent | CallError::DeadlineExceeded { written: false }) => {
+                Some(StreamResponse::Returned)
+            }
+            Err(CallError::Lost | CallError::DeadlineExceeded { written: true }) => None,
+        };
+        match response {
+            _ if stream.is_closed_by(call) => stream.on_close_response(cx.now.ticks, response.as_ref()),
+            Some(StreamResponse::Applied(index, reply)) => {
+                let (term, _) = stream.target();
+                // A read that follows the write would otherwise wait for the next heartbeat.
+                cx.raft.learn_committed(EntryId { term, index });
+                self.acknowledged = self.acknowledged.max(index);
+                if let Some(attempt) = stream.remove(call) {
+                    stages.record_n(Stage::Forward, attempt.since, cx.now.at, 1);
+                    attempt.pending.local.reply_at(reply, cx.now.at);
+                }
+            }
+            Some(StreamResponse::Returned) => stream.on_returned(call),
+            Some(StreamResponse::Failed(error)) if is_final(&error) => self.on_rejected(call, error),
+            _ => stream.on_doubt(cx.now.ticks),
+        }
+    }
+
+    /// Call it before each entry is applied. Returns the entry's position if it is a write of this process.
+    #[inline]
+    pub fn recognize(&mut self, id: EntryId, tag: Option<OriginTag>) -> Option<u64> {
+        self.applied = id;
+        match tag {
+            Some(tag) => (tag.sender == self.sender).then_some(tag.position),
+            None => self.stream.as_ref()?.appended_as(id),
+        }
+    }
+
+    /// Returns the client that still waits for the write at this position.
+    #[inline]
+    pub fn on_applied(&mut self, cx: &Context, stages: &Stages, position: u64) -> Option<Local> {
+        let stream = self.stream.as_mut()?;
+        let attempt = stream.on_applied(position)?;
+        if stream.target().1 != cx.raft.id() {
+            stages.record_n(Stage::Forward, attempt.since, cx.now.at, 1);
+        }
+        Some(attempt.pending.local)
+    }
+
+    pub fn on_snapshot_installed(&mut self, last: EntryId) {
+        self.applied = last;
+        if let Some(stream) = &mut self.stream {
+            stream.on_snapshot_installed(last);
+        }
+    }
+
+    /// Parks the writes of a stream that has ended, and runs the timers.
+    pub fn advance<C>(&mut self, cx: &mut Context, direct: &Waiters<C>, host: &mut impl Host) {
+        let now = cx.now.ticks;
+        self.is_active = self.is_active || cx.store.level() >= FeatureLevel::V2 && !direct.has_local_write();
+        self.backoff.take_if(|(_, until)| *until <= now);
+        if let Some(stream) = &mut self.stream {
+            stream.time_out(cx, now, host);
+            stream.close_if_due(cx, host);
+        }
+        if let Some(ended) = self.stream.take_if(|stream| stream.has_ended(cx, self.applied)) {
+            let target = ended.target();
+            for pending in ended.into_retries(host).into_iter().rev() {
+                self.backoff = Some((target, now.after(RETRY_MS)));
+                self.parked.push_front(pending);
+            }
+        }
+        if cx.raft.leader().is_none() && cx.raft.is_removed() {
+            self.fail_parked(Ticks(u64::MAX), removed);
+        }
+        self.fail_parked(now, || never_sent(cx));
+    }
+
+    pub fn stop(&mut self, cx: &Context, host: &mut impl Host) {
+        if let Some(mut stream) = self.stream.take() {
+            stream.time_out(cx, Ticks(u64::MAX), host);
+        }
+        self.fail_parked(Ticks(u64::MAX), || never_sent(cx));
+    }
+
+    fn fail_parked(&mut self, until: Ticks, error: impl Fn() -> Reply) {
+        while self.parked.front().is_some_and(|first| first.deadline <= until)
+            && let Some(pending) = self.parked.pop_front()
+        {
+            pending.local.reply(error());
+        }
+    }
+}
+
+/// Whether a leader's error is for the client. One that stops or is deposed replies with these codes instead.
+fn is_final(error: &Reply) -> bool {
+    !matches!(error, Reply::Error(error) if matches!(error.code, Code::UnknownResult | Code::TryAgain))
+}

@@ -1,0 +1,61 @@
+//! A queue of writes that keeps track of their size.
+
+use std::collections::VecDeque;
+
+use crate::kv::Write;
+use crate::node::requests::waiters::PARKED_MAX_BYTES;
+
+/// Parked writes outlive their connection and its buffer budget, so they are counted here.
+#[derive(Debug)]
+pub struct ParkedWrites<T> {
+    items: VecDeque<(T, usize)>,
+    bytes: usize,
+}
+
+impl<T: AsRef<Write>> ParkedWrites<T> {
+    pub fn new() -> Self {
+        ParkedWrites {
+            items: VecDeque::new(),
+            bytes: 0,
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    pub fn has_capacity(&self) -> bool {
+        self.bytes < PARKED_MAX_BYTES
+    }
+
+    pub fn front(&self) -> Option<&T> {
+        self.items.front().map(|(item, _)| item)
+    }
+
+    pub fn push_front(&mut self, item: T) {
+        let bytes = self.count(item.as_ref());
+        self.items.push_front((item, bytes));
+    }
+
+    pub fn push_back(&mut self, item: T) {
+        let bytes = self.count(item.as_ref());
+        self.items.push_back((item, bytes));
+    }
+
+    pub fn pop_front(&mut self) -> Option<T> {
+        let (item, bytes) = self.items.pop_front()?;
+        self.bytes -= bytes;
+        Some(item)
+    }
+
+    fn count(&mut self, write: &Write) -> usize {
+        let mut encoded = Vec::new();
+        write.encode(&mut encoded);
+        self.bytes += encoded.len();
+        encoded.len()
+    }
+}
