@@ -24,6 +24,7 @@
 //! **Modules.** `store` holds the state: `keyspace`, `lease` and `dedup` (the last two in `timed` tables). `commands`
 //! has one file per family and explains how to add a command. `ops` is how the store runs them, and `access` decides
 //! who may. `encoding` frames log entries, `snapshot` streams a state in chunks, and `feed` records changes.
+//! `collection` has the data structures of hashes, lists, sets and sorted sets.
 
 mod access;
 mod collection;
@@ -71,6 +72,7 @@ pub(crate) use access::scope::Scope;
 pub(crate) use access::user::User;
 pub(crate) use collection::ValueType;
 pub(crate) use commands::args::{Args, Words, err};
+pub(crate) use commands::describe::{Describe, Property};
 pub(crate) use commands::pubsub::{GetEventFilter, SetEventFilter};
 pub(crate) use commands::spec::{CommandSpec, Flag, Keys, Parsed, Subcommand, spec};
 pub(crate) use commands::specs;

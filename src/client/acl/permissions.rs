@@ -226,7 +226,7 @@ impl Permissions {
             Action::Write(mutation) => self.grants.check_scope(mutation.scope()),
             Action::Repeatable(_, mutation) => self.grants.check_scope(mutation.scope()),
             Action::Read(read) => self.grants.check_scope(read.scope()),
-            Action::OfValue(query, ..) => self.grants.check_scope(query.scope()),
+            Action::Describe(describe) => self.grants.check_scope(Scope::Key(&describe.key)),
             Action::RandomKey | Action::Backup => self.grants.check_scope(Scope::AllKeys),
             Action::Walk(walk) => self.grants.check_range(&walk.scan.from, walk.scan.to.as_deref()),
             Action::Scan(step) => {

@@ -6,7 +6,7 @@ use super::administration::Administration;
 use super::discovery::Discovery;
 use super::login::Login;
 use crate::client::protocol::reply::Response;
-use crate::kv::{Mutation, Query, Read, Reply, Scan};
+use crate::kv::{Describe, Mutation, Read, Scan, ValueType};
 use crate::node::{Operation, ReadMode, Task, TopicKind};
 
 /// A parsed request.
@@ -36,8 +36,8 @@ pub(crate) enum Action {
     Topics(TopicQuery),
     /// A cluster operation: transfer leadership, change the membership, or compare states.
     Operate(Task),
-    /// A reply derived from a value: the read, its key, and the derivation. Nil if the key is absent.
-    OfValue(Query, Bytes, fn(&[u8], &[u8]) -> Reply),
+    /// MEMORY USAGE, OBJECT.
+    Describe(Describe),
     /// A page made of the node's status.
     Page(Page),
     /// A request to this process rather than to the cluster.
@@ -70,6 +70,8 @@ pub(crate) struct Walk {
     pub(crate) pattern: Option<Bytes>,
     /// Whether each key's value follows it.
     pub(crate) values: bool,
+    /// Only keys of this type.
+    pub(crate) kind: Option<ValueType>,
 }
 
 /// Topics to add to or remove from a connection's subscriptions.
@@ -99,7 +101,9 @@ pub(crate) struct ScanStep {
     pub(crate) pattern: Option<Bytes>,
     /// How many keys to look at.
     pub(crate) count: u64,
-    /// Whether TYPE names a type that no key has.
+    /// Only keys of this type.
+    pub(crate) kind: Option<ValueType>,
+    /// Whether TYPE names an unknown type.
     pub(crate) nothing: bool,
 }
 
@@ -210,7 +214,7 @@ impl Action {
         match self {
             Action::Write(_) | Action::Repeatable(..) | Action::Operate(_) => Kind::Write,
             Action::Read(_)
-            | Action::OfValue(..)
+            | Action::Describe(_)
             | Action::Walk(_)
             | Action::Scan(_)
             | Action::RandomKey

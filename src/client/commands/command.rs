@@ -3,7 +3,7 @@
 use crate::base::glob::Glob;
 use crate::client::protocol::reply::{Response, value};
 use crate::client::protocol::words::Words;
-use crate::kv::{Error, Reply};
+use crate::kv::{Error, Reply, parse_integer};
 
 use super::syntax::arguments;
 use super::{Action, Args, CommandSpec, Flag, Keys, Subcommand, err, find, parse, spec, specs};
@@ -36,11 +36,15 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
 ];
 
 /// The categories of permission, as Redis names them.
-const CATEGORIES: [&str; 11] = [
+const CATEGORIES: [&str; 15] = [
     "read",
     "write",
     "keyspace",
     "string",
+    "hash",
+    "list",
+    "set",
+    "sortedset",
     "admin",
     "dangerous",
     "fast",
@@ -110,15 +114,24 @@ fn keys(words: &Words) -> Result<Response, Error> {
     let Some(spec) = words.get(0).and_then(find) else {
         return Err(err("Invalid command specified"));
     };
-    if spec.keys.step == 0 {
+    if spec.keys.step == 0 && spec.keys.count_at.is_none() {
         return Err(err("The command has no key arguments"));
     }
     if !spec.takes(words.len()) {
         return Err(err("Invalid number of arguments specified for command"));
     }
-    parse(words)?;
-    let keys = spec.keys.positions(words.len()).filter_map(|at| words.word(at));
-    Ok(Reply::List(keys.map(Reply::Value).collect()).into())
+    let action = parse(words)?;
+    let counted = spec.keys.count_at.map(usize::from).map_or(0..0, |at| {
+        let count = words.get(at).and_then(parse_integer).unwrap_or(0);
+        at + 1..at + 1 + count as usize
+    });
+    let positions = spec.keys.positions(words.len()).chain(counted);
+    let mut keys: Vec<_> = positions.filter_map(|at| words.word(at)).collect();
+    if let Action::Write(write) = action {
+        // An option can name a further key, as in SORT … STORE.
+        keys.extend(write.scope().keys().skip(keys.len()).cloned());
+    }
+    Ok(Reply::List(keys.into_iter().map(Reply::Value).collect()).into())
 }
 
 /// Takes a command's name, or `command|subcommand`.
@@ -153,13 +166,18 @@ fn info(spec: &'static CommandSpec) -> Response {
     Response::List(vec![
         value(spec.name.to_ascii_lowercase()).into(),
         integer(spec.arity),
-        words(flags.map(String::from).collect()),
+        words(
+            flags
+                .chain(spec.keys.count_at.map(|_| "movablekeys"))
+                .map(String::from)
+                .collect(),
+        ),
         integer(spec.keys.first),
         integer(spec.keys.last),
         integer(spec.keys.step),
         words(categories(spec).map(|category| format!("@{category}")).collect()),
         Response::Set(vec![]),
-        Response::Set(key_spec(spec).into_iter().collect()),
+        Response::Set(key_specs(spec)),
         Response::List(sub.collect()),
     ])
 }
@@ -185,38 +203,43 @@ fn subcommand_info(spec: &CommandSpec, sub: &Subcommand) -> Response {
     ])
 }
 
-/// The key specification of Redis 7: the first index and the range from there.
-fn key_spec(spec: &CommandSpec) -> Option<Response> {
-    let keys = spec.keys;
-    if keys.step == 0 {
-        return None;
-    }
+/// The key specifications of Redis 7: a range of keys, and the keys that follow a count.
+fn key_specs(spec: &CommandSpec) -> Vec<Response> {
     let integer = |number: i32| Response::from(Reply::Integer(number.into()));
-    let last = if keys.last < 0 {
-        keys.last
-    } else {
-        keys.last - keys.first
-    };
+    let typed =
+        |kind: &'static str, details| Response::map([("type", value(kind).into()), ("spec", details)]);
     let access = if spec.flags.contains(&Flag::Write) {
         "RW"
     } else {
         "RO"
     };
-    let begin = Response::map([
-        ("type", value("index").into()),
-        ("spec", Response::map([("index", integer(keys.first))])),
-    ]);
-    let range = [
-        ("lastkey", integer(last)),
-        ("keystep", integer(keys.step)),
-        ("limit", integer(0)),
-    ];
-    let find = Response::map([("type", value("range").into()), ("spec", Response::map(range))]);
-    Some(Response::map([
-        ("flags", Response::Set(vec![word(access.into())])),
-        ("begin_search", begin),
-        ("find_keys", find),
-    ]))
+    let key_spec = |index, kind, fields: [(&'static str, i32); 3]| {
+        Response::map([
+            ("flags", Response::Set(vec![word(access.into())])),
+            (
+                "begin_search",
+                typed("index", Response::map([("index", integer(index))])),
+            ),
+            (
+                "find_keys",
+                typed(
+                    kind,
+                    Response::map(fields.map(|(name, number)| (name, integer(number)))),
+                ),
+            ),
+        ])
+    };
+    let keys = spec.keys;
+    let last = if keys.last < 0 {
+        keys.last
+    } else {
+        keys.last - keys.first
+    };
+    let range = [("lastkey", last), ("keystep", keys.step), ("limit", 0)];
+    let range = (keys.step > 0).then(|| key_spec(keys.first, "range", range));
+    let counted = [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)];
+    let counted = keys.count_at.map(|at| key_spec(at.into(), "keynum", counted));
+    range.into_iter().chain(counted).collect()
 }
 
 fn word(text: String) -> Response {
@@ -259,11 +282,16 @@ const SINCE: &str = env!("CARGO_PKG_VERSION");
 /// The categories of permission that a command belongs to.
 pub(super) fn categories(spec: &CommandSpec) -> impl Iterator<Item = &'static str> {
     let has = |flag| spec.flags.contains(&flag);
+    let sorts = spec.name.starts_with("SORT");
     let belongs = [
         has(Flag::Read),
         has(Flag::Write),
         spec.group == "generic",
         spec.group == "string",
+        spec.group == "hash",
+        spec.group == "list" || sorts,
+        spec.group == "set" || sorts,
+        spec.group == "sorted-set" || sorts,
         has(Flag::Admin),
         has(Flag::Admin) || spec.name == "KEYS" || spec.name.starts_with("FLUSH"),
         has(Flag::Fast),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::base::glob::Glob;
-use crate::kv::{Error, Scan, prefix_end};
+use crate::kv::{Error, Scan, ValueType, prefix_end};
 
 use super::{Action, Args, CommandSpec, Flag, Keys, ScanStep, Walk, err, spec};
 
@@ -58,6 +58,7 @@ fn range(args: &Args<'_>, from: Bytes, to: Option<Bytes>, options_at: usize) -> 
         scan: Scan { from, to, limit },
         pattern: None,
         values,
+        kind: None,
     }))
 }
 
@@ -73,6 +74,7 @@ fn keys(args: &Args<'_>) -> Result<Action, Error> {
         },
         pattern: Some(pattern),
         values: false,
+        kind: None,
     }))
 }
 
@@ -84,6 +86,7 @@ fn scan(args: &Args<'_>) -> Result<Action, Error> {
         cursor: cursor.ok_or_else(|| err("invalid cursor"))?,
         pattern: None,
         count: 10,
+        kind: None,
         nothing: false,
     };
     let mut at = 2;
@@ -99,7 +102,10 @@ fn scan(args: &Args<'_>) -> Result<Action, Error> {
                     _ => return Err(err("syntax error: COUNT must be a positive integer")),
                 }
             }
-            b"TYPE" => step.nothing = !args.is(at + 1, "STRING"),
+            b"TYPE" => {
+                step.kind = ValueType::parse(args.bytes(at + 1));
+                step.nothing = step.kind.is_none();
+            }
             _ => return Err(args.syntax(at)),
         }
         at += 2;

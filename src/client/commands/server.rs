@@ -1,8 +1,8 @@
 //! Commands about the process: what operators and the tools written for Redis ask of a server.
 
 use super::administration::Administration;
-use crate::client::protocol::reply::{Response, value};
-use crate::kv::{Error, Query, Reply};
+use crate::client::protocol::reply::Response;
+use crate::kv::{Describe, Error, Property, Reply};
 use crate::node::Operation;
 
 use super::{
@@ -54,7 +54,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
         .parser(memory),
     spec("OBJECT", -2, &[Flag::Read], Keys::NONE)
         .syntax("ENCODING|REFCOUNT|IDLETIME|FREQ|HELP")
-        .summary("reports how a value is stored; values are always raw bytes")
+        .summary("reports how a value is stored")
         .subcommands(OBJECT)
         .parser(object),
     spec("MODULE", -2, &[Flag::Admin], Keys::NONE)
@@ -161,7 +161,11 @@ const MEMORY: &[Subcommand] = &[
 ];
 
 const OBJECT: &[Subcommand] = &[
-    Subcommand("ENCODING", "key", "returns raw, or _ if absent"),
+    Subcommand(
+        "ENCODING",
+        "key",
+        "returns raw, hashtable, quicklist or skiplist; _ if absent",
+    ),
     Subcommand("REFCOUNT", "key", "returns 1, or _ if absent"),
     Subcommand("IDLETIME", "key", "not supported: key accesses are not tracked"),
     Subcommand("FREQ", "key", "not supported: key accesses are not tracked"),
@@ -245,16 +249,13 @@ fn latency(args: &Args<'_>) -> Result<Action, Error> {
     }
 }
 
-/// The approximate overhead of a key: its map node, its record and two allocation headers.
-const KEY_OVERHEAD_BYTES: usize = 112;
-
 fn memory(args: &Args<'_>) -> Result<Action, Error> {
     match args.bytes(1).to_ascii_uppercase().as_slice() {
         b"USAGE" if args.len() == 5 && args.is(3, "SAMPLES") => {
             args.integer(4)?;
-            usage(args)
+            describe(args, Property::Memory)
         }
-        b"USAGE" if args.len() == 3 => usage(args),
+        b"USAGE" if args.len() == 3 => describe(args, Property::Memory),
         b"USAGE" => Err(args.wrong_subcommand_arity()),
         b"STATS" => args.expect_len(2).map(|()| Action::Page(Page::MemoryStats)),
         b"DOCTOR" => {
@@ -266,17 +267,11 @@ fn memory(args: &Args<'_>) -> Result<Action, Error> {
     }
 }
 
-fn usage(args: &Args<'_>) -> Result<Action, Error> {
-    of_value(args, |key, value| {
-        Reply::Integer((KEY_OVERHEAD_BYTES + key.len() + value.len()) as i64)
-    })
-}
-
 fn object(args: &Args<'_>) -> Result<Action, Error> {
     args.expect_len(3)?;
     match args.bytes(1).to_ascii_uppercase().as_slice() {
-        b"ENCODING" => of_value(args, |_, _| value("raw")),
-        b"REFCOUNT" => of_value(args, |_, _| Reply::Integer(1)),
+        b"ENCODING" => describe(args, Property::Encoding),
+        b"REFCOUNT" => describe(args, Property::References),
         b"IDLETIME" => Err(err(
             "An LRU maxmemory policy is not selected, idle time not tracked.",
         )),
@@ -287,8 +282,8 @@ fn object(args: &Args<'_>) -> Result<Action, Error> {
     }
 }
 
-/// Derives a reply from the value of the key at position 2; nil if it is absent.
-fn of_value(args: &Args<'_>, derive: fn(&[u8], &[u8]) -> Reply) -> Result<Action, Error> {
+fn describe(args: &Args<'_>, property: Property) -> Result<Action, Error> {
     args.check_key(2)?;
-    Ok(Action::OfValue(Query::Get(args.word(2)), args.word(2), derive))
+    let key = args.word(2);
+    Ok(Action::Describe(Describe { key, property }))
 }

@@ -353,11 +353,11 @@ impl<'a> Dispatcher<'a> {
                 Continuation::Slice(start, end),
                 self.read(Read::Base(Query::Get(key)), mode),
             ),
-            Action::Read(read) => (Continuation::Read, self.read(read, mode)),
-            Action::OfValue(query, key, derive) => (
-                Continuation::Derive(Box::new((key, derive))),
-                self.read(Read::Base(query), mode),
-            ),
+            Action::Read(read) => (Continuation::for_read(&read), self.read(read, mode)),
+            Action::Describe(describe) => {
+                let task = self.read(describe.to_read(), mode);
+                (Continuation::Describe(Box::new(describe)), task)
+            }
             Action::Walk(walk) => (Continuation::Walk(Box::new(walk)), view(mode)),
             Action::Scan(step) => {
                 let cursor = Cursor::parse(step.cursor)?;

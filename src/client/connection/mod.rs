@@ -7,6 +7,7 @@
 mod deferred;
 mod dispatch;
 mod input;
+mod large_read;
 mod login;
 mod messages;
 mod monitor;

@@ -82,9 +82,11 @@ impl<'a> Pinning<'a> {
 
 fn held_by(slot: &Slot) -> Option<Held> {
     match &slot.state {
-        State::Walk(view, _) | State::Scan(view, _) | State::RandomKey(view) | State::Backup(view) => {
-            Some(Held::View(view.share()))
-        }
+        State::LargeRead(view, _)
+        | State::Walk(view, _)
+        | State::Scan(view, _)
+        | State::RandomKey(view)
+        | State::Backup(view) => Some(Held::View(view.share())),
         State::Slice(slice) => Some(Held::values([&slice.value])),
         // The budget counts the reply to a write in full.
         State::Ready(_) if slot.done_at != Stamp::default() => None,

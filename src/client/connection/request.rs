@@ -12,7 +12,7 @@ use crate::client::protocol::codec::{Protocol, decode_arguments};
 use crate::client::protocol::reply::Response;
 use crate::client::scan::Cursor;
 use crate::client::service::{Service, registry::Client, slowlog, stats::Completion};
-use crate::kv::{Code, Error, Mutation, Reply, Scope};
+use crate::kv::{Code, Describe, Error, Mutation, Read, Reply, Scope};
 use crate::node::{Feed, HeldView, Outcome};
 
 pub(super) struct Request {
@@ -96,6 +96,7 @@ pub(super) enum State {
     Subscription(Box<TopicChange>),
     Walk(HeldView, Box<Walk>),
     Scan(HeldView, Box<(Option<Cursor>, ScanStep)>),
+    LargeRead(HeldView, Box<Read>),
     RandomKey(HeldView),
     Backup(HeldView),
 }
@@ -105,9 +106,6 @@ pub(super) struct Slice {
     pub(super) part: Bytes,
     pub(super) value: Bytes,
 }
-
-/// Computes a reply from a key and its value.
-type Derive = fn(&[u8], &[u8]) -> Reply;
 
 /// What to do with the node's outcome. Large variants are boxed, because many of these are queued and moved.
 pub(super) enum Continuation {
@@ -121,7 +119,9 @@ pub(super) enum Continuation {
     Read,
     /// Reply with the substring between these offsets.
     Slice(i64, i64),
-    Derive(Box<(Bytes, Derive)>),
+    Describe(Box<Describe>),
+    /// Run this read on the view that the node returns if the read is large.
+    MaybeLarge(Box<Read>),
     /// Start a feed under the permissions that were checked for the request.
     Feed(Box<Access>),
     Subscription(Box<TopicChange>),
@@ -136,6 +136,14 @@ pub(super) enum Continuation {
 }
 
 impl Continuation {
+    #[inline]
+    pub(super) fn for_read(read: &Read) -> Self {
+        match read {
+            Read::Base(_) => Self::Read,
+            Read::Extension(_) => Self::MaybeLarge(Box::new(read.clone())),
+        }
+    }
+
     pub(super) fn for_write(mutation: &Mutation, service: &Service) -> Self {
         if mutation.base().is_none()
             && let Scope::Channel { name, is_sharded } = mutation.scope()
@@ -185,10 +193,8 @@ impl Continuation {
             {
                 State::Ready(Response::Page(info_while_loading()))
             }
-            (Self::Derive(wanted), Outcome::Reply(Reply::Value(value))) => {
-                let (key, derive) = *wanted;
-                State::Ready(derive(&key, &value).into())
-            }
+            (Self::Describe(describe), Outcome::Reply(reply)) => State::Ready(describe.finish(reply).into()),
+            (Self::MaybeLarge(read), Outcome::View(view)) => State::LargeRead(view, read),
             (Self::Exec(locals), Outcome::Reply(reply)) => executed(service, reply, locals),
             (Self::Exec(locals), Outcome::Status(_)) => executed(service, Reply::List(vec![]), locals),
             (Self::Watch(keys), Outcome::Reply(reply)) => State::Ready(transaction.on_watched(keys, reply)),

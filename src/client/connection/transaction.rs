@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::kv::{Code, Error, Mutation, Read, Reply, STEPS_MAX, Scope, Statement};
+use crate::kv::{Code, Describe, Error, Mutation, Reply, STEPS_MAX, Scope, Statement};
 use crate::node::Broker;
 
 use super::session;
@@ -77,7 +77,7 @@ pub(crate) enum Local {
         count: usize,
     },
     /// A reply derived from the value that the step read, if any.
-    OfValue(Bytes, fn(&[u8], &[u8]) -> Reply),
+    Describe(Describe),
 }
 
 impl Local {
@@ -111,9 +111,9 @@ impl Queue {
                 self.steps.push(Statement::Write(mutation));
             }
             Action::Read(read) if !read.is_listing() => self.steps.push(Statement::Read(read)),
-            Action::OfValue(query, key, derive) => {
-                self.steps.push(Statement::Read(Read::Base(query)));
-                self.locals.push((place, Local::OfValue(key, derive)));
+            Action::Describe(describe) => {
+                self.steps.push(Statement::Read(describe.to_read()));
+                self.locals.push((place, Local::Describe(describe)));
             }
             // A list such as HELP's is much longer than its request, and would be buffered until EXEC.
             Action::Answer(Response::Reply(reply)) if !matches!(reply, Reply::List(_)) => {
@@ -381,10 +381,7 @@ pub(crate) fn with_locals(reply: Reply, locals: Vec<(usize, Local)>, now: Durati
                         Reply::Integer(_) => Reply::Integer(count as i64),
                         error => error,
                     }),
-                    Local::OfValue(key, derive) => replies.next().map(|reply| match reply {
-                        Reply::Value(value) => derive(&key, &value),
-                        reply => reply,
-                    }),
+                    Local::Describe(describe) => replies.next().map(|reply| describe.finish(reply)),
                 });
             }
             all.extend(replies);

@@ -14,14 +14,14 @@ use tokio_util::codec::Encoder;
 use super::deferred::Deferred;
 use super::output::{Output, WRITE_BYTES};
 use super::request::State;
-use super::{Connection, Phase, timed_out};
+use super::{Connection, Phase, large_read, timed_out};
 use crate::client::commands::err;
 use crate::client::protocol::reply::{CHUNK_BYTES, Encoding, Response};
 use crate::client::protocol::resp::{Scalars, encode_error};
 use crate::client::scan;
 use crate::client::scan::walk::{RandomKey, Walker, random};
 use crate::client::service::pins::{Held, PinGuard};
-use crate::kv::{Code, Error, Event, Reply};
+use crate::kv::{Code, Error, Event, Read, Reply};
 use crate::node::HeldView;
 
 const SECOND_FEED: &str =
@@ -75,6 +75,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                     let _pin = self.pin_view(&view);
                     self.put_walk(encoding, Walker::new(view, &walk)).await?;
                 }
+                State::LargeRead(view, read) => self.put_large_read(encoding, view, *read).await?,
                 State::RandomKey(view) => self.put_random_key(encoding, view).await?,
                 State::Backup(view) => self.put_backup(encoding, view).await?,
             }
@@ -171,6 +172,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
             count = count.saturating_sub(encoded);
             self.pinning.set_missing_elements(encoding, count);
+            self.flush_if_full().await?;
+            yield_now().await;
+        }
+        Ok(())
+    }
+
+    async fn put_large_read(&mut self, encoding: Encoding, view: HeldView, read: Read) -> io::Result<()> {
+        let view_pin = self.pin_view(&view);
+        let encoded = large_read::run(view, read, encoding).await?;
+        drop(view_pin);
+        let _pin = self.pinning.pin_value(&encoded);
+        for chunk in encoded.chunks(WRITE_BYTES) {
+            self.output.buffer().extend_from_slice(chunk);
             self.flush_if_full().await?;
             yield_now().await;
         }

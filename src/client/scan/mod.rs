@@ -68,6 +68,7 @@ pub(super) async fn plan(
         scan,
         pattern: step.pattern,
         values: false,
+        kind: step.kind,
     };
     (next, walk)
 }

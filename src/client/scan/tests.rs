@@ -57,6 +57,7 @@ impl Fixture {
             cursor: self.cursor,
             pattern: self.pattern.clone(),
             count,
+            kind: None,
             nothing: false,
         };
         let (next, walk) = plan(node, &view, Cursor::parse(self.cursor).unwrap(), step).await;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 
 use crate::base::glob::Glob;
-use crate::kv::Scan;
+use crate::kv::{Reply, Scan, ValueType};
 use crate::node::HeldView;
 
 use crate::client::commands::Walk;
@@ -30,6 +30,7 @@ pub(crate) struct Walker {
     view: HeldView,
     scan: Scan,
     glob: Option<Glob>,
+    kind: Option<ValueType>,
     values: bool,
     /// The remainder of the current pass.
     rest: Option<Scan>,
@@ -43,6 +44,7 @@ impl Walker {
             view,
             scan: walk.scan.clone(),
             glob: walk.pattern.as_deref().map(Glob::new),
+            kind: walk.kind,
             values: walk.values,
             rest: None,
             large_value: None,
@@ -70,8 +72,12 @@ impl Walker {
         let scan = self.rest.take()?;
         let (glob, per_key) = (self.glob.as_ref(), self.per_key());
         let (mut count, until) = (0, Instant::now() + CHUNK_TIME);
-        self.rest = self.view.visit(&scan, CHUNK_KEYS, |key, _| {
-            count += if is_match(glob, key) { per_key } else { 0 };
+        self.rest = self.view.visit_typed(&scan, CHUNK_KEYS, |key, kind, _| {
+            count += if is_match(glob, self.kind, key, kind) {
+                per_key
+            } else {
+                0
+            };
             glob.is_none() || Instant::now() < until
         });
         Some(count)
@@ -89,16 +95,18 @@ impl Walker {
         let mut count = 0;
         let (glob, per_key, values) = (self.glob.as_ref(), self.per_key(), self.values);
         let until = Instant::now() + CHUNK_TIME;
-        self.rest = self.view.visit(&scan, CHUNK_KEYS, |key, value| {
-            if is_match(glob, key) {
+        self.rest = self.view.visit_typed(&scan, CHUNK_KEYS, |key, kind, value| {
+            if is_match(glob, self.kind, key, kind) {
                 count += per_key;
                 encoding.put_value(key, out);
-                if values && value.len() > CHUNK_BYTES {
-                    self.large_value = Some(value.clone());
-                    return false;
-                }
-                if values {
-                    encoding.put_value(value, out);
+                match value {
+                    _ if !values => {}
+                    Some(value) if value.len() > CHUNK_BYTES => {
+                        self.large_value = Some(value.clone());
+                        return false;
+                    }
+                    Some(value) => encoding.put_value(value, out),
+                    None => encoding.put(&Reply::Nil, out),
                 }
             }
             out.len() < max_bytes && (glob.is_none() || Instant::now() < until)
@@ -182,8 +190,8 @@ fn everything() -> Scan {
     }
 }
 
-fn is_match(glob: Option<&Glob>, key: &[u8]) -> bool {
-    glob.is_none_or(|glob| glob.matches(key))
+fn is_match(glob: Option<&Glob>, wanted: Option<ValueType>, key: &[u8], kind: ValueType) -> bool {
+    wanted.is_none_or(|wanted| wanted == kind) && glob.is_none_or(|glob| glob.matches(key))
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ pub(super) mod counters;
 pub(super) mod database;
 mod decimal;
 pub(super) mod deletion;
+pub(super) mod describe;
 pub(super) mod expiry;
 pub(super) mod keys;
 pub(super) mod leases;
@@ -39,6 +40,7 @@ pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] = by_tag(&[
     collections::list_elements::WRITES,
     collections::lists::WRITES,
     collections::sets::WRITES,
+    collections::sort::WRITES,
     collections::sorted_algebra::WRITES,
     collections::sorted_ranges::WRITES,
     collections::sorted_sets::WRITES,
@@ -46,6 +48,7 @@ pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] = by_tag(&[
     counters::WRITES,
     database::WRITES,
     deletion::WRITES,
+    describe::WRITES,
     expiry::WRITES,
     keys::WRITES,
     leases::WRITES,
@@ -63,6 +66,7 @@ pub(super) static READS: [Option<Decoder<Read>>; 256] = by_tag(&[
     collections::list_elements::READS,
     collections::lists::READS,
     collections::sets::READS,
+    collections::sort::READS,
     collections::sorted_algebra::READS,
     collections::sorted_ranges::READS,
     collections::sorted_sets::READS,
@@ -70,6 +74,7 @@ pub(super) static READS: [Option<Decoder<Read>>; 256] = by_tag(&[
     counters::READS,
     database::READS,
     deletion::READS,
+    describe::READS,
     expiry::READS,
     keys::READS,
     leases::READS,
@@ -98,6 +103,7 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
         ("list", CommandSpec::LISTS),
         ("list", CommandSpec::LIST_ELEMENTS),
         ("set", CommandSpec::SETS),
+        ("generic", CommandSpec::SORT),
         ("scripting", CommandSpec::SCRIPTS),
         ("pubsub", CommandSpec::PUBSUB),
     ];

@@ -6,19 +6,19 @@ use crate::kv::{ScriptAction, ScriptRequest};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const SCRIPTS: &'static [Self] = &[
-        spec("EVAL", -3, &[Flag::Write], Keys::NONE)
+        spec("EVAL", -3, &[Flag::Write], Keys::counted(2))
             .syntax("script numkeys [key …] [arg …]")
             .summary("runs a Lua script atomically and returns its result")
             .parser(|args| eval(args, by_source(args.word(1), ScriptAction::Eval)?)),
-        spec("EVALSHA", -3, &[Flag::Write], Keys::NONE)
+        spec("EVALSHA", -3, &[Flag::Write], Keys::counted(2))
             .syntax("sha1 numkeys [key …] [arg …]")
             .summary("like EVAL, for a cached script; NOSCRIPT if it is not cached")
             .parser(|args| eval(args, by_id(args.bytes(1), ScriptAction::Eval))),
-        spec("EVAL_RO", -3, &[Flag::Read], Keys::NONE)
+        spec("EVAL_RO", -3, &[Flag::Read], Keys::counted(2))
             .syntax("script numkeys [key …] [arg …]")
             .summary("like EVAL, but the script may not write")
             .parser(|args| eval(args, by_source(args.word(1), ScriptAction::EvalReadOnly)?)),
-        spec("EVALSHA_RO", -3, &[Flag::Read], Keys::NONE)
+        spec("EVALSHA_RO", -3, &[Flag::Read], Keys::counted(2))
             .syntax("sha1 numkeys [key …] [arg …]")
             .summary("like EVALSHA, but the script may not write")
             .parser(|args| eval(args, by_id(args.bytes(1), ScriptAction::EvalReadOnly))),

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use crate::base::tree::Tree;
 use crate::kv::dedup::once::{Token, TokenId};
 use crate::kv::dedup::session::Session;
-use crate::kv::keyspace::Record;
 use crate::kv::keyspace::key::Key;
+use crate::kv::keyspace::{Keyspace, Record};
 use crate::kv::lease::Lease;
 use crate::kv::notify::EventFilter;
 use crate::kv::ops::control::Settings;
@@ -193,6 +193,19 @@ impl View {
     /// All keys in byte order, expired ones that were not removed included.
     pub(in crate::kv) fn all(&self) -> impl Iterator<Item = (&Key, &Record)> + Send {
         self.map.iter()
+    }
+
+    /// A store in which to look up keys. It lacks the indexes and counters that writes need.
+    pub(in crate::kv) fn keys_only(&self) -> Store {
+        let keys = Keyspace {
+            map: self.map.clone(),
+            ..Keyspace::default()
+        };
+        Store {
+            keys,
+            time_ms: self.time_ms,
+            ..Store::default()
+        }
     }
 
     pub(in crate::kv) fn has_collections(&self) -> bool {

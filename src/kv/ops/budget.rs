@@ -34,7 +34,7 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    const fn new(work: usize, reply: usize, seed: u64) -> Budget {
+    pub(crate) const fn new(work: usize, reply: usize, seed: u64) -> Budget {
         Budget {
             work,
             reply,
@@ -58,7 +58,12 @@ impl Budget {
         Budget::new(ENTRY_WORK_BYTES, 11 << 20, 0)
     }
 
-    pub(in crate::kv) fn work_left(&self) -> usize {
+    /// Whether a command has failed for lack of budget.
+    pub(crate) fn is_exceeded(&self) -> bool {
+        self.is_exceeded
+    }
+
+    pub(crate) fn work_left(&self) -> usize {
         self.work
     }
 

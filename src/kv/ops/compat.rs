@@ -199,14 +199,27 @@ impl Write {
 }
 
 impl Mutation {
+    /// Replaces the reads of a transaction that have a substitute in release 0.1.0.
+    pub(super) fn substitute_base_reads(&mut self) {
+        let Mutation::Transaction { steps, .. } = self else {
+            return;
+        };
+        for step in steps {
+            if let Statement::Read(read) = step
+                && let Some(query) = read.to_query()
+            {
+                *read = Read::Base(query);
+            }
+        }
+    }
+
     fn into_command(self) -> Option<Command> {
         match self {
             Mutation::Base(command) => Some(command),
             Mutation::Transaction { watched, steps } => {
                 let steps = steps.into_iter().map(|step| match step {
                     Statement::Write(mutation) => mutation.into_command().map(Step::Write),
-                    Statement::Read(Read::Base(query)) => Some(Step::Read(query)),
-                    Statement::Read(_) => None,
+                    Statement::Read(read) => read.to_query().map(Step::Read),
                 });
                 let steps = steps.collect::<Option<_>>()?;
                 Some(Command::Transaction { watched, steps })

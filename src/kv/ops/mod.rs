@@ -21,7 +21,7 @@ use bytes::Bytes;
 use crate::kv::commands::keys::Visited;
 use crate::kv::encoding::fields::Reader;
 use crate::kv::scripts::effects::Effects;
-use crate::kv::{Budget, FeatureLevel, Malformed, Reply, Scope, Store, User};
+use crate::kv::{Budget, FeatureLevel, Malformed, Query, Reply, Scope, Store, User};
 
 /// What reads and writes have in common. Implemented by `operations!`.
 pub(crate) trait Operation: Debug + Send + Sync + RefUnwindSafe {
@@ -79,6 +79,11 @@ pub(crate) trait WriteOp: Operation {
 pub(crate) trait ReadOp: Operation {
     /// Runs after authorization. `now_ms` is as for [`Store::query`], but never before the store's time.
     fn execute(&self, store: &Store, user: &User, now_ms: u64) -> Reply;
+
+    /// A read of release 0.1.0 whose reply the caller also accepts.
+    fn base_substitute(&self) -> Option<Query> {
+        None
+    }
 
     /// Like `execute`. A read whose work depends on the data overrides this and pays the budget.
     fn execute_within(&self, store: &Store, user: &User, now_ms: u64, _: &mut Budget) -> Reply {

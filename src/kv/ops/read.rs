@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::kv::ops::ReadOp;
 use crate::kv::ops::compat::with_query;
-use crate::kv::{Budget, Query, Reply, Scope, Store, User};
+use crate::kv::{Budget, Query, Reply, Scope, Store, User, View};
 
 /// A read that the store serves at once.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +40,14 @@ impl Read {
         self.is_listing() || matches!(self, Read::Extension(op) if op.scope().access().is_some())
     }
 
+    /// This read or its substitute, for a cluster or node that only has the reads of release 0.1.0.
+    pub(crate) fn to_query(&self) -> Option<Query> {
+        match self {
+            Read::Base(query) => Some(query.clone()),
+            Read::Extension(op) => op.base_substitute(),
+        }
+    }
+
     pub(in crate::kv) fn with_op<T>(&self, visit: impl FnOnce(&dyn ReadOp) -> T) -> T {
         match self {
             Read::Base(query) => with_query!(query, op => visit(&op)),
@@ -67,5 +75,12 @@ impl Store {
             Read::Base(query) => self.query(query, now_ms),
             Read::Extension(op) => op.execute_within(self, user, now_ms.max(self.time_ms), budget),
         }
+    }
+}
+
+impl View {
+    /// Executes a read that depends only on keys and values.
+    pub(crate) fn read_keys(&self, read: &Read, budget: &mut Budget) -> Reply {
+        self.keys_only().read_within(read, &User::ANONYMOUS, 0, budget)
     }
 }

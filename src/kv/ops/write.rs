@@ -93,13 +93,15 @@ impl Write {
         if level >= FeatureLevel::LATEST || level >= self.level() {
             return Ok(None);
         }
-        if let Some(feature) = self.mutation.feature().filter(|feature| feature.level > level) {
+        let mut lowered = self.clone();
+        lowered.mutation.substitute_base_reads();
+        if let Some(feature) = lowered.mutation.feature().filter(|feature| feature.level > level) {
             return Err(Unsupported::Needs(feature));
         }
         self.check_ownerless().map_err(Unsupported::Denied)?;
         Ok(Some(Write {
             user: User::ANONYMOUS,
-            ..self.clone()
+            ..lowered
         }))
     }
 

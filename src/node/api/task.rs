@@ -63,10 +63,7 @@ impl Task {
             }
             Task::Read(read, user, mode) => {
                 read.check_ownerless(&user).map_err(Reply::Error)?;
-                match read {
-                    Read::Base(query) => Some(Operation::Query(query, mode)),
-                    _ => None,
-                }
+                read.to_query().map(|query| Operation::Query(query, mode))
             }
             Task::SyncTime | Task::Replication(_) | Task::Inspect(_) => None,
         };

@@ -2,6 +2,7 @@
 
 mod admission;
 mod errors;
+mod inline_reads;
 mod read_queue;
 mod reads;
 mod router;

@@ -4,6 +4,7 @@ use arrayvec::ArrayVec;
 use bytes::Bytes;
 
 use super::admission::unavailable;
+use super::inline_reads::InlineReads;
 use super::read_queue::{Read, ReadKind, ReadQueue, WriteProgress};
 use crate::kv::{Code, Reply, TOGETHER};
 use crate::node::api::{Outcome, ReadMode, Views};
@@ -17,6 +18,7 @@ pub struct Reads {
     queue: ReadQueue,
     /// The position of the last write that followed a pending read of its connection.
     last_overlap: Option<u64>,
+    inline: InlineReads,
     views: Views,
     feeds: Feeds,
     freshness: Freshness,
@@ -27,6 +29,7 @@ impl Reads {
         Reads {
             queue: ReadQueue::default(),
             last_overlap: None,
+            inline: InlineReads::default(),
             views: Views::default(),
             feeds,
             freshness: Freshness::new(cx.options.request_timeout_ms, cx.raft.election_timeout_ms()),
@@ -84,6 +87,7 @@ impl Reads {
         confirmed: Vec<ReadReady>,
         writes: WriteProgress,
     ) {
+        self.inline.begin_iteration();
         for ready in confirmed {
             self.freshness.confirmed(ready);
             self.queue.confirmed(ready);
@@ -125,14 +129,19 @@ impl Reads {
         }
     }
 
-    fn serve(&self, cx: &Context, is_diverged: bool, read: Read) {
+    fn serve(&mut self, cx: &Context, is_diverged: bool, read: Read) {
         match read.kind {
-            ReadKind::Read(query, user) => read.local.reply(cx.store.read(&query, &user, cx.time_ms())),
-            ReadKind::View => read
-                .local
-                .reply_with(Outcome::View(self.views.take(&cx.store, &self.feeds))),
+            ReadKind::Read(query, user) => match self.inline.read(&cx.store, &query, &user, cx.time_ms()) {
+                Some(reply) => read.local.reply(reply),
+                None => read.local.reply_with(self.view(cx)),
+            },
+            ReadKind::View => read.local.reply_with(self.view(cx)),
             ReadKind::Feed(prefix, from) => self.start_feed(cx, is_diverged, prefix, from, read.local),
         }
+    }
+
+    fn view(&self, cx: &Context) -> Outcome {
+        Outcome::View(self.views.take(&cx.store, &self.feeds))
     }
 
     pub fn start_feed(

@@ -14,6 +14,7 @@ mod operation;
 pub(super) mod position;
 mod prelude;
 pub(super) mod sets;
+pub(super) mod sort;
 pub(super) mod sorted_algebra;
 pub(super) mod sorted_ranges;
 pub(super) mod sorted_sets;

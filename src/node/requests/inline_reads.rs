@@ -1,0 +1,42 @@
+//! Limits the time that the event loop spends on reading collections.
+//!
+//! A read that exceeds its small budget gets a view instead of a reply, and its connection runs it on another thread.
+
+use crate::kv::{Budget, Read, Reply, Store, User};
+
+/// The work of one read, as [`Budget`] measures it: about 250 lookups.
+const READ_WORK: usize = 256 << 10;
+
+/// The work of all reads in one iteration of the event loop. After that, each gets [`READ_MIN_WORK`].
+const ITERATION_WORK: usize = 32 << 20;
+const READ_MIN_WORK: usize = 4 << 10;
+
+/// This bounds the memory of a pipeline's replies, since larger ones are built one at a time.
+const REPLY_BYTES: usize = 32 << 10;
+
+#[derive(Debug, Default)]
+pub(super) struct InlineReads {
+    work: usize,
+    /// Seeds the random picks.
+    count: u64,
+}
+
+impl InlineReads {
+    pub(super) fn begin_iteration(&mut self) {
+        self.work = 0;
+    }
+
+    /// Returns `None` if the read is too large.
+    pub(super) fn read(&mut self, store: &Store, read: &Read, user: &User, now_ms: u64) -> Option<Reply> {
+        let work = if self.work < ITERATION_WORK {
+            READ_WORK
+        } else {
+            READ_MIN_WORK
+        };
+        self.count += 1;
+        let mut budget = Budget::new(work, REPLY_BYTES, self.count);
+        let reply = store.read_within(read, user, now_ms, &mut budget);
+        self.work += work - budget.work_left();
+        (!budget.is_exceeded()).then_some(reply)
+    }
+}
