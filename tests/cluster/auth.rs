@@ -52,7 +52,10 @@ fn the_file_is_read_again_and_holds_for_those_who_are_there() {
     assert_eq!(
         cluster.log_lines(
             1,
-            &["not reloaded", "auth.users[2].password_hash: found \"none\""]
+            &[
+                "not reloaded",
+                "auth.users[2].password_hash: found an invalid value (not shown)"
+            ]
         ),
         1
     );

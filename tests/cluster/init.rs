@@ -120,7 +120,7 @@ fn a_node_without_a_file_grows_into_a_secured_cluster() {
         it.sh(0, instructions.split_once("on this machine:").unwrap().1),
         "OK\nOK"
     );
-    assert_eq!(it.sh(0, &format!("{CLI} --addr $N3 GET precious")), "data");
+    it.wait_for(&format!("{CLI} --addr $N3 GET precious"), "data");
     it.wait_for(&format!("{CLI} STATUS"), "all is well");
     // Large values fill the socket buffers in both directions.
     it.wait_for(

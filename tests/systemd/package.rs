@@ -27,6 +27,12 @@ fn the_manual_leads_from_the_package_to_a_secured_cluster_and_back() {
     machines[0].sh(&init);
     deploy(&machines, "prod", &start);
     machines[0].wait_for(&check, "all is well");
+    for id in 2..=3 {
+        machines[0].wait_for(
+            &format!(". prod/admin.env; raftline cli --addr 10.0.0.{id} STATUS"),
+            "all is well",
+        );
+    }
     let denied = |command| machines[0].try_sh(command).unwrap_err();
     assert!(denied("raftline cli --ca prod/ca.pem GET a").contains("NOAUTH"));
     assert!(denied("raftline cli GET a").contains("requires TLS"));
