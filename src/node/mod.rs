@@ -2,7 +2,8 @@
 //!
 //! [`run`] runs a node, and callers submit requests through its [`Node`] handle. The [`Replica`] makes all decisions.
 //! It uses no sockets, files or clocks, so the simulator runs it unchanged. Each directory uses only earlier ones:
-//! `feeds`, `api`, `context`, `snapshot`, `cluster`, `integrity`, `requests`, `membership`, `diagnostics`,
+//! `feeds`, `api`, `context`, `snapshot`, `cluster`, `integrity`, `requests`, `scripts`,
+//! `membership`, `diagnostics`,
 //! `replica`, `runtime`.
 
 mod api;
@@ -15,10 +16,13 @@ mod membership;
 mod replica;
 mod requests;
 mod runtime;
+mod scripts;
 mod snapshot;
 
 #[cfg(test)]
-pub(crate) use self::{api::Views, feeds::Feeds, runtime::answer_loading};
+pub(crate) use self::{api::Views, feeds::Feeds, runtime::answer_loading, scripts::effects_of};
+#[doc(hidden)]
+pub use api::AnyOperation;
 pub use api::{
     Answer, Answers, HeldView, Member, MemberProgress, MembershipChange, Operation, Outcome, ReadMode,
     Request, Role, Stage, Stages, Stamp, Status, Submission, Versions,

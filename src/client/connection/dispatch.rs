@@ -444,9 +444,8 @@ impl<'a> Dispatcher<'a> {
 
     #[inline]
     fn write(&self, repeat: Repeat, mut mutation: Mutation) -> Task {
-        if let Some(caller) = mutation.caller_mut() {
-            caller.resp3 = self.session.resp3();
-            caller.grants = self.session.access().grants();
+        if let Some(script) = mutation.first_script_mut() {
+            script.grants = self.session.access().grants();
         }
         let dedup = match repeat {
             Repeat::No => None,

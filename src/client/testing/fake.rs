@@ -110,6 +110,12 @@ async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Dura
 }
 
 fn apply(store: &mut Store, feeds: &Feeds, write: &Write) -> Outcome {
+    if write.mutation().has_script() {
+        return match crate::node::effects_of(store, write, NOW_MS) {
+            Ok(effects) => apply(store, feeds, &effects),
+            Err(error) => Outcome::Reply(Reply::Error(error)),
+        };
+    }
     let reply = store.apply_write(store.applied() + 1, NOW_MS, write);
     feeds.record(store);
     Outcome::Reply(reply)

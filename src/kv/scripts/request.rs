@@ -30,15 +30,8 @@ pub(crate) struct ScriptRequest {
     pub(crate) source: Option<Bytes>,
     pub(crate) keys: Vec<Bytes>,
     pub(crate) args: Vec<Bytes>,
-    /// In a transaction only the first script has it, so that many short steps do not each repeat the ACL.
-    pub(in crate::kv) caller: Caller,
-}
-
-/// What the leader needs to know about the connection that sent a script.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Caller {
-    pub(crate) resp3: bool,
-    /// `None` on a node without `[auth]`.
+    /// The caller's permissions; `None` on a node without `[auth]`. Those of a transaction's first script apply to
+    /// all, so that many short steps do not each repeat them.
     pub(crate) grants: Option<Arc<Grants>>,
 }
 
@@ -50,10 +43,7 @@ impl ScriptRequest {
             keys: reader.field()?,
             args: reader.field()?,
             source: reader.field()?,
-            caller: Caller {
-                resp3: reader.field()?,
-                grants: reader.field()?,
-            },
+            grants: reader.field()?,
         })))
     }
 
@@ -86,14 +76,13 @@ impl Operation for ScriptRequest {
 
     fn size_hint(&self) -> usize {
         let lists = self.keys.size_hint() + self.args.size_hint();
-        self.id.len() + lists + self.source.size_hint() + self.caller.grants.size_hint()
+        self.id.len() + lists + self.source.size_hint() + self.grants.size_hint()
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
         self.encode_identity(out);
         self.source.encode(out);
-        self.caller.resp3.encode(out);
-        self.caller.grants.encode(out);
+        self.grants.encode(out);
     }
 }
 
@@ -120,16 +109,15 @@ impl Mutation {
     /// Whether it is a script request, or a transaction that contains one.
     #[inline]
     pub(crate) fn has_script(&self) -> bool {
-        self.caller().is_some()
+        self.first_script().is_some()
     }
 
-    /// The caller of its scripts, if it has any.
     #[inline]
-    pub(crate) fn caller(&self) -> Option<&Caller> {
+    pub(crate) fn first_script(&self) -> Option<&ScriptRequest> {
         match self {
-            Mutation::Script(request) => Some(&request.caller),
+            Mutation::Script(request) => Some(&**request),
             Mutation::Transaction { steps, .. } => steps.iter().find_map(|step| match step {
-                Statement::Write(Mutation::Script(request)) => Some(&request.caller),
+                Statement::Write(Mutation::Script(request)) => Some(&**request),
                 _ => None,
             }),
             Mutation::Base(_) | Mutation::Extension(_) => None,
@@ -137,11 +125,11 @@ impl Mutation {
     }
 
     #[inline]
-    pub(crate) fn caller_mut(&mut self) -> Option<&mut Caller> {
+    pub(crate) fn first_script_mut(&mut self) -> Option<&mut ScriptRequest> {
         match self {
-            Mutation::Script(request) => Some(&mut request.caller),
+            Mutation::Script(request) => Some(&mut **request),
             Mutation::Transaction { steps, .. } => steps.iter_mut().find_map(|step| match step {
-                Statement::Write(Mutation::Script(request)) => Some(&mut request.caller),
+                Statement::Write(Mutation::Script(request)) => Some(&mut **request),
                 _ => None,
             }),
             Mutation::Base(_) | Mutation::Extension(_) => None,

@@ -1,5 +1,6 @@
 //! The types that callers exchange with a node: requests, outcomes, status and latency metrics.
 
+mod any_operation;
 mod inspection;
 mod request;
 mod stages;
@@ -7,6 +8,7 @@ mod status;
 mod task;
 mod views;
 
+pub use any_operation::AnyOperation;
 pub(crate) use inspection::{Cursor, Cursors, Inspection};
 pub use request::{Answer, Answers, MembershipChange, Operation, Outcome, ReadMode, Request, Submission};
 pub use stages::{Stage, Stages, Stamp, WriteTimings};

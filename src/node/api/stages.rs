@@ -30,6 +30,11 @@ impl Stamp {
         Stamp(Some(Instant::now()))
     }
 
+    /// `None` if it is unset, in which case no clock is read.
+    pub(in crate::node) fn elapsed_micros(self) -> Option<u64> {
+        Some(self.0?.elapsed().as_micros() as u64)
+    }
+
     /// The nanoseconds until `later`: 0 if that is earlier, `None` if either is unset.
     pub(in crate::node) fn until(self, later: Stamp) -> Option<u64> {
         let took = later.0?.saturating_duration_since(self.0?);

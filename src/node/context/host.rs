@@ -47,6 +47,11 @@ pub trait Host {
     /// Measures free disk space, then notifies the replica.
     fn measure_free_space(&mut self);
 
+    /// Runs a slow script in the background. The replica polls for the result. The default runs it before returning.
+    fn run_script(&mut self, job: Box<dyn FnOnce() + Send>) {
+        job();
+    }
+
     /// Frees a replaced or flushed state in the background.
     fn discard(&mut self, garbage: Garbage);
 
@@ -87,7 +92,7 @@ pub trait Host {
     /// 128 random bits for the identity of a new cluster.
     fn mint_cluster_id(&mut self) -> [u8; 16];
 
-    /// The current instant, used only for latency metrics. Unset if the host does not measure.
+    /// The current instant, for latency metrics and the time slices of scripts. Unset if the host does not measure.
     fn stamp(&self) -> Stamp {
         Stamp::default()
     }

@@ -4,7 +4,9 @@ use bytes::Bytes;
 
 use super::Replica;
 use crate::kv::{self, Code, Reply, User};
-use crate::node::api::{InFlight, Operation, Outcome, ReadMode, Stage, Submission, Task, Tasks};
+use crate::node::api::{
+    Answers, AnyOperation, InFlight, Operation, Outcome, ReadMode, Stage, Stamp, Submission, Task, Tasks,
+};
 use crate::node::cluster::Replication;
 use crate::node::context::{Host, Local, Origin, PeerRequest, is_for_any_member, is_write};
 use crate::node::diagnostics::Probe;
@@ -39,6 +41,27 @@ impl<C> Replica<C> {
     /// until the node has caught up with the current term, because a snapshot would fail such reads.
     pub fn orders_pipelines(&self) -> bool {
         self.own_writes.is_active() && self.cx.has_applied_in_term()
+    }
+
+    /// Like [`Replica::submit`], for operations of any feature level with their tickets. For tests only.
+    #[doc(hidden)]
+    pub fn submit_any(
+        &mut self,
+        requests: Vec<(u64, AnyOperation)>,
+        answers: Answers,
+        host: &mut impl Host<CallId = C>,
+    ) {
+        let mut tasks = Tasks::from(Submission {
+            requests: Vec::new(),
+            answers,
+            at: Stamp::default(),
+        });
+        tasks.requests.extend(
+            requests
+                .into_iter()
+                .map(|(ticket, operation)| (ticket, operation.0)),
+        );
+        self.submit_tasks(tasks, host);
     }
 
     pub(in crate::node) fn submit_tasks(&mut self, submission: Tasks, host: &mut impl Host<CallId = C>) {

@@ -6,6 +6,7 @@
 mod apply;
 mod dispatch;
 mod events;
+mod scripts;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,7 @@ use crate::node::membership::{Changes, LeaderTasks, Roster};
 use crate::node::requests::{
     InboundStreams, OwnWrites, ParkedWrites, Proposal, Reads, ReservedMemory, Router, Transfers,
 };
+use crate::node::scripts::Scripts;
 use crate::node::snapshot::{Compaction, Conditions};
 use crate::raft::{Entry, Envelope, Index, Raft, ReadReady, Ready, Ticks};
 
@@ -50,6 +52,7 @@ pub struct Replica<C> {
     inbound: InboundStreams,
     paused: ParkedWrites<Proposal<C>>,
     reserved: ReservedMemory,
+    scripts: Scripts<C>,
     reads: Reads,
     transfers: Transfers<C>,
     roster: Roster,
@@ -89,6 +92,7 @@ impl<C> Replica<C> {
             own_writes: OwnWrites::new(&cx),
             inbound: InboundStreams::default(),
             paused: ParkedWrites::new(),
+            scripts: Scripts::new(),
             reserved: ReservedMemory::default(),
             reads: Reads::new(&cx, Feeds::new(cx.store.applied())),
             transfers: Transfers::new(),
@@ -149,7 +153,7 @@ impl<C> Replica<C> {
             self.reads.deadline(),
             self.changes.deadline(),
             self.verifications.deadline(),
-            self.expiry.deadline(cx),
+            self.scripts.deadline(cx).or_else(|| self.expiry.deadline(cx)),
             self.compaction.deadline(cx, self.conditions()),
             self.transfers.deadline(),
             Some(self.space.deadline(cx)),
@@ -191,14 +195,17 @@ impl<C> Replica<C> {
             self.leader_tasks.advance(cx, self.changes.is_waiting(), host);
             self.divergence.start_if_due(cx, feeds);
         }
-        self.expiry.advance(cx);
+        if !self.scripts.is_running() {
+            self.expiry.advance(cx);
+        }
+        let more_scripts = self.scripts.end_iteration(cx, host);
         self.failovers.advance(cx, feeds.broker());
         self.space.measure_if_due(cx, host);
         self.divergence.advance(cx, feeds, host);
         let conditions = self.conditions();
         let more_to_drop = self.compaction.advance(&mut self.cx, conditions, feeds, host);
         self.diagnostics.observe(&mut self.cx, &self.stages);
-        Ok(more_to_drop || self.cx.raft.has_more())
+        Ok(more_to_drop || more_scripts || self.cx.raft.has_more())
     }
 
     fn run_timers(&mut self, host: &mut impl Host<CallId = C>) {
@@ -210,6 +217,9 @@ impl<C> Replica<C> {
         self.router.notice_leader_change(&self.cx);
         self.router.time_out(&self.cx, host);
         self.reads.time_out(&mut self.cx);
+        if self.scripts.has_backlog() {
+            self.advance_scripts(host);
+        }
         self.retry_parked(host);
     }
 
@@ -300,7 +310,8 @@ impl<C> Replica<C> {
     }
 
     pub(in crate::node) fn pending(&self) -> usize {
-        let requests = self.transfers.len() + self.changes.len() + self.verifications.len();
+        let requests =
+            self.transfers.len() + self.scripts.len() + self.changes.len() + self.verifications.len();
         let writes = self.router.waiters().len() + self.own_writes.len() + self.paused.len();
         writes + self.reads.len() + requests + self.compaction.waiting()
     }

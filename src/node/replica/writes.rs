@@ -59,6 +59,7 @@ impl<C> Replica<C> {
     }
 
     pub(super) fn stop_writes(&mut self, host: &mut impl Host<CallId = C>) {
+        self.stop_scripts(host);
         while let Some(paused) = self.paused.pop_front() {
             self.turn_back(paused.write, paused.deadline, paused.proposer, host);
         }
@@ -140,6 +141,16 @@ impl<C> Replica<C> {
         proposer: Proposer<C>,
         host: &mut impl Host<CallId = C>,
     ) {
+        if write.mutation().has_script() || self.scripts.has_backlog() {
+            return self.schedule(
+                Proposal {
+                    write,
+                    deadline,
+                    proposer,
+                },
+                host,
+            );
+        }
         if let Err(proposer) = self.append(&write, self.cx.time_ms(), deadline, proposer, host) {
             self.turn_back(write, deadline, proposer, host);
         }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::clock::Clock;
 use super::persist::{Disk, Job};
+use super::script_worker::ScriptWorker;
 use super::snapshot_workers::SnapshotThreads;
 use crate::kv::{self, Code, Garbage, History, Reply, View};
 use crate::node::api::{Stamp, discard};
@@ -20,6 +21,7 @@ pub struct Io {
     pub clock: Clock,
     pub transport: Arc<Transport>,
     pub disk: Disk,
+    pub scripts: ScriptWorker,
     pub snapshots: SnapshotThreads,
 }
 
@@ -63,6 +65,10 @@ impl Host for Io {
 
     fn measure_free_space(&mut self) {
         self.disk.submit(Job::MeasureFreeSpace);
+    }
+
+    fn run_script(&mut self, job: Box<dyn FnOnce() + Send>) {
+        self.scripts.submit(job);
     }
 
     fn discard(&mut self, garbage: Garbage) {

@@ -8,6 +8,7 @@ mod health_check;
 mod io;
 mod persist;
 mod pressure;
+mod script_worker;
 mod snapshot_workers;
 mod startup;
 

@@ -10,6 +10,7 @@ use super::driver::Driver;
 use super::handle::{Queue, answer_loading};
 use super::io::{Io, random_bytes};
 use super::persist::{Disk, Job};
+use super::script_worker::ScriptWorker;
 use super::snapshot_workers::SnapshotThreads;
 use super::{NodeError, Options};
 use crate::kv::{History, Store};
@@ -78,6 +79,7 @@ pub async fn run_with(
         clock,
         transport,
         disk,
+        scripts: ScriptWorker::start().map_err(no_thread)?,
         snapshots,
     };
     let driver = Driver::new(replica, io, queue, events, done, snapshot_events, options.pulse);

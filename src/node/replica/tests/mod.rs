@@ -7,6 +7,7 @@ mod leases;
 mod levels;
 mod log_budget;
 mod once;
+mod scripts;
 mod snapshots;
 mod space;
 
@@ -65,6 +66,8 @@ struct Effects {
     disk: Disk,
     sent: Vec<Envelope>,
     persisting: bool,
+    /// Slow scripts, which run when the test decides.
+    scripts: Vec<Box<dyn FnOnce() + Send>>,
     /// What has become of snapshots.
     snapshots: Vec<SnapshotEvent>,
     /// The log on the disk begins after this entry, or a little earlier.
@@ -105,6 +108,7 @@ impl Effects {
             disk,
             sent: Vec::new(),
             persisting: false,
+            scripts: Vec::new(),
             snapshots: Vec::new(),
             dropped_upto: EntryId::default(),
             holds_snapshots: false,
@@ -190,6 +194,9 @@ impl Host for Effects {
     }
     fn measure_free_space(&mut self) {
         self.measured += 1;
+    }
+    fn run_script(&mut self, job: Box<dyn FnOnce() + Send>) {
+        self.scripts.push(job);
     }
     fn discard(&mut self, _: Garbage) {}
     fn call(&mut self, to: NodeId, term: Term, sequence: u64, order: Bytes, _: Ticks) -> bool {

@@ -1,0 +1,65 @@
+//! Lets the simulator submit the commands that the frozen [`Operation`] cannot express.
+
+use bytes::Bytes;
+
+use super::request::{Operation, ReadMode};
+use super::task::Task;
+use crate::kv::{Dedup, Error, Mutation, Statement, User, Write, err};
+
+/// An operation of any feature level. For tests only; not part of the stable API.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct AnyOperation(pub(in crate::node) Task);
+
+impl AnyOperation {
+    /// Parses a command of the state machine. `mode` applies if it is a read.
+    pub fn parse(args: &[&str], mode: ReadMode) -> Result<AnyOperation, Error> {
+        Ok(AnyOperation(match statement(args)? {
+            Statement::Write(mutation) => Task::Write(Write::new(mutation, None)),
+            Statement::Read(read) => Task::Read(read, User::ANONYMOUS, mode),
+        }))
+    }
+
+    /// Parses the commands between `MULTI` and `EXEC`.
+    pub fn transaction(commands: &[&[&str]]) -> Result<AnyOperation, Error> {
+        let steps = commands
+            .iter()
+            .map(|args| statement(args))
+            .collect::<Result<_, _>>()?;
+        let watched = Vec::new();
+        Ok(AnyOperation(Task::Write(Write::new(
+            Mutation::Transaction { watched, steps },
+            None,
+        ))))
+    }
+
+    /// Puts a parsed write under `ONCE`.
+    pub fn once(self, token: Bytes, window_ms: u64) -> AnyOperation {
+        self.with_dedup(Dedup::Once { token, window_ms })
+    }
+
+    /// Puts a parsed write under `SEQ`.
+    pub fn seq(self, session: u64, n: u64) -> AnyOperation {
+        self.with_dedup(Dedup::Seq { session, n })
+    }
+
+    fn with_dedup(self, dedup: Dedup) -> AnyOperation {
+        match &self.0 {
+            Task::Write(write) => {
+                AnyOperation(Task::Write(Write::new(write.mutation().clone(), Some(dedup))))
+            }
+            _ => self,
+        }
+    }
+}
+
+impl From<Operation> for AnyOperation {
+    fn from(operation: Operation) -> AnyOperation {
+        AnyOperation(operation.into())
+    }
+}
+
+fn statement(args: &[&str]) -> Result<Statement, Error> {
+    let words = args.iter().map(|arg| Bytes::copy_from_slice(arg.as_bytes()));
+    Statement::parse(&words.collect()).unwrap_or_else(|| Err(err("the state machine has no such command")))
+}

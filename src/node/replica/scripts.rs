@@ -1,0 +1,53 @@
+//! Passes scripts, and the writes behind them, through the scheduler into the log.
+
+use super::Replica;
+use crate::kv::Reply;
+use crate::node::cluster::lower;
+use crate::node::context::Host;
+use crate::node::requests::Proposal;
+use crate::node::scripts::Verdict;
+
+impl<C> Replica<C> {
+    pub(super) fn schedule(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
+        if let Err(error) = lower(&self.cx, &proposal.write, self.cx.log_level()) {
+            return self.reject(proposal.proposer, error, host);
+        }
+        if let Some((proposer, reply)) = self.scripts.push(proposal) {
+            self.reject(proposer, reply, host);
+        }
+        self.advance_scripts(host);
+    }
+
+    pub(super) fn advance_scripts(&mut self, host: &mut impl Host<CallId = C>) {
+        if !self.cx.raft.is_leader() || self.cx.raft.is_transferring() || self.is_diverged() {
+            return self.stop_scripts(host);
+        }
+        while let Some((proposal, verdict)) = self.scripts.next(&self.cx, self.reads.feeds().broker(), host) {
+            let Proposal {
+                write,
+                deadline,
+                proposer,
+            } = proposal;
+            let appended = match verdict {
+                Verdict::Append => self.append(&write, self.cx.time_ms(), deadline, proposer, host),
+                Verdict::Replace(effects, time_ms) => {
+                    self.append(&effects, time_ms, deadline, proposer, host)
+                }
+                Verdict::Reject(error) => {
+                    self.reject(proposer, Reply::Error(error), host);
+                    continue;
+                }
+            };
+            if let Err(proposer) = appended {
+                self.turn_back(write, deadline, proposer, host);
+            }
+        }
+    }
+
+    /// Returns the waiting writes to their senders, which retry them with the next leader.
+    pub(super) fn stop_scripts(&mut self, host: &mut impl Host<CallId = C>) {
+        while let Some(proposal) = self.scripts.pop() {
+            self.turn_back(proposal.write, proposal.deadline, proposal.proposer, host);
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Scripts: what they see, what is logged for them, and how slow ones are scheduled.
+
+use super::*;
+use crate::node::AnyOperation;
+
+type Inbox = mpsc::UnboundedReceiver<Answer>;
+
+const INCREMENT: &str = "local n = (redis.call('GET', 'n') or 0) + 1 redis.call('SET', 'n', n) return n";
+const SLOW: &str = "local n = redis.call('INCR', 'n') for _ = 1, 1e6 do end return n";
+
+fn command(args: &[&str]) -> AnyOperation {
+    AnyOperation::parse(args, ReadMode::Quorum).unwrap()
+}
+
+fn eval(source: &str) -> AnyOperation {
+    command(&["EVAL", source, "0"])
+}
+
+fn submit(world: &mut World, id: u64, operation: AnyOperation) -> Inbox {
+    let (answers, inbox) = mpsc::unbounded_channel();
+    let (replica, effects) = world.nodes.get_mut(&id).unwrap();
+    replica.submit_any(vec![(7, operation)], answers, effects);
+    inbox
+}
+
+fn call(world: &mut World, id: u64, operation: AnyOperation) -> Reply {
+    let mut inbox = submit(world, id, operation);
+    world.pass(50);
+    answer(&mut inbox).unwrap()
+}
+
+/// Node 1 leads.
+fn cluster(change: impl Fn(&mut Options) + 'static) -> World {
+    let (mut world, _) = World::with_leader(3, change);
+    world.transfer_to(1);
+    world.pass(100);
+    world
+}
+
+fn run_worker(world: &mut World, id: u64) {
+    world.pass(10);
+    let jobs = std::mem::take(&mut world.nodes.get_mut(&id).unwrap().1.scripts);
+    assert!(!jobs.is_empty());
+    jobs.into_iter().for_each(|job| job());
+    world.pass(10);
+}
+
+#[test]
+fn a_script_sees_all_earlier_writes_before_they_commit() {
+    let mut world = cluster(|options| options.max_pending = 1000);
+    let operation = |n: i64| match n {
+        _ if n < 200 || n % 3 == 0 => command(&["INCR", "n"]),
+        _ if n % 7 == 0 => eval(INCREMENT).once(n.to_string().into(), 1000),
+        _ => eval(INCREMENT),
+    };
+    let inboxes: Vec<Inbox> = (1..400).map(|n| submit(&mut world, 1, operation(n))).collect();
+    world.pass(100);
+    for (n, mut inbox) in (1..).zip(inboxes) {
+        assert_eq!(answer(&mut inbox), Some(Reply::Integer(n)));
+    }
+    assert_eq!(world.machine(1).applied(), world.machine(2).applied());
+}
+
+#[test]
+fn a_deposed_leader_reveals_nothing_and_forgets_its_speculation() {
+    let mut world = cluster(|_| {});
+    world.cut = vec![1];
+    let read = command(&["EVAL_RO", "return redis.call('GET', 'n')", "0"]);
+    let inboxes = [read, eval(INCREMENT)].map(|operation| submit(&mut world, 1, operation));
+    world.pass(4100);
+    for mut inbox in inboxes {
+        assert_eq!(code(answer(&mut inbox)), Some(Code::UnknownResult));
+    }
+    world.cut.clear();
+    world.pass(1000);
+    world.transfer_to(1);
+    assert_eq!(call(&mut world, 2, eval(INCREMENT)), Reply::Integer(1));
+}
+
+#[test]
+fn a_retry_in_flight_does_not_run_again_and_an_invalid_session_has_no_effect() {
+    let mut world = cluster(|_| {});
+    let once = || eval(INCREMENT).once("t".into(), 60_000);
+    let operations = [once(), once(), eval(INCREMENT).seq(99, 1), eval(INCREMENT)];
+    let inboxes = operations.map(|operation| submit(&mut world, 1, operation));
+    world.pass(50);
+    let [first, retry, invalid, last] = inboxes.map(|mut inbox| answer(&mut inbox));
+    assert_eq!([first, retry, last], [1, 1, 2].map(|n| Some(Reply::Integer(n))));
+    assert_eq!(code(invalid), Some(Code::NoSession));
+}
+
+#[test]
+fn writes_and_expiry_wait_for_a_slow_script_but_reads_do_not() {
+    let mut world = cluster(|_| {});
+    call(&mut world, 1, command(&["SET", "n", "10", "PX", "200"]));
+    let mut slow = submit(&mut world, 2, eval(SLOW));
+    let mut write = submit(&mut world, 2, command(&["SET", "k", "v"]));
+    assert_eq!(world.reply(3, get("n")), value("10"));
+    world.pass(500);
+    assert_eq!(answer(&mut write), None);
+    run_worker(&mut world, 1);
+    assert_eq!(answer(&mut slow), Some(Reply::Integer(11)));
+    assert_eq!(answer(&mut write), Some(Reply::Ok));
+    // The entry has the script's time. With a later one, its INCR would have created a key without a TTL.
+    assert_eq!(world.reply(3, get("n")), Reply::Nil);
+}
+
+#[test]
+fn a_slow_script_starts_again_if_the_log_grows_or_the_leader_changes() {
+    let mut world = cluster(|_| {});
+    let mut inbox = submit(&mut world, 3, eval(SLOW));
+    world.pass(10);
+    world.machine(1).cx.propose(&set("n", "5")).unwrap();
+    run_worker(&mut world, 1);
+    assert_eq!(answer(&mut inbox), Some(Reply::Integer(6)));
+
+    let inboxes = [SLOW, INCREMENT].map(|source| submit(&mut world, 3, eval(source)));
+    world.pass(10);
+    world.transfer_to(2);
+    run_worker(&mut world, 1);
+    run_worker(&mut world, 2);
+    assert_eq!(
+        inboxes.map(|mut inbox| answer(&mut inbox)),
+        [7, 8].map(|n| Some(Reply::Integer(n)))
+    );
+}
+
+#[test]
+fn many_endless_scripts_do_not_make_a_later_one_time_out() {
+    let mut world = cluster(|_| {});
+    let endless = || eval("redis.call('INCR', 'n') while true do end");
+    let mut inboxes: Vec<Inbox> = (0..20).map(|_| submit(&mut world, 2, endless())).collect();
+    let mut write = submit(&mut world, 2, eval(INCREMENT));
+    world.pass(2020);
+    assert_eq!(answer(&mut write), Some(Reply::Integer(1)));
+    assert_refused(&answer(&mut inboxes[0]).unwrap(), "time limit of 1000 ms");
+    assert_eq!(code(answer(&mut inboxes[19])), Some(Code::Busy));
+    // This returns only because the jobs were cancelled.
+    run_worker(&mut world, 1);
+}
+
+#[test]
+fn script_kill_works_through_a_follower_after_the_script_has_written() {
+    let mut world = cluster(|_| {});
+    let mut inbox = submit(&mut world, 2, eval(SLOW));
+    world.pass(10);
+    assert_eq!(call(&mut world, 2, command(&["SCRIPT", "KILL"])), Reply::Ok);
+    assert_refused(&answer(&mut inbox).unwrap(), "SCRIPT KILL");
+    assert_eq!(call(&mut world, 2, eval(INCREMENT)), Reply::Integer(1));
+}
+
+#[test]
+fn effects_over_a_limit_leave_no_trace() {
+    let mut world = cluster(|options| options.max_memory_bytes = 100);
+    let grow = eval("redis.call('INCR', 'n') redis.call('SETRANGE', 'k', 100, 'x')");
+    let [mut rejected, mut next] = [grow, eval(INCREMENT)].map(|operation| submit(&mut world, 1, operation));
+    world.pass(50);
+    assert_eq!(code(answer(&mut rejected)), Some(Code::Oom));
+    assert_eq!(answer(&mut next), Some(Reply::Integer(1)));
+
+    let large = "redis.call('INCR', 'n') for _ = 1, 20 do redis.pcall('SETRANGE', 'k', 4e6, 'x') end";
+    let mut inbox = submit(&mut world, 2, eval(large));
+    run_worker(&mut world, 1);
+    assert_refused(&answer(&mut inbox).unwrap(), "bytes of rewritten values");
+    assert_eq!(call(&mut world, 2, eval(INCREMENT)), Reply::Integer(2));
+}
+
+#[test]
+fn a_full_disk_admits_only_scripts_that_read_or_delete() {
+    let mut world = cluster(|_| {});
+    call(&mut world, 1, eval(INCREMENT));
+    (1..=3).rev().for_each(|id| world.free_space(id, 900));
+    world.pass(1100);
+    assert_eq!(
+        code(Some(call(&mut world, 2, eval(INCREMENT)))),
+        Some(Code::ReadOnly)
+    );
+    assert_eq!(
+        call(&mut world, 2, eval("return redis.call('GET', 'n')")),
+        value("1")
+    );
+    assert_eq!(
+        call(&mut world, 2, eval("return redis.call('DEL', 'n')")),
+        Reply::Integer(1)
+    );
+}
+
+#[test]
+fn scripts_need_feature_level_2() {
+    let mut world = World::new(3, |_| {});
+    world.legacy = vec![3];
+    world.wait_for_leader();
+    for leader in [1, 3] {
+        world.pass(1100);
+        world.transfer_to(leader);
+        assert_refused(&call(&mut world, 2, eval(SLOW)), "upgrade node 3");
+    }
+}

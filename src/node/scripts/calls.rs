@@ -1,0 +1,110 @@
+//! Serves `redis.call`: parses a command, checks the caller's permissions, and runs it on the draft.
+
+use bytes::Bytes;
+
+use super::timer::Timer;
+use crate::kv::{Args, CommandSpec, Draft, Error, Grants, Reply, Scope, Statement, Words, err};
+use crate::node::feeds::Broker;
+use crate::script;
+
+/// What one script can reach.
+pub struct Calls<'a, 'd> {
+    pub draft: &'a mut Draft<'d>,
+    pub timer: &'a mut Timer,
+    pub grants: Option<&'a Grants>,
+    pub broker: &'a Broker,
+    pub is_read_only: bool,
+}
+
+impl Calls<'_, '_> {
+    fn parse(&self, spec: &CommandSpec<Statement>, words: &Words) -> Result<Statement, Error> {
+        let not_allowed = || err("This Redis command is not allowed from script");
+        if !spec.takes(words.len()) {
+            return Err(wrong_arity());
+        }
+        if spec.group == "scripting" {
+            return Err(not_allowed());
+        }
+        let statement = (spec.parse)(&Args::new(spec, words)?)?;
+        self.authorize(spec, Some(&statement))?;
+        match &statement {
+            Statement::Write(write) if !write.may_be_step() => Err(not_allowed()),
+            Statement::Write(_) if self.is_read_only => {
+                Err(err("Write commands are not allowed from read-only scripts."))
+            }
+            _ => Ok(statement),
+        }
+    }
+
+    fn authorize(&self, spec: &CommandSpec<Statement>, statement: Option<&Statement>) -> Result<(), Error> {
+        let Some(grants) = self.grants else {
+            return Ok(());
+        };
+        grants.check_command(spec.name)?;
+        statement.map_or(Ok(()), |statement| grants.check_scope(statement.scope()))
+    }
+
+    fn execute(&mut self, statement: Statement) -> Result<Reply, Error> {
+        let Scope::Channel { name, is_sharded } = statement.scope() else {
+            return self.draft.execute(statement);
+        };
+        // The store knows no subscribers.
+        let receivers = self.broker.receivers(name, is_sharded);
+        self.draft
+            .execute(statement)
+            .map(|_| Reply::Integer(receivers as i64))
+    }
+
+    /// Runs a command that needs neither keys nor permissions.
+    fn stateless(&self, words: &Words) -> Option<Reply> {
+        Some(
+            match (words.get(0)?.to_ascii_uppercase().as_slice(), words.len()) {
+                (b"TIME", 1) => {
+                    let offset_micros = self.draft.store().clock_offset_ms().saturating_mul(1000);
+                    let now = self.timer.now_micros().saturating_add_signed(offset_micros);
+                    let parts = [now / 1_000_000, now % 1_000_000];
+                    Reply::List(parts.map(|part| Reply::Value(part.to_string().into())).into())
+                }
+                (b"PING", 1) => Reply::Text("PONG".into()),
+                (b"PING" | b"ECHO", 2) => Reply::Value(words.word(1)?),
+                (b"SELECT", 2) if words.get(1)? == b"0" => Reply::Ok,
+                (b"SELECT", 2) => Reply::Error(err("DB index is out of range")),
+                (b"TIME" | b"PING" | b"ECHO" | b"SELECT", _) => Reply::Error(wrong_arity()),
+                _ => return None,
+            },
+        )
+    }
+}
+
+impl script::Host for Calls<'_, '_> {
+    fn call(&mut self, args: Vec<Bytes>) -> Result<Reply, Error> {
+        let words = Words::from_iter(args);
+        let Some(spec) = Statement::spec(&words) else {
+            let unknown = || Reply::Error(err("Unknown Redis command called from script"));
+            return Ok(self.stateless(&words).unwrap_or_else(unknown));
+        };
+        match self.parse(spec, &words) {
+            Ok(statement) => self.execute(statement),
+            Err(error) => Ok(Reply::Error(error)),
+        }
+    }
+
+    fn is_permitted(&mut self, args: Vec<Bytes>) -> Option<bool> {
+        let words = Words::from_iter(args);
+        let Some(spec) = Statement::spec(&words) else {
+            return self.stateless(&words).map(|_| true);
+        };
+        Some(
+            self.authorize(spec, Statement::parse(&words)?.ok().as_ref())
+                .is_ok(),
+        )
+    }
+
+    fn interrupt(&mut self) -> Option<Error> {
+        self.timer.poll().err()
+    }
+}
+
+fn wrong_arity() -> Error {
+    err("Wrong number of args calling Redis command from script")
+}

@@ -1,0 +1,162 @@
+//! Turns a write with scripts into the entry that holds its effects.
+
+use super::calls::Calls;
+use super::timer::Timer;
+use crate::kv::{
+    Draft, Error, Grants, Mutation, Reply, ScriptAction, ScriptRequest, Statement, Store, Write, err,
+};
+use crate::node::feeds::Broker;
+use crate::script::{self, Flags, Invocation, Outcome, Sha};
+
+/// Returns the write to append after the entries that `store` reflects, or the limit that was exceeded.
+///
+/// Afterwards the store is either unchanged, or one entry ahead and valid only if that write is appended.
+pub fn evaluate(
+    store: &mut Store,
+    request: &Write,
+    broker: &Broker,
+    timer: &mut Timer,
+) -> Result<Write, Error> {
+    if request.retry_id().is_none() {
+        return run(store, request, broker, timer);
+    }
+    match store.script_retry(request, timer.time_ms()) {
+        Some(retry) => Ok(retry),
+        // Applying the entry also updates the reply cache, which may reject it. The store learns that from the log.
+        None => run(&mut store.clone(), request, broker, timer),
+    }
+}
+
+fn run(store: &mut Store, request: &Write, broker: &Broker, timer: &mut Timer) -> Result<Write, Error> {
+    let mut run = Run {
+        grants: request
+            .mutation()
+            .first_script()
+            .and_then(|script| script.grants.as_deref()),
+        broker,
+        draft: Draft::begin(store, request, timer.time_ms())?,
+        timer,
+    };
+    let reply = match request.mutation() {
+        Mutation::Script(script) => match run.script(script) {
+            Ok(reply) => reply,
+            Err(Failure::Rejected(error)) => return Ok(request.rejected(error)),
+            Err(Failure::Aborted(error)) => return Err(error),
+        },
+        Mutation::Transaction { watched, .. } if run.draft.has_changed(watched) => Reply::Nil,
+        transaction => {
+            let replies = transaction.steps().iter().map(|step| run.step(step));
+            Reply::List(replies.collect::<Result<_, _>>()?)
+        }
+    };
+    run.draft.finish(&reply)
+}
+
+enum Failure {
+    /// The script did not start.
+    Rejected(Error),
+    /// The whole write is discarded.
+    Aborted(Error),
+}
+
+struct Run<'a> {
+    draft: Draft<'a>,
+    timer: &'a mut Timer,
+    grants: Option<&'a Grants>,
+    broker: &'a Broker,
+}
+
+impl Run<'_> {
+    fn step(&mut self, step: &Statement) -> Result<Reply, Error> {
+        self.timer.poll()?;
+        let reply = match step {
+            Statement::Write(Mutation::Script(script)) => match self.script(script) {
+                Ok(reply) => reply,
+                Err(Failure::Rejected(error)) => Reply::Error(error),
+                Err(Failure::Aborted(error)) => return Err(error),
+            },
+            step => self.draft.execute(step.clone())?,
+        };
+        self.draft.charge_reply(&reply)?;
+        Ok(reply)
+    }
+
+    fn script(&mut self, request: &ScriptRequest) -> Result<Reply, Failure> {
+        if request.action == ScriptAction::Kill {
+            return Err(Failure::Rejected(not_busy()));
+        }
+        let Some(source) = request
+            .source
+            .as_ref()
+            .or_else(|| self.draft.store().script(&request.id))
+            .cloned()
+        else {
+            return Err(Failure::Rejected(Error::custom(
+                "NOSCRIPT No matching script. Please use EVAL.",
+            )));
+        };
+        let reply = self.call(request, &source)?;
+        let is_load = request.action == ScriptAction::Load;
+        self.draft
+            .cache(&request.id, source, is_load)
+            .map_err(Failure::Aborted)?;
+        Ok(reply)
+    }
+
+    fn call(&mut self, request: &ScriptRequest, source: &[u8]) -> Result<Reply, Failure> {
+        let flags = Flags::of(source).map_err(Failure::Rejected)?;
+        let is_read_only = request.action == ScriptAction::EvalReadOnly;
+        if is_read_only && flags.has_shebang && !flags.no_writes {
+            return Err(Failure::Rejected(err(
+                "Can not execute a script with write flag using *_ro command.",
+            )));
+        }
+        let mut calls = Calls {
+            draft: &mut self.draft,
+            timer: self.timer,
+            grants: self.grants,
+            broker: self.broker,
+            is_read_only: is_read_only || flags.no_writes,
+        };
+        let (sha, budget) = (Sha::from(request.id), calls.timer.budget());
+        if request.action == ScriptAction::Load {
+            // In a slice, compiling may fail only because the budget is small.
+            let failure = if calls.timer.is_slice() {
+                Failure::Aborted
+            } else {
+                Failure::Rejected
+            };
+            script::check(sha, source, budget, &mut calls).map_err(failure)?;
+            return Ok(Reply::Value(sha.to_string().into()));
+        }
+        let invocation = Invocation {
+            sha,
+            source,
+            keys: &request.keys,
+            args: &request.args,
+            seed: calls.timer.now_micros(),
+            budget,
+        };
+        match script::run(invocation, &mut calls) {
+            Outcome::Returned(reply) | Outcome::Failed(reply) => Ok(reply),
+            Outcome::Rejected(error) => Err(Failure::Rejected(error)),
+            Outcome::Aborted(error) => Err(Failure::Aborted(error)),
+        }
+    }
+}
+
+pub fn not_busy() -> Error {
+    Error::custom("NOTBUSY No scripts in execution right now.")
+}
+
+/// [`evaluate`] for a test that has no replica.
+#[cfg(test)]
+pub fn effects_of(store: &Store, request: &Write, time_ms: u64) -> Result<Write, Error> {
+    let timer = Timer::new(time_ms, Default::default(), Default::default());
+    evaluate(
+        &mut store.clone(),
+        request,
+        &Broker::default(),
+        &mut timer.until(Default::default()),
+    )
+}

@@ -1,0 +1,73 @@
+//! The state at the end of the leader's log: a copy of the applied state, plus the entries that are not applied yet.
+//!
+//! The copy reads those entries from the log only when a script needs it, so other writes do no work for it.
+
+use super::timer::Timer;
+use crate::kv::Store;
+use crate::node::context::{Context, Host};
+use crate::raft::{Index, Payload, Term, Ticks};
+
+/// How long a copy is reused. Reuse avoids copying the same tree nodes for each script, but an older copy shares less
+/// memory with the applied state.
+const MAX_AGE_MS: u64 = 250;
+
+/// A copy that is more entries behind the applied state is cheaper to replace than to update.
+const MAX_LAG: u64 = 256;
+
+#[derive(Debug, Default)]
+pub struct Speculation {
+    store: Option<Store>,
+    /// A leader never truncates its log, so the copy is valid for this whole term.
+    term: Term,
+    expires: Ticks,
+}
+
+impl Speculation {
+    /// Returns the state after the last entry, or `None` if the timer expired first. The next call then continues.
+    pub fn catch_up(&mut self, cx: &Context, timer: &mut Timer, host: &mut impl Host) -> Option<&mut Store> {
+        let log = cx.raft.log();
+        let oldest = cx.store.applied().saturating_sub(MAX_LAG).max(log.base().index.0);
+        if self.term != cx.raft.term() || self.store.as_ref().is_none_or(|store| store.applied() < oldest) {
+            self.discard(host);
+            (self.term, self.expires) = (cx.raft.term(), cx.now.ticks.after(MAX_AGE_MS));
+        }
+        let store = self.store.get_or_insert_with(|| cx.store.clone());
+        loop {
+            if let Some(garbage) = store.take_unrecorded_garbage() {
+                host.discard(garbage);
+            }
+            let index = store.applied() + 1;
+            match log.entry(Index(index)).map(|entry| &entry.payload) {
+                None => return Some(store),
+                Some(_) if timer.poll().is_err() => return None,
+                // The node stops when it has to apply an entry that it cannot decode.
+                Some(Payload::Command(bytes)) => drop(store.replay(index, bytes.clone()).ok()?),
+                Some(Payload::Noop | Payload::Membership(_)) => store.advance(index),
+            }
+        }
+    }
+
+    /// Discards the copy if it holds the effects of a script that did not get into the log.
+    pub fn discard_if_ahead(&mut self, cx: &Context, host: &mut impl Host) {
+        if self
+            .store
+            .as_ref()
+            .is_some_and(|store| store.applied() > cx.raft.log().last().index.0)
+        {
+            self.discard(host);
+        }
+    }
+
+    #[inline]
+    pub fn discard_if_old(&mut self, cx: &Context, host: &mut impl Host) {
+        if self.store.is_some() && self.expires <= cx.now.ticks {
+            self.discard(host);
+        }
+    }
+
+    fn discard(&mut self, host: &mut impl Host) {
+        if let Some(store) = self.store.take() {
+            host.discard(store.into());
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! A script's clock, and the limits of one run.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+use crate::kv::{Error, err};
+use crate::node::api::Stamp;
+use crate::script::Budget;
+
+/// How long a script may run on the event loop. No further script starts in an iteration that has used this much.
+pub const SLICE_MICROS: u64 = 4000;
+
+/// A few milliseconds of Lua. If the host has no clock, as in the simulator, this is what ends a slice.
+const SLICE_STEPS: u64 = 500_000;
+
+/// One instruction on a long string cannot be interrupted, so a slice gets little memory.
+const SLICE_MEMORY_BYTES: usize = 2 << 20;
+
+/// Minutes of Lua: on the worker, the time limit ends a script.
+const WORKER_STEPS: u64 = 1 << 36;
+
+/// The latest reply to `TIME`, in log time. Rate limiters use the microseconds as unique members of a sorted set, so
+/// the replies of a leader strictly increase.
+#[derive(Clone, Debug, Default)]
+pub struct LatestTime(Arc<AtomicU64>);
+
+/// Measures one run of a script.
+#[derive(Debug)]
+pub struct Timer {
+    /// The log time of the script's entry.
+    time_ms: u64,
+    latest: LatestTime,
+    started: Stamp,
+    /// The time until the first poll, in which an interpreter may have been created. It is not part of the slice.
+    setup_micros: Option<u64>,
+    /// Without this flag, the run ends after [`SLICE_MICROS`].
+    cancelled: Option<Arc<AtomicBool>>,
+}
+
+impl Timer {
+    pub fn new(time_ms: u64, latest: LatestTime, started: Stamp) -> Timer {
+        Timer {
+            time_ms,
+            latest,
+            started,
+            setup_micros: None,
+            cancelled: None,
+        }
+    }
+
+    /// Lets the script run until the flag is set.
+    pub fn until(self, cancelled: Arc<AtomicBool>) -> Timer {
+        Timer {
+            cancelled: Some(cancelled),
+            ..self
+        }
+    }
+
+    pub fn time_ms(&self) -> u64 {
+        self.time_ms
+    }
+
+    pub fn elapsed_micros(&self) -> u64 {
+        self.started.elapsed_micros().unwrap_or(0)
+    }
+
+    /// Log time for `TIME`.
+    pub fn now_micros(&self) -> u64 {
+        let now = self
+            .time_ms
+            .saturating_mul(1000)
+            .saturating_add(self.elapsed_micros());
+        let now = now.max(self.latest.0.load(Relaxed).saturating_add(1));
+        self.latest.0.fetch_max(now, Relaxed);
+        now
+    }
+
+    pub fn is_slice(&self) -> bool {
+        self.cancelled.is_none()
+    }
+
+    pub fn budget(&self) -> Budget {
+        let full = Budget {
+            steps: WORKER_STEPS,
+            ..Budget::default()
+        };
+        match self.is_slice() {
+            true => Budget {
+                steps: SLICE_STEPS,
+                memory_bytes: SLICE_MEMORY_BYTES,
+                ..full
+            },
+            false => full,
+        }
+    }
+
+    /// Fails if the run must end. No client sees the error: the scheduler runs the script again, or has replied.
+    pub fn poll(&mut self) -> Result<(), Error> {
+        let must_end = match &self.cancelled {
+            Some(cancelled) => cancelled.load(Relaxed),
+            None => {
+                let elapsed = self.elapsed_micros();
+                elapsed >= *self.setup_micros.get_or_insert(elapsed) + SLICE_MICROS
+            }
+        };
+        if must_end {
+            Err(err("the script was interrupted"))
+        } else {
+            Ok(())
+        }
+    }
+}
