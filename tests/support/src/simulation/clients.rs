@@ -10,12 +10,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use raftline::base::rng::Rng;
 use raftline::kv::{Code, Command, Condition, Moment, Query, Reply, SetAnswer, SetExpiry, Step};
-use raftline::node::{self, Answer, ReadMode, Request, Stamp, Submission};
+use raftline::node::{self, Answer, AnyOperation, ReadMode};
 use raftline::raft::{Index, NodeId};
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
 use crate::linearizable::{Action, Operation, Outcome};
 use crate::simulation::checker::certainly_written;
+use crate::simulation::node::Requests;
+use crate::simulation::scripts::{self, Pace};
 use crate::simulation::world::Theme;
 
 /// What a client waits for.
@@ -87,7 +89,9 @@ impl Waiting {
     /// What has no answer yet, for people.
     pub fn describe(&self) -> String {
         let asked = self.asked.values().map(|asked| match asked {
-            Asked::Register(wish) => format!("{:?} {} {:?}", wish.action, wish.key, wish.once),
+            Asked::Register(wish) => {
+                format!("{:?} {} {:?} {:?}", wish.action, wish.key, wish.once, wish.script)
+            }
             Asked::Lease => "LEASE GRANT".into(),
             Asked::Session => "SESSION OPEN".into(),
             Asked::Stream(value) => format!("{value} of a stream"),
@@ -116,6 +120,8 @@ struct Wish {
     key: String,
     action: Action,
     once: Option<Once>,
+    /// Set if it is sent as a script.
+    script: Option<Pace>,
     /// When it was asked first.
     since: u64,
 }
@@ -156,6 +162,10 @@ pub struct Clients {
     long_one_in: u64,
     /// They have a pair of keys beside the others: see [`PAIR`].
     pub have_pair: bool,
+    /// Whether some node has reached feature level 2.
+    pub has_level_2: bool,
+    /// From then on, one register operation in this many is a script; 0 is none.
+    scripts_one_in: u64,
     /// They let the leader be.
     pub spare_leader: bool,
     pub pause_us: u64,
@@ -191,6 +201,8 @@ impl Clients {
             },
             long_one_in: if theme == Theme::Disks { 2 } else { 8 },
             have_pair: false,
+            has_level_2: false,
+            scripts_one_in: [0, 2, 5][rng.below(3) as usize],
             spare_leader: false,
             pause_us: match theme {
                 Theme::Leaders => 5_000,
@@ -226,7 +238,7 @@ impl Clients {
     }
 
     /// What client `n` asks next of the node that it chose, while so much is committed. Its answers are waited for.
-    pub fn ask(&mut self, n: usize, nodes: &[u64], now: u64, committed: Index, rng: &mut Rng) -> Submission {
+    pub fn ask(&mut self, n: usize, nodes: &[u64], now: u64, committed: Index, rng: &mut Rng) -> Requests {
         let (answers, inbox) = mpsc::unbounded_channel();
         let (mut requests, mut asked) = (Vec::new(), BTreeMap::new());
         let again = std::mem::take(&mut self.list[n].again);
@@ -234,7 +246,7 @@ impl Clients {
         for _ in 0..if streams { STREAM_LEN } else { 0 } {
             self.values += 1;
             let value = self.values * 1_000_000;
-            requests.push(node::Operation::Write(stream(n, value)));
+            requests.push(node::Operation::Write(stream(n, value)).into());
             asked.insert(requests.len() as u64, Asked::Stream(value));
         }
         let fresh = if streams {
@@ -269,16 +281,14 @@ impl Clients {
                 },
                 _ => {
                     let wish = self.any_wish(n, now, rng);
-                    (request(&wish, rng), Asked::Register(wish))
+                    requests.push(request(&wish, rng));
+                    asked.insert(requests.len() as u64, Asked::Register(wish));
+                    continue;
                 }
             };
-            requests.push(operation);
+            requests.push(operation.into());
             asked.insert(requests.len() as u64, what);
         }
-        let requests = requests
-            .into_iter()
-            .zip(1..)
-            .map(|(operation, ticket)| Request { ticket, operation });
         let client = &mut self.list[n];
         client.waiting = Some(Waiting {
             node: client.node,
@@ -292,10 +302,9 @@ impl Clients {
             asked,
             written: BTreeMap::new(),
         });
-        Submission {
-            requests: requests.collect(),
+        Requests {
+            requests: (1..).zip(requests).collect(),
             answers,
-            at: Stamp::default(),
         }
     }
 
@@ -316,6 +325,7 @@ impl Clients {
             key,
             action,
             once,
+            script: (self.has_level_2 && rng.one_in(self.scripts_one_in)).then(|| Pace::any(rng)),
             since,
         }
     }
@@ -543,7 +553,22 @@ fn number(value: u64) -> Bytes {
     Bytes::from(value.to_string())
 }
 
-fn request(wish: &Wish, rng: &mut Rng) -> node::Operation {
+fn request(wish: &Wish, rng: &mut Rng) -> AnyOperation {
+    let Some(pace) = wish.script else {
+        return plain_request(wish, rng).into();
+    };
+    let script = match wish.key.as_str() {
+        PAIR => scripts::operation(wish.action, &["left", "right"], pace),
+        key => scripts::operation(wish.action, &[key], pace),
+    };
+    match wish.once {
+        None => script,
+        Some(Once::Token(token)) => script.once(number(token), WINDOW_MS),
+        Some(Once::Seq { session, n }) => script.seq(session, n),
+    }
+}
+
+fn plain_request(wish: &Wish, rng: &mut Rng) -> node::Operation {
     if wish.key == PAIR {
         return pair_request(wish, rng);
     }
@@ -651,6 +676,8 @@ fn judge(wish: &Wish, outcome: &node::Outcome) -> Outcome {
         (_, Reply::Error(error)) => match error.code {
             Code::UnknownResult => Outcome::Unknown,
             Code::ClusterDown | Code::TryAgain | Code::Busy | Code::ReadOnly => Outcome::Failed,
+            // A deposed leader may not know that the level has risen.
+            Code::Err if wish.script.is_some() && error.text.contains("feature level") => Outcome::Failed,
             _ => panic!("fitting answers: {action:?} was answered {error}"),
         },
         (Action::Set(_), Reply::Ok) => Outcome::Done(None),

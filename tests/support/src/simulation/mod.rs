@@ -9,4 +9,5 @@ mod disk;
 mod elections;
 mod network;
 mod node;
+mod scripts;
 pub mod world;

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use raftline::base::rng::Rng;
 use raftline::kv::{Garbage, View};
 use raftline::node::{
-    APPLY_WRITTEN_BYTES, Host, Loaded, Machine, MachineOptions, Now, Settings, Stamp, Submission,
+    APPLY_WRITTEN_BYTES, Answers, AnyOperation, Host, Loaded, Machine, MachineOptions, Now, Settings, Stamp,
+    Submission,
 };
 use raftline::raft::{
     self, Addresses, Batch, EntryId, Envelope, Index, Membership, NodeId, Raft, SnapshotHeader, Term, Ticks,
@@ -175,6 +176,28 @@ pub enum Input {
     },
 }
 
+/// A [`Submission`] that can hold any command.
+#[derive(Debug)]
+pub struct Requests {
+    /// Each with its ticket.
+    pub requests: Vec<(u64, AnyOperation)>,
+    pub answers: Answers,
+}
+
+impl From<Submission> for Requests {
+    fn from(
+        Submission {
+            requests, answers, ..
+        }: Submission,
+    ) -> Requests {
+        let requests = requests
+            .into_iter()
+            .map(|request| (request.ticket, request.operation.into()))
+            .collect();
+        Requests { requests, answers }
+    }
+}
+
 /// The effects of one turn, in their order.
 #[derive(Default)]
 pub struct Effects {
@@ -256,7 +279,7 @@ pub struct Process {
     effects: Effects,
     pub done: Vec<Done>,
     pub inputs: Vec<Input>,
-    pub submissions: Vec<Submission>,
+    pub submissions: Vec<Requests>,
     /// When the next turn is.
     pub turn_at: u64,
 }
@@ -536,7 +559,7 @@ impl Node {
             }
         }
         for submission in process.submissions.drain(..) {
-            machine.submit(submission, effects);
+            machine.submit_any(submission.requests, submission.answers, effects);
         }
         Ok(machine.work(effects).expect("an entry that can be read"))
     }

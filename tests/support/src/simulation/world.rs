@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;
 
 use raftline::base::rng::Rng;
-use raftline::node::{SnapshotEvent, Submission};
+use raftline::node::SnapshotEvent;
 use raftline::raft::{Envelope, Message, NodeId, RoleName, Term};
 use raftline::transport::{CallError, Members, Refusal, Release};
 
@@ -20,7 +20,7 @@ use crate::simulation::clients::Clients;
 use crate::simulation::disk::{Done, End, Job, Lane};
 use crate::simulation::elections::Elections;
 use crate::simulation::network::{Body, Closed, Network, Packet};
-use crate::simulation::node::{self, CallId, Effect, Input, Node, Setup, Version};
+use crate::simulation::node::{self, CallId, Effect, Input, Node, Requests, Setup, Version};
 
 mod faults;
 mod feeds;
@@ -76,7 +76,7 @@ enum Event {
     Submit {
         node: u64,
         boot: u64,
-        submission: Submission,
+        submission: Requests,
     },
     /// Answers reach a client, or the end of its connection.
     Collect(usize),
@@ -966,6 +966,7 @@ impl World {
             return self.after(MS, 50 * MS, Event::Client(n));
         };
         let committed = self.checker.invariants.commit_index();
+        self.clients.has_level_2 |= self.nodes[&id].required_level > 1;
         let submission = self.clients.ask(n, &nodes, now, committed, &mut self.rng);
         let node = &self.nodes[&id];
         // What is left of a pause is still to come.
@@ -983,11 +984,7 @@ impl World {
             )
         });
         // Together, or one after the other without waiting for answers.
-        let Submission {
-            requests,
-            answers,
-            at,
-        } = submission;
+        let Requests { requests, answers } = submission;
         let most = if self.rng.one_in(2) {
             requests.len().max(1)
         } else {
@@ -996,10 +993,9 @@ impl World {
         let (mut time, pause_us) = (now + 50, [100, 2 * MS, 50 * MS][self.rng.below(3) as usize]);
         let mut requests = requests.into_iter().peekable();
         while requests.peek().is_some() {
-            let submission = Submission {
+            let submission = Requests {
                 requests: requests.by_ref().take(most).collect(),
                 answers: answers.clone(),
-                at,
             };
             time += self.rng.below(pause_us);
             let node = id;

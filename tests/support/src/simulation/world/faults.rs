@@ -590,7 +590,7 @@ impl World {
             Event::Submit {
                 node,
                 boot,
-                submission,
+                submission: submission.into(),
             },
         );
     }

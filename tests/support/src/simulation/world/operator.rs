@@ -433,7 +433,7 @@ impl World {
             Event::Submit {
                 node,
                 boot,
-                submission,
+                submission: submission.into(),
             },
         );
     }

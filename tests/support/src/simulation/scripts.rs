@@ -1,0 +1,71 @@
+//! The register operations as scripts. Each reads the key and decides in Lua, so a script that sees a stale or
+//! uncommitted state makes the history nonlinearizable.
+
+use raftline::base::rng::Rng;
+use raftline::node::{AnyOperation, ReadMode};
+
+use crate::linearizable::Action;
+
+/// A conditional write that fails stores its value elsewhere, because the checker looks for every value in the log.
+const REGISTER: &str = "
+    local key, action, new, expected = KEYS[1], ARGV[1], ARGV[2], ARGV[3]
+    local old = redis.call('GET', key)
+    local function run()
+        if action == 'get' then return old end
+        if action == 'incr' then
+            redis.call('SET', key, (old or 0) + 1)
+            return (old or 0) + 1
+        end
+        local matches = expected == 'any' or expected == (old or 'absent')
+        if action == 'delete' then return matches and redis.call('DEL', key) or 0 end
+        local status = redis.call('SET', matches and key or 'rejected', new)
+        if action == 'exchange' then return old end
+        return matches and status
+    end
+    local result = run()
+    string.rep(string.rep('x', 1024), ARGV[4])
+    return result";
+
+/// How a script runs. A retry must use the same pace, because it is one of the arguments.
+#[derive(Clone, Copy, Debug)]
+pub enum Pace {
+    Fast,
+    /// It exceeds the memory of its slice after it has written, and runs again on the worker.
+    Slow,
+}
+
+impl Pace {
+    pub fn any(rng: &mut Rng) -> Pace {
+        if rng.one_in(8) { Pace::Slow } else { Pace::Fast }
+    }
+}
+
+/// A script for one key, or a transaction with a script for each of several keys.
+pub fn operation(action: Action, keys: &[&str], pace: Pace) -> AnyOperation {
+    let (name, new, expected) = match action {
+        Action::Get => ("get", 0, "any".into()),
+        Action::Incr => ("incr", 0, "any".into()),
+        Action::Set(new) => ("set", new, "any".into()),
+        Action::Create(new) => ("set", new, "absent".into()),
+        Action::Swap { old, new } => ("set", new, old.to_string()),
+        Action::Exchange(new) => ("exchange", new, "any".into()),
+        Action::Delete => ("delete", 0, "any".into()),
+        Action::DeleteIf(old) => ("delete", 0, old.to_string()),
+    };
+    let eval = if action == Action::Get { "EVAL_RO" } else { "EVAL" };
+    let kibibytes = match pace {
+        Pace::Fast => "0",
+        Pace::Slow => "2100",
+    };
+    let new = new.to_string();
+    let commands: Vec<[&str; 8]> = keys
+        .iter()
+        .map(|key| [eval, REGISTER, "1", key, name, &new, &expected, kibibytes])
+        .collect();
+    let commands: Vec<&[&str]> = commands.iter().map(|args| &args[..]).collect();
+    let parsed = match commands[..] {
+        [single] => AnyOperation::parse(single, ReadMode::Quorum),
+        _ => AnyOperation::transaction(&commands),
+    };
+    parsed.expect("a valid command")
+}
