@@ -233,7 +233,7 @@ impl Raft {
                 .deadline(self.now, self.log.last().index)
                 .min(self.disk_stall_at()),
         };
-        self.reads.deadline().map_or(role, |reads| reads.min(role))
+        self.read_deadline().map_or(role, |reads| reads.min(role))
     }
 
     /// Handles a message from a peer.

@@ -1,9 +1,11 @@
 //! Linearizable reads on any server, using ReadIndex (Diss. 6.4).
 //!
-//! A server has one request in flight to the leader, which may be itself, and batches new reads for the next. The
-//! leader records its commit index, starts a heartbeat round, and responds once a quorum confirms that round or a later
-//! one. This proves that no newer leader had committed anything when the request arrived. Requests that arrive during a
-//! round share the next one.
+//! A server batches its reads into requests to the leader, which may be itself. The leader records its commit index,
+//! starts a heartbeat round, and responds once a quorum confirms that round or a later one. This proves that no newer
+//! leader had committed anything when the request arrived. A response also serves the server's earlier requests.
+//!
+//! Requests and rounds are paced alike: the next one starts when none is in flight, or after a short interval. A fast
+//! network therefore gets large batches, and on a slow one a read does not wait for the previous round trip.
 //!
 //! Round and request IDs are never reused, so an old response cannot confirm a newer read. Reads have no side effects,
 //! so they are retried, across leaders, until the caller cancels them.
@@ -16,34 +18,47 @@ use super::quorum;
 use super::ready::ReadReady;
 use super::types::{Index, NodeId, Ticks};
 
+/// The limit on a server's requests in flight, and on a leader's rounds.
+const IN_FLIGHT_MAX: usize = 64;
+
 /// This server's own reads. Bounded by the caller's own bound on reads in flight.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     /// Tickets for the next request.
     waiting: Vec<u64>,
-    in_flight: Option<PendingRequest>,
+    /// Oldest first.
+    in_flight: VecDeque<PendingRequest>,
 }
 
-/// The ReadIndex request in flight.
+/// A ReadIndex request in flight.
 #[derive(Debug)]
 struct PendingRequest {
     id: u64,
+    sent_at: Ticks,
     /// When to retry.
     deadline: Ticks,
     tickets: Vec<u64>,
 }
 
 impl Reads {
-    /// Abandons the request in flight and queues its reads again.
+    /// Abandons the requests in flight and queues their reads again.
     pub fn retry(&mut self) {
-        if let Some(in_flight) = self.in_flight.take() {
-            self.waiting.extend(in_flight.tickets);
-        }
+        self.waiting
+            .extend(self.in_flight.drain(..).flat_map(|request| request.tickets));
     }
 
-    pub fn deadline(&self) -> Option<Ticks> {
-        self.in_flight.as_ref().map(|in_flight| in_flight.deadline)
+    /// When to send a request for the waiting reads, if there are any and the limit allows it.
+    fn next_request_at(&self) -> Option<Ticks> {
+        let last = self.in_flight.back().map(|request| request.sent_at);
+        next_start(self.in_flight.len(), last).filter(|_| !self.waiting.is_empty())
     }
+}
+
+/// When another request or round may start, given the number in flight and the start of the last one. The interval
+/// grows with their number, so that [`IN_FLIGHT_MAX`] of them span a round trip of almost 300 ms.
+fn next_start(in_flight: usize, last: Option<Ticks>) -> Option<Ticks> {
+    let interval_ms = 1 + in_flight as u64 / 8;
+    (in_flight < IN_FLIGHT_MAX).then(|| last.map_or(Ticks(0), |last| last.after(interval_ms)))
 }
 
 /// ReadIndex on the leader.
@@ -51,7 +66,7 @@ impl Reads {
 pub(super) struct Rounds {
     /// The last round started.
     latest: u64,
-    /// Each server's latest request that is waiting for a round. A server has only one in flight.
+    /// Each server's latest request that is waiting for a round.
     queued: BTreeMap<NodeId, ReadRequest>,
     /// Rounds in flight, oldest first.
     pending: VecDeque<Round>,
@@ -60,6 +75,7 @@ pub(super) struct Rounds {
 #[derive(Debug)]
 struct Round {
     number: u64,
+    started_at: Ticks,
     read_index: Index,
     requests: BTreeMap<NodeId, ReadRequest>,
 }
@@ -84,6 +100,12 @@ impl Rounds {
         self.latest
     }
 
+    /// When to start a round for the queued requests, if there are any and the limit allows it.
+    fn next_round_at(&self) -> Option<Ticks> {
+        let last = self.pending.back().map(|round| round.started_at);
+        next_start(self.pending.len(), last).filter(|_| !self.queued.is_empty())
+    }
+
     /// Starts a round without requests. Responses to it also confirm earlier rounds.
     pub fn start_next(&mut self) {
         self.latest += 1;
@@ -100,9 +122,27 @@ impl Raft {
     /// Cancels the reads with lower tickets.
     pub fn forget_reads_below(&mut self, ticket: u64) {
         self.reads.waiting.retain(|waiting| *waiting >= ticket);
-        if let Some(in_flight) = &mut self.reads.in_flight {
+        for in_flight in &mut self.reads.in_flight {
             in_flight.tickets.retain(|waiting| *waiting >= ticket);
         }
+    }
+
+    /// When a request or a round must be started or repeated.
+    pub(super) fn read_deadline(&self) -> Option<Ticks> {
+        let round = match &self.role {
+            Role::Leader(leader) => leader.rounds.next_round_at(),
+            Role::Follower(_) | Role::Candidate(_) => None,
+        };
+        // One that is already due is waiting for something other than time.
+        let starts = self
+            .reads
+            .next_request_at()
+            .into_iter()
+            .chain(round)
+            .filter(|at| *at > self.now);
+        starts
+            .chain(self.reads.in_flight.back().map(|request| request.deadline))
+            .min()
     }
 
     /// Sends a request for the waiting reads and, on the leader, starts a round for the queued requests.
@@ -115,13 +155,14 @@ impl Raft {
         };
         // Requests wait until the leader has committed in its term and so knows the commit index. They also wait during
         // a transfer, when it may already have been replaced.
-        let rounds = &leader.rounds;
-        if is_ready && leader.transfer.is_none() && rounds.pending.is_empty() && !rounds.queued.is_empty() {
+        let is_due = leader.rounds.next_round_at().is_some_and(|at| at <= self.now);
+        if is_ready && leader.transfer.is_none() && is_due {
             leader.start_round(self.now);
             let rounds = &mut leader.rounds;
             let requests = std::mem::take(&mut rounds.queued);
             rounds.pending.push_back(Round {
                 number: rounds.latest,
+                started_at: self.now,
                 read_index: commit_index,
                 requests,
             });
@@ -130,7 +171,7 @@ impl Raft {
     }
 
     fn request_read_index(&mut self) {
-        if self.reads.waiting.is_empty() || self.reads.in_flight.is_some() {
+        if self.reads.next_request_at().is_none_or(|at| at > self.now) {
             return;
         }
         let Some(leader) = self.leader() else {
@@ -138,8 +179,9 @@ impl Raft {
         };
         let id = self.next_number();
         let deadline = self.now.after(self.options.election_timeout_ms / 2);
-        self.reads.in_flight = Some(PendingRequest {
+        self.reads.in_flight.push_back(PendingRequest {
             id,
+            sent_at: self.now,
             deadline,
             tickets: std::mem::take(&mut self.reads.waiting),
         });
@@ -155,13 +197,13 @@ impl Raft {
         }
     }
 
-    /// Resends an overdue request with the same ID, so that a slow response to the original still counts.
+    /// Resends the latest request if it is overdue. It keeps its ID, so that a slow response to the original still counts.
     pub(super) fn retry_reads(&mut self) {
         let next = self.now.after(self.options.election_timeout_ms / 2);
         let overdue = self
             .reads
             .in_flight
-            .as_mut()
+            .back_mut()
             .filter(|in_flight| in_flight.deadline <= self.now);
         let Some(in_flight) = overdue else { return };
         in_flight.deadline = next;
@@ -250,8 +292,10 @@ impl Raft {
     }
 
     fn reads_confirmed(&mut self, id: u64, read_index: Index) {
-        if let Some(in_flight) = self.reads.in_flight.take_if(|in_flight| in_flight.id == id) {
-            let tickets = self.take_recovery_ticket(in_flight.tickets, read_index);
+        if let Some(last) = self.reads.in_flight.iter().position(|request| request.id == id) {
+            let served = self.reads.in_flight.drain(..=last);
+            let tickets = served.flat_map(|request| request.tickets).collect();
+            let tickets = self.take_recovery_ticket(tickets, read_index);
             let confirmed = tickets.into_iter().map(|ticket| ReadReady { ticket, read_index });
             self.ready_reads.extend(confirmed);
         }
