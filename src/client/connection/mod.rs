@@ -12,6 +12,7 @@ mod login;
 mod messages;
 mod monitor;
 mod output;
+mod overlap;
 mod pinning;
 mod pipeline;
 mod push;
@@ -253,7 +254,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             return;
         }
         self.dispatcher.refresh_access(&mut self.input);
-        self.pipeline.begin_batch();
+        self.pipeline.begin_batch(self.service.node.orders_pipelines());
         while self.pipeline.has_capacity()
             && let Some(mut request) = self.dispatcher.next_request(&mut self.input, &mut self.output)
         {

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use tokio::sync::mpsc;
 
+use super::overlap::Overlap;
 use super::request::{Continuation, State, Trace};
 use crate::client::commands::{Action, ConnectionAction, Kind};
 use crate::client::protocol::reply::{Encoding, Response};
@@ -36,6 +37,7 @@ pub(super) struct Pipeline {
     /// The size of the requests and replies in `slots`, without values that are shared with the store.
     bytes: usize,
     pending: Pending,
+    overlap: Overlap,
     batch: Vec<(u64, Task)>,
     /// The length of the last batch, which predicts the next.
     batch_len: usize,
@@ -47,7 +49,6 @@ pub(super) struct Pipeline {
 /// The incomplete requests that later ones may have to wait for.
 #[derive(Default)]
 struct Pending {
-    /// At most one of `writes` and `reads` is nonzero.
     writes: usize,
     reads: usize,
     exchanges: usize,
@@ -75,6 +76,7 @@ impl Pipeline {
             first_ticket: 0,
             bytes: 0,
             pending: Pending::default(),
+            overlap: Overlap::default(),
             batch: Vec::new(),
             batch_len: 0,
             sender,
@@ -136,13 +138,18 @@ impl Pipeline {
         };
         match action.kind() {
             _ if is_exclusive => self.pending.reads + self.pending.writes > 0,
-            Kind::Write => self.pending.reads > 0,
-            Kind::Read => self.pending.writes > 0,
+            Kind::Write => self.pending.reads > 0 && !self.overlap.admits(action),
+            Kind::Read => self.pending.writes > 0 && !self.overlap.admits(action),
             Kind::Local => false,
         }
     }
 
-    pub(super) fn begin_batch(&mut self) {
+    pub(super) fn begin_batch(&mut self, may_overlap: bool) {
+        let pending = InFlight {
+            reads: self.pending.reads > 0,
+            writes: self.pending.writes > 0,
+        };
+        self.overlap.begin_batch(may_overlap, self.first_ticket, pending);
         self.batch = Vec::with_capacity(self.batch_len);
     }
 
@@ -150,6 +157,7 @@ impl Pipeline {
     #[inline]
     pub(super) fn add_task(&mut self, task: Task, continuation: &Continuation) {
         let ticket = self.first_ticket + self.slots.len() as u64;
+        self.overlap.on_task(ticket, &task, continuation);
         self.batch.push((ticket, task));
         self.pending.feed |= matches!(continuation, Continuation::Feed(_));
         self.pending.watch |= matches!(continuation, Continuation::Watch(_));
@@ -170,7 +178,7 @@ impl Pipeline {
             requests,
             answers: self.sender.clone(),
             at: Stamp::default(),
-            in_flight: InFlight::default(),
+            in_flight: self.overlap.before_batch(),
         })
     }
 

@@ -211,13 +211,21 @@ impl Driver {
             self.replica.pending(),
             self.replica.context().options.max_pending,
         );
+        self.update_handles();
+        self.beat();
+        Ok(more)
+    }
+
+    /// Stores what connections read without a request.
+    fn update_handles(&self) {
         let clock_error_ms = wall_clock_error_ms(self.replica.context());
         self.queue.clock_error_ms.store(clock_error_ms, Ordering::Relaxed);
         let raft = &self.replica.context().raft;
         let leading_term = if raft.is_leader() { raft.term().0 } else { 0 };
         self.queue.leading_term.store(leading_term, Ordering::Relaxed);
-        self.beat();
-        Ok(more)
+        self.queue
+            .orders_pipelines
+            .store(self.replica.orders_pipelines(), Ordering::Relaxed);
     }
 
     /// Brings the parts of a status that come from outside the replica up to date.

@@ -1,6 +1,6 @@
 //! The handle through which callers submit requests, and the queue that the driver reads.
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -28,6 +28,7 @@ pub struct Node {
     clock_error_ms: Arc<AtomicI64>,
     /// The current term while this node leads, otherwise 0.
     leading_term: Arc<AtomicU64>,
+    orders_pipelines: Arc<AtomicBool>,
     versions: Arc<Mutex<Versions>>,
 }
 
@@ -41,6 +42,7 @@ pub struct Queue {
     pub(super) stages: Arc<Stages>,
     pub(super) clock_error_ms: Arc<AtomicI64>,
     pub(super) leading_term: Arc<AtomicU64>,
+    pub(super) orders_pipelines: Arc<AtomicBool>,
     versions: Arc<Mutex<Versions>>,
 }
 
@@ -77,6 +79,7 @@ impl Node {
             stages: Arc::clone(&stages),
             clock_error_ms: Arc::default(),
             leading_term: Arc::default(),
+            orders_pipelines: Arc::default(),
             versions: Arc::default(),
         };
         let queue = Queue {
@@ -87,6 +90,7 @@ impl Node {
             stages,
             clock_error_ms: Arc::clone(&node.clock_error_ms),
             leading_term: Arc::clone(&node.leading_term),
+            orders_pipelines: Arc::clone(&node.orders_pipelines),
             versions: Arc::clone(&node.versions),
         };
         (node, queue)
@@ -175,6 +179,11 @@ impl Node {
     /// This node's pub/sub subscribers.
     pub(crate) fn broker(&self) -> &Broker {
         &self.broker
+    }
+
+    /// See [`Replica::orders_pipelines`](crate::node::Replica::orders_pipelines).
+    pub(crate) fn orders_pipelines(&self) -> bool {
+        self.orders_pipelines.load(Ordering::Relaxed)
     }
 
     /// The current term, if this node believes that it leads.
