@@ -68,7 +68,8 @@ impl<'a> Draft<'a> {
         let write = match statement {
             Statement::Read(read) => {
                 let (user, now_ms) = (&self.request.user, self.store.time_ms);
-                return Ok(self.store.read_within(&read, user, now_ms, &mut self.reads));
+                let reply = self.store.read_within(&read, user, now_ms, &mut self.reads);
+                return check_budget(&self.reads).map(|()| reply);
             }
             Statement::Write(write) => write,
         };
@@ -82,6 +83,7 @@ impl<'a> Draft<'a> {
         }
         self.charge(&write)?;
         let reply = write.execute(self.store, &mut self.context);
+        check_budget(&self.context.budget)?;
         // A write that fails is logged too, because it may have removed an expired key.
         self.writes.push(write);
         Ok(reply)
@@ -197,6 +199,16 @@ fn min_bytes(reply: &Reply) -> usize {
         Reply::Text(text) | Reply::Error(Error { text, .. }) => text.len(),
         Reply::List(replies) => replies.iter().map(min_bytes).sum(),
         Reply::Ok | Reply::Integer(_) | Reply::Nil => 0,
+    }
+}
+
+fn check_budget(budget: &Budget) -> Result<(), Error> {
+    let text =
+        "the script's commands exceeded the limit on elements processed or returned; nothing was written";
+    if budget.is_exceeded() {
+        Err(err(text))
+    } else {
+        Ok(())
     }
 }
 
