@@ -38,6 +38,7 @@ mod reads;
 mod release;
 mod repeats;
 mod restores;
+mod scripts;
 mod slow_readers;
 mod snapshots;
 mod stalls;

@@ -194,6 +194,7 @@ impl Generator {
         match self.rng.below(40) {
             0 => return self.wrong(queueing),
             1 if !queueing => return self.walk(),
+            2..=4 => return self.script(),
             _ => {}
         }
         // What is queued is right, for what is wrong in it is refused at another time than in Redis.
@@ -216,6 +217,25 @@ impl Generator {
             }
         }
         command
+    }
+
+    /// Runs valid commands in one script, and returns their replies.
+    fn script(&mut self) -> Vec<Vec<u8>> {
+        const SOURCE: &str = "local replies, at = {}, 1 while ARGV[at] do \
+            table.insert(replies, redis.pcall(unpack(ARGV, at + 1, at + ARGV[at]))) at = at + ARGV[at] + 1 \
+            end return replies";
+        let mut script = words(&[if self.rng.one_in(8) { "EVAL_RO" } else { "EVAL" }, SOURCE, "0"]);
+        for _ in 0..self.rng.below(5) {
+            let command = match self.rng.below(4) {
+                0 => self.write(true),
+                1 => self.set(true),
+                2 => self.many(),
+                _ => vec![b"GET".to_vec(), self.key()],
+            };
+            script.push(command.len().to_string().into());
+            script.extend(command);
+        }
+        script
     }
 
     /// What no server takes, or nobody knows.
