@@ -3,7 +3,6 @@
 //! A script gets a short slice of the event loop. If it needs more, it starts again on the worker thread, while
 //! heartbeats and reads continue. Its result is valid only if the log has not grown, so other writes wait here.
 
-use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
@@ -13,16 +12,12 @@ use super::timer::{LatestTime, SLICE_MICROS, Timer};
 use crate::kv::{Code, Error, Mutation, Reply, ScriptAction, Store, Write, err};
 use crate::node::context::{Context, Host};
 use crate::node::feeds::Broker;
-use crate::node::requests::{Proposal, Proposer};
+use crate::node::requests::{ParkedWrites, Proposal, Proposer};
 use crate::raft::{EntryId, Ticks};
-
-/// The maximum size of the waiting writes. `limits.max_pending` bounds their number.
-const QUEUE_MAX_BYTES: usize = 64 << 20;
 
 #[derive(Debug)]
 pub struct Scripts<C> {
-    queue: VecDeque<Proposal<C>>,
-    queued_bytes: usize,
+    queue: ParkedWrites<Proposal<C>>,
     /// The progress of the first write in the queue.
     phase: Phase,
     speculation: Speculation,
@@ -64,8 +59,7 @@ pub enum Verdict {
 impl<C> Scripts<C> {
     pub fn new() -> Self {
         Scripts {
-            queue: VecDeque::new(),
-            queued_bytes: 0,
+            queue: ParkedWrites::new(),
             phase: Phase::New,
             speculation: Speculation::default(),
             latest_time: LatestTime::default(),
@@ -100,10 +94,9 @@ impl<C> Scripts<C> {
         if matches!(mutation, Mutation::Script(request) if request.action == ScriptAction::Kill) {
             return Some((queued.proposer, self.kill()));
         }
-        if self.queued_bytes >= QUEUE_MAX_BYTES {
+        if !self.queue.has_capacity() {
             return Some((queued.proposer, Reply::Error(busy())));
         }
-        self.queued_bytes += mutation.size_hint();
         self.queue.push_back(queued);
         None
     }
@@ -118,10 +111,8 @@ impl<C> Scripts<C> {
 
     /// Removes the first write, and interrupts it if it is running.
     pub fn pop(&mut self) -> Option<Proposal<C>> {
-        let queued = self.queue.pop_front()?;
-        self.queued_bytes -= queued.write.mutation().size_hint();
         self.phase = Phase::New;
-        Some(queued)
+        self.queue.pop_front()
     }
 
     /// Removes the first write if it is ready. The leader must append or reject it at once, and repeat the call until

@@ -53,9 +53,8 @@ impl<T: AsRef<Write>> ParkedWrites<T> {
     }
 
     fn count(&mut self, write: &Write) -> usize {
-        let mut encoded = Vec::new();
-        write.encode(&mut encoded);
-        self.bytes += encoded.len();
-        encoded.len()
+        let bytes = write.mutation().size_hint();
+        self.bytes += bytes;
+        bytes
     }
 }
