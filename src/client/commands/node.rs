@@ -28,7 +28,10 @@ pub(super) const SPECS: &[CommandSpec] = &[
             Ok(Action::Page(Page::Info(sections.collect())))
         }),
     spec("RAFT", -2, &[Flag::Admin], Keys::NONE)
-        .syntax("STATUS|MEMBERS|CLUSTER|EVENTS|ADD|PROMOTE|REMOVE|TRANSFER|SNAPSHOT|BACKUP|VERIFY|REBUILD|SYNCTIME|HELP")
+        .syntax(
+            "STATUS|MEMBERS|CLUSTER|EVENTS|ADD|PROMOTE|REMOVE|TRANSFER|SNAPSHOT|\
+             BACKUP|VERIFY|REBUILD|SYNCTIME|HELP",
+        )
         .summary("inspects and administers the cluster; see RAFT HELP")
         .subcommands(SUBCOMMANDS)
         .parser(raft),

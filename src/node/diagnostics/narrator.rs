@@ -49,17 +49,7 @@ impl Narrator {
                 let (kind, name) = ballot(phase);
                 (kind, None, format!("lost the {name} and became a follower"))
             }
-            Decision::Elected { voters } => {
-                let mut text = format!(
-                    "node {id} elected {}; votes from {}",
-                    self.delay(now),
-                    join(&voters)
-                );
-                if self.campaigns > 1 {
-                    text += &format!("; it took {} attempts", self.campaigns);
-                }
-                (Kind::Elected, None, text)
-            }
+            Decision::Elected { voters } => (Kind::Elected, None, self.explain(id, &voters, now)),
             Decision::Voted {
                 phase,
                 candidate,
@@ -93,6 +83,15 @@ impl Narrator {
                 )
             }
         }
+    }
+
+    fn explain(&self, winner: NodeId, voters: &[NodeId], now: Ticks) -> String {
+        let (delay, voters) = (self.delay(now), join(voters));
+        let mut text = format!("node {winner} elected {delay}; votes from {voters}");
+        if self.campaigns > 1 {
+            text += &format!("; it took {} attempts", self.campaigns);
+        }
+        text
     }
 
     fn delay(&self, now: Ticks) -> String {

@@ -87,10 +87,15 @@ impl Sampler {
     }
 }
 
-/// Ignores followers that have not acknowledged anything to this leader, because their position is unknown.
+/// A follower that has acknowledged nothing to this leader lacks at least the entries from its next index on.
 fn lag(cx: &Context) -> u64 {
     let others = cx.raft.membership().others(cx.raft.id());
-    let matched = others.filter_map(|id| Some(cx.raft.progress_of(id)?.match_index));
-    let slowest = matched.filter(|index| *index > Index(0)).min();
+    let followers = others.filter_map(|id| cx.raft.progress_of(id));
+    let slowest = followers
+        .map(|progress| match progress.match_index {
+            Index(0) => progress.next_index.prev(),
+            matched => matched,
+        })
+        .min();
     slowest.map_or(0, |index| cx.raft.commit_index().0.saturating_sub(index.0))
 }

@@ -51,7 +51,7 @@ function path(values, top) {
   const steps = values.map((value, x) => {
     if (value === null) return "";
     const point = `${x} ${(HEIGHT * (1 - value / top)).toFixed(1)}`;
-    return typeof values[x - 1] === "number" ? `L${point}` : `M${point}m-1 0h1`;
+    return typeof values[x - 1] === "number" ? `L${point}` : `M${point}H${Math.max(0, x - 1)}H${x}`;
   });
   return steps.join("");
 }

@@ -116,6 +116,10 @@ fn a_partition_is_seen_from_both_sides_and_does_not_flood_the_recorder() {
         view["leader"].as_u64().unwrap(),
         "after the last message from leader 1; votes",
     );
+    let live = cluster(&mut world, 2, Some(&mut Cursors::new()));
+    let leader = &live["members"][live["leader"].as_u64().unwrap() as usize - 1]["view"];
+    let sample = leader["history"]["samples"].as_array().unwrap().last().unwrap();
+    assert_ne!(sample["lag"], 0, "node 1 lacks the new leader's entries");
     world.cut.clear();
     world.pass(3000);
     assert_recorded(&mut world, 1, "replaced uncommitted entr");
