@@ -122,7 +122,7 @@ impl Ports {
         let reason = certificates.check_for_peers().err().or_else(|| {
             let reason = certificates.check_host(address?).err()?;
             Some(format!(
-                "{reason}; it must name the host of this member's peer address"
+                "{reason}; it must name this node's peer host (see cluster.members and RAFT MEMBERS)"
             ))
         })?;
         Some(format!("tls.peer.cert fails new connections: {reason}"))

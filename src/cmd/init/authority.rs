@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use time::OffsetDateTime;
-use x509_parser::pem::parse_x509_pem;
+use x509_parser::pem::Pem;
 
 use super::files::Files;
 use super::host::Host;
@@ -44,21 +44,21 @@ impl Authority {
     }
 
     pub(super) fn load(files: &Files, lifetime: Duration) -> anyhow::Result<Authority> {
-        let invalid = |name| format!("{} is not a valid PEM file", files.path(name).display());
-        let key = KeyPair::from_pem(&files.read(KEY_FILE)?).with_context(|| invalid(KEY_FILE))?;
+        let path = files.path(KEY_FILE).display().to_string();
+        let key = KeyPair::from_pem(&files.read(KEY_FILE)?)
+            .with_context(|| format!("{path} is not a valid PEM key"))?;
         let pem = files.read(CERTIFICATE_FILE)?;
-        let (_, section) = parse_x509_pem(pem.as_bytes())
-            .ok()
-            .with_context(|| invalid(CERTIFICATE_FILE))?;
-        let certificate = section
-            .parse_x509()
-            .ok()
-            .with_context(|| invalid(CERTIFICATE_FILE))?;
-        ensure!(
-            *certificate.public_key().subject_public_key.data == *key.public_key_raw(),
-            "{} is not the key of {CERTIFICATE_FILE}",
-            files.path(KEY_FILE).display()
-        );
+        // The file holds two CAs while one replaces the other.
+        let has_key = |section: &Pem| {
+            section
+                .parse_x509()
+                .is_ok_and(|ca| *ca.public_key().subject_public_key.data == *key.public_key_raw())
+        };
+        let section = Pem::iter_from_buffer(pem.as_bytes())
+            .map_while(Result::ok)
+            .find(has_key);
+        let section = section
+            .with_context(|| format!("{path} is not the key of any certificate in {CERTIFICATE_FILE}"))?;
         let issuer = Issuer::from_ca_cert_der(&section.contents.as_slice().into(), key)?;
         Ok(Authority {
             issuer,

@@ -8,7 +8,7 @@ use super::authority::{Authority, CERTIFICATE_FILE};
 use super::files::Files;
 use super::host::Host;
 use crate::client::PasswordHash;
-use crate::config::Settings;
+use crate::config::{Settings, is_name};
 
 pub(super) const ADMIN_FILE: &str = "admin.env";
 const CLUSTER_FILE: &str = "cluster.toml";
@@ -92,6 +92,11 @@ impl Cluster {
                 error.message()
             )
         })?;
+        ensure!(
+            is_name(&cluster.name),
+            "{CLUSTER_FILE}: {:?} is not a valid cluster name",
+            cluster.name
+        );
         cluster.users = files.read(USERS_FILE)?;
         let path = files.path(USERS_FILE).display().to_string();
         let text = format!(
