@@ -25,11 +25,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use clap::Parser;
-use raftline::base::mutant::{self, Mutant};
+use raftline::base::mutant;
 use support::simulation::world;
 
 #[path = "../tests/mutants/patch.rs"]
 mod patch;
+
+use patch::Bug;
 
 #[derive(Parser)]
 struct Arguments {
@@ -84,12 +86,12 @@ fn check(arguments: &Arguments) -> bool {
     std::panic::set_hook(Box::new(|info| LAST_PANIC.set(text_of(info.payload()))));
     (0..arguments.baseline).for_each(require_pass_without_bug);
     let rows = read_rows();
-    let is_wanted = |mutant: &Mutant| {
+    let is_wanted = |mutant: &Bug| {
         let only = arguments.only.as_deref().unwrap_or("");
         let is_done = arguments.resume && recorded_seed(&rows, *mutant).is_some();
-        !is_done && only.split(',').any(|part| format!("{mutant:?}").contains(part))
+        !is_done && only.split(',').any(|part| mutant.name.contains(part))
     };
-    let wanted: Vec<Mutant> = Mutant::ALL.iter().copied().filter(is_wanted).collect();
+    let wanted: Vec<Bug> = patch::bugs().into_iter().filter(is_wanted).collect();
     let start = Instant::now();
     let rows = search(&wanted, rows, arguments);
     let found = wanted
@@ -116,31 +118,35 @@ fn read_rows() -> Rows {
     text.lines().filter_map(row).collect()
 }
 
-fn recorded_seed(rows: &Rows, mutant: Mutant) -> Option<u64> {
-    let row = rows.get(&format!("{mutant:?}"))?;
+fn recorded_seed(rows: &Rows, mutant: Bug) -> Option<u64> {
+    let row = rows.get(mutant.name)?;
     row.rsplit('|').nth(1)?.trim().parse().ok()
 }
 
 /// Searches for the bugs in parallel and returns the updated rows.
-fn search(wanted: &[Mutant], rows: Rows, arguments: &Arguments) -> Rows {
+fn search(wanted: &[Bug], rows: Rows, arguments: &Arguments) -> Rows {
     let next = AtomicUsize::new(0);
     let rows = Mutex::new(rows);
     let work = || {
         while let Some(&mutant) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
             let start = Instant::now();
+            let Bug {
+                name,
+                area,
+                description,
+            } = mutant;
             let recorded = recorded_seed(&rows.lock().unwrap(), mutant);
             let (property, seed) = match find(mutant, recorded, arguments) {
                 Ok((property, seed)) => (property, seed.to_string()),
                 Err(runs) => (String::new(), format!("missed in {runs}")),
             };
             println!(
-                "{mutant:?}: {seed}, {:.1} s: {property}",
+                "{name}: {seed}, {:.1} s: {property}",
                 start.elapsed().as_secs_f64()
             );
-            let (area, description) = mutant.describe();
-            let row = format!("| {mutant:?} | `{area}` | {description} | {property} | {seed} |");
+            let row = format!("| {name} | `{area}` | {description} | {property} | {seed} |");
             let mut rows = rows.lock().unwrap();
-            rows.insert(format!("{mutant:?}"), row);
+            rows.insert(name.into(), row);
             if arguments.resume || arguments.only.is_none() {
                 std::fs::write(TABLE, table(&rows)).expect("failed to write the table");
             }
@@ -155,8 +161,8 @@ fn search(wanted: &[Mutant], rows: Rows, arguments: &Arguments) -> Rows {
 }
 
 /// Returns the check that caught the bug and the seed, or else the number of runs tried.
-fn find(mutant: Mutant, recorded: Option<u64>, arguments: &Arguments) -> Result<(String, u64), u64> {
-    mutant::choose(Some(mutant));
+fn find(mutant: Bug, recorded: Option<u64>, arguments: &Arguments) -> Result<(String, u64), u64> {
+    mutant::choose_named(Some(mutant.name));
     let start = Instant::now();
     let others = (0..arguments.seeds)
         .filter(|seed| Some(*seed) != recorded)
@@ -202,10 +208,7 @@ fn table(rows: &Rows) -> String {
          | Bug | Module | Description | Failed check | Seed |\n\
          | --- | --- | --- | --- | --- |\n"
     );
-    for row in Mutant::ALL
-        .iter()
-        .filter_map(|mutant| rows.get(&format!("{mutant:?}")))
-    {
+    for row in patch::bugs().iter().filter_map(|mutant| rows.get(mutant.name)) {
         text.push_str(row);
         text.push('\n');
     }

@@ -1,7 +1,8 @@
 //! The catalog of deliberate bugs that test the simulator, and the switch that selects one.
 //!
 //! The bugs themselves are in `tests/mutants/`. `examples/mutants.rs` injects them into a copy of the source tree, each
-//! guarded by [`is`]. Selecting a bug affects only that copy, and only with the `mutants` feature.
+//! behind a switch. Selecting a bug affects only that copy, and only with the `mutants` feature.
+//! [`Mutant`] lists the bugs of release 0.1.0. Later ones are described beside their replacements and selected by name.
 
 macro_rules! mutants {
     ($($name:ident $area:literal $what:literal,)*) => {
@@ -14,6 +15,13 @@ macro_rules! mutants {
         impl Mutant {
             /// Every mutant.
             pub const ALL: &[Mutant] = &[$(Mutant::$name),*];
+
+            /// The name of the bug in `tests/mutants/`.
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Mutant::$name => stringify!($name),)*
+                }
+            }
 
             /// Returns the affected module and a description of the bug.
             pub const fn describe(self) -> (&'static str, &'static str) {
@@ -113,38 +121,41 @@ mod chosen {
 
 #[cfg(feature = "mutants")]
 mod chosen {
-    use std::cell::Cell;
+    use std::cell::RefCell;
 
     use super::Mutant;
 
     thread_local! {
-        static CHOSEN: Cell<Option<Mutant>> = Cell::new(named_in_environment());
-    }
-
-    /// Supports `MUTANT=VoteTwice cargo test --lib --features mutants` in the patched copy.
-    fn named_in_environment() -> Option<Mutant> {
-        let name = std::env::var("MUTANT").ok()?;
-        Mutant::ALL
-            .iter()
-            .copied()
-            .find(|mutant| format!("{mutant:?}") == name)
+        /// Supports `MUTANT=VoteTwice cargo test --lib --features mutants` in the patched copy.
+        static CHOSEN: RefCell<Option<String>> = RefCell::new(std::env::var("MUTANT").ok());
     }
 
     /// Whether this bug is selected on this thread.
     #[inline]
     pub fn is(mutant: Mutant) -> bool {
-        CHOSEN.get() == Some(mutant)
+        is_named(mutant.name())
+    }
+
+    /// Whether the bug with this name is selected on this thread.
+    #[inline]
+    pub fn is_named(name: &str) -> bool {
+        CHOSEN.with_borrow(|chosen| chosen.as_deref() == Some(name))
     }
 
     /// Selects a bug for the current thread, or none.
     pub fn choose(mutant: Option<Mutant>) {
-        CHOSEN.set(mutant);
+        choose_named(mutant.map(Mutant::name));
+    }
+
+    /// Like [`choose`], for any bug in `tests/mutants/`.
+    pub fn choose_named(name: Option<&str>) {
+        CHOSEN.set(name.map(String::from));
     }
 }
 
-#[cfg(feature = "mutants")]
-pub use chosen::choose;
 pub use chosen::is;
+#[cfg(feature = "mutants")]
+pub use chosen::{choose, choose_named, is_named};
 
 /// Returns `wrong` if this bug is selected, otherwise `right`.
 #[inline(always)]

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raftline::kv::{Command, decode_entry, encode_entry};
+use raftline::kv::{Command, LogEntry, encode_entry};
 use raftline::raft::{Batch, NodeId, Payload};
 use raftline::storage::fs::RealFs;
 use raftline::storage::{Options, Storage};
@@ -250,8 +250,8 @@ fn falsify(cluster: &Cluster, id: u64) {
         let Payload::Command(bytes) = &mut entry.payload else {
             return None;
         };
-        let (time_ms, command) = decode_entry(bytes.clone()).ok()?;
-        let Command::Set { .. } = command else {
+        let (time_ms, entry) = LogEntry::decode(bytes.clone()).ok()?;
+        let Command::Set { .. } = entry.command()? else {
             return None;
         };
         let wrong = Command::MultiSet {

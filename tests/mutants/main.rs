@@ -5,23 +5,26 @@ mod patch;
 
 use std::collections::BTreeSet;
 
-use raftline::base::mutant::Mutant;
-
 #[test]
 fn every_mutant_applies() {
     let sources: Vec<u8> = patch::patched_tree().into_values().flatten().collect();
     let sources = String::from_utf8_lossy(&sources);
-    for mutant in Mutant::ALL {
+    for patch::Bug {
+        name,
+        area,
+        description,
+    } in patch::bugs()
+    {
         assert!(
-            sources.contains(&format!("Mutant::{mutant:?})")),
-            "{mutant:?} has no replacement"
+            sources.contains(&format!("is_named({name:?})")),
+            "{name} ({area}: {description}) has no replacement"
         );
     }
 }
 
 #[test]
 fn every_replacement_is_switched_by_a_known_mutant() {
-    let known: BTreeSet<String> = Mutant::ALL.iter().map(|mutant| format!("{mutant:?}")).collect();
+    let known: BTreeSet<&str> = patch::bugs().iter().map(|bug| bug.name).collect();
     for patch::Replacement { mutant, template, .. } in patch::replacements() {
         assert!(known.contains(mutant), "{mutant} is unknown");
         assert!(template.contains("$ON"), "{mutant} is always active");

@@ -1,4 +1,4 @@
-//! Injects the bugs of `base::mutant` into a copy of the source tree.
+//! Injects deliberate bugs into a copy of the source tree.
 //!
 //! The `.txt` files beside this one describe each bug as one or more replacements, which are applied in order:
 //!
@@ -11,6 +11,7 @@
 //! The first line names the mutant and a file or directory. The anchor (`-`) must occur there exactly once. Whitespace
 //! and commas are ignored, so reformatting does not break it. In the replacement (`+`, one or more lines), `$0` is the
 //! matched text and `$ON` is true while the mutant is selected. One build therefore serves all mutants.
+//! A bug that `base::mutant::Mutant` does not list has a description (`=`) on its second line.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,8 +19,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
+use raftline::base::mutant::Mutant;
+
 pub const ROOT: &str = env!("CARGO_MANIFEST_DIR");
-const DEFINITIONS: [&str; 2] = [include_str!("raft.txt"), include_str!("node.txt")];
+const DEFINITIONS: &[&str] = &[
+    include_str!("raft.txt"),
+    include_str!("node.txt"),
+    include_str!("requests.txt"),
+];
 const COPIED: [&str; 11] = [
     "Cargo.toml",
     "Cargo.lock",
@@ -37,6 +44,34 @@ const COPIED: [&str; 11] = [
 /// File contents by relative path.
 type Tree = BTreeMap<PathBuf, Vec<u8>>;
 
+#[derive(Clone, Copy)]
+pub struct Bug {
+    pub name: &'static str,
+    pub area: &'static str,
+    pub description: &'static str,
+}
+
+pub fn bugs() -> Vec<Bug> {
+    let listed = Mutant::ALL.iter().map(|mutant| {
+        let (area, description) = mutant.describe();
+        Bug {
+            name: mutant.name(),
+            area,
+            description,
+        }
+    });
+    let lines = DEFINITIONS.iter().flat_map(|text| text.lines());
+    let described = lines.clone().zip(lines.skip(1)).filter_map(|(heading, line)| {
+        let (name, scope) = heading.split_once(" src/")?;
+        Some(Bug {
+            name,
+            area: scope.trim_end_matches(".rs"),
+            description: line.strip_prefix("= ")?,
+        })
+    });
+    listed.chain(described).collect()
+}
+
 pub struct Replacement {
     pub mutant: &'static str,
     scope: &'static str,
@@ -49,7 +84,7 @@ pub fn replacements() -> Vec<Replacement> {
     let mut heading = None;
     for line in DEFINITIONS.iter().flat_map(|text| text.lines()) {
         match line.split_once(' ') {
-            Some(("#", _)) => {}
+            Some(("#" | "=", _)) => {}
             Some(("-", anchor)) => {
                 let (mutant, scope) = heading.expect("an anchor follows a mutant's name");
                 all.push(Replacement {
@@ -87,7 +122,7 @@ impl Replacement {
             ));
         };
         let text = tree.get_mut(path).unwrap();
-        let switch = format!("crate::base::mutant::is(crate::base::mutant::Mutant::{mutant})");
+        let switch = format!("crate::base::mutant::is_named({mutant:?})");
         let matched = str::from_utf8(&text[range.clone()]).unwrap();
         let code = template.replace("$ON", &switch).replace("$0", matched);
         text.splice(range.clone(), code.into_bytes());
