@@ -52,9 +52,10 @@ impl Waiting {
     pub fn hear(&mut self, applied: Index) {
         while let Ok(answer) = self.inbox.try_recv() {
             let asked = self.asked.get(&answer.ticket);
+            // A script reads the leader's state, not this node's.
             let is_read = matches!(
                 asked,
-                Some(Asked::Register(wish)) if wish.action == Action::Get
+                Some(Asked::Register(wish)) if wish.action == Action::Get && wish.script.is_none()
             );
             let is_shown = matches!(
                 &answer.outcome,
