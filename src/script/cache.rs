@@ -7,7 +7,7 @@ use mlua::{Function, Lua, RegistryKey};
 use super::sha::Sha;
 
 const SCRIPTS_MAX: usize = 1024;
-pub(super) const CACHE_BYTES_MAX: usize = 8 << 20;
+const CACHE_BYTES_MAX: usize = 8 << 20;
 
 /// Evicts the oldest script first.
 #[derive(Default)]
@@ -19,6 +19,10 @@ pub(super) struct Cache {
 }
 
 impl Cache {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(super) fn get(&self, lua: &Lua, sha: Sha) -> mlua::Result<Option<Function>> {
         self.functions
             .get(&sha)

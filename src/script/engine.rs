@@ -6,7 +6,7 @@ use std::rc::Rc;
 use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
 
 use super::api::{Budget, Host, Invocation, Outcome};
-use super::cache::{CACHE_BYTES_MAX, Cache};
+use super::cache::Cache;
 use super::flags::Flags;
 use super::library::Libraries;
 use super::runtime::{Compiler, Context, Fallible, Limit, c_text, to_reply};
@@ -16,10 +16,10 @@ use crate::kv::{Error, Reply};
 const CHUNK_NAME: &str = "@user_script";
 /// How many stack frames are searched for the line that failed.
 const FRAMES_MAX: usize = 16;
-/// A heap of this size is collected as soon as the script has ended.
-const IDLE_BYTES_MAX: usize = 2 * CACHE_BYTES_MAX;
+/// The heap that an idle engine may keep besides its cache.
+const IDLE_BYTES_MAX: usize = 4 << 20;
 
-/// Its methods return `Err` when the script is aborted. The engine must then be dropped.
+/// Its methods return `Err` when the script is aborted.
 pub(super) struct Engine {
     context: Rc<Context>,
     compiler: Compiler,
@@ -95,7 +95,6 @@ impl Engine {
             Ok((_, code)) => code,
             Err(error) => return Ok(Err(error)),
         };
-        self.release_memory()?;
         let compiled = self.context.metered(&self.lua, budget, || {
             self.compiler
                 .compile(&self.lua, &self.context, code, CHUNK_NAME.as_bytes())
@@ -123,13 +122,11 @@ impl Engine {
         let (returned, value): (bool, Value) = self.context.metered(&self.lua, invocation.budget, || {
             Ok(self.xpcall.call((function, &self.locate))?)
         })?;
-        let outcome = if returned {
+        Ok(if returned {
             Outcome::Returned(to_reply(&self.context, value, self.libraries.is_resp3())?)
         } else {
             Outcome::Failed(self.error_reply(value, invocation)?)
-        };
-        self.release_memory()?;
-        Ok(outcome)
+        })
     }
 
     fn error_reply(&self, error: Value, invocation: &Invocation<'_>) -> Fallible<Reply> {
@@ -152,13 +149,10 @@ impl Engine {
         Ok(Reply::Error(Error::custom(text)))
     }
 
-    fn release_memory(&self) -> mlua::Result<()> {
-        if self.lua.used_memory() > IDLE_BYTES_MAX {
-            self.globals.raw_set("KEYS", false)?;
-            self.globals.raw_set("ARGV", false)?;
-            self.lua.gc_collect()?;
-        }
-        Ok(())
+    /// Frees what a large script left behind. Returns `false` if only dropping the engine can do that.
+    pub(super) fn release_memory(&self) -> bool {
+        let is_small = || self.lua.used_memory() <= self.cache.bytes() + IDLE_BYTES_MAX;
+        is_small() || (self.lua.gc_collect().is_ok() && is_small())
     }
 }
 

@@ -35,15 +35,16 @@ pub(crate) fn check(sha: Sha, source: &[u8], budget: Budget, host: &mut dyn Host
     with_engine(|engine| engine.check(sha, source, budget, host))?
 }
 
-/// Replaces the interpreter after an abort, which may have interrupted the sandbox's own code.
 fn with_engine<T>(work: impl FnOnce(&mut Engine) -> Result<T, Error>) -> Result<T, Error> {
     let mut engine = match ENGINE.take() {
         Some(engine) => engine,
         None => Box::new(Engine::new().map_err(|error| abort_reason(&error))?),
     };
-    let result = work(&mut engine)?;
-    ENGINE.set(Some(engine));
-    Ok(result)
+    let result = work(&mut engine);
+    if engine.release_memory() {
+        ENGINE.set(Some(engine));
+    }
+    result
 }
 
 #[cfg(test)]

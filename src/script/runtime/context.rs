@@ -4,7 +4,7 @@
 //! therefore waits here, and every function that catches errors passes them through [`Context::caught`]. That is also
 //! what makes an abort uncatchable: once a reason is recorded, `caught` fails too.
 
-use std::cell::{Cell, OnceCell};
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use mlua::{Function, HookTriggers, IntoLuaMulti, Lua, MultiValue, Value, VmState};
@@ -37,7 +37,7 @@ pub struct Context {
     heap_limit: Cell<usize>,
     collect_at: Cell<usize>,
     raised: Cell<Option<Value>>,
-    abort: OnceCell<Error>,
+    abort: RefCell<Option<Error>>,
 }
 
 impl Context {
@@ -51,7 +51,7 @@ impl Context {
             heap_limit: Cell::default(),
             collect_at: Cell::default(),
             raised: Cell::default(),
-            abort: OnceCell::new(),
+            abort: RefCell::default(),
         })
     }
 
@@ -92,10 +92,13 @@ impl Context {
         result
     }
 
-    /// Returns the first reason to abort, if there was one.
+    /// Ends an invocation. Returns the first reason to abort, if there was one.
     pub fn finish<T>(&self, result: Fallible<T>) -> Result<T, Error> {
         self.raised.take();
-        self.ensure_running().and(result).map_err(|fault| match fault {
+        if let Some(error) = self.abort.take() {
+            return Err(error);
+        }
+        result.map_err(|fault| match fault {
             Fault::Abort(error) => error,
             other => Error::custom(format!("ERR unhandled script error: {other:?}")),
         })
@@ -176,7 +179,7 @@ impl Context {
     pub fn raise(&self, lua: &Lua, fault: Fault) -> mlua::Error {
         match error_value(lua, fault).and_then(|value| self.charge(ERROR_STEPS).map(|()| value)) {
             Ok(value) => self.raised.set(Some(value)),
-            Err(Fault::Abort(error)) => _ = self.abort.set(error),
+            Err(Fault::Abort(error)) => _ = self.abort.borrow_mut().get_or_insert(error),
             Err(other) => return self.raise(lua, other),
         }
         mlua::Error::runtime("script error")
@@ -184,7 +187,9 @@ impl Context {
 
     /// Returns the value that a script sees for an error, or fails if the script must not catch it.
     pub fn caught(&self, lua: &Lua, error: Value) -> Fallible<Value> {
-        self.ensure_running()?;
+        if let Some(error) = &*self.abort.borrow() {
+            return Err(Fault::Abort(error.clone()));
+        }
         let message = match &error {
             Value::Error(cause) => return self.raised.take().ok_or_else(|| (**cause).clone().into()),
             Value::String(message) => message.as_bytes(),
@@ -200,15 +205,9 @@ impl Context {
             None => Ok(error),
         }
     }
-
-    pub fn ensure_running(&self) -> Fallible<()> {
-        self.abort
-            .get()
-            .map_or(Ok(()), |error| Err(Fault::Abort(error.clone())))
-    }
 }
 
-/// Words a fault of the running library function as Lua's own libraries would.
+/// Formats a fault of the running library function as Lua's own libraries would.
 fn error_value(lua: &Lua, fault: Fault) -> Fallible<Value> {
     let text = match fault {
         Fault::Abort(_) => return Err(fault),

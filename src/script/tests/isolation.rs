@@ -26,7 +26,9 @@ fn every_reachable_table_is_read_only() {
             assert(not pcall(table.insert, t, 1, 1))
             visit(getmetatable(t))
             visit((select(2, pairs(t))))
-            for key, value in pairs(t) do visit(value) visit(t[key]) visit(rawget(t, key)) visit(getmetatable(value)) end
+            for key, value in pairs(t) do
+                visit(value) visit(t[key]) visit(rawget(t, key)) visit(getmetatable(value))
+            end
         end
         visit(_G)
         return count == 12",

@@ -75,6 +75,7 @@ fn memory_can_run_out_at_any_allocation() {
         t[i] = {select(2, pcall(redis.call, 'fail')), redis.call('x', i), cjson.decode('[{\"a\":1}]'),
             loadstring('return 1'), coroutine.wrap(function() return ('x' .. i):gsub('.', {}) end)()} end";
     for memory_bytes in (0..20_000).step_by(211) {
+        assert_true("collectgarbage() return 1");
         let budget = Budget {
             memory_bytes,
             ..Budget::default()
@@ -107,7 +108,8 @@ fn nesting_is_limited() {
         "local t = {} t.map = t return t",
         // The deepest native stack.
         "local t = {} t.t = t cjson.encode_max_depth(1e9)
-        local function f(n) if n == 0 then cjson.encode(t) end string.gsub('a', '.', function() f(n - 1) end) end f(95)",
+        local function f(n) if n == 0 then cjson.encode(t) end string.gsub('a', '.', function() f(n - 1) end) end
+        f(95)",
     ]);
 }
 
@@ -175,6 +177,7 @@ fn aborts_cannot_be_caught() {
             let mut host = Echo::default();
             assert_aborted(run(invocation(&source), &mut host), reason, &source);
             assert_eq!(host.calls, usize::from(body.contains("abort")), "{source}");
+            assert_true("return select(2, pcall(error, 'x')) == 'x'");
         }
     }
 }

@@ -135,9 +135,9 @@ fn the_seed_determines_random_numbers() {
 #[test]
 fn the_cache_is_bounded() {
     let padding = "x".repeat(40_000);
-    for number in 0..600 {
+    for number in 0..400 {
         assert_true(&format!(
-            "local _ = '{padding}{number}' return gcinfo() < 17 * 1024"
+            "local _ = '{padding}{number}' return gcinfo() < 13 * 1024"
         ));
     }
 }
