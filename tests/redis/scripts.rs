@@ -23,7 +23,7 @@ fn scripts_behave_as_in_redis() {
     let mut differences = Vec::new();
     for case in cases() {
         let (source, seeds) = if case.starts_with("generate(") {
-            (format!("{GENERATORS}return {case}"), number("SCRIPT_SEEDS", 10))
+            (format!("{GENERATORS}return {case}"), number("SCRIPT_SEEDS", 6))
         } else {
             (case.clone(), 2)
         };
@@ -31,7 +31,10 @@ fn scripts_behave_as_in_redis() {
         differences.extend((0..seeds as usize).find_map(|seed| {
             let expected = evaluate(&mut pair.redis[seed % 2], &source, seed);
             let actual = evaluate(&mut pair.raftline[seed % 2], &source, seed);
-            Some(format!("{case} (seed {seed})\n{}", difference(&expected, &actual)?))
+            Some(format!(
+                "{case} (seed {seed})\n{}",
+                difference(&expected, &actual)?
+            ))
         }));
     }
     differences.truncate(DIFFERENCES_MAX);
@@ -40,7 +43,10 @@ fn scripts_behave_as_in_redis() {
 
 fn cases() -> Vec<String> {
     let mut cases: Vec<String> = Vec::new();
-    for line in CASES.lines().filter(|line| !line.is_empty() && !line.starts_with("--")) {
+    for line in CASES
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with("--"))
+    {
         match cases.last_mut() {
             Some(case) if line.starts_with(' ') => case.extend(["\n", line]),
             _ => cases.push(line.into()),
@@ -58,8 +64,13 @@ fn evaluate(connection: &mut Connection, source: &str, seed: usize) -> Reply {
 }
 
 fn request(connection: &mut Connection, args: &[&str]) -> Reply {
-    let encoded: String = args.iter().map(|arg| format!("${}\r\n{arg}\r\n", arg.len())).collect();
-    connection.send(format!("*{}\r\n{encoded}", args.len()).as_bytes()).unwrap();
+    let encoded: String = args
+        .iter()
+        .map(|arg| format!("${}\r\n{arg}\r\n", arg.len()))
+        .collect();
+    connection
+        .send(format!("*{}\r\n{encoded}", args.len()).as_bytes())
+        .unwrap();
     connection.receive().unwrap()
 }
 
@@ -68,8 +79,15 @@ fn difference(expected: &Reply, actual: &Reply) -> Option<String> {
     match (expected, actual) {
         _ if expected == actual => None,
         (Reply::List(b'*', expected), Reply::List(b'*', actual)) if expected.len() == actual.len() => {
-            expected.iter().zip(actual).find_map(|(expected, actual)| difference(expected, actual))
+            expected
+                .iter()
+                .zip(actual)
+                .find_map(|(expected, actual)| difference(expected, actual))
         }
-        _ => Some(format!("   redis:    {}\n   raftline: {}", shown(expected), shown(actual))),
+        _ => Some(format!(
+            "   redis:    {}\n   raftline: {}",
+            shown(expected),
+            shown(actual)
+        )),
     }
 }

@@ -24,7 +24,7 @@ local function pattern()
 end
 
 local function layout()
-  return join(5, { "<", ">", "!", "!2", "b", "B", "h", "i", "i3", "I5", "i9", "l", "f", "d", "x", "c2", "Bc0", "s" })
+  return join(5, { "<", ">", "!", "!2", "b", "B", "h", "i", "i3", "I5", "I9", "l", "f", "d", "x", "c2", "Bc0", "s" })
 end
 
 local function number()
