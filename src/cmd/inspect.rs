@@ -2,6 +2,7 @@
 //!
 //! It reads as a start does, with every checksum, and changes nothing. Then it applies the log to the snapshot's state.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -48,6 +49,7 @@ struct Summary {
     end_term: u64,
     /// The state after the last entry, which need not be committed.
     keys: u64,
+    keys_by_type: BTreeMap<&'static str, u64>,
     state_hash: String,
     /// The feature level of that state; absent if there is no state.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -174,6 +176,7 @@ impl Summary {
     fn set_state(&mut self, store: &Store) {
         self.feature_level = Some(store.level().0);
         self.keys = store.len() as u64;
+        self.keys_by_type = store.view().count_types();
         self.state_hash = format!("{:016x}", store.hash());
     }
 
@@ -229,6 +232,9 @@ impl fmt::Display for Summary {
             HumanCount(self.keys),
             self.state_hash
         )?;
+        for (name, count) in &self.keys_by_type {
+            write!(f, "\n  {name:<10}{} keys", HumanCount(*count))?;
+        }
         if let Some(level) = self.feature_level {
             write!(f, "\n  features  level {level}")?;
         }

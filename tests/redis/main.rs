@@ -11,6 +11,7 @@
     clippy::indexing_slicing
 )]
 
+mod collections;
 mod compare;
 mod generate;
 mod server;

@@ -2,6 +2,7 @@
 
 mod pinned;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU64;
 
@@ -206,6 +207,15 @@ impl View {
             time_ms: self.time_ms,
             ..Store::default()
         }
+    }
+
+    /// The number of keys of each type that occurs, by its name. Visits every key.
+    pub(crate) fn count_types(&self) -> BTreeMap<&'static str, u64> {
+        let mut counts = BTreeMap::new();
+        for (_, record) in &self.map {
+            *counts.entry(record.value.kind().name()).or_default() += 1;
+        }
+        counts
     }
 
     pub(in crate::kv) fn has_collections(&self) -> bool {

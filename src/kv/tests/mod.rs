@@ -1,4 +1,5 @@
 //! Tests of the state machine as a whole.
 
+mod collections;
 pub(super) mod reference_model;
 pub(super) mod scripts;

@@ -19,6 +19,7 @@
 pub mod bench;
 pub mod client;
 pub mod cluster;
+pub mod collection_commands;
 pub mod history;
 pub mod linearizable;
 pub mod process;

@@ -49,8 +49,15 @@ impl Interval {
     }
 
     /// The ascending ranks in the interval. Bounds that are ranks count from `origin`.
-    pub(super) fn ranks(&self, set: &SortedSet, origin: End) -> Range<usize> {
-        match self {
+    pub(super) fn ranks(
+        &self,
+        set: &SortedSet,
+        origin: End,
+        budget: &mut Budget,
+    ) -> Result<Range<usize>, Error> {
+        // Each step of the bisection by name descends the tree.
+        budget.lookups(if matches!(self, Interval::Names(_)) { 8 } else { 1 })?;
+        Ok(match self {
             Interval::Ranks((start, stop)) => {
                 let range = index_range(*start, *stop, set.len());
                 origin.window(0..set.len(), range.start, range.len())
@@ -59,7 +66,7 @@ impl Interval {
                 let start = min.rank(set);
                 start..max.rank(set).max(start)
             }
-        }
+        })
     }
 }
 

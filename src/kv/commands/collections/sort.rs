@@ -6,7 +6,7 @@ impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const SORT: &'static [Self] = &[
         spec("SORT", -2, WRITE, Keys::FIRST)
             .syntax("key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC|DESC] [ALPHA] [STORE destination]")
-            .summary("returns the elements of a list, set or sorted set in order, or stores them as a list")
+            .summary("sorts a list, set or sorted set")
             .parser(|args| parse(args, true)),
         spec("SORT_RO", -2, READ, Keys::FIRST)
             .syntax("key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC|DESC] [ALPHA]")

@@ -88,14 +88,16 @@ pub(crate) struct Selection {
 struct_field!(Selection: interval, origin, offset, count);
 
 impl Selection {
-    fn members<'a>(&self, set: &'a SortedSet) -> impl Iterator<Item = Scored<'a>> {
-        let ranks = self.interval.ranks(set, self.origin);
-        self.origin.iterate(
-            set.range(
-                self.origin
-                    .window(ranks, to_usize(self.offset), to_usize(self.count)),
-            ),
-        )
+    fn members<'a>(
+        &self,
+        set: &'a SortedSet,
+        budget: &mut Budget,
+    ) -> Result<impl Iterator<Item = Scored<'a>> + use<'a>, Error> {
+        let ranks = self.interval.ranks(set, self.origin, budget)?;
+        let ranks = self
+            .origin
+            .window(ranks, to_usize(self.offset), to_usize(self.count));
+        Ok(self.origin.iterate(set.range(ranks)))
     }
 }
 
@@ -155,7 +157,7 @@ fn parse(args: &Args<'_>, stores: bool, fixed: Option<(By, End)>) -> Result<Sort
 impl CollectionRead for SortedRange {
     fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
         let set = store.collection::<SortedSets>(&self.key)?;
-        members_reply(self.selection.members(set), self.with_scores, budget)
+        members_reply(self.selection.members(set, budget)?, self.with_scores, budget)
     }
 }
 
@@ -166,7 +168,8 @@ impl CollectionWrite for SortedRangeStore {
 
     fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
         let set = build(
-            self.selection.members(store.collection::<SortedSets>(&self.key)?),
+            self.selection
+                .members(store.collection::<SortedSets>(&self.key)?, budget)?,
             budget,
         )?;
         Ok(integer(store.replace::<SortedSets>(&self.to, "zrangestore", set)))
@@ -179,9 +182,9 @@ fn count<A: Parsed>(args: &Args<'_>, by: By) -> Result<A, Error> {
 }
 
 impl CollectionRead for SortedCount {
-    fn run(&self, store: &Store, _: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
         let set = store.collection::<SortedSets>(&self.key)?;
-        Ok(integer(self.interval.ranks(set, End::Front).len()))
+        Ok(integer(self.interval.ranks(set, End::Front, budget)?.len()))
     }
 }
 
@@ -196,7 +199,7 @@ impl CollectionWrite for SortedRemoveRange {
     fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
         let ranks = self
             .interval
-            .ranks(store.collection::<SortedSets>(&self.key)?, End::Front);
+            .ranks(store.collection::<SortedSets>(&self.key)?, End::Front, budget)?;
         let event = match self.interval {
             Interval::Ranks(_) => "zremrangebyrank",
             Interval::Scores(_) => "zremrangebyscore",
