@@ -6,6 +6,8 @@
 //!
 //! [`Config`]: super::Config
 
+use std::collections::BTreeMap;
+
 use std::time::Duration;
 
 /// The default of `auth.login_timeout`: long enough to type AUTH into netcat.
@@ -24,6 +26,8 @@ pub struct Extensions {
     pub allow_unauthenticated_clients: bool,
     /// `listen.allow_plaintext_peers`: a peer port without TLS is intended, so there is no warning.
     pub allow_plaintext_peers: bool,
+    /// The `channels` of `auth.users`, by user name.
+    pub(crate) user_channels: BTreeMap<String, Vec<String>>,
     /// `auth.login_timeout`; `None` without `[auth]`.
     pub(super) login_timeout: Option<Duration>,
     /// Set by `raftline dev` on the command line. It has no key, so that no configuration can enable faults.
@@ -44,6 +48,7 @@ impl Extensions {
             fixed_snapshot_interval,
             allow_unauthenticated_clients: _,
             allow_plaintext_peers: _,
+            user_channels: _,
             login_timeout: _,
             faults_from_stdin: _,
         } = newer;

@@ -317,17 +317,22 @@ fn auth(source: &mut Source, extensions: &mut Extensions) -> Option<Vec<User>> {
         let expected = "at least one user; omit [auth] to disable authentication";
         source.refuse_key("auth.users", "an empty list", expected);
     }
-    Some(users.iter().filter_map(|item| user(source, item)).collect())
+    Some(
+        users
+            .iter()
+            .filter_map(|item| user(source, item, extensions))
+            .collect(),
+    )
 }
 
-fn user(source: &mut Source, item: &Item) -> Option<User> {
+fn user(source: &mut Source, item: &Item, extensions: &mut Extensions) -> Option<User> {
     const NAME: &str = "a name of 1 to 64 printable ASCII characters without spaces";
     const PASSWORD: &str = "the SHA-256 of a non-empty password as 64 hex digits, or preferably an Argon2id \
                             hash from `raftline hash-password` (at most m=262144, t=10, p=16)";
     const KEY: &str = "a key pattern such as \"app/*\"";
     const COMMAND: &str = "+ or - followed by read, write, admin, connection, all or a command name; commands \
                            that every user may run cannot be denied";
-    let mut table = source.table(item, &["name", "password_hash", "keys", "commands"])?;
+    let mut table = source.table(item, &["name", "password_hash", "keys", "commands", "channels"])?;
     let name = source.require(&mut table, "name", NAME, |item| {
         item.string().filter(|name| is_user_name(name)).map(String::from)
     });
@@ -340,6 +345,12 @@ fn user(source: &mut Source, item: &Item) -> Option<User> {
     let commands = each(source, &mut table, "commands", COMMAND, |item| {
         Rule::parse(item.string()?)
     });
+    if let Some(item) = source.take(&mut table, "channels") {
+        let channels = elements(source, &item, "a channel pattern such as \"news.*\"", |item| {
+            item.string().map(String::from)
+        });
+        extensions.user_channels.insert(name.clone()?, channels);
+    }
     Some(User {
         name: name?,
         password: password?,
@@ -356,10 +367,18 @@ fn each<T>(
     expected: &str,
     read: impl Fn(&Item) -> Option<T>,
 ) -> Vec<T> {
-    let Some(item) = source.take(table, key) else {
-        return Vec::new();
-    };
-    let elements = source.list(&item, &format!("a list, each {expected}"));
+    source
+        .take(table, key)
+        .map_or_else(Vec::new, |item| elements(source, &item, expected, read))
+}
+
+fn elements<T>(
+    source: &mut Source,
+    item: &Item,
+    expected: &str,
+    read: impl Fn(&Item) -> Option<T>,
+) -> Vec<T> {
+    let elements = source.list(item, &format!("a list, each {expected}"));
     let elements = elements.unwrap_or_default();
     let read = |item: &Item| {
         let value = read(item);

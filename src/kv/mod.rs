@@ -46,6 +46,7 @@ mod snapshot;
 mod store;
 mod timed;
 
+pub(crate) use commands::BlockingPop;
 pub use commands::counters::{is_float, parse_integer};
 pub use commands::transaction::{REPLY_MAX_BYTES, STEPS_MAX, TRANSACTION_MAX_BYTES};
 pub use dedup::cached_reply::{ANSWERS_MAX_BYTES, REMEMBERED_MAX_BYTES, answer_too_long};

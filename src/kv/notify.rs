@@ -111,6 +111,10 @@ impl Outbox {
         }
     }
 
+    pub(super) fn set_filter(&mut self, filter: EventFilter) {
+        self.filter = filter;
+    }
+
     pub(super) fn publish(&mut self, message: Message) {
         self.messages.push(message);
     }

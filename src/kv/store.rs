@@ -304,7 +304,7 @@ impl Store {
             .map_or(0, Bytes::len)
     }
 
-    pub(super) fn revision(&self, key: &[u8]) -> u64 {
+    pub(crate) fn revision(&self, key: &[u8]) -> u64 {
         self.get(key).map_or(0, |record| record.revision)
     }
 }

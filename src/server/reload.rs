@@ -53,7 +53,7 @@ impl<'a> Reloader<'a> {
         let tls = Ports::load(&config.tls)?;
         tls.verify(&config.tls, health.peer_address().as_deref())?;
         logging.set_level(&config.log.level)?;
-        service.set_users(config.users.clone());
+        service.set_users_and_channels(config.users.clone(), &settings.extensions.user_channels);
         service.set_login_timeout(settings.extensions.login_timeout());
         let toggled = self.tls.replace(&tls);
         self.tls.log_warnings();

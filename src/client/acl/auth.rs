@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use super::channels::UserChannels;
 use crate::kv::{self, Code, Error};
 use crate::node::Delivery;
 
@@ -46,6 +47,7 @@ pub(crate) struct Users {
 struct Account {
     user: User,
     verifier: Arc<Verifier>,
+    channels: Option<Vec<String>>,
     permissions: Permissions,
 }
 
@@ -80,17 +82,25 @@ impl Users {
 
     /// Replaces all users.
     pub(crate) fn replace(&self, users: Option<Vec<User>>) {
+        self.replace_with(users, &UserChannels::new());
+    }
+
+    pub(crate) fn replace_with(&self, users: Option<Vec<User>>, channels: &UserChannels) {
         let mut accounts = lock(&self.accounts);
         let before = accounts.take().unwrap_or_default();
         let verifier = |hash| match before.iter().find(|account| account.user.password == hash) {
             Some(same) => Arc::clone(&same.verifier),
             None => Arc::new(Verifier::new(hash, Arc::clone(&self.hashing))),
         };
-        let account = |user: User| match before.iter().find(|account| account.user == user) {
+        let account = |user: User| match before
+            .iter()
+            .find(|account| account.user == user && account.channels.as_ref() == channels.get(&user.name))
+        {
             // Connections compare pointers to detect a change.
             Some(same) => Arc::clone(same),
             None => Arc::new(Account {
-                permissions: Permissions::new(&user),
+                permissions: Permissions::new(&user, channels.get(&user.name)),
+                channels: channels.get(&user.name).cloned(),
                 verifier: verifier(user.password),
                 user,
             }),
@@ -110,7 +120,7 @@ impl Users {
     pub(crate) fn lines(&self) -> Vec<String> {
         match &*lock(&self.accounts) {
             None => vec![format!("user {DEFAULT_USER} on nopass ~* &* +@all")],
-            Some(accounts) => accounts.iter().map(|account| account.user.line()).collect(),
+            Some(accounts) => accounts.iter().map(|account| account.line()).collect(),
         }
     }
 
@@ -159,12 +169,21 @@ impl Users {
     }
 }
 
-impl User {
+impl Account {
     fn line(&self) -> String {
-        let keys = self.keys.iter().map(|key| format!(" ~{key}"));
-        let commands = self.commands.iter().map(|rule| format!(" {rule}"));
-        let rules: String = keys.chain([" -@all".into()]).chain(commands).collect();
-        format!("user {} on{rules}", self.name)
+        let keys = self.user.keys.iter().map(|key| format!(" ~{key}"));
+        let channels = self
+            .channels
+            .iter()
+            .flatten()
+            .map(|channel| format!(" &{channel}"));
+        let commands = self.user.commands.iter().map(|rule| format!(" {rule}"));
+        let rules: String = keys
+            .chain(channels)
+            .chain([" -@all".into()])
+            .chain(commands)
+            .collect();
+        format!("user {} on{rules}", self.user.name)
     }
 }
 

@@ -1,45 +1,21 @@
 //! The channels that a user may subscribe to.
 
-use crate::base::glob::Glob;
-use crate::node::{SWITCH_MASTER, TopicKind};
+use std::collections::BTreeMap;
 
-/// The start of all notification channels, and of the usual pattern `__key*__:*`.
-const NOTIFICATION_PREFIX: &[u8] = b"__key";
+use crate::kv::{Error, Grants};
+use crate::node::TopicKind;
 
-/// The channels that Sentinel clients subscribe to, often in one request.
-const SENTINEL_CHANNELS: [&str; 3] = [SWITCH_MASTER, "+slave-reconf-done", "+replica-reconf-done"];
+/// The channel patterns by user name. A user without an entry gets its key patterns.
+pub(crate) type UserChannels = BTreeMap<String, Vec<String>>;
 
-/// A user's channel patterns.
-#[derive(Debug)]
-pub(super) struct Channels(Vec<(Vec<u8>, Glob)>);
+/// How the channels and patterns begin with which clients ask for keyspace notifications and Sentinel events.
+const OPEN_PREFIXES: [&[u8]; 4] = [b"__key", b"+", b"[-+]", b"switch-master"];
 
-impl Channels {
-    pub(super) fn new(patterns: &[String]) -> Channels {
-        Channels(
-            patterns
-                .iter()
-                .map(|text| (text.clone().into_bytes(), Glob::new(text.as_bytes())))
-                .collect(),
-        )
-    }
-
-    pub(super) fn contains(&self, channel: &[u8]) -> bool {
-        self.0.iter().any(|(_, glob)| glob.matches(channel))
-    }
-
-    /// Whether the user may subscribe. The node's own channels are open, because each message is checked too.
-    pub(super) fn allows(&self, kind: TopicKind, name: &[u8]) -> bool {
-        let is_granted = match kind {
-            TopicKind::Channel | TopicKind::Shard => self.contains(name),
-            TopicKind::Pattern => self.0.iter().any(|(granted, _)| {
-                granted == name
-                    || granted
-                        .strip_suffix(b"*")
-                        .is_some_and(|prefix| name.starts_with(prefix))
-            }),
-        };
-        is_granted
-            || name.starts_with(NOTIFICATION_PREFIX)
-            || SENTINEL_CHANNELS.map(str::as_bytes).contains(&name)
+/// Checks a subscription. Open ones reveal nothing, because each message is checked too.
+pub(super) fn check_topic(grants: &Grants, kind: TopicKind, name: &[u8]) -> Result<(), Error> {
+    match kind {
+        _ if OPEN_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => Ok(()),
+        TopicKind::Channel | TopicKind::Shard => grants.check_channel(name),
+        TopicKind::Pattern => grants.check_channel_pattern(name),
     }
 }

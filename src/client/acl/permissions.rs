@@ -8,7 +8,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::channels::Channels;
+use super::channels::check_topic;
 use crate::base::escape;
 use crate::base::glob::Glob;
 use crate::kv::{self, Error, Grants, Scope};
@@ -57,7 +57,6 @@ pub(crate) struct Permissions {
     is_admin: bool,
     /// Whether any command that reads keys is allowed.
     reads_keys: bool,
-    channels: Channels,
 }
 
 impl Rule {
@@ -120,7 +119,7 @@ fn is_unrestricted(spec: &CommandSpec) -> bool {
 
 impl Permissions {
     /// Compiles a user's configuration.
-    pub(crate) fn new(user: &User) -> Permissions {
+    pub(crate) fn new(user: &User, channels: Option<&Vec<String>>) -> Permissions {
         let is_allowed = |applies_to: &dyn Fn(&Rule) -> bool| {
             let last = user.commands.iter().rev().find(|rule| applies_to(rule));
             last.is_some_and(|rule| rule.allows)
@@ -133,14 +132,23 @@ impl Permissions {
             is_unrestricted(spec) || is_default || is_allowed(&|rule| rule.applies_to(spec))
         };
         let names: Vec<&str> = commands::specs().filter(may_use).map(|spec| spec.name).collect();
+        let channels = channels
+            .unwrap_or(&user.keys)
+            .iter()
+            .map(|channel| channel.clone().into())
+            .collect();
         let patterns = user.keys.iter().map(|key| key.clone().into()).collect();
         Permissions {
-            grants: Arc::new(Grants::new(&user.name, names.join(" ").into(), patterns)),
+            grants: Arc::new(Grants::new(
+                &user.name,
+                names.join(" ").into(),
+                patterns,
+                channels,
+            )),
             commands: commands::sorted().iter().map(may_use).collect(),
             reads_keys: commands::specs()
                 .filter(may_use)
                 .any(|spec| spec.flags.contains(&Flag::Read) && spec.keys.first > 0),
-            channels: Channels::new(&user.keys),
             is_admin: is_allowed(&|rule| {
                 matches!(rule.target, RuleTarget::All | RuleTarget::Flagged(Flag::Admin))
             }),
@@ -169,7 +177,8 @@ impl Permissions {
         let spec = place.and_then(commands::at);
         let may_use = place.and_then(|place| self.commands.get(place.index()).copied()) == Some(true);
         // CLIENT and ACL are unrestricted, except for subcommands that show or affect other users.
-        let is_for_admins = matches!(action, Action::Administer(_)) && spec.is_some_and(is_unrestricted);
+        let is_for_admins =
+            matches!(action, Action::Administer(_) | Action::Operate(_)) && spec.is_some_and(is_unrestricted);
         if may_use && (self.is_admin || !is_for_admins) {
             return self.check_keys(action);
         }
@@ -193,10 +202,10 @@ impl Permissions {
         {
             return Err(self.user().denied(&format!("run the '{command}' command")));
         }
-        self.check_topic(kind, name)?;
+        check_topic(&self.grants, kind, name)?;
         Ok(match &message.key {
             Some(key) => self.may_read(key),
-            None => self.channels.contains(&message.channel) || message.channel == SWITCH_MASTER,
+            None => self.grants.check_channel(&message.channel).is_ok() || message.channel == SWITCH_MASTER,
         })
     }
 
@@ -204,7 +213,7 @@ impl Permissions {
     pub(crate) fn may_inspect(&self, channel: &[u8]) -> bool {
         match channel.strip_prefix(b"__keyspace@0__:") {
             Some(key) => self.may_read(key),
-            None => self.channels.contains(channel),
+            None => self.grants.check_channel(channel).is_ok(),
         }
     }
 
@@ -212,19 +221,11 @@ impl Permissions {
         self.reads_keys && self.grants.check_key(key).is_ok()
     }
 
-    fn check_topic(&self, kind: TopicKind, name: &[u8]) -> Result<(), Error> {
-        if self.channels.allows(kind, name) {
-            return Ok(());
-        }
-        Err(self
-            .user()
-            .denied(&format!("access the channel '{}'", escape::excerpt(name, 128))))
-    }
-
     fn check_keys(&self, action: &Action) -> Result<(), Error> {
         match action {
             Action::Write(mutation) => self.grants.check_scope(mutation.scope()),
             Action::Repeatable(_, mutation) => self.grants.check_scope(mutation.scope()),
+            Action::Block(pop) => self.grants.check_scope(Scope::Keys(&pop.keys)),
             Action::Read(read) => self.grants.check_scope(read.scope()),
             Action::Describe(describe) => self.grants.check_scope(Scope::Key(&describe.key)),
             Action::RandomKey | Action::Backup => self.grants.check_scope(Scope::AllKeys),
@@ -240,7 +241,7 @@ impl Permissions {
             Action::Subscription(change) if change.subscribes => change
                 .names
                 .iter()
-                .try_for_each(|name| self.check_topic(change.kind, name)),
+                .try_for_each(|name| check_topic(&self.grants, change.kind, name)),
             // These show other users' arguments.
             Action::Administer(Administration::SlowlogGet(_))
             | Action::Connection(ConnectionAction::Monitor) => self.grants.check_range(b"", None),
@@ -266,12 +267,15 @@ mod tests {
     use crate::client::PasswordHash;
 
     fn permissions(commands: &[&str], keys: &[&str]) -> Permissions {
-        Permissions::new(&User {
-            name: "app".into(),
-            password: PasswordHash::of(b"secret"),
-            keys: keys.iter().map(ToString::to_string).collect(),
-            commands: commands.iter().map(|rule| Rule::parse(rule).unwrap()).collect(),
-        })
+        Permissions::new(
+            &User {
+                name: "app".into(),
+                password: PasswordHash::of(b"secret"),
+                keys: keys.iter().map(ToString::to_string).collect(),
+                commands: commands.iter().map(|rule| Rule::parse(rule).unwrap()).collect(),
+            },
+            None,
+        )
     }
 
     /// What is said against a request, empty if nothing is.

@@ -6,13 +6,15 @@ use super::administration::Administration;
 use super::discovery::Discovery;
 use super::login::Login;
 use crate::client::protocol::reply::Response;
-use crate::kv::{Describe, Mutation, Read, Scan, ValueType};
+use crate::kv::{BlockingPop, Describe, Mutation, Read, Scan, ValueType};
 use crate::node::{Operation, ReadMode, Task, TopicKind};
 
 /// A parsed request.
 #[derive(Debug)]
 pub(crate) enum Action {
     Write(Mutation),
+    /// A write that waits for an element.
+    Block(Box<BlockingPop>),
     /// A write under ONCE or SEQ.
     Repeatable(Repeat, Box<Mutation>),
     /// A read of a few keys.
@@ -212,7 +214,7 @@ impl Action {
     /// How it is ordered within a pipeline.
     pub(crate) fn kind(&self) -> Kind {
         match self {
-            Action::Write(_) | Action::Repeatable(..) | Action::Operate(_) => Kind::Write,
+            Action::Write(_) | Action::Block(_) | Action::Repeatable(..) | Action::Operate(_) => Kind::Write,
             Action::Read(_)
             | Action::Describe(_)
             | Action::Walk(_)
@@ -248,7 +250,10 @@ impl Action {
 impl From<Mutation> for Action {
     #[inline]
     fn from(mutation: Mutation) -> Action {
-        Action::Write(mutation)
+        match mutation.blocking() {
+            Some(pop) => Action::Block(Box::new(pop.clone())),
+            None => Action::Write(mutation),
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::administration::Administration;
 use super::administration::Filter;
 use crate::kv::{Error, Reply};
+use crate::node::Task;
 
 use super::connection::{client_text, connection};
 use super::{
@@ -48,7 +49,11 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     ),
     Subcommand("NO-EVICT", "ON|OFF", "returns +OK and has no effect"),
     Subcommand("NO-TOUCH", "ON|OFF", "returns +OK: access times are not tracked"),
-    Subcommand("UNBLOCK", "id", "returns 0: there are no blocking commands"),
+    Subcommand(
+        "UNBLOCK",
+        "id [TIMEOUT|ERROR]",
+        "ends a client's blocking command; returns 1 if it was waiting, otherwise 0",
+    ),
     Subcommand("UNPAUSE", "", "returns +OK: connections are never paused"),
     Subcommand("GETREDIR", "", "returns -1: client tracking is not supported"),
     Subcommand("HELP", "", "lists the subcommands"),
@@ -83,13 +88,29 @@ fn client(args: &Args<'_>) -> Result<Action, Error> {
         b"UNPAUSE" => answer(Reply::Ok),
         b"GETREDIR" => answer(Reply::Integer(-1)),
         b"UNBLOCK" if args.len() < 3 => Err(args.wrong_subcommand_arity()),
-        b"UNBLOCK" => args.integer(2).and_then(|_| answer(Reply::Integer(0))),
+        b"UNBLOCK" => unblock(args),
         b"TRACKING" | b"CACHING" | b"TRACKINGINFO" => Err(err(
             "client-side caching is not supported: use FEED to follow key changes",
         )),
         b"PAUSE" => Err(err("pausing connections is not supported; nothing was done")),
         _ => Err(args.unknown_subcommand()),
     }
+}
+
+fn unblock(args: &Args<'_>) -> Result<Action, Error> {
+    let error = match args.len() {
+        3 => None,
+        4 if args.is(3, "TIMEOUT") => None,
+        4 if args.is(3, "ERROR") => Some(Error::custom("UNBLOCKED client unblocked via CLIENT UNBLOCK")),
+        4 => return Err(err("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+        _ => {
+            return Err(err(
+                "unknown subcommand or wrong number of arguments for 'UNBLOCK'. Try CLIENT HELP.",
+            ));
+        }
+    };
+    let client = args.integer(2)?.cast_unsigned();
+    Ok(Action::Operate(Task::Unblock { client, error }))
 }
 
 fn set_info(args: &Args<'_>) -> Result<Action, Error> {

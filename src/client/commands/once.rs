@@ -57,6 +57,10 @@ fn wrapped(args: &Args<'_>, at: usize, repeat: Repeat) -> Result<Action, Error> 
         Action::Transaction(TransactionAction::Exec(_)) => {
             Ok(Action::Transaction(TransactionAction::Exec(repeat)))
         }
+        Action::Block(_) => Err(err(format!(
+            "a blocking command cannot run under {}; nothing was done: use its non-blocking form",
+            args.spec.name
+        ))),
         _ => Err(refused()),
     }
 }

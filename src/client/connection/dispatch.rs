@@ -348,6 +348,10 @@ impl<'a> Dispatcher<'a> {
                 Continuation::for_write(&write, self.service),
                 self.write(id, *write),
             ),
+            Action::Block(pop) => {
+                let client = self.session.client().id;
+                (Continuation::Block, Task::Block { client, pop })
+            }
             Action::Operate(task) => (Continuation::Write, task),
             Action::Read(Read::Base(Query::Slice { key, start, end })) => (
                 Continuation::Slice(start, end),
@@ -489,10 +493,17 @@ impl<'a> Dispatcher<'a> {
     }
 
     pub(super) fn complete(&mut self, pipeline: &mut Pipeline, answer: Answer) {
-        let resume = |next: Continuation| next.resume(answer.outcome, self.service, &mut self.transaction);
+        let mut was_blocked = false;
+        let resume = |next: Continuation| {
+            was_blocked = matches!(next, Continuation::Block);
+            next.resume(answer.outcome, self.service, &mut self.transaction)
+        };
         if let Some((trace, response)) = pipeline.complete(answer.ticket, answer.at, resume) {
             let error = response.and_then(Response::error);
-            if error.is_none() {
+            if was_blocked {
+                trace.restart(self.now);
+            }
+            if error.is_none() || was_blocked {
                 self.last_progress = self.now;
             }
             trace.finish(self.service, self.session.client(), self.now, error, true);

@@ -4,6 +4,7 @@
 //! One task loops: start as many requests as the pipeline holds, write the replies that are ready, then wait. It starts
 //! nothing while it writes, so a client that does not read its replies stalls only itself, until `stall_timeout`.
 
+mod blocking;
 mod deferred;
 mod dispatch;
 mod input;
@@ -42,6 +43,7 @@ use crate::client::protocol::reply::Encoding;
 use crate::client::service::Service;
 use crate::client::service::budget::{ALLOWANCE_BYTES, Share};
 use crate::kv::{Code, Error};
+use blocking::Wait;
 use dispatch::Dispatcher;
 use input::{Input, Phase};
 use monitor::Monitor;
@@ -109,6 +111,7 @@ struct Connection<'a, S> {
     subscriber: Option<Box<Subscriber>>,
     /// Whether the last request that started must be the only one in the pipeline.
     is_exclusive: bool,
+    blocked: Option<Wait>,
     pinning: Pinning<'a>,
     share: Share<'a>,
     /// Whether the buffers have outgrown the connection's allowance.
@@ -128,6 +131,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             push: Push::default(),
             subscriber: None,
             is_exclusive: false,
+            blocked: None,
             share: service.budget.share(),
             has_grown: false,
         }
@@ -142,6 +146,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 self.dispatcher.on_written();
             }
             self.start_requests();
+            self.supervise_wait()?;
             if self.input.phase() == Phase::HalfClosed && self.input.is_empty() {
                 // No EXEC can follow, but a feed may keep the connection open for a long time.
                 self.dispatcher.discard_transaction();
@@ -189,7 +194,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             && is_idle
             && !self.push.is_active()
             && self.subscriber.is_none();
-        let may_read = phase == Phase::Open && self.pipeline.has_capacity() && !self.input.has_deferred();
+        let may_read = phase == Phase::Open
+            && (self.pipeline.has_capacity() && !self.input.has_deferred() || self.reads_while_blocked());
         let wanted = may_read.then(|| self.input.read_size(service.node.piece_bytes()));
         let read_bytes = wanted.map_or(0, |wanted| self.share.may_read(wanted));
         self.input.reserve(read_bytes, is_idle);
@@ -268,6 +274,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 break;
             }
             self.is_exclusive = is_exclusive;
+            if is_exclusive || self.blocked.is_some() {
+                self.set_wait(Wait::of(&request));
+            }
             if self.subscriber.is_some() {
                 self.on_request_while_subscribed(&mut request);
             }
@@ -290,7 +299,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     #[inline]
     fn needs_exclusion(&self, request: &Request) -> bool {
         match &request.action {
-            Ok(Action::Subscription(_) | Action::Page(Page::Wait { .. } | Page::Discovery(_))) => true,
+            Ok(
+                Action::Subscription(_)
+                | Action::Block(_)
+                | Action::Page(Page::Wait { .. } | Page::Discovery(_)),
+            ) => true,
             Ok(Action::Transaction(_)) => self.dispatcher.has_deferred_steps(),
             Ok(Action::Connection(_)) => self.subscriber.is_some(),
             Ok(Action::Administer(command)) => EventConfig::is_in(command),

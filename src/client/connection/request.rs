@@ -50,6 +50,11 @@ impl Trace {
         Trace { command, text, start }
     }
 
+    /// Excludes the time so far, during which the request was blocked.
+    pub(super) fn restart(&mut self, now: Instant) {
+        self.start = now;
+    }
+
     pub(super) fn command_name(&self) -> Option<&'static str> {
         self.command.and_then(commands::at).map(|spec| spec.name)
     }
@@ -127,6 +132,7 @@ pub(super) enum Continuation {
     Subscription(Box<TopicChange>),
     /// Reply with this number of receivers.
     Publish(usize),
+    Block,
     Config(Box<EventConfig>),
     Walk(Box<Walk>),
     Scan(Box<(Option<Cursor>, ScanStep)>),
@@ -159,7 +165,7 @@ impl Continuation {
     pub(super) fn is_write(&self) -> bool {
         matches!(
             self,
-            Self::Write | Self::Publish(_) | Self::Exchange | Self::Exec(_)
+            Self::Write | Self::Block | Self::Publish(_) | Self::Exchange | Self::Exec(_)
         )
     }
 

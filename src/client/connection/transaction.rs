@@ -17,7 +17,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::kv::{Code, Describe, Error, Mutation, Reply, STEPS_MAX, Scope, Statement};
+use crate::client::introspection::event_config::{self, EventConfig};
+use crate::kv::{Code, Describe, Error, GetEventFilter, Mutation, Reply, STEPS_MAX, Scope, Statement};
 use crate::node::Broker;
 
 use super::session;
@@ -123,6 +124,17 @@ impl Queue {
             // EXEC forgets what was watched in any case.
             Action::Transaction(TransactionAction::Unwatch) => {
                 self.locals.push((place, Local::Reply(Reply::Ok)));
+            }
+            Action::Block(pop) => self.steps.push(Statement::Write((*pop).into())),
+            Action::Administer(Administration::ConfigGet(patterns))
+                if patterns == [event_config::NAME.as_bytes()] =>
+            {
+                self.steps.push(Statement::Read(GetEventFilter {}.into()));
+            }
+            Action::Administer(ref command @ Administration::ConfigSet(ref pairs))
+                if EventConfig::is_in(command) =>
+            {
+                self.steps.push(event_config::set_step(pairs)?)
             }
             Action::Page(page) => self.defer(place, Local::Page(page))?,
             Action::Administer(command @ (Administration::ConfigGet(_) | Administration::ConfigSet(_))) => {

@@ -5,10 +5,10 @@ use crate::base::glob::Glob;
 use crate::client::commands::administration::Administration;
 use crate::client::protocol::reply::Response;
 use crate::client::service::Service;
-use crate::kv::{Error, EventFilter, GetEventFilter, Reply, SetEventFilter, User, Write};
+use crate::kv::{Error, EventFilter, GetEventFilter, Reply, SetEventFilter, Shape, Statement, User, Write};
 use crate::node::{ReadMode, Task};
 
-const NAME: &str = "notify-keyspace-events";
+pub(crate) const NAME: &str = "notify-keyspace-events";
 const INVALID: &str = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
 
 /// The local settings of a CONFIG request that waits for the node.
@@ -43,11 +43,11 @@ impl EventConfig {
         let [(_, text)] = replicated.as_slice() else {
             return Err(config::failure(NAME, "duplicate parameter"));
         };
-        let filter = EventFilter::parse(text.as_bytes()).ok_or_else(|| config::failure(NAME, INVALID))?;
+        let write = parse(text)?;
         config::check(service, &local)?;
         Ok((
             EventConfig::Set(local),
-            Task::Write(Write::new(SetEventFilter { filter }.into(), None)),
+            Task::Write(Write::new(write.into(), None)),
         ))
     }
 
@@ -56,12 +56,30 @@ impl EventConfig {
         match (self, reply) {
             (EventConfig::Get(local), Reply::Error(_)) if !local.is_empty() => Response::Map(local),
             (_, Reply::Error(error)) => error.into(),
-            (EventConfig::Get(mut local), value) => {
+            (EventConfig::Get(mut local), reply) => {
                 let at = local.partition_point(|(name, _)| name.as_str() < NAME);
-                local.insert(at, (NAME.into(), value.into()));
+                if let Shape::Map([_, value]) = reply.shape() {
+                    local.insert(at, (NAME.into(), value.clone().into()));
+                }
                 Response::Map(local)
             }
             (EventConfig::Set(local), _) => config::set(service, &local).unwrap_or_else(Reply::Error).into(),
         }
     }
+}
+
+/// CONFIG SET as a step of a transaction.
+pub(crate) fn set_step(pairs: &[(String, String)]) -> Result<Statement, Error> {
+    match pairs {
+        [(_, text)] => Ok(Statement::Write(parse(text)?.into())),
+        _ => Err(config::failure(
+            NAME,
+            "inside a transaction it needs its own CONFIG SET",
+        )),
+    }
+}
+
+fn parse(text: &str) -> Result<SetEventFilter, Error> {
+    let filter = EventFilter::parse(text.as_bytes()).ok_or_else(|| config::failure(NAME, INVALID))?;
+    Ok(SetEventFilter { filter })
 }

@@ -86,8 +86,8 @@ fn clients(status: &Status, service: &Service) -> Vec<String> {
         format!("connected_clients:{}", service.counters().connections()),
         format!("change_feeds:{}", status.feeds),
         format!("maxclients:{}", service.settings.max_connections()),
-        // No command waits for another client.
-        "blocked_clients:0".into(),
+        format!("blocked_clients:{}", service.clients.blocked()),
+        format!("pubsub_clients:{}", service.node.broker().subscribers()),
     ]
 }
 

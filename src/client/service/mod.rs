@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use crate::client::acl::auth::{User, Users};
+use crate::client::acl::channels::UserChannels;
 use crate::client::{lock, scan};
 use crate::node::Node;
 use counters::Counters;
@@ -93,6 +94,11 @@ impl Service {
     /// Replaces the users after a reload of `[auth]`. Also applies to existing connections.
     pub fn set_users(&self, users: Option<Vec<User>>) {
         self.users.replace(users);
+    }
+
+    /// Like [`Service::set_users`], with channel patterns that differ from the key patterns.
+    pub(crate) fn set_users_and_channels(&self, users: Option<Vec<User>>, channels: &UserChannels) {
+        self.users.replace_with(users, channels);
     }
 
     /// Sets how long new connections have to log in. Zero, the initial value, means no limit.

@@ -60,6 +60,7 @@ pub(crate) struct Details {
     pub(crate) watched: usize,
     pub(crate) transaction_bytes: usize,
     pub(crate) is_monitor: bool,
+    pub(crate) is_blocked: bool,
     /// The time of the last input.
     pub(crate) active: Instant,
     pub(crate) commands: u64,
@@ -118,6 +119,7 @@ impl Registry {
                 watched: 0,
                 transaction_bytes: 0,
                 is_monitor: false,
+                is_blocked: false,
                 active: now,
                 commands: 0,
                 bytes_in: 0,
@@ -131,6 +133,14 @@ impl Registry {
             client,
             registry: Arc::clone(self),
         }
+    }
+
+    pub(crate) fn blocked(&self) -> usize {
+        lock(&self.clients)
+            .by_id
+            .values()
+            .filter(|client| client.details().is_blocked)
+            .count()
     }
 
     /// The matching clients, in order of ID.
@@ -257,6 +267,7 @@ impl Details {
             (self.is_monitor, 'O'),
             (!self.topics.is_empty(), 'P'),
             (self.queued.is_some(), 'x'),
+            (self.is_blocked, 'b'),
         ];
         let flags: String = flags
             .into_iter()

@@ -98,6 +98,8 @@ async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Dura
                 Task::Write(write) => apply(&mut store, &feeds, &write),
                 Task::Read(read, user, _) => Outcome::Reply(store.read(&read, &user, NOW_MS)),
                 Task::Inspect(_) | Task::Replication(_) | Task::SyncTime => Outcome::Reply(Reply::Ok),
+                Task::Block { pop, .. } => apply(&mut store, &feeds, &Write::new((*pop).into(), None)),
+                Task::Unblock { .. } => Outcome::Reply(Reply::Integer(0)),
                 Task::Base(operation) => outcome(&mut store, &feeds, operation),
             },
         });

@@ -1,4 +1,4 @@
-//! The commands and keys that a user may access.
+//! The commands, keys and channels that a user may access.
 //!
 //! Users are configured per node, so a script carries its caller's grants to the leader.
 
@@ -20,6 +20,9 @@ pub(crate) struct Grants {
     patterns: Vec<Bytes>,
     /// The compiled `patterns`.
     keys: Vec<Pattern>,
+    channel_patterns: Vec<Bytes>,
+    /// The compiled `channel_patterns`.
+    channels: Vec<Pattern>,
 }
 
 #[derive(Debug)]
@@ -30,7 +33,12 @@ struct Pattern {
 }
 
 impl Grants {
-    pub(crate) fn new(name: &str, commands: Bytes, patterns: Vec<Bytes>) -> Grants {
+    pub(crate) fn new(
+        name: &str,
+        commands: Bytes,
+        patterns: Vec<Bytes>,
+        channel_patterns: Vec<Bytes>,
+    ) -> Grants {
         let keys: Vec<Pattern> = patterns.iter().map(|pattern| Pattern::new(pattern)).collect();
         let user = User::new(name, keys.iter().any(|pattern| pattern.covers(b"", None)));
         Grants {
@@ -38,6 +46,11 @@ impl Grants {
             commands,
             patterns,
             keys,
+            channels: channel_patterns
+                .iter()
+                .map(|pattern| Pattern::new(pattern))
+                .collect(),
+            channel_patterns,
         }
     }
 
@@ -65,7 +78,7 @@ impl Grants {
                 scope.keys().try_for_each(|key| self.check_key(key))
             }
             Scope::Prefix(prefix) => self.check_prefix(prefix),
-            Scope::Channel { name, .. } => self.check_key(name),
+            Scope::Channel { name, .. } => self.check_channel(name),
             Scope::AllKeys | Scope::Internal => self.check_range(b"", None),
             // The store checks ownership.
             Scope::Owned(_) | Scope::Listing => Ok(()),
@@ -79,6 +92,31 @@ impl Grants {
         Err(self
             .user
             .denied(&format!("access the key '{}'", escape::excerpt(key, 128))))
+    }
+
+    pub(crate) fn check_channel(&self, channel: &[u8]) -> Result<(), Error> {
+        let is_granted = self.channels.iter().any(|pattern| pattern.glob.matches(channel));
+        is_granted
+            .then_some(())
+            .ok_or_else(|| self.denied_channel(channel))
+    }
+
+    /// Allows a granted pattern, and one that narrows a granted `prefix*`.
+    pub(crate) fn check_channel_pattern(&self, pattern: &[u8]) -> Result<(), Error> {
+        let mut prefixes = self
+            .channels
+            .iter()
+            .filter_map(|granted| granted.covers.as_deref());
+        let is_granted = prefixes.any(|prefix| pattern.starts_with(prefix))
+            || self.channel_patterns.iter().any(|granted| granted == pattern);
+        is_granted
+            .then_some(())
+            .ok_or_else(|| self.denied_channel(pattern))
+    }
+
+    fn denied_channel(&self, name: &[u8]) -> Error {
+        self.user
+            .denied(&format!("access the channel '{}'", escape::excerpt(name, 128)))
     }
 
     pub(crate) fn check_prefix(&self, prefix: &[u8]) -> Result<(), Error> {
@@ -122,7 +160,10 @@ impl Pattern {
 
 impl PartialEq for Grants {
     fn eq(&self, other: &Grants) -> bool {
-        self.user == other.user && self.commands == other.commands && self.patterns == other.patterns
+        self.user == other.user
+            && self.commands == other.commands
+            && self.patterns == other.patterns
+            && self.channel_patterns == other.channel_patterns
     }
 }
 
@@ -133,16 +174,22 @@ impl Field for Arc<Grants> {
         put_bytes(out, self.user.name().unwrap_or_default().as_bytes());
         self.commands.encode(out);
         self.patterns.encode(out);
+        self.channel_patterns.encode(out);
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
         let name = reader.bytes()?;
         let name =
             std::str::from_utf8(&name).map_err(|_| reader.malformed("a user name that is not UTF-8"))?;
-        Ok(Arc::new(Grants::new(name, reader.field()?, reader.field()?)))
+        Ok(Arc::new(Grants::new(
+            name,
+            reader.field()?,
+            reader.field()?,
+            reader.field()?,
+        )))
     }
 
     fn size_hint(&self) -> usize {
-        self.commands.size_hint() + self.patterns.size_hint()
+        self.commands.size_hint() + self.patterns.size_hint() + self.channel_patterns.size_hint()
     }
 }

@@ -33,12 +33,14 @@ use std::sync::LazyLock;
 
 use crate::kv::ops::Decoder;
 use crate::kv::{Args, CommandSpec, Error, Mutation, Parsed, Read, Statement, Words};
+pub(crate) use collections::blocking::BlockingPop;
 
 /// The decoder of each write, by log tag.
 pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] = by_tag(&[
     collections::hashes::WRITES,
     collections::list_elements::WRITES,
     collections::lists::WRITES,
+    collections::blocking::WRITES,
     collections::sets::WRITES,
     collections::sort::WRITES,
     collections::sorted_algebra::WRITES,
@@ -65,6 +67,7 @@ pub(super) static READS: [Option<Decoder<Read>>; 256] = by_tag(&[
     collections::hashes::READS,
     collections::list_elements::READS,
     collections::lists::READS,
+    collections::blocking::READS,
     collections::sets::READS,
     collections::sort::READS,
     collections::sorted_algebra::READS,
@@ -100,8 +103,10 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
         ("sorted-set", CommandSpec::SORTED_SETS),
         ("sorted-set", CommandSpec::SORTED_RANGES),
         ("sorted-set", CommandSpec::SORTED_ALGEBRA),
+        ("sorted-set", CommandSpec::BLOCKING_SORTED_SETS),
         ("list", CommandSpec::LISTS),
         ("list", CommandSpec::LIST_ELEMENTS),
+        ("list", CommandSpec::BLOCKING_LISTS),
         ("set", CommandSpec::SETS),
         ("generic", CommandSpec::SORT),
         ("scripting", CommandSpec::SCRIPTS),

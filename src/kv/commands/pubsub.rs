@@ -28,7 +28,7 @@ operations! {
     writes {
         85 => V2("PUBLISH") Publish { channel: Bytes, payload: Bytes, is_sharded: bool }
             in Scope::Channel { name: channel, is_sharded: *is_sharded };
-        86 => V2("notify-keyspace-events") SetEventFilter { filter: EventFilter } in Scope::Internal;
+        86 => V2("notify-keyspace-events") SetEventFilter { filter: EventFilter } in Scope::Keys(&[]);
     }
     reads {
         85 => V2("notify-keyspace-events") GetEventFilter {} in Scope::Keys(&[]);
@@ -84,12 +84,14 @@ impl WriteOp for SetEventFilter {
 
     fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
         store.settings.events = self.filter;
+        store.keys.outbox().set_filter(self.filter);
         Reply::Ok
     }
 }
 
 impl ReadOp for GetEventFilter {
     fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
-        Reply::Value(store.settings.events.to_string().into())
+        let value = Reply::Value(store.settings.events.to_string().into());
+        Reply::map([(Reply::Value("notify-keyspace-events".into()), value)])
     }
 }

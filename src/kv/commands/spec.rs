@@ -113,7 +113,7 @@ impl Keys {
         let end = match usize::try_from(self.last) {
             _ if self.step <= 0 => 0,
             Ok(last) => words.min(last + 1),
-            Err(_) => words,
+            Err(_) => words.saturating_add_signed(self.last as isize + 1),
         };
         let next = move |at: &usize| Some(at + self.step.max(1) as usize);
         successors(Some(self.first as usize), next).take_while(move |at| *at < end)

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use crate::kv::commands::keys::Visited;
 use crate::kv::encoding::fields::Reader;
 use crate::kv::scripts::effects::Effects;
-use crate::kv::{Budget, FeatureLevel, Malformed, Query, Reply, Scope, Store, User};
+use crate::kv::{BlockingPop, Budget, FeatureLevel, Malformed, Query, Reply, Scope, Store, User};
 
 /// What reads and writes have in common. Implemented by `operations!`.
 pub(crate) trait Operation: Debug + Send + Sync + RefUnwindSafe {
@@ -58,6 +58,11 @@ pub(crate) trait WriteOp: Operation {
     /// Whether its reply may contain values or elements.
     fn returns_values(&self) -> bool {
         self.returned_key().is_some()
+    }
+
+    /// The operation itself, if a plain request for it waits for an element.
+    fn blocking(&self) -> Option<&BlockingPop> {
+        None
     }
 
     /// Whether it only deletes data or schedules its deletion. Such writes are admitted on a full disk.

@@ -8,7 +8,7 @@ use crate::kv::commands::transaction::Exec;
 use crate::kv::encoding::{COMMAND_VERSION, FIXED_FIELDS_BYTES};
 use crate::kv::ops::compat::with_command;
 use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
-use crate::kv::{Command, Read, Reply, Scope, ScriptRequest, Store};
+use crate::kv::{BlockingPop, Command, Read, Reply, Scope, ScriptRequest, Store};
 
 /// A change to the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,6 +86,14 @@ impl Mutation {
 
     pub(crate) fn finds_keys(&self, store: &Store) -> bool {
         with_op!(self, op => op.finds_keys(store))
+    }
+
+    #[inline]
+    pub(crate) fn blocking(&self) -> Option<&BlockingPop> {
+        match self {
+            Mutation::Extension(op) => op.blocking(),
+            _ => None,
+        }
     }
 
     /// Whether it is a transaction without writes.

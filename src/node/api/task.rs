@@ -3,7 +3,7 @@
 use super::inspection::Inspection;
 use super::request::{Answer, Answers, Operation, Outcome, ReadMode, Request, Submission};
 use super::stages::Stamp;
-use crate::kv::{Code, Read, Reply, User, Write};
+use crate::kv::{BlockingPop, Code, Error, Read, Reply, User, Write};
 use crate::raft::Index;
 
 /// What a node is asked to do.
@@ -11,6 +11,16 @@ use crate::raft::Index;
 pub(crate) enum Task {
     Write(Write),
     Read(Read, User, ReadMode),
+    /// A blocking command. `client` identifies the connection.
+    Block {
+        client: u64,
+        pop: Box<BlockingPop>,
+    },
+    /// Ends the wait of a client with an error, or like a timeout. Replies 1 if it was waiting.
+    Unblock {
+        client: u64,
+        error: Option<Error>,
+    },
     /// `RAFT SYNCTIME`. Forwarded to the leader.
     SyncTime,
     /// For `WAIT`: how many followers have this index. Forwarded to the leader.
@@ -46,6 +56,8 @@ impl Task {
             Task::Write(_) | Task::Read(..) | Task::SyncTime | Task::Replication(_) => true,
             Task::Inspect(_) => false,
             Task::Base(operation) => operation.waits(),
+            Task::Block { .. } => true,
+            Task::Unblock { .. } => false,
         }
     }
 
@@ -57,6 +69,8 @@ impl Task {
     fn into_operation(self) -> Result<Operation, Reply> {
         let operation = match self {
             Task::Base(operation) => Some(operation),
+            Task::Block { .. } => None,
+            Task::Unblock { .. } => return Err(Reply::Integer(0)),
             Task::Write(write) => {
                 write.check_ownerless().map_err(Reply::Error)?;
                 write.into_command().map(Operation::Write)

@@ -96,6 +96,13 @@ impl<C> Replica<C> {
                     self.diagnostics
                         .inspect(&mut self.cx, status, inspection, local, host);
                 }
+                Task::Block { client, pop } => {
+                    self.blocked
+                        .admit(&self.cx.store, self.cx.now.ticks, client, *pop, local)
+                }
+                Task::Unblock { client, error } => {
+                    local.reply(Reply::Integer(self.blocked.unblock(client, error).into()))
+                }
                 Task::Base(operation) => self.operate(operation, local, &mut in_flight, host),
             }
         }

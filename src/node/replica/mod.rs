@@ -4,6 +4,7 @@
 //! the [`Host`]. The same inputs give the same effects, so the simulator runs this code unchanged.
 
 mod apply;
+mod blocking;
 mod dispatch;
 mod events;
 mod scripts;
@@ -24,7 +25,7 @@ use crate::node::feeds::{Broker, Feeds};
 use crate::node::integrity::{Divergence, Rebuilds, Verifications};
 use crate::node::membership::{Changes, LeaderTasks, Roster};
 use crate::node::requests::{
-    InboundStreams, OwnWrites, ParkedWrites, Proposal, Reads, ReservedMemory, Router, Transfers,
+    Blocked, InboundStreams, OwnWrites, ParkedWrites, Proposal, Reads, ReservedMemory, Router, Transfers,
 };
 use crate::node::scripts::Scripts;
 use crate::node::snapshot::{Compaction, Conditions};
@@ -54,6 +55,7 @@ pub struct Replica<C> {
     reserved: ReservedMemory,
     scripts: Scripts<C>,
     reads: Reads,
+    blocked: Blocked,
     transfers: Transfers<C>,
     roster: Roster,
     changes: Changes<C>,
@@ -96,6 +98,7 @@ impl<C> Replica<C> {
             reserved: ReservedMemory::default(),
             reads: Reads::new(&cx, Feeds::new(cx.store.applied())),
             transfers: Transfers::new(),
+            blocked: Blocked::new(),
             roster: Roster::new(cx.raft.id(), cx.raft.membership(), now.ticks),
             changes: Changes::new(),
             leader_tasks: LeaderTasks::default(),
@@ -151,6 +154,7 @@ impl<C> Replica<C> {
             self.own_writes.deadline(),
             self.paused.front().map(|_| cx.writes_paused_until),
             self.reads.deadline(),
+            self.blocked.deadline(),
             self.changes.deadline(),
             self.verifications.deadline(),
             self.scripts.deadline(cx).or_else(|| self.expiry.deadline(cx)),
@@ -167,7 +171,7 @@ impl<C> Replica<C> {
     /// # Errors
     /// If a committed entry cannot be decoded. The node must stop.
     pub fn work(&mut self, host: &mut impl Host<CallId = C>) -> Result<bool, UnreadableEntry> {
-        self.reads.end_stale_feeds(&mut self.cx);
+        self.end_stale_listeners();
         self.run_timers(host);
         let (committed, confirmed) = self.flush_ready(host);
         self.apply_all(committed, host)?;
@@ -205,7 +209,8 @@ impl<C> Replica<C> {
         let conditions = self.conditions();
         let more_to_drop = self.compaction.advance(&mut self.cx, conditions, feeds, host);
         self.diagnostics.observe(&mut self.cx, &self.stages);
-        Ok(more_to_drop || more_scripts || self.cx.raft.has_more())
+        let has_submitted = self.advance_blocked(host);
+        Ok(more_to_drop || has_submitted || more_scripts || self.cx.raft.has_more())
     }
 
     fn run_timers(&mut self, host: &mut impl Host<CallId = C>) {
@@ -326,6 +331,7 @@ impl<C> Replica<C> {
         self.router.stop(&self.cx, host);
         self.stop_writes(host);
         self.reads.stop();
+        self.blocked.stop(&self.cx.store, self.cx.now.ticks);
         self.compaction.stop();
         self.transfers.stop(host);
         self.changes.stop(host);

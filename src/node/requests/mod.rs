@@ -1,6 +1,7 @@
 //! Client requests in flight: routing, admission, reads and leadership transfers.
 
 mod admission;
+mod blocked;
 mod errors;
 mod inline_reads;
 mod read_queue;
@@ -11,6 +12,7 @@ mod waiters;
 mod writes;
 
 pub use admission::{ReservedMemory, unavailable};
+pub use blocked::Blocked;
 pub use errors::{not_leader, too_many_parked, undecodable};
 pub use read_queue::{Read, ReadKind};
 pub use reads::{Reads, lookup_batches};

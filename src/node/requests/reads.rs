@@ -167,14 +167,15 @@ impl Reads {
         }
     }
 
-    /// Runs before Raft's output is collected, so that a new probe is sent in the same iteration.
-    pub fn end_stale_feeds(&mut self, cx: &mut Context) {
+    /// Runs before Raft's output is collected, so that a new probe is sent in the same iteration. Returns the
+    /// reason if this node is out of date.
+    pub fn end_stale_feeds(&mut self, cx: &mut Context, has_blocked: bool) -> Option<&'static str> {
         let applied = Index(cx.store.applied());
-        let has_feeds = self.feeds.len() + self.feeds.broker().subscribers() > 0;
+        let has_feeds = has_blocked || self.feeds.len() + self.feeds.broker().subscribers() > 0;
         let now = cx.now.ticks;
-        if let Some(reason) = self.freshness.check(&mut cx.raft, now, applied, has_feeds) {
-            self.feeds.redirect(Code::ClusterDown, reason);
-        }
+        let reason = self.freshness.check(&mut cx.raft, now, applied, has_feeds)?;
+        self.feeds.redirect(Code::ClusterDown, reason);
+        Some(reason)
     }
 
     /// Fails the reads whose deadline has passed.

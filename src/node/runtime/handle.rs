@@ -123,6 +123,17 @@ impl Node {
             .clone()
     }
 
+    /// Submits a task whose reply is not needed. Returns `false` if the queue is full or the node has stopped.
+    pub(crate) fn tell(&self, task: Task) -> bool {
+        let tasks = Tasks {
+            requests: vec![(0, task)],
+            answers: mpsc::unbounded_channel().0,
+            at: Stamp::default(),
+            in_flight: InFlight::default(),
+        };
+        self.submit_tasks(tasks).is_ok()
+    }
+
     /// Submits one operation and waits for its outcome; `None` if the queue is full or the node has stopped.
     pub async fn ask(&self, operation: Operation) -> Option<Outcome> {
         self.perform(operation.into()).await

@@ -6,6 +6,7 @@
 mod access;
 mod algebra;
 mod arguments;
+pub(in crate::kv) mod blocking;
 pub(super) mod hashes;
 mod interval;
 pub(super) mod list_elements;

@@ -1,0 +1,85 @@
+//! The connection's part in a blocking command. The node does the waiting; the connection tells it when to give up.
+//!
+//! A blocking command is alone in the pipeline. The connection keeps reading meanwhile, to notice a disconnection.
+
+use std::io;
+
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::request::{Request, State};
+use super::{Connection, Phase};
+use crate::client::commands::{Action, err};
+use crate::client::protocol::codec::Protocol;
+use crate::client::protocol::reply::Response;
+use crate::kv::Shape;
+use crate::node::{Task, stopping};
+
+/// How much input is buffered behind a blocking command.
+const BUFFERED_MAX_BYTES: usize = 1 << 20;
+
+/// A blocking command in progress.
+pub(super) struct Wait {
+    protocol: Protocol,
+    is_cancelled: bool,
+}
+
+impl Wait {
+    pub(super) fn of(request: &Request) -> Option<Wait> {
+        matches!(request.action, Ok(Action::Block(_))).then_some(Wait {
+            protocol: request.protocol,
+            is_cancelled: false,
+        })
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
+    pub(super) fn set_wait(&mut self, wait: Option<Wait>) {
+        self.dispatcher.session().client().details().is_blocked = wait.is_some();
+        self.blocked = wait;
+    }
+
+    pub(super) fn reads_while_blocked(&self) -> bool {
+        self.blocked.is_some() && self.input.buffered_bytes() < BUFFERED_MAX_BYTES
+    }
+
+    /// Notices the end of the wait, and cancels it if the connection is about to close.
+    pub(super) fn supervise_wait(&mut self) -> io::Result<()> {
+        let (Some(wait), phase) = (&mut self.blocked, self.input.phase()) else {
+            return Ok(());
+        };
+        let ready = self.pipeline.ready(self.pipeline.first_ticket());
+        if ready.is_some() || self.pipeline.is_empty() {
+            if wait.is_cancelled
+                && phase == Phase::HalfClosed
+                && !ready.is_some_and(|slot| has_element(&slot.state))
+            {
+                // As in Redis, the requests behind an abandoned wait are not executed.
+                self.input.take_deferred();
+                self.input.stop();
+            }
+            self.set_wait(None);
+            return Ok(());
+        }
+        if phase == Phase::Open || std::mem::replace(&mut wait.is_cancelled, true) {
+            return Ok(());
+        }
+        let error = match (phase, wait.protocol) {
+            (Phase::Draining, _) => Some(stopping()),
+            // `nc -N` still reads, so it gets an element that is already there.
+            (Phase::HalfClosed, Protocol::Line) => None,
+            _ => Some(err("the connection is closing; nothing was popped")),
+        };
+        let client = self.dispatcher.session().client().id;
+        // Closing the connection cancels the wait too.
+        let is_sent = self.service.node.tell(Task::Unblock { client, error });
+        if is_sent || phase == Phase::Draining {
+            Ok(())
+        } else {
+            Err(io::ErrorKind::ConnectionAborted.into())
+        }
+    }
+}
+
+fn has_element(state: &State) -> bool {
+    matches!(state, State::Ready(Response::Reply(reply)) if matches!(reply.shape(), Shape::Array(_) | Shape::Bulk(_)))
+}

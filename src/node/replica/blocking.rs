@@ -1,0 +1,42 @@
+//! Submits the syncs and pops of blocked clients like the requests of any other client.
+
+use super::Replica;
+use crate::kv::{Code, Reply};
+use crate::node::api::{InFlight, Tasks};
+use crate::node::context::Host;
+use crate::node::requests::unavailable;
+
+impl<C> Replica<C> {
+    /// Ends the feeds, subscriptions and blocking commands of a node that is out of date.
+    pub(super) fn end_stale_listeners(&mut self) {
+        if let Some(reason) = self.reads.end_stale_feeds(&mut self.cx, !self.blocked.is_idle()) {
+            let text = format!("{reason}; nothing was popped, use another node");
+            self.blocked.fail_all(&Reply::error(Code::ClusterDown, text));
+        }
+    }
+
+    /// Returns whether it submitted anything, which needs another iteration.
+    pub(super) fn advance_blocked(&mut self, host: &mut impl Host<CallId = C>) -> bool {
+        if self.blocked.is_idle() {
+            return false;
+        }
+        if let Some(error) = unavailable(&self.cx, self.is_diverged()) {
+            self.blocked.fail_all(&error);
+        }
+        let requests = self
+            .blocked
+            .advance(&self.cx.store, self.reads.feeds(), self.cx.now.ticks);
+        let has_requests = !requests.is_empty();
+        // One submission each, because they belong to different clients and need no order among them.
+        for request in requests {
+            let tasks = Tasks {
+                requests: vec![request],
+                answers: self.blocked.answers(),
+                at: self.cx.now.at,
+                in_flight: InFlight::default(),
+            };
+            self.submit_tasks(tasks, host);
+        }
+        has_requests
+    }
+}

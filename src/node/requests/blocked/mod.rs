@@ -1,0 +1,313 @@
+//! The clients of this node that wait in a blocking pop.
+//!
+//! Waiting is local and writes nothing. When the applied state shows an element, the longest-waiting client *claims* it
+//! and the node submits an ordinary pop for that client. The log decides: if another node's pop came first, this one
+//! finds nothing, and the client waits on in its old position. Claims keep one element from waking several clients.
+//!
+//! The local state may lag, so a client starts or resumes waiting only after a *sync*: a linearizable read. A timeout
+//! or an interruption takes effect only while no pop is in flight, so it never drops an element.
+
+mod queues;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use crate::kv::{BlockingPop, Code, Error, FeatureLevel, Query, Read, Reply, Shape, Store, User, Write};
+use crate::node::api::{Answer, Answers, Outcome, ReadMode, Task};
+use crate::node::context::Local;
+use crate::node::feeds::Feeds;
+use crate::raft::Ticks;
+use queues::Queues;
+
+/// The pause after a temporary error.
+const RETRY_MS: u64 = 100;
+
+/// How often the waiters of connections that ended abruptly are freed.
+const SWEEP_MS: u64 = 1000;
+
+/// The blocked clients. A connection has at most one blocking command at a time.
+#[derive(Debug)]
+pub struct Blocked {
+    /// By order of arrival. That number is also the ticket of the waiter's sync or pop.
+    waiters: BTreeMap<u64, Waiter>,
+    last_id: u64,
+    by_client: BTreeMap<u64, u64>,
+    queues: Queues,
+    timeouts: BTreeSet<(Ticks, u64)>,
+    retries: BTreeSet<(Ticks, u64)>,
+    sweep_at: Ticks,
+    outgoing: Vec<(u64, Task)>,
+    sender: Answers,
+    /// Holds at most one reply per waiter.
+    inbox: mpsc::UnboundedReceiver<Answer>,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    client: u64,
+    local: Local,
+    pop: BlockingPop,
+    phase: Phase,
+    /// Whether the keys were found empty, and of the right type, after the request arrived.
+    has_blocked: bool,
+    deadline: Option<Ticks>,
+    /// The reply to send unless the operation in flight yields an element.
+    interruption: Option<Reply>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Syncing,
+    Waiting,
+    Popping,
+}
+
+impl Blocked {
+    pub fn new() -> Blocked {
+        let (sender, inbox) = mpsc::unbounded_channel();
+        Blocked {
+            waiters: BTreeMap::new(),
+            last_id: 0,
+            by_client: BTreeMap::new(),
+            queues: Queues::default(),
+            timeouts: BTreeSet::new(),
+            retries: BTreeSet::new(),
+            sweep_at: Ticks(0),
+            outgoing: Vec::new(),
+            sender,
+            inbox,
+        }
+    }
+
+    /// Whether [`Self::advance`] has nothing to do.
+    pub fn is_idle(&self) -> bool {
+        self.queues.is_empty() && self.outgoing.is_empty()
+    }
+
+    pub fn deadline(&self) -> Option<Ticks> {
+        let timers = self.timeouts.first().into_iter().chain(self.retries.first());
+        timers.map(|(at, _)| *at).min().filter(|_| !self.is_idle())
+    }
+
+    /// Where the replies to the tasks from [`Self::advance`] must go.
+    pub fn answers(&self) -> Answers {
+        self.sender.clone()
+    }
+
+    pub fn admit(&mut self, store: &Store, now: Ticks, client: u64, pop: BlockingPop, local: Local) {
+        self.last_id += 1;
+        let id = self.last_id;
+        // The current millisecond has partly passed.
+        let deadline = (pop.timeout_ms > 0).then(|| now.after(pop.timeout_ms + 1));
+        self.timeouts.extend(deadline.map(|at| (at, id)));
+        self.by_client.insert(client, id);
+        self.queues.join(id, &pop);
+        let ready = self.queues.ready_key(store, id, &pop);
+        let waiter = Waiter {
+            client,
+            local,
+            pop,
+            phase: Phase::Syncing,
+            has_blocked: false,
+            deadline,
+            interruption: None,
+        };
+        self.waiters.insert(id, waiter);
+        match ready {
+            Some(key) => self.start_pop(store, id, key),
+            None => self.start_sync(id),
+        }
+    }
+
+    /// Ends a client's wait with an error, or like a timeout. Returns whether the client was waiting.
+    pub fn unblock(&mut self, client: u64, error: Option<Error>) -> bool {
+        let id = self.by_client.get(&client).copied();
+        id.is_some_and(|id| self.interrupt(id, error.map_or_else(Reply::null_array, Reply::Error)))
+    }
+
+    /// Ends all waits, because this node would not see an element arrive.
+    pub fn fail_all(&mut self, error: &Reply) {
+        for id in self.waiters.keys().copied().collect::<Vec<_>>() {
+            self.interrupt(id, error.clone());
+        }
+    }
+
+    /// Replies to all clients, for shutdown. All submitted tasks must have their replies.
+    pub fn stop(&mut self, store: &Store, now: Ticks) {
+        let error = Reply::error(Code::ReadOnly, "the node is shutting down; nothing was popped");
+        self.fail_all(&error);
+        self.receive(store, now);
+        while let Some(&id) = self.waiters.keys().next() {
+            self.finish(id, error.clone());
+        }
+    }
+
+    /// Handles replies, changed keys and timers. Returns the tasks to submit, with their tickets.
+    pub fn advance(&mut self, store: &Store, feeds: &Feeds, now: Ticks) -> Vec<(u64, Task)> {
+        feeds.with_history(|history| self.queues.notice_changes(history));
+        self.receive(store, now);
+        self.serve(store);
+        while let Some(id) = take_due(&mut self.timeouts, now) {
+            self.interrupt(id, Reply::null_array());
+        }
+        while let Some(id) = take_due(&mut self.retries, now) {
+            self.start_sync(id);
+        }
+        if self.sweep_at <= now {
+            self.sweep_at = now.after(SWEEP_MS);
+            let gone = self
+                .waiters
+                .iter()
+                .filter(|(_, waiter)| waiter.local.answers.is_closed());
+            for id in gone.map(|(id, _)| *id).collect::<Vec<_>>() {
+                self.interrupt(id, Reply::Nil);
+            }
+        }
+        // A client that left may have held up those behind it.
+        self.serve(store);
+        std::mem::take(&mut self.outgoing)
+    }
+
+    fn receive(&mut self, store: &Store, now: Ticks) {
+        while let Ok(Answer {
+            ticket,
+            outcome: Outcome::Reply(reply),
+            ..
+        }) = self.inbox.try_recv()
+        {
+            self.on_reply(store, now, ticket, reply);
+        }
+    }
+
+    fn on_reply(&mut self, store: &Store, now: Ticks, id: u64, reply: Reply) {
+        let Some(waiter) = self.waiters.get_mut(&id) else {
+            return self.queues.release(id);
+        };
+        let was_popping = std::mem::replace(&mut waiter.phase, Phase::Syncing) == Phase::Popping;
+        let is_temporary =
+            |error: &Error| matches!(error.code, Code::TryAgain | Code::ClusterDown | Code::Busy);
+        match reply.shape() {
+            Shape::Error(error) if is_temporary(error) && waiter.interruption.is_none() => {
+                self.retries.insert((now.after(RETRY_MS), id));
+            }
+            Shape::Error(_) => self.finish(id, reply),
+            _ if !was_popping => self.on_synced(store, id),
+            Shape::Null | Shape::NullArray => {
+                waiter.has_blocked = true;
+                match waiter.interruption.take() {
+                    Some(reply) => self.finish(id, reply),
+                    None => self.start_sync(id),
+                }
+            }
+            _ if self.queues.is_claim_outdated(store, id) => self.finish(id, reply),
+            // The local state still shows the element, so it stays claimed until a sync.
+            _ => {
+                self.remove(id, reply);
+                self.start_sync(id);
+            }
+        }
+    }
+
+    fn on_synced(&mut self, store: &Store, id: u64) {
+        let Some(waiter) = self.waiters.get_mut(&id) else {
+            return;
+        };
+        self.queues.release(id);
+        self.queues.join(id, &waiter.pop);
+        if !waiter.has_blocked {
+            // The pop itself reports a wrong type or a feature level that is too low.
+            let would_fail = store.level() < FeatureLevel::V2 || waiter.pop.has_wrong_type(store);
+            let first_key = || waiter.pop.sources().first().filter(|_| would_fail).cloned();
+            if let Some(key) = self.queues.ready_key(store, id, &waiter.pop).or_else(first_key) {
+                return self.start_pop(store, id, key);
+            }
+        }
+        (waiter.phase, waiter.has_blocked) = (Phase::Waiting, true);
+        // A timeout during the sync takes effect after the available elements are handed out.
+        if waiter.interruption.take().is_some() {
+            self.timeouts.insert((Ticks(0), id));
+        }
+    }
+
+    /// Starts a pop for each unclaimed element of the keys that may have changed.
+    fn serve(&mut self, store: &Store) {
+        while let Some(source) = self.queues.take_changed() {
+            while let Some(id) = self.queues.next_in_line(store, &source)
+                && self
+                    .waiters
+                    .get(&id)
+                    .is_some_and(|waiter| waiter.phase == Phase::Waiting)
+            {
+                self.start_pop(store, id, source.key.clone());
+            }
+        }
+    }
+
+    fn start_sync(&mut self, id: u64) {
+        self.outgoing.push((
+            id,
+            Task::Read(Read::Base(Query::Size), User::ANONYMOUS, ReadMode::Quorum),
+        ));
+    }
+
+    fn start_pop(&mut self, store: &Store, id: u64, key: Bytes) {
+        let Some(waiter) = self.waiters.get_mut(&id) else {
+            return;
+        };
+        if waiter.local.answers.is_closed() {
+            return self.finish(id, Reply::Nil);
+        }
+        waiter.phase = Phase::Popping;
+        // As in Redis, a new request tries its keys in order, and a blocked one is served by the key that woke it.
+        let pop = if waiter.has_blocked {
+            waiter.pop.only_from(&key)
+        } else {
+            waiter.pop.clone()
+        };
+        self.queues.claim(store, id, &waiter.pop, key);
+        self.outgoing
+            .push((id, Task::Write(Write::new(pop.into(), None))));
+    }
+
+    /// Ends a wait as soon as that is safe. Returns `false` if the client is gone or is already being served.
+    fn interrupt(&mut self, id: u64, reply: Reply) -> bool {
+        let Some(waiter) = self.waiters.get_mut(&id) else {
+            return false;
+        };
+        let (is_popping, is_gone) = (waiter.phase == Phase::Popping, waiter.local.answers.is_closed());
+        // A null reply says that the keys were empty, which is known only after the first sync.
+        if is_popping || !(waiter.has_blocked || is_gone || matches!(reply, Reply::Error(_))) {
+            waiter.interruption.get_or_insert(reply);
+        } else {
+            self.finish(id, reply);
+        }
+        !is_popping && !is_gone
+    }
+
+    fn finish(&mut self, id: u64, reply: Reply) {
+        self.remove(id, reply);
+        self.queues.release(id);
+    }
+
+    /// Replies to the client, but keeps its claim.
+    fn remove(&mut self, id: u64, reply: Reply) {
+        let Some(waiter) = self.waiters.remove(&id) else {
+            return;
+        };
+        self.by_client.remove(&waiter.client);
+        self.queues.leave(id, &waiter.pop);
+        if let Some(at) = waiter.deadline {
+            self.timeouts.remove(&(at, id));
+        }
+        waiter.local.reply(reply);
+    }
+}
+
+fn take_due(timers: &mut BTreeSet<(Ticks, u64)>, now: Ticks) -> Option<u64> {
+    timers.first().filter(|(at, _)| *at <= now)?;
+    timers.pop_first().map(|(_, id)| id)
+}
