@@ -38,14 +38,19 @@ fn run_seeds(nodes: u64, seeds: Range<u64>) {
         None => number("SEEDS").map_or(seeds, |count| 0..count),
     };
     let count = seeds.end - seeds.start;
-    let (mut done, mut all, mut undecided) = (0, 0, 0);
+    let (mut done, mut all, mut undecided, mut jobs) = (0, 0, 0, 0);
     for seed in seeds {
         let report = run(seed, nodes);
         done += report.done;
+        jobs += report.jobs;
         all += report.done + report.failed + report.unknown;
         undecided += report.undecided;
     }
     // Worlds in which nothing ever succeeds would prove nothing.
+    assert!(
+        count < 30 || jobs as u64 > count,
+        "consumers received only {jobs} jobs"
+    );
     assert!(
         count < 10 || 2 * done > all,
         "{done} of {all} requests were carried out"

@@ -14,6 +14,7 @@
 mod collections;
 mod compare;
 mod generate;
+mod pubsub;
 mod server;
 
 use std::collections::BTreeMap;

@@ -33,6 +33,19 @@ impl AnyOperation {
         ))))
     }
 
+    /// Makes a blocking command wait, as it does when this client sends it outside a transaction.
+    pub fn blocking(self, client: u64) -> AnyOperation {
+        if let Task::Write(write) = &self.0
+            && let Some(pop) = write.mutation().blocking()
+        {
+            return AnyOperation(Task::Block {
+                client,
+                pop: Box::new(pop.clone()),
+            });
+        }
+        self
+    }
+
     /// Puts a parsed write under `ONCE`.
     pub fn once(self, token: Bytes, window_ms: u64) -> AnyOperation {
         self.with_dedup(Dedup::Once { token, window_ms })

@@ -14,7 +14,7 @@ pub enum Reply {
     Line(u8, Vec<u8>),
     /// A type byte and the bytes of a string.
     Bulk(u8, Vec<u8>),
-    /// A type byte and the elements of an array, set or map.
+    /// A type byte and the elements of an array, set, map or push.
     List(u8, Vec<Reply>),
     /// A type byte and no value.
     Null(u8),
@@ -62,7 +62,7 @@ impl Connection {
                 .ok()
                 .and_then(|text| text.parse::<i64>().ok())
         };
-        let counted = matches!(kind, b'$' | b'=' | b'*' | b'~' | b'%')
+        let counted = matches!(kind, b'$' | b'=' | b'*' | b'~' | b'%' | b'>')
             .then(length)
             .flatten();
         match (*kind, counted) {

@@ -24,6 +24,7 @@ use crate::simulation::node::{self, CallId, Effect, Input, Node, Requests, Setup
 
 mod faults;
 mod feeds;
+mod jobs;
 mod operator;
 mod twists;
 mod uneven;
@@ -31,6 +32,7 @@ mod uneven;
 use faults::Fault;
 pub(super) use faults::Theme;
 use feeds::Readers;
+use jobs::Jobs;
 use operator::Operator;
 use twists::Twists;
 use uneven::Uneven;
@@ -80,6 +82,8 @@ enum Event {
     },
     /// Answers reach a client, or the end of its connection.
     Collect(usize),
+    /// A producer or a consumer sends a request.
+    Job,
     Fault,
     /// What follows from one that came before: with this node.
     Strike(Fault, u64),
@@ -133,6 +137,8 @@ pub struct Report {
     pub installed: u64,
     /// Nodes that had to fetch all their data again.
     pub recoveries: u64,
+    /// Jobs that consumers received from blocking commands.
+    pub jobs: usize,
     /// Keys whose history is too tangled to be judged.
     pub undecided: usize,
     /// Of everything that happened, and when.
@@ -155,6 +161,7 @@ struct World {
     uneven: Uneven,
     checker: Checker,
     readers: Readers,
+    jobs: Jobs,
     /// What can go wrong here.
     faults: Vec<Fault>,
     fault_pause_us: u64,
@@ -222,6 +229,7 @@ impl World {
             uneven: Uneven::new(seed, nodes),
             checker: Checker::new(node::first_membership(nodes), elections),
             readers: Readers::new(seed),
+            jobs: Jobs::new(seed),
             faults,
             lull_until: 0,
             is_calm: false,
@@ -257,6 +265,7 @@ impl World {
         self.at(500 * MS, Event::Operate);
         self.at(SWEEP_US, Event::Sweep);
         self.begin_twists();
+        self.begin_jobs();
         self.begin_uneven();
     }
 
@@ -384,6 +393,7 @@ impl World {
             }
             Event::Collect(n) => self.on_collect(n),
             Event::Fault => self.on_fault(),
+            Event::Job => self.on_job(),
             Event::Strike(fault, id) => self.strike(fault, id, id),
             Event::Operate => self.on_operate(),
             Event::Folders => self.on_folders(),
@@ -1306,6 +1316,7 @@ impl World {
         self.agree();
         let members = self.members();
         self.readers.check(&mut self.nodes, &members);
+        let jobs = self.check_jobs();
         self.clients.give_up(self.now);
         let mut history = std::mem::take(&mut self.clients.history);
         let node = &self.nodes[&self.members()[0]];
@@ -1322,6 +1333,7 @@ impl World {
             installed: self.nodes.values().map(|node| node.disk.installed).sum(),
             recoveries: self.nodes.values().map(|node| node.disk.recoveries).sum(),
             undecided: 0,
+            jobs,
             digest: self.digest ^ machine.applied().1,
         };
         self.operator.check_changes(&self.checker.memberships);

@@ -1,0 +1,158 @@
+//! Pub/sub and keyspace notifications across nodes, failovers and users.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+
+use support::client::{Client, Reply};
+use support::cluster::Cluster;
+use support::process::KillOnDrop;
+use support::tools::raftline;
+use support::wait::{SOON, wait_for};
+
+fn subscribe(mut client: Client, command: &str) -> Client {
+    let reply = client.call(command).unwrap();
+    assert!(matches!(reply, Reply::Event(_)), "{command}: {reply:?}");
+    client
+}
+
+fn next_payload(client: &mut Client) -> String {
+    match client.receive().unwrap() {
+        Reply::Event(fields) => Reply::List(fields).into_texts().pop().unwrap(),
+        other => panic!("expected a message, got {other:?}"),
+    }
+}
+
+/// Retries until the cluster has a leader and has raised its feature level.
+fn write(client: &mut Client, command: &str) {
+    wait_for(command, SOON, || {
+        client.call(command).unwrap().code().is_none().then_some(())
+    });
+}
+
+fn assert_disconnected(client: &mut Client, code: &str) {
+    assert_eq!(client.receive().unwrap().code(), Some(code));
+    assert_eq!(
+        client.receive().unwrap_err().kind(),
+        std::io::ErrorKind::UnexpectedEof
+    );
+}
+
+#[test]
+fn all_nodes_deliver_one_order_and_a_restart_replays_nothing() {
+    let mut cluster = Cluster::builder(3).steady().start();
+    write(&mut cluster.client(1), "PUBLISH news early");
+    let mut subscribers = [1, 2, 3].map(|id| subscribe(cluster.client(id), "SUBSCRIBE news"));
+    let mut publishers = [1, 2, 3].map(|id| cluster.client(id));
+    for n in 0..90 {
+        publishers[n % 3]
+            .send(&format!("ONCE t{n} PUBLISH news {n}\nONCE t{n} PUBLISH news {n}"))
+            .unwrap();
+    }
+    let [mut first, second, third] = subscribers.each_mut().map(|client| {
+        (0..90)
+            .map(|_| next_payload(client).parse().unwrap())
+            .collect::<Vec<usize>>()
+    });
+    assert!(first == second && first == third);
+    first.sort_unstable();
+    assert!(first.into_iter().eq(0..90));
+
+    let follower = cluster.follower();
+    cluster.terminate(follower);
+    assert_disconnected(&mut subscribers[follower as usize - 1], "READONLY");
+    write(&mut cluster.client(cluster.leader()), "PUBLISH news missed");
+    cluster.restart(follower);
+    cluster.answering(follower);
+    let mut subscriber = subscribe(cluster.client(follower), "SUBSCRIBE news");
+    assert_eq!(cluster.call(follower, "PUBLISH news new"), Reply::Integer(1));
+    assert_eq!(next_payload(&mut subscriber), "new");
+}
+
+#[test]
+fn notifications_survive_a_failover_and_isolation_ends_them() {
+    let mut cluster = Cluster::builder(3).like_the_manual().start();
+    write(&mut cluster.client(1), "CONFIG SET notify-keyspace-events Ex");
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    assert_eq!(cluster.call(follower, "RAFT SNAPSHOT").code(), None);
+    cluster.kill_9(follower);
+    cluster.restart(follower);
+    cluster.caught_up(follower);
+    let mut expiries = subscribe(cluster.client(follower), "SUBSCRIBE __keyevent@0__:expired");
+    let mut sentinel = subscribe(cluster.client(follower), "SUBSCRIBE +switch-master");
+
+    cluster.kill_9(leader);
+    let [old, new] =
+        [leader, cluster.leader()].map(|id| cluster.client_address(id).to_string().replace(':', " "));
+    assert_eq!(next_payload(&mut sentinel), format!("prod {old} {new}"));
+    write(&mut cluster.client(follower), "SET lock 1 PX 10");
+    assert_eq!(next_payload(&mut expiries), "lock");
+
+    cluster.kill_9(1 + 2 + 3 - leader - follower);
+    assert_disconnected(&mut expiries, "CLUSTERDOWN");
+}
+
+#[test]
+fn users_see_only_their_channels_and_keys() {
+    // The SHA-256 of `secret`.
+    const HASH: &str = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
+    let user = |name, rest| {
+        format!("[[auth.users]]\nname = '{name}'\npassword_hash = '{HASH}'\ncommands = ['+all']\n{rest}\n")
+    };
+    let users = user("root", "keys = ['*']") + &user("app", "keys = ['app/*']\nchannels = ['news.*']");
+    let cluster = Cluster::builder(1).users(&users, "AUTH root secret").start();
+    let [mut root, mut app] = ["root", "app"].map(|name| {
+        let mut client = cluster.client(1);
+        write(&mut client, &format!("AUTH {name} secret"));
+        client
+    });
+    write(&mut root, "CONFIG SET notify-keyspace-events EA");
+    for denied in [
+        "SUBSCRIBE news.a app/a",
+        "PSUBSCRIBE *",
+        "SPUBLISH other x",
+        "ONCE t PUBLISH __keyevent@0__:set x",
+        "EVAL \"return redis.call('PUBLISH', 'app/a', 'x')\" 0",
+    ] {
+        assert_eq!(app.call(denied).unwrap().code(), Some("NOPERM"), "{denied}");
+    }
+    let mut root = subscribe(root, "SUBSCRIBE __keyspace@0__:secret");
+    let mut app = subscribe(subscribe(app, "PSUBSCRIBE __key*"), "SUBSCRIBE news.a");
+    assert_eq!(app.call("PUBSUB CHANNELS").unwrap().into_texts(), ["news.a"]);
+    for command in [
+        "MSET secret 1 app/a 1",
+        "PUBLISH __keyring hidden",
+        "PUBLISH news.a hello",
+    ] {
+        write(&mut root, command);
+    }
+    assert_eq!([(); 2].map(|()| next_payload(&mut app)), ["app/a", "hello"]);
+
+    cluster.reconfigure(1, "'news.*'", "");
+    cluster.reload(1);
+    write(&mut root, "PUBLISH news.a revoked");
+    assert_disconnected(&mut app, "NOPERM");
+}
+
+#[test]
+fn the_cli_subscribes_again_on_the_next_node() {
+    let mut cluster = Cluster::start(3);
+    let addresses = format!("{},{}", cluster.client_address(1), cluster.client_address(2));
+    let mut command = Command::new(raftline());
+    command.args(["cli", "--addr", &addresses, "--json", "SUBSCRIBE", "news"]);
+    let mut cli = KillOnDrop(
+        command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap(),
+    );
+    let mut lines = BufReader::new(cli.0.stdout.take().unwrap())
+        .lines()
+        .map(Result::unwrap);
+    for node in [1, 2] {
+        assert_eq!(lines.next().unwrap(), r#"["subscribe","news",1]"#);
+        write(&mut cluster.client(3), "PUBLISH news hello");
+        assert_eq!(lines.next().unwrap(), r#"["message","news","hello"]"#);
+        cluster.kill_9(node);
+    }
+}

@@ -1,0 +1,195 @@
+//! The queue workload: producers push unique jobs through any node, and consumers take them with blocking commands.
+//!
+//! At the end, each acknowledged job must be in exactly one place: its queue, or one consumer. A pop with an unknown
+//! outcome may have taken one job with it. A move cannot, because each has its own destination, which is read back.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use raftline::base::rng::Rng;
+use raftline::kv::{Code, Reply};
+use raftline::node::{Answer, AnyOperation, Outcome, ReadMode};
+use tokio::sync::mpsc::{self, UnboundedReceiver, error::TryRecvError};
+
+use super::{Event, MS, World};
+use crate::simulation::node::{Effects, Requests};
+
+/// The commands of one queue. `#` is the number of the request.
+struct Queue {
+    push: &'static str,
+    pop: &'static str,
+    contents: &'static str,
+    destination: Option<&'static str>,
+}
+
+static QUEUES: [Queue; 3] = [
+    Queue {
+        push: "RPUSH q/moved job#",
+        pop: "BLMOVE q/moved q/taken# LEFT LEFT",
+        contents: "LRANGE q/moved 0 -1",
+        destination: Some("LRANGE q/taken# 0 -1"),
+    },
+    Queue {
+        push: "LPUSH q/list job#",
+        pop: "BRPOP q/empty q/list",
+        contents: "LRANGE q/list 0 -1",
+        destination: None,
+    },
+    Queue {
+        push: "ZADD q/sorted # job#",
+        pop: "BZPOPMIN q/sorted",
+        contents: "ZRANGE q/sorted 0 -1",
+        destination: None,
+    },
+];
+
+const REQUESTS_MAX: usize = 600;
+
+pub(super) struct Jobs {
+    rng: Rng,
+    queue: &'static Queue,
+    /// Whether each request is a push, and where its reply arrives.
+    requests: Vec<(bool, UnboundedReceiver<Answer>)>,
+}
+
+impl Jobs {
+    pub(super) fn new(seed: u64) -> Jobs {
+        let mut rng = Rng::new(seed ^ u64::from_le_bytes(*b"job list"));
+        Jobs {
+            queue: &QUEUES[rng.below(3) as usize],
+            rng,
+            requests: Vec::new(),
+        }
+    }
+}
+
+impl World {
+    /// Half of the runs have no jobs, because some faults need a quiet log.
+    pub(super) fn begin_jobs(&mut self) {
+        if self.jobs.rng.one_in(2) {
+            self.at(100 * MS, Event::Job);
+        }
+    }
+
+    pub(super) fn on_job(&mut self) {
+        let (ids, number) = (self.ids(), self.jobs.requests.len());
+        if self.is_calm || number == REQUESTS_MAX {
+            return;
+        }
+        let Jobs { rng, queue, requests } = &mut self.jobs;
+        // More pops than pushes, so that consumers compete, and timeouts that can fall into a pop.
+        let (node, is_push) = (ids[rng.below(ids.len() as u64) as usize], rng.below(5) < 2);
+        let timeout = ["0", "0.001", "0.02", "0.1", "1"][rng.below(5) as usize];
+        let command = if is_push {
+            queue.push.into()
+        } else {
+            format!("{} {timeout}", queue.pop)
+        };
+        let next = self.lull_until.max(self.now + rng.below(60 * MS));
+        if self.nodes[&node].process.is_some() {
+            let (answers, inbox) = mpsc::unbounded_channel();
+            requests.push((is_push, inbox));
+            let requests = vec![(0, parse(&command, number).blocking(number as u64))];
+            let (boot, submission) = (self.nodes[&node].boot, Requests { requests, answers });
+            self.at(
+                self.now,
+                Event::Submit {
+                    node,
+                    boot,
+                    submission,
+                },
+            );
+        }
+        self.at(next, Event::Job);
+    }
+
+    /// Runs when the cluster has settled, and returns the number of jobs that consumers received.
+    pub(super) fn check_jobs(&mut self) -> usize {
+        let (queue, requests) = (self.jobs.queue, std::mem::take(&mut self.jobs.requests));
+        let left = self.read_jobs(queue.contents, 0);
+        let (mut found, mut unknown_pops, mut received) = (left.clone(), 0, 0);
+        let (mut acknowledged, mut uncertain) = (BTreeSet::new(), BTreeSet::new());
+        for (number, (is_push, mut inbox)) in requests.into_iter().enumerate() {
+            let reply = match inbox.try_recv().map(|answer| answer.outcome) {
+                Ok(Outcome::Reply(Reply::Error(error))) if error.code == Code::UnknownResult => None,
+                Ok(Outcome::Reply(reply)) => Some(reply),
+                Ok(other) => panic!("queues: request {number} got {other:?}"),
+                Err(TryRecvError::Disconnected) => None,
+                Err(TryRecvError::Empty) => {
+                    assert!(
+                        !is_push && left.is_empty(),
+                        "queues: request {number} still waits, with {left:?} queued"
+                    );
+                    Some(Reply::Nil)
+                }
+            };
+            let job = Bytes::from(format!("job{number}"));
+            match (
+                is_push,
+                reply,
+                queue.destination.map(|command| self.read_jobs(command, number)),
+            ) {
+                (true, Some(Reply::Error(_)), _) => {}
+                (true, Some(_), _) => _ = acknowledged.insert(job),
+                (true, None, _) => _ = uncertain.insert(job),
+                (false, None, None) => unknown_pops += 1,
+                (false, None, Some(moved)) => {
+                    assert!(moved.len() <= 1, "queues: request {number} moved {moved:?}");
+                    found.extend(moved);
+                }
+                (false, Some(reply), moved) => {
+                    let jobs = jobs_in(&reply);
+                    assert_eq!(
+                        moved.as_ref().unwrap_or(&jobs),
+                        &jobs,
+                        "queues: request {number} got {reply:?}"
+                    );
+                    received += jobs.len();
+                    found.extend(jobs);
+                }
+            }
+        }
+        for job in found {
+            assert!(
+                acknowledged.remove(&job) || uncertain.remove(&job),
+                "queues: {job:?} is duplicated or was rejected"
+            );
+        }
+        assert!(
+            acknowledged.len() <= unknown_pops,
+            "queues: {acknowledged:?} are lost"
+        );
+        received
+    }
+
+    fn read_jobs(&mut self, command: &str, number: usize) -> Vec<Bytes> {
+        let (answers, mut inbox) = mpsc::unbounded_channel();
+        let process = self
+            .node(self.members()[0])
+            .process
+            .as_mut()
+            .expect("all members run");
+        process.machine.submit_any(
+            vec![(0, parse(command, number))],
+            answers,
+            &mut Effects::default(),
+        );
+        match inbox.try_recv().expect("a stale read replies at once").outcome {
+            Outcome::Reply(reply @ Reply::List(_)) => jobs_in(&reply),
+            other => panic!("queues: {command} got {other:?}"),
+        }
+    }
+}
+
+fn parse(command: &str, number: usize) -> AnyOperation {
+    let command = command.replace('#', &number.to_string());
+    AnyOperation::parse(&command.split(' ').collect::<Vec<_>>(), ReadMode::Stale).expect("a valid command")
+}
+
+fn jobs_in(reply: &Reply) -> Vec<Bytes> {
+    match reply {
+        Reply::List(items) => items.iter().flat_map(jobs_in).collect(),
+        Reply::Value(value) if value.starts_with(b"job") => vec![value.clone()],
+        _ => Vec::new(),
+    }
+}
