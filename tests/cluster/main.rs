@@ -23,6 +23,7 @@ mod crashes;
 mod damage;
 mod diary;
 mod elections;
+mod failover;
 mod feeds;
 mod file_limit;
 mod frames;

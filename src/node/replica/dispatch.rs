@@ -21,24 +21,32 @@ impl<C> Replica<C> {
         self.submit_tasks(submission.into(), host);
     }
 
-    /// Like [`submit`](Self::submit), for a connection that has reads or writes in flight. Each read sees the writes
-    /// submitted before it and none after it, provided that [`orders_pipelines`](Self::orders_pipelines) was true once.
-    pub fn submit_pipelined(&mut self, submission: Submission, host: &mut impl Host<CallId = C>) {
-        let in_flight = InFlight {
-            reads: true,
-            writes: true,
-        };
-        self.submit_tasks(
-            Tasks {
-                in_flight,
-                ..submission.into()
+    /// Like [`Replica::submit_any`], for a connection that has reads and writes in flight. For tests only.
+    #[doc(hidden)]
+    pub fn submit_pipelined(
+        &mut self,
+        requests: Vec<(u64, AnyOperation)>,
+        answers: Answers,
+        host: &mut impl Host<CallId = C>,
+    ) {
+        let tasks = Tasks {
+            requests: requests
+                .into_iter()
+                .map(|(ticket, any)| (ticket, any.0))
+                .collect(),
+            answers,
+            at: Stamp::default(),
+            in_flight: InFlight {
+                reads: true,
+                writes: true,
             },
-            host,
-        );
+        };
+        self.submit_tasks(tasks, host);
     }
 
     /// Whether a connection may have reads and writes in flight together. This needs feature level 2. It is also false
     /// until the node has caught up with the current term, because a snapshot would fail such reads.
+    #[doc(hidden)]
     pub fn orders_pipelines(&self) -> bool {
         self.own_writes.is_active() && self.cx.has_applied_in_term()
     }

@@ -7,9 +7,11 @@ mod leases;
 mod levels;
 mod log_budget;
 mod once;
+mod round_trips;
 mod scripts;
 mod snapshots;
 mod space;
+mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -380,6 +382,15 @@ impl World {
         (world, leader)
     }
 
+    /// Three nodes with a leader that stay at feature level 1.
+    fn at_base_level() -> (World, u64) {
+        let mut world = World::new(3, |_| {});
+        world.legacy = vec![3];
+        let leader = world.wait_for_leader();
+        world.pass(200);
+        (world, leader)
+    }
+
     fn wait_for_leader(&mut self) -> u64 {
         for _ in 0..1000 {
             self.pass(10);
@@ -742,7 +753,7 @@ fn a_leader_that_lost_its_quorum_does_not_claim_an_outcome() {
 
 #[test]
 fn a_write_whose_entry_was_replaced_is_known_not_to_be_done() {
-    let (mut world, leader) = World::with_leader(3, |_| {});
+    let (mut world, leader) = World::at_base_level();
     world.cut = vec![leader];
     let mut write = world.write(leader, set("k", "lost"));
     let second = world.wait_for_leader();
@@ -757,7 +768,7 @@ fn a_write_whose_entry_was_replaced_is_known_not_to_be_done() {
 /// the leader soon after there is another, not when the whole request timeout has passed.
 #[test]
 fn a_write_passed_to_a_leader_that_hangs_is_given_up_when_another_leads() {
-    let (mut world, leader) = World::with_leader(3, |_| {});
+    let (mut world, leader) = World::at_base_level();
     let other = 1 + leader % 3;
     let mut write = world.write(other, set("k", "v"));
     world.nodes.get_mut(&other).unwrap().1.calls.clear();
@@ -846,7 +857,7 @@ fn session_with(effects: &Effects, follower: u64) -> u64 {
 
 #[test]
 fn trap_3_50_a_forwarded_write_of_unknown_fate_is_not_sent_again() {
-    let (mut world, leader) = World::with_leader(3, |_| {});
+    let (mut world, leader) = World::at_base_level();
     let other = 1 + leader % 3;
     let mut lost = world.write(other, set("k", "1"));
     let mut unsent = world.write(other, set("k", "2"));

@@ -240,6 +240,15 @@ impl Checker {
         }
     }
 
+    pub fn times_written(&self, value: u64) -> u64 {
+        self.written.get(&value).copied().unwrap_or(0)
+    }
+
+    /// The first committed entry that writes this value.
+    pub fn index_of(&self, value: u64) -> Option<Index> {
+        self.written_at.get(&value).map(|(index, _)| *index)
+    }
+
     /// The writes of one connection, in the order in which it asked for them, are in the log in that order.
     pub fn check_order(&self, values: &[u64]) {
         let places: Vec<Index> = values.iter().map(|value| self.written_at[value].0).collect();

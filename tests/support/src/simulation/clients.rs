@@ -17,6 +17,7 @@ use tokio::sync::mpsc::{self, error::TryRecvError};
 use crate::linearizable::{Action, Operation, Outcome};
 use crate::simulation::checker::certainly_written;
 use crate::simulation::node::Requests;
+use crate::simulation::pipeline::Pipeline;
 use crate::simulation::scripts::{self, Pace};
 use crate::simulation::world::Theme;
 
@@ -39,6 +40,7 @@ pub struct Waiting {
     asked: BTreeMap<u64, Asked>,
     /// The values that were written, of requests that were asked but once, by ticket.
     written: BTreeMap<u64, u64>,
+    pipeline: Pipeline,
 }
 
 impl Waiting {
@@ -79,7 +81,9 @@ impl Waiting {
             Asked::Register(wish) if wish.once.is_none() && wish.since == self.since => {
                 certainly_written(wish.action, judge(wish, outcome))
             }
+            Asked::StreamRead(at_most) => return self.pipeline.on_read(ticket, *at_most, outcome),
             Asked::Stream(value) => {
+                self.pipeline.on_write(ticket, *value, outcome);
                 Some(*value).filter(|_| matches!(outcome, node::Outcome::Reply(Reply::Ok)))
             }
             _ => None,
@@ -96,6 +100,7 @@ impl Waiting {
             Asked::Lease => "LEASE GRANT".into(),
             Asked::Session => "SESSION OPEN".into(),
             Asked::Stream(value) => format!("{value} of a stream"),
+            Asked::StreamRead(_) => "a read of the stream".into(),
             Asked::Other => "something".into(),
         });
         asked.collect::<Vec<_>>().join(", ")
@@ -111,6 +116,8 @@ enum Asked {
     Session,
     /// One of many writes, of which only the order counts: the value.
     Stream(u64),
+    /// A read that follows the write of this value.
+    StreamRead(u64),
     /// For the state's sake.
     Other,
 }
@@ -177,6 +184,10 @@ pub struct Clients {
     pub neglected: Option<u64>,
     /// What one connection has written, in the order in which it was asked.
     pub in_order: Vec<u64>,
+    /// The results of the stream that has just ended.
+    pub pipeline: Pipeline,
+    /// Whether the node that is asked next orders reads with writes.
+    pub may_pipeline: bool,
 }
 
 impl Clients {
@@ -213,6 +224,8 @@ impl Clients {
             served: BTreeSet::new(),
             neglected: None,
             in_order: Vec::new(),
+            pipeline: Pipeline::default(),
+            may_pipeline: false,
         }
     }
 
@@ -244,11 +257,14 @@ impl Clients {
         let (mut requests, mut asked) = (Vec::new(), BTreeMap::new());
         let again = std::mem::take(&mut self.list[n].again);
         let streams = again.is_empty() && rng.one_in(self.streams_one_in);
-        for _ in 0..if streams { STREAM_LEN } else { 0 } {
-            self.values += 1;
-            let value = self.values * 1_000_000;
-            requests.push(node::Operation::Write(stream(n, value)).into());
-            asked.insert(requests.len() as u64, Asked::Stream(value));
+        let is_pipelined = self.may_pipeline && rng.one_in(2);
+        for (operation, what) in if streams {
+            self.any_stream(n, is_pipelined, rng)
+        } else {
+            Vec::new()
+        } {
+            requests.push(operation.into());
+            asked.insert(requests.len() as u64, what);
         }
         let fresh = if streams {
             0
@@ -302,11 +318,31 @@ impl Clients {
             heard: VecDeque::new(),
             asked,
             written: BTreeMap::new(),
+            pipeline: Pipeline::default(),
         });
         Requests {
             requests: (1..).zip(requests).collect(),
+            is_pipelined,
             answers,
         }
+    }
+
+    /// Many writes to client `n`'s own key, optionally with reads between them.
+    fn any_stream(&mut self, n: usize, has_reads: bool, rng: &mut Rng) -> Vec<(node::Operation, Asked)> {
+        let mut requests = Vec::new();
+        for _ in 0..STREAM_LEN {
+            self.values += 1;
+            let value = self.values * 1_000_000;
+            requests.push((node::Operation::Write(stream(n, value)), Asked::Stream(value)));
+            if has_reads && rng.one_in(2) {
+                let get = Query::Get(format!("stream{n}").into());
+                requests.push((
+                    node::Operation::Query(get, read_mode(rng)),
+                    Asked::StreamRead(value),
+                ));
+            }
+        }
+        requests
     }
 
     fn any_wish(&mut self, n: usize, now: u64, rng: &mut Rng) -> Wish {
@@ -428,12 +464,15 @@ impl Clients {
                 (Asked::Session, Some(outcome)) => {
                     client.session = granted(outcome).map(|session| (session, 0));
                 }
-                (Asked::Lease | Asked::Session | Asked::Stream(_) | Asked::Other, _) => {}
+                (
+                    Asked::Lease | Asked::Session | Asked::Stream(_) | Asked::StreamRead(_) | Asked::Other,
+                    _,
+                ) => {}
             }
         }
         if is_done {
-            let written = client.waiting.take().map(|waiting| waiting.written);
-            self.in_order = written.unwrap_or_default().into_values().collect();
+            let waiting = client.waiting.take().expect("it was waiting");
+            (self.in_order, self.pipeline) = (waiting.written.into_values().collect(), waiting.pipeline);
             if !alive {
                 client.node = 0;
             }

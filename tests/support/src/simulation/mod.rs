@@ -9,5 +9,6 @@ mod disk;
 mod elections;
 mod network;
 mod node;
+mod pipeline;
 mod scripts;
 pub mod world;

@@ -182,6 +182,8 @@ pub struct Requests {
     /// Each with its ticket.
     pub requests: Vec<(u64, AnyOperation)>,
     pub answers: Answers,
+    /// Whether reads must keep their place among the writes.
+    pub is_pipelined: bool,
 }
 
 impl From<Submission> for Requests {
@@ -194,7 +196,11 @@ impl From<Submission> for Requests {
             .into_iter()
             .map(|request| (request.ticket, request.operation.into()))
             .collect();
-        Requests { requests, answers }
+        Requests {
+            requests,
+            answers,
+            is_pipelined: false,
+        }
     }
 }
 
@@ -559,7 +565,10 @@ impl Node {
             }
         }
         for submission in process.submissions.drain(..) {
-            machine.submit_any(submission.requests, submission.answers, effects);
+            match submission.is_pipelined {
+                true => machine.submit_pipelined(submission.requests, submission.answers, effects),
+                false => machine.submit_any(submission.requests, submission.answers, effects),
+            }
         }
         Ok(machine.work(effects).expect("an entry that can be read"))
     }

@@ -977,6 +977,10 @@ impl World {
         };
         let committed = self.checker.invariants.commit_index();
         self.clients.has_level_2 |= self.nodes[&id].required_level > 1;
+        self.clients.may_pipeline = self.nodes[&id]
+            .process
+            .iter()
+            .any(|process| process.machine.orders_pipelines());
         let submission = self.clients.ask(n, &nodes, now, committed, &mut self.rng);
         let node = &self.nodes[&id];
         // What is left of a pause is still to come.
@@ -994,7 +998,11 @@ impl World {
             )
         });
         // Together, or one after the other without waiting for answers.
-        let Requests { requests, answers } = submission;
+        let Requests {
+            requests,
+            answers,
+            is_pipelined,
+        } = submission;
         let most = if self.rng.one_in(2) {
             requests.len().max(1)
         } else {
@@ -1006,6 +1014,7 @@ impl World {
             let submission = Requests {
                 requests: requests.by_ref().take(most).collect(),
                 answers: answers.clone(),
+                is_pipelined,
             };
             time += self.rng.below(pause_us);
             let node = id;
@@ -1073,6 +1082,7 @@ impl World {
         }
         self.checker
             .check_order(&std::mem::take(&mut self.clients.in_order));
+        std::mem::take(&mut self.clients.pipeline).check(&self.checker);
         if is_done {
             // Who had no luck waits, or there would be more requests of unknown outcome than the search for an
             // order can bear.

@@ -90,7 +90,14 @@ impl World {
             let (answers, inbox) = mpsc::unbounded_channel();
             requests.push((is_push, inbox));
             let requests = vec![(0, parse(&command, number).blocking(number as u64))];
-            let (boot, submission) = (self.nodes[&node].boot, Requests { requests, answers });
+            let (boot, submission) = (
+                self.nodes[&node].boot,
+                Requests {
+                    requests,
+                    answers,
+                    is_pipelined: false,
+                },
+            );
             self.at(
                 self.now,
                 Event::Submit {

@@ -1,0 +1,133 @@
+//! Latencies in simulated time, counted in round trips between nodes.
+
+use std::collections::VecDeque;
+use std::mem::swap;
+
+use super::streams::{counted, incr, pairs, replies};
+use super::*;
+
+const ROUND_TRIP_MS: u64 = 20;
+
+/// What one node sent in one millisecond.
+#[derive(Default)]
+struct Traffic {
+    sent: Vec<Envelope>,
+    calls: Vec<(NodeId, u64, Term, Bytes)>,
+    answers: Vec<((u64, u64), Bytes)>,
+}
+
+/// Three nodes with a fixed delay on every link.
+struct Distant {
+    world: World,
+    leader: u64,
+    links: VecDeque<[Traffic; 3]>,
+}
+
+impl Distant {
+    fn new() -> Distant {
+        let (world, leader) = World::with_leader(3, |options| options.max_pending = 1000);
+        let links = (1..ROUND_TRIP_MS / 2).map(|_| Default::default()).collect();
+        Distant { world, leader, links }
+    }
+
+    fn work(&mut self) {
+        for (machine, effects) in self.world.nodes.values_mut() {
+            machine.tick(self.world.now);
+            while machine.work(effects).unwrap() || effects.persisting {
+                if std::mem::take(&mut effects.persisting) {
+                    machine.on_persisted();
+                }
+            }
+        }
+    }
+
+    /// Advances by one millisecond.
+    fn step(&mut self) {
+        self.work();
+        let mut traffic = self.links.pop_front().unwrap();
+        for ((_, effects), traffic) in self.world.nodes.values_mut().zip(&mut traffic) {
+            swap(&mut effects.sent, &mut traffic.sent);
+            swap(&mut effects.calls, &mut traffic.calls);
+            swap(&mut effects.answers, &mut traffic.answers);
+        }
+        self.links.push_back(traffic);
+        self.world.now.ticks = self.world.now.ticks.after(1);
+        self.world.now.wall_ms += 1;
+        for id in 1..=3 {
+            self.world.carry(id);
+        }
+        self.work();
+    }
+
+    /// Runs a pipeline, and returns its round trips and replies.
+    fn run(&mut self, via: u64, operations: Vec<Operation>) -> (f64, Vec<Reply>) {
+        let count = operations.len();
+        let mut inbox = self.world.pipeline(via, operations);
+        let elapsed_ms = (1..5000).find(|_| {
+            self.step();
+            inbox.len() == count
+        });
+        (
+            f64::from(elapsed_ms.unwrap()) / ROUND_TRIP_MS as f64,
+            replies(&mut inbox),
+        )
+    }
+
+    /// The round trips of the slowest read of 16 clients that start at different times.
+    fn slowest_read(&mut self, via: u64) -> f64 {
+        let (mut clients, mut slowest_ms) = (Vec::new(), 0);
+        for now_ms in 0..20 * ROUND_TRIP_MS {
+            if clients.len() < 16 {
+                clients.push((now_ms, self.world.ask(via, get("n"))));
+            }
+            for (since_ms, inbox) in &mut clients {
+                slowest_ms = slowest_ms.max(now_ms - *since_ms);
+                if let Some(reply) = answer(inbox) {
+                    assert_eq!(reply, Reply::Nil);
+                    (*since_ms, *inbox) = (now_ms, self.world.ask(via, get("n")));
+                }
+            }
+            self.step();
+        }
+        slowest_ms as f64 / ROUND_TRIP_MS as f64
+    }
+}
+
+#[test]
+fn a_mixed_pipeline_costs_as_much_as_one_write() {
+    let mut cluster = Distant::new();
+    let leader = cluster.leader;
+    assert_eq!(cluster.run(leader, vec![incr()]).0, 1.0);
+    assert_eq!(cluster.run(leader, pairs(50)), (1.0, counted(2..=51)));
+    assert_eq!(cluster.run(1 + leader % 3, pairs(50)), (2.0, counted(52..=101)));
+}
+
+#[test]
+fn concurrent_reads_do_not_wait_for_each_other() {
+    let mut cluster = Distant::new();
+    let at_leader = cluster.slowest_read(cluster.leader);
+    assert!((1.0..=1.3).contains(&at_leader), "{at_leader}");
+    let at_follower = cluster.slowest_read(1 + cluster.leader % 3);
+    assert!((2.0..=2.4).contains(&at_follower), "{at_follower}");
+}
+
+#[test]
+fn read_requests_are_batched_within_a_millisecond_and_bounded() {
+    for (pause_ms, expected) in [(0, 1), (1, 64)] {
+        let (mut world, leader) = World::with_leader(3, |options| options.max_pending = 1000);
+        let follower = 1 + leader % 3;
+        for _ in 0..400 {
+            world.ask(follower, get("n"));
+            world.now.ticks = world.now.ticks.after(pause_ms);
+            let (machine, effects) = world.nodes.get_mut(&follower).unwrap();
+            machine.tick(world.now);
+            machine.work(effects).unwrap();
+        }
+        let sent = world.nodes[&follower].1.sent.iter();
+        assert_eq!(
+            sent.filter(|sent| matches!(sent.message, Message::ReadIndex(_)))
+                .count(),
+            expected
+        );
+    }
+}

@@ -1,0 +1,76 @@
+//! Checks a pipeline that writes increasing values to one key and reads it in between.
+
+use std::collections::BTreeMap;
+
+use raftline::kv::{Code, Reply};
+use raftline::node::Outcome;
+
+use crate::simulation::checker::Checker;
+
+/// The results so far, by ticket.
+#[derive(Debug, Default)]
+pub struct Pipeline(BTreeMap<u64, Seen>);
+
+#[derive(Debug)]
+enum Seen {
+    Written(u64),
+    Rejected(u64),
+    /// Later writes have values above `at_most`.
+    Read {
+        value: Option<u64>,
+        at_most: u64,
+    },
+}
+
+impl Pipeline {
+    pub fn on_write(&mut self, ticket: u64, value: u64, outcome: &Outcome) {
+        let seen = match outcome {
+            Outcome::Reply(Reply::Ok) => Seen::Written(value),
+            Outcome::Reply(Reply::Error(error)) if error.code != Code::UnknownResult => Seen::Rejected(value),
+            _ => return,
+        };
+        self.0.insert(ticket, seen);
+    }
+
+    pub fn on_read(&mut self, ticket: u64, at_most: u64, outcome: &Outcome) {
+        let value = match outcome {
+            Outcome::Reply(Reply::Value(value)) => {
+                Some(String::from_utf8_lossy(value).parse().expect("a number"))
+            }
+            Outcome::Reply(Reply::Nil) => None,
+            _ => return,
+        };
+        self.0.insert(ticket, Seen::Read { value, at_most });
+    }
+
+    pub fn check(&self, checker: &Checker) {
+        // A write of an earlier pipeline that timed out may take effect at any time, so log indexes are compared.
+        let mut last_write = None;
+        for (ticket, seen) in &self.0 {
+            match *seen {
+                Seen::Written(value) => {
+                    assert!(
+                        checker.times_written(value) == 1,
+                        "each write is done once: {ticket} of {self:?}"
+                    );
+                    last_write = checker.index_of(value);
+                }
+                Seen::Rejected(value) => assert!(
+                    checker.times_written(value) == 0,
+                    "rejected writes have no effect: {ticket} of {self:?}"
+                ),
+                Seen::Read { value, at_most } => {
+                    let index = value.and_then(|value| checker.index_of(value));
+                    assert!(
+                        index >= last_write,
+                        "a read sees the writes before it: {ticket} of {self:?}"
+                    );
+                    assert!(
+                        value <= Some(at_most),
+                        "a read sees no write after it: {ticket} of {self:?}"
+                    );
+                }
+            }
+        }
+    }
+}
