@@ -151,7 +151,7 @@ impl<'a> Dispatcher<'a> {
             && previous.is_none_or(|spec| spec.flags.contains(&commands::Flag::Connection))
             && client.details().commands + self.unpublished < HANDSHAKE_MAX
         {
-            self.session.on_ready_check(&service.node);
+            self.session.on_ready_check();
         }
     }
 

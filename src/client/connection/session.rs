@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::kv::{Error, Reply};
-use crate::node::{Node, ReadMode};
+use crate::node::ReadMode;
 
 use super::monitor::Monitor;
-use super::readonly::ReadOnlyOrigin;
+use super::readonly::falls_back_to_replicas;
 use crate::client::acl::auth::{Access, no_auth};
 use crate::client::commands::login::Login;
 use crate::client::commands::{ConnectionAction, LibraryField};
@@ -25,7 +25,9 @@ pub(crate) struct Session {
     /// Set by HELLO 3.
     resp3: bool,
     replies: Replies,
-    readonly: ReadOnlyOrigin,
+    /// Whether the client has sent READ.
+    is_mode_explicit: bool,
+    ignores_readonly: bool,
     monitor: Option<Box<Monitor>>,
 }
 
@@ -48,7 +50,8 @@ impl Session {
             default_mode: mode,
             resp3: false,
             replies: Replies::On,
-            readonly: ReadOnlyOrigin::Unknown,
+            is_mode_explicit: false,
+            ignores_readonly: false,
             monitor: None,
         }
     }
@@ -123,12 +126,10 @@ impl Session {
     fn change(&mut self, action: ConnectionAction, service: &Service) {
         match action {
             ConnectionAction::ReadMode(mode) => {
-                self.readonly = ReadOnlyOrigin::Application;
+                self.is_mode_explicit = true;
                 self.read_as(mode);
             }
-            ConnectionAction::ReadOnly if self.readonly.on_readonly(service.node.leading_term()) => {
-                self.read_as(ReadMode::Stale)
-            }
+            ConnectionAction::ReadOnly if !self.ignores_readonly => self.read_as(ReadMode::Stale),
             ConnectionAction::Monitor if self.monitor.is_none() => {
                 self.monitor = Some(Box::new(Monitor::new(
                     service.monitors.subscribe(),
@@ -156,8 +157,12 @@ impl Session {
         self.monitor.as_deref_mut()
     }
 
-    pub(super) fn on_ready_check(&mut self, node: &Node) {
-        if self.readonly.on_ready_check(node.leading_term()) {
+    /// Depending on its version, ioredis sends READONLY before or after this check.
+    pub(super) fn on_ready_check(&mut self) {
+        let details = self.client.details();
+        self.ignores_readonly = falls_back_to_replicas(&details.library_name, &details.library_version);
+        drop(details);
+        if self.ignores_readonly && !self.is_mode_explicit {
             self.read_as(self.default_mode);
         }
     }
@@ -179,7 +184,7 @@ impl Session {
         self.access.log_out();
         self.read_as(self.default_mode);
         self.resp3 = false;
-        (self.readonly, self.monitor) = (ReadOnlyOrigin::Unknown, None);
+        self.monitor = None;
         self.replies = Replies::On;
         let mut details = self.client.details();
         (details.resp3, details.is_monitor) = (false, false);

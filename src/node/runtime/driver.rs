@@ -220,9 +220,6 @@ impl Driver {
     fn update_handles(&self) {
         let clock_error_ms = wall_clock_error_ms(self.replica.context());
         self.queue.clock_error_ms.store(clock_error_ms, Ordering::Relaxed);
-        let raft = &self.replica.context().raft;
-        let leading_term = if raft.is_leader() { raft.term().0 } else { 0 };
-        self.queue.leading_term.store(leading_term, Ordering::Relaxed);
         self.queue
             .orders_pipelines
             .store(self.replica.orders_pipelines(), Ordering::Relaxed);

@@ -1,6 +1,6 @@
 //! The handle through which callers submit requests, and the queue that the driver reads.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -14,7 +14,6 @@ use crate::node::api::{
 };
 use crate::node::feeds::Broker;
 use crate::raft::Membership;
-use crate::raft::Term;
 
 /// A handle to a running node; cheap to clone.
 #[derive(Clone, Debug)]
@@ -26,8 +25,6 @@ pub struct Node {
     stages: Arc<Stages>,
     /// Cluster time minus the wall clock, if they disagree.
     clock_error_ms: Arc<AtomicI64>,
-    /// The current term while this node leads, otherwise 0.
-    leading_term: Arc<AtomicU64>,
     orders_pipelines: Arc<AtomicBool>,
     versions: Arc<Mutex<Versions>>,
 }
@@ -41,7 +38,6 @@ pub struct Queue {
     pub(super) pressure: Arc<Pressure>,
     pub(super) stages: Arc<Stages>,
     pub(super) clock_error_ms: Arc<AtomicI64>,
-    pub(super) leading_term: Arc<AtomicU64>,
     pub(super) orders_pipelines: Arc<AtomicBool>,
     versions: Arc<Mutex<Versions>>,
 }
@@ -78,7 +74,6 @@ impl Node {
             pressure: Arc::clone(&pressure),
             stages: Arc::clone(&stages),
             clock_error_ms: Arc::default(),
-            leading_term: Arc::default(),
             orders_pipelines: Arc::default(),
             versions: Arc::default(),
         };
@@ -89,7 +84,6 @@ impl Node {
             pressure,
             stages,
             clock_error_ms: Arc::clone(&node.clock_error_ms),
-            leading_term: Arc::clone(&node.leading_term),
             orders_pipelines: Arc::clone(&node.orders_pipelines),
             versions: Arc::clone(&node.versions),
         };
@@ -195,11 +189,6 @@ impl Node {
     /// See [`Replica::orders_pipelines`](crate::node::Replica::orders_pipelines).
     pub(crate) fn orders_pipelines(&self) -> bool {
         self.orders_pipelines.load(Ordering::Relaxed)
-    }
-
-    /// The current term, if this node believes that it leads.
-    pub(crate) fn leading_term(&self) -> Option<Term> {
-        Some(Term(self.leading_term.load(Ordering::Relaxed))).filter(|term| term.0 > 0)
     }
 
     /// Adds the problems that `check` returns to every status. It runs on the driver, so it must not block.
