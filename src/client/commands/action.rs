@@ -6,7 +6,7 @@ use super::administration::Administration;
 use super::discovery::Discovery;
 use super::login::Login;
 use crate::client::protocol::reply::Response;
-use crate::kv::{BlockingPop, Describe, Mutation, Read, Scan, ValueType};
+use crate::kv::{BlockingPop, Describe, Mutation, Read, Scan, ScanStep, ValueType};
 use crate::node::{Operation, ReadMode, Task, TopicKind};
 
 /// A parsed request.
@@ -92,21 +92,6 @@ pub(crate) enum TopicQuery {
     Names(TopicKind, Option<Bytes>),
     Subscribers(TopicKind, Vec<Bytes>),
     Patterns,
-}
-
-/// One step of SCAN.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ScanStep {
-    /// Where the step before ended; 0 is the start.
-    pub(crate) cursor: u64,
-    /// Only keys that match.
-    pub(crate) pattern: Option<Bytes>,
-    /// How many keys to look at.
-    pub(crate) count: u64,
-    /// Only keys of this type.
-    pub(crate) kind: Option<ValueType>,
-    /// Whether TYPE names an unknown type.
-    pub(crate) nothing: bool,
 }
 
 /// A page made of the node's status.

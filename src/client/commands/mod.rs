@@ -28,10 +28,10 @@ use crate::base::escape;
 use crate::client::protocol::reply::Response;
 use crate::kv::{self, Args, Error, Keys, Reply, Subcommand, Words, spec};
 
-pub(crate) use crate::kv::{Flag, err};
+pub(crate) use crate::kv::{Flag, ScanStep, err};
 pub(crate) use action::{
-    Action, ConnectionAction, Kind, LibraryField, Page, Repeat, ScanStep, TopicChange, TopicQuery,
-    TransactionAction, Walk,
+    Action, ConnectionAction, Kind, LibraryField, Page, Repeat, TopicChange, TopicQuery, TransactionAction,
+    Walk,
 };
 
 pub(crate) type CommandSpec = kv::CommandSpec<Action>;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::base::glob::Glob;
-use crate::kv::{Error, Scan, ValueType, prefix_end};
+use crate::kv::{Error, Scan, prefix_end};
 
 use super::{Action, Args, CommandSpec, Flag, Keys, ScanStep, Walk, err, spec};
 
@@ -28,7 +28,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
             "returns the next cursor and a batch of keys; a scan starts and ends at 0; a cursor \
              works on any node",
         )
-        .parser(scan),
+        .parser(|args| ScanStep::parse(args).map(Action::Scan)),
     spec("KEYS", 2, &[Flag::Read], Keys::NONE)
         .syntax("pattern")
         .summary("returns all matching keys in byte order; pattern syntax: * ? [a-z] \\")
@@ -76,39 +76,4 @@ fn keys(args: &Args<'_>) -> Result<Action, Error> {
         values: false,
         kind: None,
     }))
-}
-
-fn scan(args: &Args<'_>) -> Result<Action, Error> {
-    let cursor = std::str::from_utf8(args.bytes(1))
-        .ok()
-        .and_then(|text| text.parse().ok());
-    let mut step = ScanStep {
-        cursor: cursor.ok_or_else(|| err("invalid cursor"))?,
-        pattern: None,
-        count: 10,
-        kind: None,
-        nothing: false,
-    };
-    let mut at = 2;
-    while at < args.len() {
-        if at + 1 >= args.len() {
-            return Err(args.syntax(at + 1));
-        }
-        match args.bytes(at).to_ascii_uppercase().as_slice() {
-            b"MATCH" => step.pattern = Some(args.word(at + 1)),
-            b"COUNT" => {
-                step.count = match u64::try_from(args.integer(at + 1)?) {
-                    Ok(count) if count > 0 => count,
-                    _ => return Err(err("syntax error: COUNT must be a positive integer")),
-                }
-            }
-            b"TYPE" => {
-                step.kind = ValueType::parse(args.bytes(at + 1));
-                step.nothing = step.kind.is_none();
-            }
-            _ => return Err(args.syntax(at)),
-        }
-        at += 2;
-    }
-    Ok(Action::Scan(step))
 }

@@ -18,12 +18,15 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::client::introspection::event_config::{self, EventConfig};
-use crate::kv::{Code, Describe, Error, GetEventFilter, Mutation, Reply, STEPS_MAX, Scope, Statement};
+use crate::kv::{
+    Code, Describe, Error, GetEventFilter, ListKeys, Mutation, PickKey, Read, Reply, STEPS_MAX, Scope,
+    Statement,
+};
 use crate::node::Broker;
 
 use super::session;
 use crate::client::commands::administration::Administration;
-use crate::client::commands::{Action, ConnectionAction, Page, Repeat, TransactionAction, err};
+use crate::client::commands::{Action, ConnectionAction, Page, Repeat, TransactionAction, Walk, err};
 use crate::client::protocol::reply::Response;
 use crate::client::service::registry::Details;
 
@@ -136,6 +139,12 @@ impl Queue {
             {
                 self.steps.push(event_config::set_step(pairs)?)
             }
+            Action::Walk(Walk {
+                pattern: Some(pattern),
+                ..
+            }) => self.read(ListKeys::matching(pattern)),
+            Action::Scan(step) => self.read(ListKeys::from(step)),
+            Action::RandomKey => self.read(PickKey {}),
             Action::Page(page) => self.defer(place, Local::Page(page))?,
             Action::Administer(command @ (Administration::ConfigGet(_) | Administration::ConfigSet(_))) => {
                 self.defer(place, Local::Config(Box::new(command)))?
@@ -148,6 +157,10 @@ impl Queue {
             }
         }
         Ok(())
+    }
+
+    fn read(&mut self, read: impl Into<Read>) {
+        self.steps.push(Statement::Read(read.into()));
     }
 
     fn defer(&mut self, place: usize, local: Local) -> Result<(), Error> {

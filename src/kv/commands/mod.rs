@@ -34,10 +34,12 @@ use std::sync::LazyLock;
 use crate::kv::ops::Decoder;
 use crate::kv::{Args, CommandSpec, Error, Mutation, Parsed, Read, Statement, Words};
 pub(crate) use collections::blocking::BlockingPop;
+pub(crate) use collections::key_listings::{ListKeys, PickKey, ScanStep};
 
 /// The decoder of each write, by log tag.
 pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] = by_tag(&[
     collections::hashes::WRITES,
+    collections::key_listings::WRITES,
     collections::list_elements::WRITES,
     collections::lists::WRITES,
     collections::blocking::WRITES,
@@ -65,6 +67,7 @@ pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] = by_tag(&[
 /// The decoder of each read, by its tag as a step of a transaction.
 pub(super) static READS: [Option<Decoder<Read>>; 256] = by_tag(&[
     collections::hashes::READS,
+    collections::key_listings::READS,
     collections::list_elements::READS,
     collections::lists::READS,
     collections::blocking::READS,
@@ -126,8 +129,12 @@ impl Statement {
 
     /// Looks up the command of a request, ignoring case.
     pub(crate) fn spec(words: &Words) -> Option<&'static CommandSpec<Statement>> {
-        static BY_NAME: LazyLock<BTreeMap<&[u8], CommandSpec<Statement>>> =
-            LazyLock::new(|| specs().map(|spec| (spec.name.as_bytes(), spec)).collect());
+        static BY_NAME: LazyLock<BTreeMap<&[u8], CommandSpec<Statement>>> = LazyLock::new(|| {
+            specs()
+                .chain(CommandSpec::KEY_LISTINGS)
+                .map(|spec| (spec.name.as_bytes(), spec))
+                .collect()
+        });
         BY_NAME.get(words.get(0)?.to_ascii_uppercase().as_slice())
     }
 }

@@ -9,6 +9,7 @@ mod arguments;
 pub(in crate::kv) mod blocking;
 pub(super) mod hashes;
 mod interval;
+pub(super) mod key_listings;
 pub(super) mod list_elements;
 pub(super) mod lists;
 mod operation;

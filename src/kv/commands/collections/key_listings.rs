@@ -1,0 +1,156 @@
+//! `KEYS`, `SCAN` and `RANDOMKEY` as steps of a transaction or script. Elsewhere a connection streams them from a view.
+//!
+//! The state machine keeps no cursors, so `SCAN` ignores its cursor and `COUNT` and finishes in one step. That meets
+//! Redis's guarantees: a scan may repeat keys, and `COUNT` is a hint.
+
+use super::prelude::*;
+use crate::base::glob::Glob;
+use crate::kv::keyspace::key::Key;
+use crate::kv::{KEY_MAX_BYTES, ValueType};
+
+/// `RANDOMKEY` picks among this many keys at the start of the keyspace, because the tree cannot seek by rank.
+const CANDIDATES_MAX: usize = 16 << 10;
+
+/// The price of compiling a byte of a pattern, or of comparing it with a byte of a key.
+const MATCH_BYTES: usize = 4;
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(in crate::kv::commands) const KEY_LISTINGS: [Self; 3] = [
+        spec("KEYS", 2, READ, Keys::NONE).parser(|args| read(ListKeys::matching(args.word(1)))),
+        spec("SCAN", -2, READ, Keys::NONE).parser(|args| read(ListKeys::from(ScanStep::parse(args)?))),
+        spec("RANDOMKEY", 1, READ, Keys::NONE).parser(|_| read(PickKey {})),
+    ];
+}
+
+operations! {
+    writes {}
+    reads {
+        75 => V2("KEYS or SCAN in a transaction") ListKeys {
+            prefix: Bytes, pattern: Bytes, type_name: Option<Bytes>, has_cursor: bool
+        } in if prefix.is_empty() { Scope::AllKeys } else { Scope::Prefix(prefix) };
+        76 => V2("RANDOMKEY in a transaction") PickKey {} in Scope::AllKeys;
+    }
+}
+
+/// One step of SCAN.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ScanStep {
+    /// Where the step before ended; 0 is the start.
+    pub(crate) cursor: u64,
+    /// Only keys that match.
+    pub(crate) pattern: Option<Bytes>,
+    /// How many keys to look at.
+    pub(crate) count: u64,
+    /// Only keys of this type.
+    pub(crate) kind: Option<ValueType>,
+    /// Whether TYPE names an unknown type.
+    pub(crate) nothing: bool,
+}
+
+impl ScanStep {
+    pub(crate) fn parse(args: &Args<'_>) -> Result<ScanStep, Error> {
+        let cursor = std::str::from_utf8(args.bytes(1))
+            .ok()
+            .and_then(|text| text.parse().ok());
+        let mut step = ScanStep {
+            cursor: cursor.ok_or_else(|| err("invalid cursor"))?,
+            pattern: None,
+            count: 10,
+            kind: None,
+            nothing: false,
+        };
+        let mut at = 2;
+        while at < args.len() {
+            if at + 1 >= args.len() {
+                return Err(args.syntax(at + 1));
+            }
+            match args.bytes(at).to_ascii_uppercase().as_slice() {
+                b"MATCH" => step.pattern = Some(args.word(at + 1)),
+                b"COUNT" => {
+                    step.count = match u64::try_from(args.integer(at + 1)?) {
+                        Ok(count) if count > 0 => count,
+                        _ => return Err(err("syntax error: COUNT must be a positive integer")),
+                    }
+                }
+                b"TYPE" => {
+                    step.kind = ValueType::parse(args.bytes(at + 1));
+                    step.nothing = step.kind.is_none();
+                }
+                _ => return Err(args.syntax(at)),
+            }
+            at += 2;
+        }
+        Ok(step)
+    }
+}
+
+impl ListKeys {
+    pub(crate) fn matching(pattern: Bytes) -> ListKeys {
+        let mut prefix = Glob::new(&pattern).prefix();
+        prefix.truncate(KEY_MAX_BYTES);
+        ListKeys {
+            prefix: prefix.into(),
+            pattern,
+            type_name: None,
+            has_cursor: false,
+        }
+    }
+}
+
+impl From<ScanStep> for ListKeys {
+    fn from(step: ScanStep) -> ListKeys {
+        let type_name = step.kind.map(ValueType::name).or(step.nothing.then_some("none"));
+        ListKeys {
+            type_name: type_name.map(Bytes::from),
+            has_cursor: true,
+            ..ListKeys::matching(step.pattern.unwrap_or_else(|| "*".into()))
+        }
+    }
+}
+
+impl CollectionRead for ListKeys {
+    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+        budget.spend(MATCH_BYTES * self.pattern.len())?;
+        let (glob, mut keys) = (Glob::new(&self.pattern), Vec::new());
+        // Matching never backtracks into the literal prefix.
+        let passes = self.pattern.len().saturating_sub(self.prefix.len()).max(1);
+        for (key, record) in store.keys.map().iter_from(&Key::new(&self.prefix)) {
+            let key = key.as_slice();
+            if !key.starts_with(&self.prefix) {
+                break;
+            }
+            budget.visit(key)?;
+            budget.spend((MATCH_BYTES * key.len()).saturating_mul(passes))?;
+            let has_type = self
+                .type_name
+                .as_ref()
+                .is_none_or(|name| name == record.value.kind().name());
+            if has_type && !record.is_expired(store.time_ms) && glob.matches(key) {
+                keys.push(budget.value(key)?);
+            }
+        }
+        Ok(Reply::List(match self.has_cursor {
+            true => vec![budget.value(b"0")?, Reply::List(keys)],
+            false => keys,
+        }))
+    }
+}
+
+impl CollectionRead for PickKey {
+    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let skipped = budget
+            .rng(store.time_ms)
+            .below(store.len().clamp(1, CANDIDATES_MAX) as u64);
+        let mut picked = None;
+        for (position, (key, record)) in (0..).zip(store.keys.map().iter()) {
+            if position > skipped && picked.is_some() {
+                break;
+            }
+            budget.visit(b"")?;
+            if !record.is_expired(store.time_ms) {
+                picked = Some(key.as_slice());
+            }
+        }
+        budget.value_or_nil(picked)
+    }
+}
