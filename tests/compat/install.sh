@@ -1,0 +1,11 @@
+#!/usr/bin/env bash
+# Installs the programs that these tests run into the given directory. Needs python3, npm and micromamba.
+set -euo pipefail
+here=$(dirname "$0")
+into=${1:?usage: install.sh DIRECTORY}
+
+python3 -m venv "$into/venv"
+"$into/venv/bin/pip" install -q --disable-pip-version-check -r "$here/requirements.txt"
+cp "$here/package.json" "$into"
+npm install --prefix "$into" --no-package-lock --no-audit --no-fund
+micromamba create -q -y -p "$into/traefik" -c conda-forge traefik=3.7.1

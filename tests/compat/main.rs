@@ -1,0 +1,115 @@
+//! Runs unmodified Redis libraries and programs against a cluster.
+#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
+
+mod script;
+mod tooling;
+
+use script::{Installation, Script};
+use support::client::Reply;
+use support::cluster::Cluster;
+use support::wait::{SOON, wait_for};
+
+/// A cluster at the feature level that scripts and collections need.
+fn upgraded(cluster: Cluster) -> Cluster {
+    for id in cluster.ids() {
+        wait_for("feature level 2", SOON, || {
+            cluster
+                .status(id)
+                .filter(|_| cluster.page(id).contains("feature level: 2"))
+        });
+    }
+    cluster
+}
+
+fn run_on_a_follower(name: &'static str) {
+    let Some(installation) = Installation::find() else {
+        return;
+    };
+    let cluster = upgraded(Cluster::builder(3).steady().start());
+    installation.start(name, &cluster, &[cluster.follower()]).finish();
+    cluster.whole();
+}
+
+#[test]
+fn python_libraries() {
+    run_on_a_follower("libraries.py");
+}
+
+#[test]
+fn node_libraries() {
+    run_on_a_follower("libraries.cjs");
+}
+
+#[test]
+fn redis_cli_and_traefik() {
+    run_on_a_follower("programs.py");
+}
+
+/// Waits until the scripts have incremented each counter a few more times.
+fn wait_for_progress(cluster: &Cluster, scripts: &mut [Script], counters: &[&str]) {
+    let mut client = cluster.client(cluster.leader());
+    for counter in counters {
+        let mut first = None;
+        wait_for(counter, SOON, || {
+            scripts.iter_mut().for_each(Script::assert_runs);
+            let Reply::Text(count) = client.call(&format!("GET {counter}")).unwrap() else {
+                return None;
+            };
+            let count: u64 = count.parse().unwrap();
+            (count > *first.get_or_insert(count) + 3).then_some(())
+        });
+    }
+}
+
+#[test]
+fn sentinel_and_cluster_clients_survive_failovers_without_stale_reads() {
+    const COUNTERS: &[&str] = &[
+        "redis-py-sentinel",
+        "redis-py-cluster",
+        "ioredis-sentinel",
+        "ioredis-cluster",
+        "ioredis5-cluster",
+        "node-redis-sentinel",
+        "node-redis-cluster",
+    ];
+    let Some(installation) = Installation::find() else {
+        return;
+    };
+    let mut cluster = upgraded(Cluster::builder(3).steady().start());
+    let mut scripts =
+        ["discovery.py", "discovery.cjs"].map(|name| installation.start(name, &cluster, &cluster.ids()));
+    for _ in 0..2 {
+        wait_for_progress(&cluster, &mut scripts, COUNTERS);
+        let leader = cluster.leader();
+        cluster.kill_9(leader);
+        wait_for_progress(&cluster, &mut scripts, COUNTERS);
+        cluster.restart(leader);
+        cluster.caught_up(leader);
+    }
+    cluster.make_leader(cluster.follower());
+    wait_for_progress(&cluster, &mut scripts, COUNTERS);
+    scripts.into_iter().for_each(Script::finish);
+}
+
+#[test]
+fn a_redis_py_lock_has_one_holder_while_leaders_are_killed() {
+    const VICTIM: u64 = 3;
+    let Some(installation) = Installation::find() else {
+        return;
+    };
+    let mut cluster = upgraded(
+        Cluster::builder(3)
+            .set("limits", "request_timeout = \"20s\"")
+            .start(),
+    );
+    let mut scripts = [installation.start("contention.py", &cluster, &cluster.ids_without(VICTIM))];
+    for _ in 0..20 {
+        cluster.make_leader(VICTIM);
+        wait_for_progress(&cluster, &mut scripts, &["sections"]);
+        cluster.kill_9(VICTIM);
+        wait_for_progress(&cluster, &mut scripts, &["sections"]);
+        cluster.restart(VICTIM);
+        cluster.caught_up(VICTIM);
+    }
+    scripts.into_iter().for_each(Script::finish);
+}

@@ -1,0 +1,81 @@
+//! Runs the Python and JavaScript files of this directory.
+
+use std::env;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use support::cluster::Cluster;
+use support::process::KillOnDrop;
+use support::tools::skip;
+use support::wait::{SOON, wait_for};
+
+/// The directory that `install.sh` has filled.
+pub struct Installation(PathBuf);
+
+pub struct Script {
+    name: &'static str,
+    process: KillOnDrop,
+}
+
+impl Installation {
+    pub fn find() -> Option<Installation> {
+        let directory = env::var_os("RAFTLINE_COMPAT");
+        if directory.is_none() {
+            skip("RAFTLINE_COMPAT does not name a directory that tests/compat/install.sh has filled");
+        }
+        Some(Installation(directory?.into()))
+    }
+
+    /// Starts a script with the addresses of these nodes.
+    pub fn start(&self, name: &'static str, cluster: &Cluster, ids: &[u64]) -> Script {
+        let interpreter = if name.ends_with(".py") {
+            self.0.join("venv/bin/python")
+        } else {
+            "node".into()
+        };
+        let nodes: Vec<String> = ids
+            .iter()
+            .map(|id| cluster.client_address(*id).to_string())
+            .collect();
+        let path = format!("{}/traefik/bin:{}", self.0.display(), env::var("PATH").unwrap());
+        let child = Command::new(interpreter)
+            .arg(
+                Path::new(env!("CARGO_MANIFEST_DIR"))
+                    .join("tests/compat")
+                    .join(name),
+            )
+            .env("NODES", nodes.join(","))
+            .env("SERVICE", service_name(cluster))
+            .env("PATH", path)
+            .env("NODE_PATH", self.0.join("node_modules"))
+            .env("PYTHONDONTWRITEBYTECODE", "1")
+            .stdin(Stdio::piped())
+            .spawn();
+        Script {
+            name,
+            process: KillOnDrop(child.unwrap()),
+        }
+    }
+}
+
+impl Script {
+    pub fn assert_runs(&mut self) {
+        assert_eq!(self.process.0.try_wait().unwrap(), None, "{}", self.name);
+    }
+
+    /// Closes its input and waits for it to succeed.
+    pub fn finish(mut self) {
+        drop(self.process.0.stdin.take());
+        let status = wait_for(self.name, 3 * SOON, || self.process.0.try_wait().unwrap());
+        assert!(status.success(), "{}: {status}", self.name);
+    }
+}
+
+fn service_name(cluster: &Cluster) -> String {
+    let page = cluster.page(1);
+    page.split(' ')
+        .skip_while(|word| *word != "cluster")
+        .nth(1)
+        .unwrap()
+        .into()
+}
