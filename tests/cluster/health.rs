@@ -5,7 +5,7 @@ use std::process::Command;
 
 use support::client::Reply;
 use support::cluster::{Cluster, Host};
-use support::wait::{SOON, wait_until};
+use support::wait::{SOON, wait_for, wait_until};
 
 pub fn wait_for_status(cluster: &Cluster, id: u64, expected: &str) {
     cluster.answering(id);
@@ -37,7 +37,12 @@ fn a_cloned_member_is_a_problem() {
     cluster.reconfigure(clone, &format!("id = {clone}"), &format!("id = {original}"));
     cluster.restart(original);
     cluster.restart(clone);
-    wait_for_status(&cluster, leader, &format!("node {original} keeps connecting"));
+    let problem = format!("node {original} keeps connecting");
+    // The console comes first: it must not depend on an earlier STATUS.
+    wait_for("the problem in the console", SOON, || {
+        cluster.http(leader, "/member").contains(&problem).then_some(())
+    });
+    wait_for_status(&cluster, leader, &problem);
     assert!(!cluster.http(leader, "/metrics").contains("raftline_problems 0"));
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Every member reports to every other one, so a new leader knows the state of the cluster when it is elected.
 
+use super::host_check::HostCheck;
 use crate::kv::{Code, FeatureLevel, Reply};
 use crate::node::context::{Context, Host};
 use crate::raft::{Health, NodeId, Term, Ticks};
@@ -30,8 +31,7 @@ pub struct HealthMonitor {
     blind_transfer_at: Ticks,
     /// The level that the host requires of peers.
     enforced_level: FeatureLevel,
-    /// Problems that the host found outside the replica.
-    host_problems: Vec<String>,
+    host_check: HostCheck,
 }
 
 impl HealthMonitor {
@@ -39,12 +39,12 @@ impl HealthMonitor {
         self.report_at
     }
 
-    pub fn host_problems(&self) -> &[String] {
-        &self.host_problems
+    pub fn host_problems(&self, cx: &Context) -> Vec<String> {
+        self.host_check.run(cx.raft.membership())
     }
 
-    pub fn set_host_problems(&mut self, problems: Vec<String>) {
-        self.host_problems = problems;
+    pub fn set_host_check(&mut self, check: HostCheck) {
+        self.host_check = check;
     }
 
     pub fn report_now(&mut self) {

@@ -5,6 +5,7 @@ mod expiry;
 mod failover;
 mod gating;
 mod health;
+mod host_check;
 mod level;
 mod replication;
 mod skew;
@@ -16,6 +17,7 @@ pub use failover::FailoverAnnouncer;
 pub(crate) use failover::SWITCH_MASTER;
 pub use gating::{lower, readable_by};
 pub use health::{HealthMonitor, health_problems, unfit_successor};
+pub use host_check::HostCheck;
 #[cfg(test)]
 pub use level::level_error;
 pub use level::{allowed_level, level_problem, raise_level, versions};

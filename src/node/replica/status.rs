@@ -3,7 +3,7 @@
 use super::Replica;
 use crate::kv::ANSWERS_MAX_BYTES;
 use crate::node::api::{Member, MemberProgress, Role, Status, Versions};
-use crate::node::cluster::{health_problems, level_problem, versions};
+use crate::node::cluster::{HostCheck, health_problems, level_problem, versions};
 use crate::node::membership::REMOVED;
 use crate::raft::{Index, RoleName};
 
@@ -21,9 +21,10 @@ impl<C> Replica<C> {
         versions(&self.cx)
     }
 
-    /// Replaces the problems that the host contributes to the status.
-    pub(in crate::node) fn set_host_problems(&mut self, problems: Vec<String>) {
-        self.health.set_host_problems(problems);
+    /// Includes the problems that the host finds in every status.
+    pub(in crate::node) fn with_host_check(mut self, check: HostCheck) -> Replica<C> {
+        self.health.set_host_check(check);
+        self
     }
 
     /// This node's current status.
@@ -171,7 +172,7 @@ impl<C> Replica<C> {
         health_problems(&self.cx, &mut problems);
         self.clocks.problems(&mut problems);
         problems.extend(level_problem(&self.cx));
-        problems.extend_from_slice(self.health.host_problems());
+        problems.extend(self.health.host_problems(&self.cx));
         problems
     }
 }

@@ -201,7 +201,7 @@ impl Driver {
             arrived += submission.requests.len();
             self.share.took(submission.requests.len());
             if submission.asks_for_status() {
-                self.prepare_status();
+                self.queue.publish(self.replica.versions());
             }
             self.replica.submit_tasks(submission, &mut self.io);
         }
@@ -223,13 +223,6 @@ impl Driver {
         self.queue
             .orders_pipelines
             .store(self.replica.orders_pipelines(), Ordering::Relaxed);
-    }
-
-    /// Brings the parts of a status that come from outside the replica up to date.
-    fn prepare_status(&mut self) {
-        self.queue.publish(self.replica.versions());
-        let problems = self.queue.health_check.run(self.replica.raft().membership());
-        self.replica.set_host_problems(problems);
     }
 
     fn on_event(&mut self, event: Event) {

@@ -6,12 +6,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
 
-use super::health_check::HealthCheck;
 use super::pressure::Pressure;
 use crate::kv::{Code, Error, Reply};
 use crate::node::api::{
     Answer, InFlight, Inspection, Operation, Outcome, Stages, Stamp, Submission, Task, Tasks, Versions,
 };
+use crate::node::cluster::HostCheck;
 use crate::node::feeds::Broker;
 use crate::raft::Membership;
 
@@ -19,7 +19,7 @@ use crate::raft::Membership;
 #[derive(Clone, Debug)]
 pub struct Node {
     submissions: mpsc::Sender<Tasks>,
-    health_check: HealthCheck,
+    health_check: HostCheck,
     broker: Broker,
     pressure: Arc<Pressure>,
     stages: Arc<Stages>,
@@ -33,7 +33,7 @@ pub struct Node {
 #[derive(Debug)]
 pub struct Queue {
     pub(super) submissions: mpsc::Receiver<Tasks>,
-    pub(super) health_check: HealthCheck,
+    pub(super) health_check: HostCheck,
     pub(crate) broker: Broker,
     pub(super) pressure: Arc<Pressure>,
     pub(super) stages: Arc<Stages>,
@@ -69,7 +69,7 @@ impl Node {
         let stages = Arc::default();
         let node = Node {
             submissions: sender,
-            health_check: HealthCheck::default(),
+            health_check: HostCheck::default(),
             broker: Broker::default(),
             pressure: Arc::clone(&pressure),
             stages: Arc::clone(&stages),

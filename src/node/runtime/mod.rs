@@ -4,7 +4,6 @@ mod clock;
 mod driver;
 mod faults;
 mod handle;
-mod health_check;
 mod io;
 mod persist;
 mod pressure;

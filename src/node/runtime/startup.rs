@@ -74,6 +74,7 @@ pub async fn run_with(
     let replica = Replica::new(options.machine, raft, loaded.store, clock.now())
         .with_history(history, queue.broker.clone())
         .with_settings(settings)
+        .with_host_check(queue.health_check.clone())
         .measured_in(Arc::clone(&queue.stages));
     let io = Io {
         clock,

@@ -7,23 +7,23 @@ use crate::raft::Membership;
 
 type Check = Box<dyn Fn(&Membership) -> Vec<String> + Send>;
 
-/// A callback that the handle sets and the driver runs.
+/// A callback that the handle sets and the replica runs for each status. The simulator sets none.
 #[derive(Clone, Default)]
-pub(super) struct HealthCheck(Arc<Mutex<Option<Check>>>);
+pub struct HostCheck(Arc<Mutex<Option<Check>>>);
 
-impl HealthCheck {
-    pub(super) fn set(&self, check: Check) {
+impl HostCheck {
+    pub fn set(&self, check: Check) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(check);
     }
 
-    pub(super) fn run(&self, membership: &Membership) -> Vec<String> {
+    pub fn run(&self, membership: &Membership) -> Vec<String> {
         let check = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         check.as_ref().map(|check| check(membership)).unwrap_or_default()
     }
 }
 
-impl fmt::Debug for HealthCheck {
+impl fmt::Debug for HostCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("HealthCheck")
+        f.write_str("HostCheck")
     }
 }
