@@ -8,7 +8,6 @@ use crate::kv::{Code, Error};
 pub(crate) struct Flags {
     pub has_shebang: bool,
     pub no_writes: bool,
-    pub allow_oom: bool,
 }
 
 impl Flags {
@@ -48,9 +47,8 @@ impl Flags {
     fn set(&mut self, name: &[u8]) -> Result<(), Error> {
         match name {
             b"no-writes" => self.no_writes = true,
-            b"allow-oom" => self.allow_oom = true,
-            // Scripts never see stale data, and there is only one shard.
-            b"allow-stale" | b"no-cluster" | b"allow-cross-slot-keys" => {}
+            // The memory limit always applies, scripts never see stale data, and there is only one shard.
+            b"allow-oom" | b"allow-stale" | b"no-cluster" | b"allow-cross-slot-keys" => {}
             _ => return Err(invalid("Unexpected flag in script shebang", name)),
         }
         Ok(())

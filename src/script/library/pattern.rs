@@ -74,8 +74,11 @@ impl<'a> Matcher<'a> {
                 [b'%', b'b', open, close, rest @ ..] => (self.balanced(*open, *close, at)?, rest),
                 [b'%', b'b', ..] => return Err(Fault::message("unbalanced pattern")),
                 [b'%', b'f', rest @ ..] => {
+                    if !rest.starts_with(b"[") {
+                        return Err(Fault::message("missing '[' after '%f' in pattern"));
+                    }
                     let (set, rest) = self.split_class(rest)?;
-                    (self.frontier(set, at)?, rest)
+                    (self.frontier(set, at), rest)
                 }
                 [b'%', digit @ b'0'..=b'9', rest @ ..] => (self.back_reference(*digit, at)?, rest),
                 _ => {
@@ -208,13 +211,10 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    fn frontier(&self, set: &[u8], at: usize) -> Fallible<Option<usize>> {
-        if !set.starts_with(b"[") {
-            return Err(Fault::message("missing '[' after '%f' in pattern"));
-        }
+    fn frontier(&self, set: &[u8], at: usize) -> Option<usize> {
         // Offsets outside the subject count as NUL.
         let is_member = |at: usize| in_class(set, self.subject.get(at).copied().unwrap_or(0));
-        Ok((is_member(at) && !is_member(at.wrapping_sub(1))).then_some(at))
+        (is_member(at) && !is_member(at.wrapping_sub(1))).then_some(at)
     }
 
     fn back_reference(&self, digit: u8, at: usize) -> Fallible<Option<usize>> {

@@ -169,7 +169,8 @@ fn pack(call: &Call<'_>) -> Fallible<Value> {
             Kind::Chars if field.size == 0 => out.push(&call.bytes(argument)?)?,
             Kind::Chars => match call.bytes(argument)?.get(..field.size) {
                 Some(bytes) => out.push(bytes)?,
-                None => return Err(Fault::argument(argument, "string too short")),
+                // Redis names the following argument.
+                None => return Err(Fault::argument(argument + 1, "string too short")),
             },
             _ => out.push(&format.encode(&field, call.number(argument)?))?,
         }
@@ -186,6 +187,9 @@ fn unpack(call: &Call<'_>) -> Fallible<MultiValue> {
     let too_short = || Fault::argument(2, "data string too short");
     let (mut format, mut values, mut offset) =
         (Format::new(call, &text), MultiValue::new(), position as usize - 1);
+    if offset > data.len() && !format.rest.is_empty() {
+        return Err(too_short());
+    }
     while let Some(Field { kind, size, gap }) = format.field(offset)? {
         if values.len() == RESULTS_MAX {
             return Err(Limit::Values.into());

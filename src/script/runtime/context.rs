@@ -27,6 +27,8 @@ const HOOK_INSTRUCTIONS: u32 = 8;
 const POLL_STEPS: usize = 8192;
 /// An instruction's worst-case time grows with the heap, so a larger heap brings the next poll forward.
 const HEAP_BYTES_PER_POLL_STEP: usize = 512;
+/// Nested calls from Rust into Lua need far more native stack than Lua's own limit assumes.
+const CALLBACK_DEPTH_MAX: usize = 32;
 
 pub struct Context {
     bridge: Bridge,
@@ -36,6 +38,7 @@ pub struct Context {
     steps_to_poll: Cell<usize>,
     heap_limit: Cell<usize>,
     collect_at: Cell<usize>,
+    callback_depth: Cell<usize>,
     raised: Cell<Option<Value>>,
     abort: RefCell<Option<Error>>,
 }
@@ -50,6 +53,7 @@ impl Context {
             steps_to_poll: Cell::default(),
             heap_limit: Cell::default(),
             collect_at: Cell::default(),
+            callback_depth: Cell::default(),
             raised: Cell::default(),
             abort: RefCell::default(),
         })
@@ -165,7 +169,14 @@ impl Context {
 
     /// Calls a function. Unlike [`Function::call`], this preserves the value of an error.
     pub fn call(&self, lua: &Lua, function: &Function, args: impl IntoLuaMulti) -> Fallible<MultiValue> {
-        let (returned, mut values): (bool, MultiValue) = self.pcall.call((function, args))?;
+        let depth = self.callback_depth.get();
+        if depth == CALLBACK_DEPTH_MAX {
+            return Err(Limit::Nesting.into());
+        }
+        self.callback_depth.set(depth + 1);
+        let result = self.pcall.call((function, args));
+        self.callback_depth.set(depth);
+        let (returned, mut values): (bool, MultiValue) = result?;
         if returned {
             return Ok(values);
         }

@@ -109,7 +109,7 @@ fn nesting_is_limited() {
         // The deepest native stack.
         "local t = {} t.t = t cjson.encode_max_depth(1e9)
         local function f(n) if n == 0 then cjson.encode(t) end string.gsub('a', '.', function() f(n - 1) end) end
-        f(95)",
+        local function g(n) if n == 0 then f(32) end pcall(g, n - 1) end g(120)",
     ]);
 }
 
