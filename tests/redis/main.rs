@@ -15,6 +15,7 @@ mod collections;
 mod compare;
 mod generate;
 mod pubsub;
+mod scripts;
 mod server;
 
 use std::collections::BTreeMap;
