@@ -233,7 +233,7 @@ impl fmt::Display for Summary {
             self.state_hash
         )?;
         for (name, count) in &self.keys_by_type {
-            write!(f, "\n  {name:<10}{} keys", HumanCount(*count))?;
+            write!(f, "\n    {name:<8}{}", HumanCount(*count))?;
         }
         if let Some(level) = self.feature_level {
             write!(f, "\n  features  level {level}")?;

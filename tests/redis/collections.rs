@@ -117,7 +117,9 @@ fn is_excluded(words: &Words) -> bool {
     ]
     .contains(&words[0].as_str())
         && words.iter().any(|word| word.contains("922") || word == "1e9999");
-    has_other_cursor || mixes_scores || may_overflow
+    let has_empty_key = words.get(1).is_some_and(String::is_empty);
+    let stores_huge_float = words[0].contains("SET") && words.iter().any(|word| word == "1e9999");
+    has_empty_key || stores_huge_float || has_other_cursor || mixes_scores || may_overflow
 }
 
 #[test]

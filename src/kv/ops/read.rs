@@ -57,12 +57,12 @@ impl Read {
 }
 
 impl Store {
-    /// Replies to a user's read. `now_ms` is as for [`Store::query`].
+    #[cfg(test)]
     pub(crate) fn read(&self, read: &Read, user: &User, now_ms: u64) -> Reply {
         self.read_within(read, user, now_ms, &mut Budget::for_reads())
     }
 
-    /// Like [`Store::read`], with a budget that several reads may share.
+    /// Replies to a user's read. `now_ms` is as for [`Store::query`]. Several reads may share the budget.
     pub(crate) fn read_within(&self, read: &Read, user: &User, now_ms: u64, budget: &mut Budget) -> Reply {
         if let Some(Err(error)) = read
             .scope()
