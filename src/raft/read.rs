@@ -197,7 +197,7 @@ impl Raft {
         }
     }
 
-    /// Resends the latest request if it is overdue. It keeps its ID, so that a slow response to the original still counts.
+    /// Resends the latest request if it is overdue. It keeps its ID, so that a slow response still counts.
     pub(super) fn retry_reads(&mut self) {
         let next = self.now.after(self.options.election_timeout_ms / 2);
         let overdue = self
