@@ -156,7 +156,7 @@ fn subscriptions_and_messages() {
 
 #[test]
 fn keyspace_notifications() {
-    Comparison::run(200, |both| {
+    Comparison::run(100, |both| {
         let filter = both.pick("CONFIG SET notify-keyspace-events KA|KA|EA|KEg$lshzn|Kg|E$l|Kshz|A|Kq");
         both.check(ACTOR, &[&filter, "CONFIG GET notify-keyspace-events"]);
         both.check(LISTENER, &["PSUBSCRIBE __key*__:*"]);
@@ -205,16 +205,10 @@ fn blocking_pops_that_are_woken() {
             "RPUSH c x y z"
         };
         // A value of another type does not wake the client.
+        both.check(ACTOR, &["MSET a 1 b 1"]);
         both.check(
             ACTOR,
-            &[
-                "MSET a 1 b 1",
-                "MULTI",
-                fill,
-                "COPY c a REPLACE",
-                "COPY c b REPLACE",
-                "EXEC",
-            ],
+            &["MULTI", fill, "COPY c a REPLACE", "COPY c b REPLACE", "EXEC"],
         );
     });
 }

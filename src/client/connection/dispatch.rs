@@ -15,7 +15,7 @@ use super::request::{Continuation, Request, State, Trace};
 use super::session::Session;
 use super::transaction::{Begun, Transaction, count_receivers, with_locals};
 use crate::client::commands::administration::Administration;
-use crate::client::commands::{self, Action, ConnectionAction, Kind, Repeat, err};
+use crate::client::commands::{self, Action, ConnectionAction, Kind, Repeat, TransactionAction, err};
 use crate::client::introspection::{administration, event_config::EventConfig, pubsub};
 use crate::client::protocol::codec::{Frame, Protocol};
 use crate::client::protocol::reply::{Encoding, Response};
@@ -315,39 +315,16 @@ impl<'a> Dispatcher<'a> {
             Action::Connection(action) => return Err(self.update_session(action, input)),
             Action::Administer(command) => self.route_administration(command, input)?,
             Action::Topics(query) => {
-                return Err(
-                    pubsub::inspect(self.service.node.broker(), self.session.access(), &query).into(),
-                );
+                let broker = self.service.node.broker();
+                return Err(pubsub::inspect(broker, self.session.access(), &query).into());
             }
             Action::Subscription(change) => (
                 Continuation::Subscription(Box::new(change)),
                 self.read(Read::Base(Query::Size), linearizable(mode)),
             ),
-            Action::Transaction(action) => match self.transaction.perform(action)? {
-                Begun::Watch(keys) => {
-                    let read = Read::Base(Query::Revisions(keys.clone()));
-                    (Continuation::Watch(keys), self.read(read, linearizable(mode)))
-                }
-                Begun::Exec(repeat, write, locals) => (
-                    Continuation::Exec(count_receivers(locals, self.service.node.broker())),
-                    self.write(repeat, write),
-                ),
-                Begun::Local(locals) if locals.iter().any(|(_, local)| local.is_deferred()) => {
-                    (Continuation::Exec(locals), Operation::Status.into())
-                }
-                Begun::Local(locals) => {
-                    let now = self.service.node.unix_time();
-                    return Err(with_locals(Reply::List(vec![]), locals, now));
-                }
-            },
-            Action::Write(write) => (
-                Continuation::for_write(&write, self.service),
-                self.write(Repeat::No, write),
-            ),
-            Action::Repeatable(id, write) => (
-                Continuation::for_write(&write, self.service),
-                self.write(id, *write),
-            ),
+            Action::Transaction(action) => self.route_transaction(action)?,
+            Action::Write(write) => self.route_write(Repeat::No, write),
+            Action::Repeatable(id, write) => self.route_write(id, *write),
             Action::Block(pop) => {
                 let client = self.session.client().id;
                 (Continuation::Block, Task::Block { client, pop })
@@ -384,6 +361,35 @@ impl<'a> Dispatcher<'a> {
         }
         pipeline.add_task(task, &continuation);
         Ok(continuation)
+    }
+
+    #[inline]
+    fn route_write(&self, repeat: Repeat, mutation: Mutation) -> (Continuation, Task) {
+        (
+            Continuation::for_write(&mutation, self.service),
+            self.write(repeat, mutation),
+        )
+    }
+
+    fn route_transaction(&mut self, action: TransactionAction) -> Result<(Continuation, Task), Response> {
+        let mode = self.session.mode();
+        Ok(match self.transaction.perform(action)? {
+            Begun::Watch(keys) => {
+                let read = Read::Base(Query::Revisions(keys.clone()));
+                (Continuation::Watch(keys), self.read(read, linearizable(mode)))
+            }
+            Begun::Exec(repeat, write, locals) => (
+                Continuation::Exec(count_receivers(locals, self.service.node.broker())),
+                self.write(repeat, write),
+            ),
+            Begun::Local(locals) if locals.iter().any(|(_, local)| local.is_deferred()) => {
+                (Continuation::Exec(locals), Operation::Status.into())
+            }
+            Begun::Local(locals) => {
+                let now = self.service.node.unix_time();
+                return Err(with_locals(Reply::List(vec![]), locals, now));
+            }
+        })
     }
 
     fn route_administration(

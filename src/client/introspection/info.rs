@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::kv::Code;
-use crate::node::{Role, Status};
+use crate::node::{Role, Status, TopicKind};
 
 use super::pages::{last_save, leader_address, replicas_online};
 use crate::base::address::split_address;
@@ -110,6 +110,13 @@ fn memory(status: &Status, service: &Service) -> Vec<String> {
         section.push(format!("used_memory_peak_human:{}", human(memory.peak_bytes)));
     }
     section
+}
+
+fn topics(service: &Service, kind: TopicKind) -> usize {
+    service
+        .node
+        .broker()
+        .with_topics(|topics| topics.names(kind).len())
 }
 
 /// Formats a size as Redis does: `1.50M`.
@@ -227,6 +234,9 @@ fn stats(status: &Status, service: &Service) -> Vec<String> {
         format!("total_error_replies:{}", counters.errors()),
         format!("keyspace_hits:{}", counters.hits()),
         format!("keyspace_misses:{}", counters.misses()),
+        format!("pubsub_channels:{}", topics(service, TopicKind::Channel)),
+        format!("pubsub_patterns:{}", topics(service, TopicKind::Pattern)),
+        format!("pubsubshard_channels:{}", topics(service, TopicKind::Shard)),
         format!("expired_keys:{}", status.expired_keys),
         // Nothing is ever evicted.
         "evicted_keys:0".into(),

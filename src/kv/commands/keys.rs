@@ -70,6 +70,7 @@ impl WriteOp for Rename<'_> {
         if moves && let Some(Record { value, life, .. }) = store.get_for_write(from).cloned() {
             // Remove first, so that the lease never exceeds its key limit.
             store.keys.remove(from);
+            notify_if_replaced(store, to);
             store.keys.put_value(to, value, store.applied, life);
             store.notify(EventClass::Generic, "rename_from", from);
             store.notify(EventClass::Generic, "rename_to", to);
@@ -79,6 +80,13 @@ impl WriteOp for Rename<'_> {
         } else {
             Reply::Ok
         }
+    }
+}
+
+/// Redis reports the destination as a new key even if it existed.
+fn notify_if_replaced(store: &mut Store, key: &[u8]) {
+    if store.keys.get(key).is_some() {
+        store.notify(EventClass::New, "new", key);
     }
 }
 
@@ -126,6 +134,7 @@ impl WriteOp for Copy<'_> {
         };
         let copies = replace || store.get_for_write(to).is_none();
         if copies {
+            notify_if_replaced(store, to);
             store
                 .keys
                 .put_value(to, value, store.applied, Life::until(life.expiry));

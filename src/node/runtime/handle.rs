@@ -121,6 +121,7 @@ impl Node {
     pub(crate) fn tell(&self, task: Task) -> bool {
         let tasks = Tasks {
             requests: vec![(0, task)],
+            // Bounded by the single request.
             answers: mpsc::unbounded_channel().0,
             at: Stamp::default(),
             in_flight: InFlight::default(),
