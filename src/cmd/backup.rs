@@ -14,7 +14,7 @@ use indicatif::{HumanBytes, HumanCount};
 
 use super::link::{Link, Words};
 use super::resp::{Head, Reply};
-use super::{Failure, NodeArguments, retention, runtime, say};
+use super::{Failure, NodeArguments, progress, retention, runtime, say};
 use crate::net::TlsClient;
 use crate::raft::Index;
 use crate::storage::{BackupWriter, DiskError};
@@ -95,6 +95,7 @@ async fn fetch(
     login: Option<Words>,
     file: &Path,
 ) -> anyhow::Result<String> {
+    let waiting = progress::spinner("preparing the backup");
     let mut link = Link::connect(address, tls, CONNECT_PATIENCE).await?;
     link.log_in(login.as_ref()).await?;
     link.send(&[vec![Bytes::from_static(b"RAFT"), Bytes::from_static(b"BACKUP")]])
@@ -106,7 +107,9 @@ async fn fetch(
     };
     let (applied, keys) = (number(&mut link).await?, number(&mut link).await?);
     let mut writer = BackupWriter::begin(file.into(), Index(applied))?;
-    for _ in 0..chunks {
+    drop(waiting);
+    let bar = progress::bar("backing up", chunks as u64);
+    for _ in bar.wrap_iter(0..chunks) {
         match link
             .receive(Some(PATIENCE))
             .await

@@ -17,6 +17,15 @@ use crate::net::{SocketOptions, Stream, TlsClient};
 /// The words of a request.
 pub(super) type Words = Vec<Bytes>;
 
+/// Builds a request from values that convert to `Bytes`.
+macro_rules! request {
+    ($($word:expr),+ $(,)?) => { Vec::from([$(bytes::Bytes::from($word)),+]) };
+}
+pub(super) use request;
+
+/// The number of requests that a node accepts while the client reads no replies.
+const PIPELINE_DEPTH: usize = 256;
+
 /// How long a node that is gone without a word may stay unnoticed while nothing is expected of it.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 /// How long a node may take to verify a password.
@@ -85,6 +94,22 @@ impl Link {
         requests.iter().for_each(|words| encode_request(words, &mut out));
         self.stream.write_all(&out).await?;
         self.stream.flush().await
+    }
+
+    /// Sends requests and returns their replies. After an error, the connection is unusable.
+    pub(super) async fn pipeline(
+        &mut self,
+        requests: &[Words],
+        patience: Option<Duration>,
+    ) -> io::Result<Vec<Reply>> {
+        let mut replies = Vec::with_capacity(requests.len());
+        for batch in requests.chunks(PIPELINE_DEPTH) {
+            self.send(batch).await?;
+            for _ in batch {
+                replies.push(self.receive(patience).await?);
+            }
+        }
+        Ok(replies)
     }
 
     /// The next reply. A silence longer than `patience` is an error; `None` waits for good.

@@ -15,16 +15,22 @@ mod hash_password;
 mod init;
 mod inspect;
 mod link;
+mod lock;
+mod progress;
+mod replies;
 mod resp;
 mod restore;
 mod retention;
 mod serve;
+mod status;
+mod transfer;
 
 use std::fmt;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::anyhow;
 use bytes::Bytes;
@@ -32,6 +38,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use tokio::runtime::Runtime;
 
 use crate::base::address::is_address;
+use crate::base::units::{DURATION_SYNTAX, parse_duration};
 use crate::net::TlsClient;
 use crate::node::SnapshotError;
 use crate::storage::OpenError;
@@ -52,6 +59,7 @@ Examples:
   raftline init --dir prod HOST1 HOST2 HOST3              prepare a cluster with TLS and passwords
   raftline serve --config /etc/raftline/raftline.toml     run one node of a cluster
   raftline cli SET greeting hello                         send a command; omit it to get a prompt
+  raftline status                                         show the health of all members
   raftline bench                                          measure throughput and latency
   raftline backup monday.raftline                         back up a running cluster
   raftline check-config /etc/raftline/raftline.toml       validate a configuration file
@@ -66,6 +74,14 @@ enum Command {
     Dev(dev::Arguments),
     /// Send commands to a cluster from the command line, a script or a prompt
     Cli(cli::Arguments),
+    /// Show the health of a cluster and its members
+    Status(status::Arguments),
+    /// Run a command while holding a lock
+    Lock(lock::Arguments),
+    /// Write a cluster's keys as JSON Lines
+    Export(transfer::export::Arguments),
+    /// Load keys from an export, Redis, etcd or Consul
+    Import(transfer::import::Arguments),
     /// Measure the throughput and latency of a cluster or a Redis server
     Bench(Box<bench::Arguments>),
     /// Validate a configuration file
@@ -99,6 +115,14 @@ fn address(text: &str) -> Result<String, String> {
         .ok_or_else(|| "expected a comma-separated list of HOST:PORT".into())
 }
 
+fn positive_duration(text: &str) -> Result<Duration, String> {
+    match parse_duration(text) {
+        Some(Duration::ZERO) => Err("expected a duration above 0".into()),
+        Some(time) => Ok(time),
+        None => Err(format!("expected {DURATION_SYNTAX}")),
+    }
+}
+
 /// Why a subcommand failed, by exit code.
 #[derive(Debug)]
 enum Failure {
@@ -120,6 +144,10 @@ pub fn run() -> ExitCode {
         Command::Serve(arguments) => serve::run(arguments),
         Command::Dev(arguments) => dev::run(arguments),
         Command::Cli(arguments) => cli::run(arguments),
+        Command::Status(arguments) => status::run(&arguments),
+        Command::Lock(arguments) => lock::run(&arguments),
+        Command::Export(arguments) => transfer::export::run(&arguments),
+        Command::Import(arguments) => transfer::import::run(&arguments),
         Command::Bench(arguments) => bench::run(*arguments),
         Command::CheckConfig(arguments) => check_config::run(&arguments),
         Command::Inspect(arguments) => inspect::run(&arguments),
@@ -178,6 +206,13 @@ impl NodeArguments {
         let tls = tls.transpose().map_err(|error| Failure::Usage(error.into()))?;
         Ok((login, tls))
     }
+
+    /// Connects with failover. `limit` bounds each request, including its retries.
+    async fn connect(&self, tool: &str, limit: Duration) -> Result<cli::Caller, Failure> {
+        let (login, tls) = self.credentials(tool)?;
+        let caller = cli::Caller::connect(self.addr.clone(), tls, login, limit, false).await;
+        caller.map_err(|error| Failure::Work(error.into()))
+    }
 }
 
 /// What a tool with a single thread runs on.
@@ -225,6 +260,11 @@ fn tell(result: impl fmt::Display) -> Result<(), Failure> {
 /// Prints a line that is good to know.
 fn say(line: impl fmt::Display) {
     tell(line).ok();
+}
+
+/// Prints a line to standard error.
+fn warn(line: impl fmt::Display) {
+    writeln!(io::stderr(), "raftline: {line}").ok();
 }
 
 /// What is wrong with a backup. Of a node's own files the same damage would mean more.

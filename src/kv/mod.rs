@@ -71,7 +71,7 @@ pub use store::{Garbage, Store};
 pub(crate) use access::grants::Grants;
 pub(crate) use access::scope::Scope;
 pub(crate) use access::user::User;
-pub(crate) use collection::ValueType;
+pub(crate) use collection::{Score, ValueType};
 pub(crate) use commands::args::{Args, Words, err};
 pub(crate) use commands::describe::{Describe, Property};
 pub(crate) use commands::pubsub::{GetEventFilter, SetEventFilter};

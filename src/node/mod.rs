@@ -33,7 +33,9 @@ pub(crate) use cluster::{Replication, SWITCH_MASTER};
 pub use context::{
     APPLY_WRITTEN_BYTES, Host, Now, Options as MachineOptions, Received, Settings, SnapshotEvent,
 };
-pub(crate) use diagnostics::{ClusterView, MemberView, VIEW_MAX_BYTES};
+pub(crate) use diagnostics::{
+    ClusterHealth, ClusterMember, ClusterView, LinkState, MemberView, VIEW_MAX_BYTES,
+};
 pub use feeds::Feed;
 pub(crate) use feeds::{Broker, Delivery, Subscription, TopicKind};
 pub use replica::{Replica, Replica as Machine, UnreadableEntry};

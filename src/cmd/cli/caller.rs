@@ -1,6 +1,8 @@
 //! Commands to a cluster: one connection at a time, to the first address that answers, and on to the next one
 //! when it is lost. Whether a command is sent again is decided by [`Attempts`].
 
+mod batches;
+
 use std::fmt;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
@@ -21,13 +23,10 @@ const CONNECT_PATIENCE: Duration = Duration::from_secs(3);
 /// How long one node may be silent over a command that may be repeated elsewhere: a little longer than
 /// `limits.request_timeout`, within which it answers if it can.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
-/// So many commands of a transaction are sent in one go when it is sent again: no more than a node takes without
-/// writing a reply.
-const QUEUED_AT_ONCE: usize = 256;
 
 /// A cluster and the connection to one of its nodes.
 #[derive(Debug)]
-pub(super) struct Caller {
+pub(in crate::cmd) struct Caller {
     addresses: Vec<String>,
     /// `None`: plain TCP.
     tls: Option<TlsClient>,
@@ -41,13 +40,15 @@ pub(super) struct Caller {
     tokens: Tokens,
     /// How long a command may take with all its attempts.
     limit: Duration,
+    /// How long one node may be silent before a repeatable command goes to the next.
+    attempt_limit: Duration,
     /// Whether to tell of attempts in vain.
     talks: bool,
 }
 
 /// No node can be reached.
 #[derive(Debug)]
-pub(super) struct Unreachable {
+pub(in crate::cmd) struct Unreachable {
     /// Each address with what failed there.
     troubles: Vec<(String, String)>,
 }
@@ -72,7 +73,7 @@ impl Caller {
     ///
     /// # Errors
     /// None does.
-    pub(super) async fn connect(
+    pub(in crate::cmd) async fn connect(
         addresses: Vec<String>,
         tls: Option<TlsClient>,
         auth: Option<Words>,
@@ -89,6 +90,7 @@ impl Caller {
             session: Session::new(auth),
             tokens: Tokens::new(),
             limit,
+            attempt_limit: ANSWER_PATIENCE,
             talks,
         };
         let mut troubles = Vec::new();
@@ -101,6 +103,11 @@ impl Caller {
             }
         }
         Err(Unreachable { troubles })
+    }
+
+    /// Gives up on a silent node sooner than by default.
+    pub(in crate::cmd) fn limit_attempts(&mut self, limit: Duration) {
+        self.attempt_limit = limit.min(ANSWER_PATIENCE);
     }
 
     /// The address in use.
@@ -145,7 +152,7 @@ impl Caller {
     ///
     /// # Errors
     /// No node can be reached, and nothing was done.
-    pub(super) async fn call(&mut self, words: &[Bytes]) -> Result<Reply, Unreachable> {
+    pub(in crate::cmd) async fn call(&mut self, words: &[Bytes]) -> Result<Reply, Unreachable> {
         // A new connection begins with HELLO 3.
         let must_dial = self.speaks_resp2 && is_feed(words);
         if must_dial || self.link.as_ref().is_some_and(Link::is_gone) {
@@ -183,15 +190,25 @@ impl Caller {
 
     /// Sends a command, and retries it where that is safe.
     async fn send(&mut self, words: &[Bytes]) -> Result<Reply, Unreachable> {
-        let mut plan = self.commands.plan(words, &self.session, || self.tokens.next());
+        let plan = self.commands.plan(words, &self.session, || self.tokens.next());
         if self.in_transaction() && name(words) == b"EXEC" {
             self.session.executes();
         }
+        self.execute(words, plan, false).await
+    }
+
+    /// Makes the attempts. `again` says whether the first must also send the commands in `plan.before`.
+    async fn execute(
+        &mut self,
+        words: &[Bytes],
+        mut plan: Plan,
+        mut again: bool,
+    ) -> Result<Reply, Unreachable> {
         let start = Instant::now();
         let mut attempts = Attempts::new(plan.safety, self.addresses.len(), true, self.limit);
         let mut troubles = Vec::new();
-        // Whether an earlier attempt may have had its effect; whether a transaction's commands are to be sent again.
-        let (mut perhaps, mut again) = (false, false);
+        // Whether an earlier attempt may have had its effect.
+        let mut perhaps = false;
         loop {
             let began = start.elapsed();
             let result = self.attempt(&plan, again, self.limit.saturating_sub(began)).await;
@@ -260,7 +277,7 @@ impl Caller {
     }
 
     /// Lets go of the connection, with all that was bound to it.
-    pub(super) fn abandon(&mut self) {
+    pub(in crate::cmd) fn abandon(&mut self) {
         self.link = None;
         if let Some(text) = self.session.lost() {
             note(format_args!("{text}"));
@@ -290,13 +307,15 @@ impl Caller {
 
     async fn attempt(&mut self, plan: &Plan, again: bool, left: Duration) -> Result<Reply, Failed> {
         if self.link.is_none() {
-            self.dial(false, left).await.map_err(Failed::NotConnected)?;
+            self.dial(false, left.min(self.attempt_limit))
+                .await
+                .map_err(Failed::NotConnected)?;
         }
         let Some(link) = &mut self.link else {
             return Err(Failed::NotConnected(io::ErrorKind::NotConnected.into()));
         };
         let patience = match plan.safety {
-            Safety::Repeatable => Some(left.min(ANSWER_PATIENCE)),
+            Safety::Repeatable => Some(left.min(self.attempt_limit)),
             _ if plan.is_slow => None,
             _ => Some(left),
         };
@@ -373,6 +392,7 @@ async fn talk(
     request: &Words,
     patience: Option<Duration>,
 ) -> io::Result<Reply> {
+    let mut rejected = None;
     if let Some((multi, steps)) = before.split_first() {
         // If this node rejects MULTI, it would execute the steps one by one.
         link.send(std::slice::from_ref(multi)).await?;
@@ -382,15 +402,20 @@ async fn talk(
                 "EXECABORT cannot retry the transaction: {text}"
             )));
         }
-        for some in steps.chunks(QUEUED_AT_ONCE) {
-            link.send(some).await?;
-            for _ in some {
-                link.receive(patience).await?;
-            }
-        }
+        rejected = link
+            .pipeline(steps, patience)
+            .await?
+            .into_iter()
+            .find(|reply| reply.code().is_some());
     }
     link.send(std::slice::from_ref(request)).await?;
     let first = link.receive(patience).await?;
+    if let (Some(b"EXECABORT"), Some(Reply::Error(cause))) = (first.code(), rejected) {
+        let cause = String::from_utf8_lossy(&cause);
+        return Ok(Reply::error(format!(
+            "EXECABORT Transaction discarded because of: {cause}"
+        )));
+    }
     if !name(request).ends_with(b"UNSUBSCRIBE") || request.len() <= 2 || first.code().is_some() {
         return Ok(first);
     }

@@ -32,9 +32,9 @@ use tokio::runtime::Runtime;
 
 use super::link::Words;
 use super::resp::{REPLY_MAX_BYTES, Reply};
-use super::{Failure, NodeArguments, runtime};
-use crate::base::units::{DURATION_SYNTAX, parse_duration};
-use caller::{Caller, Unreachable};
+use super::{Failure, NodeArguments, positive_duration, runtime};
+pub(super) use caller::Caller;
+use caller::Unreachable;
 use feed::Ended;
 use print::Style;
 
@@ -62,7 +62,7 @@ pub(super) struct Arguments {
     #[command(flatten)]
     nodes: NodeArguments,
     /// Time limit for each command, including retries
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = positive_duration)]
     timeout: Duration,
     /// Print each reply as one line of JSON; invalid UTF-8 becomes {"base64":"…"}
     #[arg(long, conflicts_with_all = ["raw", "no_raw"])]
@@ -79,14 +79,6 @@ pub(super) struct Arguments {
     /// The command and its arguments
     #[arg(value_name = "COMMAND", trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<OsString>,
-}
-
-fn time(text: &str) -> Result<Duration, String> {
-    match parse_duration(text) {
-        Some(Duration::ZERO) => Err("expected a duration above 0".into()),
-        Some(time) => Ok(time),
-        None => Err(format!("expected {DURATION_SYNTAX}")),
-    }
 }
 
 /// How a command ended.

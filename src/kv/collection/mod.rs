@@ -16,7 +16,7 @@ use crate::kv::VALUE_MAX_BYTES;
 use summary::Summary;
 
 pub(super) use list::List;
-pub(super) use score::Score;
+pub(crate) use score::Score;
 pub(super) use sorted_set::{Scored, SortedSet};
 pub(super) use summary::ELEMENT_BYTES;
 pub(super) use table::{Entry, Table};

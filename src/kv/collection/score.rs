@@ -22,7 +22,7 @@ impl Score {
     }
 
     /// Like Redis, rejects a number that overflows or underflows.
-    pub(in crate::kv) fn parse(text: &[u8]) -> Option<Score> {
+    pub(crate) fn parse(text: &[u8]) -> Option<Score> {
         let value: f64 = str::from_utf8(text).ok()?.parse().ok()?;
         let mut mantissa = text.iter().take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
         let is_out_of_range =

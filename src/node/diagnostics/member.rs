@@ -28,14 +28,14 @@ pub struct MemberView {
     election_in_ms: Option<u64>,
     election_timeout_ms: u64,
     pub commit: u64,
-    applied: u64,
+    pub applied: u64,
     durable: u64,
     last_index: u64,
     snapshot_index: u64,
     /// The terms of the entries that end at `last_index`.
     tail: Vec<u64>,
-    keys: u64,
-    bytes: u64,
+    pub keys: u64,
+    pub bytes: u64,
     pub problems: Vec<String>,
     /// The latest membership, including this member.
     pub peers: Vec<PeerView>,

@@ -1,0 +1,75 @@
+//! Requests that subcommands compose themselves: whole transactions, pipelined reads and member discovery.
+
+use bytes::Bytes;
+
+use super::{Caller, Unreachable};
+use crate::cmd::cli::commands::Plan;
+use crate::cmd::link::{Words, request};
+use crate::cmd::resp::Reply;
+
+impl Caller {
+    /// Runs `commands` as one transaction, and retries it on any node. Unless they are idempotent, `exec` must wrap
+    /// `EXEC` in `ONCE` or `SEQ`.
+    pub(in crate::cmd) async fn transact(
+        &mut self,
+        mut commands: Vec<Words>,
+        exec: &[Bytes],
+    ) -> Result<Reply, Unreachable> {
+        commands.insert(0, request!["MULTI"]);
+        let plan = Plan {
+            before: commands,
+            writes: true,
+            ..Plan::of_no_write(exec)
+        };
+        self.execute(exec, plan, true).await
+    }
+
+    /// Pipelines reads. Those that fail are retried one by one, on any node.
+    pub(in crate::cmd) async fn read_all(&mut self, reads: &[Words]) -> Result<Vec<Reply>, Unreachable> {
+        let mut pipelined = Vec::new().into_iter();
+        if let Some(mut link) = self.link.take()
+            && let Ok(replies) = link.pipeline(reads, Some(self.attempt_limit)).await
+        {
+            (self.link, pipelined) = (Some(link), replies.into_iter());
+        }
+        let mut replies = Vec::with_capacity(reads.len());
+        for read in reads {
+            let reply = match pipelined.next() {
+                Some(reply) if !reply.is_temporary() => reply,
+                _ => self.execute(read, Plan::of_no_write(read), false).await?,
+            };
+            if reply.is_temporary() {
+                // The remaining reads would each wait for the time limit too.
+                replies.resize(reads.len(), reply);
+                break;
+            }
+            replies.push(reply);
+        }
+        Ok(replies)
+    }
+
+    /// If only one address was given, adds those of the other members to fail over to.
+    pub(in crate::cmd) async fn discover_members(&mut self) {
+        if self.addresses.len() > 1 {
+            return;
+        }
+        let reply = self.call(&request!["CLUSTER", "NODES"]).await.ok();
+        let nodes = reply
+            .and_then(|reply| reply.into_bytes().ok())
+            .unwrap_or_default();
+        self.addresses
+            .extend(String::from_utf8_lossy(&nodes).lines().filter_map(other_member));
+    }
+}
+
+/// Parses `id host:port@peer-port flags …`.
+fn other_member(line: &str) -> Option<String> {
+    let mut fields = line.split(' ').skip(1);
+    let (host, port) = fields.next()?.split('@').next()?.rsplit_once(':')?;
+    let address = if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    };
+    (!fields.next()?.contains("myself")).then_some(address)
+}

@@ -1,0 +1,55 @@
+//! The signals that are forwarded to the command.
+
+use std::future::poll_fn;
+use std::task::Poll;
+use std::{fs, io};
+
+use rustix::process::{Signal, getpgrp};
+use rustix::termios::tcgetpgrp;
+use tokio::signal::unix::{self, SignalKind};
+
+pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
+
+impl Signals {
+    pub(super) fn listen() -> io::Result<Signals> {
+        let mut signals = vec![
+            Signal::TERM,
+            Signal::INT,
+            Signal::QUIT,
+            Signal::USR1,
+            Signal::USR2,
+        ];
+        // A handler would undo `nohup` for the command.
+        if !is_ignored(Signal::HUP) {
+            signals.push(Signal::HUP);
+        }
+        let listen = |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
+        signals
+            .into_iter()
+            .map(listen)
+            .collect::<io::Result<_>>()
+            .map(Signals)
+    }
+
+    pub(super) async fn next(&mut self) -> Signal {
+        poll_fn(|cx| {
+            let mut streams = self.0.iter_mut();
+            let received =
+                streams.find_map(|(signal, stream)| stream.poll_recv(cx).is_ready().then_some(*signal));
+            received.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+}
+
+/// A terminal signals its whole foreground process group, and many programs abort their cleanup on a second Ctrl-C.
+pub(super) fn is_from_keyboard(signal: Signal) -> bool {
+    [Signal::INT, Signal::QUIT].contains(&signal) && tcgetpgrp(io::stdin()) == Ok(getpgrp())
+}
+
+fn is_ignored(signal: Signal) -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
+}

@@ -1,0 +1,212 @@
+//! `raftline status`: the health of a cluster and all its members, from `RAFT CLUSTER`.
+
+use std::fmt;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use clap::Args;
+use indicatif::HumanBytes;
+use serde::Serialize;
+
+use super::link::{Link, Words, request};
+use super::{Failure, NodeArguments, positive_duration, runtime, tell};
+use crate::net::TlsClient;
+use crate::node::{ClusterHealth, ClusterMember, ClusterView, LinkState};
+
+const COLUMNS: [&str; 9] = [
+    "ID", "ADDRESS", "ROLE", "VERSION", "TERM", "COMMIT", "APPLIED", "KEYS", "DATA",
+];
+
+/// Arguments of `raftline status`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Any node reports on all members. The next address is tried if a node is down or has no quorum.
+
+Exit codes: 0 healthy; 1 a problem, or no node replied; 2 invalid arguments.")]
+pub(super) struct Arguments {
+    #[command(flatten)]
+    nodes: NodeArguments,
+    /// Print one line of JSON
+    #[arg(long)]
+    json: bool,
+    /// Time limit for each address
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = positive_duration)]
+    timeout: Duration,
+}
+
+pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let report = Report::new(&best_view(arguments)?);
+    if arguments.json {
+        tell(serde_json::to_string(&report).map_err(|error| Failure::Work(error.into()))?)?;
+    } else {
+        tell(&report)?;
+    }
+    report.problems.is_empty().then_some(()).ok_or(Failure::Told)
+}
+
+/// Prefers the majority's side of a partition.
+fn best_view(arguments: &Arguments) -> Result<ClusterView, Failure> {
+    let (login, tls) = arguments.nodes.credentials("status")?;
+    let (runtime, limit) = (runtime()?, arguments.timeout);
+    let (mut minority, mut errors) = (None, String::new());
+    for address in &arguments.nodes.addr {
+        let fetched = runtime.block_on(async {
+            let fetching = tokio::time::timeout(limit, fetch(address, tls.as_ref(), login.as_ref(), limit));
+            fetching.await.map_err(|_| anyhow!("no reply within {limit:?}"))?
+        });
+        match fetched {
+            Ok(view) if view.health == ClusterHealth::NoQuorum => minority = minority.or(Some(view)),
+            Ok(view) => return Ok(view),
+            Err(error) => errors += &format!("\n  {address}: {error:#}"),
+        }
+    }
+    minority.ok_or_else(|| Failure::Work(anyhow!("no node reported the cluster's status{errors}")))
+}
+
+async fn fetch(
+    address: &str,
+    tls: Option<&TlsClient>,
+    login: Option<&Words>,
+    limit: Duration,
+) -> anyhow::Result<ClusterView> {
+    let mut link = Link::connect(address, tls, limit).await?;
+    link.log_in(login).await?;
+    link.send(&[request!["RAFT", "CLUSTER"]]).await?;
+    let json = link.receive(None).await?.into_bytes()?;
+    serde_json::from_slice(&json).context("unexpected reply to RAFT CLUSTER")
+}
+
+#[derive(Serialize)]
+struct Report {
+    cluster: String,
+    health: ClusterHealth,
+    leader: Option<u64>,
+    term: u64,
+    members: Vec<Row>,
+    problems: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct Row {
+    id: u64,
+    address: String,
+    voter: bool,
+    role: String,
+    version: Option<String>,
+    term: Option<u64>,
+    commit: Option<u64>,
+    applied: Option<u64>,
+    keys: Option<u64>,
+    bytes: Option<u64>,
+}
+
+impl Report {
+    fn new(view: &ClusterView) -> Report {
+        Report {
+            cluster: view.cluster.clone(),
+            health: view.health,
+            leader: view.leader,
+            term: view.term,
+            members: view.members.iter().map(Row::new).collect(),
+            problems: problems(view),
+        }
+    }
+}
+
+fn problems(cluster: &ClusterView) -> Vec<String> {
+    let mut problems = match cluster.health {
+        ClusterHealth::NoQuorum => vec!["no quorum is reachable".into()],
+        ClusterHealth::Leaderless => vec!["the cluster has no leader".into()],
+        ClusterHealth::Healthy | ClusterHealth::Degraded => Vec::new(),
+    };
+    let unreachable = cluster.members.iter().filter(|member| !member.reachable);
+    let unreachable: Vec<u64> = unreachable.map(|member| member.id).collect();
+    problems.extend(unreachable.iter().map(|id| format!("node {id} is unreachable")));
+    for view in cluster.members.iter().filter_map(|member| member.view.as_ref()) {
+        problems.extend(
+            view.problems
+                .iter()
+                .map(|text| format!("node {}: {text}", view.id)),
+        );
+        for peer in view.peers.iter().filter(|peer| !unreachable.contains(&peer.id)) {
+            if peer.link.is_some_and(|link| link.state != LinkState::Up) {
+                problems.push(format!("node {} has no contact with node {}", view.id, peer.id));
+            }
+        }
+    }
+    problems
+}
+
+impl Row {
+    fn new(member: &ClusterMember) -> Row {
+        let view = member.view.as_ref();
+        let absent = if member.reachable {
+            "unknown"
+        } else {
+            "unreachable"
+        };
+        Row {
+            id: member.id,
+            address: member.client.clone(),
+            voter: member.voter,
+            role: view.map_or(absent, |view| &view.role).into(),
+            version: member.version.clone(),
+            term: view.map(|view| view.term),
+            commit: view.map(|view| view.commit),
+            applied: view.map(|view| view.applied),
+            keys: view.map(|view| view.keys),
+            bytes: view.map(|view| view.bytes),
+        }
+    }
+
+    fn cells(&self) -> [String; COLUMNS.len()] {
+        fn cell(value: Option<impl ToString>) -> String {
+            value.map_or("-".into(), |value| printable(&value.to_string()))
+        }
+        [
+            self.id.to_string(),
+            printable(&self.address),
+            printable(&self.role),
+            cell(self.version.as_ref()),
+            cell(self.term),
+            cell(self.commit),
+            cell(self.applied),
+            cell(self.keys),
+            cell(self.bytes.map(HumanBytes)),
+        ]
+    }
+}
+
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut rows = vec![COLUMNS.map(String::from)];
+        rows.extend(self.members.iter().map(Row::cells));
+        let mut widths = [0; COLUMNS.len()];
+        for row in &rows {
+            for (width, cell) in widths.iter_mut().zip(row) {
+                *width = cell.chars().count().max(*width);
+            }
+        }
+        for row in &rows {
+            let cells: Vec<_> = row
+                .iter()
+                .zip(widths)
+                .map(|(cell, width)| format!("{cell:width$}"))
+                .collect();
+            writeln!(out, "{}", cells.join("  ").trim_end())?;
+        }
+        let health = match self.health {
+            ClusterHealth::Healthy => "healthy",
+            ClusterHealth::Degraded => "degraded",
+            ClusterHealth::Leaderless | ClusterHealth::NoQuorum => "unavailable",
+        };
+        write!(out, "\ncluster {} is {health}", printable(&self.cluster))?;
+        self.problems
+            .iter()
+            .try_for_each(|text| write!(out, "\nPROBLEM: {}", printable(text)))
+    }
+}

@@ -1,0 +1,178 @@
+//! Reads and validates an input file in any of the supported formats.
+
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
+use clap::ValueEnum;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::record::{Record, quoted};
+use super::tally::Tally;
+use super::{foreign, jsonl};
+use crate::client::line::BYTE_ORDER_MARK;
+use crate::kv::ValueType;
+
+/// Enough for the largest field and value, even if JSON escapes every byte.
+const LINE_MAX_BYTES: u64 = 64 << 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Format {
+    Jsonl,
+    Etcd,
+    Consul,
+}
+
+/// Opens a file so that it can be read twice. Standard input (`-`) and pipes are copied to a temporary file.
+pub(super) fn open(path: &Path) -> Result<File> {
+    if path == Path::new("-") {
+        return spool(io::stdin().lock());
+    }
+    let file = File::open(path)?;
+    let metadata = file.metadata()?;
+    ensure!(!metadata.is_dir(), "this is a directory");
+    if metadata.is_file() { Ok(file) } else { spool(file) }
+}
+
+fn spool(mut input: impl Read) -> Result<File> {
+    let path = std::env::temp_dir().join(format!("raftline-import-{:x}", RandomState::new().hash_one(0)));
+    let mut copy = || -> io::Result<File> {
+        let mut file = File::options()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path)?;
+        fs::remove_file(&path)?;
+        io::copy(&mut input, &mut file)?;
+        Ok(file)
+    };
+    copy().with_context(|| format!("cannot copy it to {}", path.display()))
+}
+
+/// Passes every record to `sink`, from the start of the input. Stops at the first invalid one.
+pub(super) fn read(
+    mut input: impl Read + Seek,
+    format: Option<Format>,
+    tally: &mut Tally,
+    mut sink: impl FnMut(Record) -> Result<()>,
+) -> Result<()> {
+    input.rewind()?;
+    let mut input = BufReader::with_capacity(64 << 10, input);
+    if input.fill_buf()?.starts_with(BYTE_ORDER_MARK) {
+        input.consume(BYTE_ORDER_MARK.len());
+    }
+    let records = match format.unwrap_or(detect(input.fill_buf()?)?) {
+        Format::Jsonl => return read_lines(input, sink),
+        Format::Etcd => foreign::etcd(input).context("not valid output of `etcdctl get -w json`")?,
+        Format::Consul => foreign::consul(input, tally).context("not valid output of `consul kv export`")?,
+    };
+    let mut checker = Checker::new("entry");
+    for (record, number) in records.into_iter().zip(1..) {
+        checker
+            .check(&record, number)
+            .with_context(|| format!("entry {number}"))?;
+        sink(record)?;
+    }
+    Ok(())
+}
+
+fn detect(head: &[u8]) -> Result<Format> {
+    let first_field = head.split(|byte| *byte == b'"').nth(1);
+    Ok(match (head.trim_ascii_start(), first_field) {
+        ([0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, _, 0, ..] | [0, _, 0, ..], _) => {
+            bail!("the text is UTF-16; save it as UTF-8")
+        }
+        ([0x1f, 0x8b, ..], _) => bail!("the file is compressed; pipe it through zcat"),
+        (head, _) if head.starts_with(b"REDIS0") => {
+            bail!("this is an RDB file; load it into redis-server and import from redis://HOST:PORT")
+        }
+        ([b'[', ..], _) => Format::Consul,
+        ([b'{', ..], Some(b"header" | b"kvs" | b"count")) => Format::Etcd,
+        _ => Format::Jsonl,
+    })
+}
+
+fn read_lines(mut input: impl BufRead, mut sink: impl FnMut(Record) -> Result<()>) -> Result<()> {
+    let (mut checker, mut buffer) = (Checker::new("line"), Vec::new());
+    for number in 1.. {
+        buffer.clear();
+        let length = input
+            .by_ref()
+            .take(LINE_MAX_BYTES + 1)
+            .read_until(b'\n', &mut buffer)?;
+        if length == 0 {
+            break;
+        }
+        ensure!(
+            length as u64 <= LINE_MAX_BYTES,
+            "line {number} is longer than {LINE_MAX_BYTES} bytes"
+        );
+        // Concatenated files have a byte order mark on later lines too.
+        let line = buffer
+            .strip_prefix(BYTE_ORDER_MARK)
+            .unwrap_or(&buffer)
+            .trim_ascii_end();
+        ensure!(
+            !line.contains(&b'\r'),
+            "line {number} ends with CR; use LF or CR LF"
+        );
+        if !line.is_empty() {
+            let place = || format!("line {number}");
+            let record = jsonl::parse(line).with_context(place)?;
+            checker.check(&record, number).with_context(place)?;
+            sink(record)?;
+        }
+    }
+    match checker.unfinished {
+        Some((key, ..)) => bail!(
+            "the input is truncated: the last line of {} has \"more\"",
+            quoted(&key)
+        ),
+        None => Ok(()),
+    }
+}
+
+/// Checks that records fit the limits, that keys are unique, and that the chunks of a collection belong together.
+struct Checker {
+    unit: &'static str,
+    /// The position of each key, by its hash.
+    seen: HashMap<u128, u64>,
+    unfinished: Option<(Bytes, ValueType, Option<u64>, bool)>,
+}
+
+impl Checker {
+    fn new(unit: &'static str) -> Checker {
+        Checker {
+            unit,
+            seen: HashMap::new(),
+            unfinished: None,
+        }
+    }
+
+    fn check(&mut self, record: &Record, position: u64) -> Result<()> {
+        record.check_limits()?;
+        let identity = (
+            record.key.clone(),
+            record.kind,
+            record.expires_at_ms,
+            record.leased,
+        );
+        if let Some(expected) = &self.unfinished {
+            ensure!(
+                *expected == identity,
+                "expected more of {}, with the same type and expiry",
+                quoted(&expected.0)
+            );
+        } else if let Some(first) = self.seen.insert(xxh3_128(&record.key), position) {
+            bail!("the key {} is also in {} {first}", quoted(&record.key), self.unit);
+        }
+        self.unfinished = record.more.then_some(identity);
+        Ok(())
+    }
+}

@@ -1,0 +1,93 @@
+//! The output of `etcdctl get -w json` and `consul kv export`.
+//!
+//! Entries are checked during deserialization, so that an error has a line and a column.
+
+use std::io::Read;
+
+use anyhow::{Result, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::record::Record;
+use super::tally::Tally;
+use crate::kv::ValueType;
+
+#[derive(Default, Deserialize)]
+#[serde(try_from = "Option<String>")]
+struct Base64(Bytes);
+
+impl TryFrom<Option<String>> for Base64 {
+    type Error = String;
+
+    fn try_from(text: Option<String>) -> Result<Base64, String> {
+        let bytes = BASE64_STANDARD.decode(text.unwrap_or_default());
+        Ok(Base64(bytes.map_err(|_| "invalid base64")?.into()))
+    }
+}
+
+/// etcd omits fields that are empty or zero.
+#[derive(Deserialize)]
+struct EtcdResponse {
+    header: Option<IgnoredAny>,
+    kvs: Option<Vec<EtcdEntry>>,
+    #[serde(default)]
+    more: bool,
+}
+
+#[derive(Deserialize)]
+struct EtcdEntry {
+    key: Base64,
+    #[serde(default)]
+    value: Base64,
+    /// Only compared with zero. Tools such as jq can round it.
+    lease: Option<f64>,
+}
+
+#[derive(Deserialize)]
+struct ConsulEntry {
+    key: String,
+    /// Required, unlike in etcd. It also tells Consul's base64 from the plain values of other JSON arrays.
+    flags: u64,
+    value: Base64,
+}
+
+/// Reads one response, or several that were concatenated.
+pub(super) fn etcd(input: impl Read) -> Result<Vec<Record>> {
+    let (mut records, mut is_partial) = (Vec::new(), false);
+    for response in serde_json::Deserializer::from_reader(input).into_iter() {
+        let EtcdResponse { header, kvs, more } = response?;
+        ensure!(
+            header.is_some() || kvs.is_some(),
+            "found neither \"header\" nor \"kvs\""
+        );
+        is_partial = more;
+        records.extend(kvs.into_iter().flatten().map(|entry| Record {
+            leased: entry.lease.is_some_and(|lease| lease != 0.0),
+            ..Record::new(entry.key.0, ValueType::String, vec![entry.value.0])
+        }));
+    }
+    ensure!(
+        !is_partial,
+        "etcd has more keys than the file; run etcdctl without --limit"
+    );
+    Ok(records)
+}
+
+pub(super) fn consul(input: impl Read, tally: &mut Tally) -> Result<Vec<Record>> {
+    let mut records = Vec::new();
+    for entries in serde_json::Deserializer::from_reader(input).into_iter::<Vec<ConsulEntry>>() {
+        for entry in entries? {
+            if entry.flags != 0 {
+                tally.flag(entry.key.as_bytes(), "Consul's flags are not imported");
+            }
+            records.push(Record::new(
+                entry.key.into(),
+                ValueType::String,
+                vec![entry.value.0],
+            ));
+        }
+    }
+    Ok(records)
+}

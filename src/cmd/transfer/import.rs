@@ -1,0 +1,142 @@
+//! `raftline import`: copies keys from a file or a Redis server into a running cluster.
+
+use std::fs::File;
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use clap::Args;
+
+use super::file::{self, Format};
+use super::loader::{Loader, Policy};
+use super::record::Record;
+use super::redis::{Redis, Url};
+use super::scan::scan;
+use super::server::Cluster;
+use super::tally::{Tally, keys};
+use crate::cmd::{Failure, NodeArguments, positive_duration, progress, runtime, tell};
+
+/// Arguments of `raftline import`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+A file is validated completely before anything is written. Each key is written atomically, so an interrupted import
+can be run again. Skipped keys are reported on standard error.
+
+Examples:
+  raftline import keys.jsonl
+  raftline import redis://10.0.0.9:6379/0                the password is read from REDISCLI_AUTH
+  etcdctl get '' --prefix -w json | raftline import
+  consul kv export | raftline import --overwrite")]
+pub(in crate::cmd) struct Arguments {
+    #[command(flatten)]
+    nodes: NodeArguments,
+    /// A file, - for standard input, or a URL such as redis://USER@HOST:PORT/DB [default: standard input]
+    source: Option<PathBuf>,
+    /// The file's format [default: detected from its content]
+    #[arg(long)]
+    format: Option<Format>,
+    /// Replace existing keys instead of skipping them
+    #[arg(long)]
+    overwrite: bool,
+    /// Report what would be imported, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Import keys that were attached to a lease with this TTL instead of skipping them
+    #[arg(long, value_name = "TIME", value_parser = positive_duration)]
+    leased_ttl: Option<Duration>,
+    /// CA certificates for a rediss:// source (PEM) [default: the system's]
+    #[arg(long, value_name = "FILE")]
+    source_ca: Option<PathBuf>,
+}
+
+enum Source {
+    File { file: File, records: u64 },
+    Redis(Box<Redis>),
+}
+
+pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let source = open(arguments)?;
+    let policy = Policy {
+        overwrite: arguments.overwrite,
+        dry_run: arguments.dry_run,
+        leased_ttl: arguments.leased_ttl,
+    };
+    let cluster = Cluster::connect(&arguments.nodes, "import")?;
+    let mut loader = Loader::new(cluster, policy)
+        .context("nothing was imported")
+        .map_err(Failure::Work)?;
+    let mut tally = Tally::default();
+    let result = copy(source, arguments.format, &mut loader, &mut tally);
+    tally.report();
+    let imported = keys(loader.close());
+    result
+        .with_context(|| format!("the import stopped after {imported}"))
+        .map_err(Failure::Work)?;
+    let verb = if arguments.dry_run {
+        "would import"
+    } else {
+        "imported"
+    };
+    tell(format_args!("{verb} {imported}"))
+}
+
+fn open(arguments: &Arguments) -> Result<Source, Failure> {
+    if arguments.source.is_none() && io::stdin().is_terminal() {
+        return Err(Failure::Usage(anyhow!(
+            "import: give a file or a redis:// URL, or pipe in the data"
+        )));
+    }
+    let path = arguments.source.as_deref().unwrap_or(Path::new("-"));
+    let source = if let Some(url) = path.to_str().filter(|text| text.contains("://")) {
+        let url = Url::parse(url).map_err(Failure::Usage)?;
+        let redis = Redis::connect(&url, arguments.source_ca.as_deref(), runtime()?);
+        redis
+            .map(|redis| Source::Redis(redis.into()))
+            .with_context(|| format!("Redis at {}", url.address()))
+    } else {
+        let name = if path == Path::new("-") {
+            Path::new("standard input")
+        } else {
+            path
+        };
+        validate(path, arguments.format).with_context(|| name.display().to_string())
+    };
+    source.context("nothing was imported").map_err(Failure::Work)
+}
+
+fn validate(path: &Path, format: Option<Format>) -> anyhow::Result<Source> {
+    let file = file::open(path)?;
+    let bar = progress::bar("validating", file.metadata()?.len());
+    let mut records = 0;
+    file::read(bar.wrap_read(&file), format, &mut Tally::default(), |_| {
+        records += 1;
+        Ok(())
+    })?;
+    Ok(Source::File { file, records })
+}
+
+fn copy(
+    source: Source,
+    format: Option<Format>,
+    loader: &mut Loader,
+    tally: &mut Tally,
+) -> anyhow::Result<()> {
+    match source {
+        Source::File { file, records } => {
+            let bar = progress::bar("importing", records);
+            file::read(file, format, tally, |record| {
+                bar.inc(1);
+                loader.load(record)
+            })?;
+        }
+        Source::Redis(mut redis) => {
+            let counter = progress::key_counter("importing");
+            scan(redis.as_mut(), b"", tally, &mut |record: Record| {
+                counter.inc(u64::from(!record.more));
+                loader.load(record)
+            })?;
+        }
+    }
+    loader.flush()
+}

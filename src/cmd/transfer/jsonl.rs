@@ -1,0 +1,140 @@
+//! The export format: one JSON object per line. `docs/import-export.md` specifies it.
+
+use std::io::{self, Write};
+use std::ops::{Not, RangeInclusive};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::record::{Record, quoted};
+use crate::kv::{Score, ValueType};
+
+/// A smaller number is a TTL or a time in seconds, and its key would be dropped as expired.
+const EXPIRY_RANGE: RangeInclusive<u64> = 100_000_000_000..=1 << 62;
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Line {
+    key: Value,
+    #[serde(rename = "type")]
+    kind: Option<String>,
+    value: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Not::not")]
+    leased: bool,
+    #[serde(default, skip_serializing_if = "Not::not")]
+    more: bool,
+}
+
+pub(super) fn write(record: &Record, out: &mut impl Write) -> io::Result<()> {
+    let array = |items: &[Bytes]| items.iter().map(encode).collect::<Value>();
+    let line = Line {
+        key: encode(&record.key),
+        kind: Some(record.kind.name().into()),
+        value: match record.kind {
+            ValueType::String => record.items.first().map(encode).unwrap_or_default(),
+            ValueType::List | ValueType::Set => array(&record.items),
+            ValueType::Hash | ValueType::SortedSet => record.items.chunks(2).map(array).collect(),
+        },
+        expires_at_ms: record.expires_at_ms,
+        leased: record.leased,
+        more: record.more,
+    };
+    serde_json::to_writer(&mut *out, &line)?;
+    out.write_all(b"\n")
+}
+
+fn encode(bytes: &Bytes) -> Value {
+    str::from_utf8(bytes).map_or_else(
+        |_| json!({ "base64": BASE64_STANDARD.encode(bytes) }),
+        Value::from,
+    )
+}
+
+pub(super) fn parse(line: &[u8]) -> Result<Record> {
+    let text = str::from_utf8(line).map_err(|_| anyhow!("the text is not UTF-8"))?;
+    ensure!(
+        text.trim_start().starts_with('{'),
+        "expected a JSON object, found {}",
+        quoted(line)
+    );
+    let line: Line = serde_json::from_str(text).map_err(|error| match error.is_eof() {
+        true => anyhow!("the JSON object is incomplete; each must be on a single line"),
+        false => anyhow!(error.to_string().replace(" at line 1 column ", " at column ")),
+    })?;
+    let name = line.kind.as_deref().unwrap_or("string").as_bytes();
+    let kind = ValueType::parse(name).with_context(|| {
+        format!(
+            "unknown type {}; expected string, hash, list, set or zset",
+            quoted(name)
+        )
+    })?;
+    ensure!(
+        !line.more || kind != ValueType::String,
+        "only a collection can have \"more\""
+    );
+    if let Some(time) = line.expires_at_ms {
+        ensure!(
+            EXPIRY_RANGE.contains(&time),
+            "\"expires_at_ms\" must be a Unix time in milliseconds, not {time}"
+        );
+    }
+    Ok(Record {
+        key: decode(line.key).context("invalid key")?,
+        kind,
+        items: items(kind, line.value).with_context(|| format!("invalid {} value", kind.name()))?,
+        expires_at_ms: line.expires_at_ms,
+        leased: line.leased,
+        more: line.more,
+    })
+}
+
+fn items(kind: ValueType, value: Value) -> Result<Vec<Bytes>> {
+    let pairs: Vec<(Value, Value)> = match (kind, value) {
+        (ValueType::String, value) => return Ok(vec![decode(value)?]),
+        (ValueType::List | ValueType::Set, Value::Array(items)) => {
+            return items.into_iter().map(decode).collect();
+        }
+        (ValueType::List | ValueType::Set, _) => bail!("expected an array"),
+        (_, Value::Object(fields)) => fields
+            .into_iter()
+            .map(|(name, value)| (name.into(), value))
+            .collect(),
+        (_, value) => {
+            serde_json::from_value(value).map_err(|_| anyhow!("expected an array of pairs, or an object"))?
+        }
+    };
+    let second = if kind == ValueType::Hash { decode } else { score };
+    pairs
+        .into_iter()
+        .flat_map(|(name, value)| [decode(name), second(value)])
+        .collect()
+}
+
+fn decode(value: Value) -> Result<Bytes> {
+    if let Value::String(text) = value {
+        return Ok(text.into());
+    }
+    let fields = value.as_object().filter(|fields| fields.len() == 1);
+    let Some(text) = fields.and_then(|fields| fields.get("base64")?.as_str()) else {
+        bail!(
+            "expected a string or {{\"base64\":\"…\"}}, found {}",
+            quoted(value.to_string().as_bytes())
+        );
+    };
+    Ok(BASE64_STANDARD.decode(text).context("invalid base64")?.into())
+}
+
+fn score(value: Value) -> Result<Bytes> {
+    let text = Bytes::from(value.as_str().map_or_else(|| value.to_string(), String::from));
+    ensure!(
+        Score::parse(&text).is_some(),
+        "{} is not a valid score",
+        quoted(&text)
+    );
+    Ok(text)
+}

@@ -1,0 +1,270 @@
+//! Writes records to a cluster, in transactions that a session makes safe to retry.
+//!
+//! A collection is built under a staging key and then renamed, so that clients never see a part of it and an existing
+//! key is never merged with it. The staging key has a TTL in case the import dies.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+
+use super::record::{Record, quoted, unix_ms, weight};
+use super::server::{Cluster, Server};
+use super::tally::Tally;
+use crate::cmd::link::{Words, request};
+use crate::cmd::resp::Reply;
+use crate::kv::{KEY_MAX_BYTES, ValueType};
+
+/// Small enough not to delay other clients' writes noticeably.
+const BATCH_BYTES: usize = 128 << 10;
+const STAGING_TTL_MS: &str = "600000";
+
+const EXISTS: &str = "already present; see --overwrite";
+const EXPIRED: &str = "expired";
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Policy {
+    pub overwrite: bool,
+    pub dry_run: bool,
+    pub leased_ttl: Option<Duration>,
+}
+
+/// What a command's reply means.
+enum Step {
+    Prepare,
+    /// Returns 0 if the staging key is gone.
+    Refresh,
+    /// Returns nil or 0 if the key exists.
+    Publish,
+    /// `EXISTS` in a dry run.
+    Probe,
+}
+
+/// The state of the key that is being loaded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Current {
+    Empty,
+    Started,
+    Skipped,
+}
+
+pub(super) struct Loader {
+    cluster: Cluster,
+    policy: Policy,
+    session: i64,
+    sequence: u64,
+    batch: Vec<(Words, (Bytes, Step))>,
+    batch_bytes: usize,
+    current: Current,
+    /// A staging key that outlives its transaction.
+    staged: Option<Bytes>,
+    imported: u64,
+    tally: Tally,
+}
+
+impl Loader {
+    pub(super) fn new(mut cluster: Cluster, policy: Policy) -> Result<Loader> {
+        let session = match policy.dry_run {
+            true => 0,
+            false => cluster.call(&request!["SESSION", "OPEN"])?.into_integer()?,
+        };
+        Ok(Loader {
+            cluster,
+            policy,
+            session,
+            sequence: 0,
+            batch: Vec::new(),
+            batch_bytes: 0,
+            current: Current::Empty,
+            staged: None,
+            imported: 0,
+            tally: Tally::default(),
+        })
+    }
+
+    pub(super) fn load(&mut self, mut record: Record) -> Result<()> {
+        if let Some(ttl) = self.policy.leased_ttl.filter(|_| record.leased) {
+            record.expires_at_ms = Some(unix_ms().saturating_add(ttl.as_millis() as u64));
+            record.leased = false;
+        }
+        for chunk in record.into_chunks() {
+            if self.current != Current::Skipped {
+                self.load_chunk(&chunk)?;
+            }
+            if !chunk.more {
+                self.current = Current::Empty;
+            }
+            if self.batch_bytes >= BATCH_BYTES {
+                self.flush()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn load_chunk(&mut self, chunk: &Record) -> Result<()> {
+        if let Some(reason) = self.reason_to_skip(chunk) {
+            self.tally.skip(&chunk.key, reason);
+            self.current = Current::Skipped;
+            if let Some(staging) = self.staged.take() {
+                self.queue(chunk, Step::Prepare, request!["DEL", staging]);
+            }
+            return Ok(());
+        }
+        match (self.policy.dry_run, chunk.kind) {
+            (true, _) if chunk.more => {}
+            (true, _) => self.queue(chunk, Step::Probe, request!["EXISTS", chunk.key.clone()]),
+            (false, ValueType::String) => self.set_string(chunk),
+            (false, ValueType::Hash) => self.stage(chunk, "HSET")?,
+            (false, ValueType::List) => self.stage(chunk, "RPUSH")?,
+            (false, ValueType::Set) => self.stage(chunk, "SADD")?,
+            (false, ValueType::SortedSet) => self.stage(chunk, "ZADD")?,
+        }
+        if !chunk.items.is_empty() {
+            self.current = Current::Started;
+        }
+        Ok(())
+    }
+
+    fn reason_to_skip(&self, chunk: &Record) -> Option<&'static str> {
+        if chunk.check_limits().is_err() {
+            Some("key or value outside the size limits")
+        } else if chunk.leased {
+            Some("attached to a lease; see --leased-ttl")
+        } else if chunk.expires_at_ms.is_some_and(|time| time <= unix_ms()) {
+            Some(EXPIRED)
+        } else if self.current == Current::Empty && chunk.items.is_empty() && !chunk.more {
+            Some("empty collection")
+        } else {
+            None
+        }
+    }
+
+    fn set_string(&mut self, record: &Record) {
+        let mut set = request!["SET", record.key.clone()];
+        set.extend_from_slice(&record.items);
+        if let Some(time) = record.expires_at_ms {
+            set.extend(request!["PXAT", time.to_string()]);
+        }
+        if !self.policy.overwrite {
+            set.push("NX".into());
+        }
+        self.queue(record, Step::Publish, set);
+    }
+
+    fn stage(&mut self, chunk: &Record, command: &'static str) -> Result<()> {
+        // The staging key starts like the key, so that the same permissions apply.
+        let suffix = format!(".raftline-import-{}", self.session);
+        let start = chunk
+            .key
+            .slice(..chunk.key.len().min(KEY_MAX_BYTES - suffix.len()));
+        let staging = Bytes::from([&start, suffix.as_bytes()].concat());
+        let refresh = request!["PEXPIRE", staging.clone(), STAGING_TTL_MS];
+        if self.staged.is_some() {
+            self.queue(chunk, Step::Refresh, refresh.clone());
+        }
+        if !chunk.items.is_empty() {
+            let mut add = request![command, staging.clone()];
+            match chunk.kind {
+                ValueType::SortedSet => {
+                    add.extend(chunk.items.chunks(2).flat_map(|pair| pair.iter().rev().cloned()))
+                }
+                _ => add.extend_from_slice(&chunk.items),
+            }
+            self.queue(chunk, Step::Prepare, add);
+            if chunk.more {
+                self.queue(chunk, Step::Prepare, refresh);
+                self.staged = Some(staging.clone());
+            }
+        }
+        if chunk.more {
+            Ok(())
+        } else {
+            self.publish(chunk, staging)
+        }
+    }
+
+    fn publish(&mut self, last: &Record, staging: Bytes) -> Result<()> {
+        if self.staged.is_some() {
+            // A failed command does not abort its transaction, so confirm every chunk before the rename.
+            self.flush()?;
+            self.queue(last, Step::Refresh, request!["PERSIST", staging.clone()]);
+            self.staged = None;
+        }
+        if let Some(time) = last.expires_at_ms {
+            self.queue(
+                last,
+                Step::Prepare,
+                request!["PEXPIREAT", staging.clone(), time.to_string()],
+            );
+        }
+        let rename = if self.policy.overwrite {
+            "RENAME"
+        } else {
+            "RENAMENX"
+        };
+        self.queue(
+            last,
+            Step::Publish,
+            request![rename, staging.clone(), last.key.clone()],
+        );
+        self.queue(last, Step::Prepare, request!["DEL", staging]);
+        Ok(())
+    }
+
+    fn queue(&mut self, record: &Record, step: Step, command: Words) {
+        self.batch_bytes += weight(&command);
+        self.batch.push((command, (record.key.clone(), step)));
+    }
+
+    pub(super) fn flush(&mut self) -> Result<()> {
+        let (commands, steps): (Vec<_>, Vec<_>) = self.batch.drain(..).unzip();
+        let Some((first, _)) = steps.first() else {
+            return Ok(());
+        };
+        self.batch_bytes = 0;
+        self.sequence += 1;
+        let exec = request!["SEQ", self.session.to_string(), self.sequence.to_string(), "EXEC"];
+        let replies = match self.policy.dry_run {
+            true => self.cluster.read_all(&commands),
+            false => self.cluster.transact(commands, &exec),
+        };
+        let replies =
+            replies.with_context(|| format!("cannot import the batch that starts at {}", quoted(first)))?;
+        for ((key, step), reply) in steps.into_iter().zip(replies) {
+            self.count(&key, step, reply)
+                .with_context(|| format!("cannot import {}", quoted(&key)))?;
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, key: &[u8], step: Step, reply: Reply) -> Result<()> {
+        // The expiry passed while the batch was in flight, so there was nothing to rename.
+        if matches!(&reply, Reply::Error(text) if text.starts_with(b"ERR no such key")) {
+            self.tally.skip(key, EXPIRED);
+            return Ok(());
+        }
+        let is_zero = matches!(reply.into_result()?, Reply::Nil | Reply::Integer(0));
+        match step {
+            Step::Prepare => {}
+            Step::Refresh => ensure!(!is_zero, "its staging key expired or was deleted"),
+            Step::Publish if is_zero => self.tally.skip(key, EXISTS),
+            Step::Probe if !is_zero && !self.policy.overwrite => self.tally.skip(key, EXISTS),
+            Step::Publish | Step::Probe => self.imported += 1,
+        }
+        Ok(())
+    }
+
+    /// Reports the skipped keys and returns the number imported. What cannot be cleaned up expires.
+    pub(super) fn close(mut self) -> u64 {
+        if !self.policy.dry_run {
+            let closed = self
+                .cluster
+                .call(&request!["SESSION", "CLOSE", self.session.to_string()]);
+            if let (Ok(_), Some(staging)) = (closed, self.staged) {
+                self.cluster.call(&request!["DEL", staging]).ok();
+            }
+        }
+        self.tally.report();
+        self.imported
+    }
+}

@@ -1,0 +1,18 @@
+//! `raftline export` and `raftline import`.
+//!
+//! Both pass a stream of `record`s from a source to a sink. The sources are `scan`, which reads a cluster or a Redis
+//! server, and `file`, which reads `jsonl` and the `foreign` formats. The sinks are `jsonl` and the `loader`.
+
+pub(super) mod export;
+mod file;
+mod foreign;
+pub(super) mod import;
+mod jsonl;
+mod loader;
+mod record;
+mod redis;
+mod scan;
+mod server;
+mod tally;
+#[cfg(test)]
+mod tests;

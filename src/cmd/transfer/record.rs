@@ -1,0 +1,92 @@
+//! A key in transit, independent of any file format.
+
+use std::time::SystemTime;
+
+use anyhow::{Result, ensure};
+use bytes::Bytes;
+
+use crate::base::escape::excerpt;
+use crate::kv::{KEY_MAX_BYTES, VALUE_MAX_BYTES, ValueType};
+
+/// The size of a line or request, unless a single element is larger.
+const CHUNK_BYTES: usize = 128 << 10;
+/// Added to each item's length, so that a size limit also bounds the number of items.
+const ITEM_OVERHEAD: usize = 64;
+
+/// A key, or one chunk of a collection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Record {
+    pub key: Bytes,
+    pub kind: ValueType,
+    /// The string, the elements, alternating fields and values, or alternating members and scores.
+    pub items: Vec<Bytes>,
+    pub expires_at_ms: Option<u64>,
+    /// Whether the key was attached to a lease.
+    pub leased: bool,
+    /// Whether the next record continues this collection.
+    pub more: bool,
+}
+
+impl Record {
+    pub(super) fn new(key: Bytes, kind: ValueType, items: Vec<Bytes>) -> Record {
+        Record {
+            key,
+            kind,
+            items,
+            expires_at_ms: None,
+            leased: false,
+            more: false,
+        }
+    }
+
+    pub(super) fn check_limits(&self) -> Result<()> {
+        let length = self.key.len();
+        ensure!(
+            (1..=KEY_MAX_BYTES).contains(&length),
+            "a key must have 1 to {KEY_MAX_BYTES} bytes, not {length}"
+        );
+        let longest = self.items.iter().map(Bytes::len).max().unwrap_or(0);
+        ensure!(
+            longest <= VALUE_MAX_BYTES,
+            "{} has a value of {longest} bytes; the limit is {VALUE_MAX_BYTES}",
+            quoted(&self.key)
+        );
+        Ok(())
+    }
+
+    /// Splits this record into one or more of about `CHUNK_BYTES`.
+    pub(super) fn into_chunks(mut self) -> Vec<Record> {
+        let width = 1 + usize::from(matches!(self.kind, ValueType::Hash | ValueType::SortedSet));
+        let (mut chunks, mut size) = (Vec::new(), 0);
+        for element in std::mem::take(&mut self.items).chunks(width) {
+            if size > 0 && size + weight(element) > CHUNK_BYTES {
+                let items = std::mem::take(&mut self.items);
+                chunks.push(Record {
+                    items,
+                    more: true,
+                    ..self.clone()
+                });
+                size = 0;
+            }
+            size += weight(element);
+            self.items.extend_from_slice(element);
+        }
+        chunks.push(self);
+        chunks
+    }
+}
+
+pub(super) fn weight(items: &[Bytes]) -> usize {
+    items.iter().map(|item| item.len() + ITEM_OVERHEAD).sum()
+}
+
+/// A key or other input, for a message.
+pub(super) fn quoted(bytes: &[u8]) -> String {
+    format!("'{}'", excerpt(bytes, 80))
+}
+
+pub(super) fn unix_ms() -> u64 {
+    SystemTime::UNIX_EPOCH
+        .elapsed()
+        .map_or(0, |time| time.as_millis() as u64)
+}

@@ -1,0 +1,125 @@
+//! Tests of the file formats.
+
+use std::io::Cursor;
+
+use bytes::Bytes;
+
+use super::record::Record;
+use super::redis::Url;
+use super::tally::Tally;
+use super::{file, jsonl};
+use crate::kv::ValueType;
+
+fn read(input: impl AsRef<[u8]>) -> Result<Vec<Record>, String> {
+    let mut records = Vec::new();
+    let result = file::read(Cursor::new(input), None, &mut Tally::default(), |record| {
+        records.push(record);
+        Ok(())
+    });
+    result.map(|()| records).map_err(|error| format!("{error:#}"))
+}
+
+fn string(key: &'static str, value: &'static str) -> Record {
+    Record::new(key.into(), ValueType::String, vec![value.into()])
+}
+
+#[test]
+fn every_type_round_trips_in_chunks_with_binary_data() {
+    let binary = Bytes::from_iter(0..=255);
+    for kind in ValueType::ALL {
+        let count = if kind == ValueType::String { 1 } else { 4000 };
+        let items = [
+            binary.clone(),
+            "0.30000000000000004".into(),
+            "é\r\n".into(),
+            "-inf".into(),
+        ];
+        let items: Vec<_> = items.into_iter().cycle().take(count).collect();
+        let record = Record {
+            expires_at_ms: Some(1 << 42),
+            ..Record::new(binary.clone(), kind, items.clone())
+        };
+        let (chunks, mut text) = (record.into_chunks(), Vec::new());
+        chunks
+            .iter()
+            .for_each(|chunk| jsonl::write(chunk, &mut text).unwrap());
+        assert_eq!(read(text).unwrap(), chunks);
+        assert_eq!(chunks.len() > 1, kind != ValueType::String);
+        assert!(chunks.into_iter().flat_map(|chunk| chunk.items).eq(items));
+    }
+}
+
+#[test]
+fn every_format_is_read_as_editors_save_it() {
+    for text in [
+        "{\"key\":\"a\",\"value\":\"1\"}\n{\"value\":\"\",\"type\":\"string\",\"key\":\"b\"}",
+        "{\n\"header\":{},\"kvs\":[{\"key\":\"YQ==\",\"value\":\"MQ==\"},\n{\"key\":\"Yg==\"}]}",
+        "[\n{\"key\":\"a\",\"flags\":0,\"value\":\"MQ==\"},\n{\"key\":\"b\",\"flags\":7,\"value\":\"\"}]",
+    ] {
+        let edited = format!("\u{feff}\n{text}\n").replace('\n', " \r\n\r\n\t");
+        assert_eq!(read(text).unwrap(), [string("a", "1"), string("b", "")]);
+        assert_eq!(read(edited), read(text));
+    }
+}
+
+#[test]
+fn an_error_names_its_line_and_cause() {
+    for (line, cause) in [
+        (r#"{"key":"a","value":"2"}"#, "also in line 1"),
+        (r#"{"key":"","value":"2"}"#, "1 to 4096 bytes"),
+        (r#"{"key":"b","value":2}"#, "expected a string"),
+        (r#"{"key":"b","value":"2","ttl":5}"#, "unknown field `ttl`"),
+        (
+            r#"{"key":"b","value":"2","expires_at_ms":1800000000}"#,
+            "in milliseconds",
+        ),
+        (r#"{"key":"b","value":{"base64":"?"}}"#, "invalid base64"),
+        (r#"{"key":"b","type":"stream","value":[]}"#, "unknown type"),
+        (r#"{"key":"b","type":"hash","value":[["f"]]}"#, "pairs"),
+        (
+            r#"{"key":"b","type":"zset","value":{"m":"nan"}}"#,
+            "not a valid score",
+        ),
+        (r#"{"key":"b","val"#, "incomplete"),
+        ("SET b 2", "expected a JSON object"),
+    ] {
+        let error = read(format!("{{\"key\":\"a\",\"value\":\"1\"}}\n\n{line}\n")).unwrap_err();
+        assert!(error.starts_with("line 3: ") && error.contains(cause), "{error}");
+    }
+}
+
+#[test]
+fn partial_and_foreign_files_are_rejected() {
+    let chunk = r#"{"key":"a","type":"list","value":["1"],"more":true}"#;
+    for (text, cause) in [
+        (chunk, "truncated"),
+        (
+            &format!("{chunk}\n{}", chunk.replace("list", "set")),
+            "line 2: expected more of 'a'",
+        ),
+        (r#"{"header":{},"kvs":[],"more":true}"#, "--limit"),
+        ("{\"kvs\":[\n{\"key\":\"?\"}]}", "invalid base64 at line 2"),
+        (r#"[{"key":"a","value":"text"}]"#, "missing field `flags`"),
+        ("REDIS0010", "RDB"),
+        ("{\0\"\0", "UTF-16"),
+    ] {
+        let error = read(text).unwrap_err();
+        assert!(error.contains(cause), "{error}");
+    }
+}
+
+#[test]
+fn a_redis_url_has_a_default_port_and_errors_hide_its_password() {
+    assert_eq!(
+        Url::parse("rediss://u:p@ss/@[::1]/2").unwrap().address(),
+        "[::1]:6379"
+    );
+    for url in [
+        "http://:secret@a",
+        "redis://:secret@a/x",
+        "redis://:secret%@a",
+        "redis://:secret@",
+    ] {
+        assert!(!format!("{:#}", Url::parse(url).err().unwrap()).contains("secret"));
+    }
+}
