@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use bytes::Bytes;
 use clap::Args;
 
 use super::file::{self, Format};
@@ -51,8 +52,25 @@ pub(in crate::cmd) struct Arguments {
 }
 
 enum Source {
-    File { file: File, records: u64 },
+    File {
+        file: File,
+        records: u64,
+        /// The size and key of the largest request.
+        largest: (usize, Bytes),
+    },
     Redis(Box<Redis>),
+}
+
+impl Source {
+    fn check_fits(&self, cluster: &Cluster) -> anyhow::Result<()> {
+        match self {
+            Source::File {
+                largest: (bytes, key),
+                ..
+            } => cluster.check_request_size(key, *bytes),
+            Source::Redis(_) => Ok(()),
+        }
+    }
 }
 
 pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
@@ -63,7 +81,9 @@ pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
         leased_ttl: arguments.leased_ttl,
     };
     let cluster = Cluster::connect(&arguments.nodes, "import")?;
-    let mut loader = Loader::new(cluster, policy)
+    let mut loader = source
+        .check_fits(&cluster)
+        .and_then(|()| Loader::new(cluster, policy))
         .context("nothing was imported")
         .map_err(Failure::Work)?;
     let mut tally = Tally::default();
@@ -108,12 +128,21 @@ fn open(arguments: &Arguments) -> Result<Source, Failure> {
 fn validate(path: &Path, format: Option<Format>) -> anyhow::Result<Source> {
     let file = file::open(path)?;
     let bar = progress::bar("validating", file.metadata()?.len());
-    let mut records = 0;
-    file::read(bar.wrap_read(&file), format, &mut Tally::default(), |_| {
+    let (mut records, mut largest) = (0, (0, Bytes::new()));
+    file::read(bar.wrap_read(&file), format, &mut Tally::default(), |record| {
         records += 1;
+        for chunk in record.into_requests() {
+            if chunk.request_bytes() > largest.0 {
+                largest = (chunk.request_bytes(), chunk.key);
+            }
+        }
         Ok(())
     })?;
-    Ok(Source::File { file, records })
+    Ok(Source::File {
+        file,
+        records,
+        largest,
+    })
 }
 
 fn copy(
@@ -123,7 +152,7 @@ fn copy(
     tally: &mut Tally,
 ) -> anyhow::Result<()> {
     match source {
-        Source::File { file, records } => {
+        Source::File { file, records, .. } => {
             let bar = progress::bar("importing", records);
             file::read(file, format, tally, |record| {
                 bar.inc(1);

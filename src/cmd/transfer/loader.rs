@@ -1,7 +1,7 @@
 //! Writes records to a cluster, in transactions that a session makes safe to retry.
 //!
-//! A collection is built under a staging key and then renamed, so that clients never see a part of it and an existing
-//! key is never merged with it. The staging key has a TTL in case the import dies.
+//! A collection or a long string is built under a staging key and then renamed, so that clients never see a part of it
+//! and an existing key is never merged with it. The staging key has a TTL in case the import dies.
 
 use std::time::Duration;
 
@@ -87,7 +87,7 @@ impl Loader {
             record.expires_at_ms = Some(unix_ms().saturating_add(ttl.as_millis() as u64));
             record.leased = false;
         }
-        for chunk in record.into_chunks() {
+        for chunk in record.into_requests() {
             if self.current != Current::Skipped {
                 self.load_chunk(&chunk)?;
             }
@@ -110,9 +110,14 @@ impl Loader {
             }
             return Ok(());
         }
+        self.cluster
+            .check_request_size(&chunk.key, chunk.request_bytes())?;
         match (self.policy.dry_run, chunk.kind) {
             (true, _) if chunk.more => {}
             (true, _) => self.queue(chunk, Step::Probe, request!["EXISTS", chunk.key.clone()]),
+            (false, ValueType::String) if chunk.more || self.staged.is_some() => {
+                self.stage(chunk, "APPEND")?
+            }
             (false, ValueType::String) => self.set_string(chunk),
             (false, ValueType::Hash) => self.stage(chunk, "HSET")?,
             (false, ValueType::List) => self.stage(chunk, "RPUSH")?,

@@ -74,6 +74,25 @@ impl Record {
         chunks.push(self);
         chunks
     }
+
+    /// Like `into_chunks`, but also splits a long string, which may not fit into one request.
+    pub(super) fn into_requests(self) -> Vec<Record> {
+        match (self.kind, self.items.as_slice()) {
+            (ValueType::String, [value]) if (CHUNK_BYTES..=VALUE_MAX_BYTES).contains(&value.len()) => {
+                let items = value
+                    .chunks(CHUNK_BYTES)
+                    .map(|part| value.slice_ref(part))
+                    .collect();
+                Record { items, ..self }.into_chunks()
+            }
+            _ => self.into_chunks(),
+        }
+    }
+
+    /// An upper bound on the size of the request that writes this record.
+    pub(super) fn request_bytes(&self) -> usize {
+        self.key.len() + weight(&self.items) + 2 * ITEM_OVERHEAD
+    }
 }
 
 pub(super) fn weight(items: &[Bytes]) -> usize {

@@ -3,10 +3,11 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use tokio::runtime::Runtime;
 
+use super::record::quoted;
 use crate::cmd::cli::Caller;
 use crate::cmd::link::{Words, request};
 use crate::cmd::resp::Reply;
@@ -30,6 +31,8 @@ pub(super) trait Server {
 pub(super) struct Cluster {
     caller: Caller,
     runtime: Runtime,
+    /// Unknown if the user may not run `CONFIG GET`.
+    max_request: Option<usize>,
 }
 
 impl Cluster {
@@ -37,7 +40,31 @@ impl Cluster {
         let runtime = runtime()?;
         let mut caller = runtime.block_on(nodes.connect(tool, REQUEST_LIMIT))?;
         runtime.block_on(caller.discover_members());
-        Ok(Cluster { caller, runtime })
+        let mut cluster = Cluster {
+            caller,
+            runtime,
+            max_request: None,
+        };
+        cluster.max_request = cluster.read_max_request().ok();
+        Ok(cluster)
+    }
+
+    fn read_max_request(&mut self) -> Result<usize> {
+        let [_, value] = self
+            .read(request!["CONFIG", "GET", "proto-max-bulk-len"])?
+            .into_array()?;
+        Ok(str::from_utf8(&value.into_bytes()?)?.parse()?)
+    }
+
+    /// A node disconnects on an oversized request, which would look like a failure of that node.
+    pub(super) fn check_request_size(&self, key: &[u8], bytes: usize) -> Result<()> {
+        let fits = self.max_request.is_none_or(|limit| bytes <= limit);
+        ensure!(
+            fits,
+            "{} needs a request of {bytes} bytes; raise limits.max_request on all nodes",
+            quoted(key)
+        );
+        Ok(())
     }
 
     pub(super) fn call(&mut self, request: &[Bytes]) -> Result<Reply> {
