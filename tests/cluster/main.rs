@@ -20,6 +20,7 @@ mod blocking;
 mod cli;
 mod clocks;
 mod crashes;
+mod daily;
 mod damage;
 mod diary;
 mod elections;

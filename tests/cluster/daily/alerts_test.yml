@@ -1,0 +1,151 @@
+# For `promtool test rules`. Each fault starts after minute 9 on node a. Node b stays healthy.
+rule_files: [../../../config/monitoring/alerts.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - series: 'up{job="raftline",instance="a"}'
+        values: 1x9 0x20
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineNodeDown, exp_alerts: []}
+      - eval_time: 20m
+        alertname: RaftlineNodeDown
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftline, instance: a}
+            exp_annotations: {summary: "a does not respond. Check the process and its log."}
+  - interval: 1m
+    input_series:
+      - series: 'up{job="raftline",instance="a"}'
+        values: 1x9 0x20
+      - series: 'up{job="raftline-2",instance="a"}'
+        values: 1x9 0x20
+      - series: 'up{job="raftline-2",instance="b"}'
+        values: 1x30
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineClusterDown, exp_alerts: []}
+      - eval_time: 20m
+        alertname: RaftlineClusterDown
+        exp_alerts:
+          - exp_labels: {severity: critical, job: raftline}
+            exp_annotations: {summary: "raftline has no node that responds."}
+  - interval: 1m
+    input_series:
+      - series: 'raftline_has_leader{job="raftline",instance="a"}'
+        values: 1x9 0x20
+      - series: 'raftline_has_leader{job="raftline-2",instance="a"}'
+        values: 1x9 0x20
+      - series: 'raftline_has_leader{job="raftline-2",instance="b"}'
+        values: 1x30
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineNoLeader, exp_alerts: []}
+      - eval_time: 20m
+        alertname: RaftlineNoLeader
+        exp_alerts:
+          - exp_labels: {severity: critical, job: raftline}
+            exp_annotations: {summary: "raftline has no leader. Restore a majority of its voters."}
+  - interval: 1m
+    input_series:
+      - series: 'raftline_problems{job="raftline",instance="a"}'
+        values: 0x9 1x20
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineProblem, exp_alerts: []}
+      - eval_time: 20m
+        alertname: RaftlineProblem
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftline, instance: a}
+            exp_annotations: {summary: "a reports a problem. Run raftline status and follow the runbook."}
+  - interval: 1m
+    input_series:
+      - series: 'raftline_term{job="raftline",instance="a"}'
+        values: 1x4 2x4 3+1x20
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineFrequentElections, exp_alerts: []}
+      - eval_time: 20m
+        alertname: RaftlineFrequentElections
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftline}
+            exp_annotations: {summary: "raftline keeps electing leaders. Check its network, disks and CPU load."}
+  - interval: 1m
+    input_series:
+      - series: 'raftline_write_stage_seconds_bucket{job="raftline",instance="a",stage="fsync",le="0.01"}'
+        values: 0+100x9 900x20
+      - series: 'raftline_write_stage_seconds_bucket{job="raftline",instance="a",stage="fsync",le="1"}'
+        values: 0+100x30
+      - series: 'raftline_write_stage_seconds_bucket{job="raftline",instance="a",stage="fsync",le="+Inf"}'
+        values: 0+100x30
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineSlowDisk, exp_alerts: []}
+      - eval_time: 20m
+        alertname: RaftlineSlowDisk
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftline, instance: a}
+            exp_annotations: {summary: "a takes over 100 ms to sync its log. Check its disk."}
+  - interval: 1m
+    input_series:
+      - series: 'raftline_client_errors_busy_total{job="raftline",instance="a"}'
+        values: 7x9 8+1x20
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineOverloaded, exp_alerts: []}
+      - eval_time: 20m
+        alertname: RaftlineOverloaded
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftline, instance: a}
+            exp_annotations: {summary: "a rejects requests with BUSY. Reduce the load."}
+  - interval: 1m
+    input_series:
+      - series: 'raftline_client_errors_oom_total{job="raftline",instance="a"}'
+        values: 7x9 8+1x20
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineOutOfMemory, exp_alerts: []}
+      - eval_time: 20m
+        alertname: RaftlineOutOfMemory
+        exp_alerts:
+          - exp_labels: {severity: critical, job: raftline, instance: a}
+            exp_annotations: {summary: "a rejects writes. Delete keys or raise limits.max_memory."}
+  - interval: 1m
+    input_series:
+      - series: 'raftline_client_connections_rejected_total{job="raftline",instance="a"}'
+        values: 7x9 8+1x20
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineConnectionsRejected, exp_alerts: []}
+      - eval_time: 20m
+        alertname: RaftlineConnectionsRejected
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftline, instance: a}
+            exp_annotations: {summary: "a has reached its connection limit."}
+  - interval: 1m
+    input_series:
+      - series: 'raftline_peer_corrupt_frames_total{job="raftline",instance="a"}'
+        values: 7x9 8+1x20
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineCorruptFrames, exp_alerts: []}
+      - eval_time: 20m
+        alertname: RaftlineCorruptFrames
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftline, instance: a}
+            exp_annotations: {summary: "a receives corrupt frames. Check the network between the nodes."}
+  - interval: 1m
+    input_series:
+      - series: 'raftline_tls_client_expiry_timestamp_seconds{job="raftline",instance="a"}'
+        values: 2592900x30
+      - series: 'raftline_tls_client_expiry_timestamp_seconds{job="raftline",instance="b"}'
+        values: 0x30
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineClientCertificateExpiring, exp_alerts: []}
+      - eval_time: 20m
+        alertname: RaftlineClientCertificateExpiring
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftline, instance: a}
+            exp_annotations: {summary: "a needs a new client certificate within 30 days."}
+  - interval: 1m
+    input_series:
+      - series: 'raftline_tls_peer_expiry_timestamp_seconds{job="raftline",instance="a"}'
+        values: 2592900x30
+      - series: 'raftline_tls_peer_expiry_timestamp_seconds{job="raftline",instance="b"}'
+        values: 0x30
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlinePeerCertificateExpiring, exp_alerts: []}
+      - eval_time: 20m
+        alertname: RaftlinePeerCertificateExpiring
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftline, instance: a}
+            exp_annotations: {summary: "a needs a new peer certificate within 30 days."}

@@ -1,0 +1,232 @@
+//! `raftline export` and `raftline import`, with a real Redis and a real etcd.
+
+use std::fs;
+
+use support::client::Reply;
+use support::cluster::{Cluster, Host};
+use support::tools::require_tool;
+use support::wait::{SOON, wait_for};
+
+use super::{exit_code, expect, run, shell, spawn};
+use crate::terminal::Person;
+
+const FILL: &str = r"
+for i = 1, 2000 do
+    local name = '\255\0' .. i
+    redis.call('HSET', 'hash', name, i)
+    redis.call('RPUSH', 'list', name)
+    redis.call('SADD', 'set', name)
+    redis.call('ZADD', 'zset', i / 7, name)
+    redis.call('SET', name, name)
+end
+redis.call('ZADD', 'small', '-inf', '')
+redis.call('SET', 'large', string.rep('abcdefg', 200000), 'PXAT', '4000000000001')
+redis.call('PEXPIREAT', 'list', '4000000000002')
+redis.call('PEXPIREAT', 'small', '4000000000003')
+redis.call('XADD', 'stream', '*', 'a', 'b')
+redis.call('SET', '', 'empty key')
+";
+
+/// Reads the data of `FILL` without the code under test.
+const READ: &str = r#"
+printf '%s\n' 'LRANGE list 0 -1' 'ZRANGE zset 0 -1' 'ZCOUNT zset 0.14285714285714285 0.14285714285714285' \
+    'ZSCORE small ""' 'GET large' 'GET "\xff\x001999"' 'HGET hash "\xff\x007"' | redis-cli "$@"
+printf 'PEXPIRETIME %s\n' hash list set zset small large | redis-cli "$@"
+printf '%s\n' 'HGETALL hash' 'SMEMBERS set' | redis-cli "$@" | sort
+"#;
+
+#[test]
+fn all_types_survive_redis_import_export_and_import() {
+    if !require_tool("redis-server") || !require_tool("redis-cli") {
+        return;
+    }
+    let (cluster, address) = (Cluster::start(1).flushed(), Host::reserve().address(0));
+    let (ip, port) = (address.ip(), address.port());
+    let _redis = spawn(
+        &cluster,
+        1,
+        &format!("redis-server --bind {ip} --port {port} --save '' --requirepass p@ss"),
+    );
+    let redis = format!("-h {ip} -p {port} -n 2 -a p@ss --no-auth-warning");
+    wait_for("Redis", SOON, || {
+        (run(&cluster, 1, &format!("redis-cli {redis} PING")).1 == "PONG").then_some(())
+    });
+    fs::write(cluster.folder().join("fill.lua"), FILL).unwrap();
+    fs::write(cluster.folder().join("read.sh"), READ).unwrap();
+    expect(
+        &cluster,
+        &format!("redis-cli {redis} --eval fill.lua; sh read.sh {redis} >expected"),
+        0,
+        &[],
+    );
+    let compare = || {
+        expect(
+            &cluster,
+            "sh read.sh -u redis://$RAFTLINE_ADDR | cmp - expected",
+            0,
+            &[],
+        );
+        assert_eq!(cluster.call(1, "DBSIZE"), Reply::Integer(2006));
+    };
+
+    expect(
+        &cluster,
+        &format!("raftline import redis://{address}"),
+        1,
+        &["REDISCLI_AUTH"],
+    );
+    expect(
+        &cluster,
+        &format!("REDISCLI_AUTH=p@ss raftline import redis://{address}"),
+        0,
+        &["database 2 also has keys"],
+    );
+    let report = ["imported 2,006 keys", "unsupported type 'stream'", "size limits"];
+    expect(
+        &cluster,
+        &format!("raftline import redis://:p%40ss@{address}/2"),
+        0,
+        &report,
+    );
+    compare();
+
+    expect(
+        &cluster,
+        "raftline export all; raftline import all",
+        0,
+        &["all: 2,006 keys", "skipped 2,006 keys"],
+    );
+    compare();
+    cluster.call(1, "FLUSHALL");
+    cluster.call(1, "RPUSH list old");
+    cluster.call(1, "SET hash old EX 1000");
+    expect(
+        &cluster,
+        "cat all | raftline import --overwrite",
+        0,
+        &["imported 2,006 keys"],
+    );
+    compare();
+}
+
+#[test]
+fn etcd_keys_are_imported_and_leased_ones_only_on_request() {
+    if !require_tool("etcd") || !require_tool("etcdctl") {
+        return;
+    }
+    let (cluster, host) = (Cluster::start(1).flushed(), Host::reserve());
+    let [client, peer] = [0, 1].map(|n| format!("http://{}", host.address(n)));
+    let etcd = format!(
+        "etcd --listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls {peer} \
+         --initial-advertise-peer-urls {peer} --initial-cluster default={peer}"
+    );
+    let _etcd = spawn(&cluster, 1, &etcd);
+    let ctl = format!("etcdctl --endpoints {client}");
+    wait_for("etcd", SOON, || {
+        (run(&cluster, 1, &format!("{ctl} put /empty ''")).0 == 0).then_some(())
+    });
+    let fill = format!(
+        r"printf '\377\0' | {ctl} put /bin; {ctl} put /held x --lease $({ctl} lease grant 600 | cut -d' ' -f2)"
+    );
+    expect(&cluster, &fill, 0, &[]);
+    let import = format!("{ctl} get '' --prefix -w json | raftline import");
+    expect(
+        &cluster,
+        &import,
+        0,
+        &["imported 2 keys", "--leased-ttl): '/held'"],
+    );
+    expect(
+        &cluster,
+        "raftline cli --json MGET /bin /empty /held",
+        0,
+        &[r#"[{"base64":"/wA="},"",null]"#],
+    );
+    expect(
+        &cluster,
+        &format!("{import} --leased-ttl 1h"),
+        0,
+        &["imported 1 key"],
+    );
+    assert!(matches!(
+        cluster.call(1, "TTL /held"),
+        Reply::Integer(3000..=3601)
+    ));
+}
+
+#[test]
+fn invalid_files_dry_runs_and_locks_write_nothing() {
+    let cluster = Cluster::start(1).flushed();
+    let good: String = (0..2000)
+        .map(|n| format!("{{\"key\":\"{n}\",\"value\":\"\"}}\n"))
+        .collect();
+    let large = format!(
+        r#"{{"key":"large","type":"set","value":["{}"]}}"#,
+        "x".repeat(1 << 20)
+    );
+    for (last, flags, code, message) in [
+        ("{", "", 1, "line 2001"),
+        (&large, "", 1, "limits.max_request"),
+        (
+            r#"{"key":"old","value":"","expires_at_ms":1000000000000}"#,
+            "--dry-run",
+            0,
+            "would import 2,000 keys",
+        ),
+    ] {
+        fs::write(cluster.folder().join("input"), format!("{good}{last}")).unwrap();
+        expect(
+            &cluster,
+            &format!("raftline import input {flags}"),
+            code,
+            &[message],
+        );
+    }
+    let script = "raftline lock 'a*' -- raftline lock ab -- raftline export --prefix 'a*' | raftline import";
+    expect(&cluster, script, 0, &["skipped 1 key (attached to a lease"]);
+    assert_eq!(cluster.call(1, "DBSIZE"), Reply::Integer(0));
+}
+
+#[test]
+fn an_import_survives_the_loss_of_its_node_without_repeating_elements() {
+    let mut cluster = Cluster::start(3).flushed();
+    let elements: Vec<String> = (0..100_000).map(|n| n.to_string()).collect();
+    let line = serde_json::json!({"key": "list", "type": "list", "value": elements});
+    fs::write(cluster.folder().join("input"), line.to_string()).unwrap();
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let mut import = spawn(&cluster, leader, "raftline import input");
+    wait_for("the first chunk", SOON, || {
+        (cluster.call(leader, "DBSIZE") == Reply::Integer(1)).then_some(())
+    });
+    cluster.kill_9(leader);
+    assert_eq!(exit_code(&mut import), Some(0));
+    assert!(
+        run(&cluster, follower, "raftline cli LRANGE list 0 -1")
+            .1
+            .lines()
+            .eq(&elements)
+    );
+}
+
+#[test]
+fn progress_is_shown_only_on_a_terminal() {
+    let cluster = Cluster::start(1).flushed();
+    let script =
+        "raftline export e; raftline import e; raftline backup b; raftline restore b --data-dir new$$";
+    let mut person = Person::runs(&mut shell(&cluster, 1, script));
+    for action in [
+        "exporting",
+        "validating",
+        "importing",
+        "backing up",
+        "writing 0 keys",
+    ] {
+        person.sees(action);
+    }
+    assert_eq!(person.exit_code(), Some(0));
+    let (_, piped) = run(&cluster, 1, script);
+    assert!(
+        piped.lines().count() == 4 && !piped.contains(['\r', '\x1b']),
+        "{piped}"
+    );
+}
