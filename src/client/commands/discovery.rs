@@ -34,7 +34,7 @@ pub(crate) enum Discovery {
 pub(super) const SPECS: &[CommandSpec] = &[
     spec("SENTINEL", -2, &[Flag::Admin], Keys::NONE)
         .syntax("GET-MASTER-ADDR-BY-NAME|MASTERS|MASTER|REPLICAS|SLAVES|SENTINELS|CKQUORUM|MYID|HELP")
-        .summary("describes the members to Redis Sentinel clients; the service name is cluster.name")
+        .summary("describes the members to Redis Sentinel clients")
         .subcommands(SENTINEL)
         .parser(sentinel),
     spec("CLUSTER", -2, &[Flag::Admin], Keys::NONE)
@@ -48,7 +48,7 @@ const SENTINEL: &[Subcommand] = &[
     Subcommand(
         "GET-MASTER-ADDR-BY-NAME",
         "name",
-        "returns the leader's host and port",
+        "returns the leader's host and port; name is cluster.name",
     ),
     Subcommand("MASTERS", "", "returns a list that describes the leader"),
     Subcommand("MASTER", "name", "describes the leader"),

@@ -88,9 +88,9 @@ pub(super) const SPECS: &[CommandSpec] = &[
         .subcommands(acl::SUBCOMMANDS)
         .parser(acl::acl),
     spec("FUNCTION", -2, &[], Keys::NONE)
-        .syntax("LIST|FLUSH")
+        .syntax("LIST|FLUSH|HELP")
         .summary("functions are not supported: LIST returns an empty list, and FLUSH has no effect")
-        .parser(function),
+        .subcommands(FUNCTION).parser(function),
     spec("DEBUG", -2, &[Flag::Admin], Keys::NONE)
         .syntax("…")
         .summary("not supported: use STATUS or RAFT STATUS to inspect a node")
@@ -117,6 +117,12 @@ const CONFIG: &[Subcommand] = &[
         "changes settings until the node stops: maxclients, timeout, slowlog-…",
     ),
     Subcommand("RESETSTAT", "", "resets the INFO statistics"),
+    Subcommand("HELP", "", "lists the subcommands"),
+];
+
+const FUNCTION: &[Subcommand] = &[
+    Subcommand("LIST", "", "returns an empty list"),
+    Subcommand("FLUSH", "", "returns +OK and has no effect"),
     Subcommand("HELP", "", "lists the subcommands"),
 ];
 

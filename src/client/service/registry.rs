@@ -231,18 +231,6 @@ impl Client {
             details.library_version,
             if details.resp3 { 3 } else { 2 },
         );
-        let _ = write!(
-            line,
-            " read={} tot-net-in={} tot-net-out={} tot-cmds={}",
-            match details.mode {
-                ReadMode::Quorum => "quorum",
-                ReadMode::Lease => "lease",
-                ReadMode::Stale => "stale",
-            },
-            details.bytes_in,
-            details.bytes_out,
-            details.commands,
-        );
         let TopicCounts {
             channels,
             patterns,
@@ -256,6 +244,18 @@ impl Client {
             details.watched,
             details.transaction_bytes,
             details.transaction_bytes + details.input_bytes,
+        );
+        let _ = write!(
+            line,
+            " read={} tot-net-in={} tot-net-out={} tot-cmds={}",
+            match details.mode {
+                ReadMode::Quorum => "quorum",
+                ReadMode::Lease => "lease",
+                ReadMode::Stale => "stale",
+            },
+            details.bytes_in,
+            details.bytes_out,
+            details.commands,
         );
         line
     }
