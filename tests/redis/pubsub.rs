@@ -198,14 +198,14 @@ fn blocking_pops_that_are_woken() {
                     .contains("blocked_clients:1")
                     .then_some(())
             });
+            // A value of another type does not wake the client.
+            exchange(actor, &["MSET a 1 b 1"]);
         }
         let fill = if pop.starts_with("BZ") {
             "ZADD c 1.5 x 2 y"
         } else {
             "RPUSH c x y z"
         };
-        // A value of another type does not wake the client.
-        both.check(ACTOR, &["MSET a 1 b 1"]);
         both.check(
             ACTOR,
             &["MULTI", fill, "COPY c a REPLACE", "COPY c b REPLACE", "EXEC"],
