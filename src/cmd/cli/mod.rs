@@ -265,8 +265,8 @@ mod tests {
 
     #[test]
     fn times_are_not_zero() {
-        assert_eq!(time("1m").unwrap(), Duration::from_secs(60));
-        assert_eq!(time("0.5s").unwrap(), Duration::from_millis(500));
-        assert!(time("0").is_err() && time("10").is_err());
+        assert_eq!(positive_duration("1m").unwrap(), Duration::from_secs(60));
+        assert_eq!(positive_duration("0.5s").unwrap(), Duration::from_millis(500));
+        assert!(positive_duration("0").is_err() && positive_duration("10").is_err());
     }
 }
