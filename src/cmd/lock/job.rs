@@ -39,6 +39,7 @@ pub(super) struct Job {
     child: Pid,
     exit: Option<Exit>,
     exits: unix::Signal,
+    wait_options: WaitOptions,
 }
 
 impl Job {
@@ -50,7 +51,13 @@ impl Job {
             child,
             exit: None,
             exits,
+            wait_options: WaitOptions::NOHANG,
         })
+    }
+
+    /// Undoes any SIGSTOP. A stopped holder would let its lease expire while the command runs.
+    pub(super) fn resume_when_stopped(&mut self) {
+        self.wait_options |= WaitOptions::UNTRACED;
     }
 
     /// Forwards signals to the child until it exits.
@@ -92,7 +99,10 @@ impl Job {
     /// Collects the children that have exited, and returns whether any is left.
     fn reap(&mut self) -> bool {
         loop {
-            match wait(WaitOptions::NOHANG) {
+            match wait(self.wait_options) {
+                Ok(Some((pid, status))) if status.stopped() => {
+                    kill_process(pid, Signal::CONT).ok();
+                }
                 Ok(Some((pid, status))) if pid == self.child => {
                     let signal = status.terminating_signal().map(Exit::Signal);
                     self.exit = status.exit_status().map(Exit::Code).or(signal);

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use bytes::Bytes;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{sleep, timeout};
@@ -60,6 +60,7 @@ pub(super) struct Lock {
     key: Bytes,
     ttl: Duration,
     lease: Option<i64>,
+    is_waiting: bool,
 }
 
 impl Lock {
@@ -69,6 +70,7 @@ impl Lock {
             key,
             ttl,
             lease: None,
+            is_waiting: false,
         }
     }
 
@@ -79,17 +81,14 @@ impl Lock {
     ) -> anyhow::Result<Option<(i64, Validity)>> {
         self.caller.discover_members().await;
         let (start, name) = (now(), excerpt(&self.key, 80));
-        let mut is_waiting = false;
         loop {
-            let holder = match self.caller.call(&request!["GET", self.key.clone()]).await {
-                Ok(Reply::Nil) => match self.try_acquire().await.context("cannot take the lock")? {
+            let reply = self.caller.call(&request!["GET", self.key.clone()]).await;
+            let holder = match self.unless_unavailable(reply)? {
+                Some(Reply::Nil) => match self.try_acquire().await? {
                     Some(acquired) => return Ok(Some(acquired)),
                     None => None,
                 },
-                // A standby keeps waiting through an outage.
-                Ok(reply) if is_waiting && reply.is_temporary() => None,
-                Err(_) if is_waiting => None,
-                reply => Some(reply?.into_bytes().context("cannot take the lock")?),
+                reply => reply.map(Reply::into_bytes).transpose()?,
             };
             let state = match holder {
                 Some(holder) => format!("'{name}' is held by '{}'", excerpt(&holder, 120)),
@@ -99,16 +98,31 @@ impl Lock {
                 warn(format_args!("{state}; the command was not run"));
                 return Ok(None);
             }
-            if !std::mem::replace(&mut is_waiting, true) {
+            if !std::mem::replace(&mut self.is_waiting, true) {
                 warn(format_args!("{state}; waiting"));
             }
             sleep(RETRY_INTERVAL).await;
         }
     }
 
+    /// A standby keeps waiting through an outage, whichever request it interrupts.
+    fn unless_unavailable(
+        &self,
+        reply: Result<Reply, impl Into<anyhow::Error>>,
+    ) -> anyhow::Result<Option<Reply>> {
+        if self.is_waiting && reply.as_ref().map_or(true, Reply::is_temporary) {
+            return Ok(None);
+        }
+        reply.map(Some).map_err(Into::into)
+    }
+
     async fn try_acquire(&mut self) -> anyhow::Result<Option<(i64, Validity)>> {
         let grant = request!["LEASE", "GRANT", self.ttl.as_millis().to_string()];
-        let lease = self.caller.call(&grant).await?.into_integer()?;
+        let reply = self.caller.call(&grant).await;
+        let Some(lease) = self.unless_unavailable(reply)? else {
+            return Ok(None);
+        };
+        let lease = lease.into_integer()?;
         self.lease = Some(lease);
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let owner = Bytes::from(format!(
@@ -134,11 +148,12 @@ impl Lock {
             ttl: self.ttl,
             renewed: Cell::new(now()),
         };
-        let [renewal, set, holder, revision] = self
-            .caller
-            .transact(commands, &request!["EXEC"])
-            .await?
-            .into_array()?;
+        let reply = self.caller.transact(commands, &request!["EXEC"]).await;
+        let Some(replies) = self.unless_unavailable(reply)? else {
+            self.release().await;
+            return Ok(None);
+        };
+        let [renewal, set, holder, revision] = replies.into_array()?;
         if holder == Reply::Value(owner) && !validity.must_terminate() {
             return Ok(Some((revision.into_integer()?, validity)));
         }

@@ -1,7 +1,8 @@
 //! `raftline lock`: runs a command while holding a lock.
 //!
 //! There are two processes, so that the command is stopped even if one of them gets SIGKILL. The *guard* is the one
-//! that the user starts. Its child, the *holder*, renews the lease and runs the command.
+//! that the user starts. Its child, the *holder*, renews the lease and runs the command. The holder then moves to
+//! its own session, so that a signal for the whole process group, such as Ctrl-Z, cannot reach both.
 
 mod job;
 mod lease;
@@ -16,7 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use clap::Args;
-use rustix::process::Signal;
+use rustix::process::{Signal, setsid};
 use tokio::time::sleep;
 
 use super::{Failure, NodeArguments, positive_duration, runtime, warn};
@@ -95,6 +96,7 @@ async fn run_guard() -> anyhow::Result<u8> {
         .args(["lock", "--guard", &std::process::id().to_string()]);
     let mut job =
         Job::start(holder.args(std::env::args_os().skip(2))).context("cannot start the lock holder")?;
+    job.resume_when_stopped();
     let exit = job.wait(&mut signals).await;
     if matches!(exit, Exit::Signal(_)) {
         job.stop(|| true).await?;
@@ -109,7 +111,13 @@ async fn run_holder(arguments: &Arguments, mut lock: Lock, guard: u32) -> anyhow
         biased;
         signal = signals.next() => Err(Exit::Signal(signal.as_raw()).code()),
         () = until(is_orphaned) => Err(Exit::Signal(Signal::KILL.as_raw()).code()),
-        acquired = lock.acquire(arguments.wait) => acquired?.ok_or(EXIT_NOT_ACQUIRED),
+        acquired = lock.acquire(arguments.wait) => match acquired {
+            Ok(acquired) => acquired.ok_or(EXIT_NOT_ACQUIRED),
+            Err(error) => {
+                warn(format_args!("cannot take the lock: {error:#}"));
+                Err(1)
+            }
+        },
     };
     let started = acquired.and_then(|(token, validity)| Ok((start(arguments, token)?, token, validity)));
     let (mut job, token, validity) = match started {
@@ -119,6 +127,8 @@ async fn run_holder(arguments: &Arguments, mut lock: Lock, guard: u32) -> anyhow
             return Ok(code);
         }
     };
+    // This fails only for a process group leader, which the holder never is.
+    setsid().ok();
     let outcome = tokio::select! {
         biased;
         () = until(|| validity.must_terminate()) => Err(anyhow!("the lease could not be renewed in time")),

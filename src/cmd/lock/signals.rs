@@ -44,7 +44,9 @@ impl Signals {
 
 /// A terminal signals its whole foreground process group, and many programs abort their cleanup on a second Ctrl-C.
 pub(super) fn is_from_keyboard(signal: Signal) -> bool {
-    [Signal::INT, Signal::QUIT].contains(&signal) && tcgetpgrp(io::stdin()) == Ok(getpgrp())
+    [Signal::INT, Signal::QUIT].contains(&signal)
+        && fs::File::open("/dev/tty")
+            .is_ok_and(|terminal| tcgetpgrp(terminal).is_ok_and(|group| group == getpgrp()))
 }
 
 fn is_ignored(signal: Signal) -> bool {

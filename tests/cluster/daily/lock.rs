@@ -17,6 +17,9 @@ trap 'exit 9' USR1
 sleep 120 & wait
 "#;
 
+/// Prints the ID of the process that renews the lease.
+const HOLDER: &str = "raftline cli GET job | cut -d' ' -f3";
+
 /// Runs `STUBBORN` under the lock `job`. Also returns the grandchild's process ID.
 fn hold(cluster: &Cluster, id: u64, ttl: &str) -> (KillOnDrop, u32) {
     let file = cluster.folder().join("daemon");
@@ -25,14 +28,16 @@ fn hold(cluster: &Cluster, id: u64, ttl: &str) -> (KillOnDrop, u32) {
     let lock = spawn(
         cluster,
         id,
-        &format!("raftline lock --ttl {ttl} job -- sh job.sh"),
+        &format!("setsid raftline lock --ttl {ttl} job -- sh job.sh"),
     );
-    (
-        lock,
-        wait_for("the command to start", SOON, || {
-            fs::read_to_string(&file).ok()?.trim().parse().ok()
-        }),
-    )
+    let daemon = wait_for("the command to start", SOON, || {
+        fs::read_to_string(&file).ok()?.trim().parse().ok()
+    });
+    let holder = run(cluster, id, HOLDER).1;
+    wait_for("the holder to lead a process group", SOON, || {
+        (process_stat(holder.parse().unwrap())?[2] == holder).then_some(())
+    });
+    (lock, daemon)
 }
 
 #[test]
@@ -67,8 +72,9 @@ fn no_descendant_outlives_the_lock() {
     for (action, code) in [
         ("kill -USR1 $guard", Some(9)),
         ("kill -KILL $guard", None),
+        ("kill -KILL -$guard", None),
         ("raftline cli DEL job", Some(76)),
-        ("kill -KILL $(raftline cli GET job | cut -d' ' -f3)", Some(137)),
+        (&format!("kill -KILL $({HOLDER})"), Some(137)),
     ] {
         let (mut lock, daemon) = hold(&cluster, 1, "6s");
         expect(&cluster, &format!("guard={}; {action}", lock.0.id()), 0, &[]);
@@ -78,6 +84,24 @@ fn no_descendant_outlives_the_lock() {
         }
         assert_eq!(process_stat(daemon), None, "{action}");
     }
+}
+
+#[test]
+fn a_suspended_job_keeps_its_lock() {
+    let cluster = Cluster::start(1).flushed();
+    let (mut lock, _) = hold(&cluster, 1, "6s");
+    let guard = lock.0.id();
+    for target in [format!("$({HOLDER})"), format!("-{guard}")] {
+        let script = format!("kill -STOP {target}; raftline lock --wait 7s job -- true");
+        expect(&cluster, &script, 75, &["is held by"]);
+    }
+    expect(
+        &cluster,
+        &format!("kill -CONT -{guard}; kill -USR1 {guard}"),
+        0,
+        &[],
+    );
+    assert_eq!(exit_code(&mut lock), Some(9));
 }
 
 #[test]
