@@ -134,6 +134,9 @@ fn problems(cluster: &ClusterView) -> Vec<String> {
             }
         }
     }
+    if problems.is_empty() && cluster.health != ClusterHealth::Healthy {
+        problems.push("a member is connected, but did not report its status in time".into());
+    }
     problems
 }
 
@@ -208,5 +211,19 @@ impl fmt::Display for Report {
         self.problems
             .iter()
             .try_for_each(|text| write!(out, "\nPROBLEM: {}", printable(text)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_degraded_cluster_always_has_a_problem() {
+        let mut view = ClusterView::new(None, Vec::new());
+        for (health, count) in [(ClusterHealth::Healthy, 0), (ClusterHealth::Degraded, 1)] {
+            view.health = health;
+            assert_eq!(problems(&view).len(), count);
+        }
     }
 }
