@@ -91,7 +91,7 @@ fn password_in(input: &[u8]) -> anyhow::Result<&[u8]> {
         "the password contains a NUL byte; if the input is UTF-16, save it as UTF-8"
     );
     ensure!(
-        !password.contains(&b'\n'),
+        !password.contains(&b'\n') && !password.contains(&b'\r'),
         "the input has more than one line; expected only the password"
     );
     Ok(password)
@@ -106,7 +106,7 @@ mod tests {
         for input in [" p w ", " p w \n", "\u{feff} p w \r\n\r\n"] {
             assert_eq!(password_in(input.as_bytes()).unwrap(), b" p w ");
         }
-        for input in ["", "\n", "a\nb", "p\0w\0", &"x".repeat(1025)] {
+        for input in ["", "\n", "a\nb", "a\rb", "p\0w\0", &"x".repeat(1025)] {
             assert!(password_in(input.as_bytes()).is_err(), "{input:?}");
         }
     }

@@ -69,7 +69,9 @@ pub(super) fn read(
     }
     let records = match format.unwrap_or(detect(input.fill_buf()?)?) {
         Format::Jsonl => return read_lines(input, sink),
-        Format::Etcd => foreign::etcd(input).context("not valid output of `etcdctl get -w json`")?,
+        Format::Etcd => {
+            foreign::etcd(input, format.is_some()).context("not valid output of `etcdctl get -w json`")?
+        }
         Format::Consul => foreign::consul(input, tally).context("not valid output of `consul kv export`")?,
     };
     let mut checker = Checker::new("entry");

@@ -15,14 +15,14 @@ use super::tally::Tally;
 use crate::kv::ValueType;
 
 #[derive(Default, Deserialize)]
-#[serde(try_from = "Option<String>")]
+#[serde(try_from = "String")]
 struct Base64(Bytes);
 
-impl TryFrom<Option<String>> for Base64 {
+impl TryFrom<String> for Base64 {
     type Error = String;
 
-    fn try_from(text: Option<String>) -> Result<Base64, String> {
-        let bytes = BASE64_STANDARD.decode(text.unwrap_or_default());
+    fn try_from(text: String) -> Result<Base64, String> {
+        let bytes = BASE64_STANDARD.decode(text);
         Ok(Base64(bytes.map_err(|_| "invalid base64")?.into()))
     }
 }
@@ -34,15 +34,25 @@ struct EtcdResponse {
     kvs: Option<Vec<EtcdEntry>>,
     #[serde(default)]
     more: bool,
+    #[serde(default)]
+    count: u64,
 }
 
+/// A misspelled `value` must not pass for an omitted one.
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct EtcdEntry {
     key: Base64,
     #[serde(default)]
     value: Base64,
     /// Only compared with zero. Tools such as jq can round it.
     lease: Option<f64>,
+    #[serde(rename = "create_revision")]
+    _create_revision: Option<IgnoredAny>,
+    #[serde(rename = "mod_revision")]
+    _mod_revision: Option<IgnoredAny>,
+    #[serde(rename = "version")]
+    _version: Option<IgnoredAny>,
 }
 
 #[derive(Deserialize)]
@@ -53,14 +63,23 @@ struct ConsulEntry {
     value: Base64,
 }
 
-/// Reads one response, or several that were concatenated.
-pub(super) fn etcd(input: impl Read) -> Result<Vec<Record>> {
+/// Reads one response, or several that were concatenated. Keys without any values need `is_format_given`.
+pub(super) fn etcd(input: impl Read, is_format_given: bool) -> Result<Vec<Record>> {
     let (mut records, mut is_partial) = (Vec::new(), false);
     for response in serde_json::Deserializer::from_reader(input).into_iter() {
-        let EtcdResponse { header, kvs, more } = response?;
+        let EtcdResponse {
+            header,
+            kvs,
+            more,
+            count,
+        } = response?;
         ensure!(
             header.is_some() || kvs.is_some(),
             "found neither \"header\" nor \"kvs\""
+        );
+        ensure!(
+            count == 0 || kvs.is_some(),
+            "it counts {count} keys, but has no \"kvs\""
         );
         is_partial = more;
         records.extend(kvs.into_iter().flatten().map(|entry| Record {
@@ -71,6 +90,14 @@ pub(super) fn etcd(input: impl Read) -> Result<Vec<Record>> {
     ensure!(
         !is_partial,
         "etcd has more keys than the file; run etcdctl without --limit"
+    );
+    let has_values = records
+        .iter()
+        .flat_map(|record| &record.items)
+        .any(|value| !value.is_empty());
+    ensure!(
+        has_values || records.is_empty() || is_format_given,
+        "no key has a value; run etcdctl without --keys-only, or pass --format etcd if all values are empty"
     );
     Ok(records)
 }

@@ -100,6 +100,16 @@ fn partial_and_foreign_files_are_rejected() {
         (r#"{"header":{},"kvs":[],"more":true}"#, "--limit"),
         ("{\"kvs\":[\n{\"key\":\"?\"}]}", "invalid base64 at line 2"),
         (r#"[{"key":"a","value":"text"}]"#, "missing field `flags`"),
+        (
+            r#"[{"key":"a","flags":0,"Value":"MQ=="}]"#,
+            "missing field `value`",
+        ),
+        (
+            r#"{"kvs":[{"key":"YQ==","Value":"MQ=="}]}"#,
+            "unknown field `Value`",
+        ),
+        (r#"{"kvs":[{"key":"YQ==","version":1}]}"#, "--keys-only"),
+        (r#"{"header":{},"count":2}"#, "counts 2 keys"),
         ("REDIS0010", "RDB"),
         ("{\0\"\0", "UTF-16"),
     ] {
