@@ -13,7 +13,9 @@ pub(super) struct Ports {
 /// Verifies the certificates of a configuration, and returns warnings about them.
 pub(crate) fn check_certificates(config: &Config) -> Result<Vec<String>, TlsError> {
     let ports = Ports::load(&config.tls)?;
-    ports.verify(&config.tls, config.own_member().map(|own| own.peer.as_str()))?;
+    let address = config.own_member().map(|own| own.peer.as_str());
+    blame(ports.peer_fault(address), config.tls.peer.as_ref())?;
+    blame(ports.client_fault(), config.tls.client.as_ref())?;
     Ok([ports.problems(None), ports.advice()].concat())
 }
 
@@ -26,31 +28,40 @@ impl Ports {
         })
     }
 
-    /// Loads the files at startup. Only a bad peer certificate prevents the start: with a bad client certificate, the
-    /// node still counts toward the quorum.
+    /// Loads the files at startup. Fails only if the node needs peers and none could accept its certificate, so that a
+    /// rolling restart ends at the first node. Peers may trust other CAs, or know a newer address than the file.
     pub(super) fn open(config: &Config) -> Result<Ports, TlsError> {
         let ports = Ports::load(&config.tls)?;
+        let needs_peers = config.cluster.join || config.cluster.members.len() > 1;
         // At boot, the clock may not have been set yet.
-        if !ports
-            .peer
-            .as_ref()
-            .is_some_and(|tls| tls.certificates().is_not_valid_yet())
-        {
-            // The data directory may record a newer address than the file.
-            let own = config.own_member().filter(|_| !config.cluster.ignores_members);
-            blame(
-                ports.peer_fault(own.map(|own| own.peer.as_str())),
-                config.tls.peer.as_ref(),
-            )?;
+        let is_unusable = |own: &Tls| {
+            let own = own.certificates();
+            !own.is_not_valid_yet() && own.check_for_any_peer().is_err()
+        };
+        if needs_peers && ports.peer.as_ref().is_some_and(is_unusable) {
+            blame(ports.peer_fault(None), config.tls.peer.as_ref())?;
         }
         ports.log_warnings();
         Ok(ports)
     }
 
-    /// Fails if peers or clients would reject a certificate. `address` is the one that peers dial, if known.
-    pub(super) fn verify(&self, files: &config::Tls, address: Option<&str>) -> Result<(), TlsError> {
-        blame(self.peer_fault(address), files.peer.as_ref())?;
-        blame(self.client_fault(), files.client.as_ref())
+    /// Fails if `newer` has a fault that these certificates do not have. An existing fault must not block a reload,
+    /// which may revoke a password. `address` is the one that peers dial, if known.
+    pub(super) fn check_replacement(
+        &self,
+        newer: &Ports,
+        files: &config::Tls,
+        address: Option<&str>,
+    ) -> Result<(), TlsError> {
+        let added = |old: Option<String>, new: Option<String>| new.filter(|new| old.as_ref() != Some(new));
+        blame(
+            added(self.peer_fault(address), newer.peer_fault(address)),
+            files.peer.as_ref(),
+        )?;
+        blame(
+            added(self.client_fault(), newer.client_fault()),
+            files.client.as_ref(),
+        )
     }
 
     /// Uses newer files for new connections. Returns the keys of the ports that would have to turn TLS on or off.

@@ -51,7 +51,8 @@ impl<'a> Reloader<'a> {
         };
         let config = &settings.config;
         let tls = Ports::load(&config.tls)?;
-        tls.verify(&config.tls, health.peer_address().as_deref())?;
+        self.tls
+            .check_replacement(&tls, &config.tls, health.peer_address().as_deref())?;
         logging.set_level(&config.log.level)?;
         service.set_users_and_channels(config.users.clone(), &settings.extensions.user_channels);
         service.set_login_timeout(settings.extensions.login_timeout());

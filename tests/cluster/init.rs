@@ -203,6 +203,27 @@ fn expiry_is_a_problem_until_a_good_certificate_is_loaded() {
 }
 
 #[test]
+fn an_unusable_peer_certificate_stops_only_a_node_that_needs_peers() {
+    let mut it = Deployment::new();
+    it.sh(
+        0,
+        "raftline init --dir prod $N1; raftline init --dir prod --add $N2; \
+         sed -i 's/\"peer\\./\"client./g' prod/node-*/raftline.toml",
+    );
+    let joining =
+        "RAFTLINE_NODE__DATA_DIR=data-2 timeout 60 raftline serve --config prod/node-2/raftline.toml";
+    assert!(it.sh(2, joining).contains("clientAuth"));
+
+    let pid = it.start(1);
+    it.wait_for(&format!("{CLI} STATUS"), "clientAuth");
+    it.sh(
+        0,
+        &format!("sed -i 's/\"backup\"/\"renamed\"/' prod/node-1/raftline.toml; kill -HUP {pid}"),
+    );
+    it.wait_for(&format!("{CLI} ACL USERS"), "renamed");
+}
+
+#[test]
 fn logins_and_administrative_commands_are_logged_without_secrets() {
     let mut it = Deployment::new();
     it.sh(

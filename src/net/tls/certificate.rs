@@ -91,8 +91,8 @@ impl Certificates {
         }
     }
 
-    /// Checks that nodes which trust the same CAs accept the certificate in both directions, apart from its names.
-    pub(crate) fn check_for_peers(&self) -> Result<(), String> {
+    /// Checks what a peer requires of the certificate in both directions, apart from its names and its issuer.
+    pub(crate) fn check_for_any_peer(&self) -> Result<(), String> {
         self.check_extensions()?;
         self.check_for_clients()?;
         for certificate in self.chain.iter().filter_map(parse) {
@@ -100,6 +100,12 @@ impl Certificates {
                 return Err(lacks_usage("clientAuth"));
             }
         }
+        Ok(())
+    }
+
+    /// Checks that nodes which trust the same CAs accept the certificate in both directions, apart from its names.
+    pub(crate) fn check_for_peers(&self) -> Result<(), String> {
+        self.check_for_any_peer()?;
         // Every status request comes here, and verifying signatures takes too long to repeat.
         if self.has_valid_chain.get().is_none() {
             self.verify_chain().map_err(|error| explain(&error))?;
