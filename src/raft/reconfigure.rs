@@ -123,13 +123,10 @@ impl Raft {
         let Some(recorded) = next.addresses.get_mut(&id) else {
             return rejected(format!("node {id} is not a member"));
         };
-        // A mistyped address cuts a follower off, and correcting it takes a quorum. A leader keeps its connections.
-        if id != self.options.id
-            && recorded.peer != addresses.peer
-            && let Some(why) = self.why_not_spared(id)
-        {
+        // A mistyped ID or address would cut off a working follower. A leader keeps its connections.
+        if id != self.options.id && recorded.peer != addresses.peer {
             return rejected(format!(
-                "the quorum depends on node {id} ({why}); make it the leader before changing its peer address"
+                "node {id} is already a member, and is responding; to change its peer address, make it the leader"
             ));
         }
         *recorded = addresses;

@@ -295,15 +295,17 @@ impl Identity {
         ))
     }
 
-    /// A node that dials must show a certificate that it could also be dialed with. The host of a non-member, which may
-    /// lead a newer membership, is unknown.
-    fn check_certificate(&self, stream: &Stream, peer: NodeId) -> Result<(), String> {
+    /// A node that dials must show a certificate that it could also be dialed with. Its host is unknown if it is
+    /// not a member or has a newer membership, in which it may have moved.
+    fn check_certificate(&self, stream: &Stream, claim: &Claim) -> Result<(), String> {
+        let peer = claim.node_id;
         let Some(certificates) = stream.peer_certificates() else {
             return Ok(());
         };
         let host = self
             .members
             .peer(peer)
+            .filter(|_| !self.members.is_behind(claim))
             .map_or(Ok(()), |address| certificates.check_host(address));
         let checked = host.and_then(|()| certificates.check_for_clients());
         checked.map_err(|reason| format!("the certificate does not identify node {peer}: {reason}"))
@@ -432,7 +434,7 @@ pub(super) async fn accept(us: &Identity, stream: &mut Stream) -> Result<(PeerIn
     };
     let welcome = us.welcome(&hello).and_then(|welcome| {
         us.check_peer(&info, info.cluster_id)?;
-        us.check_certificate(stream, hello.node_id)?;
+        us.check_certificate(stream, &info.claim)?;
         Ok(Welcome { version, ..welcome })
     });
     match welcome {

@@ -144,6 +144,11 @@ impl Members {
         (claim.last_log_term, claim.membership_index) < (self.entry.term, self.entry.index)
     }
 
+    /// Whether the server has a membership that this node has not seen.
+    pub(super) fn is_behind(&self, claim: &Claim) -> bool {
+        claim.membership_index != self.entry.index && !self.is_news_to(claim)
+    }
+
     /// It is no member, and knows less than this node.
     fn refuses_stranger(&self, claim: &Claim) -> bool {
         self.is_news_to(claim) && !self.contains(claim.node_id)
@@ -274,6 +279,22 @@ mod tests {
             }
         }
         assert!(!Members::default().refuses(&claim(2, 23, 0)), "waits to be added");
+    }
+
+    #[test]
+    fn a_later_term_alone_is_no_newer_membership() {
+        for (term, index, is_behind) in [
+            (3, 8, false),
+            (4, 9, false),
+            (2, 10, false),
+            (3, 10, true),
+            (4, 8, true),
+        ] {
+            assert_eq!(
+                members(9).is_behind(&claim_of_term(term, 2, 22, index)),
+                is_behind
+            );
+        }
     }
 
     /// Node 1 led in term 2 and appended a lot that nobody else has, a membership at the end.

@@ -48,7 +48,7 @@ fn a_cloned_member_is_a_problem() {
 
 #[test]
 fn a_wrong_address_is_reported_and_can_be_corrected() {
-    let cluster = Cluster::builder(2).steady().start();
+    let cluster = Cluster::builder(3).steady().start();
     let (leader, follower) = (cluster.leader(), cluster.follower());
     cluster.whole();
     let unused = Host::reserve().address(0);
@@ -61,7 +61,7 @@ fn a_wrong_address_is_reported_and_can_be_corrected() {
     assert_eq!(
         mistype(follower).code(),
         Some("ERR"),
-        "the change could never commit"
+        "a working follower keeps its address"
     );
     assert_eq!(mistype(leader), Reply::ok());
     wait_for_status(
@@ -73,6 +73,6 @@ fn a_wrong_address_is_reported_and_can_be_corrected() {
 
     assert_eq!(cluster.call(leader, &cluster.add_command(leader)), Reply::ok());
     wait_for_status(&cluster, leader, "all is well");
-    assert_eq!(cluster.voters(leader), [1, 2]);
+    assert_eq!(cluster.voters(leader), [1, 2, 3]);
     assert_eq!(cluster.call(follower, "SET a 1"), Reply::ok());
 }
