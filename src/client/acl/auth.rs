@@ -138,7 +138,7 @@ impl Users {
         !login.is_hashed
             && self
                 .account(login)
-                .is_some_and(|account| account.verifier.needs_hash())
+                .is_some_and(|account| account.verifier.needs_hash(&login.password))
     }
 
     /// See [`Verifier::hash`].

@@ -2,19 +2,21 @@
 //!
 //! Argon2id runs on a blocking thread, one hash at a time. Once it has confirmed the password, the verifier keeps the
 //! password's SHA-256 in memory and decides all later logins with that. A connection pool therefore costs one slow
-//! hash, and so do any number of wrong guesses after it.
+//! hash. A wrong guess after that is delayed, which limits its rate without using the CPU.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::password::PasswordHash;
 use crate::client::commands::err;
 use crate::client::commands::login::Password;
 use crate::kv::{Code, Error};
+
+const WRONG_PASSWORD_DELAY: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 pub(super) struct Verifier {
@@ -40,9 +42,9 @@ impl Verifier {
         }
     }
 
-    /// Whether a password must go through [`Verifier::hash`] before [`Verifier::accepts`] can recognize it.
-    pub(super) fn needs_hash(&self) -> bool {
-        self.fast.get().is_none()
+    /// Whether the password must go through [`Verifier::hash`] before [`Verifier::accepts`] decides.
+    pub(super) fn needs_hash(&self, password: &Password) -> bool {
+        self.configured.is_slow() && !self.accepts(password)
     }
 
     pub(super) fn accepts(&self, password: &Password) -> bool {
@@ -54,13 +56,16 @@ impl Verifier {
     pub(super) async fn hash(&self, password: Password, wait_max: Duration) -> Result<(), Error> {
         let queue = async {
             let first = self.user_queue.lock().await;
-            if !self.needs_hash() {
+            if self.fast.get().is_some() {
                 return None;
             }
             Some((first, Arc::clone(&self.hashing).lock_owned().await))
         };
         let busy = |_| Error::new(Code::Busy, "too many logins are waiting; try again later");
         let Some((_first, hashing)) = timeout(wait_max, queue).await.map_err(busy)? else {
+            if !self.accepts(&password) {
+                sleep(WRONG_PASSWORD_DELAY).await;
+            }
             return Ok(());
         };
         let (configured, fast) = (self.configured, PasswordHash::of(password.as_bytes()));
@@ -96,11 +101,14 @@ mod tests {
         assert_eq!(hash(&right).await.unwrap_err().code, Code::Busy);
         drop(held);
         hash(&wrong).await.unwrap();
-        assert!(verifier.needs_hash() && !verifier.accepts(&wrong));
+        assert!(verifier.needs_hash(&right) && !verifier.accepts(&wrong));
         hash(&right).await.unwrap();
 
         let _held = hashing.lock().await;
+        assert!(verifier.needs_hash(&wrong) && !verifier.needs_hash(&right));
+        let start = std::time::Instant::now();
         hash(&wrong).await.unwrap();
+        assert!(start.elapsed() >= WRONG_PASSWORD_DELAY);
         assert!(verifier.accepts(&right) && !verifier.accepts(&wrong));
     }
 }
