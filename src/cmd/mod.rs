@@ -72,6 +72,9 @@ enum Command {
     Serve(serve::Arguments),
     /// Run a local cluster for development
     Dev(dev::Arguments),
+    /// Run one node of a dev cluster (used by dev)
+    #[command(hide = true)]
+    DevNode(serve::Arguments),
     /// Send commands to a cluster from the command line, a script or a prompt
     Cli(cli::Arguments),
     /// Show the health of a cluster and its members
@@ -141,7 +144,8 @@ enum Failure {
 /// Runs the subcommand that the command line names.
 pub fn run() -> ExitCode {
     let result = match Arguments::parse().command {
-        Command::Serve(arguments) => serve::run(arguments),
+        Command::Serve(arguments) => serve::run(&arguments),
+        Command::DevNode(arguments) => serve::run_for_dev(&arguments),
         Command::Dev(arguments) => dev::run(arguments),
         Command::Cli(arguments) => cli::run(arguments),
         Command::Status(arguments) => status::run(&arguments),

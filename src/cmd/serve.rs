@@ -45,19 +45,25 @@ pub(super) struct Arguments {
     /// Exit when the parent process with this PID exits (used by dev)
     #[arg(long, hide = true, value_name = "PID")]
     exit_with_parent: Option<i32>,
-    /// Read simulated network faults from standard input (used by dev)
-    #[arg(long, hide = true, requires = "exit_with_parent")]
-    faults_from_stdin: bool,
 }
 
-pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
+pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    run_node(arguments, false)
+}
+
+/// Runs a node for `raftline dev`, which writes simulated network faults to its standard input.
+pub(super) fn run_for_dev(arguments: &Arguments) -> Result<(), Failure> {
+    run_node(arguments, true)
+}
+
+fn run_node(arguments: &Arguments, faults_from_stdin: bool) -> Result<(), Failure> {
     if let Some(parent) = arguments.exit_with_parent {
         exit_with_parent(parent).map_err(Failure::Work)?;
     }
     let file = arguments.config.as_deref();
-    let settings = file.map_or_else(|| without_file(&arguments), Settings::load);
+    let settings = file.map_or_else(|| without_file(arguments), Settings::load);
     let mut settings = settings.map_err(|error| Failure::Usage(error.into()))?;
-    settings.extensions.faults_from_stdin = arguments.faults_from_stdin;
+    settings.extensions.faults_from_stdin = faults_from_stdin;
     let logging = Logging::start(&settings.config.log).map_err(|error| Failure::Usage(error.into()))?;
     let (code, text) = match server::run_from(file, &settings, &logging) {
         Ok(()) => return Ok(()),

@@ -1,4 +1,4 @@
-//! `raftline dev`: a whole cluster on this machine, each node a real `serve` process.
+//! `raftline dev`: a whole cluster on this machine, each node a real server process.
 //!
 //! The nodes are in process groups of their own, so that Ctrl-C in the terminal reaches this process alone, which
 //! stops them in an orderly way; and each is tied to this process's life by the kernel, so that none stays

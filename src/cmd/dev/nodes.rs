@@ -279,10 +279,9 @@ fn spawn(program: &Path, config: &Path, log: &Path) -> anyhow::Result<Child> {
         .with_context(|| log.display().to_string())?;
     let mut command = Command::new(program);
     command
-        .args(["serve", "--config"])
+        .args(["dev-node", "--config"])
         .arg(config)
         .args(["--exit-with-parent", &process::id().to_string()])
-        .arg("--faults-from-stdin")
         .stdin(Stdio::piped())
         .stdout(log.try_clone()?)
         .stderr(log)
