@@ -72,6 +72,10 @@ fn trap_3_28_a_leader_whose_disk_hangs_is_replaced() {
     );
     cluster.caught_up(leader);
     writers.assert_all_there(&cluster, leader);
+    wait_for("the stall and the recovery in the flight recorder", SOON, || {
+        let events = cluster.call(leader, "RAFT EVENTS 512").into_texts().concat();
+        events.split_once("[disk_stalled]")?.1.find("[disk_recovered]")
+    });
 }
 
 /// Each time that the kernel's table of descriptors had to grow, the whole node stood still for 10 to 30 ms.

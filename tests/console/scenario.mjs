@@ -22,6 +22,23 @@ async function control(node, action) {
   await see("#reply", `${action.toLowerCase()} node ${node}: ok`);
 }
 
+/** An isolated leader soon steps down, so this holds both requests and forwards them without waiting for the page. */
+async function isolateAndSend(node) {
+  await page.getByLabel("Node to control").selectOption(node);
+  const hold = async (button, path) => {
+    let onRequest;
+    const held = new Promise((resolve) => (onRequest = resolve));
+    await page.route(`**/${path}`, (route) => onRequest(route));
+    await press(button);
+    return held;
+  };
+  const [isolate, send] = [await hold("Isolate", "control"), await hold("Send", "command")];
+  const [isolated, sent] = [await isolate.fetch(), send.fetch()];
+  await isolate.fulfill({ response: isolated });
+  await send.fulfill({ response: await sent });
+  await page.unrouteAll();
+}
+
 async function commandsAndRepliesStayText() {
   await page.goto(dev.url);
   await see("#banner h2", "Healthy");
@@ -58,8 +75,7 @@ async function anIsolatedLeadersEntryIsReplaced() {
   const old = await leader();
   const log = `.log[data-node="${old}"]`;
   await page.getByLabel("Command").fill("INCR secret");
-  await control(old, "Isolate");
-  await press("Send");
+  await isolateAndSend(old);
   const entry = page.locator(`${log} .uncommitted`).first();
   const [index, term] = [await entry.getAttribute("data-index"), await entry.textContent()];
   await see("#election", `after the last message from leader ${old}`);

@@ -40,7 +40,7 @@ fn events(world: &mut World, id: u64) -> String {
 }
 
 #[track_caller]
-fn assert_recorded(world: &mut World, id: u64, text: &str) {
+pub(super) fn assert_recorded(world: &mut World, id: u64, text: &str) {
     let events = events(world, id);
     assert!(events.contains(text), "{events}");
 }

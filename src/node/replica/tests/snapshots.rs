@@ -189,6 +189,7 @@ fn a_follower_far_behind_gets_the_snapshot_while_writes_go_on() {
         world.nodes[&behind].1.cluster_id,
         world.nodes[&leader].1.cluster_id
     );
+    super::diagnostics::assert_recorded(&mut world, behind, "installed the leader");
     let installed = world.snapshot_index(behind);
     world.restart(behind);
     assert!(world.snapshot_index(behind) >= installed, "durable");
