@@ -63,6 +63,12 @@ fn every_format_is_read_as_editors_save_it() {
 }
 
 #[test]
+fn a_numeric_score_keeps_every_digit() {
+    let records = read(r#"{"key":"a","type":"zset","value":{"m":0.21291890726713458}}"#).unwrap();
+    assert_eq!(records[0].items[1], "0.21291890726713458");
+}
+
+#[test]
 fn an_error_names_its_line_and_cause() {
     for (line, cause) in [
         (r#"{"key":"a","value":"2"}"#, "also in line 1"),
