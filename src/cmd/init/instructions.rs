@@ -12,7 +12,7 @@ pub(super) fn created(files: &Files, nodes: &[Node]) -> String {
         start(files, nodes),
         files.quoted(ADMIN_FILE)
     );
-    if nodes.len() % 2 == 0 {
+    if nodes.len().is_multiple_of(2) {
         text += "\nwarning: an even number of nodes tolerates no more failures than one node fewer.";
     }
     text

@@ -72,7 +72,8 @@ pub(super) fn read(
         Format::Etcd => {
             foreign::etcd(input, format.is_some()).context("not valid output of `etcdctl get -w json`")?
         }
-        Format::Consul => foreign::consul(input, tally).context("not valid output of `consul kv export`")?,
+        Format::Consul => foreign::consul(input, tally)
+            .context("a JSON array must be valid output of `consul kv export`")?,
     };
     let mut checker = Checker::new("entry");
     for (record, number) in records.into_iter().zip(1..) {
