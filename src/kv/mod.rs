@@ -86,6 +86,7 @@ pub(crate) use ops::read::Read;
 pub(crate) use ops::write::{Dedup, Unsupported};
 pub(crate) use scripts::draft::Draft;
 pub(crate) use scripts::request::{ScriptAction, ScriptRequest};
+pub(crate) use scripts::sha::Sha;
 pub(crate) use shape::{REPLY_DEPTH_MAX, Shape, format_double};
 
 /// The maximum length of a key. The minimum is 1.

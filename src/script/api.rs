@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 
-use super::sha::Sha;
-use crate::kv::{Error, Reply};
+use crate::kv::{Error, Reply, Sha};
 
 /// A script with its inputs.
 pub(crate) struct Invocation<'a> {

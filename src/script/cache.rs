@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use mlua::{Function, Lua, RegistryKey};
 
-use super::sha::Sha;
+use crate::kv::Sha;
 
 const SCRIPTS_MAX: usize = 1024;
 const CACHE_BYTES_MAX: usize = 8 << 20;

@@ -10,8 +10,7 @@ use super::cache::Cache;
 use super::flags::Flags;
 use super::library::Libraries;
 use super::runtime::{Compiler, Context, Fallible, Limit, c_text, to_reply};
-use super::sha::Sha;
-use crate::kv::{Error, Reply};
+use crate::kv::{Error, Reply, Sha};
 
 const CHUNK_NAME: &str = "@user_script";
 /// How many stack frames are searched for the line that failed.

@@ -9,15 +9,13 @@ mod engine;
 mod flags;
 mod library;
 mod runtime;
-mod sha;
 
 use std::cell::Cell;
 
 pub(crate) use api::{Budget, Host, Invocation, Outcome};
 pub(crate) use flags::Flags;
-pub(crate) use sha::Sha;
 
-use crate::kv::Error;
+use crate::kv::{Error, Sha};
 use engine::Engine;
 use runtime::abort_reason;
 

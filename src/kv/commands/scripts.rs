@@ -1,8 +1,8 @@
 //! `EVAL` and its variants, and `SCRIPT`. See `kv::scripts` for what becomes of a script request.
 
 use super::prelude::*;
-use crate::kv::scripts::cache::{SOURCE_MAX_BYTES, ScriptId, Scripts, script_id};
-use crate::kv::{ScriptAction, ScriptRequest};
+use crate::kv::scripts::cache::{SOURCE_MAX_BYTES, Scripts};
+use crate::kv::{ScriptAction, ScriptRequest, Sha};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const SCRIPTS: &'static [Self] = &[
@@ -55,7 +55,7 @@ operations! {
 
 fn by_source(source: Bytes, action: ScriptAction) -> Result<ScriptRequest, Error> {
     check_length(&source)?;
-    let (id, source) = (script_id(&source), Some(source));
+    let (id, source) = (Sha::of(&source), Some(source));
     Ok(ScriptRequest {
         action,
         id,
@@ -66,21 +66,12 @@ fn by_source(source: Bytes, action: ScriptAction) -> Result<ScriptRequest, Error
 
 /// A malformed SHA-1 becomes one that no script has: as in Redis, it fails when it runs, not when it is queued.
 fn by_id(hex: &[u8], action: ScriptAction) -> ScriptRequest {
-    let id = parse_id(hex).unwrap_or_default();
+    let id = Sha::parse(hex).unwrap_or_default();
     ScriptRequest {
         action,
         id,
         ..ScriptRequest::default()
     }
-}
-
-fn parse_id(hex: &[u8]) -> Option<ScriptId> {
-    let mut digits = hex.iter().map(|digit| char::from(*digit).to_digit(16));
-    let mut id = ScriptId::default();
-    for byte in &mut id {
-        *byte = (digits.next()?? * 16 + digits.next()??) as u8;
-    }
-    digits.next().is_none().then_some(id)
 }
 
 fn check_length(source: &[u8]) -> Result<(), Error> {
@@ -123,7 +114,7 @@ fn script<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 
 impl ReadOp for ScriptsExist {
     fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
-        let exists = |hex: &Bytes| parse_id(hex).is_some_and(|id| store.script(&id).is_some());
+        let exists = |hex: &Bytes| Sha::parse(hex).is_some_and(|id| store.script(&id).is_some());
         Reply::List(self.ids.iter().map(|hex| integer(exists(hex))).collect())
     }
 }

@@ -1,13 +1,12 @@
 //! The sources of scripts by SHA-1. They are replicated, so `EVALSHA` works after a failover or a restart.
 
 use bytes::Bytes;
-use sha1::{Digest, Sha1};
 
 use crate::kv::keyspace::hash_words;
 use crate::kv::keyspace::key::Key;
 use crate::kv::keyspace::value::string_digest;
 use crate::kv::timed::{Table, Timed};
-use crate::kv::{Store, User};
+use crate::kv::{Sha, Store, User};
 
 /// The maximum length of a script.
 pub(in crate::kv) const SOURCE_MAX_BYTES: usize = 1 << 20;
@@ -18,9 +17,6 @@ const CACHE_MAX_BYTES: u64 = 16 << 20;
 
 /// Added to the rank of a script from `SCRIPT LOAD`. A client that uses `EVAL` can send the source again.
 const LOADED: u64 = 1 << 62;
-
-/// The SHA-1 of a source.
-pub(crate) type ScriptId = [u8; 20];
 
 pub(in crate::kv) type Scripts = Table<Key, CachedScript>;
 
@@ -50,18 +46,14 @@ impl Timed<Key> for CachedScript {
     }
 }
 
-pub(in crate::kv) fn script_id(source: &[u8]) -> ScriptId {
-    Sha1::digest(source).into()
-}
-
 impl Store {
-    pub(crate) fn script(&self, id: &ScriptId) -> Option<&Bytes> {
-        self.scripts.get(&Key::new(id)).map(|script| &script.source)
+    pub(crate) fn script(&self, id: &Sha) -> Option<&Bytes> {
+        self.scripts.get(&Key::new(&id.0)).map(|script| &script.source)
     }
 
     /// Whether the script is cached, and if `is_loaded`, with the priority of `SCRIPT LOAD`.
-    pub(in crate::kv) fn has_script(&self, id: &ScriptId, is_loaded: bool) -> bool {
-        let script = self.scripts.get(&Key::new(id));
+    pub(in crate::kv) fn has_script(&self, id: &Sha, is_loaded: bool) -> bool {
+        let script = self.scripts.get(&Key::new(&id.0));
         script.is_some_and(|script| !is_loaded || script.rank >= LOADED)
     }
 
@@ -71,7 +63,7 @@ impl Store {
 
     /// Evicts other scripts as needed.
     pub(in crate::kv) fn put_script(&mut self, source: &[u8], rank: u64) {
-        let id = Key::new(&script_id(source));
+        let id = Key::new(&Sha::of(source).0);
         self.scripts.remove(&id);
         let is_full = |scripts: &Scripts| {
             scripts.len() >= CACHE_MAX_SCRIPTS || scripts.bytes() + source.len() as u64 > CACHE_MAX_BYTES
@@ -103,7 +95,7 @@ mod tests {
         for sources in [many.collect::<Vec<_>>(), large.collect()] {
             let store = store_with(&sources);
             assert_eq!(store.scripts.len(), sources.len() - 1);
-            assert_eq!(store.script(&script_id(&sources[1])), None);
+            assert_eq!(store.script(&Sha::of(&sources[1])), None);
         }
     }
 
@@ -117,7 +109,7 @@ mod tests {
         view.chunks_of(16).for_each(|chunk| restore.push(chunk).unwrap());
         let store = restore.finish().unwrap();
         assert_eq!(store.scripts.len(), 3);
-        assert!(store.has_script(&script_id(&sources[0]), true));
-        assert!(!store.has_script(&script_id(&sources[2]), true));
+        assert!(store.has_script(&Sha::of(&sources[0]), true));
+        assert!(!store.has_script(&Sha::of(&sources[2]), true));
     }
 }

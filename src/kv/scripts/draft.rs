@@ -4,8 +4,8 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
-use super::cache::ScriptId;
 use super::effects::Effects;
+use super::sha::Sha;
 use crate::kv::commands::scripts::AddScript;
 use crate::kv::commands::transaction::PROCESSED_MAX_BYTES;
 use crate::kv::ops::{Context, Operation};
@@ -90,7 +90,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Adds a script to the cache, unless it is there.
-    pub(crate) fn cache(&mut self, id: &ScriptId, source: Bytes, is_loaded: bool) -> Result<(), Error> {
+    pub(crate) fn cache(&mut self, id: &Sha, source: Bytes, is_loaded: bool) -> Result<(), Error> {
         if !self.store.has_script(id, is_loaded) {
             self.execute(Statement::Write(AddScript { source, is_loaded }.into()))?;
         }

@@ -7,3 +7,4 @@ pub(super) mod cache;
 pub(super) mod draft;
 pub(super) mod effects;
 pub(super) mod request;
+pub(super) mod sha;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::cache::ScriptId;
+use super::sha::Sha;
 use crate::kv::encoding::fields::Reader;
 use crate::kv::encoding::{Field, SCRIPT_REQUEST, enum_field};
 use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
@@ -25,7 +25,7 @@ enum_field!(ScriptAction, "unknown script action"; 0 => Eval, 1 => EvalReadOnly,
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ScriptRequest {
     pub(crate) action: ScriptAction,
-    pub(crate) id: ScriptId,
+    pub(crate) id: Sha,
     /// `None` for `EVALSHA`.
     pub(crate) source: Option<Bytes>,
     pub(crate) keys: Vec<Bytes>,
@@ -39,7 +39,7 @@ impl ScriptRequest {
     pub(in crate::kv) fn decode(reader: &mut Reader) -> Result<Mutation, Malformed> {
         Ok(Mutation::Script(Box::new(ScriptRequest {
             action: reader.field()?,
-            id: reader.field()?,
+            id: Sha(reader.field()?),
             keys: reader.field()?,
             args: reader.field()?,
             source: reader.field()?,
@@ -51,7 +51,7 @@ impl ScriptRequest {
     fn encode_identity(&self, out: &mut Vec<u8>) {
         out.push(SCRIPT_REQUEST);
         self.action.encode(out);
-        self.id.encode(out);
+        self.id.0.encode(out);
         self.keys.encode(out);
         self.args.encode(out);
     }
@@ -76,7 +76,7 @@ impl Operation for ScriptRequest {
 
     fn size_hint(&self) -> usize {
         let lists = self.keys.size_hint() + self.args.size_hint();
-        self.id.len() + lists + self.source.size_hint() + self.grants.size_hint()
+        self.id.0.len() + lists + self.source.size_hint() + self.grants.size_hint()
     }
 
     fn encode(&self, out: &mut Vec<u8>) {

@@ -6,7 +6,7 @@ use crate::kv::{
     Draft, Error, Grants, Mutation, Reply, ScriptAction, ScriptRequest, Statement, Store, Write, err,
 };
 use crate::node::feeds::Broker;
-use crate::script::{self, Flags, Invocation, Outcome, Sha};
+use crate::script::{self, Flags, Invocation, Outcome};
 
 /// Returns the write to append after the entries that `store` reflects, or the limit that was exceeded.
 ///
@@ -118,7 +118,7 @@ impl Run<'_> {
             broker: self.broker,
             is_read_only: is_read_only || flags.no_writes,
         };
-        let (sha, budget) = (Sha::from(request.id), calls.timer.budget());
+        let (sha, budget) = (request.id, calls.timer.budget());
         if request.action == ScriptAction::Load {
             // In a slice, compiling may fail only because the budget is small.
             let failure = if calls.timer.is_slice() {

@@ -7,9 +7,8 @@ use bytes::Bytes;
 use mlua::{Table, Value};
 
 use crate::base::escape::excerpt;
-use crate::kv::{Error, Reply, format_double};
+use crate::kv::{Error, Reply, Sha, format_double};
 use crate::script::runtime::{Call, Fallible, Fault, Module, c_text, from_reply, number_of};
-use crate::script::sha::Sha;
 
 /// The cost of a typical command.
 const COMMAND_STEPS: usize = 128;
