@@ -1,7 +1,5 @@
 //! Serves `redis.call`: parses a command, checks the caller's permissions, and runs it on the draft.
 
-use bytes::Bytes;
-
 use super::timer::Timer;
 use crate::kv::{Args, CommandSpec, Draft, Error, Grants, Reply, Scope, Statement, Words, err};
 use crate::node::feeds::Broker;
@@ -77,8 +75,7 @@ impl Calls<'_, '_> {
 }
 
 impl script::Host for Calls<'_, '_> {
-    fn call(&mut self, args: Vec<Bytes>) -> Result<Reply, Error> {
-        let words = Words::from_iter(args);
+    fn call(&mut self, words: Words) -> Result<Reply, Error> {
         let Some(spec) = Statement::spec(&words) else {
             let unknown = || Reply::Error(err("Unknown Redis command called from script"));
             return Ok(self.stateless(&words).unwrap_or_else(unknown));
@@ -89,8 +86,7 @@ impl script::Host for Calls<'_, '_> {
         }
     }
 
-    fn is_permitted(&mut self, args: Vec<Bytes>) -> Option<bool> {
-        let words = Words::from_iter(args);
+    fn is_permitted(&mut self, words: Words) -> Option<bool> {
         let Some(spec) = Statement::spec(&words) else {
             return self.stateless(&words).map(|_| true);
         };

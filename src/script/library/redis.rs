@@ -3,15 +3,16 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use bytes::Bytes;
 use mlua::{Table, Value};
 
 use crate::base::escape::excerpt;
-use crate::kv::{Error, Reply, Sha, format_double};
+use crate::kv::{Error, Reply, Sha, Words, format_double};
 use crate::script::runtime::{Call, Fallible, Fault, Module, c_text, from_reply, number_of};
 
 /// The cost of a typical command.
 const COMMAND_STEPS: usize = 128;
+/// Enough for most commands.
+const COMMAND_BYTES: usize = 128;
 const LOG_LINES_MAX: u32 = 100;
 const LOG_LINE_BYTES_MAX: usize = 1024;
 const BAD_ARGUMENTS: &str = "ERR wrong number or type of arguments";
@@ -83,29 +84,33 @@ fn execute(call: &Call<'_>, session: &Session, raises: bool) -> Fallible<Value> 
     }
 }
 
-fn command(call: &Call<'_>) -> Fallible<Vec<Bytes>> {
+fn command(call: &Call<'_>) -> Fallible<Words> {
     if call.args.is_empty() {
         return Err(Fault::Reply(
             "ERR Please specify at least one argument for this redis lib call",
         ));
     }
-    let (mut args, mut bytes) = (Vec::with_capacity(call.args.len()), 0);
+    let mut text = Vec::with_capacity(COMMAND_BYTES);
+    let mut places = Vec::with_capacity(call.args.len());
     for value in &call.args {
-        let arg = match (value, number_of(value)) {
-            (Value::String(text), _) => Bytes::copy_from_slice(&text.as_bytes()),
-            (_, Some(number)) => format_double(number).into(),
+        let start = text.len();
+        match (value, number_of(value)) {
+            (Value::String(string), _) => text.extend_from_slice(&string.as_bytes()),
+            (_, Some(number)) => text.extend_from_slice(format_double(number).as_bytes()),
             _ => {
                 return Err(Fault::Reply(
                     "ERR Lua redis lib command arguments must be strings or integers",
                 ));
             }
-        };
-        bytes += arg.len();
-        call.context.ensure_fits(bytes)?;
-        call.context.charge_bytes(arg.len())?;
-        args.push(arg);
+        }
+        call.context.ensure_fits(text.len())?;
+        call.context.charge_bytes(text.len() - start)?;
+        places.push(start..text.len());
     }
-    Ok(args)
+    Ok(Words {
+        text: text.into(),
+        places,
+    })
 }
 
 fn acl_check_cmd(call: &Call<'_>) -> Fallible<bool> {

@@ -5,19 +5,18 @@
 
 use std::cell::{Cell, RefCell};
 
-use bytes::Bytes;
 use mlua::{Function, Lua};
 
 use super::fault::{Fallible, Fault};
-use crate::kv::{Error, Reply};
+use crate::kv::{Error, Reply, Words};
 use crate::script::api::Host;
 
 #[derive(Default)]
 enum Request {
     #[default]
     Poll,
-    Call(Vec<Bytes>),
-    IsPermitted(Vec<Bytes>),
+    Call(Words),
+    IsPermitted(Words),
 }
 
 #[derive(Default)]
@@ -59,12 +58,12 @@ impl Bridge {
         self.send(Request::Poll)
     }
 
-    pub fn call(&self, args: Vec<Bytes>) -> Fallible<Reply> {
+    pub fn call(&self, args: Words) -> Fallible<Reply> {
         self.send(Request::Call(args))?;
         Ok(self.reply.take().unwrap_or(Reply::Nil))
     }
 
-    pub fn is_permitted(&self, args: Vec<Bytes>) -> Fallible<Option<bool>> {
+    pub fn is_permitted(&self, args: Words) -> Fallible<Option<bool>> {
         self.send(Request::IsPermitted(args))?;
         Ok(self.is_permitted.take())
     }

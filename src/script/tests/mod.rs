@@ -6,7 +6,7 @@ mod limits;
 use bytes::Bytes;
 
 use super::*;
-use crate::kv::Reply;
+use crate::kv::{Reply, Words};
 
 const SMALL: Budget = Budget {
     steps: 1_000_000,
@@ -24,17 +24,17 @@ struct Echo {
 }
 
 impl Host for Echo {
-    fn call(&mut self, args: Vec<Bytes>) -> Result<Reply, Error> {
+    fn call(&mut self, args: Words) -> Result<Reply, Error> {
         self.calls += 1;
-        match &args[0][..] {
+        match args.get(0).unwrap() {
             b"fail" => Ok(Reply::Error(Error::custom("WRONGTYPE no"))),
             b"abort" => Err(Error::custom("ERR aborted by the host")),
-            _ => Ok(Reply::List(args.into_iter().map(Reply::Value).collect())),
+            _ => Ok(Reply::List(args.iter().map(Reply::Value).collect())),
         }
     }
 
-    fn is_permitted(&mut self, args: Vec<Bytes>) -> Option<bool> {
-        Some(args[0] == "get")
+    fn is_permitted(&mut self, args: Words) -> Option<bool> {
+        Some(args.get(0)? == b"get")
     }
 
     fn interrupt(&mut self) -> Option<Error> {
