@@ -17,6 +17,9 @@ use crate::kv::{
 /// The maximum number of items in the reply, which other nodes must be able to decode.
 const REPLY_MAX_ITEMS: usize = 1 << 20;
 
+/// The maximum number of keys in all write commands. Every node applies them in one iteration of its event loop.
+const WRITTEN_KEYS_MAX: usize = 2 * STEPS_MAX;
+
 /// The next entry of a store, while it is being made. It has the limits of a transaction.
 ///
 /// A method that returns `Err` leaves the store half changed, and the caller must discard it.
@@ -29,6 +32,7 @@ pub(crate) struct Draft<'a> {
     initial_bytes: u64,
     entry_bytes: usize,
     processed_bytes: usize,
+    written_keys: usize,
     revoked_keys: usize,
 }
 
@@ -45,6 +49,7 @@ impl<'a> Draft<'a> {
             writes: Vec::new(),
             entry_bytes: 0,
             processed_bytes: 0,
+            written_keys: 0,
             revoked_keys: 0,
         })
     }
@@ -101,6 +106,7 @@ impl<'a> Draft<'a> {
         if let Some(Command::RevokeLease { id }) = write.base() {
             self.revoked_keys += NonZeroU64::new(*id).map_or(0, |id| self.store.keys.leased_len(id));
         }
+        self.written_keys += write.scope().keys().count();
         self.entry_bytes += write.size_hint();
         self.processed_bytes = self
             .processed_bytes
@@ -112,6 +118,7 @@ impl<'a> Draft<'a> {
             PROCESSED_MAX_BYTES,
             "bytes of rewritten values",
         )?;
+        check(self.written_keys, WRITTEN_KEYS_MAX, "keys in write commands")?;
         check(self.revoked_keys, LEASE_KEYS_MAX, "keys of revoked leases")
     }
 

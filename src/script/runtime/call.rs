@@ -151,7 +151,7 @@ impl Call<'_> {
     }
 }
 
-/// Builds a string within the script's budget.
+/// Builds a string within the script's budget, which the buffers of nested calls share.
 pub struct Buffer<'a> {
     call: &'a Call<'a>,
     bytes: Vec<u8>,
@@ -170,14 +170,27 @@ impl<'a> Buffer<'a> {
     }
 
     pub fn push(&mut self, bytes: &[u8]) -> Fallible<()> {
-        self.call.context.ensure_fits(self.bytes.len() + bytes.len())?;
+        self.call.context.ensure_fits(bytes.len())?;
         self.call.context.charge_bytes(bytes.len())?;
+        self.call
+            .context
+            .buffered_bytes
+            .update(|total| total + bytes.len());
         self.bytes.extend_from_slice(bytes);
         Ok(())
     }
 
     pub fn finish(self) -> Fallible<Value> {
         self.call.new_string(&self.bytes)
+    }
+}
+
+impl Drop for Buffer<'_> {
+    fn drop(&mut self) {
+        self.call
+            .context
+            .buffered_bytes
+            .update(|total| total - self.bytes.len());
     }
 }
 

@@ -39,6 +39,8 @@ pub struct Context {
     heap_limit: Cell<usize>,
     collect_at: Cell<usize>,
     callback_depth: Cell<usize>,
+    /// The total length of the strings that library functions are building.
+    pub(super) buffered_bytes: Cell<usize>,
     raised: Cell<Option<Value>>,
     abort: RefCell<Option<Error>>,
 }
@@ -54,6 +56,7 @@ impl Context {
             heap_limit: Cell::default(),
             collect_at: Cell::default(),
             callback_depth: Cell::default(),
+            buffered_bytes: Cell::default(),
             raised: Cell::default(),
             abort: RefCell::default(),
         })
@@ -125,7 +128,7 @@ impl Context {
 
     /// Checks the size of data that is about to be built outside the Lua heap.
     pub fn ensure_fits(&self, bytes: usize) -> Fallible<()> {
-        if bytes > self.budget().memory_bytes {
+        if bytes.saturating_add(self.buffered_bytes.get()) > self.budget().memory_bytes {
             return Err(Limit::Memory.into());
         }
         Ok(())

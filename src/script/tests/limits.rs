@@ -58,6 +58,8 @@ fn memory_is_limited() {
         &[
             "string.rep('ab', 1e300)",
             "local t while true do t = {t} end",
+            "local s = ('a'):rep(1e6)
+            local function f(c) return c == 'a' and s or string.gsub('ab', '.', f) end f()",
             &format!("{many} table.concat(t)"),
             &format!("{many} s:gsub('a', {{a = s}})"),
             &format!("{many} string.format(('%s'):rep(5000), unpack(t))"),
