@@ -132,7 +132,7 @@ impl<'a> Draft<'a> {
     pub(crate) fn finish(self, reply: &Reply) -> Result<Write, Error> {
         let mut effects = Effects {
             fingerprint: 0,
-            growth: self.store.bytes().saturating_sub(self.initial_bytes),
+            growth: self.store.bytes() as i64 - self.initial_bytes as i64,
             writes: self.writes,
             reply: encode_reply(reply),
         };

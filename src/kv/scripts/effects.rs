@@ -11,12 +11,15 @@ use crate::kv::encoding::{Field, SCRIPT_EFFECTS};
 use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
 use crate::kv::{Code, FeatureLevel, Malformed, Mutation, Reply, Scope, Store, decode_reply};
 
+/// The largest entry that a full disk admits because it shrinks the data.
+const RELEASE_MAX_BYTES: usize = 16 << 10;
+
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     /// The hash of the request if it came under `ONCE` or `SEQ`, otherwise 0.
     pub(in crate::kv) fingerprint: u64,
-    /// The net growth of [`Store::bytes`].
-    pub(super) growth: u64,
+    /// The net growth of [`Store::bytes`], which may be negative.
+    pub(super) growth: i64,
     pub(in crate::kv) writes: Vec<Mutation>,
     /// Encoded.
     pub(super) reply: Bytes,
@@ -76,7 +79,7 @@ impl Operation for Effects {
 
 impl WriteOp for Effects {
     fn cost(&self, _: &Store, _: bool) -> Cost {
-        Cost::new(self.growth as usize, 0)
+        Cost::new(self.growth.max(0) as usize, 0)
     }
 
     fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
@@ -93,8 +96,10 @@ impl WriteOp for Effects {
         self.writes.iter().find_map(Mutation::validation_error)
     }
 
+    /// The script that releases a lock may also count down or wake a waiter, so the net effect is enough.
     fn only_removes(&self) -> bool {
-        self.writes.iter().all(Mutation::only_removes)
+        (self.growth < 0 && self.size_hint() <= RELEASE_MAX_BYTES)
+            || self.writes.iter().all(Mutation::only_removes)
     }
 
     fn finds_keys(&self, store: &Store) -> bool {
@@ -116,7 +121,7 @@ mod tests {
     fn golden() {
         let effects = Effects {
             fingerprint: 5,
-            growth: 6,
+            growth: 3,
             writes: vec![Mutation::Base(Command::Persist { key: "k".into() })],
             reply: encode_reply(&Reply::Integer(1)),
         };

@@ -192,6 +192,27 @@ fn a_full_disk_admits_only_scripts_that_read_or_delete() {
 }
 
 #[test]
+fn a_lock_is_renewed_and_released_with_full_memory_and_full_disks() {
+    let mut world = cluster(|options| options.max_memory_bytes = 100);
+    assert_eq!(
+        call(&mut world, 1, command(&["SET", "lock", &"x".repeat(96)])),
+        Reply::Ok
+    );
+    (1..=3).rev().for_each(|id| world.free_space(id, 900));
+    world.pass(1100);
+    let renew = "return redis.call('PEXPIRE', 'lock', 9000)";
+    let release =
+        "redis.call('LPUSH', 'signal', 1) redis.call('PUBLISH', 'c', 1) return redis.call('DEL', 'lock')";
+    for source in [renew, release] {
+        assert_eq!(call(&mut world, 2, eval(source)), Reply::Integer(1));
+    }
+    assert_eq!(
+        code(Some(call(&mut world, 2, eval(release)))),
+        Some(Code::ReadOnly)
+    );
+}
+
+#[test]
 fn scripts_need_feature_level_2() {
     let mut world = World::new(3, |_| {});
     world.legacy = vec![3];
