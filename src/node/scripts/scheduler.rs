@@ -143,7 +143,8 @@ impl<C> Scripts<C> {
         let is_slow = matches!(self.phase, Phase::Slow);
         // However many slow scripts are queued, the writes behind them must have time to commit.
         let needed_ms = cx.options.request_timeout_ms / 3 + if is_slow { time_limit_ms(cx) } else { 0 };
-        if first.deadline < cx.now.ticks.after(needed_ms) {
+        // Alone in the queue, a short script delays nothing. It may be late because it waited for an election.
+        if (is_slow || self.queue.len() > 1) && first.deadline < cx.now.ticks.after(needed_ms) {
             return Some(Verdict::Reject(busy()));
         }
         let new_timer = |started| Timer::new(cx.time_ms(), self.latest_time.clone(), started);

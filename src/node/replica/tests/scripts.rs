@@ -1,7 +1,7 @@
 //! Scripts: what they see, what is logged for them, and how slow ones are scheduled.
 
 use super::*;
-use crate::node::AnyOperation;
+use crate::node::{AnyOperation, Task};
 
 type Inbox = mpsc::UnboundedReceiver<Answer>;
 
@@ -210,6 +210,21 @@ fn a_lock_is_renewed_and_released_with_full_memory_and_full_disks() {
         code(Some(call(&mut world, 2, eval(release)))),
         Some(Code::ReadOnly)
     );
+}
+
+#[test]
+fn a_short_script_runs_although_little_of_its_timeout_is_left() {
+    let mut world = cluster(|_| {});
+    let mut inbox = submit(&mut world, 1, eval(SLOW));
+    let (replica, effects) = world.nodes.get_mut(&1).unwrap();
+    let mut late = replica.scripts.pop().unwrap();
+    let Task::Write(write) = eval(INCREMENT).0 else {
+        panic!("not a write")
+    };
+    (late.write, late.deadline) = (write, replica.cx.now.ticks.after(500));
+    replica.schedule(late, effects);
+    world.pass(50);
+    assert_eq!(answer(&mut inbox), Some(Reply::Integer(1)));
 }
 
 #[test]
