@@ -138,3 +138,20 @@ fn a_loaded_script_and_its_random_reply_survive_a_failover_and_a_restart() {
     run(&cluster, "c");
     assert_eq!(cluster.call(follower, "GET n"), Reply::text("3"));
 }
+
+#[test]
+fn the_audit_log_covers_script_administration_and_a_flush_by_a_script() {
+    let (cluster, follower) = start();
+    assert_eq!(cluster.call(follower, "SCRIPT KILL").code(), Some("NOTBUSY"));
+    assert_eq!(
+        cluster.call(follower, &eval("return redis.call('FLUSHDB')")),
+        Reply::ok()
+    );
+    for (id, text) in [
+        (follower, "SCRIPT FLUSH"),
+        (follower, "SCRIPT KILL"),
+        (cluster.leader(), "a script called FLUSHALL"),
+    ] {
+        wait_for(text, SOON, || cluster.logged(id, &[text, "default"]).pop());
+    }
+}

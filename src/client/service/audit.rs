@@ -51,10 +51,12 @@ impl FailedLogins {
 /// Whether the action changes the cluster or the node, or copies or deletes all data.
 #[inline]
 pub(in crate::client) fn applies_to(action: &Action) -> bool {
-    let is_flush = |mutation: &Mutation| matches!(mutation.base(), Some(Command::FlushAll));
+    let is_logged = |mutation: &Mutation| {
+        matches!(mutation.base(), Some(Command::FlushAll)) || mutation.administers_scripts()
+    };
     match action {
-        Action::Write(mutation) => is_flush(mutation),
-        Action::Repeatable(_, mutation) => is_flush(mutation),
+        Action::Write(mutation) => is_logged(mutation),
+        Action::Repeatable(_, mutation) => is_logged(mutation),
         Action::Operate(_) | Action::Backup => true,
         Action::Administer(command) => matches!(
             command,

@@ -9,7 +9,7 @@ use crate::kv::encoding::fields::Reader;
 use crate::kv::encoding::step::write_step;
 use crate::kv::encoding::{Field, SCRIPT_EFFECTS};
 use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
-use crate::kv::{Code, FeatureLevel, Malformed, Mutation, Reply, Scope, Store, decode_reply};
+use crate::kv::{Code, Command, FeatureLevel, Malformed, Mutation, Reply, Scope, Store, Write, decode_reply};
 
 /// The largest entry that a full disk admits because it shrinks the data.
 const RELEASE_MAX_BYTES: usize = 16 << 10;
@@ -49,6 +49,16 @@ impl Mutation {
             Mutation::Extension(op) => op.as_effects(),
             _ => None,
         }
+    }
+}
+
+impl Write {
+    /// The caller's name, if these are the effects of a script that deleted all keys.
+    pub(crate) fn script_flushed_by(&self) -> Option<&str> {
+        let mut commands = self.mutation.effects()?.writes.iter().filter_map(Mutation::base);
+        commands
+            .any(|command| matches!(command, Command::FlushAll))
+            .then(|| self.user.name().unwrap_or("default"))
     }
 }
 
@@ -114,7 +124,7 @@ impl WriteOp for Effects {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::{Command, LogEntry, Write, encode_reply};
+    use crate::kv::{LogEntry, encode_reply};
 
     /// These bytes are stored in logs and must never change.
     #[test]

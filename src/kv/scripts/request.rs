@@ -136,6 +136,14 @@ impl Mutation {
         }
     }
 
+    /// Whether it is `SCRIPT FLUSH` or `SCRIPT KILL`, which affect other users' scripts.
+    #[inline]
+    pub(crate) fn administers_scripts(&self) -> bool {
+        self.base().is_none()
+            && matches!(self.scope(), Scope::AllKeys)
+            && self.feature().is_some_and(|feature| feature.name == "SCRIPT")
+    }
+
     /// Identifies a mutation with scripts for `ONCE` and `SEQ`.
     pub(super) fn script_fingerprint(&self) -> u64 {
         let mut out = vec![self.steps().is_empty().into()];

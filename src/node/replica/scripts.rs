@@ -31,6 +31,9 @@ impl<C> Replica<C> {
             let appended = match verdict {
                 Verdict::Append => self.append(&write, self.cx.time_ms(), deadline, proposer, host),
                 Verdict::Replace(effects, time_ms) => {
+                    if let Some(user) = effects.script_flushed_by() {
+                        tracing::info!(target: "raftline::audit", user, "a script called FLUSHALL or FLUSHDB");
+                    }
                     self.append(&effects, time_ms, deadline, proposer, host)
                 }
                 Verdict::Reject(error) => {
