@@ -1,17 +1,15 @@
-//! The change feed: what has become of the keys, in the order of the log, as far back as is kept.
+//! The change feed: a bounded history of key changes, in log order.
 //!
-//! The keyspace notes each change as it is made ([`Changes`]), whatever command made it; [`Store::record_changes`]
-//! moves them into a [`History`] after each entry. All events of one entry carry its index as their revision.
-//! Readers have a [`Cursor`] each and take what their prefix asks for, in pieces.
+//! The keyspace records each change in [`Changes`], and [`Store::record_changes`] moves them into a [`History`] after
+//! each entry. An event's revision is its entry's index. Each reader has a [`Cursor`] and reads in batches.
 //!
-//! **Where a reader may resume.** A revision is complete for a reader when a later one or its mark has been seen: a
-//! mark follows the last event of a revision that has more than one event for this reader. Whoever resumes from the
-//! last complete revision misses nothing and sees only the events of the one after it again.
+//! **Resuming.** A revision is complete once the reader has seen its mark or a later revision. A mark follows each
+//! revision with several events for that reader. Resuming from the last complete revision misses nothing, and repeats
+//! only events of the next one.
 //!
-//! **Bounds.** The oldest revisions go when those after them have [`EVENTS_MAX`] events or [`HISTORY_MAX_BYTES`]: so a
-//! large one is there for a while too, or no reader could be quick enough for it. One entry can write 64 MiB. A value
-//! of 64 KiB or more is a slice of the entry that it came in, as in the map, and may keep up to 16 times its size
-//! alive. A FLUSHALL of more keys than fit is not kept: the history begins anew behind it.
+//! **Bounds.** A revision is dropped when the later ones reach [`EVENTS_MAX`] or [`HISTORY_MAX_BYTES`], so readers also
+//! have time to read a large one. One entry can write 64 MiB. A value of 64 KiB or more is a slice of its entry, and
+//! may keep 16 times its size alive. A FLUSHALL of more keys than fit resets the history.
 
 mod pages;
 mod saved;
@@ -26,33 +24,33 @@ use super::{Code, Error, Store};
 use crate::base::tree::Tree;
 use pages::{Kind, Pages, Recorded};
 
-/// So many events are kept, and the oldest revision beside them.
+/// The number of events kept, not counting the oldest revision.
 pub const EVENTS_MAX: usize = 100_000;
 
-/// So many bytes of keys, values and what is around them are kept, and the oldest revision beside them.
+/// The bytes of keys, values and overhead kept, not counting the oldest revision.
 pub const HISTORY_MAX_BYTES: usize = 16 << 20;
 
-/// So many events are looked at in one piece: less than 100 µs.
+/// The maximum number of events scanned per batch, which takes less than 100 µs.
 const PIECE_EVENTS: usize = 4096;
 
-/// A piece ends when it shows so many events, or so many bytes of keys and values.
+/// A batch ends at this number of events, or of key and value bytes.
 const BATCH_EVENTS: usize = 512;
 const BATCH_BYTES: usize = 64 << 10;
 
-/// Room for so many changes of an entry is kept from one entry to the next.
+/// The capacity for changes that is retained between entries.
 const KEPT_CAPACITY: usize = 1024;
 
-/// What entries have done to the keys since it was last taken, in order. Bounded by what one entry can do.
+/// The key changes of the current entry, in order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Changes {
     list: Vec<Change>,
-    /// The small values among them, one behind the other. To share one with the map would cost an allocation.
+    /// The small values, concatenated. Sharing one with the map would cost an allocation.
     values: Vec<u8>,
 }
 
 #[derive(Clone, Debug)]
 enum Change {
-    /// The next so many bytes of `values` are the value.
+    /// With the length of the value, which is the next one in `values`.
     Set(Key, usize),
     SetLarge(Key, Bytes),
     Collection(Key),
@@ -67,7 +65,7 @@ impl Changes {
         self.set_sharing(key, value, COPY_BELOW_BYTES);
     }
 
-    /// The key has its value still. One that is no trifle is shared, for a transaction may do this a hundred thousand
+    /// Records a change that keeps the value. Only a tiny value is copied, since a transaction can repeat this 100,000
     /// times.
     pub(super) fn keep(&mut self, key: Key, value: &Bytes) {
         const SHARED_FROM_BYTES: usize = 256;
@@ -101,7 +99,7 @@ impl Changes {
         self.list.push(Change::Clear(keys));
     }
 
-    /// What was not taken is forgotten.
+    /// Discards the unrecorded changes.
     pub(super) fn forget(&mut self) {
         self.list.clear();
         self.list.shrink_to(KEPT_CAPACITY);
@@ -111,15 +109,14 @@ impl Changes {
 }
 
 impl Store {
-    /// Moves the changes of the last entry into the history. To be called after each entry, and before what it left to
-    /// be dropped is taken.
+    /// Moves the last entry's changes into the history. Call it after each entry, before [`Store::take_garbage`].
     pub fn record_changes(&mut self, history: &mut History) {
         history.extend(self.applied, self.keys.changes());
         self.keys.changes().forget();
     }
 }
 
-/// What a reader of a feed is shown.
+/// An event of a feed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Event {
     revision: u64,
@@ -136,13 +133,13 @@ enum What {
 }
 
 impl Event {
-    /// Says that everything up to this revision has been shown.
+    /// An event that marks this revision as complete.
     pub fn mark(revision: u64) -> Event {
         let what = What::Mark;
         Event { revision, what }
     }
 
-    /// The index of the entry that made the change; of a mark, that up to which all has been shown.
+    /// The index of the entry that made the change, or the revision that a mark completes.
     pub fn revision(&self) -> u64 {
         self.revision
     }
@@ -158,7 +155,7 @@ impl Event {
         }
     }
 
-    /// The key; none of a mark.
+    /// The key, or `None` for a mark.
     pub fn key(&self) -> Option<&[u8]> {
         match &self.what {
             What::Set(key, _) | What::Collection(key) | What::Delete(key) | What::Expire(key) => {
@@ -215,28 +212,28 @@ pub struct History {
 /// How far a reader has read.
 #[derive(Clone, Copy, Debug)]
 pub struct Cursor {
-    /// The next event to be looked at.
+    /// The sequence number of the next event to scan.
     sequence: u64,
-    /// Everything up to this revision has been shown, or was not asked for.
+    /// All matching events up to this revision have been returned.
     complete: u64,
-    /// The revision being read, and how many events of it were shown.
+    /// The revision being read, and the number of its events returned so far.
     revision: u64,
     shown: usize,
 }
 
 impl Cursor {
-    /// Everything up to this revision has been shown: where to resume.
+    /// The last complete revision, from which a reader can resume.
     pub fn complete(&self) -> u64 {
         self.complete
     }
 
-    /// Nothing that this reader asks for lies before the event with this number and revision.
+    /// Skips to this event. The caller must know that no earlier event matches.
     pub fn skip_to(&mut self, sequence: u64, revision: u64) {
         self.sequence = self.sequence.max(sequence);
         self.complete = self.complete.max(revision.saturating_sub(1));
     }
 
-    /// The events of the revision that was being read have all been shown.
+    /// Completes the revision being read.
     fn finish_revision(&mut self, out: &mut Vec<Event>) {
         if self.shown > 1 {
             out.push(Event::mark(self.revision));
@@ -246,7 +243,7 @@ impl Cursor {
 }
 
 impl History {
-    /// The history of a state that has applied this index, which is its beginning.
+    /// An empty history that starts at this applied index.
     pub fn new(applied: u64) -> History {
         History {
             events: Pages::default(),
@@ -255,12 +252,12 @@ impl History {
         }
     }
 
-    /// The smallest revision that a reader may have read up to.
+    /// The oldest revision from which a reader can resume.
     pub fn oldest(&self) -> u64 {
         self.oldest
     }
 
-    /// The index of the last entry whose changes are here.
+    /// The index of the last recorded entry.
     pub fn newest(&self) -> u64 {
         self.newest
     }
@@ -270,7 +267,7 @@ impl History {
         self.events.end()
     }
 
-    /// The state jumps to this index, and nobody knows what lies between.
+    /// Resets the history to this index, because the changes before it are unknown.
     pub fn jump(&mut self, index: u64) {
         self.begin_anew(index);
         self.newest = index;
@@ -322,15 +319,15 @@ impl History {
         self.oldest = index;
     }
 
-    /// The events from this number on as far as they are kept, each with its own.
+    /// The retained events from this sequence number on, with their numbers.
     pub fn since(&self, sequence: u64) -> impl Iterator<Item = (u64, Recorded<'_>)> {
         self.events.since(sequence)
     }
 
-    /// A cursor behind this revision; `None` begins now.
+    /// A cursor after this revision, or after the newest one for `None`.
     ///
     /// # Errors
-    /// COMPACTED; ERR where it is still to come.
+    /// COMPACTED if the revision is too old, ERR if it is in the future.
     pub fn cursor(&self, from: Option<u64>) -> Result<Cursor, Error> {
         let complete = from.unwrap_or(self.newest);
         if complete > self.newest {
@@ -352,16 +349,16 @@ impl History {
         })
     }
 
-    /// Appends the next events for a reader whose keys begin with `prefix`; whether there is more to be read now.
+    /// Appends the next batch of events for keys with this prefix. Returns whether more are available.
     ///
     /// # Errors
-    /// COMPACTED: what comes next is no longer here. Nothing is appended then.
+    /// COMPACTED if the next event was dropped. Nothing is appended then.
     pub fn read(&self, cursor: &mut Cursor, prefix: &[u8], out: &mut Vec<Event>) -> Result<bool, Error> {
         let first = self.events.first();
         if cursor.sequence < first && cursor.complete < self.oldest {
             return Err(self.compacted(cursor.complete));
         }
-        // Numbers may have been left out.
+        // Sequence numbers can have gaps.
         cursor.skip_to(first, 0);
         let (mut bytes, full) = (0, out.len() + BATCH_EVENTS);
         for (sequence, event) in self.since(cursor.sequence).take(PIECE_EVENTS) {

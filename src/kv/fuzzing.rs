@@ -1,4 +1,4 @@
-//! Fuzz targets: what the state machine reads, and what becomes of it.
+//! Fuzz targets for the state machine's inputs.
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use super::{
 
 pub use super::snapshot::fuzzing::chunks;
 
-/// Any parts as entries of a log, which are applied, and as replies.
+/// Decodes each part as a command, a reply and a log entry, and applies the entries.
 pub fn entries(data: &[u8]) {
     let mut store = Store::new();
     for part in parts(data) {
@@ -35,7 +35,7 @@ pub fn entries(data: &[u8]) {
     same_from_snapshot(&store);
 }
 
-/// The state is whole, so its snapshot gives it again.
+/// Checks that the state survives a snapshot round trip.
 pub(super) fn same_from_snapshot(store: &Store) {
     let mut restore = Restore::new();
     for chunk in store.view().chunks() {

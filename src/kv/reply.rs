@@ -76,7 +76,7 @@ pub(super) fn single_line(text: &str) -> String {
     text.replace(['\r', '\n'], " ")
 }
 
-/// The classes of errors. All but `UnknownResult` mean: not done, and never will be.
+/// The error classes. All but `UnknownResult` guarantee that the command never takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Code {
     /// Syntax, unknown command, wrong number of arguments, wrong type, out of range.
@@ -105,7 +105,7 @@ pub enum Code {
     Compacted,
     /// The session is unknown or expired.
     NoSession,
-    /// Perhaps done: proposed, but the outcome is not known.
+    /// The command was proposed and may have taken effect.
     UnknownResult,
     /// HELLO asked for an unsupported protocol version.
     NoProto,

@@ -1,4 +1,4 @@
-//! A state as a stream of chunks, and a state out of such a stream (Raft 7).
+//! Encodes a state as a stream of chunks, and restores it (Raft 7).
 //!
 //! ```text
 //! head      1 │ 1 │ applied │ time │ 0, or 1 and the cluster id │ count │ bytes │ hash u64 │ check u64
@@ -11,12 +11,11 @@
 //! record    key │ revision │ expiry, 0 for none │ in chunks of kind 3: lease, 0 for none │ value
 //! ```
 //!
-//! The first 1 of a chunk is the version of this form. The head comes first, then the items in the order of that
-//! line, each kind in the order of its first fields, cut into chunks wherever one is full; only a value or a reply is
-//! ever cut. Records are of kind 3 if there is any lease, else of kind 2. Numbers are varints, byte strings come after
-//! their length, `hash`, `check` and fingerprints are 8 bytes, little-endian. `count` is that of the keys. `hash` is
-//! [`Store::hash`], which covers everything but the applied index; `check` is a hash of the head's bytes before it,
-//! which covers that one too.
+//! A chunk's first byte is the format version. The head comes first, then the items in the listed order, each kind
+//! sorted by its first fields. Only a value or a reply can span chunks. Records are of kind 3 if there is any lease,
+//! otherwise of kind 2. Numbers are varints, byte strings are length-prefixed, and `u64` is little-endian. `count` is
+//! the number of keys. `hash` is [`Store::hash`], which omits the applied index; `check` hashes the preceding bytes of
+//! the head, which include it.
 //!
 //! **Feature levels.** The layout above is that of the base level. From level 2 on, the head starts with
 //! `2 │ 1 │ level │ clock offset │ event filter` instead of `1 │ 1`, and a lease ends with a flag: whether its grace
@@ -26,12 +25,10 @@
 //! **Collections.** If there is any, all records are of kind 8, which is kind 3 with a type byte before the value. In
 //! place of its value, a collection has the number of its elements. Each element then follows as an item of its own.
 //!
-//! **Trust.** Chunks come from a disk or from another node. Each is checked as it comes, the whole when it
-//! has come: a [`Restore`] gives the state that the stream was made of, or a reason, and takes memory for what
-//! has arrived and not for what was announced.
+//! **Validation.** [`Restore`] checks each chunk on arrival and the whole state at the end. It allocates for the bytes
+//! received, never for a declared length.
 //!
-//! **Memory.** A [`View`] is O(1); a chunk is made when it is asked for, and nothing else is copied. What
-//! writes overwrite meanwhile stays in memory as long as the view does.
+//! **Memory.** Chunks are generated lazily from a [`View`], which keeps overwritten data alive until it is dropped.
 
 mod collections;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -73,19 +70,19 @@ const TOKENS: u8 = 7;
 const TYPED_RECORDS: u8 = 8;
 const SCRIPTS: u8 = 20;
 
-/// A chunk is full from here on. It may exceed this by a record without its value.
+/// The target size of a chunk. It may be exceeded by one record without its value.
 const CHUNK_BYTES: usize = 128 << 10;
 
 /// The longest record without its value: a key and its length, and at most four numbers.
 const RECORD_HEAD_MAX_BYTES: usize = KEY_MAX_BYTES + 50;
 
-/// The longest chunk that a [`View`] gives.
+/// The maximum length of a chunk.
 pub const CHUNK_MAX_BYTES: usize = CHUNK_BYTES + RECORD_HEAD_MAX_BYTES;
 
-/// Why a stream of chunks gives no state. The [`Restore`] is of no use any more.
+/// Why a restore failed. The [`Restore`] must then be discarded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// A chunk that no state makes, or not at this place.
+    /// A chunk is invalid or out of order.
     #[error("chunk {chunk} of the snapshot is {malformed}")]
     Malformed {
         /// Its number; the first is 1.
@@ -97,16 +94,16 @@ pub enum RestoreError {
     /// The stream ended too early.
     #[error("the snapshot ends after {found} of {expected} keys")]
     Incomplete {
-        /// How many keys have come whole.
+        /// The number of complete keys received.
         found: u64,
-        /// How many the head announced; 0 when not even the head has come.
+        /// The number that the head declares, or 0 without a head.
         expected: u64,
     },
 
-    /// All keys came, and together they are not what was written.
+    /// The restored state does not match the head's hash.
     #[error("snapshot hash mismatch: the keys hash to {found:016x}, but the header records {expected:016x}")]
     Hash {
-        /// The hash of what came.
+        /// The hash of the restored state.
         found: u64,
         /// The hash in the head.
         expected: u64,
@@ -114,13 +111,12 @@ pub enum RestoreError {
 }
 
 impl View {
-    /// The state in chunks of about 128 KiB, each made when it is asked for. The same state gives the same
-    /// chunks on every node. At least one.
+    /// Lazily encodes the state in one or more chunks of about 128 KiB. Equal states yield equal chunks.
     pub fn chunks(&self) -> impl Iterator<Item = Bytes> + Send + use<'_> {
         self.chunks_of(CHUNK_BYTES)
     }
 
-    /// The same in chunks of another size: each is full from so many bytes on, from 3 bytes to 128 KiB.
+    /// Like [`View::chunks`], with a target size from 3 bytes to 128 KiB.
     pub fn chunks_of(&self, bytes: usize) -> impl Iterator<Item = Bytes> + Send + use<'_> {
         let kind = if self.has_collections() {
             TYPED_RECORDS
@@ -185,7 +181,7 @@ fn head(view: &View) -> Bytes {
     out.into()
 }
 
-/// What stands in a chunk.
+/// An item of a chunk.
 enum Item<'a> {
     Lease(NonZeroU64, &'a Lease),
     Session(u64, &'a Session),
@@ -198,7 +194,7 @@ enum Item<'a> {
 }
 
 impl<'a> Item<'a> {
-    /// The kind of the chunk that it may stand in.
+    /// The kind of chunk that holds it.
     fn kind(&self) -> u8 {
         match self {
             Item::Lease(..) => LEASES,
@@ -220,7 +216,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Writes all but the bytes of the value, and gives those.
+    /// Encodes everything before the value's bytes, and returns those.
     fn put(&self, out: &mut Vec<u8>, level: FeatureLevel) -> &'a [u8] {
         if let Some(owner) = self.owner().filter(|_| level >= FeatureLevel::V2) {
             put_user(out, owner);
@@ -291,9 +287,9 @@ struct Chunks<'a, I: Iterator> {
     items: Peekable<I>,
     /// The kind of the last chunk.
     kind: u8,
-    /// What it had no room for.
+    /// The part of a value that did not fit in it.
     value: &'a [u8],
-    /// A chunk is full from here on.
+    /// The target size of a chunk.
     full_bytes: usize,
 }
 
@@ -331,7 +327,7 @@ impl<'a, I: Iterator<Item = Item<'a>>> Iterator for Chunks<'a, I> {
 pub struct Restore {
     head: Option<Head>,
     store: Store,
-    /// The last key that came.
+    /// The last key read.
     last_key: Bytes,
     /// Every second key of the chunk that is being read, see [`place`](Restore::place).
     later: Vec<(Bytes, Bytes, u64, Life)>,
@@ -348,12 +344,12 @@ struct Head {
     hash: u64,
 }
 
-/// An item whose value has not come whole.
+/// An item whose value is incomplete.
 #[derive(Debug)]
 struct Partial {
     start: Start,
     value: Vec<u8>,
-    /// How much is still to come.
+    /// The number of missing bytes.
     rest: usize,
 }
 
@@ -383,7 +379,7 @@ enum Start {
 }
 
 impl Start {
-    /// The kind of chunks in which the value goes on.
+    /// The kind of chunk in which the value continues.
     fn kind(&self) -> u8 {
         match self {
             Start::CachedReply { .. } => ANSWERS,
@@ -396,12 +392,12 @@ impl Start {
 }
 
 impl Restore {
-    /// Nothing yet.
+    /// Starts a restore.
     pub fn new() -> Restore {
         Restore::default()
     }
 
-    /// Takes the next chunk. Values are copied out of it.
+    /// Adds the next chunk. Values are copied out of it.
     ///
     /// # Errors
     /// [`RestoreError::Malformed`].
@@ -413,17 +409,17 @@ impl Restore {
         })
     }
 
-    /// How many keys have come whole.
+    /// The number of complete keys received.
     pub fn len(&self) -> u64 {
         (self.store.len() + self.later.len()) as u64
     }
 
-    /// Whether none has.
+    /// Whether no complete key has been received.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The state, when all of it has come.
+    /// Verifies and returns the state.
     ///
     /// # Errors
     /// [`RestoreError::Incomplete`], [`RestoreError::Hash`].
@@ -554,9 +550,8 @@ impl Restore {
         Ok(())
     }
 
-    /// Keys in their order would leave all nodes of the map half empty, for a node that is full is split in two halves,
-    /// and nothing comes into the first one any more. So every second key waits for the end of its chunk: it finds its
-    /// place in one of those halves, and fills it.
+    /// Inserting in order would leave every tree node half empty after its split. Every second key is therefore
+    /// deferred to the end of its chunk, where it fills those nodes.
     fn place(&mut self, key: Bytes, value: Bytes, revision: u64, life: Life) {
         if self.is_later {
             self.later.push((key, value, revision, life));
@@ -606,7 +601,7 @@ impl Restore {
         Ok(())
     }
 
-    /// The number of a lease or session: an index of the log behind the last one.
+    /// Reads the id of a lease or session, which must be an applied index above `last`.
     fn next_number(&self, reader: &mut Reader, last: u64) -> Result<NonZeroU64, Malformed> {
         let number = reader.number()?;
         let is_next = last < number && number <= self.store.applied;
@@ -686,7 +681,7 @@ impl Restore {
         }))
     }
 
-    /// Takes the value, or as much of it as is there.
+    /// Reads the part of the value that is in this chunk.
     fn take_value(&mut self, mut partial: Partial, reader: &mut Reader) -> Result<(), Malformed> {
         let part = reader.up_to(partial.rest);
         partial.rest -= part.len();
@@ -702,7 +697,7 @@ impl Restore {
             part
         } else {
             partial.value.extend_from_slice(&part);
-            // Exactly as long as it need be, for it stays.
+            // The value is stored, so drop its spare capacity.
             partial.value.into_boxed_slice().into()
         };
         self.take_item(partial.start, value, reader)
@@ -960,7 +955,7 @@ mod tests {
         );
     }
 
-    /// As above, for what came later.
+    /// The same for the later chunk kinds.
     #[test]
     fn golden_with_leases() {
         let mut store = with(&[("a", 3)]);
@@ -1021,7 +1016,7 @@ mod tests {
         assert_eq!(store.hash(), 2_146_748_682_210_663_808);
         assert_equal(&store, &restore(&whole).unwrap());
 
-        // A reply that spans chunks, whose end comes in chunks of its kind only.
+        // A reply that spans chunks must continue in chunks of the same kind.
         store.apply(4, 300, &seq(3, Bytes::from(vec![7; 300_000])));
         store.apply(5, 300, &seq(4, Bytes::new()));
         let whole = chunks(&store);

@@ -128,8 +128,7 @@ impl Store {
         View::new(self)
     }
 
-    /// A hash of keys, values, revisions, expiries, leases, sessions, tokens, time and cluster id. The applied index is
-    /// no part of it: nodes compare hashes at the same index.
+    /// A hash of the whole replicated state except the applied index. Nodes compare hashes at the same index.
     pub fn hash(&self) -> u64 {
         state_hash(self.sum(), self.time_ms, self.cluster_id)
     }

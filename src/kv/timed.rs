@@ -1,4 +1,4 @@
-//! A table whose entries end at times of their own: leases, sessions, tokens.
+//! A table of entries with deadlines: leases, sessions or tokens.
 //!
 //! - `deadlines` has (deadline, key) for exactly the entries of the map.
 //! - `sum` is the wrapping sum of [`Timed::weight`] over all of them, as in `keyspace`.
@@ -11,9 +11,9 @@ use imbl::OrdSet;
 use super::User;
 use crate::base::tree::{Headed, Tree};
 
-/// What a table holds.
+/// An entry of a table.
 pub(super) trait Timed<K>: Clone {
-    /// When the entry ends, unless something comes before: milliseconds since 1970-01-01 UTC.
+    /// When the entry expires, as Unix time in milliseconds.
     fn deadline_ms(&self) -> u64;
 
     /// What the entry adds to the state's hash.
@@ -22,7 +22,7 @@ pub(super) trait Timed<K>: Clone {
     /// The user who created the entry.
     fn owner<'a>(&'a self, key: &'a K) -> &'a User;
 
-    /// What the entry takes in memory, about, where the table's bound is in bytes.
+    /// The entry's approximate size, for tables that are bounded in bytes.
     fn bytes(&self, _key: &K) -> u64 {
         0
     }
@@ -84,7 +84,7 @@ impl Ledger {
     }
 }
 
-/// The table, and what is counted along with every change to it.
+/// The entries, with their deadline index and totals.
 #[derive(Clone)]
 pub(super) struct Table<K, V> {
     map: Tree<K, V>,
@@ -109,7 +109,7 @@ impl<K: Headed, V: Timed<K>> Table<K, V> {
         self.map.get(key)
     }
 
-    /// Writes an entry, whatever was there.
+    /// Inserts or replaces an entry.
     pub(super) fn put(&mut self, key: K, value: V) {
         let deadline = value.deadline_ms();
         self.count(&key, &value);
@@ -141,7 +141,6 @@ impl<K: Headed, V: Timed<K>> Table<K, V> {
         }
     }
 
-    /// Takes an entry away.
     pub(super) fn remove(&mut self, key: &K) -> Option<V> {
         let old = self.map.remove(key)?;
         self.discount(key, &old);
@@ -149,7 +148,7 @@ impl<K: Headed, V: Timed<K>> Table<K, V> {
         Some(old)
     }
 
-    /// Takes the first entry by (deadline, key) away, if it ends at or before this time.
+    /// Removes the first entry by (deadline, key) if it is due.
     pub(super) fn remove_first_due(&mut self, time_ms: u64) -> bool {
         let due = self.first_due(time_ms);
         due.is_some_and(|key| self.remove(&key).is_some())
@@ -203,7 +202,7 @@ impl<K: Headed, V: Timed<K>> Table<K, V> {
 }
 
 impl<K: Headed, V: Timed<K>> FromIterator<(K, V)> for Table<K, V> {
-    /// All at once, which takes less time than as many `put`s.
+    /// Faster than repeated `put`s.
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Table<K, V> {
         let map: Tree<K, V> = entries.into_iter().collect();
         let mut ledger = Ledger::default();
@@ -220,7 +219,7 @@ impl<K: Headed, V: Timed<K>> FromIterator<(K, V)> for Table<K, V> {
     }
 }
 
-/// The weight of all entries, counted anew.
+/// Recomputes the total weight of the entries.
 pub(super) fn weigh<K: Headed, V: Timed<K>>(map: &Tree<K, V>) -> u64 {
     map.iter()
         .fold(0, |sum, (key, value)| sum.wrapping_add(value.weight(key)))
@@ -228,12 +227,12 @@ pub(super) fn weigh<K: Headed, V: Timed<K>>(map: &Tree<K, V>) -> u64 {
 
 #[cfg(test)]
 impl<K: Headed + std::fmt::Debug, V: Timed<K>> Table<K, V> {
-    /// As if so many bytes more were there.
+    /// Simulates additional memory use.
     pub(super) fn fill(&mut self, bytes: u64) {
         self.ledger.total.bytes += bytes;
     }
 
-    /// Counts everything again and compares.
+    /// Recomputes and checks the index and totals.
     pub(super) fn check(&self) {
         let again: Table<K, V> = self.map.iter().map(|(k, v)| (k.clone(), v.clone())).collect();
         assert_eq!(self.deadlines, again.deadlines);

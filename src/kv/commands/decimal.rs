@@ -1,13 +1,12 @@
-//! The numbers of INCRBYFLOAT: decimals with 17 digits behind the point, added exactly.
+//! The numbers of INCRBYFLOAT: exact decimals with 17 fractional digits.
 //!
-//! Redis adds in the C compiler's `long double` and prints 17 digits behind the point, so that 0.1 and 0.2 make
-//! 0.3. Replicas must agree to the last digit whatever they run on, so here the decimals themselves are added:
-//! the same where Redis shows what a user expects, and without the noise where Redis shows some (1000 and 0.1
-//! make 1000.1, not 1000.09999999999999998). In exchange a number has at most 21 digits before the point.
+//! Redis adds in `long double`, which depends on the platform. Replicas must agree on every digit, so this module adds
+//! decimals instead: 1000 + 0.1 is 1000.1, where Redis prints 1000.09999999999999998. In exchange, a number has at most
+//! 21 integer digits.
 
 use std::fmt;
 
-/// Digits behind the point; what is behind them is rounded away.
+/// The number of fractional digits. Further ones are rounded.
 const PLACES: i64 = 17;
 
 /// Digits before the point, at most.
@@ -23,10 +22,10 @@ const LIMIT: u128 = ONE * 10u128.pow(WHOLE_DIGITS_MAX as u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::kv) struct Decimal(i128);
 
-/// Why a text is no decimal, or a sum is none.
+/// Why parsing or addition failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::kv) enum NoDecimal {
-    /// It is no number.
+    /// Not a number.
     Malformed,
     /// It is infinite.
     Infinite,
@@ -35,7 +34,7 @@ pub(in crate::kv) enum NoDecimal {
 }
 
 impl NoDecimal {
-    /// The sentence for the client, Redis's where it has one.
+    /// The error message, which matches Redis where Redis has one.
     pub(in crate::kv) fn text(self) -> &'static str {
         match self {
             NoDecimal::Malformed => "value is not a valid float",
@@ -48,7 +47,7 @@ impl NoDecimal {
 impl Decimal {
     pub(in crate::kv) const ZERO: Decimal = Decimal(0);
 
-    /// The number in a text as C's `strtold` reads it, but neither blanks in front nor hexadecimal.
+    /// Parses like C's `strtold`, but rejects leading spaces and hexadecimal.
     pub(in crate::kv) fn parse(text: &[u8]) -> Result<Decimal, NoDecimal> {
         let (negative, rest) = match text.split_first() {
             Some((b'-', rest)) => (true, rest),
@@ -71,7 +70,7 @@ impl Decimal {
         if whole.is_empty() && fraction.is_empty() || !digits.clone().all(u8::is_ascii_digit) {
             return Err(NoDecimal::Malformed);
         }
-        // How many of the digits stand before the point.
+        // The number of integer digits.
         let mut point = exponent.saturating_add(whole.len() as i64);
         while digits.clone().next() == Some(&b'0') {
             digits.next();
@@ -96,7 +95,7 @@ fn in_range(units: i128) -> Result<Decimal, NoDecimal> {
     }
 }
 
-/// No exponent, no zeros at the end, no zero with a minus: what Redis stores.
+/// Formats like Redis: no exponent, trailing zeros or negative zero.
 impl fmt::Display for Decimal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (sign, units) = (if self.0 < 0 { "-" } else { "" }, self.0.unsigned_abs());
@@ -109,7 +108,7 @@ impl fmt::Display for Decimal {
     }
 }
 
-/// The digits, of which the first is no zero and `point` stand before the point, in units of 10^-17.
+/// Converts digits without leading zeros, of which `point` are integer digits, to units of 10^-17.
 fn count_units(mut digits: impl Iterator<Item = u128> + Clone, point: i64) -> Result<u128, NoDecimal> {
     if digits.clone().next().is_none() {
         return Ok(0);
@@ -127,7 +126,7 @@ fn count_units(mut digits: impl Iterator<Item = u128> + Clone, point: i64) -> Re
     Ok(units + u128::from(digits.next() >= Some(5)))
 }
 
-/// A sign and digits; one that no 64 bits hold is as good as the largest that they do.
+/// Parses a sign and digits, saturating on overflow.
 fn parse_exponent(text: &[u8]) -> Result<i64, NoDecimal> {
     let (negative, digits) = match text.split_first() {
         Some((b'-', digits)) => (true, digits),
@@ -145,7 +144,7 @@ fn parse_exponent(text: &[u8]) -> Result<i64, NoDecimal> {
     Ok(if negative { -number } else { number })
 }
 
-/// What is before the first such byte, and behind it if there is one.
+/// Splits around the first matching byte, if there is one.
 fn split_at_byte(text: &[u8], is_it: impl Fn(u8) -> bool) -> (&[u8], Option<&[u8]>) {
     let mut parts = text.splitn(2, |byte| is_it(*byte));
     (parts.next().unwrap_or_default(), parts.next())

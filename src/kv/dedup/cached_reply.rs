@@ -206,7 +206,7 @@ mod tests {
         assert_ne!(weight(list("no", 1)), weight(list("no", 2)));
     }
 
-    /// Whatever the leader thought of it: the values may have come meanwhile, or within the transaction.
+    /// The leader's check is not enough: values can grow after it, or within the transaction.
     #[test]
     fn long_answers_are_neither_done_nor_remembered() {
         let mut store = Store::new();

@@ -37,7 +37,7 @@ pub(in crate::kv) struct Session {
     pub(in crate::kv) owner: User,
     /// The highest sequence number seen; 0 before the first.
     newest: u64,
-    /// Of numbers above `newest` - [`SEQ_WINDOW`].
+    /// The replies for sequence numbers above `newest` - [`SEQ_WINDOW`].
     answers: Tree<u64, CachedReply>,
     /// The wrapping sum of the cached replies' weights, and the sum of their sizes.
     sum: u64,

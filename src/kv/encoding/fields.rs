@@ -1,18 +1,18 @@
-//! Numbers and byte strings, written in one way only and read without trust.
+//! The canonical encoding of numbers and byte strings, and a reader for untrusted input.
 
 use bytes::Bytes;
 
-/// Bytes that are no encoding: cut short, unknown, or not the one way to write what they mean.
+/// A decoding error: the input is truncated, unknown or not canonical.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed at byte {offset}: {reason}")]
 pub struct Malformed {
-    /// Where in the bytes.
+    /// The byte offset of the error.
     pub offset: usize,
     /// What is wrong there.
     pub reason: &'static str,
 }
 
-/// Seven bits a byte, lowest first; the top bit says that more follow.
+/// Writes a varint (unsigned LEB128).
 pub(in crate::kv) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -38,10 +38,10 @@ const LIST_MAX_ITEMS: u64 = 1 << 20;
 /// The largest transaction that a client can send fits: 4 Mi watched keys take 160 MiB.
 const LISTS_MAX_BYTES: usize = 192 << 20;
 
-/// Takes fields off the front; byte strings are slices of the input.
+/// Reads fields in order. Byte strings are slices of the input.
 pub(in crate::kv) struct Reader {
     input: Bytes,
-    /// What was taken ends here. A place and not a shorter `Bytes`, for cutting one counts references.
+    /// The read offset. Slicing the input instead would update its reference count.
     at: usize,
     /// How much memory further lists may take, if that is limited.
     list_budget_bytes: Option<usize>,
@@ -77,7 +77,7 @@ impl Reader {
         self.input.get(self.at..).unwrap_or_default()
     }
 
-    /// The next bytes, of which there must be so many.
+    /// Consumes `length` bytes, which the caller has checked to exist.
     fn take(&mut self, length: usize) -> Bytes {
         let start = self.at;
         self.at += length;
@@ -107,7 +107,7 @@ impl Reader {
         }
     }
 
-    /// The byte so far ahead, which stays.
+    /// Returns the byte at this distance without consuming it.
     pub(in crate::kv) fn peek(&self, ahead: usize) -> Option<u8> {
         self.rest().get(ahead).copied()
     }
@@ -163,8 +163,7 @@ impl Reader {
         Ok(array)
     }
 
-    /// A count and as many items. Memory grows with what is read, not with the count: each item takes at
-    /// least one byte.
+    /// Reads a count and its items. Allocates for the items actually read, not for the declared count.
     pub(in crate::kv) fn list<T>(
         &mut self,
         item: impl FnMut(&mut Reader) -> Result<T, Malformed>,
@@ -192,7 +191,7 @@ impl Reader {
         (0..count).map(|_| item(self)).collect()
     }
 
-    /// As many bytes as are there, at most so many.
+    /// Consumes up to `length` bytes.
     pub(in crate::kv) fn up_to(&mut self, length: usize) -> Bytes {
         self.take(length.min(self.rest().len()))
     }

@@ -6,12 +6,11 @@
 //! reply    1 │ tag │ fields            between nodes: the leader's answer
 //! ```
 //!
-//! The 1 is the version of that form, one byte; the time is in milliseconds since 1970-01-01 UTC. Numbers are
-//! varints (signed ones zigzag), byte strings and lists come after their length, choices are tags of one
-//! byte. The command within an entry is the command as it is passed on.
+//! The 1 is the format version; the time is Unix time in milliseconds. Numbers are varints (zigzag if signed), byte
+//! strings and lists are length-prefixed, and variants have one-byte tags.
 //!
-//! Bytes have one meaning and each value one encoding: what decodes, encodes to the same bytes. Decoding
-//! copies nothing but texts, does not panic, and takes memory in proportion to the bytes that are there.
+//! The encoding is canonical: whatever decodes, encodes to the same bytes. Decoding copies only texts, never panics,
+//! and allocates in proportion to the input.
 //!
 //! A log outlives the program that wrote it. Tags and fields are never reused or reordered: a command that
 //! changes its meaning gets a new tag, a new layout a new version, and the golden test below stays.
@@ -126,7 +125,7 @@ pub fn encode_command(command: &Command) -> Bytes {
 /// The command in these bytes; keys and values are slices of them.
 ///
 /// # Errors
-/// For all bytes that [`encode_command`] does not make.
+/// If the input is not an output of [`encode_command`].
 pub fn decode_command(input: Bytes) -> Result<Command, Malformed> {
     let mut reader = Reader::new(input);
     let command = command(&mut reader)?;

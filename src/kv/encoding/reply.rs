@@ -1,4 +1,4 @@
-//! Replies, as the leader hands them back to the follower that passed a command on.
+//! Encodes the leader's replies to forwarded commands.
 
 use bytes::Bytes;
 
@@ -70,13 +70,13 @@ fn put_reply(out: &mut Vec<u8>, reply: &Reply, depth: u32) {
 fn put_error(out: &mut Vec<u8>, code: Code, text: &str) {
     let number = Code::ALL.iter().position(|other| *other == code);
     out.push(ERROR);
-    // All codes are in ALL, a test says; the code that promises nothing stands in for one that were not.
+    // A test checks that ALL is complete. The fallback is the only code that promises nothing.
     let number = number.unwrap_or(UNKNOWN_RESULT_NUMBER);
     put_number(out, number as u64);
     put_bytes(out, text.as_bytes());
 }
 
-/// The place of `UnknownResult` in [`Code::ALL`].
+/// The index of `UnknownResult` in [`Code::ALL`].
 const UNKNOWN_RESULT_NUMBER: usize = 13;
 
 fn reply(reader: &mut Reader, depth: u32) -> Result<Reply, Malformed> {

@@ -1,12 +1,12 @@
-//! The events of a history as they lie in memory: one behind the other in pages, so that to record a change costs
-//! little more than to copy it, and to forget it nothing. A page has all events of its revisions.
+//! Packs a history's events into pages, so that recording one is a copy and old ones are dropped a page at a time. A
+//! revision never spans pages.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use triomphe::Arc;
 
-/// A page is full with so many bytes; one revision may be larger.
+/// The size at which a page is full. A single revision may exceed it.
 const PAGE_BYTES: usize = 64 << 10;
 
 /// An event of the history.
@@ -19,7 +19,7 @@ pub struct Recorded<'a> {
     pub(super) kind: Kind<'a>,
 }
 
-/// What became of the key.
+/// The kind of change.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kind<'a> {
     Set(&'a [u8]),
@@ -46,7 +46,7 @@ impl Recorded<'_> {
         matches!(self.kind, Kind::Delete | Kind::Expire)
     }
 
-    /// What it takes.
+    /// Its size in memory.
     pub(super) fn bytes(&self) -> usize {
         self.key.len() + self.kind.value_len() + size_of::<Place>()
     }
@@ -56,7 +56,7 @@ impl Recorded<'_> {
 #[derive(Clone, Copy, Debug)]
 struct Place {
     revision: u64,
-    /// Where its key begins in `text`, and where what follows the key does.
+    /// The offsets in `text` at which its key starts and ends.
     key: usize,
     after_key: usize,
     what: What,
@@ -64,9 +64,9 @@ struct Place {
 
 #[derive(Clone, Copy, Debug)]
 enum What {
-    /// The value lies behind the key.
+    /// The value follows the key.
     Set,
-    /// It is the one with this number in `large`.
+    /// With the value's index in `large`.
     SetLarge(usize),
     Collection,
     Delete,
@@ -138,7 +138,7 @@ impl Page {
         self.places.last().map_or(0, |place| place.revision)
     }
 
-    /// An empty page in the memory of this one, unless that is much larger than usual.
+    /// Clears the page for reuse. An oversized allocation is dropped.
     fn recycled(mut self) -> Page {
         if self.bytes > 2 * PAGE_BYTES {
             return Page::default();
@@ -170,17 +170,17 @@ impl Pages {
         self.end
     }
 
-    /// The number of the first event that is here, or of the next one.
+    /// The number of the oldest retained event, or of the next one if there is none.
     pub(super) fn first(&self) -> u64 {
         self.pages.front().map_or(self.end, |page| page.first)
     }
 
-    /// What all events take, and the values that they share.
+    /// The size of all events, including shared values.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Appends an event: to the last page while there is room, or if it has others of this revision.
+    /// Appends an event. A new page starts only when the last one is full and the revision changes.
     pub(super) fn push(&mut self, event: Recorded<'_>) {
         let takes = |page: &Arc<Page>| page.bytes < PAGE_BYTES || page.last_revision() == event.revision;
         if !self.pages.back().is_some_and(takes) {
@@ -195,7 +195,7 @@ impl Pages {
         }
     }
 
-    /// Drops the first page if more than so many events or bytes come after it. The last revision that is gone.
+    /// Drops the first page if the others exceed either bound. Returns the last dropped revision.
     pub(super) fn drop_first(&mut self, events: usize, bytes: usize) -> Option<u64> {
         let first = self.pages.front()?;
         if self.end - first.end() < events as u64 && self.bytes - first.bytes < bytes {
@@ -208,7 +208,7 @@ impl Pages {
         Some(last)
     }
 
-    /// Drops all events, and leaves out a number: no cursor from before fits then.
+    /// Drops all events and skips a sequence number, which invalidates older cursors.
     pub(super) fn begin_anew(&mut self) {
         *self = Pages {
             end: self.end + 1,
@@ -228,7 +228,7 @@ impl Pages {
         page.first + place as u64
     }
 
-    /// The events from this number on as far as they are here, each with its own.
+    /// The retained events from this number on, with their numbers.
     pub(super) fn since(&self, number: u64) -> impl Iterator<Item = (u64, Recorded<'_>)> {
         let page = self.pages.partition_point(|page| page.end() <= number);
         let pages = self.pages.range(page..);

@@ -1,4 +1,4 @@
-//! What a history shows: every kind of change, in pieces, from anywhere, and never with a gap.
+//! A history returns every kind of change, from any position and without gaps.
 
 use std::collections::BTreeMap;
 
@@ -129,12 +129,12 @@ fn what_is_not_kept_is_refused_and_never_skipped() {
     assert!(world.history.cursor(Some(oldest - 1)).is_err());
     let first = world.read(&mut world.history.cursor(Some(oldest)).unwrap(), "");
     assert_eq!(first.first().map(Event::revision), Some(oldest + 1));
-    // Whoever knows that nothing of it concerned him may go on.
+    // A reader that missed no matching event can continue.
     idle.skip_to(world.history.end(), world.history.newest() + 1);
     assert!(world.read(&mut idle, "").is_empty());
 }
 
-/// Nobody can read it before the next entry comes.
+/// No reader could read it before the next entry is applied.
 #[test]
 fn a_revision_that_is_larger_than_the_history_can_be_read_for_a_while() {
     let mut world = World::new();
@@ -189,7 +189,7 @@ fn a_flushall_of_more_than_is_kept_begins_a_new_history() {
     assert_eq!(world.all(2, ""), "[3 set a 1]");
 }
 
-/// There is nothing to be shown of it, and so nothing that could be in the way of what was before.
+/// It has no events, so it must not displace earlier ones.
 #[test]
 fn a_flushall_of_nothing_hides_nothing() {
     let mut world = World::new();
@@ -215,7 +215,7 @@ fn a_jump_of_the_state_begins_a_new_history() {
     assert!(world.history.cursor(Some(5)).is_err() && world.history.cursor(Some(6)).is_ok());
 }
 
-/// A reader that keeps a map of its own by what it is shown.
+/// A reader that builds its own map from the events.
 struct Reader {
     prefix: &'static str,
     cursor: Cursor,

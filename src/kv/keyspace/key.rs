@@ -1,7 +1,7 @@
-//! A key as the map holds it: small, and for most keys without a pointer to follow.
+//! The map's key type, which stores short keys inline.
 //!
-//! Comparing keys is what a lookup spends its time on; a key inside the tree's node costs no cache miss of
-//! its own and no allocation, which makes the map about twice as fast as with a pointer for each key.
+//! Lookups spend their time comparing keys. An inline key needs no allocation and causes no extra cache miss, which
+//! makes the map about twice as fast.
 
 use std::fmt;
 use std::sync::Arc;
@@ -47,10 +47,10 @@ impl Key {
     }
 }
 
-/// Numbers that are ordered as the keys are; comparing them takes a few instructions, and comparing slices a call. The
-/// zeroes behind a key are less than what a longer key has there, or the same, and then the lengths decide.
+/// Integers with the same order as the keys, which compare faster than slices. Zero padding never exceeds the bytes of
+/// a longer key, and the length breaks ties.
 fn rank(inline: &Inline) -> (u128, u64) {
-    // Both have a byte in common.
+    // The two parts overlap by one byte.
     let (most, rest) = (inline.first_chunk().copied(), inline.last_chunk().copied());
     (
         most.map_or(0, u128::from_be_bytes),
@@ -63,7 +63,7 @@ impl Headed for Key {
     fn head(&self, from: usize) -> u64 {
         match &self.0 {
             Repr::Inline([text @ .., _]) => {
-                // Two pieces that have some bytes in common: together they are the text.
+                // Two overlapping parts cover the text.
                 let (piece, from) = match from.checked_sub(INLINE_MAX - 16) {
                     Some(from) => (text.last_chunk(), from),
                     None => (text.first_chunk(), from),
@@ -181,7 +181,7 @@ mod tests {
             assert_eq!(a.common(&b, 64), one.min(two));
             assert_eq!(a.common(&b, 5), one.min(two).min(5));
             for at in 0..two {
-                // A zero, as behind the end of a short key.
+                // A zero, like the padding of a short key.
                 let mut other = text;
                 other[at] = 0;
                 assert_eq!(

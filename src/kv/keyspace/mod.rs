@@ -1,10 +1,9 @@
-//! The ordered map of keys, and what is counted along with every change to it: bytes, expiries, the hash.
+//! The ordered map of keys, with its size, indexes and hash.
 //!
 //! - `bytes` is the sum of the lengths of all keys and of [`Value::bytes`].
 //! - `expiries` has (expiry, key) for exactly the keys that have an expiry.
-//! - `leased` has exactly the keys that hang on a lease, by lease; no lease without keys.
-//! - `sum` is the wrapping sum of [`Record::weight`] over all keys. A sum, so that one change costs one
-//!   subtraction and one addition and the order of the changes leaves no trace.
+//! - `leased` has exactly the keys attached to each lease, and no empty sets.
+//! - `sum` is the wrapping sum of all [`Record::weight`]s, so it is updated in O(1) and independent of order.
 
 mod collections;
 pub(super) mod key;
@@ -25,47 +24,43 @@ use crate::base::tree::{Tree, fetch};
 use key::Key;
 use value::{Value, string_digest};
 
-/// A value shorter than this is copied out of the entry it came in. A slice would keep its whole buffer
-/// alive, which may be a frame of many entries: a store of small values could hold hundreds of times its
-/// own size. From here on the copy would cost more than is lost.
+/// A shorter value is copied out of its entry. A slice would keep a whole frame of entries alive, so small values could
+/// retain hundreds of times their size.
 pub(super) const COPY_BELOW_BYTES: usize = 64 << 10;
 
-/// What the map holds for a key.
+/// A key's value and metadata.
 #[derive(Clone, Debug)]
 pub(super) struct Record {
     pub(super) value: Value,
     /// The index of the last write, at least 1.
     pub(super) revision: u64,
-    /// How long the key stays.
     pub(super) life: Life,
     /// A hash of key and value, kept so that deleting a large value needs no second pass over it.
     pub(super) digest: u64,
 }
 
-/// What ends a key, whichever comes first; without either it stays.
+/// A key is removed at its expiry or with its lease, whichever comes first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Life {
-    /// When the key goes: milliseconds since 1970-01-01 UTC.
+    /// Unix time in milliseconds.
     pub(super) expiry: Option<NonZeroU64>,
-    /// The lease with which it goes.
     pub(super) lease: Option<NonZeroU64>,
 }
 
 impl Life {
-    /// Until this time, or for good.
+    /// A lifetime without a lease.
     pub(super) fn until(expiry: Option<NonZeroU64>) -> Life {
         Life { expiry, lease: None }
     }
 }
 
 impl Record {
-    /// Whether the key is gone at this time, though nothing may have removed it yet. A lease that is due does not
-    /// make it so: it may still be renewed.
+    /// Whether the expiry has passed. An overdue lease does not count, since it may still be renewed.
     pub(super) fn is_expired(&self, time_ms: u64) -> bool {
         self.life.expiry.is_some_and(|at| at.get() <= time_ms)
     }
 
-    /// Something of each cache line that the record lies in.
+    /// Reads from each cache line of the record, to prefetch it.
     fn sample(&self) -> u64 {
         self.value.string().map_or(0, Bytes::len) as u64
             ^ self.revision
@@ -73,7 +68,7 @@ impl Record {
             ^ self.life.lease.map_or(0, NonZeroU64::get)
     }
 
-    /// The same of the first part of its value.
+    /// Prefetches the start of the value.
     fn sample_value(&self) -> u64 {
         let Some(value) = self.value.string() else {
             return 0;
@@ -105,11 +100,11 @@ pub(super) fn hash_words<const N: usize>(words: [u64; N]) -> u64 {
 /// A map of fewer keys is in the processor's caches anyway.
 pub(super) const COLD_FROM: usize = 1000;
 
-/// What a processor fetches at once, and how often it does for a value: the rest of a long one it asks for by itself.
+/// The size of a cache line, and the lines prefetched per value. The hardware prefetches the rest.
 const LINE_BYTES: usize = 64;
 const LINES_MAX: usize = 8;
 
-/// To take a key away takes about as long as to write a value of so many bytes.
+/// The cost of removing a key, as an equivalent number of written bytes.
 const TAKEN_AS_BYTES: u64 = 2048;
 
 /// The same for visiting a key in a scan.
@@ -125,9 +120,9 @@ pub(super) struct Keyspace {
     sum: u64,
     /// See [`Store::written_bytes`](super::Store::written_bytes).
     written_bytes: u64,
-    /// How many keys were taken away because their time was up, since this was made.
+    /// The number of keys that have expired since this keyspace was created.
     expired: u64,
-    /// What was done since the last entry.
+    /// The changes of the current entry.
     changes: Changes,
     outbox: Outbox,
     collections: usize,
@@ -139,8 +134,8 @@ impl Keyspace {
         self.map.get(&Key::new(key))
     }
 
-    /// The records of several keys, or of the first ones. They are looked for together, and then they and the first
-    /// part of their values are in the processor's caches: to wait for all takes not much longer than for one.
+    /// Looks up at most [`LOOKUP_BATCH_SIZE`] keys together, so that their cache misses overlap, and prefetches the
+    /// values.
     pub(super) fn get_many<'k>(
         &self,
         keys: impl Iterator<Item = &'k Bytes>,
@@ -155,15 +150,14 @@ impl Keyspace {
         records
     }
 
-    /// Writes a key, whatever was there.
+    /// Inserts or overwrites a key.
     pub(super) fn put(&mut self, key: &[u8], value: &Bytes, revision: u64, life: Life) {
         let key = Key::new(key);
         self.changes.set(key.clone(), value);
         self.place(key, value, compact, revision, life);
     }
 
-    /// Writes a key of a state that is read from somewhere: that is no change. The record keeps nothing of the buffer
-    /// that `value` is a slice of.
+    /// Inserts a key from a snapshot, without recording a change or retaining the chunk's buffer.
     pub(super) fn restore(&mut self, key: &[u8], value: &Bytes, revision: u64, life: Life) {
         let own = |value: &Bytes| {
             if value.len() >= COPY_BELOW_BYTES && value.is_unique() {
@@ -175,7 +169,7 @@ impl Keyspace {
         self.place(Key::new(key), value, own, revision, life);
     }
 
-    /// `own` makes the value that is kept of the one that came.
+    /// `own` converts the value into the one to store.
     fn place(
         &mut self,
         key: Key,
@@ -222,7 +216,7 @@ impl Keyspace {
         self.index_life(&key, old_life, life);
     }
 
-    /// Gives a key another expiry, and leaves its lease; nothing if the key is absent.
+    /// Sets the expiry of an existing key, keeping its lease.
     pub(super) fn set_expiry(&mut self, key: &[u8], revision: u64, expiry: Option<NonZeroU64>) {
         let key = Key::new(key);
         let Some(record) = self.map.get_mut(&key) else {
@@ -240,7 +234,7 @@ impl Keyspace {
         self.index_life(&key, old_life, life);
     }
 
-    /// Takes a key away and gives its value.
+    /// Removes a key and returns its value.
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<Value> {
         let key = Key::new(key);
         let value = self.take(&key)?;
@@ -248,7 +242,7 @@ impl Keyspace {
         Some(value)
     }
 
-    /// Takes a key away because its time is up.
+    /// Removes an expired key.
     pub(super) fn expire(&mut self, key: &[u8]) {
         let key = Key::new(key);
         if self.take(&key).is_some() {
@@ -258,7 +252,7 @@ impl Keyspace {
         }
     }
 
-    /// Takes all keys away and gives them.
+    /// Removes and returns all keys.
     pub(super) fn clear(&mut self) -> Keyspace {
         let mut changes = std::mem::take(&mut self.changes);
         changes.clear(self.map.clone());
@@ -302,12 +296,11 @@ impl Keyspace {
         }
     }
 
-    /// The keys that hang on this lease, in their order.
+    /// The keys attached to this lease, in order.
     pub(super) fn leased(&self, lease: NonZeroU64) -> impl Iterator<Item = &Key> {
         self.leased.get(&lease).into_iter().flatten()
     }
 
-    /// How many they are.
     pub(super) fn leased_len(&self, lease: NonZeroU64) -> usize {
         self.leased.get(&lease).map_or(0, OrdSet::len)
     }
@@ -316,7 +309,7 @@ impl Keyspace {
         self.expiries.get_min().map(|(at, _)| at.get())
     }
 
-    /// What was done since the last entry.
+    /// The changes of the current entry.
     pub(super) fn changes(&mut self) -> &mut Changes {
         &mut self.changes
     }
@@ -386,8 +379,8 @@ impl Keyspace {
     }
 }
 
-/// The new value in the memory of the old one, if it has the same length, is short, and nobody else reads it: values of
-/// one key are often alike, and memory that was just freed is seldom what is given out next.
+/// Reuses the old value's allocation if it is short, unshared and of the same length. That is common, and a new
+/// allocation would rarely be in the CPU cache.
 fn overwrite(old: Bytes, value: &Bytes) -> Option<Bytes> {
     if old.len() != value.len() || value.len() >= COPY_BELOW_BYTES {
         return None;
@@ -407,7 +400,7 @@ fn compact(value: &Bytes) -> Bytes {
 
 #[cfg(test)]
 impl Keyspace {
-    /// Counts everything again and compares.
+    /// Recomputes and checks the counters and indexes.
     pub(super) fn check(&self) {
         let mut again = Keyspace::default();
         for (key, record) in &self.map {

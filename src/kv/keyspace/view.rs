@@ -1,4 +1,4 @@
-//! Reads of many keys, on a copy, so that writes go on meanwhile.
+//! Point-in-time copies, on which long reads run without blocking writes.
 
 mod pinned;
 
@@ -21,8 +21,8 @@ use crate::kv::store::state_hash;
 use crate::kv::timed::{Timed, weigh};
 use crate::kv::{FeatureLevel, Scan, Store, ValueType};
 
-/// An O(1) copy of all keys as they were when one entry had been applied. It holds on to what was overwritten
-/// since; drop it when done, and a big one where nobody waits.
+/// An O(1) copy of the state after one entry. It keeps overwritten data alive, so drop it promptly, and drop a large
+/// one in the background.
 #[derive(Clone)]
 pub struct View {
     map: Tree<Key, Record>,
@@ -57,8 +57,8 @@ impl View {
         }
     }
 
-    /// The keys of a scan with their values, in byte order, without those that have expired by the view's
-    /// time. Lazy: a key costs its time when the iterator comes to it. A collection appears as an empty value.
+    /// Lazily iterates over the unexpired keys of a scan and their values, in byte order. A collection appears as an
+    /// empty value.
     pub fn scan<'a>(&'a self, scan: &Scan) -> impl Iterator<Item = (Bytes, Bytes)> + use<'a> {
         let limit = scan.limit.map_or(usize::MAX, to_usize);
         self.records(scan)
@@ -72,10 +72,9 @@ impl View {
             .take(limit)
     }
 
-    /// Walks a piece of a scan: shows each key and value to `visit` until that answers `false`, or after
-    /// `keys_max` keys, at least one (expired ones are not shown but counted, for they cost time too). Gives
-    /// what is left to scan; `None` when nothing is. O(log n) to start with, so pieces may be small.
-    /// A collection appears as an empty value.
+    /// Calls `visit` for each key and value until it returns `false` or `keys_max` keys (at least one) were scanned.
+    /// Expired keys are skipped but counted. Returns the rest of the scan, if any; resuming costs O(log n). A
+    /// collection appears as an empty value.
     pub fn visit(
         &self,
         scan: &Scan,
@@ -137,7 +136,7 @@ impl View {
         self.time_ms
     }
 
-    /// The index of the last entry that the view shows the effect of.
+    /// The index of the last applied entry.
     pub fn applied(&self) -> u64 {
         self.applied
     }
@@ -171,8 +170,7 @@ impl View {
         self.hash
     }
 
-    /// The hash counted anew from every byte; another one than [`View::hash`] means that memory or this
-    /// program is broken. Takes as long as reading all values.
+    /// Recomputes the hash from every byte. A difference from [`View::hash`] indicates memory corruption or a bug.
     pub fn recompute_hash(&self) -> u64 {
         let mut sum = weigh(&self.leases)
             .wrapping_add(weigh(&self.tokens))
@@ -222,12 +220,12 @@ impl View {
         self.has_collections
     }
 
-    /// All leases by their numbers.
+    /// All leases by id.
     pub(in crate::kv) fn leases(&self) -> &Tree<NonZeroU64, Lease> {
         &self.leases
     }
 
-    /// All sessions by their numbers.
+    /// All sessions by id.
     pub(in crate::kv) fn sessions(&self) -> &Tree<u64, Session> {
         &self.sessions
     }
@@ -259,8 +257,7 @@ impl fmt::Debug for View {
     }
 }
 
-/// The first key behind all those that begin with `prefix`; `None` where there is none, because it is empty
-/// or only of bytes 255.
+/// The exclusive upper bound of the keys with this prefix, or `None` if it is empty or all bytes are 255.
 pub fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte < 255)?;
     let mut end = prefix.get(..=last)?.to_vec();

@@ -13,9 +13,9 @@ pub enum Command {
         key: Bytes,
         /// Its new value.
         value: Bytes,
-        /// When to write at all.
+        /// The condition for writing.
         condition: Condition,
-        /// What becomes of the key's expiry.
+        /// The effect on the key's expiry.
         expiry: SetExpiry,
         /// What to return.
         answer: SetAnswer,
@@ -67,12 +67,12 @@ pub enum Command {
     },
     /// MSET: returns `Ok`.
     MultiSet {
-        /// Keys and values; of a key named twice the last value stays.
+        /// Keys and values. For a duplicate key, the last value wins.
         pairs: Vec<(Bytes, Bytes)>,
     },
     /// MSETNX: returns 1, or 0 and writes nothing when one of the keys is there.
     MultiSetIfAbsent {
-        /// Keys and values; of a key named twice the last value stays.
+        /// Keys and values. For a duplicate key, the last value wins.
         pairs: Vec<(Bytes, Bytes)>,
     },
     /// SETRANGE: returns the new length. The expiry is kept.
@@ -81,11 +81,10 @@ pub enum Command {
         key: Bytes,
         /// The byte offset to write at. A gap before it is filled with zeros.
         offset: u64,
-        /// What to write over what is there.
+        /// The bytes to write at the offset.
         value: Bytes,
     },
-    /// RENAME: returns `Ok`; RENAMENX: 1, or 0 where `to` is there. An error if there is no `from`. Expiry and
-    /// lease go along.
+    /// RENAME: returns `Ok`; RENAMENX: 1, or 0 if `to` exists. Fails if `from` is absent. Keeps the expiry and lease.
     Rename {
         /// The old name.
         from: Bytes,
@@ -94,14 +93,14 @@ pub enum Command {
         /// Whether it is RENAMENX.
         if_absent: bool,
     },
-    /// COPY: returns 1, or 0 where there is no `from`, or `to` is there and is not to be replaced. The copy has the
-    /// same expiry and no lease.
+    /// COPY: returns 1, or 0 if `from` is absent or `to` exists without `replace`. The copy has the same expiry and no
+    /// lease.
     Copy {
-        /// The key that is read.
+        /// The source key.
         from: Bytes,
-        /// Another key, which is written.
+        /// The destination key.
         to: Bytes,
-        /// Whether to write over a `to` that is there.
+        /// Whether to overwrite an existing `to`.
         replace: bool,
     },
     /// EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT: returns 1 if the expiry was set (or the key deleted, because
@@ -211,7 +210,7 @@ pub enum Condition {
     Always,
     /// NX: if the key is absent.
     IfAbsent,
-    /// XX: if the key is there.
+    /// XX: if the key exists.
     IfPresent,
     /// IFEQ: if the key has this value.
     IfEqual(Bytes),
@@ -270,11 +269,11 @@ pub enum Query {
     Get(Bytes),
     /// MGET: a list of values and `Nil`s.
     MultiGet(Vec<Bytes>),
-    /// EXISTS: how many are there; a key named twice counts twice.
+    /// EXISTS: the number of keys that exist; a key named twice counts twice.
     Exists(Vec<Bytes>),
     /// STRLEN: the length in bytes, 0 if absent.
     Length(Bytes),
-    /// TYPE: the text `string` or `none`.
+    /// TYPE: the name of the value's type, or `none`.
     Type(Bytes),
     /// TTL and PTTL: what is left in the given unit; -1 without expiry, -2 if absent.
     TimeToLive {

@@ -1,4 +1,4 @@
-//! Fuzz target: a snapshot of anything.
+//! The fuzz target for snapshots.
 
 use bytes::Bytes;
 
@@ -7,8 +7,8 @@ use crate::base::fuzzing::parts;
 use crate::kv::fuzzing::same_from_snapshot;
 use crate::kv::{Command, FeatureLevel, LogEntry};
 
-/// Any parts as the chunks of a snapshot. The head, whose hashes guessing does not get past, is made for what came; and
-/// a state that is taken in is one that the store can go on with.
+/// Restores the parts as chunks, then checks that the state is usable. The head is synthesized, because a fuzzer cannot
+/// guess its hashes.
 pub fn chunks(data: &[u8]) {
     let mut restore = Restore::new();
     if let Some(first) = parts(data).next() {

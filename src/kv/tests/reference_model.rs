@@ -27,10 +27,10 @@ struct Session {
 #[derive(Clone, Default)]
 struct Model {
     rows: BTreeMap<Vec<u8>, Row>,
-    /// Lives and deadlines.
+    /// TTLs and deadlines.
     leases: BTreeMap<u64, (i64, i64)>,
     sessions: BTreeMap<u64, Session>,
-    /// Until when they are remembered, and what was done and answered.
+    /// Each token's deadline, command and reply.
     tokens: BTreeMap<(Vec<u8>, User), (i64, Command, Reply)>,
     /// The user of the entry being applied, if it names one.
     user: Option<User>,
@@ -443,7 +443,7 @@ impl Model {
         Reply::Integer(count)
     }
 
-    /// The row, unless it has expired; then it goes.
+    /// Returns the row, after removing it if it has expired.
     fn row(&mut self, key: &[u8]) -> Option<Row> {
         let row = self.rows.get(key).cloned()?;
         if row.expiry.is_some_and(|at| at <= self.time) {
@@ -459,7 +459,7 @@ impl Model {
         row
     }
 
-    /// Writes a value and leaves what ends the key.
+    /// Writes a value, keeping the expiry and lease.
     fn write_on(&mut self, key: &[u8], value: &[u8], row: Option<Row>) {
         let (expiry, lease) = row.map_or((None, None), |row| (row.expiry, row.lease));
         self.write(key, value, expiry, lease);
@@ -565,7 +565,7 @@ fn no_lease(id: u64) -> Reply {
     Reply::error(Code::Err, text)
 }
 
-/// A number without exponent, in units of the 17th digit behind the point.
+/// Parses a number without an exponent, in units of 10^-17.
 fn float(text: &[u8]) -> Result<i128, &'static str> {
     let invalid = "value is not a valid float";
     let text = std::str::from_utf8(text).map_err(|_| invalid)?;
@@ -634,13 +634,13 @@ fn any_moment(rng: &mut Rng, now_ms: u64) -> Moment {
     }
 }
 
-/// Some command, about a dozen keys and at some time around `now_ms`; often one that has a token or a number.
+/// A random command on one of a dozen keys, with times near `now_ms`, often under `ONCE` or `SEQ`.
 pub(in crate::kv) fn any_command(rng: &mut Rng, now_ms: u64) -> Command {
     let command = any_plain_command(rng, now_ms);
     if !command.may_be_wrapped() {
         return command;
     }
-    // The same command comes again only if it is a small one.
+    // Only simple commands are likely to repeat.
     let command = Box::new(if rng.one_in(2) {
         command
     } else {
@@ -796,7 +796,7 @@ fn any_transaction(rng: &mut Rng, now_ms: u64) -> Command {
             continue;
         }
         let command = any_command(rng, now_ms);
-        // A key that no command may have is an error of the whole.
+        // An invalid key fails the whole transaction.
         if command.may_be_step()
             && (command.keys().all(|key| (1..=4096).contains(&key.len())) || rng.one_in(8))
         {
@@ -874,7 +874,7 @@ fn run(seed: u64, steps: u64) {
         let expected = model.apply(index, time_ms, &command);
         assert_eq!(reply, expected, "seed {seed}, index {index}, {command:?}");
         assert!(store.bytes() <= bytes + growth);
-        // Unless it met an expired key, which it took away, or is remembered.
+        // Unless it removed an expired key or cached its reply.
         let is_remembered = matches!(command, Command::Once { .. } | Command::Seq { .. });
         if matches!(reply, Reply::Error(_)) && !is_remembered && store.expiring_len() == expiring {
             assert_eq!(store.sum(), sum, "an error changes nothing: {command:?}");

@@ -35,7 +35,7 @@ operations! {
 /// One step of SCAN.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ScanStep {
-    /// Where the step before ended; 0 is the start.
+    /// Where the previous step ended; 0 is the start.
     pub(crate) cursor: u64,
     /// Only keys that match.
     pub(crate) pattern: Option<Bytes>,
