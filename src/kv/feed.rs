@@ -31,7 +31,7 @@ pub const EVENTS_MAX: usize = 100_000;
 pub const HISTORY_MAX_BYTES: usize = 16 << 20;
 
 /// The maximum number of events scanned per batch, which takes less than 100 µs.
-const PIECE_EVENTS: usize = 4096;
+const SCAN_EVENTS: usize = 4096;
 
 /// A batch ends at this number of events, or of key and value bytes.
 const BATCH_EVENTS: usize = 512;
@@ -269,7 +269,7 @@ impl History {
 
     /// Resets the history to this index, because the changes before it are unknown.
     pub fn jump(&mut self, index: u64) {
-        self.begin_anew(index);
+        self.reset(index);
         self.newest = index;
     }
 
@@ -307,15 +307,15 @@ impl History {
     fn clear(&mut self, revision: u64, keys: &Tree<Key, Record>) {
         let lengths = keys.iter().map(|(key, _)| key.as_slice().len());
         if keys.len() > EVENTS_MAX || lengths.sum::<usize>() > HISTORY_MAX_BYTES {
-            return self.begin_anew(revision);
+            return self.reset(revision);
         }
         for (key, _) in keys {
             self.push(revision, key, Kind::Delete);
         }
     }
 
-    fn begin_anew(&mut self, index: u64) {
-        self.events.begin_anew();
+    fn reset(&mut self, index: u64) {
+        self.events.reset();
         self.oldest = index;
     }
 
@@ -361,7 +361,7 @@ impl History {
         // Sequence numbers can have gaps.
         cursor.skip_to(first, 0);
         let (mut bytes, full) = (0, out.len() + BATCH_EVENTS);
-        for (sequence, event) in self.since(cursor.sequence).take(PIECE_EVENTS) {
+        for (sequence, event) in self.since(cursor.sequence).take(SCAN_EVENTS) {
             if out.len() >= full || bytes >= BATCH_BYTES {
                 break;
             }

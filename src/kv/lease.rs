@@ -14,7 +14,7 @@
 use std::num::NonZeroU64;
 
 use crate::kv::keyspace::key::Key;
-use crate::kv::keyspace::{Life, hash_words};
+use crate::kv::keyspace::{Lifetime, hash_words};
 use crate::kv::timed::{Table, Timed};
 use crate::kv::{Code, Reply, Store, User};
 
@@ -117,25 +117,25 @@ impl Store {
     }
 
     /// The lifetime of a key attached to this lease, or the error if it cannot be attached.
-    pub(super) fn on_lease(&self, key: &[u8], id: u64) -> Result<Life, Reply> {
+    pub(super) fn on_lease(&self, key: &[u8], id: u64) -> Result<Lifetime, Reply> {
         let Some((id, _)) = find(&self.leases, id) else {
             return Err(no_lease(id));
         };
-        let life = Life {
+        let lifetime = Lifetime {
             expiry: None,
             lease: Some(id),
         };
         let is_new = self
             .keys
             .get(key)
-            .is_none_or(|record| record.life.lease != life.lease);
+            .is_none_or(|record| record.lifetime.lease != lifetime.lease);
         if is_new && self.keys.leased_len(id) >= LEASE_KEYS_MAX {
             let text = format!(
                 "{LEASE_KEYS_MAX} keys hang on lease {id}, the most there may be; nothing was written"
             );
             return Err(Reply::error(Code::Busy, text));
         }
-        Ok(life)
+        Ok(lifetime)
     }
 }
 

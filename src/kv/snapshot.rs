@@ -4,8 +4,8 @@
 //! head      1 │ 1 │ applied │ time │ 0, or 1 and the cluster id │ count │ bytes │ hash u64 │ check u64
 //! chunk     1 │ kind │ the rest of a value │ item │ item │ ... │ item, perhaps without the end of its value
 //! items     4: lease │ 5: session │ 6: answer of a session │ 7: token │ 2 or 3: record
-//! lease     number │ life │ deadline
-//! session   number │ life │ deadline
+//! lease     number │ ttl │ deadline
+//! session   number │ ttl │ deadline
 //! answer    number of the session │ its own number │ fingerprint u64 │ reply
 //! token     token │ deadline │ fingerprint u64 │ reply
 //! record    key │ revision │ expiry, 0 for none │ in chunks of kind 3: lease, 0 for none │ value
@@ -50,7 +50,7 @@ use super::encoding::fields::{Malformed, Reader, put_bytes, put_number, put_sign
 use super::encoding::write::{put_user, read_user};
 use super::keyspace::key::Key;
 use super::keyspace::value::Value;
-use super::keyspace::{Life, Record};
+use super::keyspace::{Lifetime, Record};
 use super::lease::{LEASES_MAX, Lease};
 use super::scripts::cache::{CachedScript, SOURCE_MAX_BYTES};
 use super::timed::Ledger;
@@ -249,9 +249,9 @@ impl<'a> Item<'a> {
             Item::Record(kind, key, record) => {
                 put_bytes(out, key.as_slice());
                 put_number(out, record.revision);
-                put_number(out, record.life.expiry.map_or(0, NonZeroU64::get));
+                put_number(out, record.lifetime.expiry.map_or(0, NonZeroU64::get));
                 if *kind != RECORDS {
-                    put_number(out, record.life.lease.map_or(0, NonZeroU64::get));
+                    put_number(out, record.lifetime.lease.map_or(0, NonZeroU64::get));
                 }
                 if *kind == TYPED_RECORDS {
                     out.push(record.value.kind() as u8);
@@ -330,7 +330,7 @@ pub struct Restore {
     /// The last key read.
     last_key: Bytes,
     /// Every second key of the chunk that is being read, see [`place`](Restore::place).
-    later: Vec<(Bytes, Bytes, u64, Life)>,
+    later: Vec<(Bytes, Bytes, u64, Lifetime)>,
     is_later: bool,
     partial: Option<Partial>,
     collection: Option<PartialCollection>,
@@ -374,7 +374,7 @@ enum Start {
         kind: u8,
         key: Bytes,
         revision: u64,
-        life: Life,
+        lifetime: Lifetime,
     },
 }
 
@@ -542,8 +542,8 @@ impl Restore {
             let value = Vec::new();
             self.take_value(Partial { start, value, rest }, reader)?;
         }
-        for (key, value, revision, life) in self.later.drain(..) {
-            self.store.keys.restore(&key, &value, revision, life);
+        for (key, value, revision, lifetime) in self.later.drain(..) {
+            self.store.keys.restore(&key, &value, revision, lifetime);
         }
         // A slice would keep the chunk alive.
         self.last_key = Bytes::copy_from_slice(&self.last_key);
@@ -552,11 +552,11 @@ impl Restore {
 
     /// Inserting in order would leave every tree node half empty after its split. Every second key is therefore
     /// deferred to the end of its chunk, where it fills those nodes.
-    fn place(&mut self, key: Bytes, value: Bytes, revision: u64, life: Life) {
+    fn place(&mut self, key: Bytes, value: Bytes, revision: u64, lifetime: Lifetime) {
         if self.is_later {
-            self.later.push((key, value, revision, life));
+            self.later.push((key, value, revision, lifetime));
         } else {
-            self.store.keys.restore(&key, &value, revision, life);
+            self.store.keys.restore(&key, &value, revision, lifetime);
         }
         self.is_later = !self.is_later;
     }
@@ -666,9 +666,9 @@ impl Restore {
         if lease.is_some_and(|id| self.store.leases.get(&id).is_none()) {
             return Err(reader.malformed("key attached to an unknown lease"));
         }
-        let life = Life { expiry, lease };
+        let lifetime = Lifetime { expiry, lease };
         if kind == TYPED_RECORDS
-            && let Some(collection) = PartialCollection::read(reader, &key, revision, life)?
+            && let Some(collection) = PartialCollection::read(reader, &key, revision, lifetime)?
         {
             (self.collection, self.last_key) = (Some(collection), key);
             return Ok(None);
@@ -677,7 +677,7 @@ impl Restore {
             kind,
             key,
             revision,
-            life,
+            lifetime,
         }))
     }
 
@@ -735,10 +735,13 @@ impl Restore {
             }
             Start::Script { rank } => self.store.put_script(&value, rank),
             Start::Record {
-                key, revision, life, ..
+                key,
+                revision,
+                lifetime,
+                ..
             } => {
                 self.last_key = key.clone();
-                self.place(key, value, revision, life);
+                self.place(key, value, revision, lifetime);
             }
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Arithmetic on values: `INCR` and its variants.
 
-use super::decimal::{Decimal, NoDecimal};
+use super::decimal::{Decimal, DecimalError};
 use super::prelude::*;
 
 impl<A: Parsed> CommandSpec<A> {
@@ -104,11 +104,11 @@ impl WriteOp for IncrementFloat<'_> {
     }
 }
 
-fn sum_of_floats(old: Option<&Bytes>, by: &[u8]) -> Result<Decimal, NoDecimal> {
+fn sum_of_floats(old: Option<&Bytes>, by: &[u8]) -> Result<Decimal, DecimalError> {
     let number = old.map_or(Ok(Decimal::ZERO), |old| parse_float(old));
     match (number, parse_float(by)) {
         // As in Redis, a malformed number is reported before an infinite one.
-        (Err(NoDecimal::Malformed), _) | (_, Err(NoDecimal::Malformed)) => Err(NoDecimal::Malformed),
+        (Err(DecimalError::Malformed), _) | (_, Err(DecimalError::Malformed)) => Err(DecimalError::Malformed),
         (number, by) => number?.add(by?),
     }
 }
@@ -116,16 +116,16 @@ fn sum_of_floats(old: Option<&Bytes>, by: &[u8]) -> Result<Decimal, NoDecimal> {
 /// As in Redis, a text of this length or more is not a float. This bounds the parsing time.
 const FLOAT_END_BYTES: usize = 5120;
 
-pub(super) fn parse_float(text: &[u8]) -> Result<Decimal, NoDecimal> {
+pub(super) fn parse_float(text: &[u8]) -> Result<Decimal, DecimalError> {
     if text.len() >= FLOAT_END_BYTES {
-        return Err(NoDecimal::Malformed);
+        return Err(DecimalError::Malformed);
     }
     Decimal::parse(text)
 }
 
 /// Whether the text is a well-formed argument of `INCRBYFLOAT`.
 pub fn is_float(text: &[u8]) -> bool {
-    parse_float(text) != Err(NoDecimal::Malformed)
+    parse_float(text) != Err(DecimalError::Malformed)
 }
 
 /// Parses an integer as strictly as Redis's `string2ll`: no plus sign, whitespace or leading zeros.

@@ -24,7 +24,7 @@ pub(in crate::kv) struct Decimal(i128);
 
 /// Why parsing or addition failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::kv) enum NoDecimal {
+pub(in crate::kv) enum DecimalError {
     /// Not a number.
     Malformed,
     /// It is infinite.
@@ -33,13 +33,13 @@ pub(in crate::kv) enum NoDecimal {
     TooLarge,
 }
 
-impl NoDecimal {
+impl DecimalError {
     /// The error message, which matches Redis where Redis has one.
     pub(in crate::kv) fn text(self) -> &'static str {
         match self {
-            NoDecimal::Malformed => "value is not a valid float",
-            NoDecimal::Infinite => "increment would produce NaN or Infinity",
-            NoDecimal::TooLarge => "a float has at most 21 digits before the point",
+            DecimalError::Malformed => "value is not a valid float",
+            DecimalError::Infinite => "increment would produce NaN or Infinity",
+            DecimalError::TooLarge => "a float has at most 21 digits before the point",
         }
     }
 }
@@ -48,7 +48,7 @@ impl Decimal {
     pub(in crate::kv) const ZERO: Decimal = Decimal(0);
 
     /// Parses like C's `strtold`, but rejects leading spaces and hexadecimal.
-    pub(in crate::kv) fn parse(text: &[u8]) -> Result<Decimal, NoDecimal> {
+    pub(in crate::kv) fn parse(text: &[u8]) -> Result<Decimal, DecimalError> {
         let (negative, rest) = match text.split_first() {
             Some((b'-', rest)) => (true, rest),
             Some((b'+', rest)) => (false, rest),
@@ -58,7 +58,7 @@ impl Decimal {
             .iter()
             .any(|word| rest.eq_ignore_ascii_case(word))
         {
-            return Err(NoDecimal::Infinite);
+            return Err(DecimalError::Infinite);
         }
         let (mantissa, exponent) = match split_at_byte(rest, |byte| matches!(byte, b'e' | b'E')) {
             (mantissa, Some(exponent)) => (mantissa, parse_exponent(exponent)?),
@@ -68,7 +68,7 @@ impl Decimal {
         let fraction = fraction.unwrap_or_default();
         let mut digits = whole.iter().chain(fraction);
         if whole.is_empty() && fraction.is_empty() || !digits.clone().all(u8::is_ascii_digit) {
-            return Err(NoDecimal::Malformed);
+            return Err(DecimalError::Malformed);
         }
         // The number of integer digits.
         let mut point = exponent.saturating_add(whole.len() as i64);
@@ -77,21 +77,21 @@ impl Decimal {
             point -= 1;
         }
         let units = count_units(digits.map(|digit| u128::from(digit - b'0')), point)?;
-        let units = i128::try_from(units).map_err(|_| NoDecimal::TooLarge)?;
+        let units = i128::try_from(units).map_err(|_| DecimalError::TooLarge)?;
         in_range(if negative { -units } else { units })
     }
 
     /// The exact sum.
-    pub(in crate::kv) fn add(self, other: Decimal) -> Result<Decimal, NoDecimal> {
+    pub(in crate::kv) fn add(self, other: Decimal) -> Result<Decimal, DecimalError> {
         in_range(self.0.saturating_add(other.0))
     }
 }
 
-fn in_range(units: i128) -> Result<Decimal, NoDecimal> {
+fn in_range(units: i128) -> Result<Decimal, DecimalError> {
     if units.unsigned_abs() < LIMIT {
         Ok(Decimal(units))
     } else {
-        Err(NoDecimal::TooLarge)
+        Err(DecimalError::TooLarge)
     }
 }
 
@@ -109,12 +109,12 @@ impl fmt::Display for Decimal {
 }
 
 /// Converts digits without leading zeros, of which `point` are integer digits, to units of 10^-17.
-fn count_units(mut digits: impl Iterator<Item = u128> + Clone, point: i64) -> Result<u128, NoDecimal> {
+fn count_units(mut digits: impl Iterator<Item = u128> + Clone, point: i64) -> Result<u128, DecimalError> {
     if digits.clone().next().is_none() {
         return Ok(0);
     }
     if point > WHOLE_DIGITS_MAX {
-        return Err(NoDecimal::TooLarge);
+        return Err(DecimalError::TooLarge);
     }
     let Ok(kept) = usize::try_from(point + PLACES) else {
         return Ok(0);
@@ -127,14 +127,14 @@ fn count_units(mut digits: impl Iterator<Item = u128> + Clone, point: i64) -> Re
 }
 
 /// Parses a sign and digits, saturating on overflow.
-fn parse_exponent(text: &[u8]) -> Result<i64, NoDecimal> {
+fn parse_exponent(text: &[u8]) -> Result<i64, DecimalError> {
     let (negative, digits) = match text.split_first() {
         Some((b'-', digits)) => (true, digits),
         Some((b'+', digits)) => (false, digits),
         _ => (false, text),
     };
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
-        return Err(NoDecimal::Malformed);
+        return Err(DecimalError::Malformed);
     }
     let number = digits.iter().fold(0i64, |number, digit| {
         number.saturating_mul(10).saturating_add(i64::from(digit - b'0'))

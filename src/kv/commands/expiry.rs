@@ -110,7 +110,7 @@ impl WriteOp for Expire<'_> {
         let Some(record) = store.get_for_write(key) else {
             return Reply::Integer(0);
         };
-        if !condition.holds(record.life.expiry.map(NonZeroU64::get), at_ms) {
+        if !condition.holds(record.lifetime.expiry.map(NonZeroU64::get), at_ms) {
             return Reply::Integer(0);
         }
         store.expire_at(key, at_ms);
@@ -152,7 +152,7 @@ impl WriteOp for Persist<'_> {
         let key = self.key;
         let expiring = store
             .get_for_write(key)
-            .is_some_and(|record| record.life.expiry.is_some());
+            .is_some_and(|record| record.lifetime.expiry.is_some());
         if expiring {
             store.keys.set_expiry(key, store.applied, None);
             store.notify(EventClass::Generic, "persist", key);
@@ -219,7 +219,7 @@ impl ReadOp for ExpireTime<'_> {
 
 /// Returns the converted expiry in milliseconds or rounded seconds; -1 without expiry, -2 without a key.
 fn expiry_reply(record: Option<&Record>, milliseconds: bool, convert: impl Fn(u64) -> u64) -> Reply {
-    match record.map(|record| record.life.expiry) {
+    match record.map(|record| record.lifetime.expiry) {
         None => Reply::Integer(-2),
         Some(None) => Reply::Integer(-1),
         Some(Some(at)) if milliseconds => integer(convert(at.get())),

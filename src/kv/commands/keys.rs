@@ -67,11 +67,11 @@ impl WriteOp for Rename<'_> {
         }
         // A key that keeps its name is not written.
         let moves = from != to && !(if_absent && store.get_for_write(to).is_some());
-        if moves && let Some(Record { value, life, .. }) = store.get_for_write(from).cloned() {
+        if moves && let Some(Record { value, lifetime, .. }) = store.get_for_write(from).cloned() {
             // Remove first, so that the lease never exceeds its key limit.
             store.keys.remove(from);
             notify_if_replaced(store, to);
-            store.keys.put_value(to, value, store.applied, life);
+            store.keys.put_value(to, value, store.applied, lifetime);
             store.notify(EventClass::Generic, "rename_from", from);
             store.notify(EventClass::Generic, "rename_to", to);
         }
@@ -129,7 +129,7 @@ impl WriteOp for Copy<'_> {
         if from == to {
             return Reply::error(Code::Err, "source and destination objects are the same");
         }
-        let Some(Record { value, life, .. }) = store.get_for_write(from).cloned() else {
+        let Some(Record { value, lifetime, .. }) = store.get_for_write(from).cloned() else {
             return Reply::Integer(0);
         };
         let copies = replace || store.get_for_write(to).is_none();
@@ -137,7 +137,7 @@ impl WriteOp for Copy<'_> {
             notify_if_replaced(store, to);
             store
                 .keys
-                .put_value(to, value, store.applied, Life::until(life.expiry));
+                .put_value(to, value, store.applied, Lifetime::until(lifetime.expiry));
             store.notify(EventClass::Generic, "copy_to", to);
         }
         Reply::Integer(copies.into())

@@ -4,7 +4,7 @@ pub(super) use bytes::Bytes;
 
 pub(super) use crate::kv::encoding::fields::Reader;
 pub(super) use crate::kv::encoding::{Field, enum_field, struct_field};
-pub(super) use crate::kv::keyspace::{Life, Record};
+pub(super) use crate::kv::keyspace::{Lifetime, Record};
 pub(super) use crate::kv::notify::EventClass;
 pub(super) use crate::kv::ops::declare::operations;
 pub(super) use crate::kv::ops::{Context, Cost, ReadOp, Source, WriteOp};

@@ -315,7 +315,7 @@ impl WriteOp for Set<'_> {
             return wrong_type().into();
         }
         let holds = condition.holds(old);
-        let kept = old.map(|record| record.life).unwrap_or_default();
+        let kept = old.map(|record| record.lifetime).unwrap_or_default();
         let reply = match (answer, holds) {
             (SetAnswer::OldValue, _) => value_or_nil(old),
             (SetAnswer::Status, true) => Reply::Ok,
@@ -325,7 +325,7 @@ impl WriteOp for Set<'_> {
         if holds {
             match end {
                 SetEnd::Kept => store.keys.put(key, value, store.applied, kept),
-                SetEnd::Given(life) => store.keys.put(key, value, store.applied, life),
+                SetEnd::Given(lifetime) => store.keys.put(key, value, store.applied, lifetime),
                 SetEnd::Passed => {
                     store.delete(key);
                     return reply;
@@ -353,7 +353,7 @@ impl WriteOp for Set<'_> {
 /// The expiry and lease of the key after a `SET`.
 enum SetEnd {
     Kept,
-    Given(Life),
+    Given(Lifetime),
     /// The expiry is in the past.
     Passed,
 }
@@ -361,12 +361,12 @@ enum SetEnd {
 #[inline]
 fn set_end(store: &Store, key: &[u8], expiry: SetExpiry) -> Result<SetEnd, Reply> {
     Ok(match expiry {
-        SetExpiry::Clear => SetEnd::Given(Life::default()),
+        SetExpiry::Clear => SetEnd::Given(Lifetime::default()),
         SetExpiry::Keep => SetEnd::Kept,
         SetExpiry::Lease(lease) => SetEnd::Given(store.on_lease(key, lease)?),
         SetExpiry::At(moment) => match store.resolve(moment) {
             Some(at_ms) => match store.future_expiry(at_ms) {
-                Some(at) => SetEnd::Given(Life::until(Some(at))),
+                Some(at) => SetEnd::Given(Lifetime::until(Some(at))),
                 None => SetEnd::Passed,
             },
             None => {
@@ -416,7 +416,7 @@ impl WriteOp for MultiSet<'_> {
     fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
         let pairs = self.pairs;
         for (key, value) in pairs {
-            store.keys.put(key, value, store.applied, Life::default());
+            store.keys.put(key, value, store.applied, Lifetime::default());
             store.notify(EventClass::String, "set", key);
         }
         Reply::Ok
@@ -517,10 +517,10 @@ impl WriteOp for SetRange<'_> {
 
 impl Store {
     /// The key's string, and the expiry and lease that a change keeps. Returns `None` if the key holds another type.
-    pub(super) fn string_for_write(&mut self, key: &[u8]) -> Option<(Option<&Bytes>, Life)> {
+    pub(super) fn string_for_write(&mut self, key: &[u8]) -> Option<(Option<&Bytes>, Lifetime)> {
         match self.get_for_write(key) {
-            Some(record) => Some((Some(record.value.string()?), record.life)),
-            None => Some((None, Life::default())),
+            Some(record) => Some((Some(record.value.string()?), record.lifetime)),
+            None => Some((None, Lifetime::default())),
         }
     }
 }

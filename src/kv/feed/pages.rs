@@ -48,22 +48,22 @@ impl Recorded<'_> {
 
     /// Its size in memory.
     pub(super) fn bytes(&self) -> usize {
-        self.key.len() + self.kind.value_len() + size_of::<Place>()
+        self.key.len() + self.kind.value_len() + size_of::<Slot>()
     }
 }
 
 /// Where an event is in its page.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct Slot {
     revision: u64,
     /// The offsets in `text` at which its key starts and ends.
     key: usize,
     after_key: usize,
-    what: What,
+    kind: SlotKind,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum What {
+enum SlotKind {
     /// The value follows the key.
     Set,
     /// With the value's index in `large`.
@@ -77,7 +77,7 @@ enum What {
 struct Page {
     /// The number of its first event.
     first: u64,
-    places: Vec<Place>,
+    slots: Vec<Slot>,
     text: Vec<u8>,
     large: Vec<Bytes>,
     bytes: usize,
@@ -89,53 +89,53 @@ impl Page {
         let key = self.text.len();
         self.text.extend_from_slice(event.key);
         let after_key = self.text.len();
-        let what = match event.kind {
+        let kind = match event.kind {
             Kind::Set(value) => {
                 self.text.extend_from_slice(value);
-                What::Set
+                SlotKind::Set
             }
             Kind::SetLarge(value) => {
                 self.large.push(value.clone());
-                What::SetLarge(self.large.len() - 1)
+                SlotKind::SetLarge(self.large.len() - 1)
             }
-            Kind::Collection => What::Collection,
-            Kind::Delete => What::Delete,
-            Kind::Expire => What::Expire,
+            Kind::Collection => SlotKind::Collection,
+            Kind::Delete => SlotKind::Delete,
+            Kind::Expire => SlotKind::Expire,
         };
-        self.places.push(Place {
+        self.slots.push(Slot {
             revision: event.revision,
             key,
             after_key,
-            what,
+            kind,
         });
     }
 
     fn get(&self, position: usize) -> Option<Recorded<'_>> {
-        let place = self.places.get(position)?;
+        let slot = self.slots.get(position)?;
         let end = self
-            .places
+            .slots
             .get(position + 1)
             .map_or(self.text.len(), |next| next.key);
-        let kind = match place.what {
-            What::Set => Kind::Set(self.text.get(place.after_key..end)?),
-            What::SetLarge(number) => Kind::SetLarge(self.large.get(number)?),
-            What::Collection => Kind::Collection,
-            What::Delete => Kind::Delete,
-            What::Expire => Kind::Expire,
+        let kind = match slot.kind {
+            SlotKind::Set => Kind::Set(self.text.get(slot.after_key..end)?),
+            SlotKind::SetLarge(number) => Kind::SetLarge(self.large.get(number)?),
+            SlotKind::Collection => Kind::Collection,
+            SlotKind::Delete => Kind::Delete,
+            SlotKind::Expire => Kind::Expire,
         };
         Some(Recorded {
-            revision: place.revision,
-            key: self.text.get(place.key..place.after_key)?,
+            revision: slot.revision,
+            key: self.text.get(slot.key..slot.after_key)?,
             kind,
         })
     }
 
     fn end(&self) -> u64 {
-        self.first + self.places.len() as u64
+        self.first + self.slots.len() as u64
     }
 
     fn last_revision(&self) -> u64 {
-        self.places.last().map_or(0, |place| place.revision)
+        self.slots.last().map_or(0, |slot| slot.revision)
     }
 
     /// Clears the page for reuse. An oversized allocation is dropped.
@@ -143,10 +143,10 @@ impl Page {
         if self.bytes > 2 * PAGE_BYTES {
             return Page::default();
         }
-        self.places.clear();
+        self.slots.clear();
         self.text.clear();
         Page {
-            places: self.places,
+            slots: self.slots,
             text: self.text,
             ..Page::default()
         }
@@ -209,7 +209,7 @@ impl Pages {
     }
 
     /// Drops all events and skips a sequence number, which invalidates older cursors.
-    pub(super) fn begin_anew(&mut self) {
+    pub(super) fn reset(&mut self) {
         *self = Pages {
             end: self.end + 1,
             ..Pages::default()
@@ -224,8 +224,8 @@ impl Pages {
         let Some(page) = self.pages.get(page) else {
             return self.end;
         };
-        let place = page.places.partition_point(|place| place.revision <= revision);
-        page.first + place as u64
+        let index = page.slots.partition_point(|slot| slot.revision <= revision);
+        page.first + index as u64
     }
 
     /// The retained events from this number on, with their numbers.
@@ -234,8 +234,8 @@ impl Pages {
         let pages = self.pages.range(page..);
         pages.flat_map(move |page| {
             let skipped = number.saturating_sub(page.first) as usize;
-            let places = skipped..page.places.len();
-            places.filter_map(move |place| Some((page.first + place as u64, page.get(place)?)))
+            let indexes = skipped..page.slots.len();
+            indexes.filter_map(move |index| Some((page.first + index as u64, page.get(index)?)))
         })
     }
 }

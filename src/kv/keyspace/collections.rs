@@ -4,7 +4,7 @@ use triomphe::Arc;
 
 use super::key::Key;
 use super::value::Value;
-use super::{Keyspace, Life, Record};
+use super::{Keyspace, Lifetime, Record};
 use crate::kv::collection::Collection;
 use crate::kv::notify::EventClass;
 
@@ -13,15 +13,15 @@ const RETIRE_FROM_BYTES: usize = 32 << 10;
 
 impl Keyspace {
     /// Writes a value of any type, replacing the key's old value.
-    pub(in crate::kv) fn put_value(&mut self, key: &[u8], value: Value, revision: u64, life: Life) {
+    pub(in crate::kv) fn put_value(&mut self, key: &[u8], value: Value, revision: u64, lifetime: Lifetime) {
         match value {
-            Value::String(string) => self.put(key, &string, revision, life),
+            Value::String(string) => self.put(key, &string, revision, lifetime),
             Value::Collection(collection) => {
                 if self.get(key).is_none() {
                     self.outbox.notify(EventClass::New, "new", key);
                 }
                 self.changes.collection(Key::new(key));
-                self.place_collection(key, collection, revision, life);
+                self.place_collection(key, collection, revision, lifetime);
             }
         }
     }
@@ -32,20 +32,20 @@ impl Keyspace {
         key: &[u8],
         collection: Arc<Collection>,
         revision: u64,
-        life: Life,
+        lifetime: Lifetime,
     ) {
         let record = Record {
             digest: collection.digest(key),
             value: Value::Collection(collection),
             revision,
-            life,
+            lifetime,
         };
         self.sum = self.sum.wrapping_add(record.weight());
         self.bytes += (key.len() + record.value.bytes()) as u64;
         self.collections += 1;
         let key = Key::new(key);
         self.take(&key);
-        self.index_life(&key, Life::default(), life);
+        self.index_lifetime(&key, Lifetime::default(), lifetime);
         self.map.insert(key, record);
     }
 

@@ -34,30 +34,30 @@ pub(super) struct Record {
     pub(super) value: Value,
     /// The index of the last write, at least 1.
     pub(super) revision: u64,
-    pub(super) life: Life,
+    pub(super) lifetime: Lifetime,
     /// A hash of key and value, kept so that deleting a large value needs no second pass over it.
     pub(super) digest: u64,
 }
 
 /// A key is removed at its expiry or with its lease, whichever comes first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Life {
+pub(super) struct Lifetime {
     /// Unix time in milliseconds.
     pub(super) expiry: Option<NonZeroU64>,
     pub(super) lease: Option<NonZeroU64>,
 }
 
-impl Life {
+impl Lifetime {
     /// A lifetime without a lease.
-    pub(super) fn until(expiry: Option<NonZeroU64>) -> Life {
-        Life { expiry, lease: None }
+    pub(super) fn until(expiry: Option<NonZeroU64>) -> Lifetime {
+        Lifetime { expiry, lease: None }
     }
 }
 
 impl Record {
     /// Whether the expiry has passed. An overdue lease does not count, since it may still be renewed.
     pub(super) fn is_expired(&self, time_ms: u64) -> bool {
-        self.life.expiry.is_some_and(|at| at.get() <= time_ms)
+        self.lifetime.expiry.is_some_and(|at| at.get() <= time_ms)
     }
 
     /// Reads from each cache line of the record, to prefetch it.
@@ -65,7 +65,7 @@ impl Record {
         self.value.string().map_or(0, Bytes::len) as u64
             ^ self.revision
             ^ self.digest
-            ^ self.life.lease.map_or(0, NonZeroU64::get)
+            ^ self.lifetime.lease.map_or(0, NonZeroU64::get)
     }
 
     /// Prefetches the start of the value.
@@ -80,13 +80,13 @@ impl Record {
 
     /// What the key adds to the state's hash.
     pub(super) fn weight(&self) -> u64 {
-        weight(self.digest, self.revision, self.life)
+        weight(self.digest, self.revision, self.lifetime)
     }
 }
 
-fn weight(digest: u64, revision: u64, life: Life) -> u64 {
-    let expiry = life.expiry.map_or(0, NonZeroU64::get);
-    match life.lease {
+fn weight(digest: u64, revision: u64, lifetime: Lifetime) -> u64 {
+    let expiry = lifetime.expiry.map_or(0, NonZeroU64::get);
+    match lifetime.lease {
         None => hash_words([digest, revision, expiry]),
         Some(lease) => hash_words([digest, revision, expiry, lease.get()]),
     }
@@ -105,7 +105,7 @@ const LINE_BYTES: usize = 64;
 const LINES_MAX: usize = 8;
 
 /// The cost of removing a key, as an equivalent number of written bytes.
-const TAKEN_AS_BYTES: u64 = 2048;
+const REMOVED_AS_BYTES: u64 = 2048;
 
 /// The same for visiting a key in a scan.
 const VISITED_AS_BYTES: u64 = 128;
@@ -151,14 +151,14 @@ impl Keyspace {
     }
 
     /// Inserts or overwrites a key.
-    pub(super) fn put(&mut self, key: &[u8], value: &Bytes, revision: u64, life: Life) {
+    pub(super) fn put(&mut self, key: &[u8], value: &Bytes, revision: u64, lifetime: Lifetime) {
         let key = Key::new(key);
         self.changes.set(key.clone(), value);
-        self.place(key, value, compact, revision, life);
+        self.place(key, value, compact, revision, lifetime);
     }
 
     /// Inserts a key from a snapshot, without recording a change or retaining the chunk's buffer.
-    pub(super) fn restore(&mut self, key: &[u8], value: &Bytes, revision: u64, life: Life) {
+    pub(super) fn restore(&mut self, key: &[u8], value: &Bytes, revision: u64, lifetime: Lifetime) {
         let own = |value: &Bytes| {
             if value.len() >= COPY_BELOW_BYTES && value.is_unique() {
                 value.clone()
@@ -166,7 +166,7 @@ impl Keyspace {
                 Bytes::copy_from_slice(value)
             }
         };
-        self.place(Key::new(key), value, own, revision, life);
+        self.place(Key::new(key), value, own, revision, lifetime);
     }
 
     /// `own` converts the value into the one to store.
@@ -176,17 +176,17 @@ impl Keyspace {
         value: &Bytes,
         own: impl FnOnce(&Bytes) -> Bytes,
         revision: u64,
-        life: Life,
+        lifetime: Lifetime,
     ) {
         let digest = string_digest(key.as_slice(), value);
-        self.sum = self.sum.wrapping_add(weight(digest, revision, life));
+        self.sum = self.sum.wrapping_add(weight(digest, revision, lifetime));
         self.bytes += value.len() as u64;
         self.written_bytes += value.len() as u64;
-        let old_life = match self.map.get_mut(&key) {
+        let old_lifetime = match self.map.get_mut(&key) {
             Some(slot) => {
                 self.sum = self.sum.wrapping_sub(slot.weight());
                 self.bytes -= slot.value.bytes() as u64;
-                let old_life = std::mem::replace(&mut slot.life, life);
+                let old_lifetime = std::mem::replace(&mut slot.lifetime, lifetime);
                 (slot.revision, slot.digest) = (revision, digest);
                 match &mut slot.value {
                     Value::String(old) => {
@@ -198,22 +198,22 @@ impl Keyspace {
                         self.retire(old);
                     }
                 }
-                old_life
+                old_lifetime
             }
             None => {
                 self.bytes += key.as_slice().len() as u64;
                 let record = Record {
                     value: Value::String(own(value)),
                     revision,
-                    life,
+                    lifetime,
                     digest,
                 };
                 self.map.insert(key.clone(), record);
                 self.outbox.notify(EventClass::New, "new", key.as_slice());
-                Life::default()
+                Lifetime::default()
             }
         };
-        self.index_life(&key, old_life, life);
+        self.index_lifetime(&key, old_lifetime, lifetime);
     }
 
     /// Sets the expiry of an existing key, keeping its lease.
@@ -223,15 +223,18 @@ impl Keyspace {
             return;
         };
         self.sum = self.sum.wrapping_sub(record.weight());
-        let old_life = record.life;
-        let life = Life { expiry, ..old_life };
-        (record.life, record.revision) = (life, revision);
+        let old_lifetime = record.lifetime;
+        let lifetime = Lifetime {
+            expiry,
+            ..old_lifetime
+        };
+        (record.lifetime, record.revision) = (lifetime, revision);
         self.sum = self.sum.wrapping_add(record.weight());
         match &record.value {
             Value::String(value) => self.changes.keep(key.clone(), value),
             Value::Collection(_) => self.changes.collection(key.clone()),
         }
-        self.index_life(&key, old_life, life);
+        self.index_lifetime(&key, old_lifetime, lifetime);
     }
 
     /// Removes a key and returns its value.
@@ -279,8 +282,8 @@ impl Keyspace {
         if let Value::Collection(collection) = &old.value {
             self.retire(collection.clone());
         }
-        self.written_bytes += TAKEN_AS_BYTES;
-        self.index_life(key, old.life, Life::default());
+        self.written_bytes += REMOVED_AS_BYTES;
+        self.index_lifetime(key, old.lifetime, Lifetime::default());
         Some(old.value)
     }
 
@@ -351,7 +354,7 @@ impl Keyspace {
         self.sum
     }
 
-    fn index_life(&mut self, key: &Key, old: Life, new: Life) {
+    fn index_lifetime(&mut self, key: &Key, old: Lifetime, new: Lifetime) {
         if old == new {
             return;
         }
@@ -405,7 +408,12 @@ impl Keyspace {
         let mut again = Keyspace::default();
         for (key, record) in &self.map {
             assert_eq!(record.digest, record.value.recompute_digest(key.as_slice()));
-            again.put_value(key.as_slice(), record.value.clone(), record.revision, record.life);
+            again.put_value(
+                key.as_slice(),
+                record.value.clone(),
+                record.revision,
+                record.lifetime,
+            );
         }
         assert_eq!(self.bytes, again.bytes);
         assert_eq!((self.sum, self.collections), (again.sum, again.collections));
@@ -422,9 +430,9 @@ mod tests {
     fn a_small_value_does_not_keep_its_entry_alive() {
         let entry = Bytes::from(vec![7; 1 << 20]);
         let mut keys = Keyspace::default();
-        keys.put(b"small", &entry.slice(..100), 1, Life::default());
+        keys.put(b"small", &entry.slice(..100), 1, Lifetime::default());
         assert!(entry.is_unique());
-        keys.put(b"large", &entry.slice(..100_000), 2, Life::default());
+        keys.put(b"large", &entry.slice(..100_000), 2, Lifetime::default());
         assert!(!entry.is_unique());
         keys.check();
     }
@@ -434,7 +442,7 @@ mod tests {
         let mut keys = Keyspace::default();
         let mut put = |value: &'static str, revision| {
             let _before = keys.clone();
-            keys.put(b"k", &Bytes::from(value), revision, Life::default());
+            keys.put(b"k", &Bytes::from(value), revision, Lifetime::default());
             keys.get(b"k")
                 .map(|record| record.value.string().unwrap().clone())
         };
@@ -446,17 +454,17 @@ mod tests {
             keys.get(b"k")
                 .map(|record| record.value.string().unwrap().as_ptr()),
         );
-        keys.put(b"k", &Bytes::from("ten"), 4, Life::default());
+        keys.put(b"k", &Bytes::from("ten"), 4, Lifetime::default());
         assert_eq!(
             before.get(b"k").map(|record| &record.value.string().unwrap()[..]),
             Some(&b"six"[..])
         );
         drop(before);
-        keys.put(b"k", &Bytes::from("one"), 5, Life::default());
+        keys.put(b"k", &Bytes::from("one"), 5, Lifetime::default());
         let now = keys
             .get(b"k")
             .map(|record| record.value.string().unwrap().as_ptr());
-        keys.put(b"k", &Bytes::from("two"), 6, Life::default());
+        keys.put(b"k", &Bytes::from("two"), 6, Lifetime::default());
         assert_eq!(
             keys.get(b"k")
                 .map(|record| record.value.string().unwrap().as_ptr()),
@@ -469,19 +477,19 @@ mod tests {
     #[test]
     fn every_part_of_a_record_weighs() {
         let mut sums = Vec::new();
-        let (stays, nine) = (Life::default(), NonZeroU64::new(9));
-        let lease = Life { lease: nine, ..stays };
-        for (key, value, revision, life) in [
+        let (stays, nine) = (Lifetime::default(), NonZeroU64::new(9));
+        let lease = Lifetime { lease: nine, ..stays };
+        for (key, value, revision, lifetime) in [
             ("ab", "c", 1, stays),
             ("a", "bc", 1, stays),
             ("ab", "d", 1, stays),
             ("ab", "c", 2, stays),
-            ("ab", "c", 1, Life::until(nine)),
+            ("ab", "c", 1, Lifetime::until(nine)),
             ("ab", "c", 1, lease),
             ("ab", "c", 9, stays),
         ] {
             let mut keys = Keyspace::default();
-            keys.put(key.as_bytes(), &Bytes::from(value), revision, life);
+            keys.put(key.as_bytes(), &Bytes::from(value), revision, lifetime);
             keys.check();
             sums.push(keys.sum());
             keys.remove(key.as_bytes());

@@ -5,14 +5,14 @@ use triomphe::Arc;
 
 use crate::kv::collection::{Collection, ValueType};
 use crate::kv::encoding::fields::{Malformed, Reader};
-use crate::kv::keyspace::{Keyspace, Life};
+use crate::kv::keyspace::{Keyspace, Lifetime};
 
 /// A collection that still lacks elements.
 #[derive(Debug)]
 pub(super) struct PartialCollection {
     key: Bytes,
     revision: u64,
-    life: Life,
+    lifetime: Lifetime,
     collection: Collection,
     len: u64,
 }
@@ -23,7 +23,7 @@ impl PartialCollection {
         reader: &mut Reader,
         key: &[u8],
         revision: u64,
-        life: Life,
+        lifetime: Lifetime,
     ) -> Result<Option<Self>, Malformed> {
         let kind = ValueType::ALL.get(usize::from(reader.byte()?));
         let Some(collection) =
@@ -38,7 +38,7 @@ impl PartialCollection {
         Ok(Some(PartialCollection {
             key,
             revision,
-            life,
+            lifetime,
             collection,
             len,
         }))
@@ -57,7 +57,7 @@ impl PartialCollection {
         if (self.collection.len() as u64) < self.len {
             return Ok(Some(self));
         }
-        keys.place_collection(&self.key, Arc::new(self.collection), self.revision, self.life);
+        keys.place_collection(&self.key, Arc::new(self.collection), self.revision, self.lifetime);
         Ok(None)
     }
 }

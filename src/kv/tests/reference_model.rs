@@ -19,7 +19,7 @@ struct Row {
 
 #[derive(Clone)]
 struct Session {
-    life: i64,
+    lifetime: i64,
     deadline: i64,
     answers: BTreeMap<u64, (Command, Reply)>,
 }
@@ -97,7 +97,7 @@ impl Model {
             );
             return Reply::error(Code::Err, text);
         }
-        session.deadline = time + session.life;
+        session.deadline = time + session.lifetime;
         match known {
             Some((then, reply)) if then == *command => return reply,
             Some(_) => {
@@ -120,10 +120,10 @@ impl Model {
     fn execute(&mut self, command: &Command) -> Reply {
         match command {
             Command::OpenSession { life_ms } => {
-                let life = *life_ms as i64;
+                let lifetime = *life_ms as i64;
                 let session = Session {
-                    life,
-                    deadline: self.time + life,
+                    lifetime,
+                    deadline: self.time + lifetime,
                     answers: BTreeMap::new(),
                 };
                 self.sessions.insert(self.index, session);

@@ -119,7 +119,7 @@ impl Store {
                 key,
                 Value::Collection(Arc::new(collection)),
                 self.applied,
-                Life::default(),
+                Lifetime::default(),
             );
             self.notify(F::EVENTS, event, key);
         } else if exists {

@@ -3,7 +3,7 @@
 use super::prelude::*;
 use super::tables::{self, Kind};
 use crate::kv::commands::counters::parse_float;
-use crate::kv::commands::decimal::{Decimal, NoDecimal};
+use crate::kv::commands::decimal::{Decimal, DecimalError};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const HASHES: &'static [Self] = &[
@@ -219,7 +219,7 @@ impl CollectionWrite for HashIncrementFloat {
 
     fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
         let by = parse_float(&self.by).map_err(|problem| match problem {
-            NoDecimal::Infinite => err("value is NaN or Infinity"),
+            DecimalError::Infinite => err("value is NaN or Infinity"),
             problem => err(problem.text()),
         })?;
         let old = store.collection::<Hashes>(&self.key)?.get(&self.field);
@@ -229,7 +229,7 @@ impl CollectionWrite for HashIncrementFloat {
             .and_then(|old| old.add(by))
         {
             Ok(sum) => Bytes::from(sum.to_string()),
-            Err(NoDecimal::Malformed) => return Err(err("hash value is not a float")),
+            Err(DecimalError::Malformed) => return Err(err("hash value is not a float")),
             Err(problem) => return Err(err(problem.text())),
         };
         put(store, &self.key, "hincrbyfloat", (&self.field, &sum), budget)?;
