@@ -124,7 +124,7 @@ impl WriteOp for Copy<'_> {
         }
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
         let (from, to, replace) = (self.from, self.to, *self.replace);
         if from == to {
             return Reply::error(Code::Err, "source and destination objects are the same");
@@ -134,6 +134,9 @@ impl WriteOp for Copy<'_> {
         };
         let copies = replace || store.get_for_write(to).is_none();
         if copies {
+            if let Err(error) = context.budget.check_memory(store, to, value.bytes()) {
+                return Reply::Error(error);
+            }
             notify_if_replaced(store, to);
             store
                 .keys

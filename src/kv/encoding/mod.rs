@@ -49,10 +49,11 @@ const ONCE: u8 = 44;
 const SEQ: u8 = 46;
 /// Since feature level 2.
 const BY_USER: u8 = 48;
+const MEMORY_LIMIT: u8 = 50;
 pub(super) const SCRIPT_REQUEST: u8 = 60;
 pub(super) const SCRIPT_EFFECTS: u8 = 61;
 
-/// The tags that no family may use. The last three are valid only as prefixes of a write.
+/// The tags that no family may use. The last four are valid only as prefixes of a write.
 pub(super) const RESERVED_TAGS: &[(u8, Decoder<Mutation>)] = &[
     (TRANSACTION, step::transaction),
     (SCRIPT_REQUEST, ScriptRequest::decode),
@@ -60,6 +61,7 @@ pub(super) const RESERVED_TAGS: &[(u8, Decoder<Mutation>)] = &[
     (ONCE, unknown),
     (SEQ, unknown),
     (BY_USER, unknown),
+    (MEMORY_LIMIT, unknown),
 ];
 
 /// Encodes log entries. Small ones share buffers, since the log drops them in order.

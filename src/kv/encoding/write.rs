@@ -1,14 +1,17 @@
 //! Encodes a [`Write`]. A write that the base feature level supports has the same bytes as its `Command`.
 //!
 //! ```text
-//! write      [1 │ BY_USER │ user]  [1 │ ONCE │ token │ window, or 1 │ SEQ │ session │ n]  mutation
+//! write      [1 │ MEMORY_LIMIT │ bytes]  [1 │ BY_USER │ user]
+//!            [1 │ ONCE │ token │ window, or 1 │ SEQ │ session │ n]  mutation
 //! mutation   1 │ tag │ fields
 //! user       0: anonymous, or 1: restricted │ name, or 2: all keys │ name
 //! ```
 
+use std::num::NonZeroU64;
+
 use bytes::Bytes;
 
-use super::{BY_USER, ONCE, SEQ, unknown};
+use super::{BY_USER, MEMORY_LIMIT, ONCE, SEQ, unknown};
 use crate::kv::commands::WRITES;
 use crate::kv::encoding::fields::{Reader, put_number};
 use crate::kv::encoding::{COMMAND_VERSION, put_tag_and_bytes, put_tag_and_number};
@@ -21,6 +24,10 @@ const ALL_KEYS: u8 = 2;
 impl Write {
     /// Appends the encoding to `out`.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        if let Some(limit) = self.memory_limit {
+            out.push(COMMAND_VERSION);
+            put_tag_and_number(out, MEMORY_LIMIT, limit.get());
+        }
         if !self.user.is_anonymous() {
             out.extend([COMMAND_VERSION, BY_USER]);
             put_user(out, &self.user);
@@ -53,6 +60,12 @@ pub(super) fn mutation(reader: &mut Reader, tag: u8) -> Result<Mutation, Malform
 #[inline]
 pub(super) fn write(reader: &mut Reader) -> Result<Write, Malformed> {
     let (mut user, mut tag) = (User::ANONYMOUS, next_tag(reader)?);
+    let mut memory_limit = None;
+    if tag == MEMORY_LIMIT {
+        let limit = NonZeroU64::new(reader.number()?);
+        memory_limit = Some(limit.ok_or_else(|| reader.malformed("a memory limit of zero"))?);
+        tag = next_tag(reader)?;
+    }
     if tag == BY_USER {
         user = read_user(reader)?;
         if user.is_anonymous() {
@@ -72,6 +85,7 @@ pub(super) fn write(reader: &mut Reader) -> Result<Write, Malformed> {
         user,
         dedup,
         mutation,
+        memory_limit,
     })
 }
 
@@ -155,6 +169,13 @@ mod tests {
         let seq = Some(Dedup::Seq { session: 7, n: 8 });
         for (write, bytes) in [
             (Write::new(delete(Some(5)), None), &b"\x01\x31\x01p\x01\x05"[..]),
+            (
+                Write {
+                    memory_limit: NonZeroU64::new(9),
+                    ..Write::new(delete(None), None)
+                },
+                b"\x01\x32\x09\x01\x31\x01p\0",
+            ),
             (
                 Write::from(Command::RenewLease { id: 7 }).by(&User::new("u", false)),
                 b"\x01\x30\x01\x01u\x01\x29\x07",

@@ -4,11 +4,13 @@
 //! looking up an element. Every node must reject the same commands, so the prices and the limits of an entry are part
 //! of feature level 2. Rejected commands pay for the work that they did.
 
+use std::num::NonZeroU64;
+
 use bytes::Bytes;
 
 use crate::base::rng::Rng;
 use crate::kv::collection::Score;
-use crate::kv::{Code, Error, REMEMBERED_MAX_BYTES, Reply, VALUE_MAX_BYTES};
+use crate::kv::{Code, Error, REMEMBERED_MAX_BYTES, Reply, Store, VALUE_MAX_BYTES};
 
 const VISIT_BYTES: usize = 64;
 const LOOKUP_BYTES: usize = 1024;
@@ -21,6 +23,7 @@ const REPLY_ELEMENT_BYTES: usize = 24;
 const TOO_MUCH_WORK: &str = "work limit exceeded; process fewer elements at once; nothing was done";
 const TOO_LONG: &str = "reply too large; request fewer elements at once; nothing was done";
 const TOO_LONG_TO_CACHE: &str = "the reply is too long to be remembered; nothing was done";
+const OUT_OF_MEMORY: &str = "the result would exceed limits.max_memory; nothing was written";
 
 /// The work and the reply bytes that remain for one or more commands.
 #[derive(Clone, Debug)]
@@ -29,6 +32,7 @@ pub(crate) struct Budget {
     reply: usize,
     is_cached: bool,
     is_exceeded: bool,
+    memory_limit: Option<NonZeroU64>,
     /// Makes the random picks of consecutive reads differ.
     seed: u64,
 }
@@ -40,6 +44,7 @@ impl Budget {
             reply,
             is_cached: false,
             is_exceeded: false,
+            memory_limit: None,
             seed,
         }
     }
@@ -56,6 +61,21 @@ impl Budget {
     /// For all reads of a transaction or script.
     pub(crate) const fn for_reads() -> Budget {
         Budget::new(ENTRY_WORK_BYTES, 11 << 20, 0)
+    }
+
+    pub(super) fn limit_memory(&mut self, limit: Option<NonZeroU64>) {
+        self.memory_limit = limit;
+    }
+
+    /// Fails if storing a value of this size would grow the state beyond the entry's memory limit.
+    pub(in crate::kv) fn check_memory(&self, store: &Store, key: &[u8], bytes: usize) -> Result<(), Error> {
+        let available = |limit: NonZeroU64| limit.get().saturating_sub(store.bytes());
+        match self.memory_limit.map(available) {
+            Some(available) if store.put_growth(key, bytes, true) as u64 > available => {
+                Err(Error::new(Code::Oom, OUT_OF_MEMORY))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Whether a command has failed for lack of budget.

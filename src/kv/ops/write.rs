@@ -1,11 +1,13 @@
 //! A write as it travels from a connection to the leader and into the log.
 
+use std::num::NonZeroU64;
+
 use bytes::Bytes;
 
 use crate::kv::access::user::NAME_MAX_BYTES;
 use crate::kv::keyspace::hash_words;
 use crate::kv::ops::control::level_too_low;
-use crate::kv::ops::{Context, Feature};
+use crate::kv::ops::{Context, Feature, Source};
 use crate::kv::{Code, Error, FeatureLevel, Mutation, Reply, Store, TOKEN_MAX_BYTES, User};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -18,6 +20,8 @@ pub struct Write {
     /// Boxed because most writes have none.
     pub(in crate::kv) dedup: Option<Box<Dedup>>,
     pub(in crate::kv) mutation: Mutation,
+    /// See [`Write::with_memory_limit`].
+    pub(in crate::kv) memory_limit: Option<NonZeroU64>,
 }
 
 /// Identifies a write, so that a retry gets the cached reply instead of running again.
@@ -42,6 +46,7 @@ impl Write {
             user: User::ANONYMOUS,
             dedup: dedup.map(Box::new),
             mutation,
+            memory_limit: None,
         }
     }
 
@@ -56,6 +61,24 @@ impl Write {
             self.user = user.clone();
         }
         self
+    }
+
+    /// Returns this write with the leader's `max_memory`, or `None` if it needs no change at this level.
+    ///
+    /// The size of a copy depends on entries that the leader has not applied yet, so the check before proposing is only
+    /// an estimate. With the limit in the entry, every node makes the same exact check when it applies the write.
+    #[inline]
+    pub(crate) fn with_memory_limit(&self, bytes: u64, store: &Store, level: FeatureLevel) -> Option<Write> {
+        let limit = NonZeroU64::new(bytes).filter(|_| level >= FeatureLevel::V2)?;
+        let copies = |mutation: &Mutation| matches!(mutation.cost(store, false).source, Source::Copied(_));
+        let has_copy = match self.mutation.steps() {
+            [] => copies(&self.mutation),
+            steps => steps.iter().filter_map(|step| step.mutation()).any(copies),
+        };
+        has_copy.then(|| Write {
+            memory_limit: Some(limit),
+            ..self.clone()
+        })
     }
 
     pub(crate) fn mutation(&self) -> &Mutation {
@@ -76,14 +99,14 @@ impl Write {
 
     /// The lowest feature level at which members can read and apply it.
     pub(in crate::kv) fn level(&self) -> FeatureLevel {
-        let of_user = if self.user.is_anonymous() {
+        let of_prefixes = if self.user.is_anonymous() && self.memory_limit.is_none() {
             FeatureLevel::BASE
         } else {
             FeatureLevel::V2
         };
         self.mutation
             .feature()
-            .map_or(of_user, |feature| feature.level.max(of_user))
+            .map_or(of_prefixes, |feature| feature.level.max(of_prefixes))
     }
 
     /// Returns the equivalent for a cluster at `level`, or `None` if the write needs no change.
@@ -136,6 +159,7 @@ impl Store {
             return Reply::Error(error);
         }
         let context = &mut Context::new(&write.user, write.dedup.is_some());
+        context.budget.limit_memory(write.memory_limit);
         match write.dedup() {
             None => write.mutation.execute(self, context),
             Some(Dedup::Once { token, window_ms }) => self.once(token, *window_ms, &write.mutation, context),

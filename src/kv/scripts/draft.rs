@@ -163,6 +163,7 @@ impl Write {
             user: self.user.clone(),
             dedup: self.dedup.clone(),
             mutation: effects.into(),
+            memory_limit: None,
         }
     }
 

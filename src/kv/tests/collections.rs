@@ -228,6 +228,38 @@ fn the_steps_of_an_entry_share_the_limits_and_an_excess_changes_nothing() {
 }
 
 #[test]
+fn a_copy_that_outgrows_its_estimate_stays_within_the_memory_limit() {
+    let large = "x".repeat(1000);
+    let store = store_with(&format!(
+        "SET v1 {large}; RPUSH l 1 1; SADD s {large}; ZADD z 1 {large}"
+    ));
+    for line in [
+        "SORT l GET v* STORE d",
+        "COPY s d REPLACE",
+        "COPY v1 d REPLACE",
+        "SUNIONSTORE d s",
+        "ZUNIONSTORE d 2 s z",
+        "ZRANGESTORE d z 0 -1",
+    ] {
+        let mut unlimited = store.clone();
+        run(&mut unlimited, line);
+        let single = Write::new(statement(line).mutation().unwrap().clone(), None);
+        for write in [single, transaction(vec![statement(line)])] {
+            // The leader has not applied the writes that create the sources.
+            let limited = |bytes, level| write.with_memory_limit(bytes, &Store::new(), level);
+            assert_eq!(limited(1, FeatureLevel::BASE), None);
+            let (mut copy, needed) = (store.clone(), unlimited.bytes());
+            let mut errors =
+                |bytes| strings(apply(&mut copy, &limited(bytes, FeatureLevel::V2).unwrap())).concat();
+            assert!(errors(needed - 1).starts_with("OOM"), "{line}");
+            assert!(errors(1).starts_with("OOM"), "{line}: nothing was stored");
+            assert_eq!(errors(needed), "", "{line}");
+            assert_eq!(errors(1), "", "{line}: overwriting needs no memory");
+        }
+    }
+}
+
+#[test]
 fn a_large_collection_is_freed_by_the_caller_however_it_is_removed() {
     let store = store_with(&format!("RPUSH l {}; SADD small a", numbers(4000)));
     for line in [

@@ -113,6 +113,8 @@ impl Context {
         time_ms: u64,
         tag: Option<OriginTag>,
     ) -> Result<EntryId, ProposeError> {
+        let limited = write.with_memory_limit(self.options.max_memory_bytes, &self.store, self.log_level());
+        let write = limited.as_ref().unwrap_or(write);
         let entry = match tag {
             Some(tag) => self.entries.encode_tagged(time_ms, tag, write),
             None => self.entries.encode_write(time_ms, write),

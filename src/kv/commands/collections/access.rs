@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use triomphe::Arc;
 
+use crate::kv::Budget;
 use crate::kv::collection::{Collection, List, SortedSet, Table};
 use crate::kv::commands::prelude::*;
 use crate::kv::keyspace::value::Value;
@@ -84,7 +85,7 @@ impl Store {
         if self.get_for_write(key).is_none() {
             let mut data = F::Data::default();
             let changes = edit(&mut data);
-            self.replace::<F>(key, event, data);
+            self.replace::<F>(key, event, F::wrap(data));
             return changes;
         }
         let edit = |collection: &mut Collection| F::get_mut(collection).map_or(0, edit);
@@ -110,9 +111,23 @@ impl Store {
         }
     }
 
-    /// Overwrites a key of any type, dropping its expiry and lease. Returns the number of elements.
-    pub(super) fn replace<F: Family>(&mut self, key: &[u8], event: &'static str, data: F::Data) -> usize {
+    /// Stores the result of a `…STORE` command, and replies with its number of elements.
+    pub(super) fn put_result<F: Family>(
+        &mut self,
+        key: &[u8],
+        event: &'static str,
+        data: F::Data,
+        budget: &Budget,
+    ) -> Result<Reply, Error> {
         let collection = F::wrap(data);
+        if collection.len() > 0 {
+            budget.check_memory(self, key, collection.bytes())?;
+        }
+        Ok(integer(self.replace::<F>(key, event, collection)))
+    }
+
+    /// Overwrites a key of any type, dropping its expiry and lease. Returns the number of elements.
+    fn replace<F: Family>(&mut self, key: &[u8], event: &'static str, collection: Collection) -> usize {
         let (len, exists) = (collection.len(), self.get_for_write(key).is_some());
         if len > 0 {
             self.keys.put_value(

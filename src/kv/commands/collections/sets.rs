@@ -225,7 +225,7 @@ impl CollectionWrite for SetStore {
             Operator::Intersection => "sinterstore",
             Operator::Difference => "sdiffstore",
         };
-        Ok(integer(store.replace::<Sets>(destination, event, set)))
+        store.put_result::<Sets>(destination, event, set, budget)
     }
 }
 

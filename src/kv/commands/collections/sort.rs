@@ -191,7 +191,7 @@ impl CollectionRead for Sort {
 }
 
 impl CollectionWrite for SortStore {
-    /// The values that `GET` finds are estimated to be as long as the elements. The work limit bounds the excess.
+    /// The values that `GET` finds are estimated to be as long as the elements. `put_result` checks the real size.
     fn growth(&self, store: &Store) -> Cost {
         Cost::copy(
             self.to.len(),
@@ -211,6 +211,6 @@ impl CollectionWrite for SortStore {
             budget.insert(result.unwrap_or_default(), &[])?;
             list.insert(list.len(), result.unwrap_or_default());
         }
-        Ok(integer(store.replace::<Lists>(&self.to, "sortstore", list)))
+        store.put_result::<Lists>(&self.to, "sortstore", list, budget)
     }
 }

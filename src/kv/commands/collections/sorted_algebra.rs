@@ -157,7 +157,7 @@ impl CollectionWrite for SortedStore {
             Operator::Intersection => "zinterstore",
             Operator::Difference => "zdiffstore",
         };
-        Ok(integer(store.replace::<SortedSets>(destination, event, set)))
+        store.put_result::<SortedSets>(destination, event, set, budget)
     }
 }
 

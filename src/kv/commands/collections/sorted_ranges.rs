@@ -172,7 +172,7 @@ impl CollectionWrite for SortedRangeStore {
                 .members(store.collection::<SortedSets>(&self.key)?, budget)?,
             budget,
         )?;
-        Ok(integer(store.replace::<SortedSets>(&self.to, "zrangestore", set)))
+        store.put_result::<SortedSets>(&self.to, "zrangestore", set, budget)
     }
 }
 
