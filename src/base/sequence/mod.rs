@@ -64,17 +64,19 @@ impl Sequence {
         }
     }
 
-    /// Sorts the items without copying the large ones.
+    /// An insertion sort, which leaves a sorted prefix in place and does not copy large ones.
     pub(crate) fn sort(&mut self) {
-        let mut items: Vec<_> = (0..self.len())
-            .filter_map(|index| self.root.find(index))
-            .collect();
-        items.sort_by_key(|&(block, index)| block.item(index));
-        let mut root = Node::default();
-        for (block, index) in items {
-            root.splice_root(root.len(), 0, &block.slice(index..index + 1));
+        let old = self.clone();
+        let sorted = 1 + old
+            .iter()
+            .zip(old.iter().skip(1))
+            .take_while(|(item, next)| item <= next)
+            .count();
+        self.remove(sorted..old.len());
+        for (block, index) in (sorted..old.len()).filter_map(|index| old.root.find(index)) {
+            let rank = self.rank(block.item(index));
+            self.root.splice_root(rank, 0, &block.slice(index..index + 1));
         }
-        self.root = root;
     }
 
     /// The size of the blocks that `other` does not share.
@@ -197,6 +199,18 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn sorting_after_an_append_copies_at_most_two_blocks() {
+        let mut sequence = Sequence::default();
+        (0..128)
+            .chain([7])
+            .for_each(|n| sequence.insert(sequence.len(), vec![n; 500]));
+        let before = sequence.clone();
+        sequence.sort();
+        assert!(sequence.iter().is_sorted());
+        assert!(before.unshared_bytes(&sequence) <= 2 * 2048);
     }
 
     #[test]
