@@ -1,6 +1,6 @@
 //! What a user may do: which commands, and on which keys.
 //!
-//! Command rules match the name or the flags of a spec. Keys are taken from the parsed [`Action`], so no spelling of a
+//! Command rules match the name or the categories of a spec. Keys are taken from the parsed [`Action`], so no spelling of a
 //! request avoids the check. A request that does not name its keys (a range, a feed, all keys) is rejected unless one
 //! pattern covers all that it could reach. Who may use a lease or a session depends on the replicated state, so the
 //! store checks that.
@@ -16,6 +16,7 @@ use crate::node::{Delivery, SWITCH_MASTER, TopicKind};
 
 use super::auth::User;
 use crate::client::commands::administration::Administration;
+use crate::client::commands::categories::{self, categories};
 use crate::client::commands::{
     self, Action, CommandSpec, ConnectionAction, Flag, Place, Repeat, TransactionAction,
 };
@@ -32,20 +33,9 @@ pub struct Rule {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RuleTarget {
     All,
-    Flagged(Flag),
+    Category(&'static str),
     Command(Place),
 }
-
-/// The categories of rules.
-const CATEGORIES: [(&str, RuleTarget); 7] = [
-    ("all", RuleTarget::All),
-    ("read", RuleTarget::Flagged(Flag::Read)),
-    ("write", RuleTarget::Flagged(Flag::Write)),
-    ("admin", RuleTarget::Flagged(Flag::Admin)),
-    ("connection", RuleTarget::Flagged(Flag::Connection)),
-    ("blocking", RuleTarget::Flagged(Flag::Blocking)),
-    ("pubsub", RuleTarget::Flagged(Flag::PubSub)),
-];
 
 /// The compiled rules of one user.
 #[derive(Debug)]
@@ -53,7 +43,7 @@ pub(crate) struct Permissions {
     grants: Arc<Grants>,
     /// Whether each command is allowed, by its index in the table.
     commands: Vec<bool>,
-    /// Whether the category `admin` is allowed as a whole.
+    /// Whether the administrative subcommands of `CLIENT` and `ACL` are allowed.
     is_admin: bool,
     /// Whether any command that reads keys is allowed.
     reads_keys: bool,
@@ -69,12 +59,11 @@ impl Rule {
             _ => return None,
         };
         let bare = name.strip_prefix('@').unwrap_or(name);
-        let category = CATEGORIES
-            .iter()
-            .find(|(category, _)| bare.eq_ignore_ascii_case(category));
-        let target = match category {
-            Some((_, target)) => *target,
-            None => RuleTarget::Command(commands::place(name.as_bytes())?),
+        let target = match categories::names().find(|category| bare.eq_ignore_ascii_case(category)) {
+            None if bare.eq_ignore_ascii_case("all") => RuleTarget::All,
+            // `+set` is the command, and only `+@set` the category.
+            Some(category) if !name.eq_ignore_ascii_case("set") => RuleTarget::Category(category),
+            _ => RuleTarget::Command(commands::place(name.as_bytes())?),
         };
         let rule = Rule { allows, target };
         let has_effect = commands::sorted()
@@ -86,7 +75,7 @@ impl Rule {
     fn applies_to(&self, spec: &CommandSpec) -> bool {
         match self.target {
             RuleTarget::All => true,
-            RuleTarget::Flagged(flag) => spec.flags.contains(&flag),
+            RuleTarget::Category(name) => categories(spec).any(|own| own == name),
             RuleTarget::Command(place) => commands::at(place).is_some_and(|one| {
                 // Rules written before DELPREFIX existed must not gain a way to delete.
                 let implies =
@@ -101,12 +90,15 @@ impl Rule {
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.allows { "+" } else { "-" })?;
-        if let RuleTarget::Command(place) = self.target {
-            let name = commands::at(place).map_or("", |spec| spec.name);
-            return f.write_str(&name.to_ascii_lowercase());
+        match self.target {
+            RuleTarget::All => f.write_str("@all"),
+            RuleTarget::Category(name) => write!(f, "@{name}"),
+            RuleTarget::Command(place) => f.write_str(
+                &commands::at(place)
+                    .map_or("", |spec| spec.name)
+                    .to_ascii_lowercase(),
+            ),
         }
-        let category = CATEGORIES.iter().find(|(_, target)| *target == self.target);
-        write!(f, "@{}", category.map_or("", |(name, _)| name))
     }
 }
 
@@ -150,7 +142,10 @@ impl Permissions {
                 .filter(may_use)
                 .any(|spec| spec.flags.contains(&Flag::Read) && spec.keys.first > 0),
             is_admin: is_allowed(&|rule| {
-                matches!(rule.target, RuleTarget::All | RuleTarget::Flagged(Flag::Admin))
+                matches!(
+                    rule.target,
+                    RuleTarget::All | RuleTarget::Category("admin" | "dangerous" | "slow")
+                )
             }),
         }
     }
@@ -317,6 +312,16 @@ mod tests {
             (&["+write", "-flushall"], &["DEL k"], &["DELPREFIX k"]),
             (&["-flushall", "+delprefix"], &["DELPREFIX k"], &[]),
             (&["+GET"], &["GET k"], &["MGET k"]),
+            (&["+set"], &["SET k v"], &["SADD k m"]),
+            (&["+@set", "+hash"], &["SADD k m", "HGET k f"], &["SET k v"]),
+            (&["+@string"], &["SET k v"], &["DEL k"]),
+            (&["+all", "-@keyspace"], &["GET k"], &["DEL k", "TTL k"]),
+            (&["+all", "-@scripting"], &["GET k"], &["EVAL x 0"]),
+            (
+                &["+all", "-@dangerous"],
+                &["DEL k"],
+                &["FLUSHALL", "DELPREFIX k", "CLIENT LIST", "RAFT REMOVE 2"],
+            ),
             (
                 &["+all", "-write"],
                 &["GET k", "RAFT STATUS", "CLIENT LIST"],
@@ -383,6 +388,9 @@ mod tests {
             "MSET app/a 1 other 2",
             "RENAME app/a b",
             "MEMORY USAGE x",
+            "SORT app/l STORE x",
+            "ZUNIONSTORE app/d 2 app/a x",
+            "BLMOVE app/a x LEFT LEFT 0",
             "WATCH x",
         ] {
             assert!(check(&app, line).contains(" to access the key '"), "{line}");
@@ -406,6 +414,9 @@ mod tests {
             "DELPREFIX lock",
             "SEQ 1 1 DELPREFIX user: LIMIT 1",
             "SLOWLOG GET",
+            "SORT app/l BY other*",
+            "SORT_RO app/l GET other*->field",
+            "SORT app/l GET * STORE app/d",
         ] {
             assert!(
                 check(&app, line).contains(" to access all the keys that this could reach"),
@@ -416,20 +427,33 @@ mod tests {
         }
     }
 
-    /// Of whatever command the table will have.
     #[test]
     fn no_command_gets_at_a_key_without_a_pattern() {
         let nothing = permissions(&["+all"], &[]);
-        let with_keys = commands::specs().filter(|spec| spec.keys.step > 0);
-        for spec in with_keys {
-            let operands = (1..spec.arity.unsigned_abs().max(2)).map(|n| format!(" {n}"));
-            let line = spec.name.to_owned() + &operands.collect::<String>();
+        for spec in commands::specs().filter(|spec| spec.keys.step > 0 || spec.keys.count_at.is_some()) {
+            let operands = match spec.name {
+                "COPY" => " 1 2",
+                "LINSERT" => " 1 BEFORE a b",
+                "LMOVE" => " 1 2 LEFT LEFT",
+                "BLMOVE" => " 1 2 LEFT LEFT 0",
+                "LMPOP" => " 1 1 LEFT",
+                "BLMPOP" => " 0 1 1 LEFT",
+                "ZMPOP" => " 1 1 MIN",
+                "BZMPOP" => " 0 1 1 MIN",
+                name if name.contains("LEX") => " 1 - +",
+                name if name.starts_with("EVAL") => &format!(" {:040} 1 1", 0),
+                _ => &" 1".repeat(spec.arity.unsigned_abs().max(2) as usize - 1),
+            };
+            let line = spec.name.to_owned() + operands;
             assert!(check(&nothing, &line).contains("access the key '1'"), "{line}");
         }
     }
 
     #[test]
     fn rules_are_words_that_mean_something() {
+        for text in categories::names().map(|name| format!("+@{name}")) {
+            assert_eq!(Rule::parse(&text).unwrap().to_string(), text);
+        }
         for (text, shown) in [
             ("+read", "+@read"),
             ("+@read", "+@read"),

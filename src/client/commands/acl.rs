@@ -4,7 +4,7 @@ use super::administration::Administration;
 use crate::kv::Error;
 
 use super::connection::connection;
-use super::{Action, Args, ConnectionAction, Subcommand, command, err};
+use super::{Action, Args, ConnectionAction, Subcommand, categories, err};
 
 pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     Subcommand("WHOAMI", "", "returns this connection's user name"),
@@ -30,7 +30,7 @@ pub(super) fn acl(args: &Args<'_>) -> Result<Action, Error> {
         b"CAT" if args.len() > 3 => return Err(args.wrong_subcommand_arity()),
         b"CAT" => {
             let name = (args.len() == 3).then(|| args.shown(2).to_ascii_lowercase());
-            command::category(name.as_deref())?
+            categories::list(name.as_deref())?
         }
         b"SETUSER" | b"DELUSER" | b"LOAD" | b"SAVE" => {
             return Err(err(

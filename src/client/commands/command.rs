@@ -5,6 +5,7 @@ use crate::client::protocol::reply::{Response, value};
 use crate::client::protocol::words::Words;
 use crate::kv::{Error, Reply, parse_integer};
 
+use super::categories::categories;
 use super::syntax::arguments;
 use super::{Action, Args, CommandSpec, Flag, Keys, Subcommand, err, find, parse, spec, specs};
 
@@ -33,25 +34,6 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     ),
     Subcommand("GETKEYS", "command …", "returns the keys that a command accesses"),
     Subcommand("HELP", "", "lists the subcommands"),
-];
-
-/// The categories of permission, as Redis names them.
-const CATEGORIES: [&str; 15] = [
-    "read",
-    "write",
-    "keyspace",
-    "string",
-    "hash",
-    "list",
-    "set",
-    "sortedset",
-    "admin",
-    "dangerous",
-    "fast",
-    "slow",
-    "connection",
-    "pubsub",
-    "blocking",
 ];
 
 fn command(args: &Args<'_>) -> Result<Action, Error> {
@@ -278,48 +260,3 @@ fn subcommand_docs(spec: &CommandSpec, sub: &Subcommand) -> (String, Response) {
 
 /// The version of raftline that this table belongs to.
 const SINCE: &str = env!("CARGO_PKG_VERSION");
-
-/// The categories of permission that a command belongs to.
-pub(super) fn categories(spec: &CommandSpec) -> impl Iterator<Item = &'static str> {
-    let has = |flag| spec.flags.contains(&flag);
-    let sorts = spec.name.starts_with("SORT");
-    let belongs = [
-        has(Flag::Read),
-        has(Flag::Write),
-        spec.group == "generic",
-        spec.group == "string",
-        spec.group == "hash",
-        spec.group == "list" || sorts,
-        spec.group == "set" || sorts,
-        spec.group == "sorted-set" || sorts,
-        has(Flag::Admin),
-        has(Flag::Admin) || spec.name == "KEYS" || spec.name.starts_with("FLUSH"),
-        has(Flag::Fast),
-        !has(Flag::Fast),
-        has(Flag::Connection),
-        has(Flag::PubSub),
-        has(Flag::Blocking),
-    ];
-    CATEGORIES
-        .into_iter()
-        .zip(belongs)
-        .filter(|(_, belongs)| *belongs)
-        .map(|(name, _)| name)
-}
-
-/// ACL CAT: all categories, or the commands of one.
-///
-/// # Errors
-/// There is no such category.
-pub(super) fn category(name: Option<&str>) -> Result<Response, Error> {
-    let Some(name) = name else {
-        return Ok(Response::words(CATEGORIES));
-    };
-    if !CATEGORIES.contains(&name) {
-        return Err(err(format!("Unknown category '{name}'")));
-    }
-    let members = specs().filter(|spec| categories(spec).any(|own| own == name));
-    Ok(Response::words(
-        members.map(|spec| spec.name.to_ascii_lowercase()),
-    ))
-}

@@ -7,6 +7,7 @@ mod absent;
 mod acl;
 mod action;
 pub(super) mod administration;
+pub(super) mod categories;
 mod client;
 mod command;
 mod connection;
