@@ -3,8 +3,9 @@
 //! It is a B+ tree that counts the items below each node and packs the items of a leaf into one allocation, at two
 //! bytes of overhead each. A caller that keeps the items sorted also gets their ranks in O(log n).
 //!
-//! [`Tree`](super::tree::Tree) and `imbl::OrdMap` have no ranks and allocate a full node for a single item. They and
-//! `imbl::Vector` also need 24 bytes or more per string, several times what Redis uses for a short list element.
+//! The existing containers do not fit. [`Tree`](super::tree::Tree) and `imbl::OrdMap` have no ranks, and bisecting an
+//! `imbl::Vector` takes O(log² n). All three also need a slot of 16 bytes or more per string, besides any allocation
+//! for its content. Redis 7.0 stores a million 8-byte list elements in 10.1 MB, which only packing can match.
 
 mod block;
 mod node;
