@@ -129,11 +129,13 @@ impl Block {
                 .1
                 .get(range.start..range.end - 1)
                 .unwrap_or_default();
-            data.extend(
-                inner
-                    .iter()
-                    .flat_map(|offset| u16::from_le_bytes(*offset).wrapping_add(shift).to_le_bytes()),
-            );
+            let copied = data.len();
+            data.extend_from_slice(inner.as_flattened());
+            if shift != 0 {
+                for offset in data.split_at_mut(copied).1.as_chunks_mut().0 {
+                    *offset = u16::from_le_bytes(*offset).wrapping_add(shift).to_le_bytes();
+                }
+            }
             start += block.span(range).len() as u16;
         }
         Block {
