@@ -1,6 +1,6 @@
 //! What a user may do: which commands, and on which keys.
 //!
-//! Command rules match the name or the categories of a spec. Keys are taken from the parsed [`Action`], so no spelling of a
+//! Command rules match the name or a category. Keys are taken from the parsed [`Action`], so no spelling of a
 //! request avoids the check. A request that does not name its keys (a range, a feed, all keys) is rejected unless one
 //! pattern covers all that it could reach. Who may use a lease or a session depends on the replicated state, so the
 //! store checks that.
