@@ -238,6 +238,12 @@ impl<C> Replica<C> {
         match proposer {
             Proposer::Own(attempt) => self.own_writes.on_returned(attempt),
             Proposer::Peer(call, _, header) => self.return_to_peer(call, header, host),
+            // It has waited behind a script, and parking it now could put it after a later write of its connection.
+            Proposer::Direct(origin) if self.router.waiters().has_parked() => {
+                let text =
+                    "the leader began to change while this write was queued; nothing was written, try again";
+                origin.reply(Reply::error(Code::TryAgain, text), host);
+            }
             Proposer::Direct(origin) => {
                 let request = PeerRequest::Write(write);
                 self.router.park_new(&mut self.cx, &request, deadline, origin);

@@ -1,6 +1,8 @@
 //! Writes and mixed pipelines across leader changes, lost connections and snapshots.
 
 use super::*;
+use crate::node::AnyOperation;
+use crate::node::context::PeerRequest;
 
 pub(super) type Inbox = mpsc::UnboundedReceiver<Answer>;
 
@@ -130,6 +132,28 @@ fn a_write_on_a_new_connection_does_not_overtake_a_lost_one() {
         [replies(&mut first), replies(&mut second)].concat(),
         counted(1..=2)
     );
+}
+
+/// A follower forwards without a stream until it has applied the entry that raises the feature level.
+#[test]
+fn writes_without_a_stream_keep_their_order_behind_a_script_when_a_transfer_fails() {
+    let (mut world, leader) = World::with_leader(3, |_| {});
+    let target = 1 + leader % 3;
+    world.cut = vec![target];
+    let script = AnyOperation::parse(&["EVAL", "for _ = 1, 1e6 do end", "0"], ReadMode::Quorum).unwrap();
+    let (replica, effects) = world.nodes.get_mut(&leader).unwrap();
+    replica.submit_any(vec![(0, script)], mpsc::unbounded_channel().0, effects);
+    let requests = [
+        PeerRequest::Write(set("k", "first").into()),
+        PeerRequest::Transfer(Some(NodeId(target))),
+        PeerRequest::Write(set("k", "second").into()),
+    ];
+    for (sequence, request) in (0..).zip(requests) {
+        replica.on_call((0, sequence), replica.raft().term(), &request.encode(), effects);
+    }
+    assert!(replica.raft().is_transferring());
+    world.pass(4000);
+    assert_eq!(world.reply(leader, get("k")), value("second"));
 }
 
 #[test]
