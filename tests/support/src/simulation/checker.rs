@@ -11,8 +11,10 @@ use std::ops::RangeInclusive;
 use raftline::kv::{self, Command, SetExpiry, Step};
 use raftline::raft::invariants::Invariants;
 use raftline::raft::{Entry, EntryId, Envelope, Index, Membership, Message, NodeId, Payload, Raft, Status};
+use raftline::transport::Claim;
 
 use crate::linearizable::{Action, Operation, Outcome, by_key, describe, linearizable_within};
+use crate::simulation::authority::Authority;
 use crate::simulation::disk::Durable;
 use crate::simulation::elections::Elections;
 use crate::simulation::node::Node;
@@ -23,6 +25,7 @@ pub struct Checker {
     /// What the state hashes to after each index.
     hashes: BTreeMap<Index, u64>,
     pub elections: Elections,
+    pub authority: Authority,
     /// How often each value of the clients was written by a committed entry.
     written: BTreeMap<u64, u64>,
     /// And where it was written first, and when that was known to be committed.
@@ -294,6 +297,22 @@ fn may_decide(raft: &Raft, index: Index) -> impl Iterator<Item = &Membership> {
         .into_iter()
         .chain((index.next().0..=last).filter_map(of))
         .chain(committed)
+}
+
+/// A node accepts no connection from a member that has returned with an empty data directory.
+pub fn check_admitted(node: &Node, claim: &Claim) {
+    let raft = node
+        .process
+        .as_ref()
+        .expect("it accepts a connection")
+        .machine
+        .raft();
+    let bound = raft.membership().incarnations.get(&claim.node_id);
+    assert!(
+        claim.last_log_term.0 > 0 || bound.is_none_or(|bound| *bound == claim.incarnation),
+        "wiped members are rejected: node {} admits {claim:?}",
+        node.id
+    );
 }
 
 /// A leader that no quorum answers stops leading (check-quorum, Diss. 6.2).

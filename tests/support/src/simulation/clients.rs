@@ -74,6 +74,14 @@ impl Waiting {
         }
     }
 
+    /// Whether the node says that the leader rejected a write, without having received the rejection.
+    pub fn has_lost_rejection(&self) -> bool {
+        self.heard.iter().any(|answer| match &answer.outcome {
+            node::Outcome::Reply(Reply::Error(error)) => error.text.contains("its reply was lost"),
+            _ => false,
+        })
+    }
+
     /// Remembers a value that was written by a request that was asked but once.
     fn note_written(&mut self, ticket: u64, asked: &Asked, outcome: &node::Outcome) {
         let value = match asked {
@@ -209,6 +217,7 @@ impl Clients {
             },
             streams_one_in: match theme {
                 Theme::Leaders => 8,
+                Theme::Forwarding => 2,
                 _ => [0, 0, 30][rng.below(3) as usize],
             },
             long_one_in: if theme == Theme::Disks { 2 } else { 8 },
@@ -218,6 +227,7 @@ impl Clients {
             spare_leader: false,
             pause_us: match theme {
                 Theme::Leaders => 5_000,
+                Theme::Forwarding => 300_000,
                 _ => [5_000, 50_000, 200_000][rng.below(3) as usize],
             },
             served_since: u64::MAX,

@@ -79,13 +79,12 @@ impl Job {
 }
 
 /// What came of a job.
+#[allow(clippy::large_enum_variant, reason = "only a few exist at a time")]
 pub enum Done {
     Persisted,
     FreeSpace(u64),
     MarkedRebuild,
     Snapshot(SnapshotEvent),
-    /// Is to be sent.
-    Chunk(Envelope),
     /// The process has to end.
     Failed(String),
 }
@@ -261,6 +260,8 @@ pub struct Disk {
     pub log_latency_us: Option<(u64, u64)>,
     /// After so many jobs of a lane, the next one takes so much longer.
     hangs: BTreeMap<Lane, (u64, u64)>,
+    /// Storing the last chunk of the next received snapshot takes this much longer.
+    last_chunk_hang_us: u64,
     /// A chunk of a snapshot is full from here on.
     chunk_bytes: usize,
     /// After every write it says how much room there is.
@@ -270,7 +271,7 @@ pub struct Disk {
 const NEVER: u64 = 1 << 40;
 
 /// So many chunks may wait, as in production.
-const CHUNKS_MAX: usize = 64;
+const CHUNKS_MAX: usize = 192;
 
 impl Disk {
     pub fn new(node: u64, setup: &Setup, rng: &mut Rng) -> Disk {
@@ -310,6 +311,7 @@ impl Disk {
             snapshots_slower: [1, 10, 100][rng.below(3) as usize],
             log_latency_us: None,
             hangs: BTreeMap::new(),
+            last_chunk_hang_us: 0,
             chunk_bytes: setup.chunk_bytes,
             tells_space: setup.disks_tell_space,
         }
@@ -334,6 +336,9 @@ impl Disk {
         })?;
         self.fails = false;
         self.check_start(&loaded.recovered);
+        if !self.interrupted.is_empty() && !self.is_damaged {
+            self.check_repaired();
+        }
         self.interrupted.clear();
         self.perhaps.clear();
         (self.is_damaged, self.was_asked_to_rebuild) = (self.is_log_damaged, false);
@@ -408,6 +413,16 @@ impl Disk {
         if !self.is_recovering && !self.is_put_back {
             (self.lost, self.lacks) = (None, false);
         }
+    }
+
+    /// Recovery must erase a torn batch, or its sectors could later be mixed with those of the next one.
+    fn check_repaired(&self) {
+        let reopened = Storage::open(self.fs.copy(), &self.options, 0).map(|(_, found)| found.torn);
+        assert!(
+            matches!(reopened, Ok(None)),
+            "recovery is complete: a second start of node {} finds {reopened:?}",
+            self.options.node_id
+        );
     }
 
     /// What may be on the disk, each with a snapshot that may be the newest.
@@ -491,7 +506,12 @@ impl Disk {
         } else {
             1
         };
-        let duration = (least + rng.below(1 + most - least)) * slower;
+        let mut duration = (least + rng.below(1 + most - least)) * slower;
+        if let Some(Job::StoreChunk(envelope)) = self.jobs[&lane].front()
+            && matches!(&envelope.message, Message::InstallSnapshot(chunk) if chunk.done)
+        {
+            duration += std::mem::take(&mut self.last_chunk_hang_us);
+        }
         let hangs_us = match self.hangs.get_mut(&lane) {
             Some((0, _)) => self.hangs.remove(&lane).map_or(0, |(_, us)| us),
             Some((jobs, _)) => {
@@ -513,6 +533,10 @@ impl Disk {
         self.hangs.insert(lane, (jobs, us));
     }
 
+    pub fn hang_at_last_chunk(&mut self, us: u64) {
+        self.last_chunk_hang_us = us;
+    }
+
     /// What is at hand in every lane, or the next job, hangs. When what is at hand is done now.
     pub fn hang(&mut self, us: u64) -> Vec<(Lane, u64)> {
         for lane in LANES {
@@ -527,6 +551,7 @@ impl Disk {
     /// What hangs goes on. When what is at hand is done now.
     pub fn hurry(&mut self, now: u64) -> Vec<(Lane, u64)> {
         const SOON_US: u64 = 1000;
+        self.last_chunk_hang_us = 0;
         self.hangs.clear();
         self.due
             .values_mut()
@@ -671,7 +696,7 @@ impl Disk {
     fn send_chunk(&mut self, envelope: Envelope, done: &mut Vec<Done>) {
         let outgoing = &mut self.running.as_mut().expect("a process").outgoing;
         match outgoing.fill(envelope) {
-            Filled::Chunk(envelope) => done.push(Done::Chunk(envelope)),
+            Filled::Chunk(envelope) => done.push(Done::Snapshot(SnapshotEvent::Filled(envelope))),
             Filled::PastTheEnd => {}
             Filled::Lost(last, _) => done.push(Done::Snapshot(SnapshotEvent::Lost(last))),
         }

@@ -1,8 +1,10 @@
 //! Deterministic simulation: the production replica and storage code on a simulated network, disks and clocks.
 //!
 //! [`world`] schedules the events and faults of one run, which depends only on its seed and node count. `network`,
-//! `disk` and `node` host the replicas, `clients` generates requests, and `checker` and `elections` check invariants.
+//! `disk` and `node` host the replicas, `clients` generates requests, and `checker`, `elections` and `authority`
+//! check invariants.
 
+mod authority;
 mod checker;
 mod clients;
 mod disk;

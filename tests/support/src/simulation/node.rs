@@ -89,6 +89,10 @@ impl Setup {
         match theme {
             Theme::Anything | Theme::Disks => {}
             Theme::Leaders => setup.leases = Leases::Nobody,
+            Theme::Forwarding => {
+                (setup.leases, setup.snapshot_log_bytes) =
+                    (Leases::Nobody, setup.snapshot_log_bytes.min(4000))
+            }
             Theme::Clocks => (setup.leases, setup.drift_max_ppm) = (Leases::All, FAR_APART_PPM),
             Theme::Snapshots => {
                 (setup.snapshot_log_bytes, setup.is_uneven) = (setup.snapshot_log_bytes.min(4000), true);
@@ -132,6 +136,7 @@ pub struct CallId {
     pub caller: u64,
     pub connection: u64,
     pub sequence: u64,
+    pub is_stream_write: bool,
 }
 
 /// What the machine wants done.
@@ -452,7 +457,7 @@ impl Node {
         let mut settings = Settings::default();
         settings.max_feature_level = (self.version != Version::Current).then_some(1);
         // Most nodes take snapshots often, whatever the size of the state.
-        settings.fixed_snapshot_interval = raft.id().0 % 3 != 0;
+        settings.fixed_snapshot_interval = !raft.id().0.is_multiple_of(3);
         self.required_level = 1;
         self.process = Some(Process {
             machine: Machine::new(options, raft, store, now).with_settings(settings),
@@ -546,7 +551,6 @@ impl Node {
                     machine.on_rebuild_marked();
                     return Err("it is to be rebuilt".into());
                 }
-                Done::Chunk(_) => panic!("the world sends chunks"),
                 Done::Failed(reason) => return Err(reason),
             }
         }
@@ -583,6 +587,15 @@ impl Node {
     pub fn stop(&mut self) {
         if let Some(process) = &mut self.process {
             process.machine.stop(&mut process.effects);
+        }
+    }
+
+    /// How long it withholds its vote after hearing from a leader.
+    pub fn promised_ms(&self) -> u64 {
+        if self.promises_lease {
+            self.election_timeout_ms
+        } else {
+            0
         }
     }
 

@@ -24,6 +24,7 @@ use crate::simulation::node::{self, CallId, Effect, Input, Node, Requests, Setup
 
 mod faults;
 mod feeds;
+mod forwarding;
 mod jobs;
 mod operator;
 mod twists;
@@ -32,6 +33,7 @@ mod uneven;
 use faults::Fault;
 pub(super) use faults::Theme;
 use feeds::Readers;
+use forwarding::Forwarding;
 use jobs::Jobs;
 use operator::Operator;
 use twists::Twists;
@@ -95,6 +97,8 @@ enum Event {
     Meddle,
     /// A member's clock, free space or release changes.
     Uneven,
+    /// The link between two nodes is cut both ways.
+    Cut(u64, u64),
     /// Links that were cut for a while carry again.
     Heal,
     Start(u64),
@@ -162,6 +166,7 @@ struct World {
     checker: Checker,
     readers: Readers,
     jobs: Jobs,
+    forwarding: Forwarding,
     /// What can go wrong here.
     faults: Vec<Fault>,
     fault_pause_us: u64,
@@ -226,10 +231,11 @@ impl World {
             operator: Operator::new(&mut rng),
             fault_pause_us: fault_pause_us * twists.quieter,
             twists,
-            uneven: Uneven::new(seed, nodes),
+            uneven: Uneven::new(seed, nodes, theme),
             checker: Checker::new(node::first_membership(nodes), elections),
             readers: Readers::new(seed),
             jobs: Jobs::new(seed),
+            forwarding: Forwarding::new(theme, &mut rng),
             faults,
             lull_until: 0,
             is_calm: false,
@@ -399,6 +405,7 @@ impl World {
             Event::Folders => self.on_folders(),
             Event::Meddle => self.on_meddle(),
             Event::Uneven => self.on_uneven(),
+            Event::Cut(a, b) => self.strike(Fault::CutBothWays, a, b),
             Event::Heal => self.on_heal(),
             Event::Start(id) => self.on_start(id),
             Event::Sweep => self.on_sweep(),
@@ -444,6 +451,9 @@ impl World {
                 self.readers.on_committed(committed, node);
                 self.checker.check_followers(node, &self.nodes);
                 self.checker.elections.observe(node, &self.nodes, now);
+                self.checker
+                    .authority
+                    .observe(node, &self.nodes, self.setup.drift_max_ppm, now);
                 let deadline = node.process.as_ref().expect("it had a turn").machine.deadline();
                 let due = node.time_of(deadline);
                 self.say_role(id);
@@ -520,7 +530,9 @@ impl World {
                         caller,
                         connection,
                         sequence,
+                        ..
                     } = call;
+                    self.forwarding.on_response(call, &reply);
                     self.say(Mark::Message, |_| {
                         format!("node {id} answers order {sequence} of {caller}")
                     });
@@ -576,20 +588,15 @@ impl World {
             self.expect_disk(id, dues.into_iter().flatten());
         }
         for done in done {
-            match done {
-                Done::Chunk(envelope) => self.send(envelope),
-                done => {
-                    self.say_disk(id, &done);
-                    self.node(id).process.as_mut().expect("it runs").done.push(done);
-                }
-            }
+            self.say_disk(id, &done);
+            self.node(id).process.as_mut().expect("it runs").done.push(done);
         }
         self.wake_soon(id);
     }
 
     fn say_disk(&self, id: u64, done: &Done) {
         match done {
-            Done::Snapshot(SnapshotEvent::Stored { .. }) => {}
+            Done::Snapshot(SnapshotEvent::Stored { .. } | SnapshotEvent::Filled(_)) => {}
             Done::Snapshot(event) => self.say(Mark::Process, |_| match event {
                 SnapshotEvent::Received(received) => {
                     format!(
@@ -624,6 +631,7 @@ impl World {
         let sender = &self.nodes[&from];
         self.checker.on_send(&envelope, sender.disk.durable(), receiver);
         self.checker.elections.on_send(&envelope, sender.boot, self.now);
+        self.checker.authority.on_send(&envelope, sender, self.now);
         let connection = if envelope.message.is_request() {
             self.network.dialed(from, to)
         } else {
@@ -661,7 +669,9 @@ impl World {
     /// Sends what is lost only with its connection.
     fn dispatch(&mut self, from: u64, to: u64, connection: u64, body: Body) {
         let (boot, lives) = (self.nodes[&to].boot, self.lives(from, to));
-        let time = self.now + self.network.delay_us(&mut self.rng);
+        let time = self.now
+            + self.network.delay_us(&mut self.rng)
+            + self.forwarding.extra_delay_us(self.now, &mut self.rng);
         self.network.send_in_order(connection, from, body);
         self.at(
             time,
@@ -686,6 +696,7 @@ impl World {
         let Some(connection) = self.network.dialed(from, to) else {
             return self.input(from, Input::Answer(sequence, Err(CallError::NotSent)));
         };
+        self.disturb_call(from, to);
         // Now and then the socket takes nothing any more until the connection ends.
         if self.rng.one_in(200) && self.network.stall(connection) {
             let (number, by) = (connection, None);
@@ -746,7 +757,8 @@ impl World {
         let is_free = is_message && !self.network.style.is_tcp;
         let is_open =
             [self.network.dialed(from, to), self.network.dialed(to, from)].contains(&Some(connection));
-        if !is_free && (!self.is_running(to, boot) || !(is_open || self.rng.one_in(3))) {
+        let is_call = matches!(body, Body::Call { .. });
+        if !is_free && (!self.is_running(to, boot) || !(is_open || is_call || self.rng.one_in(3))) {
             return;
         }
         let input = match body {
@@ -760,8 +772,9 @@ impl World {
                     caller: from,
                     connection,
                     sequence,
+                    is_stream_write: forwarding::is_stream_write(&order),
                 };
-                Input::Call(call, term, order)
+                return self.receive_call(to, is_open, call, term, order);
             }
             Body::Answer { sequence, reply } => {
                 if self.network.end_call(to, sequence, connection).is_none() {
@@ -804,6 +817,7 @@ impl World {
             return self.after(100 * MS, 1500 * MS, again);
         }
         let (own, theirs) = (self.nodes[&from].claim(), self.nodes[&to].claim());
+        checker::check_admitted(&self.nodes[&to], &own);
         self.network.connect(from, to, (boot, other), (own, theirs));
         self.say(Mark::Network, |_| format!("node {from} has connected to {to}"));
         self.input(
@@ -1057,6 +1071,9 @@ impl World {
             };
             if let Some(applied) = applied.filter(|_| waiting.node == id && boot == Some(waiting.boot)) {
                 waiting.hear(applied);
+                if waiting.has_lost_rejection() {
+                    self.forwarding.check_lost_rejection(id);
+                }
             }
             if waiting.node == id && (waiting.has_answers() || boot != Some(waiting.boot)) {
                 self.after(50, 2 * MS, Event::Collect(n));

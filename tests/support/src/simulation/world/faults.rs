@@ -106,15 +106,18 @@ pub enum Theme {
     Snapshots,
     /// Leaders that are replaced before they know, and clients who stay with them.
     Leaders,
+    /// Long pipelines, and faults that are timed to hit forwarded writes.
+    Forwarding,
 }
 
 impl Theme {
     pub fn any(rng: &mut Rng) -> Theme {
-        match rng.below(12) {
+        match rng.below(14) {
             0..2 => Theme::Clocks,
             2..4 => Theme::Disks,
             4..7 => Theme::Snapshots,
             7 => Theme::Leaders,
+            8..10 => Theme::Forwarding,
             _ => Theme::Anything,
         }
     }
@@ -123,6 +126,7 @@ impl Theme {
     fn faults(self) -> &'static [Fault] {
         match self {
             Theme::Anything => &FAULTS,
+            Theme::Forwarding => &[Fault::Close, Fault::Kill, Fault::Stop, Fault::Reset],
             Theme::Clocks => &[
                 Fault::SlowLeader,
                 Fault::SlowLeader,
@@ -191,6 +195,7 @@ impl Theme {
         match self {
             Theme::Anything | Theme::Disks => [100 * MS, 500 * MS, 2000 * MS][rng.below(3) as usize],
             Theme::Leaders => timeout_us,
+            Theme::Forwarding => 2000 * MS,
             Theme::Clocks | Theme::Snapshots => [2 * timeout_us, 4 * timeout_us][rng.below(2) as usize],
         }
     }
@@ -355,7 +360,12 @@ impl World {
         self.order(leader, Operation::Snapshot, (away_us / 2, away_us));
         self.at(self.now + away_us, Event::Strike(Fault::Heal, follower));
         let (jobs, hang_us) = (self.rng.below(4), 2 * timeout_us + self.rng.below(4 * timeout_us));
-        self.node(follower).disk.hang_after(Lane::Chunks, jobs, hang_us);
+        if self.rng.one_in(2) {
+            self.node(follower).disk.hang_after(Lane::Chunks, jobs, hang_us);
+        } else {
+            // The next leader's log may overtake the snapshot meanwhile.
+            self.node(follower).disk.hang_at_last_chunk(hang_us);
+        }
         let fault =
             [Fault::Kill, Fault::PowerFailure, Fault::Reset, Fault::Isolate][self.rng.below(4) as usize];
         self.after(
@@ -366,13 +376,18 @@ impl World {
     }
 
     fn rival(&mut self, leader: u64, rival: u64) {
-        self.network.cut(leader, rival);
-        self.network.cut(rival, leader);
         let timeout_us = self.setup.election_timeout_ms * MS;
+        // Writes in flight finish first, so that the rival's log is up to date.
+        self.after(0, timeout_us / 2, Event::Cut(leader, rival));
+        let hides_leader = self.rng.one_in(2);
         let end_us = timeout_us + self.rng.below(2 * timeout_us);
         for other in self.ids() {
             if other != leader && other != rival {
                 self.after(end_us, end_us + 20 * MS, Event::Strike(Fault::Flicker, other));
+                if hides_leader {
+                    // A heartbeat would renew the promise that the restart must preserve.
+                    self.at(self.now + end_us, Event::Cut(leader, other));
+                }
             }
         }
         self.lull_until = self.now + 4 * timeout_us;
@@ -572,7 +587,7 @@ impl World {
     }
 
     /// The node is told to do something, after a while, and nobody waits for the answer.
-    fn order(&mut self, node: u64, operation: Operation, wait_us: (u64, u64)) {
+    pub(super) fn order(&mut self, node: u64, operation: Operation, wait_us: (u64, u64)) {
         let Some(boot) = self.boot(node) else {
             return;
         };

@@ -4,7 +4,7 @@ use raftline::base::rng::Rng;
 use raftline::kv::{self, FeatureLevel, Store};
 use raftline::raft::{Envelope, Message, NodeId, Payload};
 
-use super::{Event, MS, Mark, World};
+use super::{Event, MS, Mark, Theme, World};
 use crate::simulation::disk::End;
 use crate::simulation::node::{EPOCH_MS, MIN_FREE_BYTES, Version};
 
@@ -19,10 +19,12 @@ pub struct Uneven {
     pub wrong_clock: Option<u64>,
     has_space_faults: bool,
     has_old_members: bool,
+    /// No member is upgraded, so writes are forwarded without streams throughout.
+    stays_at_level_1: bool,
 }
 
 impl Uneven {
-    pub fn new(seed: u64, nodes: u64) -> Uneven {
+    pub fn new(seed: u64, nodes: u64, theme: Theme) -> Uneven {
         let mut rng = Rng::new(Rng::new(seed.rotate_left(32) ^ 1).next_u64() ^ nodes);
         let has_old_members = rng.one_in(5);
         Uneven {
@@ -30,6 +32,11 @@ impl Uneven {
             wrong_clock: (!has_old_members && rng.one_in(3)).then(|| 1 + rng.below(nodes)),
             has_space_faults: rng.one_in(6),
             has_old_members,
+            stays_at_level_1: rng.one_in(if matches!(theme, Theme::Leaders | Theme::Forwarding) {
+                3
+            } else {
+                10
+            }),
             rng,
         }
     }
@@ -46,6 +53,15 @@ impl World {
                 node.version = self
                     .uneven
                     .pick(&[Version::Old, Version::Pinned, Version::Current]);
+            }
+        }
+        if self.uneven.stays_at_level_1 {
+            for node in self
+                .nodes
+                .values_mut()
+                .filter(|node| node.version == Version::Current)
+            {
+                node.version = Version::Pinned;
             }
         }
         self.at(500 * MS, Event::Uneven);
@@ -83,6 +99,7 @@ impl World {
         }
         match self.nodes[&id].version {
             Version::Current => {}
+            _ if self.uneven.stays_at_level_1 => {}
             _ if !self.uneven.rng.one_in(3) => self.install(id, Version::Current),
             Version::Old => self.install(id, Version::Pinned),
             // Outside the membership a pin holds nothing back.
@@ -149,7 +166,7 @@ impl World {
                 store.clock_offset_ms()
             );
         }
-        if self.uneven.has_old_members && store.level() > FeatureLevel::BASE {
+        if store.level() > FeatureLevel::BASE {
             for node in self
                 .nodes
                 .values()
