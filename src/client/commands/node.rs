@@ -32,7 +32,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
             "STATUS|MEMBERS|CLUSTER|EVENTS|ADD|PROMOTE|REMOVE|TRANSFER|SNAPSHOT|\
              BACKUP|VERIFY|REBUILD|SYNCTIME|HELP",
         )
-        .summary("inspects and administers the cluster; see RAFT HELP")
+        .summary("administers the cluster; see RAFT HELP")
         .subcommands(SUBCOMMANDS)
         .parser(raft),
 ];
