@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
 
 use super::api::{Budget, Host, Invocation, Outcome};
@@ -17,6 +18,7 @@ const CHUNK_NAME: &str = "@user_script";
 const FRAMES_MAX: usize = 16;
 /// The heap that an idle engine may keep besides its cache.
 const IDLE_BYTES_MAX: usize = 4 << 20;
+const ARGUMENTS_PER_POLL: usize = 64;
 
 /// Its methods return `Err` when the script is aborted.
 pub(super) struct Engine {
@@ -111,11 +113,7 @@ impl Engine {
 
     fn execute(&self, function: &Function, invocation: &Invocation<'_>) -> Fallible<Outcome> {
         for (name, strings) in [("KEYS", invocation.keys), ("ARGV", invocation.args)] {
-            self.globals.raw_set(
-                name,
-                self.lua
-                    .create_sequence_from(strings.iter().map(LuaString::wrap))?,
-            )?;
+            self.globals.raw_set(name, self.sequence(strings)?)?;
         }
         self.libraries.reset(invocation.seed);
         let (returned, value): (bool, Value) = self.context.metered(&self.lua, invocation.budget, || {
@@ -126,6 +124,20 @@ impl Engine {
         } else {
             Outcome::Failed(self.error_reply(value, invocation)?)
         })
+    }
+
+    /// Lua hashes only some bytes of a long string, so creating many similar ones takes quadratic time.
+    fn sequence(&self, strings: &[Bytes]) -> Fallible<Table> {
+        let mut batches = strings.chunks(ARGUMENTS_PER_POLL);
+        let first = batches.next().unwrap_or_default();
+        let table = self.lua.create_sequence_from(first.iter().map(LuaString::wrap))?;
+        for batch in batches {
+            self.context.bridge().poll()?;
+            for string in batch {
+                table.raw_push(LuaString::wrap(string))?;
+            }
+        }
+        Ok(table)
     }
 
     fn error_reply(&self, error: Value, invocation: &Invocation<'_>) -> Fallible<Reply> {

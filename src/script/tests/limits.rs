@@ -209,3 +209,26 @@ fn slow_instructions_and_compilation_can_be_interrupted() {
         );
     }
 }
+
+#[test]
+fn passing_many_arguments_can_be_interrupted() {
+    let many: Vec<Bytes> = (1..=1000).map(|n| n.to_string().into()).collect();
+    for (keys, args) in [(&many[..], &[][..]), (&[], &many)] {
+        let with = |source| Invocation {
+            keys,
+            args,
+            ..invocation(source)
+        };
+        let mut host = Echo {
+            interrupt_at: Some(10),
+            ..Echo::default()
+        };
+        assert_aborted(run(with("return"), &mut host), "interrupted", "return");
+        let in_order = "local t = #KEYS > 0 and KEYS or ARGV
+            for i = 1, 1000 do assert(t[i] == tostring(i)) end return #KEYS + #ARGV";
+        assert_eq!(
+            run(with(in_order), &mut Echo::default()),
+            Outcome::Returned(Reply::Integer(1000))
+        );
+    }
+}
