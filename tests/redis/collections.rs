@@ -170,12 +170,13 @@ fn the_families_are_complete_and_name_the_same_keys() {
     let covered: BTreeSet<_> = Generator::names()
         .map(|name| name.to_lowercase().into_bytes())
         .collect();
-    for category in ["hash", "sortedset", "list", "set"] {
+    for category in ["hash", "sortedset", "list", "set", "pubsub"] {
         let [theirs, ours] = pair.both(&["ACL", "CAT", category]).map(|reply| strings(&reply));
-        // The blocking commands have their own tests.
-        for name in theirs.iter().filter(|name| !name.starts_with(b"b")) {
+        // Redis also lists subcommands, such as `pubsub|numpat`.
+        for name in theirs.iter().filter(|name| !name.contains(&b'|')) {
+            let has_own_tests = category == "pubsub" || name.starts_with(b"b");
             assert!(
-                ours.contains(name) && covered.contains(name),
+                ours.contains(name) && (has_own_tests || covered.contains(name)),
                 "{}",
                 name.escape_ascii()
             );
