@@ -151,6 +151,8 @@ fn subscriptions_and_messages() {
         }
         both.check(LISTENER, &["RESET", "SUBSCRIBE a b", "PSUBSCRIBE a*", "PING"]);
         both.check(ACTOR, &["MULTI", "PUBLISH a 1", "PING", "PUBLISH b 2", "EXEC"]);
+        both.check(ACTOR, &["MULTI", "PUBSUB NUMSUB a c", "PUBSUB NUMPAT", "EXEC"]);
+        both.check(ACTOR, &["MULTI", "SET a 1", "PUBSUB CHANNELS b", "GET a", "EXEC"]);
     });
 }
 

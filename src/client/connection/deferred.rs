@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use super::session::Session;
 use super::transaction::{Local, with_locals};
 use crate::client::commands::Page;
 use crate::client::commands::administration::Administration;
 use crate::client::introspection::event_config::EventConfig;
-use crate::client::introspection::{administration, pages, polling};
+use crate::client::introspection::{administration, pages, polling, pubsub};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::service::{Service, registry::Client};
 use crate::kv::{Code, Error, Reply};
@@ -14,7 +15,7 @@ use crate::node::{Outcome, ReadMode, Status};
 
 pub(super) enum Deferred {
     Page(Page, Box<Status>),
-    /// The replies of a committed transaction whose INFO or CONFIG commands have yet to run.
+    /// The replies of a committed transaction whose INFO, CONFIG or PUBSUB commands have yet to run.
     Exec(Vec<Reply>, Vec<(usize, Local)>),
 }
 
@@ -22,9 +23,10 @@ impl Deferred {
     pub(super) async fn finish(
         self,
         service: &Arc<Service>,
-        client: &Client,
+        session: &Session,
         encoding: Encoding,
     ) -> Response {
+        let client = session.client();
         let (replies, mut locals) = match self {
             Deferred::Page(page, status) => return polling::settle(&page, status, service, client).await,
             Deferred::Exec(replies, locals) => (replies, locals),
@@ -38,6 +40,9 @@ impl Deferred {
                     status.map(|status| pages::render(page, &status, service, client))
                 }
                 Local::Config(command) => configure((**command).clone(), service, client).await,
+                Local::Topics(query) => {
+                    Ok(pubsub::inspect(service.node.broker(), session.access(), query).into())
+                }
                 _ => continue,
             };
             *local = Local::Reply(result.map_or_else(Reply::Error, |response| response.into_reply(encoding)));

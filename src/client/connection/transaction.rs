@@ -26,7 +26,9 @@ use crate::node::Broker;
 
 use super::session;
 use crate::client::commands::administration::Administration;
-use crate::client::commands::{Action, ConnectionAction, Page, Repeat, TransactionAction, Walk, err};
+use crate::client::commands::{
+    Action, ConnectionAction, Page, Repeat, TopicQuery, TransactionAction, Walk, err,
+};
 use crate::client::protocol::reply::Response;
 use crate::client::service::registry::Details;
 
@@ -74,6 +76,7 @@ pub(crate) enum Local {
     Time,
     Page(Page),
     Config(Box<Administration>),
+    Topics(TopicQuery),
     /// The reply to PUBLISH, if the step succeeds.
     Receivers {
         channel: Bytes,
@@ -87,7 +90,7 @@ pub(crate) enum Local {
 impl Local {
     /// Whether it runs on this node after the commit, which must replace it with its reply.
     pub(crate) fn is_deferred(&self) -> bool {
-        matches!(self, Local::Page(_) | Local::Config(_))
+        matches!(self, Local::Page(_) | Local::Config(_) | Local::Topics(_))
     }
 }
 
@@ -146,6 +149,7 @@ impl Queue {
             Action::Scan(step) => self.read(ListKeys::from(step)),
             Action::RandomKey => self.read(PickKey {}),
             Action::Page(page) => self.defer(place, Local::Page(page))?,
+            Action::Topics(query) => self.defer(place, Local::Topics(query))?,
             Action::Administer(command @ (Administration::ConfigGet(_) | Administration::ConfigSet(_))) => {
                 self.defer(place, Local::Config(Box::new(command)))?
             }
@@ -398,7 +402,7 @@ pub(crate) fn with_locals(reply: Reply, locals: Vec<(usize, Local)>, now: Durati
                 all.extend(replies.by_ref().take(before));
                 all.extend(match local {
                     Local::Reply(reply) => Some(reply),
-                    Local::Page(_) | Local::Config(_) => {
+                    Local::Page(_) | Local::Config(_) | Local::Topics(_) => {
                         Some(err("internal error: the step did not run").into())
                     }
                     Local::Time => Some(session::time(now)),

@@ -118,9 +118,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         deferred: Deferred,
         is_silent: bool,
     ) -> io::Result<()> {
-        let client = self.dispatcher.session().client();
+        let session = self.dispatcher.session();
         // Boxed, so that it does not enlarge the task of every connection.
-        let response = Box::pin(deferred.finish(self.service, client, encoding)).await;
+        let response = Box::pin(deferred.finish(self.service, session, encoding)).await;
         if is_silent {
             return Ok(());
         }
