@@ -26,7 +26,7 @@ fn the_manual_leads_from_the_package_to_a_secured_cluster_and_back() {
     let [init, start, check] = manual("installation", "Create a cluster");
     machines[0].sh(&init);
     deploy(&machines, "prod", &start);
-    machines[0].wait_for(&check, "all is well");
+    machines[0].wait_for(&check, "is healthy");
     for id in 2..=3 {
         machines[0].wait_for(
             &format!(". prod/admin.env; raftline cli --addr 10.0.0.{id} STATUS"),
@@ -39,7 +39,7 @@ fn the_manual_leads_from_the_package_to_a_secured_cluster_and_back() {
 
     let writes = renew_under_load(&machines);
     back_up_and_restore(&machines);
-    machines[0].wait_for(&check, "all is well");
+    machines[0].wait_for(&check, "is healthy");
     assert_eq!(
         machines[0].sh(". prod/admin.env; raftline cli GET writes"),
         writes.to_string()

@@ -6,7 +6,7 @@ use super::files::Files;
 
 pub(super) fn created(files: &Files, nodes: &[Node]) -> String {
     let mut text = format!(
-        "{}\nThen, on this machine:\n  . {}\n  raftline cli STATUS\n\n\
+        "{}\nThen, on this machine:\n  . {}\n  raftline status\n\n\
          The password of the user admin is in {ADMIN_FILE}. Clients need {CERTIFICATE_FILE} to verify the nodes.\n\
          Keep the directory, and keep it private: --add and --renew need the CA key in it.",
         start(files, nodes),
