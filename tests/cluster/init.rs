@@ -116,10 +116,10 @@ fn a_node_without_a_file_grows_into_a_secured_cluster() {
     let instructions = it.sh(0, "raftline init --dir prod --add $N2 $N3");
     it.start(2);
     it.start(3);
-    assert_eq!(
-        it.sh(0, instructions.split_once("on this machine:").unwrap().1),
-        "OK\nOK"
-    );
+    let (_, steps) = instructions.split_once("on this machine:").unwrap();
+    let (commands, advice) = steps.split_once("\n\n").unwrap();
+    assert_eq!(it.sh(0, commands), "OK\nOK");
+    assert!(advice.contains("`join = true`"), "{advice}");
     it.wait_for(&format!("{CLI} --addr $N3 GET precious"), "data");
     it.wait_for(&format!("{CLI} STATUS"), "all is well");
     // Large values fill the socket buffers in both directions.
@@ -128,6 +128,38 @@ fn a_node_without_a_file_grows_into_a_secured_cluster() {
          -d 1s --stages --json && echo measured",
         "\nmeasured",
     );
+}
+
+#[test]
+fn a_founder_that_is_set_to_join_does_not_start_a_second_cluster() {
+    let mut it = Deployment::new();
+    it.sh(
+        0,
+        "raftline init --dir prod $N1; raftline init --dir prod --add $N2 $N3",
+    );
+    let founder = it.start(1);
+    it.start(2);
+    it.start(3);
+    it.wait_for(&format!("{CLI} SET lock first"), "OK");
+    for member in ["2 $P2 $N2", "3 $P3 $N3"] {
+        it.sh(0, &format!("{CLI} RAFT ADD {member} VOTER"));
+    }
+    it.sh(
+        0,
+        r"sed -i 's/^\[cluster]/&\njoin = true/' prod/node-1/raftline.toml",
+    );
+
+    it.sh(0, &format!("kill -9 {founder}"));
+    it.nodes[0].wait().unwrap();
+    it.sh(0, "rm -r data-1");
+    it.start(1);
+    it.wait_for(&format!("{CLI} STATUS"), "waiting to be added");
+    it.wait_for(
+        ". prod/admin.env; raftline status --addr $N2",
+        "empty data directory",
+    );
+    it.wait_for(&format!("{CLI} --addr $N2 RAFT ADD 1 $P1 $N1 VOTER"), "OK");
+    it.wait_for(&format!("{CLI} GET lock"), "first");
 }
 
 #[test]

@@ -18,7 +18,7 @@ pub(super) fn created(files: &Files, nodes: &[Node]) -> String {
     text
 }
 
-pub(super) fn added(files: &Files, nodes: &[Node]) -> String {
+pub(super) fn added(files: &Files, existing: &[Node], nodes: &[Node]) -> String {
     let add = |Node { id, host }: &Node| {
         format!(
             "\n  raftline cli --timeout 10m RAFT ADD {id} '{}' '{}' VOTER",
@@ -27,10 +27,18 @@ pub(super) fn added(files: &Files, nodes: &[Node]) -> String {
         )
     };
     let (start, commands) = (start(files, nodes), nodes.iter().map(add).collect::<String>());
-    format!(
-        "{start}\nThen, on this machine:\n  . {}{commands}",
+    let mut text = format!(
+        "{start}\nThen, on this machine:\n  . {}{commands}\n\n\
+         Add the new hosts to RAFTLINE_ADDR in {ADMIN_FILE}.",
         files.quoted(ADMIN_FILE)
-    )
+    );
+    if let [Node { id, .. }] = existing {
+        text += &format!(
+            "\nwarning: node {id} started alone, so it would create a second cluster if it lost its data.\n\
+             Add `join = true` under [cluster] in its raftline.toml. This needs no restart."
+        );
+    }
+    text
 }
 
 pub(super) fn renewed(files: &Files, directory: &str, nodes: &[Node]) -> String {

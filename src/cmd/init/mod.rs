@@ -84,7 +84,7 @@ fn add(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
     for node in &nodes {
         cluster.bundle(files, &authority, node)?;
     }
-    Ok(instructions::added(files, &nodes))
+    Ok(instructions::added(files, cluster.nodes(), &nodes))
 }
 
 fn renew(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
