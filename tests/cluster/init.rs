@@ -197,6 +197,10 @@ fn init_overwrites_nothing_and_keeps_its_files_private() {
     it.sh(2, "raftline init --dir new a localhost");
     it.sh(1, "raftline init --dir new --renew");
     assert!(
+        it.sh(1, "raftline init --dir prod --add localhost")
+            .contains("loopback")
+    );
+    assert!(
         it.sh(
             1,
             "cp prod/node-1/peer.key prod/ca.key; raftline init --dir prod --add b"

@@ -9,7 +9,7 @@ mod instructions;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 
 use super::{Failure, tell};
@@ -80,6 +80,11 @@ fn create(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
 fn add(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
     let cluster = Cluster::load(files)?;
     let authority = Authority::load(files, arguments.valid_for)?;
+    // Overlapping ports are allowed here, because a recorded node may have been removed.
+    if let Some((known, host)) = cluster.nodes().last().zip(arguments.hosts.first()) {
+        check_reachable(&known.host, host)
+            .map_err(|error| anyhow!("{error}. If a node has moved, update its host in cluster.toml"))?;
+    }
     let nodes = cluster.add(files, &arguments.hosts);
     for node in &nodes {
         cluster.bundle(files, &authority, node)?;
@@ -112,15 +117,25 @@ fn check_hosts(hosts: &[Host]) -> anyhow::Result<()> {
     );
     for (at, host) in hosts.iter().enumerate() {
         for other in hosts.iter().take(at) {
-            let both = format!("{} and {}", other.client(), host.client());
-            if host.shares_a_port_with(other) {
-                bail!("{both} overlap: each node needs its own host, or three ports of its own");
-            }
-            if host.is_loopback() != other.is_loopback() {
-                bail!("{both} cannot be in one cluster: other machines cannot reach a loopback address");
-            }
+            ensure!(
+                !host.shares_a_port_with(other),
+                "{} and {} overlap: each node needs its own host, or three ports of its own",
+                other.client(),
+                host.client()
+            );
+            check_reachable(other, host)?;
         }
     }
+    Ok(())
+}
+
+fn check_reachable(one: &Host, other: &Host) -> anyhow::Result<()> {
+    ensure!(
+        one.is_loopback() == other.is_loopback(),
+        "{} and {} cannot be in one cluster: other machines cannot reach a loopback address",
+        one.client(),
+        other.client()
+    );
     Ok(())
 }
 
