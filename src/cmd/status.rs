@@ -22,7 +22,7 @@ const COLUMNS: [&str; 9] = [
 #[command(after_help = "\
 Any node reports on all members. The next address is tried if a node is down or has no quorum.
 
-Exit codes: 0 healthy; 1 a problem, or no node replied; 2 invalid arguments.")]
+Exit codes: 0 healthy; 1 a problem, or no member replied; 2 invalid arguments.")]
 pub(super) struct Arguments {
     #[command(flatten)]
     nodes: NodeArguments,
@@ -55,12 +55,24 @@ fn best_view(arguments: &Arguments) -> Result<ClusterView, Failure> {
             fetching.await.map_err(|_| anyhow!("no reply within {limit:?}"))?
         });
         match fetched {
-            Ok(view) if view.health == ClusterHealth::NoQuorum => minority = minority.or(Some(view)),
+            Ok(view) if view.health == ClusterHealth::NoQuorum => match outsider(&view) {
+                Some(reason) => errors += &format!("\n  {address}: {reason}"),
+                None => minority = minority.or(Some(view)),
+            },
             Ok(view) => return Ok(view),
             Err(error) => errors += &format!("\n  {address}: {error:#}"),
         }
     }
     minority.ok_or_else(|| Failure::Work(anyhow!("no node reported the cluster's status{errors}")))
+}
+
+/// Says why the observer is not a member. Members reject such a node, so its view of them means nothing.
+fn outsider(cluster: &ClusterView) -> Option<String> {
+    let mut views = cluster.members.iter().filter_map(|member| member.view.as_ref());
+    let own = views.find(|view| Some(view.id) == cluster.observer)?;
+    let problem = own.problems.first().map(|text| format!(": {}", printable(text)));
+    let is_member = own.peers.iter().any(|peer| peer.id == own.id);
+    (!is_member).then(|| format!("node {} is not a member{}", own.id, problem.unwrap_or_default()))
 }
 
 async fn fetch(

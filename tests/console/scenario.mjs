@@ -113,6 +113,14 @@ async function aFollowerShowsTheClusterWithoutControls() {
   assert.equal(await page.locator("html").evaluate((root) => root.scrollWidth), 360);
 }
 
+async function aRemovedNodeDoesNotJudgeTheCluster() {
+  const node = Number(await page.locator(".node.follower").first().getAttribute("data-node"));
+  const data = { node: Number(await leader()), line: `RAFT REMOVE ${node}` };
+  await page.request.post(new URL("command", dev.url).href, { data });
+  await page.goto(dev.urlOf(node));
+  await see("#banner h2", "Not a member");
+}
+
 async function lostUpdatesAreMarkedStale() {
   assert.equal(await dev.stop(), 0, "dev stops a paused node too");
   await see("#banner h2", "Stale data");
@@ -126,6 +134,7 @@ try {
     anIsolatedLeadersEntryIsReplaced,
     aLateResponseLeavesTheMatchIndex,
     aFollowerShowsTheClusterWithoutControls,
+    aRemovedNodeDoesNotJudgeTheCluster,
     lostUpdatesAreMarkedStale,
   ]) {
     console.log(step.name);

@@ -16,6 +16,18 @@ fn wait_for_status(cluster: &Cluster, code: i32, parts: &[&str]) {
 }
 
 #[test]
+fn a_node_that_is_not_a_member_does_not_judge_the_cluster() {
+    let mut cluster = Cluster::start(1);
+    let joining = cluster.join();
+    cluster.answering(joining);
+    let (code, text) = run(&cluster, joining, "raftline status");
+    assert!(
+        code == 1 && text.contains("not a member") && !text.contains("unavailable"),
+        "{text}"
+    );
+}
+
+#[test]
 fn status_follows_the_loss_of_nodes() {
     let mut cluster = Cluster::start(3);
     wait_for_status(

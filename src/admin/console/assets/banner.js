@@ -2,7 +2,7 @@
 
 import { find, html, patch } from "./dom.js";
 import { age, integer, nodes } from "./format.js";
-import { isDown, leaderOf, linkBetween } from "./model.js";
+import { isDown, leaderOf, linkBetween, peerOf } from "./model.js";
 
 const banner = find("banner", HTMLElement);
 
@@ -15,7 +15,10 @@ const banner = find("banner", HTMLElement);
 function verdictOf(frame) {
   const voters = frame.members.filter(({ voter }) => voter);
   const needed = Math.floor(voters.length / 2) + 1;
-  if (voters.length === 0) return { tone: "warn", title: "Not a member", text: "This node has not joined a cluster." };
+  const own = frame.members.find(({ id }) => id === frame.observer);
+  if (own && !peerOf(own, own)) {
+    return { tone: "warn", title: "Not a member", text: "Open the console of a member to see the cluster's health." };
+  }
   if (frame.members.every(isDown)) return { tone: "bad", title: "Down", text: "No node responds." };
   if (frame.health === "no_quorum") {
     const scope = frame.observer ? ` through node ${frame.observer}` : "";
