@@ -1,7 +1,7 @@
 //! The export format: one JSON object per line. `docs/import-export.md` specifies it.
 
 use std::io::{self, Write};
-use std::ops::{Not, RangeInclusive};
+use std::ops::Not;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -13,7 +13,7 @@ use super::record::{Record, quoted};
 use crate::kv::{Score, ValueType};
 
 /// A smaller number is a TTL or a time in seconds, and its key would be dropped as expired.
-const EXPIRY_RANGE: RangeInclusive<u64> = 100_000_000_000..=1 << 62;
+const EXPIRY_MIN_MS: u64 = 100_000_000_000;
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -79,7 +79,7 @@ pub(super) fn parse(line: &[u8]) -> Result<Record> {
     );
     if let Some(time) = line.expires_at_ms {
         ensure!(
-            EXPIRY_RANGE.contains(&time),
+            time >= EXPIRY_MIN_MS,
             "\"expires_at_ms\" must be a Unix time in milliseconds, not {time}"
         );
     }

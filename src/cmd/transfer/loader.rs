@@ -18,6 +18,8 @@ use crate::kv::{KEY_MAX_BYTES, ValueType};
 /// Small enough not to delay other clients' writes noticeably.
 const BATCH_BYTES: usize = 128 << 10;
 const STAGING_TTL_MS: &str = "600000";
+/// The latest expiry that a command accepts, in 146 million years. Redis and relative TTLs can exceed it.
+const EXPIRY_MAX_MS: u64 = i64::MAX as u64 / 2;
 
 const EXISTS: &str = "already present; see --overwrite";
 const EXPIRED: &str = "expired";
@@ -87,6 +89,7 @@ impl Loader {
             record.expires_at_ms = Some(unix_ms().saturating_add(ttl.as_millis() as u64));
             record.leased = false;
         }
+        record.expires_at_ms = record.expires_at_ms.map(|time| time.min(EXPIRY_MAX_MS));
         for chunk in record.into_requests() {
             if self.current != Current::Skipped {
                 self.load_chunk(&chunk)?;

@@ -188,6 +188,21 @@ fn invalid_files_dry_runs_and_locks_write_nothing() {
 }
 
 #[test]
+fn an_expiry_beyond_the_range_of_commands_is_imported() {
+    let cluster = Cluster::start(1).flushed();
+    let input = r#"{"key":"string","value":"a","expires_at_ms":9007199254740991000}
+        {"key":"set","type":"set","value":["a"],"expires_at_ms":9007199254740991000}"#;
+    fs::write(cluster.folder().join("input"), input).unwrap();
+    expect(&cluster, "raftline import input", 0, &["imported 2 keys"]);
+    for key in ["string", "set"] {
+        assert_eq!(
+            cluster.call(1, &format!("PEXPIRETIME {key}")),
+            Reply::Integer(i64::MAX / 2)
+        );
+    }
+}
+
+#[test]
 fn an_import_survives_the_loss_of_its_node_without_repeating_elements() {
     let mut cluster = Cluster::start(3).flushed();
     let elements: Vec<String> = (0..100_000).map(|n| n.to_string()).collect();
