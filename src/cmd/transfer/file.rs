@@ -67,6 +67,10 @@ pub(super) fn read(
     if input.fill_buf()?.starts_with(BYTE_ORDER_MARK) {
         input.consume(BYTE_ORDER_MARK.len());
     }
+    ensure!(
+        matches!(format, None | Some(Format::Jsonl)) || !input.fill_buf()?.is_empty(),
+        "it is empty; check the command that wrote it"
+    );
     let records = match format.unwrap_or(detect(input.fill_buf()?)?) {
         Format::Jsonl => return read_lines(input, sink),
         Format::Etcd => {

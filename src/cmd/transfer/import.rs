@@ -75,6 +75,11 @@ impl Source {
 
 pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let source = open(arguments)?;
+    // A command that fails at the start of a pipeline leaves the same input as an empty export.
+    let note = match source {
+        Source::File { records: 0, .. } => "; the input has none",
+        _ => "",
+    };
     let policy = Policy {
         overwrite: arguments.overwrite,
         dry_run: arguments.dry_run,
@@ -98,7 +103,7 @@ pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
     } else {
         "imported"
     };
-    tell(format_args!("{verb} {imported}"))
+    tell(format_args!("{verb} {imported}{note}"))
 }
 
 fn open(arguments: &Arguments) -> Result<Source, Failure> {

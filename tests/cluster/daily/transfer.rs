@@ -182,6 +182,15 @@ fn invalid_files_dry_runs_and_locks_write_nothing() {
             &[message],
         );
     }
+    expect(&cluster, "false | raftline import", 0, &["the input has none"]);
+    for format in ["etcd", "consul"] {
+        expect(
+            &cluster,
+            &format!("false | raftline import --format {format}"),
+            1,
+            &["is empty"],
+        );
+    }
     let script = "raftline lock 'a*' -- raftline lock ab -- raftline export --prefix 'a*' | raftline import";
     expect(&cluster, script, 0, &["skipped 1 key (attached to a lease"]);
     assert_eq!(cluster.call(1, "DBSIZE"), Reply::Integer(0));
