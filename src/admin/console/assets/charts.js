@@ -28,7 +28,7 @@ const lag = (samples) => Math.max(0, ...samples.map((sample) => sample.lag));
 
 /** @type {Chart[]} */
 const CHARTS = [
-  { title: "Requests per second", floor: 5, format: compact, series: { writes: rate("writes"), reads: rate("reads") } },
+  { title: "Requests/s", floor: 5, format: compact, series: { writes: rate("writes"), reads: rate("reads") } },
   { title: "Commit latency", floor: 1000, format: latency, series: percentiles("commit") },
   { title: "Leader fsync", floor: 1000, format: latency, series: percentiles("fsync") },
   { title: "Follower lag", floor: 5, format: compact, series: { entries: lag } },

@@ -62,6 +62,8 @@ function drawNode(frame, member, isSelected) {
   const left = view ? Math.min(1, (view.election_in_ms ?? 0) / (2 * view.election_timeout_ms)) : 0;
   const fault = view && ((condition?.isolated && "isolated") || (condition?.delayed && "delayed"));
   const side = y < -20 ? -1 : 1;
+  // In a crowded circle, this keeps the role clear of the label on the link to the next node.
+  const outward = frame.members.length > 5 ? x / 12 : 0;
   return svg(
     "g",
     { class: `node ${state} ${colour}`, transform: `translate(${x} ${y})`, "data-node": id },
@@ -71,7 +73,7 @@ function drawNode(frame, member, isSelected) {
     svg("circle", { class: "disc", r }),
     svg("text", { class: id > 999 ? "" : "id", y: view ? -6 : 0 }, id),
     view && svg("text", { class: "term", y: 12 }, view.term > 999 ? `t${view.term}` : `term ${view.term}`),
-    svg("text", { class: "halo role", y: side * (r + 20) }, state),
+    svg("text", { class: "halo role", x: outward, y: side * (r + 20) }, state),
     fault && svg("rect", { class: "badge", x: -28, y: r - 6, width: 56, height: 16, rx: 8 }),
     fault && svg("text", { class: "fault", y: r + 2 }, fault),
   );
