@@ -1,4 +1,4 @@
-//! Runs simulated clusters, one seed after the other, for as long as one likes:
+//! Runs the cluster simulation for a range of seeds:
 //!
 //! ```sh
 //! cargo run --release --example simulate -- --seeds 100000                # of 3, 5 and 7 nodes in turn
@@ -24,33 +24,33 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use support::simulation::world;
 
-// As in the program. Half of the time goes into small allocations.
+// The server's allocator. Small allocations take half of the simulation's time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Parser)]
 struct Arguments {
-    /// How many worlds.
+    /// Number of seeds to run.
     #[arg(long, default_value_t = 1000)]
     seeds: u64,
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     first: u64,
-    /// How many nodes; 3, 5 and 7 in turn where it is left out.
+    /// Number of nodes. By default, 3, 5 and 7 alternate.
     #[arg(long, value_parser = nodes)]
     nodes: Option<u64>,
-    /// Tell all that happens.
+    /// Print every event.
     #[arg(long)]
     trace: bool,
-    /// Do not end with the first seed that fails.
+    /// Continue after a failing seed.
     #[arg(long)]
     keep_going: bool,
-    /// How many worlds at the same time.
+    /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
     jobs: usize,
 }
 
-/// As many as `tests/simulation.rs` has tests for, which replay a seed.
+/// Accepts the cluster sizes that `tests/simulation.rs` can replay.
 fn nodes(text: &str) -> Result<u64, &'static str> {
     let nodes = text.parse().ok().filter(|nodes| [3, 5, 7].contains(nodes));
     nodes.ok_or("3, 5 or 7")
@@ -99,7 +99,7 @@ fn main() -> ExitCode {
             match result {
                 Ok(report) => sum.add(&report),
                 Err(again) => {
-                    println!("to see it again: {again}");
+                    println!("to replay it: {again}");
                     if !arguments.keep_going {
                         std::process::exit(1);
                     }
@@ -124,13 +124,13 @@ fn run(seed: u64, nodes: u64, trace: bool) -> Result<world::Report, String> {
     let result = world::run_named(seed, nodes, trace);
     result.map_err(|again| match trace {
         true => again,
-        false => format!("{again}\n{}", write_story(seed, nodes)),
+        false => format!("{again}\n{}", write_trace(seed, nodes)),
     })
 }
 
-/// Runs a world again, in a process of its own, and has all that happens in it written to a file. Says where.
-fn write_story(seed: u64, nodes: u64) -> String {
-    let path = std::env::temp_dir().join(format!("raftline-world-{seed}-{nodes}.txt"));
+/// Replays a seed in a child process and saves its trace. Returns a message that names the file.
+fn write_trace(seed: u64, nodes: u64) -> String {
+    let path = std::env::temp_dir().join(format!("raftline-trace-{seed}-{nodes}.txt"));
     let run = |path: &PathBuf| {
         let file = File::create(path)?;
         let mut again = Command::new(std::env::current_exe()?);
@@ -139,11 +139,8 @@ fn write_story(seed: u64, nodes: u64) -> String {
         again.stdout(file.try_clone()?).stderr(file).status()
     };
     match run(&path) {
-        Ok(_) => format!("the story of that world is in {}", path.display()),
-        Err(error) => format!(
-            "the story of that world could not be written to {}: {error}",
-            path.display()
-        ),
+        Ok(_) => format!("the trace is in {}", path.display()),
+        Err(error) => format!("failed to write the trace to {}: {error}", path.display()),
     }
 }
 

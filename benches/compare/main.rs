@@ -58,7 +58,7 @@ struct Arguments {
     /// Plot the string rates, or with --rtt the latencies, in this SVG file
     #[arg(long)]
     plot: Option<PathBuf>,
-    /// What cargo says to every bench
+    /// Cargo passes this to every benchmark
     #[arg(long, hide = true)]
     bench: bool,
 }
@@ -73,11 +73,11 @@ enum Suite {
 /// Before each run, and not measured.
 const WARM_UP: Duration = Duration::from_millis(500);
 
-/// Requests that are always under way; the reads are linearizable where there is a choice.
+/// A closed-loop load. Reads are linearizable on servers that offer a choice.
 #[derive(Clone, Copy)]
 struct Load {
     connections: usize,
-    /// Under way on each connection.
+    /// Requests in flight on each connection.
     depth: usize,
     reads: bool,
     at_follower: bool,
@@ -101,7 +101,7 @@ impl Load {
     }
 }
 
-/// Of most loads.
+/// The value size of most loads.
 const VALUE_BYTES: u64 = 128;
 
 const fn load(connections: usize, depth: usize, reads: bool) -> Load {
@@ -123,7 +123,7 @@ const fn large(value_bytes: u64) -> Load {
     }
 }
 
-// Reads come when all keys are there, and large values when nobody reads any more. A request has at most 1 MiB.
+// Reads follow the writes that create their keys and precede the large values. A request has at most 1 MiB.
 const LOADS: [Load; 9] = [
     load(1, 1, false),
     load(64, 1, false),
@@ -139,19 +139,19 @@ const LOADS: [Load; 9] = [
     },
 ];
 
-/// What a server made of a load.
+/// The result of one load on one server.
 struct Run {
     /// Requests per second.
     rate: f64,
     p50_us: f64,
-    /// Of one core, that the load itself took.
+    /// The load generator's share of one core.
     client_percent: f64,
 }
 
-/// A server, or three, that run as long as this lives.
+/// A server or cluster, which stops when this is dropped.
 struct Subject {
     name: &'static str,
-    /// Lets it work for so long.
+    /// Runs a load for the given duration.
     run: Box<dyn Fn(Load, Duration) -> Run>,
 }
 
@@ -301,7 +301,7 @@ fn first_word(name: &str) -> &str {
     name.split(',').next().unwrap()
 }
 
-/// What one durable write of 4 KiB takes where the servers write.
+/// The median time of a synced 4 KiB write on the servers' disk.
 fn sync_us(folder: &Path) -> f64 {
     const WRITES: u64 = 500;
     let file = File::create(folder.join("sync")).unwrap();
