@@ -14,3 +14,10 @@ pub mod rng;
 pub(crate) mod sequence;
 pub mod tree;
 pub mod units;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Locks a mutex and ignores poisoning. For data that stays consistent if a holder panics.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -26,8 +26,6 @@ mod scan;
 mod service;
 mod testing;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use acl::auth::User;
 pub use acl::password::PasswordHash;
 pub use acl::permissions::Rule;
@@ -41,8 +39,3 @@ pub use service::{Service, counters::Counters, options::Options};
 pub use testing::fuzzing;
 #[cfg(feature = "measuring")]
 pub use testing::measuring;
-
-/// Ignores poisoning: no holder of these locks panics, and the data would stay consistent if one did.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -46,7 +46,7 @@ mod shortcut;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -64,7 +64,7 @@ use self::limits::InboundLimits;
 pub use self::members::{Claim, Members, Refusal};
 use self::peer::{Dialer, Member};
 pub(crate) use self::restored::Restored;
-use crate::base::counter::Counter;
+use crate::base::{counter::Counter, lock};
 use crate::net::{LogLimit, SocketOptions, Tls};
 use crate::raft::{Envelope, Index, NodeId, Term};
 use crate::wire::checksum::Mismatch;
@@ -632,11 +632,6 @@ impl State {
             self.inbound.remove(&peer);
         }
     }
-}
-
-/// Locks; what a thread that panicked left behind is still whole, for each change is one step.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

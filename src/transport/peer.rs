@@ -17,12 +17,12 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::Shared;
 use super::connection::{Connection, Link, Side};
 use super::event::{Event, Notice, Room};
 use super::handshake::{self, HandshakeError, PeerInfo};
 use super::members::Refusal;
-use super::{Shared, lock};
-use crate::base::rng::Rng;
+use crate::base::{lock, rng::Rng};
 use crate::net::{LogLimit, Stream};
 use crate::raft::NodeId;
 

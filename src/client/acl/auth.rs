@@ -14,9 +14,9 @@ use crate::node::Delivery;
 use super::password::PasswordHash;
 use super::permissions::{Permissions, Rule};
 use super::verifier::Verifier;
+use crate::base::lock;
 use crate::client::commands::login::{DEFAULT_USER, Login};
 use crate::client::commands::{self, Action, Flag, Place, err};
-use crate::client::lock;
 use crate::client::protocol::words::Words;
 
 /// A configured user.

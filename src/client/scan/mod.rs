@@ -27,8 +27,8 @@ use bytes::Bytes;
 use tokio::task::yield_now;
 
 use crate::base::glob::Glob;
+use crate::base::lock;
 use crate::client::commands::{ScanStep, Walk};
-use crate::client::lock;
 use crate::kv::{Scan, View, prefix_end};
 use crate::node::HeldView;
 pub(super) use cursor::{Cursor, Cursors};

@@ -15,9 +15,10 @@ pub(super) mod stats;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use crate::base::lock;
 use crate::client::acl::auth::{User, Users};
 use crate::client::acl::channels::UserChannels;
-use crate::client::{lock, scan};
+use crate::client::scan;
 use crate::node::Node;
 use counters::Counters;
 use options::Options;

@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::broadcast::{self, Receiver, Sender};
 
+use crate::base::lock;
 use crate::client::commands::{self, Flag};
-use crate::client::lock;
 use crate::kv::Words;
 
 /// The capacity of the ring, and the length at which a line is truncated: about 64 MiB together.

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::registry::Client;
-use crate::client::lock;
+use crate::base::lock;
 use crate::node::{HeldView, Node, Operation, Outcome, ReadMode};
 use audit::Audit;
 

@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use futures::future::AbortHandle;
 
+use crate::base::lock;
 use crate::client::commands::administration::Filter;
-use crate::client::lock;
 use crate::node::ReadMode;
 
 /// All connected clients by their id. Bounded by `limits.max_connections`.

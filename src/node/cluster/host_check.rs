@@ -1,8 +1,9 @@
 //! Lets the process that runs a node add its own problems to the node's status.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use crate::base::lock;
 use crate::raft::Membership;
 
 type Check = Box<dyn Fn(&Membership) -> Vec<String> + Send>;
@@ -13,11 +14,11 @@ pub struct HostCheck(Arc<Mutex<Option<Check>>>);
 
 impl HostCheck {
     pub fn set(&self, check: Check) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(check);
+        *lock(&self.0) = Some(check);
     }
 
     pub fn run(&self, membership: &Membership) -> Vec<String> {
-        let check = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let check = lock(&self.0);
         check.as_ref().map(|check| check(membership)).unwrap_or_default()
     }
 }

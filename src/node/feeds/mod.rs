@@ -14,12 +14,13 @@ mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use crate::base::lock;
 use crate::kv::{Code, Cursor, Error, Event, History, Store};
 
 pub use archive::Archive;
@@ -286,11 +287,6 @@ impl fmt::Debug for Feed {
             .field("number", &self.number)
             .finish_non_exhaustive()
     }
-}
-
-fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
-    // Nothing panics while holding the lock, and the history would stay consistent if it did.
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
 //! The handle through which callers submit requests, and the queue that the driver reads.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
 
 use super::pressure::Pressure;
+use crate::base::lock;
 use crate::kv::{Code, Error, Reply};
 use crate::node::api::{
     Answer, InFlight, Inspection, Operation, Outcome, Stages, Stamp, Submission, Task, Tasks, Versions,
@@ -57,7 +58,7 @@ impl Queue {
     }
 
     pub(super) fn publish(&self, versions: Versions) {
-        *self.versions.lock().unwrap_or_else(PoisonError::into_inner) = versions;
+        *lock(&self.versions) = versions;
     }
 }
 
@@ -111,10 +112,7 @@ impl Node {
 
     /// The feature level and the members' releases, as of the latest reply to [`Operation::Status`].
     pub(crate) fn versions(&self) -> Versions {
-        self.versions
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        lock(&self.versions).clone()
     }
 
     /// Submits a task whose reply is not needed. Returns `false` if the queue is full or the node has stopped.
