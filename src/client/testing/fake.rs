@@ -80,7 +80,7 @@ impl Fake {
 async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Duration) {
     let (mut store, feeds) = (
         Store::at_latest_level(),
-        Feeds::from_history(History::new(0), queue.broker.clone()),
+        Feeds::from_history(History::new(0), queue.shared.broker.clone()),
     );
     while let Some(submission) = queue.recv_tasks().await {
         seen.send(submission.requests.len()).ok();

@@ -57,7 +57,7 @@ impl Driver {
             faults: FaultInjector::start(replica.context()),
             replica,
             io,
-            share: ThreadShare::new(Arc::clone(&queue.pressure)),
+            share: ThreadShare::new(Arc::clone(&queue.shared.pressure)),
             events,
             queue,
             done,
@@ -199,7 +199,7 @@ impl Driver {
         }
         for submission in inputs.submissions.drain(..) {
             arrived += submission.requests.len();
-            self.share.took(submission.requests.len());
+            self.queue.shared.pressure.taken(submission.requests.len());
             if submission.asks_for_status() {
                 self.queue.publish(self.replica.versions());
             }
@@ -218,11 +218,11 @@ impl Driver {
 
     /// Stores what connections read without a request.
     fn update_handles(&self) {
-        let clock_error_ms = wall_clock_error_ms(self.replica.context());
-        self.queue.clock_error_ms.store(clock_error_ms, Ordering::Relaxed);
-        self.queue
-            .orders_pipelines
-            .store(self.replica.orders_pipelines(), Ordering::Relaxed);
+        let (shared, replica) = (&self.queue.shared, &self.replica);
+        let (error_ms, orders_pipelines) =
+            (wall_clock_error_ms(replica.context()), replica.orders_pipelines());
+        shared.clock_error_ms.store(error_ms, Ordering::Relaxed);
+        shared.orders_pipelines.store(orders_pipelines, Ordering::Relaxed);
     }
 
     fn on_event(&mut self, event: Event) {

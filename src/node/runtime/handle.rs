@@ -20,24 +20,24 @@ use crate::raft::Membership;
 #[derive(Clone, Debug)]
 pub struct Node {
     submissions: mpsc::Sender<Tasks>,
-    health_check: HostCheck,
-    broker: Broker,
-    pressure: Arc<Pressure>,
-    stages: Arc<Stages>,
-    /// Cluster time minus the wall clock, if they disagree.
-    clock_error_ms: Arc<AtomicI64>,
-    orders_pipelines: Arc<AtomicBool>,
-    versions: Arc<Mutex<Versions>>,
+    shared: Shared,
 }
 
 /// The end of the queue that the driver reads.
 #[derive(Debug)]
 pub struct Queue {
     pub(super) submissions: mpsc::Receiver<Tasks>,
+    pub(crate) shared: Shared,
+}
+
+/// What the handles and the driver exchange without a request. Clones refer to the same state.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Shared {
     pub(super) health_check: HostCheck,
     pub(crate) broker: Broker,
     pub(super) pressure: Arc<Pressure>,
     pub(super) stages: Arc<Stages>,
+    /// Cluster time minus the wall clock, if they disagree.
     pub(super) clock_error_ms: Arc<AtomicI64>,
     pub(super) orders_pipelines: Arc<AtomicBool>,
     versions: Arc<Mutex<Versions>>,
@@ -53,12 +53,12 @@ impl Queue {
 
     pub(crate) async fn recv_tasks(&mut self) -> Option<Tasks> {
         let tasks = self.submissions.recv().await?;
-        self.pressure.taken(tasks.requests.len());
+        self.shared.pressure.taken(tasks.requests.len());
         Some(tasks)
     }
 
     pub(super) fn publish(&self, versions: Versions) {
-        *lock(&self.versions) = versions;
+        *lock(&self.shared.versions) = versions;
     }
 }
 
@@ -66,27 +66,13 @@ impl Node {
     /// A handle, and the end of the queue that the driver reads. `queue_max` submissions may wait.
     pub fn channel(queue_max: usize) -> (Node, Queue) {
         let (sender, receiver) = mpsc::channel(queue_max);
-        let pressure = Pressure::new();
-        let stages = Arc::default();
         let node = Node {
             submissions: sender,
-            health_check: HostCheck::default(),
-            broker: Broker::default(),
-            pressure: Arc::clone(&pressure),
-            stages: Arc::clone(&stages),
-            clock_error_ms: Arc::default(),
-            orders_pipelines: Arc::default(),
-            versions: Arc::default(),
+            shared: Shared::default(),
         };
         let queue = Queue {
             submissions: receiver,
-            health_check: node.health_check.clone(),
-            broker: node.broker.clone(),
-            pressure,
-            stages,
-            clock_error_ms: Arc::clone(&node.clock_error_ms),
-            orders_pipelines: Arc::clone(&node.orders_pipelines),
-            versions: Arc::clone(&node.versions),
+            shared: node.shared.clone(),
         };
         (node, queue)
     }
@@ -105,14 +91,14 @@ impl Node {
             return Err(tasks);
         };
         let tasks = tasks.into();
-        self.pressure.submitted(tasks.requests.len());
+        self.shared.pressure.submitted(tasks.requests.len());
         permit.send(tasks);
         Ok(())
     }
 
     /// The feature level and the members' releases, as of the latest reply to [`Operation::Status`].
     pub(crate) fn versions(&self) -> Versions {
-        lock(&self.versions).clone()
+        lock(&self.shared.versions).clone()
     }
 
     /// Submits a task whose reply is not needed. Returns `false` if the queue is full or the node has stopped.
@@ -155,23 +141,23 @@ impl Node {
     /// Whether the next request must get BUSY, unless it is [`Operation::Status`] or [`Operation::Rebuild`]. Call it
     /// only for an actual request, before submitting it: a rejection lowers the limit below `max_pending` for a second.
     pub fn refuses(&self) -> bool {
-        self.pressure.refuses()
+        self.shared.pressure.refuses()
     }
 
     /// Under overload, the number of bytes that a connection may read before it yields to other tasks.
     pub fn piece_bytes(&self) -> Option<usize> {
-        self.pressure.piece_bytes()
+        self.shared.pressure.piece_bytes()
     }
 
     /// How long the stages of this node's writes take.
     pub fn stages(&self) -> &Arc<Stages> {
-        &self.stages
+        &self.shared.stages
     }
 
     /// Unix time by the wall clock, or cluster time if the two disagree: absolute expiry times refer to the latter.
     pub(crate) fn unix_time(&self) -> Duration {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let error_ms = self.clock_error_ms.load(Ordering::Relaxed);
+        let error_ms = self.shared.clock_error_ms.load(Ordering::Relaxed);
         let error = Duration::from_millis(error_ms.unsigned_abs());
         if error_ms < 0 {
             wall.saturating_sub(error)
@@ -182,17 +168,17 @@ impl Node {
 
     /// This node's pub/sub subscribers.
     pub(crate) fn broker(&self) -> &Broker {
-        &self.broker
+        &self.shared.broker
     }
 
     /// See [`Replica::orders_pipelines`](crate::node::Replica::orders_pipelines).
     pub(crate) fn orders_pipelines(&self) -> bool {
-        self.orders_pipelines.load(Ordering::Relaxed)
+        self.shared.orders_pipelines.load(Ordering::Relaxed)
     }
 
     /// Adds the problems that `check` returns to every status. It runs on the driver, so it must not block.
     pub(crate) fn set_health_check(&self, check: impl Fn(&Membership) -> Vec<String> + Send + 'static) {
-        self.health_check.set(Box::new(check));
+        self.shared.health_check.set(Box::new(check));
     }
 
     /// Whether the driver has ended.

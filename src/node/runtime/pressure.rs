@@ -45,17 +45,19 @@ pub struct Pressure {
     piece_bytes: AtomicUsize,
 }
 
-impl Pressure {
+impl Default for Pressure {
     /// Capacity is unlimited until the driver first sets it.
-    pub fn new() -> Arc<Pressure> {
-        Arc::new(Pressure {
+    fn default() -> Pressure {
+        Pressure {
             capacity: AtomicI64::new(i64::MAX),
             queued: AtomicI64::new(0),
             has_rejected: AtomicBool::new(false),
             piece_bytes: AtomicUsize::new(READ_MAX_BYTES),
-        })
+        }
     }
+}
 
+impl Pressure {
     pub fn refuses(&self) -> bool {
         let refuses = self.capacity.load(Ordering::Relaxed) <= 0;
         if refuses {
@@ -197,10 +199,6 @@ impl ThreadShare {
         self.stays_until = now + round.min(STAY_MAX);
     }
 
-    pub fn took(&self, requests: usize) {
-        self.pressure.taken(requests);
-    }
-
     /// Ends an iteration, given the number of requests that arrived in it and that are still pending.
     pub fn end(&mut self, arrived: usize, waiting: usize, max_pending: usize) {
         let now = Instant::now();
@@ -230,7 +228,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_driver_stays_as_long_as_the_others_took() {
-        let pressure = Pressure::new();
+        let pressure = Arc::<Pressure>::default();
         let mut share = ThreadShare::new(Arc::clone(&pressure));
         share.leave();
         others_work(ROUND_MAX + Duration::from_millis(1)).await;
@@ -248,7 +246,7 @@ mod tests {
 
     #[tokio::test]
     async fn nobody_presses_where_the_thread_sleeps() {
-        let pressure = Pressure::new();
+        let pressure = Arc::<Pressure>::default();
         let mut share = ThreadShare::new(Arc::clone(&pressure));
         share.leave();
         tokio::time::sleep(ROUND_MAX * 2).await;
@@ -258,7 +256,7 @@ mod tests {
 
     #[test]
     fn pieces_shrink_while_rounds_are_long_and_grow_again() {
-        let pressure = Pressure::new();
+        let pressure = Arc::<Pressure>::default();
         let after = |round: Duration| {
             pressure.on_round(round);
             pressure.piece_bytes()
@@ -275,7 +273,7 @@ mod tests {
 
     #[test]
     fn there_is_room_until_the_driver_says_otherwise() {
-        let pressure = Pressure::new();
+        let pressure = Arc::<Pressure>::default();
         pressure.submitted(1 << 20);
         pressure.taken(1 << 20);
         assert!(!pressure.refuses() && !pressure.set_capacity(2));
@@ -304,7 +302,7 @@ mod tests {
             node.submit(submission).unwrap();
             queue.recv().await.unwrap();
         }
-        ThreadShare::new(Arc::clone(&queue.pressure)).end(0, 0, MAX_PENDING);
+        ThreadShare::new(Arc::clone(&queue.shared.pressure)).end(0, 0, MAX_PENDING);
         assert!(!node.refuses());
     }
 

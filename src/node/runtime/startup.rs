@@ -72,10 +72,10 @@ pub async fn run_with(
     let (disk, done) = Disk::start(storage, snapshots.remover()).map_err(no_thread)?;
     disk.submit(Job::MeasureFreeSpace);
     let replica = Replica::new(options.machine, raft, loaded.store, clock.now())
-        .with_history(history, queue.broker.clone())
+        .with_history(history, queue.shared.broker.clone())
         .with_settings(settings)
-        .with_host_check(queue.health_check.clone())
-        .measured_in(Arc::clone(&queue.stages));
+        .with_host_check(queue.shared.health_check.clone())
+        .measured_in(Arc::clone(&queue.shared.stages));
     let io = Io {
         clock,
         transport,
