@@ -97,6 +97,16 @@ impl From<Operation> for Task {
 }
 
 impl Tasks {
+    /// Tasks from a caller that has no earlier ones in flight.
+    pub(crate) fn new(requests: Vec<(u64, Task)>, answers: Answers, at: Stamp) -> Tasks {
+        Tasks {
+            requests,
+            answers,
+            at,
+            in_flight: InFlight::default(),
+        }
+    }
+
     pub(crate) fn writes(&self) -> u64 {
         self.requests.iter().filter(|(_, task)| task.is_write()).count() as u64
     }
@@ -129,12 +139,8 @@ impl Tasks {
 impl From<Submission> for Tasks {
     fn from(submission: Submission) -> Tasks {
         let convert = |request: Request| (request.ticket, request.operation.into());
-        Tasks {
-            requests: submission.requests.into_iter().map(convert).collect(),
-            answers: submission.answers,
-            at: submission.at,
-            in_flight: InFlight::default(),
-        }
+        let requests = submission.requests.into_iter().map(convert).collect();
+        Tasks::new(requests, submission.answers, submission.at)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::Replica;
 use crate::kv::{Code, Reply};
-use crate::node::api::{InFlight, Tasks};
+use crate::node::api::Tasks;
 use crate::node::context::Host;
 use crate::node::requests::unavailable;
 
@@ -29,12 +29,7 @@ impl<C> Replica<C> {
         let has_requests = !requests.is_empty();
         // One submission each, because they belong to different clients and need no order among them.
         for request in requests {
-            let tasks = Tasks {
-                requests: vec![request],
-                answers: self.blocked.answers(),
-                at: self.cx.now.at,
-                in_flight: InFlight::default(),
-            };
+            let tasks = Tasks::new(vec![request], self.blocked.answers(), self.cx.now.at);
             self.submit_tasks(tasks, host);
         }
         has_requests

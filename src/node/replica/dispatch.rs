@@ -29,18 +29,8 @@ impl<C> Replica<C> {
         answers: Answers,
         host: &mut impl Host<CallId = C>,
     ) {
-        let tasks = Tasks {
-            requests: requests
-                .into_iter()
-                .map(|(ticket, any)| (ticket, any.0))
-                .collect(),
-            answers,
-            at: Stamp::default(),
-            in_flight: InFlight {
-                reads: true,
-                writes: true,
-            },
-        };
+        let mut tasks = into_tasks(requests, answers);
+        (tasks.in_flight.reads, tasks.in_flight.writes) = (true, true);
         self.submit_tasks(tasks, host);
     }
 
@@ -59,17 +49,7 @@ impl<C> Replica<C> {
         answers: Answers,
         host: &mut impl Host<CallId = C>,
     ) {
-        let mut tasks = Tasks::from(Submission {
-            requests: Vec::new(),
-            answers,
-            at: Stamp::default(),
-        });
-        tasks.requests.extend(
-            requests
-                .into_iter()
-                .map(|(ticket, operation)| (ticket, operation.0)),
-        );
-        self.submit_tasks(tasks, host);
+        self.submit_tasks(into_tasks(requests, answers), host);
     }
 
     pub(in crate::node) fn submit_tasks(&mut self, submission: Tasks, host: &mut impl Host<CallId = C>) {
@@ -318,4 +298,9 @@ impl<C> Replica<C> {
             }
         }
     }
+}
+
+fn into_tasks(requests: Vec<(u64, AnyOperation)>, answers: Answers) -> Tasks {
+    let requests = requests.into_iter().map(|(ticket, any)| (ticket, any.0));
+    Tasks::new(requests.collect(), answers, Stamp::default())
 }

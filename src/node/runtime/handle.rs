@@ -10,7 +10,7 @@ use super::pressure::Pressure;
 use crate::base::lock;
 use crate::kv::{Code, Error, Reply};
 use crate::node::api::{
-    Answer, InFlight, Inspection, Operation, Outcome, Stages, Stamp, Submission, Task, Tasks, Versions,
+    Answer, Inspection, Operation, Outcome, Stages, Stamp, Submission, Task, Tasks, Versions,
 };
 use crate::node::cluster::HostCheck;
 use crate::node::feeds::Broker;
@@ -103,13 +103,8 @@ impl Node {
 
     /// Submits a task whose reply is not needed. Returns `false` if the queue is full or the node has stopped.
     pub(crate) fn tell(&self, task: Task) -> bool {
-        let tasks = Tasks {
-            requests: vec![(0, task)],
-            // Bounded by the single request.
-            answers: mpsc::unbounded_channel().0,
-            at: Stamp::default(),
-            in_flight: InFlight::default(),
-        };
+        // Bounded by the single request.
+        let tasks = Tasks::new(vec![(0, task)], mpsc::unbounded_channel().0, Stamp::default());
         self.submit_tasks(tasks).is_ok()
     }
 
@@ -126,15 +121,8 @@ impl Node {
     pub(crate) async fn perform(&self, task: Task) -> Option<Outcome> {
         // Bounded by the single request.
         let (answers, mut inbox) = mpsc::unbounded_channel();
-        let requests = vec![(0, task)];
-        let at = Stamp::now();
-        self.submit_tasks(Tasks {
-            in_flight: InFlight::default(),
-            requests,
-            answers,
-            at,
-        })
-        .ok()?;
+        let tasks = Tasks::new(vec![(0, task)], answers, Stamp::now());
+        self.submit_tasks(tasks).ok()?;
         inbox.recv().await.map(|answer| answer.outcome)
     }
 
