@@ -35,15 +35,6 @@ impl LogTime {
         self.now_ms = self.now_ms.saturating_add(passed_ms).max(floor_ms);
         self.at = self.at.max(now);
     }
-
-    /// Replaces the pending correction.
-    fn slew(&mut self, by_ms: i64) {
-        self.slew_ms = by_ms;
-    }
-
-    fn now_ms(&self) -> u64 {
-        self.now_ms
-    }
 }
 
 /// This node's log time, which is only an estimate after a start.
@@ -68,13 +59,13 @@ impl LogClock {
 
     pub(super) fn advance(&mut self, now: Ticks, store_ms: u64) {
         self.log_time.advance(now, 0);
-        let caught_up_ms = store_ms.saturating_sub(self.log_time.now_ms());
+        let caught_up_ms = store_ms.saturating_sub(self.log_time.now_ms);
         self.lag_ms = self.lag_ms.saturating_sub(caught_up_ms);
         self.log_time.advance(now, store_ms);
     }
 
     pub(super) fn now_ms(&self) -> u64 {
-        self.log_time.now_ms().saturating_add(self.lag_ms)
+        self.log_time.now_ms.saturating_add(self.lag_ms)
     }
 
     pub fn is_established(&self) -> bool {
@@ -87,11 +78,12 @@ impl LogClock {
     }
 
     pub fn estimate(&mut self, time_ms: u64) {
-        self.lag_ms = time_ms.saturating_sub(self.log_time.now_ms());
+        self.lag_ms = time_ms.saturating_sub(self.log_time.now_ms);
     }
 
+    /// Replaces the pending correction.
     pub fn slew(&mut self, by_ms: i64) {
-        self.log_time.slew(by_ms);
+        self.log_time.slew_ms = by_ms;
     }
 }
 
@@ -104,14 +96,14 @@ mod tests {
         for step in [1, 8, 1000] {
             for (by_ms, after_1_s, after_100_s) in [(-500, 900, 99_500), (500, 1010, 100_500)] {
                 let mut time = LogTime::new(0, Ticks(0));
-                time.slew(by_ms);
+                time.slew_ms = by_ms;
                 for now in (0..=100_000).step_by(step) {
-                    let before = time.now_ms();
+                    let before = time.now_ms;
                     time.advance(Ticks(now), 0);
-                    assert!(time.now_ms() >= before);
-                    assert!(now != 1000 || time.now_ms() == after_1_s);
+                    assert!(time.now_ms >= before);
+                    assert!(now != 1000 || time.now_ms == after_1_s);
                 }
-                assert_eq!(time.now_ms(), after_100_s);
+                assert_eq!(time.now_ms, after_100_s);
             }
         }
     }

@@ -48,66 +48,41 @@ impl PeerRequest {
                 bytes.put_u8(WRITE);
                 write.encode(&mut bytes);
             }
-            PeerRequest::Transfer(target) => {
-                bytes.put_u8(TRANSFER);
-                bytes.put_u64(target.map_or(0, |id| id.0));
-            }
+            PeerRequest::Transfer(target) => put_head(&mut bytes, TRANSFER, target.map_or(0, |id| id.0)),
             PeerRequest::Change(MembershipChange::Add { id, addresses, voter }) => {
-                bytes.put_u8(ADD);
-                bytes.put_u64(id.0);
+                put_head(&mut bytes, ADD, id.0);
                 bytes.put_u8(u8::from(*voter));
                 bytes.put_slice(addresses.peer.as_bytes());
                 bytes.put_u8(b' ');
                 bytes.put_slice(addresses.client.as_bytes());
             }
-            PeerRequest::Change(MembershipChange::Promote(id)) => {
-                bytes.put_u8(PROMOTE);
-                bytes.put_u64(id.0);
-            }
-            PeerRequest::Change(MembershipChange::Remove(id)) => {
-                bytes.put_u8(REMOVE);
-                bytes.put_u64(id.0);
-            }
+            PeerRequest::Change(MembershipChange::Promote(id)) => put_head(&mut bytes, PROMOTE, id.0),
+            PeerRequest::Change(MembershipChange::Remove(id)) => put_head(&mut bytes, REMOVE, id.0),
             PeerRequest::Verify => bytes.put_u8(VERIFY),
             PeerRequest::SyncTime => bytes.put_u8(SYNC_TIME),
-            PeerRequest::Replication(index) => {
-                bytes.put_u8(REPLICATION);
-                bytes.put_u64(index.0);
-            }
-            PeerRequest::HashAt(index) => {
-                bytes.put_u8(HASH_AT);
-                bytes.put_u64(index.0);
-            }
-            PeerRequest::Spare(id) => {
-                bytes.put_u8(SPARE);
-                bytes.put_u64(id.0);
-            }
+            PeerRequest::Replication(index) => put_head(&mut bytes, REPLICATION, index.0),
+            PeerRequest::HashAt(index) => put_head(&mut bytes, HASH_AT, index.0),
+            PeerRequest::Spare(id) => put_head(&mut bytes, SPARE, id.0),
         }
         bytes.into()
     }
 
     /// Decodes a request. The error says what is malformed.
     pub fn decode(bytes: &Bytes) -> Result<PeerRequest, String> {
+        let id = || number(bytes).map(NodeId);
         match bytes.first() {
             Some(&WRITE) => Write::decode(bytes.slice(1..))
                 .map(PeerRequest::Write)
                 .map_err(|error| error.to_string()),
-            Some(&TRANSFER) => {
-                let target = number(bytes)?;
-                Ok(PeerRequest::Transfer(Some(NodeId(target)).filter(|id| id.0 > 0)))
-            }
+            Some(&TRANSFER) => Ok(PeerRequest::Transfer(Some(id()?).filter(|id| id.0 > 0))),
             Some(&ADD) => add(bytes.get(1..).unwrap_or_default()),
-            Some(&PROMOTE) => Ok(PeerRequest::Change(MembershipChange::Promote(NodeId(number(
-                bytes,
-            )?)))),
-            Some(&REMOVE) => Ok(PeerRequest::Change(MembershipChange::Remove(NodeId(number(
-                bytes,
-            )?)))),
+            Some(&PROMOTE) => Ok(PeerRequest::Change(MembershipChange::Promote(id()?))),
+            Some(&REMOVE) => Ok(PeerRequest::Change(MembershipChange::Remove(id()?))),
             Some(&VERIFY) => Ok(PeerRequest::Verify),
             Some(&SYNC_TIME) => Ok(PeerRequest::SyncTime),
             Some(&REPLICATION) => Ok(PeerRequest::Replication(Index(number(bytes)?))),
             Some(&HASH_AT) => Ok(PeerRequest::HashAt(Index(number(bytes)?))),
-            Some(&SPARE) => Ok(PeerRequest::Spare(NodeId(number(bytes)?))),
+            Some(&SPARE) => Ok(PeerRequest::Spare(id()?)),
             Some(kind) => Err(format!("unknown forwarded request kind {kind}")),
             None => Err("empty forwarded request".into()),
         }
@@ -121,6 +96,12 @@ pub fn is_write(request: &Bytes) -> bool {
 /// Whether any member serves the request, not only the leader.
 pub fn is_for_any_member(request: &Bytes) -> bool {
     request.first() == Some(&HASH_AT)
+}
+
+/// Appends the kind and the first argument.
+fn put_head(bytes: &mut Vec<u8>, kind: u8, number: u64) {
+    bytes.put_u8(kind);
+    bytes.put_u64(number);
 }
 
 /// Decodes an argument list that consists of one number.
