@@ -159,11 +159,7 @@ fn kill(args: &Args<'_>) -> Result<Action, Error> {
             b"TYPE" => select_type(args, at + 1, &mut filter)?,
             b"USER" => filter.user = Some(args.text(at + 1)),
             b"MAXAGE" => {
-                let age = args.integer(at + 1)?;
-                filter.age_min_s = Some(
-                    age.try_into()
-                        .map_err(|_| err("MAXAGE must be a positive number"))?,
-                );
+                filter.age_min_s = Some(args.integer_in(at + 1, .., "MAXAGE must be a positive number")?)
             }
             b"SKIPME" if args.is(at + 1, "YES") => skip_me = true,
             b"SKIPME" if args.is(at + 1, "NO") => skip_me = false,

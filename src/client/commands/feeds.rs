@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::kv::{Error, KEY_MAX_BYTES};
+use crate::kv::{Error, KEY_MAX_BYTES, parse_integer};
 
 use super::{Action, Args, CommandSpec, Flag, Keys, err, spec};
 
@@ -24,9 +24,9 @@ fn feed(args: &Args<'_>) -> Result<Action, Error> {
     let mut at = 1;
     while at < args.len() {
         if args.is(at, "PREFIX") && prefix.is_none() {
-            prefix = Some(prefix_at(args, at + 1)?);
+            prefix = Some(prefix_at(args, args.value_at(at)?)?);
         } else if args.is(at, "FROM") && from.is_none() {
-            from = Some(revision_at(args, at + 1)?);
+            from = Some(revision_at(args, args.value_at(at)?)?);
         } else {
             return Err(args.syntax(at));
         }
@@ -40,7 +40,6 @@ fn feed(args: &Args<'_>) -> Result<Action, Error> {
 
 fn prefix_at(args: &Args<'_>, at: usize) -> Result<Bytes, Error> {
     match args.bytes(at).len() {
-        _ if at >= args.len() => Err(args.syntax(at)),
         // It stays as long as the feed, and is not to keep the request alive.
         0..=KEY_MAX_BYTES => Ok(Bytes::copy_from_slice(args.bytes(at))),
         len => Err(err(format!(
@@ -50,12 +49,6 @@ fn prefix_at(args: &Args<'_>, at: usize) -> Result<Bytes, Error> {
 }
 
 fn revision_at(args: &Args<'_>, at: usize) -> Result<u64, Error> {
-    if at >= args.len() {
-        return Err(args.syntax(at));
-    }
-    let revision = args
-        .integer(at)
-        .ok()
-        .and_then(|number| u64::try_from(number).ok());
+    let revision = parse_integer(args.bytes(at)).and_then(|number| u64::try_from(number).ok());
     revision.ok_or_else(|| err("a revision must be a non-negative integer"))
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::base::glob::Glob;
 use crate::kv::{Error, Scan, prefix_end};
 
-use super::{Action, Args, CommandSpec, Flag, Keys, ScanStep, Walk, err, spec};
+use super::{Action, Args, CommandSpec, Flag, Keys, ScanStep, Walk, spec};
 
 pub(super) const RANDOM_KEY: CommandSpec = spec("RANDOMKEY", 1, &[Flag::Read], Keys::NONE)
     .summary("returns a random key, or _ if there is none; takes time proportional to the number of keys")
@@ -44,11 +44,7 @@ fn range(args: &Args<'_>, from: Bytes, to: Option<Bytes>, options_at: usize) -> 
             values = false;
             at += 1;
         } else if args.is(at, "LIMIT") && limit.is_none() {
-            if at + 1 >= args.len() {
-                return Err(args.syntax(at + 1));
-            }
-            let number = u64::try_from(args.integer(at + 1)?);
-            limit = Some(number.map_err(|_| err("LIMIT must be a non-negative integer"))?);
+            limit = Some(args.integer_in(args.value_at(at)?, .., "LIMIT must be a non-negative integer")?);
             at += 2;
         } else {
             return Err(args.syntax(at));

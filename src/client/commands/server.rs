@@ -31,7 +31,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
         )
         .parser(|args| {
             let count = args.integer(1)?;
-            let timeout_ms = u64::try_from(args.integer(2)?).map_err(|_| err("timeout is negative"))?;
+            let timeout_ms = args.integer_in(2, .., "timeout is negative")?;
             Ok(Action::Page(Page::Wait { count, timeout_ms }))
         }),
     spec("MONITOR", 1, &[Flag::Admin], Keys::NONE)

@@ -1,7 +1,8 @@
 //! The arguments of a request, and helpers for parsing them. Position 0 is the command's name.
 
 use std::borrow::Cow;
-use std::ops::Range;
+use std::fmt::Display;
+use std::ops::{Range, RangeBounds};
 
 use bytes::Bytes;
 
@@ -106,20 +107,34 @@ impl<'a> Args<'a> {
         parse_integer(self.bytes(at)).ok_or_else(|| err("value is not an integer or out of range"))
     }
 
-    /// Parses a positive integer. `message` is the error for other integers.
-    pub(crate) fn positive(&self, at: usize, message: &'static str) -> Result<u64, Error> {
+    /// Parses an integer within a range. `message` is the error for other integers.
+    pub(crate) fn integer_in(
+        &self,
+        at: usize,
+        range: impl RangeBounds<u64>,
+        message: impl Display,
+    ) -> Result<u64, Error> {
         match u64::try_from(self.integer(at)?) {
-            Ok(number) if number > 0 => Ok(number),
-            _ => Err(err(message)),
+            Ok(number) if range.contains(&number) => Ok(number),
+            _ => Err(err(message.to_string())),
         }
+    }
+
+    pub(crate) fn positive(&self, at: usize, message: &'static str) -> Result<u64, Error> {
+        self.integer_in(at, 1.., message)
     }
 
     /// Parses the value of a `LIMIT` option.
     pub(crate) fn limit(&self, at: usize, max: u64) -> Result<u64, Error> {
-        match u64::try_from(self.integer(at)?) {
-            Ok(limit) if (1..=max).contains(&limit) => Ok(limit),
-            _ => Err(err(format!("LIMIT must be between 1 and {max}"))),
+        self.integer_in(at, 1..=max, format_args!("LIMIT must be between 1 and {max}"))
+    }
+
+    /// Returns the position of the value of the option at `at`, or a syntax error if the request ends there.
+    pub(crate) fn value_at(&self, at: usize) -> Result<usize, Error> {
+        if at + 1 >= self.len() {
+            return Err(self.syntax(at + 1));
         }
+        Ok(at + 1)
     }
 
     pub(crate) fn text(&self, at: usize) -> String {

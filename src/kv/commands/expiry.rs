@@ -231,8 +231,7 @@ fn expiry_reply(record: Option<&Record>, milliseconds: bool, convert: impl Fn(u6
 pub(super) fn new_expiry(args: &Args<'_>, at: usize) -> Result<Option<Moment>, Error> {
     match expiry_unit(args.bytes(at)) {
         None => Ok(None),
-        Some(_) if at + 1 >= args.len() => Err(args.syntax(at + 1)),
-        Some(unit) => positive_moment(args, unit(args.integer(at + 1)?)).map(Some),
+        Some(unit) => positive_moment(args, unit(args.integer(args.value_at(at)?)?)).map(Some),
     }
 }
 

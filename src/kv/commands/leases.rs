@@ -96,10 +96,8 @@ fn only_id(args: &Args<'_>) -> Result<u64, Error> {
 
 /// Parses the TTL of a lease or a session, in milliseconds.
 pub(super) fn parse_ttl(args: &Args<'_>, at: usize) -> Result<u64, Error> {
-    match u64::try_from(args.integer(at)?) {
-        Ok(ms) if (1..=LIFE_MAX_MS).contains(&ms) => Ok(ms),
-        _ => Err(err(format!("the TTL must be 1 to {LIFE_MAX_MS} milliseconds"))),
-    }
+    let message = format!("the TTL must be 1 to {LIFE_MAX_MS} milliseconds");
+    args.integer_in(at, 1..=LIFE_MAX_MS, message)
 }
 
 pub(super) fn ttl_error(ttl_ms: u64) -> Option<Reply> {
@@ -237,8 +235,7 @@ pub(super) fn id_range(args: &Args<'_>) -> Result<IdRange, Error> {
     for at in (2..args.len()).step_by(2) {
         let has_value = at + 1 < args.len();
         if has_value && args.is(at, "AFTER") {
-            let after = args.integer(at + 1)?.try_into();
-            range.after = after.map_err(|_| err("AFTER must not be negative"))?;
+            range.after = args.integer_in(at + 1, .., "AFTER must not be negative")?;
         } else if has_value && args.is(at, "LIMIT") {
             range.limit = args.limit(at + 1, LIST_MAX)?;
         } else {

@@ -223,21 +223,13 @@ fn set<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 
 /// Parses the condition at this position, if there is one. Also returns its number of arguments.
 fn set_condition(args: &Args<'_>, at: usize) -> Result<Option<(Condition, usize)>, Error> {
-    let operand = || {
-        if at + 1 < args.len() {
-            Ok(args.word(at + 1))
-        } else {
-            Err(args.syntax(at + 1))
-        }
-    };
     Ok(match args.bytes(at).to_ascii_uppercase().as_slice() {
         b"NX" => Some((Condition::IfAbsent, 1)),
         b"XX" => Some((Condition::IfPresent, 1)),
-        b"IFEQ" => Some((Condition::IfEqual(operand()?), 2)),
+        b"IFEQ" => Some((Condition::IfEqual(args.word(args.value_at(at)?)), 2)),
         b"IFREV" => {
-            operand()?;
-            let revision = u64::try_from(args.integer(at + 1)?)
-                .map_err(|_| err("a revision must be a non-negative integer; see REV"))?;
+            let message = "a revision must be a non-negative integer; see REV";
+            let revision = args.integer_in(args.value_at(at)?, .., message)?;
             Some((Condition::IfRevision(revision), 2))
         }
         _ => None,
@@ -252,8 +244,7 @@ fn set_option(args: &Args<'_>, at: usize, set: &mut SetOptions) -> Result<usize,
     }
     let (expiry, used) = match new_expiry(args, at)? {
         _ if args.is(at, "KEEPTTL") => (SetExpiry::Keep, 1),
-        _ if args.is(at, "LEASE") && at + 1 >= args.len() => return Err(args.syntax(at + 1)),
-        _ if args.is(at, "LEASE") => (SetExpiry::Lease(lease_id(args, at + 1)?), 2),
+        _ if args.is(at, "LEASE") => (SetExpiry::Lease(lease_id(args, args.value_at(at)?)?), 2),
         Some(moment) => (SetExpiry::At(moment), 2),
         None => return Err(args.syntax(at)),
     };
