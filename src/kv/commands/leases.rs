@@ -264,14 +264,4 @@ impl IdRange {
     }
 }
 
-impl Field for IdRange {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.after.encode(out);
-        self.limit.encode(out);
-    }
-
-    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-        let (after, limit) = (reader.number()?, reader.number()?);
-        Ok(IdRange { after, limit })
-    }
-}
+struct_field!(IdRange: after, limit);

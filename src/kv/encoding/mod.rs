@@ -98,8 +98,7 @@ pub fn encode_entry(time_ms: u64, command: &Command) -> Bytes {
 
 fn put_entry(out: &mut Vec<u8>, time_ms: u64, command: &Command) {
     out.reserve(11 + size_hint(command));
-    out.push(ENTRY_VERSION);
-    put_number(out, time_ms);
+    put_tag_and_number(out, ENTRY_VERSION, time_ms);
     put_command(out, command);
 }
 

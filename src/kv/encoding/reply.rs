@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use super::fields::{Malformed, Reader, put_bytes, put_number, put_signed};
+use super::fields::{Malformed, Reader, put_bytes, put_signed};
+use super::{put_tag_and_bytes, put_tag_and_number};
 use crate::kv::{Code, Error, REPLY_DEPTH_MAX, Reply};
 
 const VERSION: u8 = 1;
@@ -40,25 +41,18 @@ pub fn decode_reply(input: Bytes) -> Result<Reply, Malformed> {
 fn put_reply(out: &mut Vec<u8>, reply: &Reply, depth: u32) {
     match reply {
         Reply::Ok => out.push(OK),
-        Reply::Text(text) => {
-            out.push(TEXT);
-            put_bytes(out, text.as_bytes());
-        }
+        Reply::Text(text) => put_tag_and_bytes(out, TEXT, &[text.as_bytes()]),
         Reply::Integer(number) => {
             out.push(INTEGER);
             put_signed(out, *number);
         }
-        Reply::Value(value) => {
-            out.push(VALUE);
-            put_bytes(out, value);
-        }
+        Reply::Value(value) => put_tag_and_bytes(out, VALUE, &[value]),
         Reply::Nil => out.push(NIL),
         Reply::List(_) if depth == DEPTH_MAX => {
             put_error(out, Code::Err, "this part of the reply is nested too deeply");
         }
         Reply::List(replies) => {
-            out.push(LIST);
-            put_number(out, replies.len() as u64);
+            put_tag_and_number(out, LIST, replies.len() as u64);
             for reply in replies {
                 put_reply(out, reply, depth + 1);
             }
@@ -69,10 +63,9 @@ fn put_reply(out: &mut Vec<u8>, reply: &Reply, depth: u32) {
 
 fn put_error(out: &mut Vec<u8>, code: Code, text: &str) {
     let number = Code::ALL.iter().position(|other| *other == code);
-    out.push(ERROR);
     // A test checks that ALL is complete. The fallback is the only code that promises nothing.
     let number = number.unwrap_or(UNKNOWN_RESULT_NUMBER);
-    put_number(out, number as u64);
+    put_tag_and_number(out, ERROR, number as u64);
     put_bytes(out, text.as_bytes());
 }
 
