@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::channels::UserChannels;
-use crate::kv::{self, Code, Error};
+use crate::kv::{self, Code, Error, Words};
 use crate::node::Delivery;
 
 use super::password::PasswordHash;
@@ -17,7 +17,6 @@ use super::verifier::Verifier;
 use crate::base::lock;
 use crate::client::commands::login::{DEFAULT_USER, Login};
 use crate::client::commands::{self, Action, Flag, Place, err};
-use crate::client::protocol::words::Words;
 
 /// A configured user.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::channels::check_topic;
 use crate::base::escape;
 use crate::base::glob::Glob;
-use crate::kv::{self, Error, Grants, Scope};
+use crate::kv::{self, Error, Grants, Scope, Words};
 use crate::node::{Delivery, SWITCH_MASTER, TopicKind};
 
 use super::auth::User;
@@ -20,7 +20,6 @@ use crate::client::commands::categories::{self, categories};
 use crate::client::commands::{
     self, Action, CommandSpec, ConnectionAction, Flag, Place, Repeat, TransactionAction,
 };
-use crate::client::protocol::words::Words;
 
 /// `+read`, `+@read`, `-flushall`: whether these commands are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

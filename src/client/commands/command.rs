@@ -2,8 +2,7 @@
 
 use crate::base::glob::Glob;
 use crate::client::protocol::reply::{Response, value};
-use crate::client::protocol::words::Words;
-use crate::kv::{Error, Reply, parse_integer};
+use crate::kv::{Error, Reply, Words, parse_integer};
 
 use super::categories::categories;
 use super::syntax::arguments;
@@ -230,13 +229,7 @@ fn word(text: String) -> Response {
 
 /// A command's name and documentation.
 fn docs(spec: &'static CommandSpec) -> (String, Response) {
-    let mut fields: Vec<(&'static str, Response)> = vec![
-        ("summary", value(spec.summary).into()),
-        ("since", value(SINCE).into()),
-        ("group", value(spec.group).into()),
-        ("syntax", value(spec.syntax).into()),
-        ("arguments", arguments(spec.syntax)),
-    ];
+    let mut fields = doc_fields(spec.group, spec.syntax, spec.summary);
     let sub = spec.subcommands;
     if !sub.is_empty() {
         let docs = sub.iter().map(|sub| subcommand_docs(spec, sub));
@@ -247,15 +240,22 @@ fn docs(spec: &'static CommandSpec) -> (String, Response) {
 
 fn subcommand_docs(spec: &CommandSpec, sub: &Subcommand) -> (String, Response) {
     let Subcommand(name, syntax, summary) = sub;
-    let fields: [(&'static str, Response); 5] = [
-        ("summary", value(*summary).into()),
-        ("since", value(SINCE).into()),
-        ("group", value(spec.group).into()),
-        ("syntax", value(*syntax).into()),
-        ("arguments", arguments(syntax)),
-    ];
     let name = format!("{}|{}", spec.name, name).to_ascii_lowercase();
-    (name, Response::map(fields))
+    (name, Response::map(doc_fields(spec.group, syntax, summary)))
+}
+
+fn doc_fields(
+    group: &'static str,
+    syntax: &'static str,
+    summary: &'static str,
+) -> Vec<(&'static str, Response)> {
+    vec![
+        ("summary", value(summary).into()),
+        ("since", value(SINCE).into()),
+        ("group", value(group).into()),
+        ("syntax", value(syntax).into()),
+        ("arguments", arguments(syntax)),
+    ]
 }
 
 /// The version of raftline that this table belongs to.

@@ -8,6 +8,8 @@ use crate::node::ReadMode;
 
 use super::{Action, Args, CommandSpec, ConnectionAction, Flag, Keys, answer, err, spec};
 
+const BEFORE_AUTH: &[Flag] = &[Flag::Connection, Flag::Fast, Flag::NoAuth];
+
 pub(super) const SPECS: &[CommandSpec] = &[
     spec("READ", 2, &[Flag::Connection, Flag::Fast], Keys::NONE)
         .syntax("quorum|lease|stale")
@@ -28,22 +30,12 @@ pub(super) const SPECS: &[CommandSpec] = &[
     spec("TIME", 1, &[Flag::Fast], Keys::NONE)
         .summary("returns this node's clock as Unix seconds and microseconds")
         .parser(|_| connection(ConnectionAction::Time)),
-    spec(
-        "QUIT",
-        -1,
-        &[Flag::Connection, Flag::Fast, Flag::NoAuth],
-        Keys::NONE,
-    )
-    .summary("returns +OK and closes the connection")
-    .parser(|_| connection(ConnectionAction::Quit)),
-    spec(
-        "RESET",
-        1,
-        &[Flag::Connection, Flag::Fast, Flag::NoAuth],
-        Keys::NONE,
-    )
-    .summary("resets the connection to its initial state")
-    .parser(|_| connection(ConnectionAction::Reset)),
+    spec("QUIT", -1, BEFORE_AUTH, Keys::NONE)
+        .summary("returns +OK and closes the connection")
+        .parser(|_| connection(ConnectionAction::Quit)),
+    spec("RESET", 1, BEFORE_AUTH, Keys::NONE)
+        .summary("resets the connection to its initial state")
+        .parser(|_| connection(ConnectionAction::Reset)),
     spec("SELECT", 2, &[Flag::Connection, Flag::Fast], Keys::NONE)
         .syntax("0")
         .summary("selects a database; only database 0 exists")
@@ -51,28 +43,18 @@ pub(super) const SPECS: &[CommandSpec] = &[
             0 => answer(Reply::Ok),
             _ => Err(err("DB index is out of range")),
         }),
-    spec(
-        "HELLO",
-        -1,
-        &[Flag::Connection, Flag::Fast, Flag::NoAuth],
-        Keys::NONE,
-    )
-    .syntax("[2|3 [AUTH user password] [SETNAME name]]")
-    .summary("selects the RESP version; returns server details")
-    .parser(hello),
-    spec(
-        "AUTH",
-        -2,
-        &[Flag::Connection, Flag::Fast, Flag::NoAuth],
-        Keys::NONE,
-    )
-    .syntax("[user] password")
-    .summary("authenticates as the user (default if omitted); fails if no users are configured")
-    .parser(|args| match args.len() {
-        2 => connection(ConnectionAction::Login(login(None, args.bytes(1)))),
-        3 => connection(ConnectionAction::Login(login(Some(args.word(1)), args.bytes(2)))),
-        _ => Err(args.syntax(3)),
-    }),
+    spec("HELLO", -1, BEFORE_AUTH, Keys::NONE)
+        .syntax("[2|3 [AUTH user password] [SETNAME name]]")
+        .summary("selects the RESP version; returns server details")
+        .parser(hello),
+    spec("AUTH", -2, BEFORE_AUTH, Keys::NONE)
+        .syntax("[user] password")
+        .summary("authenticates as the user (default if omitted); fails if no users are configured")
+        .parser(|args| match args.len() {
+            2 => connection(ConnectionAction::Login(login(None, args.bytes(1)))),
+            3 => connection(ConnectionAction::Login(login(Some(args.word(1)), args.bytes(2)))),
+            _ => Err(args.syntax(3)),
+        }),
     spec("READONLY", 1, &[Flag::Connection, Flag::Fast], Keys::NONE)
         .summary("the same as READ stale: this connection reads this node's local state")
         .parser(|_| connection(ConnectionAction::ReadOnly)),

@@ -195,9 +195,7 @@ fn config(args: &Args<'_>) -> Result<Action, Error> {
             let pairs = pairs.map(|at| (args.shown(at).to_ascii_lowercase(), args.text(at + 1)));
             administer(Administration::ConfigSet(pairs.collect()))
         }
-        b"RESETSTAT" => args
-            .expect_len(2)
-            .and_then(|()| administer(Administration::ResetStat)),
+        b"RESETSTAT" => args.expect_len(2).and(administer(Administration::ResetStat)),
         b"REWRITE" => Err(err(
             "a node never rewrites its configuration file: edit the file instead; \
                      nothing was done",
@@ -227,12 +225,8 @@ fn slowlog(args: &Args<'_>) -> Result<Action, Error> {
             let count = usize::try_from(count).unwrap_or(usize::MAX);
             administer(Administration::SlowlogGet(count))
         }
-        b"LEN" => args
-            .expect_len(2)
-            .and_then(|()| administer(Administration::SlowlogLen)),
-        b"RESET" => args
-            .expect_len(2)
-            .and_then(|()| administer(Administration::SlowlogReset)),
+        b"LEN" => args.expect_len(2).and(administer(Administration::SlowlogLen)),
+        b"RESET" => args.expect_len(2).and(administer(Administration::SlowlogReset)),
         _ => Err(args.unknown_subcommand()),
     }
 }

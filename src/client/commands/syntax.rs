@@ -38,13 +38,12 @@ type Words<'a> = Peekable<Copied<slice::Iter<'a, &'a str>>>;
 
 /// What stands before the next closing bracket, or the end.
 fn sequence(words: &mut Words<'_>) -> Vec<Argument> {
-    let mut all = Vec::new();
+    let mut all: Vec<Argument> = Vec::new();
     while let Some(word) = words.next() {
         match word {
             "]" => break,
             "…" => {
                 if let Some(last) = all.last_mut() {
-                    let last: &mut Argument = last;
                     last.repeats = true;
                 }
             }
@@ -62,40 +61,31 @@ fn choice(word: &str, words: &mut Words<'_>) -> Argument {
         let Some(word) = words.next() else { break };
         parts.push(single(word, words));
     }
-    match parts.pop() {
-        Some(only) if parts.is_empty() => only,
-        last => {
-            parts.extend(last);
-            let names: Vec<&str> = parts.iter().map(|part| part.name.as_str()).collect();
-            Argument {
-                kind: "oneof",
-                name: names.join("-or-"),
-                parts,
-                ..Argument::default()
-            }
-        }
+    let names: Vec<&str> = parts.iter().map(|part| part.name.as_str()).collect();
+    compound("oneof", names.join("-or-"), parts)
+}
+
+/// Combines several arguments into one. A single argument is returned as it is.
+fn compound(kind: &'static str, name: String, mut parts: Vec<Argument>) -> Argument {
+    if parts.len() == 1 {
+        return parts.remove(0);
+    }
+    Argument {
+        kind,
+        name,
+        parts,
+        ..Argument::default()
     }
 }
 
 /// What is in brackets, a word with its value, or a value.
 fn single(word: &str, words: &mut Words<'_>) -> Argument {
     if word == "[" {
-        let mut parts = sequence(words);
-        let inner = match parts.pop() {
-            Some(only) if parts.is_empty() => only,
-            last => {
-                parts.extend(last);
-                Argument {
-                    kind: "block",
-                    name: parts.first().map(|part| part.name.clone()).unwrap_or_default(),
-                    parts,
-                    ..Argument::default()
-                }
-            }
-        };
+        let parts = sequence(words);
+        let name = parts.first().map(|part| part.name.clone()).unwrap_or_default();
         return Argument {
             is_optional: true,
-            ..inner
+            ..compound("block", name, parts)
         };
     }
     if is_value(word) {

@@ -19,10 +19,11 @@ use crate::client::commands::{self, Action, ConnectionAction, Kind, Repeat, Tran
 use crate::client::introspection::{administration, event_config::EventConfig, pubsub};
 use crate::client::protocol::codec::{Frame, Protocol};
 use crate::client::protocol::reply::{Encoding, Response};
-use crate::client::protocol::words::Words;
 use crate::client::scan::Cursor;
 use crate::client::service::{Service, audit};
-use crate::kv::{Code, Dedup, Error, Mutation, Query, Read, Reply, TRANSACTION_MAX_BYTES, User, Write};
+use crate::kv::{
+    Code, Dedup, Error, Mutation, Query, Read, Reply, TRANSACTION_MAX_BYTES, User, Words, Write,
+};
 use crate::node::{Answer, Operation, Outcome, ReadMode, Stage, Stamp, Task, stopping};
 
 pub(super) struct Dispatcher<'a> {

@@ -436,7 +436,7 @@ fn abort(text: impl Into<Cow<'static, str>>) -> Error {
 mod tests {
     use super::*;
     use crate::client::commands;
-    use crate::client::protocol::words::Words;
+    use crate::kv::Words;
     use crate::kv::{LogEntry, Write};
 
     fn request(transaction: &mut Transaction, line: &str) -> Result<Begun, Response> {

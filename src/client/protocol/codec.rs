@@ -20,7 +20,7 @@ use tokio_util::codec::{Decoder, Encoder};
 use super::line;
 use super::reply::{Encoding, Response};
 use super::resp;
-use super::words::Words;
+use crate::kv::Words;
 use editor::{Event, LineEditor};
 use telnet::Decline;
 

@@ -4,12 +4,11 @@ use bytes::{Bytes, BytesMut};
 use tokio_util::codec::Decoder;
 
 use crate::base::fuzzing::pieces;
-use crate::kv::{Error, Reply, Write, decode_reply};
+use crate::kv::{Error, Reply, Words, Write, decode_reply};
 
 use crate::client::commands::{self, Action};
 use crate::client::protocol::codec::{Codec, Frame, Limits, ProtocolError};
 use crate::client::protocol::reply::{Encoding, Response};
-use crate::client::protocol::words::Words;
 
 /// Small, so that short inputs reach them.
 const LIMITS: Limits = Limits {
