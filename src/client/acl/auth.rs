@@ -269,18 +269,12 @@ impl Access {
 
     /// The user on whose behalf the store runs this connection's requests. Before AUTH none reach the store.
     pub(crate) fn store_user(&self) -> &kv::User {
-        match &self.identity {
-            Identity::Open | Identity::Anonymous => &kv::User::ANONYMOUS,
-            Identity::Known(account) => account.permissions.user(),
-        }
+        self.permissions().map_or(&kv::User::ANONYMOUS, Permissions::user)
     }
 
     /// The permissions that apply inside this connection's scripts.
     pub(crate) fn grants(&self) -> Option<Arc<kv::Grants>> {
-        match &self.identity {
-            Identity::Open | Identity::Anonymous => None,
-            Identity::Known(account) => Some(Arc::clone(account.permissions.grants())),
-        }
+        self.permissions().map(Permissions::grants).cloned()
     }
 
     /// `None` without `[auth]`, and before AUTH.

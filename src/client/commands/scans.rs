@@ -63,11 +63,7 @@ fn keys(args: &Args<'_>) -> Result<Action, Error> {
     let from = Bytes::from(Glob::new(&pattern).prefix());
     let to = prefix_end(&from);
     Ok(Action::Walk(Walk {
-        scan: Scan {
-            from,
-            to,
-            limit: None,
-        },
+        scan: Scan::new(from, to),
         pattern: Some(pattern),
         values: false,
         kind: None,

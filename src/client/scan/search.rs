@@ -26,15 +26,8 @@ impl<'a> Search<'a> {
         let hint = hint
             .filter(|hint| hint.starts_with(self.prefix))
             .unwrap_or_else(|| self.prefix.clone());
-        let range = |from, to| {
-            Some(Scan {
-                from,
-                to,
-                limit: None,
-            })
-        };
-        let mut after = range(hint.clone(), prefix_end(self.prefix));
-        let mut before = range(self.prefix.clone(), Some(hint));
+        let mut after = Some(Scan::new(hint.clone(), prefix_end(self.prefix)));
+        let mut before = Some(Scan::new(self.prefix.clone(), Some(hint)));
         let mut history_end = Some(u64::MAX);
         while after.is_some() || history_end.is_some() || before.is_some() {
             let found = self

@@ -73,11 +73,9 @@ impl Walker {
         let (glob, per_key) = (self.glob.as_ref(), self.per_key());
         let (mut count, until) = (0, Instant::now() + CHUNK_TIME);
         self.rest = self.view.visit_typed(&scan, CHUNK_KEYS, |key, kind, _| {
-            count += if is_match(glob, self.kind, key, kind) {
-                per_key
-            } else {
-                0
-            };
+            if is_match(glob, self.kind, key, kind) {
+                count += per_key;
+            }
             glob.is_none() || Instant::now() < until
         });
         Some(count)
@@ -137,7 +135,7 @@ impl RandomKey {
         let left = random % (view.len() as u64).max(1);
         RandomKey {
             view,
-            rest: Some(everything()),
+            rest: Some(Scan::new(Bytes::new(), None)),
             left,
             live: 0,
             key: None,
@@ -167,7 +165,7 @@ impl RandomKey {
             // The count included expired keys. Retry among the live ones.
             self.left %= self.live;
             self.live = 0;
-            self.rest = Some(everything());
+            self.rest = Some(Scan::new(Bytes::new(), None));
         }
         self.rest.is_some()
     }
@@ -180,14 +178,6 @@ impl RandomKey {
 /// An unpredictable number.
 pub(crate) fn random() -> u64 {
     RandomState::new().build_hasher().finish()
-}
-
-fn everything() -> Scan {
-    Scan {
-        from: Bytes::new(),
-        to: None,
-        limit: None,
-    }
 }
 
 fn is_match(glob: Option<&Glob>, wanted: Option<ValueType>, key: &[u8], kind: ValueType) -> bool {

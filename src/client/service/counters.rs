@@ -14,7 +14,7 @@ macro_rules! counters {
         pub struct Counters {
             $($name: Counter,)*
             connections: AtomicU64,
-            /// Error replies by their code, in the order of [`Code::ALL`].
+            /// Error replies, indexed by their code.
             errors: [Counter; Code::ALL.len()],
             command_rate: Rate,
         }
@@ -115,16 +115,11 @@ impl Counters {
 
     /// Error replies with this code.
     pub fn errors_of(&self, code: Code) -> u64 {
-        let by_code = Code::ALL.iter().zip(&self.errors);
-        by_code
-            .filter(|(of, _)| **of == code)
-            .map(|(_, counter)| counter.load())
-            .sum()
+        self.errors.get(code as usize).map_or(0, Counter::load)
     }
 
     pub(crate) fn on_error(&self, code: Code) {
-        let place = Code::ALL.iter().position(|of| *of == code);
-        if let Some(counter) = place.and_then(|place| self.errors.get(place)) {
+        if let Some(counter) = self.errors.get(code as usize) {
             counter.add(1);
         }
     }

@@ -41,7 +41,7 @@ pub(crate) struct Client {
 }
 
 /// The mutable part of a [`Client`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Details {
     pub(crate) name: String,
     /// Empty before AUTH.
@@ -61,8 +61,8 @@ pub(crate) struct Details {
     pub(crate) transaction_bytes: usize,
     pub(crate) is_monitor: bool,
     pub(crate) is_blocked: bool,
-    /// The time of the last input.
-    pub(crate) active: Instant,
+    /// The time of the last input, if there was any.
+    last_input: Option<Instant>,
     pub(crate) commands: u64,
     pub(crate) bytes_in: u64,
     pub(crate) bytes_out: u64,
@@ -96,36 +96,17 @@ impl Registry {
     ) -> Registered {
         let mut clients = lock(&self.clients);
         clients.last_id += 1;
-        let now = Instant::now();
         let client = Arc::new(Client {
             id: clients.last_id,
             address,
             local_address,
-            since: now,
+            since: Instant::now(),
             killer,
             leaving: AtomicBool::new(false),
             evicted: AtomicBool::new(false),
             details: Mutex::new(Details {
-                name: String::new(),
-                user: String::new(),
-                has_logged_in: false,
-                library_name: String::new(),
-                library_version: String::new(),
-                resp3: false,
                 mode,
-                command: "",
-                subcommand: None,
-                queued: None,
-                watched: 0,
-                transaction_bytes: 0,
-                is_monitor: false,
-                is_blocked: false,
-                active: now,
-                commands: 0,
-                bytes_in: 0,
-                bytes_out: 0,
-                input_bytes: 0,
-                topics: TopicCounts::default(),
+                ..Details::default()
             }),
         });
         clients.by_id.insert(client.id, Arc::clone(&client));
@@ -174,7 +155,7 @@ impl Client {
     pub(crate) fn on_read(&self, bytes: usize, now: Instant) {
         let mut details = self.details();
         details.bytes_in += bytes as u64;
-        details.active = now;
+        details.last_input = Some(now);
     }
 
     pub(crate) fn on_written(&self, bytes: usize) {
@@ -222,7 +203,7 @@ impl Client {
             " name={} age={} idle={} flags={} db=0 qbuf={} cmd={} user={} lib-name={} lib-ver={} resp={}",
             details.name,
             self.since.elapsed().as_secs(),
-            details.active.elapsed().as_secs(),
+            details.last_input.unwrap_or(self.since).elapsed().as_secs(),
             details.flags(),
             details.input_bytes,
             details.last_command(),

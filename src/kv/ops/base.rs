@@ -320,6 +320,17 @@ pub struct Scan {
     pub limit: Option<u64>,
 }
 
+impl Scan {
+    /// A range without a limit.
+    pub(crate) fn new(from: Bytes, to: Option<Bytes>) -> Scan {
+        Scan {
+            from,
+            to,
+            limit: None,
+        }
+    }
+}
+
 impl Command {
     /// Whether it may run under ONCE or SEQ. Those two and the leader's own commands may not.
     pub fn may_be_wrapped(&self) -> bool {
