@@ -341,12 +341,6 @@ pub struct SnapshotReader<F: Fs = RealFs> {
     ended: bool,
 }
 
-/// A part that has been read, and its checksum.
-struct Part {
-    body: Bytes,
-    crc: u32,
-}
-
 impl<F: Fs> SnapshotReader<F> {
     pub(super) fn open(fs: &F, dir: &Path, last: EntryId) -> Result<SnapshotReader<F>, OpenError> {
         let reader = SnapshotReader::open_file(fs, path(dir, last))?;
@@ -397,16 +391,14 @@ impl<F: Fs> SnapshotReader<F> {
     /// An I/O error, or corruption.
     pub fn next_chunk(&mut self) -> Result<Option<Bytes>, OpenError> {
         let offset = self.at;
-        let Some((part, raw_length)) = self.next_part()? else {
+        let Some((compressed, raw_length)) = self.next_part()? else {
             return Ok(None);
         };
-        let raw = lz4_flex::block::decompress(&part.body, raw_length)
+        let raw = lz4_flex::block::decompress(&compressed, raw_length)
             .ok()
             .filter(|raw| raw.len() == raw_length);
-        let raw = raw.ok_or_else(|| {
-            // The checksum is valid, so the writer had a bug.
-            Damage::new(&self.path, offset, "cannot decompress this chunk")
-        })?;
+        // The checksum is valid, so a failure means that the writer had a bug.
+        let raw = raw.ok_or_else(|| self.damage(offset, "cannot decompress this chunk"))?;
         Ok(Some(raw.into()))
     }
 
@@ -446,15 +438,15 @@ impl<F: Fs> SnapshotReader<F> {
     fn read_head(&mut self) -> Result<(), OpenError> {
         let mut head = self.bytes_at(0, HEAD_BYTES)?;
         if !head.starts_with(MAGIC) {
-            return Err(self.damage(0, "not a snapshot file").into());
+            return Err(self.damage(0, "not a snapshot file"));
         }
         head.advance(MAGIC.len());
         let version = head.get_u32_le();
         let length = head.get_u32_le() as usize;
         if length > HEADER_MAX_BYTES {
-            return Err(self.damage(0, "invalid header length").into());
+            return Err(self.damage(0, "invalid header length"));
         }
-        let part = self.part(0, HEAD_BYTES, length)?;
+        let header = self.read_part(HEAD_BYTES, length)?;
         // Trust the version only after verifying the checksum.
         if version != VERSION {
             return Err(OpenError::Format {
@@ -463,14 +455,12 @@ impl<F: Fs> SnapshotReader<F> {
                 supported: VERSION,
             });
         }
-        let decoded = decode_snapshot_header(part.body);
-        self.header = decoded.map_err(|e| self.damage(0, e.reason))?;
-        self.pass((HEAD_BYTES + length) as u64, part.crc);
+        self.header = decode_snapshot_header(header).map_err(|e| self.damage(0, e.reason))?;
         Ok(())
     }
 
     /// The next chunk as it is in the file, with its length when decompressed; `None` at the end.
-    fn next_part(&mut self) -> Result<Option<(Part, usize)>, OpenError> {
+    fn next_part(&mut self) -> Result<Option<(Bytes, usize)>, OpenError> {
         if self.ended {
             return Ok(None);
         }
@@ -478,27 +468,21 @@ impl<F: Fs> SnapshotReader<F> {
             return self.read_end().map(|()| None);
         }
         let (length, raw_length) = self.chunk_lengths()?;
-        let part = self.part(self.at, CHUNK_HEAD_BYTES, length)?;
-        self.pass((CHUNK_HEAD_BYTES + length) as u64, part.crc);
+        let compressed = self.read_part(CHUNK_HEAD_BYTES, length)?;
         self.chunks += 1;
         self.raw_bytes += raw_length as u64;
-        Ok(Some((part, raw_length)))
+        Ok(Some((compressed, raw_length)))
     }
 
     fn read_end(&mut self) -> Result<(), OpenError> {
         let offset = self.at;
-        let mut part = self.part(offset, 0, END_BYTES)?;
-        part.body.advance(4);
-        if (part.body.get_u64_le(), part.body.get_u64_le()) != (self.chunks, self.raw_bytes) {
-            return Err(self
-                .damage(offset, "chunks are missing before the end marker")
-                .into());
+        let mut end = self.read_part(0, END_BYTES)?;
+        end.advance(4);
+        if (end.get_u64_le(), end.get_u64_le()) != (self.chunks, self.raw_bytes) {
+            return Err(self.damage(offset, "chunks are missing before the end marker"));
         }
-        self.pass(END_BYTES as u64, part.crc);
         if self.at != self.size_bytes {
-            return Err(self
-                .damage(self.at, "trailing data after the end of the snapshot")
-                .into());
+            return Err(self.damage(self.at, "trailing data after the end of the snapshot"));
         }
         self.ended = true;
         Ok(())
@@ -509,35 +493,30 @@ impl<F: Fs> SnapshotReader<F> {
         let (length, raw_length) = (head.get_u32_le() as usize, head.get_u32_le() as usize);
         let most = lz4_flex::block::get_maximum_output_size(CHUNK_MAX_BYTES);
         if length > most || raw_length == 0 || raw_length > CHUNK_MAX_BYTES {
-            return Err(self.damage(self.at, "invalid chunk length").into());
+            return Err(self.damage(self.at, "invalid chunk length"));
         }
         Ok((length, raw_length))
     }
 
-    /// A part with `head` bytes before its body; the body, if the checksum is right.
-    fn part(&self, offset: u64, head: usize, length: usize) -> Result<Part, OpenError> {
+    /// Verifies and consumes the next part. Returns its body, which follows `head` bytes.
+    fn read_part(&mut self, head: usize, length: usize) -> Result<Bytes, OpenError> {
+        let offset = self.at;
         let mut bytes = self.bytes_at(offset, head + length + CRC_BYTES)?;
         let mut stored = bytes.split_off(head + length);
         let crc = crc32c::crc32c_append(self.crc, &bytes);
         if stored.get_u32_le() != crc {
-            return Err(self
-                .damage(offset, "checksum mismatch in the data starting here")
-                .into());
+            return Err(self.damage(offset, "checksum mismatch in the data starting here"));
         }
+        (self.at, self.crc) = (offset + (bytes.len() + CRC_BYTES) as u64, crc);
         bytes.advance(head);
-        Ok(Part { body: bytes, crc })
-    }
-
-    fn pass(&mut self, bytes: u64, crc: u32) {
-        self.at += bytes + CRC_BYTES as u64;
-        self.crc = crc;
+        Ok(bytes)
     }
 
     fn bytes_at(&self, offset: u64, length: usize) -> Result<Bytes, OpenError> {
         let end = offset.saturating_add(length as u64);
         if end > self.size_bytes {
             let found = "the snapshot file is truncated";
-            return Err(self.damage(self.size_bytes, found).into());
+            return Err(self.damage(self.size_bytes, found));
         }
         let mut bytes = vec![0; length];
         self.file
@@ -546,8 +525,8 @@ impl<F: Fs> SnapshotReader<F> {
         Ok(bytes.into())
     }
 
-    fn damage(&self, offset: u64, found: impl Into<String>) -> Damage {
-        Damage::new(&self.path, offset, found)
+    fn damage(&self, offset: u64, found: impl Into<String>) -> OpenError {
+        Damage::new(&self.path, offset, found).into()
     }
 }
 
