@@ -93,7 +93,7 @@ fn allocate<F: Fs>(
     pool: &Pool,
     [preferred, minimal]: [u64; 2],
 ) -> Result<(PathBuf, u64), DiskError> {
-    let make = |size| spares::make_now(fs, &options.dir, size, options.fsync, pool).map(|path| (path, size));
+    let make = |size| spares::make_now(fs, options, size, pool).map(|path| (path, size));
     match make(preferred) {
         Err(error) if error.is_retryable() && minimal < preferred => make(minimal),
         made => made,

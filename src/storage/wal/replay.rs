@@ -341,27 +341,20 @@ fn no_segment(dir: &Path) -> Damage {
 
 /// Segments are dropped from the first on, and only where a snapshot covers what is in them.
 fn check_numbers(dir: &Path, ids: &[u32], covered: Covered<'_>) -> Result<(), Damage> {
+    let missing = |id, detail: &str| {
+        let found = format!("this segment is missing, {detail}");
+        Damage::new(&segment::Name::segment(dir, id), 0, found)
+    };
     let Some(&lowest) = ids.first() else {
-        let path = segment::Name::segment(dir, 1);
-        return Err(Damage::new(
-            &path,
-            0,
-            "this segment is missing, and no other segment exists",
-        ));
+        return Err(missing(1, "and no other segment exists"));
     };
     if lowest != 1 && covered.snapshot.is_none() {
-        let path = segment::Name::segment(dir, 1);
-        let found = format!("this segment is missing, but segment {lowest} exists");
-        return Err(not_covered(covered, Damage::new(&path, 0, found)));
+        let gap = missing(1, &format!("but segment {lowest} exists"));
+        return Err(not_covered(covered, gap));
     }
     for (expected, &id) in (lowest..).zip(ids) {
         if id != expected {
-            let path = segment::Name::segment(dir, expected);
-            return Err(Damage::new(
-                &path,
-                0,
-                format!("this segment is missing, but segment {id} exists"),
-            ));
+            return Err(missing(expected, &format!("but segment {id} exists")));
         }
     }
     Ok(())

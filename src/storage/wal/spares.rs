@@ -138,11 +138,9 @@ impl Pool {
 /// Preallocates the next segment in the background. There is one per log.
 pub struct SparePreparer<F: Fs> {
     fs: F,
-    dir: PathBuf,
-    size_bytes: u64,
+    options: WalOptions,
     /// The free space that a new spare must leave.
     reserve_bytes: u64,
-    fsync: bool,
     pool: Arc<Pool>,
     /// The directory stays locked until nothing writes to it any more.
     _lock: Arc<F::Lock>,
@@ -152,10 +150,8 @@ impl<F: Fs> SparePreparer<F> {
     pub(crate) fn new(fs: F, options: &WalOptions, pool: Arc<Pool>, lock: Arc<F::Lock>) -> Self {
         SparePreparer {
             fs,
-            dir: options.dir.clone(),
-            size_bytes: options.segment_size_bytes,
+            options: options.clone(),
             reserve_bytes: 0,
-            fsync: options.fsync,
             pool,
             _lock: lock,
         }
@@ -201,25 +197,19 @@ impl<F: Fs> SparePreparer<F> {
         if self.pool.state().ready.len() >= WANTED {
             return Ok(false);
         }
+        let (dir, size_bytes) = (&self.options.dir, self.options.segment_size_bytes);
         // Leave the remaining space to the log, and to a snapshot that frees more.
-        let left_bytes = self.size_bytes.max(self.reserve_bytes);
-        if !has_space(&self.fs, &self.dir, self.size_bytes.saturating_add(left_bytes)) {
+        let left_bytes = size_bytes.max(self.reserve_bytes);
+        if !has_space(&self.fs, dir, size_bytes.saturating_add(left_bytes)) {
             let full = io::Error::from(io::ErrorKind::StorageFull);
-            return Err(DiskError::with("create a spare segment in", &self.dir)(full));
+            return Err(DiskError::with("create a spare segment in", dir)(full));
         }
-        let mut room_before = self.pool.state().free_bytes;
+        let mut free_before = self.pool.state().free_bytes;
         let next_step = |done_bytes: u64| {
-            let room = self.pool.rest(self.size_bytes - done_bytes / LEAD, rest);
-            step_beside(std::mem::replace(&mut room_before, room).saturating_sub(room))
+            let free = self.pool.rest(size_bytes - done_bytes / LEAD, rest);
+            step_beside(std::mem::replace(&mut free_before, free).saturating_sub(free))
         };
-        let path = make(
-            &self.fs,
-            &self.dir,
-            self.size_bytes,
-            self.fsync,
-            next_step,
-            &self.pool,
-        )?;
+        let path = make(&self.fs, &self.options, size_bytes, next_step, &self.pool)?;
         self.pool.put(path);
         Ok(true)
     }
@@ -228,7 +218,7 @@ impl<F: Fs> SparePreparer<F> {
 impl<F: Fs> std::fmt::Debug for SparePreparer<F> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("SparePreparer")
-            .field("dir", &self.dir)
+            .field("dir", &self.options.dir)
             .finish_non_exhaustive()
     }
 }
@@ -247,31 +237,29 @@ fn has_space<F: Fs>(fs: &F, dir: &Path, bytes: u64) -> bool {
 /// Creates a spare synchronously, without adding it to the pool.
 pub(crate) fn make_now<F: Fs>(
     fs: &F,
-    dir: &Path,
+    options: &WalOptions,
     size_bytes: u64,
-    fsync: bool,
     pool: &Pool,
 ) -> Result<PathBuf, DiskError> {
     // One sync at the end is the fastest; the caller waits for it anyway.
-    make(fs, dir, size_bytes, fsync, |_| STEP_MAX_BYTES, pool)
+    make(fs, options, size_bytes, |_| STEP_MAX_BYTES, pool)
 }
 
 /// `next_step` maps the bytes written so far to the size of the next write.
 fn make<F: Fs>(
     fs: &F,
-    dir: &Path,
+    options: &WalOptions,
     size_bytes: u64,
-    fsync: bool,
     next_step: impl FnMut(u64) -> u64,
     pool: &Pool,
 ) -> Result<PathBuf, DiskError> {
-    let path = pool.reserve(dir);
+    let path = pool.reserve(&options.dir);
     // A temporary name, so that recovery removes a partial file.
     let tmp = path.with_extension("tmp");
-    let made = write_zeroes(fs, &tmp, size_bytes, fsync, next_step, pool)
+    let made = write_zeroes(fs, &tmp, size_bytes, options.fsync, next_step, pool)
         .and_then(|()| fs.rename(&tmp, &path).map_err(DiskError::with("rename", &tmp)))
         .map_err(DiskError::retryable_if_full)
-        .and_then(|()| sync_dir(fs, dir, fsync));
+        .and_then(|()| sync_dir(fs, &options.dir, options.fsync));
     if let Err(error) = made {
         // Gives the space back on a full disk. If that fails too, the next start removes it.
         for name in [&tmp, &path] {
@@ -389,7 +377,7 @@ mod tests {
         let preparer = preparer(&fs);
         fs.set_free_space_bytes(Some(700_000));
         assert!(preparer.prepare().unwrap_err().is_full());
-        let made = make_now(&fs, &preparer.dir, 1 << 20, true, &preparer.pool);
+        let made = make_now(&fs, &preparer.options, 1 << 20, &preparer.pool);
         assert!(made.unwrap_err().is_full());
         assert!(fs.list(Path::new("log")).unwrap().is_empty());
         assert_eq!(fs.free_space_bytes(Path::new("log")).unwrap(), 700_000);
