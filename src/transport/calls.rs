@@ -91,10 +91,8 @@ impl Calls {
 
     /// Takes the call out that its caller no longer waits for; `false` if there is none.
     pub(super) fn cancel(&mut self, token: u64) -> bool {
-        match self.by_token.get(&token).copied() {
-            Some(request_id) => self.take(request_id).is_some(),
-            None => false,
-        }
+        let request_id = self.by_token.get(&token).copied();
+        request_id.and_then(|id| self.take(id)).is_some()
     }
 
     /// When the next call's time is up.

@@ -242,7 +242,7 @@ impl Connection {
 
     /// Serves the connection until it ends, then ends its calls and reports with the `room` kept for that.
     /// `unread` is what the handshake read beyond its own frame.
-    pub(super) async fn run(self, stream: Stream, unread: Bytes, room: Option<Room>) -> End {
+    pub(super) async fn run(self, stream: Stream, unread: Bytes, room: Room) -> End {
         if let Some(id) = self.shared.cluster_id() {
             self.link.announce(id);
         }
@@ -266,14 +266,9 @@ impl Connection {
             };
             self.shared.fail_call(failed.token, error);
         }
-        let peer = self.link.peer.claim.node_id;
-        self.shared.events.push(
-            Event::Disconnected {
-                peer,
-                by_peer: matches!(end, End::ByPeer),
-            },
-            room,
-        );
+        let (peer, by_peer) = (self.link.peer.claim.node_id, matches!(end, End::ByPeer));
+        let event = Event::Disconnected { peer, by_peer };
+        self.shared.events.push(event, Some(room));
         end
     }
 

@@ -186,10 +186,7 @@ fn membership_bytes(membership: &Membership) -> usize {
 }
 
 /// Room for an event; given back when the event is taken out of the queue.
-#[derive(Debug)]
-pub(super) struct Room {
-    _permit: OwnedSemaphorePermit,
-}
+pub(super) type Room = OwnedSemaphorePermit;
 
 /// The end of the queue that the connections have.
 #[derive(Clone, Debug)]
@@ -235,8 +232,7 @@ impl EventSender {
     pub(super) async fn room(&self, size_bytes: usize) -> Option<Room> {
         let most = (self.max_bytes / 2).max(1);
         let permits = u32::try_from(size_bytes).unwrap_or(u32::MAX).min(most);
-        let permit = Arc::clone(&self.room).acquire_many_owned(permits).await.ok()?;
-        Some(Room { _permit: permit })
+        Arc::clone(&self.room).acquire_many_owned(permits).await.ok()
     }
 
     /// Room for the news that a connection has come or gone.

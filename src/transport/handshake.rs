@@ -324,18 +324,22 @@ impl Identity {
     }
 
     fn check_cluster_id(&self, theirs: Option<ClusterId>, peer: NodeId) -> Result<(), String> {
-        if !cluster_ids_differ(self.cluster_id, theirs) {
+        // A side that does not know its id yet fits any cluster.
+        let Some((ours, theirs)) = self
+            .cluster_id
+            .zip(theirs)
+            .filter(|(ours, theirs)| ours != theirs)
+        else {
             return self.check_restored(theirs, None, peer);
-        }
+        };
         Err(format!(
-            "node {} and node {peer} belong to two clusters that are both named {:?} (ids {} and {}): check the \
-             addresses in cluster.members. To move a node to the other cluster, first check which cluster has \
-             the keys that you want to keep (STATUS), then move the node's data directory aside: do not delete \
-             it",
+            "node {} and node {peer} belong to two clusters that are both named {:?} (ids {:032x} and {:032x}): \
+             check the addresses in cluster.members. To move a node to the other cluster, first check which cluster \
+             has the keys that you want to keep (STATUS), then move the node's data directory aside: do not delete it",
             self.node_id,
             self.cluster_name,
-            hex(self.cluster_id),
-            hex(theirs)
+            u128::from_be_bytes(ours),
+            u128::from_be_bytes(theirs)
         ))
     }
 }
@@ -369,18 +373,6 @@ fn agreed_version(offered: u32, release: Option<&Release>) -> u32 {
     } else {
         VERSION_3 - 1
     })
-}
-
-/// Whether these cannot be one cluster; a side that does not know its id fits any.
-fn cluster_ids_differ(ours: Option<ClusterId>, theirs: Option<ClusterId>) -> bool {
-    matches!((ours, theirs), (Some(ours), Some(theirs)) if ours != theirs)
-}
-
-fn hex(id: Option<ClusterId>) -> String {
-    id.map_or_else(
-        || "unknown".to_owned(),
-        |id| format!("{:032x}", u128::from_be_bytes(id)),
-    )
 }
 
 /// Runs the dialing side of the handshake. Returns the peer and any bytes read beyond its first frame.

@@ -122,14 +122,8 @@ fn has_hung_up(stream: &TcpStream) -> bool {
 }
 
 async fn keep(shared: &Arc<Shared>, from: SocketAddr, greeted: Greeted) {
-    let Greeted {
-        stream,
-        unread,
-        info,
-        room,
-    } = greeted;
-    let peer = info.claim.node_id;
-    let link = Link::new(shared, Side::Accepted, info, shared.kill.child_token());
+    let peer = greeted.info.claim.node_id;
+    let link = Link::new(shared, Side::Accepted, greeted.info, shared.kill.child_token());
     if !shared.state().keep_inbound(&link) {
         shared.on_refused(from, "too many connections from nodes that are not members");
         return;
@@ -149,7 +143,7 @@ async fn keep(shared: &Arc<Shared>, from: SocketAddr, greeted: Greeted) {
     shared.counters.connections_opened.add(1);
     tracing::debug!(%peer, %from, "accepted a connection from the peer");
     let end = Connection::new(shared, &link)
-        .run(stream, unread, Some(room))
+        .run(greeted.stream, greeted.unread, greeted.room)
         .await;
     shared.state().drop_inbound(&link);
     shared.on_end(&format!("node {peer} at {from}"), &end);

@@ -240,7 +240,7 @@ struct Shared {
     kill: CancellationToken,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
     cluster_id: Option<ClusterId>,
     /// The feature level that a peer must support.
@@ -272,14 +272,9 @@ impl Transport {
         let (events, receiver) = event::queue(options.events_max_bytes);
         let kill = CancellationToken::new();
         let state = State {
-            descriptors_max: None,
-            incidents: incidents::Incidents::default(),
             cluster_id: options.cluster_id,
             required_level: 1,
-            membership: Arc::default(),
-            members: BTreeMap::new(),
-            inbound: BTreeMap::new(),
-            handshakes: VecDeque::new(),
+            ..State::default()
         };
         let shared = Arc::new(Shared {
             options,

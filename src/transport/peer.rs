@@ -156,14 +156,7 @@ impl Dialer {
     }
 
     async fn serve(&mut self, connected: Connected) {
-        let Connected {
-            stream,
-            unread,
-            info,
-            come,
-            go,
-        } = connected;
-        let started = Instant::now();
+        let (info, started) = (connected.info, Instant::now());
         let (peer, incarnation) = (self.peer, info.claim.incarnation);
         let link = Link::new(&self.shared, Side::Dialed, info, self.member.gone.child_token());
         *lock(&self.member.link) = Some(Arc::clone(&link));
@@ -177,9 +170,9 @@ impl Dialer {
         self.shared.events.push(Notice::Release { peer, release }, None);
         self.shared
             .events
-            .push(Event::Connected { peer, incarnation }, Some(come));
+            .push(Event::Connected { peer, incarnation }, Some(connected.come));
         let end = Connection::new(&self.shared, &link)
-            .run(stream, unread, Some(go))
+            .run(connected.stream, connected.unread, connected.go)
             .await;
         *lock(&self.member.link) = None;
         self.shared.on_end(&format!("node {peer}"), &end);
