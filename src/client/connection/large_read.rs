@@ -7,7 +7,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
 use crate::client::protocol::reply::Encoding;
-use crate::client::scan::walk::random;
+use crate::client::scan::range::random;
 use crate::kv::{Budget, Read};
 use crate::node::HeldView;
 

@@ -19,7 +19,7 @@ use crate::client::commands::err;
 use crate::client::protocol::reply::{CHUNK_BYTES, Encoding, Response};
 use crate::client::protocol::resp::{Scalars, encode_error};
 use crate::client::scan;
-use crate::client::scan::walk::{RandomKey, Walker, random};
+use crate::client::scan::range::{RandomKey, Walker, random};
 use crate::client::service::pins::{Held, PinGuard};
 use crate::kv::{Code, Error, Event, Read, Reply};
 use crate::node::HeldView;

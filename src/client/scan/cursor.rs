@@ -12,7 +12,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::client::commands::err;
-use crate::client::scan::walk::random;
+use crate::client::scan::range::random;
 use crate::kv::{Error, View};
 
 const FINGERPRINT_BITS: u32 = 44;

@@ -16,10 +16,10 @@
 //! Another key is mistaken for the anchor with a probability of 2^-44 for each key that the search examines.
 
 mod cursor;
+pub(super) mod range;
 mod search;
 #[cfg(test)]
 mod tests;
-pub(super) mod walk;
 
 use std::sync::Mutex;
 
@@ -32,8 +32,8 @@ use crate::client::commands::{ScanStep, Walk};
 use crate::kv::{Scan, View, prefix_end};
 use crate::node::HeldView;
 pub(super) use cursor::{Cursor, Cursors};
+use range::CHUNK_KEYS;
 use search::Search;
-use walk::CHUNK_KEYS;
 
 /// Plans one step. Returns the next cursor, which is 0 at the end, and the keys to reply with.
 pub(super) async fn plan(
