@@ -150,7 +150,7 @@ impl<F: Fs> Storage<F> {
     /// # Errors
     /// See [`PersistError`]. After a disk error every later call fails, unless [`PersistError::is_retryable`].
     pub fn persist(&mut self, batch: &Batch) -> Result<(), PersistError> {
-        self.refuse_if_poisoned()?;
+        self.check_not_poisoned()?;
         if let Some(last) = batch.install {
             let file = self.snapshots.open(last).map_err(|error| match error {
                 OpenError::Disk(error) if error.error.kind() != io::ErrorKind::NotFound => error.into(),
@@ -204,7 +204,7 @@ impl<F: Fs> Storage<F> {
     /// See [`Storage::persist`].
     pub fn clear_recovering(&mut self) -> Result<(), PersistError> {
         if self.identity.log != LogState::Refetching {
-            return self.refuse_if_poisoned();
+            return self.check_not_poisoned();
         }
         let identity = Identity {
             log: LogState::Whole,
@@ -219,7 +219,7 @@ impl<F: Fs> Storage<F> {
     /// # Errors
     /// See [`Storage::persist`]; [`PersistError::Refused`] when the directory belongs to another cluster.
     pub fn set_cluster_id(&mut self, cluster_id: [u8; 16]) -> Result<(), PersistError> {
-        self.refuse_if_poisoned()?;
+        self.check_not_poisoned()?;
         match self.identity.cluster_id {
             Some(known) if known == cluster_id => return Ok(()),
             Some(known) => {
@@ -265,7 +265,7 @@ impl<F: Fs> Storage<F> {
     /// See [`Storage::persist`]. [`PersistError::Refused`] if the log would restart from a snapshot older than the
     /// newest, unless the log has not reached the newest yet, which was then taken after this one arrived.
     pub fn install_snapshot(&mut self, committed: Committed) -> Result<bool, PersistError> {
-        self.refuse_if_poisoned()?;
+        self.check_not_poisoned()?;
         let last = committed.last;
         let held = self.wal.holds(last);
         if !held {
@@ -288,7 +288,7 @@ impl<F: Fs> Storage<F> {
     /// # Errors
     /// See [`Storage::persist`]; [`PersistError::Refused`] when no snapshot covers `upto`.
     pub fn drop_segment(&mut self, upto: EntryId) -> Result<bool, PersistError> {
-        self.refuse_if_poisoned()?;
+        self.check_not_poisoned()?;
         if self.newest.is_none_or(|newest| newest.index < upto.index) {
             let text = format!("dropping the log up to entry {upto}, which no snapshot covers");
             return Err(PersistError::Refused(text));
@@ -362,7 +362,7 @@ impl<F: Fs> Storage<F> {
     }
 
     fn replace_identity(&mut self, identity: Identity) -> Result<(), PersistError> {
-        self.refuse_if_poisoned()?;
+        self.check_not_poisoned()?;
         let write = || identity::write(&self.fs, &self.options.dir, &identity);
         let mut written = write();
         if written.as_ref().is_err_and(DiskError::is_full) && self.wal.remove_spare() {
@@ -374,7 +374,7 @@ impl<F: Fs> Storage<F> {
         Ok(())
     }
 
-    fn refuse_if_poisoned(&self) -> Result<(), PersistError> {
+    fn check_not_poisoned(&self) -> Result<(), PersistError> {
         match &self.poisoned {
             Some(why) => Err(PersistError::Poisoned(why.clone())),
             None => Ok(()),

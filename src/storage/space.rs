@@ -82,7 +82,7 @@ impl<F: Fs> Storage<F> {
     /// Starts a new segment if the active one is large and the newest snapshot covers it, so that it can be released
     /// too. Returns whether it did.
     pub(crate) fn retire_covered_segment(&mut self) -> Result<bool, PersistError> {
-        self.refuse_if_poisoned()?;
+        self.check_not_poisoned()?;
         match self.wal.retire_active(self.newest.unwrap_or_default().index) {
             Err(error) if error.is_retryable() => Ok(false),
             retired => retired.map_err(|error| self.failed(error.into())),

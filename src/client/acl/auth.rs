@@ -16,7 +16,7 @@ use super::permissions::{Permissions, Rule};
 use super::verifier::Verifier;
 use crate::base::lock;
 use crate::client::commands::login::{DEFAULT_USER, Login};
-use crate::client::commands::{self, Action, Flag, Place, err};
+use crate::client::commands::{self, Action, CommandId, Flag, err};
 
 /// A configured user.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -218,19 +218,19 @@ impl Access {
     }
 
     /// Parses a request and checks that the user may send it.
-    pub(crate) fn parse(&self, place: Option<Place>, words: &Words) -> Result<Action, Error> {
+    pub(crate) fn parse(&self, id: Option<CommandId>, words: &Words) -> Result<Action, Error> {
         match &self.identity {
-            Identity::Open => commands::parse_at(place, words),
+            Identity::Open => commands::parse_at(id, words),
             Identity::Anonymous => {
-                let row = place.and_then(commands::at);
-                if row.is_some_and(|row| row.flags.contains(&Flag::NoAuth)) {
-                    return commands::parse_at(place, words);
+                let spec = id.and_then(commands::at);
+                if spec.is_some_and(|spec| spec.flags.contains(&Flag::NoAuth)) {
+                    return commands::parse_at(id, words);
                 }
                 Err(no_auth("Authentication required."))
             }
             Identity::Known(account) => {
-                let action = commands::parse_at(place, words)?;
-                account.permissions.check(place, words, &action)?;
+                let action = commands::parse_at(id, words)?;
+                account.permissions.check(id, words, &action)?;
                 Ok(action)
             }
         }

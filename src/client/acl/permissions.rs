@@ -18,7 +18,7 @@ use super::auth::User;
 use crate::client::commands::administration::Administration;
 use crate::client::commands::categories::{self, categories};
 use crate::client::commands::{
-    self, Action, CommandSpec, ConnectionAction, Flag, Place, Repeat, TransactionAction,
+    self, Action, CommandId, CommandSpec, ConnectionAction, Flag, RetryId, TransactionAction,
 };
 
 /// `+read`, `+@read`, `-flushall`: whether these commands are allowed.
@@ -33,7 +33,7 @@ pub struct Rule {
 enum RuleTarget {
     All,
     Category(&'static str),
-    Command(Place),
+    Command(CommandId),
 }
 
 /// The compiled rules of one user.
@@ -62,7 +62,7 @@ impl Rule {
             None if bare.eq_ignore_ascii_case("all") => RuleTarget::All,
             // `+set` is the command, and only `+@set` the category.
             Some(category) if !name.eq_ignore_ascii_case("set") => RuleTarget::Category(category),
-            _ => RuleTarget::Command(commands::place(name.as_bytes())?),
+            _ => RuleTarget::Command(commands::lookup(name.as_bytes())?),
         };
         let rule = Rule { allows, target };
         let has_effect = commands::sorted()
@@ -75,7 +75,7 @@ impl Rule {
         match self.target {
             RuleTarget::All => true,
             RuleTarget::Category(name) => categories(spec).any(|own| own == name),
-            RuleTarget::Command(place) => commands::at(place).is_some_and(|one| {
+            RuleTarget::Command(id) => commands::at(id).is_some_and(|one| {
                 // Rules written before DELPREFIX existed must not gain a way to delete.
                 let implies =
                     !self.allows && spec.name == "DELPREFIX" && ["DEL", "FLUSHALL"].contains(&one.name);
@@ -92,11 +92,9 @@ impl fmt::Display for Rule {
         match self.target {
             RuleTarget::All => f.write_str("@all"),
             RuleTarget::Category(name) => write!(f, "@{name}"),
-            RuleTarget::Command(place) => f.write_str(
-                &commands::at(place)
-                    .map_or("", |spec| spec.name)
-                    .to_ascii_lowercase(),
-            ),
+            RuleTarget::Command(id) => {
+                f.write_str(&commands::at(id).map_or("", |spec| spec.name).to_ascii_lowercase())
+            }
         }
     }
 }
@@ -158,18 +156,18 @@ impl Permissions {
         &self.grants
     }
 
-    /// Checks a parsed request, whose command is at `place` in the table.
+    /// Checks a parsed request, whose command is `id`.
     ///
     /// # Errors
     /// NOPERM: it names the user, and the command or the key.
-    pub(crate) fn check(&self, place: Option<Place>, words: &Words, action: &Action) -> Result<(), Error> {
-        let place = match action {
-            Action::Repeatable(Repeat::Once(_), _) => words.get(2).and_then(commands::place),
-            Action::Repeatable(Repeat::Seq { .. }, _) => words.get(3).and_then(commands::place),
-            _ => place,
+    pub(crate) fn check(&self, id: Option<CommandId>, words: &Words, action: &Action) -> Result<(), Error> {
+        let id = match action {
+            Action::Retryable(RetryId::Once(_), _) => words.get(2).and_then(commands::lookup),
+            Action::Retryable(RetryId::Seq { .. }, _) => words.get(3).and_then(commands::lookup),
+            _ => id,
         };
-        let spec = place.and_then(commands::at);
-        let may_use = place.and_then(|place| self.commands.get(place.index()).copied()) == Some(true);
+        let spec = id.and_then(commands::at);
+        let may_use = id.and_then(|id| self.commands.get(id.index()).copied()) == Some(true);
         // CLIENT and ACL are unrestricted, except for subcommands that show or affect other users.
         let is_for_admins =
             matches!(action, Action::Administer(_) | Action::Operate(_)) && spec.is_some_and(is_unrestricted);
@@ -191,9 +189,7 @@ impl Permissions {
             TopicKind::Pattern => "psubscribe",
             TopicKind::Shard => "ssubscribe",
         };
-        if commands::place(command.as_bytes()).and_then(|place| self.commands.get(place.index()))
-            != Some(&true)
-        {
+        if commands::lookup(command.as_bytes()).and_then(|id| self.commands.get(id.index())) != Some(&true) {
             return Err(self.user().denied(&format!("run the '{command}' command")));
         }
         check_topic(&self.grants, kind, name)?;
@@ -218,12 +214,14 @@ impl Permissions {
     fn check_keys(&self, action: &Action) -> Result<(), Error> {
         match action {
             Action::Write(mutation) => self.grants.check_scope(mutation.scope()),
-            Action::Repeatable(_, mutation) => self.grants.check_scope(mutation.scope()),
+            Action::Retryable(_, mutation) => self.grants.check_scope(mutation.scope()),
             Action::Block(pop) => self.grants.check_scope(Scope::Keys(&pop.keys)),
             Action::Read(read) => self.grants.check_scope(read.scope()),
             Action::Describe(describe) => self.grants.check_scope(Scope::Key(&describe.key)),
             Action::RandomKey | Action::Backup => self.grants.check_scope(Scope::AllKeys),
-            Action::Walk(walk) => self.grants.check_range(&walk.scan.from, walk.scan.to.as_deref()),
+            Action::Range(range) => self
+                .grants
+                .check_range(&range.scan.from, range.scan.to.as_deref()),
             Action::Scan(step) => {
                 let pattern = step.pattern.as_deref().unwrap_or_default();
                 self.grants.check_prefix(&Glob::new(pattern).prefix())
@@ -279,7 +277,7 @@ mod tests {
             .map(|word| Bytes::copy_from_slice(word.as_bytes()))
             .collect();
         let action = commands::parse(&words).unwrap();
-        let checked = permissions.check(commands::place_of(&words), &words, &action);
+        let checked = permissions.check(commands::lookup_request(&words), &words, &action);
         checked.map_or_else(|error| error.to_string(), |()| String::new())
     }
 

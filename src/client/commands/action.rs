@@ -16,11 +16,11 @@ pub(crate) enum Action {
     /// A write that waits for an element.
     Block(Box<BlockingPop>),
     /// A write under ONCE or SEQ.
-    Repeatable(Repeat, Box<Mutation>),
+    Retryable(RetryId, Box<Mutation>),
     /// A read of a few keys.
     Read(Read),
     /// RANGE, PREFIX, KEYS.
-    Walk(Walk),
+    Range(RangeRead),
     Scan(ScanStep),
     RandomKey,
     /// RAFT BACKUP.
@@ -65,7 +65,7 @@ pub(crate) enum Kind {
 
 /// A range read and the form of its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Walk {
+pub(crate) struct RangeRead {
     /// The range. Its limit counts matching keys.
     pub(crate) scan: Scan,
     /// Only keys that match this pattern.
@@ -120,7 +120,7 @@ pub(crate) enum Page {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TransactionAction {
     Multi,
-    Exec(Repeat),
+    Exec(RetryId),
     Discard,
     Watch(Vec<Bytes>),
     Unwatch,
@@ -128,9 +128,9 @@ pub(crate) enum TransactionAction {
 
 /// How a retry of a write is recognized.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Repeat {
+pub(crate) enum RetryId {
     /// It is not: the write runs each time.
-    No,
+    None,
     /// The token of ONCE.
     Once(Bytes),
     /// The number of SEQ.
@@ -199,10 +199,10 @@ impl Action {
     /// How it is ordered within a pipeline.
     pub(crate) fn kind(&self) -> Kind {
         match self {
-            Action::Write(_) | Action::Block(_) | Action::Repeatable(..) | Action::Operate(_) => Kind::Write,
+            Action::Write(_) | Action::Block(_) | Action::Retryable(..) | Action::Operate(_) => Kind::Write,
             Action::Read(_)
             | Action::Describe(_)
-            | Action::Walk(_)
+            | Action::Range(_)
             | Action::Scan(_)
             | Action::RandomKey
             | Action::Backup
@@ -222,10 +222,10 @@ impl Action {
     }
 
     /// Whether this is a write whose reply may contain values.
-    pub(crate) fn answers_values(&self) -> bool {
+    pub(crate) fn returns_values(&self) -> bool {
         match self {
-            Action::Write(mutation) => mutation.answers_values(),
-            Action::Repeatable(_, mutation) => mutation.answers_values(),
+            Action::Write(mutation) => mutation.returns_values(),
+            Action::Retryable(_, mutation) => mutation.returns_values(),
             Action::Transaction(action) => matches!(action, TransactionAction::Exec(_)),
             _ => false,
         }

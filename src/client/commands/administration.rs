@@ -43,7 +43,7 @@ pub(crate) struct Filter {
     pub(crate) user: Option<String>,
     pub(crate) is_subscriber: Option<bool>,
     /// Set for a client type that does not exist here.
-    pub(crate) nobody: bool,
+    pub(crate) matches_nothing: bool,
     /// The ID of a client to exclude.
     pub(crate) skip: Option<u64>,
 }

@@ -176,7 +176,7 @@ fn select_type(args: &Args<'_>, at: usize, filter: &mut Filter) -> Result<(), Er
     match args.bytes(at).to_ascii_lowercase().as_slice() {
         b"normal" => filter.is_subscriber = Some(false),
         b"pubsub" => filter.is_subscriber = Some(true),
-        b"master" | b"slave" | b"replica" => filter.nobody = true,
+        b"master" | b"slave" | b"replica" => filter.matches_nothing = true,
         _ => return Err(err(format!("Unknown client type '{}'", args.shown(at)))),
     }
     Ok(())

@@ -31,8 +31,8 @@ use crate::kv::{self, Args, Error, Keys, Reply, Subcommand, Words, spec};
 
 pub(crate) use crate::kv::{Flag, ScanStep, err};
 pub(crate) use action::{
-    Action, ConnectionAction, Kind, LibraryField, Page, Repeat, TopicChange, TopicQuery, TransactionAction,
-    Walk,
+    Action, ConnectionAction, Kind, LibraryField, Page, RangeRead, RetryId, TopicChange, TopicQuery,
+    TransactionAction,
 };
 
 pub(crate) type CommandSpec = kv::CommandSpec<Action>;
@@ -68,9 +68,9 @@ pub(crate) fn specs() -> impl Iterator<Item = &'static CommandSpec> {
 
 /// The index of a command in [`sorted`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place(u16);
+pub(crate) struct CommandId(u16);
 
-impl Place {
+impl CommandId {
     /// As an index.
     pub(crate) fn index(self) -> usize {
         self.0.into()
@@ -88,20 +88,20 @@ pub(crate) fn sorted() -> &'static [&'static CommandSpec] {
 }
 
 /// Looks up a command's index by name, ignoring case.
-pub(crate) fn place(name: &[u8]) -> Option<Place> {
+pub(crate) fn lookup(name: &[u8]) -> Option<CommandId> {
     /// Indexed by [`bucket`], which leaves one or two names to compare.
-    static BUCKETS: LazyLock<Vec<Vec<Place>>> = LazyLock::new(|| {
+    static BUCKETS: LazyLock<Vec<Vec<CommandId>>> = LazyLock::new(|| {
         let mut buckets = vec![Vec::new(); 256];
-        for (place, spec) in (0..).map(Place).zip(sorted()) {
-            if let Some(places) = buckets.get_mut(bucket(spec.name.as_bytes())) {
-                places.push(place);
+        for (id, spec) in (0..).map(CommandId).zip(sorted()) {
+            if let Some(ids) = buckets.get_mut(bucket(spec.name.as_bytes())) {
+                ids.push(id);
             }
         }
         buckets
     });
     let is_named = |spec: &CommandSpec| spec.name.as_bytes().eq_ignore_ascii_case(name);
     let mut buckets = BUCKETS.get(bucket(name))?.iter().copied();
-    buckets.find(|place| at(*place).is_some_and(is_named))
+    buckets.find(|id| at(*id).is_some_and(is_named))
 }
 
 /// Hashes the length and the low five bits of the first letter, which are the same in either case.
@@ -111,13 +111,13 @@ fn bucket(name: &[u8]) -> usize {
 }
 
 /// The spec at this index.
-pub(crate) fn at(place: Place) -> Option<&'static CommandSpec> {
-    sorted().get(place.index()).copied()
+pub(crate) fn at(id: CommandId) -> Option<&'static CommandSpec> {
+    sorted().get(id.index()).copied()
 }
 
 /// Looks up a spec by name, ignoring case.
 pub(crate) fn find(name: &[u8]) -> Option<&'static CommandSpec> {
-    place(name).and_then(at)
+    lookup(name).and_then(at)
 }
 
 /// The lines of `HELP` for a command's subcommands.
@@ -134,12 +134,12 @@ fn subcommand_help(name: &str, sub: &'static [Subcommand]) -> impl Iterator<Item
 /// # Errors
 /// If the request is invalid. The text is Redis's where Redis has one.
 pub(crate) fn parse(words: &Words) -> Result<Action, Error> {
-    parse_at(place_of(words), words)
+    parse_at(lookup_request(words), words)
 }
 
 /// Looks up the command of a request.
-pub(crate) fn place_of(words: &Words) -> Option<Place> {
-    words.get(0).and_then(place)
+pub(crate) fn lookup_request(words: &Words) -> Option<CommandId> {
+    words.get(0).and_then(lookup)
 }
 
 /// The names of a request's command and subcommand.
@@ -152,9 +152,9 @@ pub(crate) fn subcommand_of(words: &Words) -> Option<(&'static str, &'static str
     ))
 }
 
-/// Like [`parse`], for a request that was already looked up with [`place_of`].
-pub(crate) fn parse_at(place: Option<Place>, words: &Words) -> Result<Action, Error> {
-    let Some(spec) = place.and_then(at) else {
+/// Like [`parse`], for a request that was already looked up with [`lookup_request`].
+pub(crate) fn parse_at(id: Option<CommandId>, words: &Words) -> Result<Action, Error> {
+    let Some(spec) = id.and_then(at) else {
         return Err(unknown(words));
     };
     let args = Args::new(spec, words)?;

@@ -2,7 +2,7 @@
 
 use crate::kv::{Error, TOKEN_MAX_BYTES};
 
-use super::{Action, Args, CommandSpec, Flag, Keys, Repeat, TransactionAction, err, parse, spec};
+use super::{Action, Args, CommandSpec, Flag, Keys, RetryId, TransactionAction, err, parse, spec};
 
 pub(super) const ONCE: CommandSpec = spec("ONCE", -3, &[Flag::Write], Keys::NONE)
     .syntax("token command …")
@@ -28,19 +28,19 @@ fn once(args: &Args<'_>) -> Result<Action, Error> {
         );
         return Err(err(text));
     }
-    wrapped(args, 2, Repeat::Once(token))
+    wrapped(args, 2, RetryId::Once(token))
 }
 
 fn seq(args: &Args<'_>) -> Result<Action, Error> {
     let session = args.positive(1, "a session id must be a number returned by SESSION OPEN")?;
     let n = args.positive(2, "sequence numbers start at 1")?;
-    wrapped(args, 3, Repeat::Seq { session, n })
+    wrapped(args, 3, RetryId::Seq { session, n })
 }
 
 /// Parses the write or EXEC at this position. A nested wrapper is rejected first, which bounds the recursion.
-fn wrapped(args: &Args<'_>, at: usize, repeat: Repeat) -> Result<Action, Error> {
+fn wrapped(args: &Args<'_>, at: usize, retry_id: RetryId) -> Result<Action, Error> {
     // Installed CLIs match on "ONCE is for writes".
-    let refused = || {
+    let not_a_write = || {
         err(format!(
             "{} is for writes, and '{}' is not a write; nothing was done",
             args.spec.name,
@@ -48,19 +48,19 @@ fn wrapped(args: &Args<'_>, at: usize, repeat: Repeat) -> Result<Action, Error> 
         ))
     };
     if args.is(at, "ONCE") || args.is(at, "SEQ") {
-        return Err(refused());
+        return Err(not_a_write());
     }
     match parse(&args.words.from(at))? {
         Action::Write(mutation) if mutation.may_be_wrapped() => {
-            Ok(Action::Repeatable(repeat, Box::new(mutation)))
+            Ok(Action::Retryable(retry_id, Box::new(mutation)))
         }
         Action::Transaction(TransactionAction::Exec(_)) => {
-            Ok(Action::Transaction(TransactionAction::Exec(repeat)))
+            Ok(Action::Transaction(TransactionAction::Exec(retry_id)))
         }
         Action::Block(_) => Err(err(format!(
             "a blocking command cannot run under {}; nothing was done: use its non-blocking form",
             args.spec.name
         ))),
-        _ => Err(refused()),
+        _ => Err(not_a_write()),
     }
 }

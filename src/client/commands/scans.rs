@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::base::glob::Glob;
 use crate::kv::{Error, Scan, prefix_end};
 
-use super::{Action, Args, CommandSpec, Flag, Keys, ScanStep, Walk, spec};
+use super::{Action, Args, CommandSpec, Flag, Keys, RangeRead, ScanStep, spec};
 
 pub(super) const RANDOM_KEY: CommandSpec = spec("RANDOMKEY", 1, &[Flag::Read], Keys::NONE)
     .summary("returns a random key, or _ if there is none; takes time proportional to the number of keys")
@@ -50,7 +50,7 @@ fn range(args: &Args<'_>, from: Bytes, to: Option<Bytes>, options_at: usize) -> 
             return Err(args.syntax(at));
         }
     }
-    Ok(Action::Walk(Walk {
+    Ok(Action::Range(RangeRead {
         scan: Scan { from, to, limit },
         pattern: None,
         values,
@@ -62,7 +62,7 @@ fn keys(args: &Args<'_>) -> Result<Action, Error> {
     let pattern = args.word(1);
     let from = Bytes::from(Glob::new(&pattern).prefix());
     let to = prefix_end(&from);
-    Ok(Action::Walk(Walk {
+    Ok(Action::Range(RangeRead {
         scan: Scan::new(from, to),
         pattern: Some(pattern),
         values: false,

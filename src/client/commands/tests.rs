@@ -277,22 +277,22 @@ fn expire_takes_redis_conditions() {
 
 #[test]
 fn ranges_and_scans() {
-    let Action::Walk(walk) = request("range a b keys limit 7").unwrap() else {
+    let Action::Range(range) = request("range a b keys limit 7").unwrap() else {
         panic!()
     };
     assert_eq!(
-        (walk.values, walk.scan.limit, walk.scan.to),
+        (range.values, range.scan.limit, range.scan.to),
         (false, Some(7), Some("b".into()))
     );
-    let Action::Walk(walk) = request("PREFIX user:").unwrap() else {
+    let Action::Range(range) = request("PREFIX user:").unwrap() else {
         panic!()
     };
-    assert_eq!((walk.values, walk.scan.to), (true, Some("user;".into())));
-    let Action::Walk(walk) = request("KEYS user:*").unwrap() else {
+    assert_eq!((range.values, range.scan.to), (true, Some("user;".into())));
+    let Action::Range(range) = request("KEYS user:*").unwrap() else {
         panic!()
     };
     assert_eq!(
-        (walk.scan.from, walk.scan.to),
+        (range.scan.from, range.scan.to),
         ("user:".into(), Some("user;".into()))
     );
     assert!(error("RANGE a b LIMIT -1").starts_with("LIMIT"));

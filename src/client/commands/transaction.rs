@@ -1,6 +1,6 @@
 //! MULTI and EXEC: several commands that take effect together.
 
-use super::{Action, CommandSpec, Flag, Keys, Repeat, TransactionAction, spec};
+use super::{Action, CommandSpec, Flag, Keys, RetryId, TransactionAction, spec};
 
 pub(super) const SPECS: &[CommandSpec] = &[
     spec("MULTI", 1, &[Flag::Fast], Keys::NONE)
@@ -11,7 +11,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
             "executes the queued commands and returns their replies; if a watched key changed, does \
              nothing and returns _",
         )
-        .parser(|_| Ok(Action::Transaction(TransactionAction::Exec(Repeat::No)))),
+        .parser(|_| Ok(Action::Transaction(TransactionAction::Exec(RetryId::None)))),
     spec("DISCARD", 1, &[Flag::Fast], Keys::NONE)
         .summary("discards the queued commands and unwatches all keys")
         .parser(|_| Ok(Action::Transaction(TransactionAction::Discard))),

@@ -13,9 +13,9 @@ use super::push::Push;
 use super::readonly::{HANDSHAKE_MAX, READY_CHECK};
 use super::request::{Continuation, Request, State, Trace};
 use super::session::Session;
-use super::transaction::{Begun, Transaction, count_receivers, with_locals};
+use super::transaction::{NodeRequest, Transaction, count_receivers, with_locals};
 use crate::client::commands::administration::Administration;
-use crate::client::commands::{self, Action, ConnectionAction, Kind, Repeat, TransactionAction, err};
+use crate::client::commands::{self, Action, ConnectionAction, Kind, RetryId, TransactionAction, err};
 use crate::client::introspection::{administration, event_config::EventConfig, pubsub};
 use crate::client::protocol::codec::{Frame, Protocol};
 use crate::client::protocol::reply::{Encoding, Response};
@@ -38,7 +38,7 @@ pub(super) struct Dispatcher<'a> {
     last_progress: Instant,
     /// The number of requests that INFO and CLIENT LIST do not show yet.
     unpublished: u64,
-    last_command: Option<commands::Place>,
+    last_command: Option<commands::CommandId>,
     last_subcommand: Option<(&'static str, &'static str)>,
 }
 
@@ -110,7 +110,7 @@ impl<'a> Dispatcher<'a> {
 
     /// Fails an open transaction, because its commands were checked against the old permissions.
     fn on_access_changed(&mut self, input: &mut Input) {
-        self.transaction.spoil();
+        self.transaction.fail();
         input.set_limits(&self.service.options, self.session.access());
     }
 
@@ -170,7 +170,7 @@ impl<'a> Dispatcher<'a> {
                         // A queued command lives long, and a slice would keep the whole buffer alive.
                         words.text = Bytes::copy_from_slice(&words.text);
                     }
-                    (arguments, command) = (words.len(), commands::place_of(&words));
+                    (arguments, command) = (words.len(), commands::lookup_request(&words));
                     let action = self.session.access().parse(command, &words);
                     match action {
                         Ok(Action::Write(_) | Action::Read(_)) if !self.service.monitors.is_active() => {}
@@ -247,7 +247,7 @@ impl<'a> Dispatcher<'a> {
         let started = match request.action {
             Err(error) => Err(self.reject(error, &trace, arguments).into()),
             Ok(action) if has_resp2_feed && (action.kind() != Kind::Local || stays_in_resp2(&action)) => {
-                self.transaction.on_fed(&action);
+                self.transaction.on_rejected_for_feed(&action);
                 Err(feed_is_active().into())
             }
             Ok(action) if self.transaction.queues(&action) => {
@@ -291,10 +291,10 @@ impl<'a> Dispatcher<'a> {
 
     /// Tells the transaction about a rejected request, and returns the error for the client.
     fn reject(&mut self, error: Error, trace: &Trace, arguments: usize) -> Error {
-        self.transaction.spoil();
+        self.transaction.fail();
         match trace.command_name() {
-            Some("EXEC") => return self.transaction.on_exec_refused(error),
-            Some("WATCH") if arguments > 1 => self.transaction.on_watch_refused(),
+            Some("EXEC") => return self.transaction.on_exec_rejected(error),
+            Some("WATCH") if arguments > 1 => self.transaction.on_watch_rejected(),
             _ => {}
         }
         error
@@ -324,8 +324,8 @@ impl<'a> Dispatcher<'a> {
                 self.read(Read::Base(Query::Size), linearizable(mode)),
             ),
             Action::Transaction(action) => self.route_transaction(action)?,
-            Action::Write(write) => self.route_write(Repeat::No, write),
-            Action::Repeatable(id, write) => self.route_write(id, *write),
+            Action::Write(write) => self.route_write(RetryId::None, write),
+            Action::Retryable(id, write) => self.route_write(id, *write),
             Action::Block(pop) => {
                 let client = self.session.client().id;
                 (Continuation::Block, Task::Block { client, pop })
@@ -340,7 +340,7 @@ impl<'a> Dispatcher<'a> {
                 let task = self.read(describe.to_read(), mode);
                 (Continuation::Describe(Box::new(describe)), task)
             }
-            Action::Walk(walk) => (Continuation::Walk(Box::new(walk)), view(mode)),
+            Action::Range(range) => (Continuation::Range(Box::new(range)), view(mode)),
             Action::Scan(step) => {
                 let cursor = Cursor::parse(step.cursor)?;
                 (Continuation::Scan(Box::new((cursor, step))), view(mode))
@@ -365,28 +365,28 @@ impl<'a> Dispatcher<'a> {
     }
 
     #[inline]
-    fn route_write(&self, repeat: Repeat, mutation: Mutation) -> (Continuation, Task) {
+    fn route_write(&self, retry_id: RetryId, mutation: Mutation) -> (Continuation, Task) {
         (
             Continuation::for_write(&mutation, self.service),
-            self.write(repeat, mutation),
+            self.write(retry_id, mutation),
         )
     }
 
     fn route_transaction(&mut self, action: TransactionAction) -> Result<(Continuation, Task), Response> {
         let mode = self.session.mode();
         Ok(match self.transaction.perform(action)? {
-            Begun::Watch(keys) => {
+            NodeRequest::Watch(keys) => {
                 let read = Read::Base(Query::Revisions(keys.clone()));
                 (Continuation::Watch(keys), self.read(read, linearizable(mode)))
             }
-            Begun::Exec(repeat, write, locals) => (
+            NodeRequest::Exec(retry_id, write, locals) => (
                 Continuation::Exec(count_receivers(locals, self.service.node.broker())),
-                self.write(repeat, write),
+                self.write(retry_id, write),
             ),
-            Begun::Local(locals) if locals.iter().any(|(_, local)| local.is_deferred()) => {
+            NodeRequest::Local(locals) if locals.iter().any(|(_, local)| local.is_deferred()) => {
                 (Continuation::Exec(locals), Operation::Status.into())
             }
-            Begun::Local(locals) => {
+            NodeRequest::Local(locals) => {
                 let now = self.service.node.unix_time();
                 return Err(with_locals(Reply::List(vec![]), locals, now));
             }
@@ -454,17 +454,17 @@ impl<'a> Dispatcher<'a> {
     }
 
     #[inline]
-    fn write(&self, repeat: Repeat, mut mutation: Mutation) -> Task {
+    fn write(&self, retry_id: RetryId, mut mutation: Mutation) -> Task {
         if let Some(script) = mutation.first_script_mut() {
             script.grants = self.session.access().grants();
         }
-        let dedup = match repeat {
-            Repeat::No => None,
-            Repeat::Once(token) => Some(Dedup::Once {
+        let dedup = match retry_id {
+            RetryId::None => None,
+            RetryId::Once(token) => Some(Dedup::Once {
                 token,
                 window_ms: self.service.options.once_window.as_millis() as u64,
             }),
-            Repeat::Seq { session, n } => Some(Dedup::Seq { session, n }),
+            RetryId::Seq { session, n } => Some(Dedup::Seq { session, n }),
         };
         Task::Write(Write::new(mutation, dedup).by(self.session.access().store_user()))
     }

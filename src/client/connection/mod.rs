@@ -325,7 +325,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             Ok(Action::Transaction(_)) | Err(_) => false,
             Ok(Action::Subscription(ref change)) if !change.subscribes => false,
             // A view pins data that is being overwritten, which may include large values.
-            Ok(Action::Walk(_) | Action::Scan(_) | Action::Backup) => self.service.budget.is_over(),
+            Ok(Action::Range(_) | Action::Scan(_) | Action::Backup) => self.service.budget.is_over(),
             Ok(_) => !self.share.is_within_budget(),
         };
         if is_rejected {

@@ -49,7 +49,7 @@ impl Overlap {
     pub(super) fn admits(&self, action: &Action) -> bool {
         let is_ordered = match action {
             Action::Read(_) | Action::Describe(_) => true,
-            Action::Write(_) | Action::Repeatable(..) | Action::Transaction(TransactionAction::Exec(_)) => {
+            Action::Write(_) | Action::Retryable(..) | Action::Transaction(TransactionAction::Exec(_)) => {
                 self.switches.len() < SWITCHES_MAX
             }
             _ => false,

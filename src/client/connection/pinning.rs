@@ -83,7 +83,7 @@ impl<'a> Pinning<'a> {
 fn held_by(slot: &Slot) -> Option<Held> {
     match &slot.state {
         State::LargeRead(view, _)
-        | State::Walk(view, _)
+        | State::Range(view, _)
         | State::Scan(view, _)
         | State::RandomKey(view)
         | State::Backup(view) => Some(Held::View(view.share())),

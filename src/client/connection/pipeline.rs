@@ -121,7 +121,7 @@ impl Pipeline {
     /// Whether `action` must wait, even if it would only be queued in a transaction.
     #[inline]
     pub(super) fn blocks(&self, action: &Action) -> bool {
-        let is_excess = self.pending.exchanges >= EXCHANGES_MAX && action.answers_values();
+        let is_excess = self.pending.exchanges >= EXCHANGES_MAX && action.returns_values();
         self.pending.feed || self.pending.watch || is_excess
     }
 

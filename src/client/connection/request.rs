@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use super::deferred::Deferred;
 use super::transaction::{Local, Transaction, with_locals};
 use crate::client::acl::auth::Access;
-use crate::client::commands::{self, Action, Page, ScanStep, TopicChange, Walk, err};
+use crate::client::commands::{self, Action, Page, RangeRead, ScanStep, TopicChange, err};
 use crate::client::introspection::{event_config::EventConfig, info::info_while_loading};
 use crate::client::protocol::codec::{Protocol, decode_arguments};
 use crate::client::protocol::reply::Response;
@@ -39,14 +39,14 @@ impl Request {
 
 /// What the statistics and the slow log need to know about a request.
 pub(super) struct Trace {
-    command: Option<commands::Place>,
+    command: Option<commands::CommandId>,
     /// The raw request, which is decoded again if it was slow.
     text: Bytes,
     start: Instant,
 }
 
 impl Trace {
-    pub(super) fn new(command: Option<commands::Place>, text: Bytes, start: Instant) -> Trace {
+    pub(super) fn new(command: Option<commands::CommandId>, text: Bytes, start: Instant) -> Trace {
         Trace { command, text, start }
     }
 
@@ -99,7 +99,7 @@ pub(super) enum State {
     Slice(Box<Slice>),
     Feed(Feed, Box<Access>),
     Subscription(Box<TopicChange>),
-    Walk(HeldView, Box<Walk>),
+    Range(HeldView, Box<RangeRead>),
     Scan(HeldView, Box<(Option<Cursor>, ScanStep)>),
     LargeRead(HeldView, Box<Read>),
     RandomKey(HeldView),
@@ -134,7 +134,7 @@ pub(super) enum Continuation {
     Publish(usize),
     Block,
     Config(Box<EventConfig>),
-    Walk(Box<Walk>),
+    Range(Box<RangeRead>),
     Scan(Box<(Option<Cursor>, ScanStep)>),
     RandomKey,
     Backup,
@@ -156,7 +156,7 @@ impl Continuation {
         {
             return Self::Publish(service.node.broker().receivers(name, is_sharded));
         }
-        match mutation.answers_values() {
+        match mutation.returns_values() {
             true => Self::Exchange,
             false => Self::Write,
         }
@@ -176,7 +176,7 @@ impl Continuation {
     #[inline]
     pub(super) fn resume(self, outcome: Outcome, service: &Service, transaction: &mut Transaction) -> State {
         match (self, outcome) {
-            (Self::Walk(walk), Outcome::View(view)) => State::Walk(view, walk),
+            (Self::Range(range), Outcome::View(view)) => State::Range(view, range),
             (Self::Scan(step), Outcome::View(view)) => State::Scan(view, step),
             (Self::RandomKey, Outcome::View(view)) => State::RandomKey(view),
             (Self::Backup, Outcome::View(view)) => State::Backup(view),

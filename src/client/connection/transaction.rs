@@ -27,7 +27,7 @@ use crate::node::Broker;
 use super::session;
 use crate::client::commands::administration::Administration;
 use crate::client::commands::{
-    Action, ConnectionAction, Page, Repeat, TopicQuery, TransactionAction, Walk, err,
+    Action, ConnectionAction, Page, RangeRead, RetryId, TopicQuery, TransactionAction, err,
 };
 use crate::client::protocol::reply::Response;
 use crate::client::service::registry::Details;
@@ -64,7 +64,7 @@ struct Queue {
     /// How many of them are deferred.
     deferred: usize,
     /// A command was rejected.
-    is_spoiled: bool,
+    has_failed: bool,
 }
 
 /// A part of the reply to EXEC that the connection produces.
@@ -96,40 +96,40 @@ impl Local {
 
 /// The request to send to the node.
 #[derive(Debug)]
-pub(crate) enum Begun {
+pub(crate) enum NodeRequest {
     /// The revisions of these keys.
     Watch(Vec<Bytes>),
     /// Execute the transaction, then merge these into its replies.
-    Exec(Repeat, Mutation, Vec<(usize, Local)>),
+    Exec(RetryId, Mutation, Vec<(usize, Local)>),
     /// Nothing: these are all the replies to EXEC.
     Local(Vec<(usize, Local)>),
 }
 
 impl Queue {
     fn push(&mut self, action: Action) -> Result<(), Error> {
-        let place = self.len;
+        let position = self.len;
         self.len += 1;
         match action {
             // There will be no EXEC, and what is kept may be a small part of a large buffer.
-            _ if self.is_spoiled && !matches!(action, Action::Unfeed) => {}
+            _ if self.has_failed && !matches!(action, Action::Unfeed) => {}
             Action::Write(mutation) if mutation.may_be_step() => {
                 self.locals
-                    .extend(receivers(&mutation).map(|local| (place, local)));
+                    .extend(receivers(&mutation).map(|local| (position, local)));
                 self.steps.push(Statement::Write(mutation));
             }
             Action::Read(read) if !read.is_listing() => self.steps.push(Statement::Read(read)),
             Action::Describe(describe) => {
                 self.steps.push(Statement::Read(describe.to_read()));
-                self.locals.push((place, Local::Describe(describe)));
+                self.locals.push((position, Local::Describe(describe)));
             }
             // A list such as HELP's is much longer than its request, and would be buffered until EXEC.
             Action::Answer(Response::Reply(reply)) if !matches!(reply, Reply::List(_)) => {
-                self.locals.push((place, Local::Reply(reply)));
+                self.locals.push((position, Local::Reply(reply)));
             }
-            Action::Connection(ConnectionAction::Time) => self.locals.push((place, Local::Time)),
+            Action::Connection(ConnectionAction::Time) => self.locals.push((position, Local::Time)),
             // EXEC forgets what was watched in any case.
             Action::Transaction(TransactionAction::Unwatch) => {
-                self.locals.push((place, Local::Reply(Reply::Ok)));
+                self.locals.push((position, Local::Reply(Reply::Ok)));
             }
             Action::Block(pop) => self.steps.push(Statement::Write((*pop).into())),
             Action::Administer(Administration::ConfigGet(patterns))
@@ -142,16 +142,16 @@ impl Queue {
             {
                 self.steps.push(event_config::set_step(pairs)?)
             }
-            Action::Walk(Walk {
+            Action::Range(RangeRead {
                 pattern: Some(pattern),
                 ..
             }) => self.read(ListKeys::matching(pattern)),
             Action::Scan(step) => self.read(ListKeys::from(step)),
             Action::RandomKey => self.read(PickKey {}),
-            Action::Page(page) => self.defer(place, Local::Page(page))?,
-            Action::Topics(query) => self.defer(place, Local::Topics(query))?,
+            Action::Page(page) => self.defer(position, Local::Page(page))?,
+            Action::Topics(query) => self.defer(position, Local::Topics(query))?,
             Action::Administer(command @ (Administration::ConfigGet(_) | Administration::ConfigSet(_))) => {
-                self.defer(place, Local::Config(Box::new(command)))?
+                self.defer(position, Local::Config(Box::new(command)))?
             }
             _ => {
                 return Err(err(
@@ -167,14 +167,14 @@ impl Queue {
         self.steps.push(Statement::Read(read.into()));
     }
 
-    fn defer(&mut self, place: usize, local: Local) -> Result<(), Error> {
+    fn defer(&mut self, position: usize, local: Local) -> Result<(), Error> {
         if self.deferred == DEFERRED_MAX {
             return Err(err(format!(
                 "a transaction can have at most {DEFERRED_MAX} commands such as INFO and CONFIG"
             )));
         }
         self.deferred += 1;
-        self.locals.push((place, local));
+        self.locals.push((position, local));
         Ok(())
     }
 }
@@ -235,31 +235,31 @@ impl Transaction {
             return err("internal error: cannot queue a command without MULTI").into();
         };
         if queue.len >= STEPS_MAX {
-            queue.is_spoiled = true;
+            queue.has_failed = true;
             return err(format!("a transaction can have at most {STEPS_MAX} commands")).into();
         }
         if bytes > self.max_bytes {
-            queue.is_spoiled = true;
+            queue.has_failed = true;
             return too_large(self.max_bytes).into();
         }
         self.bytes = bytes;
         self.memory_bytes += memory_bytes;
         let result = queue.push(action);
-        queue.is_spoiled |= result.is_err();
+        queue.has_failed |= result.is_err();
         result
             .map_or_else(Reply::Error, |()| Reply::Text("QUEUED".into()))
             .into()
     }
 
     /// A request was rejected; if it was to be queued, there will be no EXEC.
-    pub(crate) fn spoil(&mut self) {
+    pub(crate) fn fail(&mut self) {
         if let Some(queue) = &mut self.queue {
-            queue.is_spoiled = true;
+            queue.has_failed = true;
         }
     }
 
     /// EXEC had invalid arguments. As in Redis, this discards an open transaction.
-    pub(crate) fn on_exec_refused(&mut self, error: Error) -> Error {
+    pub(crate) fn on_exec_rejected(&mut self, error: Error) -> Error {
         if !self.is_open() {
             return error;
         }
@@ -268,22 +268,22 @@ impl Transaction {
     }
 
     /// A WATCH was rejected for its arguments or by the ACL.
-    pub(crate) fn on_watch_refused(&mut self) {
+    pub(crate) fn on_watch_rejected(&mut self) {
         self.is_unwatched = true;
     }
 
     /// An action is rejected because a feed is on. What comes later may not rely on it.
-    pub(crate) fn on_fed(&mut self, action: &Action) {
+    pub(crate) fn on_rejected_for_feed(&mut self, action: &Action) {
         match action {
             // The client believes that its MULTI is over.
             Action::Transaction(TransactionAction::Exec(_) | TransactionAction::Discard) => self.reset(),
             Action::Transaction(TransactionAction::Watch(_)) => self.is_unwatched = true,
-            _ => self.spoil(),
+            _ => self.fail(),
         }
     }
 
     /// Returns the request for the node, or as `Err` an immediate response.
-    pub(crate) fn perform(&mut self, action: TransactionAction) -> Result<Begun, Response> {
+    pub(crate) fn perform(&mut self, action: TransactionAction) -> Result<NodeRequest, Response> {
         match action {
             TransactionAction::Multi if self.queue.is_some() => {
                 Err(err("MULTI calls can not be nested").into())
@@ -301,7 +301,7 @@ impl Transaction {
                 Err(err("WATCH inside MULTI is not allowed").into())
             }
             TransactionAction::Watch(keys) => self.watch(keys),
-            TransactionAction::Exec(repeat) => self.exec(repeat),
+            TransactionAction::Exec(retry_id) => self.exec(retry_id),
         }
     }
 
@@ -314,9 +314,9 @@ impl Transaction {
     pub(crate) fn on_watched(&mut self, keys: Vec<Bytes>, reply: Reply) -> Response {
         let revisions = match reply {
             Reply::List(revisions) if revisions.len() == keys.len() => revisions,
-            refused => {
+            error => {
                 self.is_unwatched = true;
-                return refused.into();
+                return error.into();
             }
         };
         for (key, revision) in keys.into_iter().zip(revisions) {
@@ -332,7 +332,7 @@ impl Transaction {
         Reply::Ok.into()
     }
 
-    fn watch(&mut self, keys: Vec<Bytes>) -> Result<Begun, Response> {
+    fn watch(&mut self, keys: Vec<Bytes>) -> Result<NodeRequest, Response> {
         let bytes: usize = keys.iter().map(|key| key.len() + STEP_BYTES).sum();
         if self.bytes.saturating_add(bytes) > self.max_bytes {
             self.is_unwatched = true;
@@ -340,28 +340,28 @@ impl Transaction {
         }
         self.bytes += bytes;
         self.memory_bytes += bytes + keys.len() * size_of::<(Bytes, u64)>();
-        Ok(Begun::Watch(keys))
+        Ok(NodeRequest::Watch(keys))
     }
 
-    fn exec(&mut self, repeat: Repeat) -> Result<Begun, Response> {
+    fn exec(&mut self, retry_id: RetryId) -> Result<NodeRequest, Response> {
         let Some(queue) = self.queue.take() else {
             return Err(err("EXEC without MULTI").into());
         };
         let watched = std::mem::take(&mut self.watched);
         let is_unwatched = self.is_unwatched;
         self.reset();
-        if queue.is_spoiled {
+        if queue.has_failed {
             return Err(abort("Transaction discarded because of previous errors.").into());
         }
         if is_unwatched {
             return Err(abort("Transaction discarded because an earlier WATCH failed.").into());
         }
         if queue.steps.is_empty() && watched.is_empty() {
-            return Ok(Begun::Local(queue.locals));
+            return Ok(NodeRequest::Local(queue.locals));
         }
         let steps = queue.steps;
         let mutation = Mutation::Transaction { watched, steps };
-        Ok(Begun::Exec(repeat, mutation, queue.locals))
+        Ok(NodeRequest::Exec(retry_id, mutation, queue.locals))
     }
 }
 
@@ -397,8 +397,8 @@ pub(crate) fn with_locals(reply: Reply, locals: Vec<(usize, Local)>, now: Durati
         Reply::List(replies) => {
             let mut all = Vec::with_capacity(replies.len() + locals.len());
             let mut replies = replies.into_iter();
-            for (place, local) in locals {
-                let before = place.saturating_sub(all.len());
+            for (position, local) in locals {
+                let before = position.saturating_sub(all.len());
                 all.extend(replies.by_ref().take(before));
                 all.extend(match local {
                     Local::Reply(reply) => Some(reply),
@@ -439,7 +439,7 @@ mod tests {
     use crate::kv::Words;
     use crate::kv::{LogEntry, Write};
 
-    fn request(transaction: &mut Transaction, line: &str) -> Result<Begun, Response> {
+    fn request(transaction: &mut Transaction, line: &str) -> Result<NodeRequest, Response> {
         let words: Words = line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
         match commands::parse(&words).unwrap() {
             action if transaction.queues(&action) => {
@@ -450,7 +450,7 @@ mod tests {
         }
     }
 
-    fn text(response: Result<Begun, Response>) -> String {
+    fn text(response: Result<NodeRequest, Response>) -> String {
         match response.unwrap_err() {
             Response::Reply(Reply::Error(error)) => error.to_string(),
             Response::Reply(Reply::Text(text)) => text.into_owned(),
@@ -482,8 +482,8 @@ mod tests {
             let mut transaction = Transaction::new(20_000);
             let _ = request(&mut transaction, "MULTI");
             while text(request(&mut transaction, line)) == "QUEUED" {}
-            transaction.queue.as_mut().unwrap().is_spoiled = false;
-            let Ok(Begun::Exec(_, command, _)) = request(&mut transaction, "EXEC") else {
+            transaction.queue.as_mut().unwrap().has_failed = false;
+            let Ok(NodeRequest::Exec(_, command, _)) = request(&mut transaction, "EXEC") else {
                 panic!("{line}")
             };
             let length = LogEntry::Write(Write::new(command, None)).encode(u64::MAX).len();
@@ -494,11 +494,11 @@ mod tests {
     #[test]
     fn a_watch_that_failed_lets_no_exec_through() {
         let mut transaction = Transaction::new(1000);
-        let Ok(Begun::Watch(keys)) = request(&mut transaction, "WATCH a b") else {
+        let Ok(NodeRequest::Watch(keys)) = request(&mut transaction, "WATCH a b") else {
             panic!("asks for revisions")
         };
-        let refused = Reply::error(Code::ClusterDown, "no leader");
-        assert_eq!(transaction.on_watched(keys, refused.clone()), refused.into());
+        let error = Reply::error(Code::ClusterDown, "no leader");
+        assert_eq!(transaction.on_watched(keys, error.clone()), error.into());
         let _ = request(&mut transaction, "MULTI");
         let _ = request(&mut transaction, "SET a 1");
         assert_eq!(
@@ -544,7 +544,7 @@ mod tests {
         for line in lines {
             let _ = request(&mut transaction, line);
         }
-        let Ok(Begun::Exec(_, _, locals)) = request(&mut transaction, "EXEC") else {
+        let Ok(NodeRequest::Exec(_, _, locals)) = request(&mut transaction, "EXEC") else {
             panic!("asks the node")
         };
         let read = vec![

@@ -19,7 +19,7 @@ use crate::client::commands::err;
 use crate::client::protocol::reply::{CHUNK_BYTES, Encoding, Response};
 use crate::client::protocol::resp::{Scalars, encode_error};
 use crate::client::scan;
-use crate::client::scan::range::{RandomKey, Walker, random};
+use crate::client::scan::range::{RandomKey, RangeEncoder, random};
 use crate::client::service::pins::{Held, PinGuard};
 use crate::kv::{Code, Error, Event, Read, Reply};
 use crate::node::HeldView;
@@ -60,10 +60,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 State::Feed(..) => self.put(encoding, &err(SECOND_FEED).into()).await?,
                 State::Scan(view, step) => {
                     let _pin = self.pin_view(&view);
-                    let (cursor, walk) = scan::plan(&self.service.cursors, &view, step.0, step.1).await;
+                    let (cursor, range) = scan::plan(&self.service.cursors, &view, step.0, step.1).await;
                     encoding.put_list_head(2, self.output.buffer());
                     encoding.put_value(cursor.to_string().as_bytes(), self.output.buffer());
-                    self.put_walk(encoding, Walker::new(view, &walk)).await?;
+                    self.put_range(encoding, RangeEncoder::new(view, &range)).await?;
                 }
                 State::Ready(response) => self.put(encoding, &response).await?,
                 State::Slice(slice) => {
@@ -71,9 +71,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                         (slice.value.len() > CHUNK_BYTES).then(|| self.pinning.pin_value(&slice.value));
                     self.put_value(encoding, &slice.part).await?;
                 }
-                State::Walk(view, walk) => {
+                State::Range(view, range) => {
                     let _pin = self.pin_view(&view);
-                    self.put_walk(encoding, Walker::new(view, &walk)).await?;
+                    self.put_range(encoding, RangeEncoder::new(view, &range)).await?;
                 }
                 State::LargeRead(view, read) => self.put_large_read(encoding, view, *read).await?,
                 State::RandomKey(view) => self.put_random_key(encoding, view).await?,
@@ -148,25 +148,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         Ok(())
     }
 
-    async fn put_walk(&mut self, encoding: Encoding, mut walker: Walker) -> io::Result<()> {
+    async fn put_range(&mut self, encoding: Encoding, mut encoder: RangeEncoder) -> io::Result<()> {
         // Many short scans may follow one another.
         yield_now().await;
         let mut body = BytesMut::new();
-        let mut count = walker.first(encoding, &mut body);
-        if walker.is_done() {
+        let mut count = encoder.first(encoding, &mut body);
+        if encoder.is_done() {
             encoding.put_list_head(count, self.output.buffer());
             self.output.buffer().extend_from_slice(&body);
             return self.flush_if_full().await;
         }
         drop(body);
-        while let Some(more) = walker.count() {
+        while let Some(more) = encoder.count() {
             count += more;
             yield_now().await;
         }
         encoding.put_list_head(count, self.output.buffer());
-        walker.restart();
-        while let Some(encoded) = walker.chunk(encoding, WRITE_BYTES, self.output.buffer()) {
-            if let Some(value) = walker.take_large_value() {
+        encoder.restart();
+        while let Some(encoded) = encoder.chunk(encoding, WRITE_BYTES, self.output.buffer()) {
+            if let Some(value) = encoder.take_large_value() {
                 self.pinning.set_missing_elements(encoding, 0);
                 self.put_value(encoding, &value).await?;
             }
@@ -194,7 +194,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     async fn put_random_key(&mut self, encoding: Encoding, view: HeldView) -> io::Result<()> {
         let _pin = self.pin_view(&view);
         let mut draw = RandomKey::new(view, random());
-        while draw.walk() {
+        while draw.step() {
             yield_now().await;
         }
         let reply = draw.key().map_or(Reply::Nil, Reply::Value);

@@ -102,19 +102,19 @@ impl Encoding {
     /// Appends the chunk of `value` that starts at `from`. Returns the offset of the next chunk, if any.
     pub(crate) fn put_chunk(self, value: &[u8], from: usize, out: &mut BytesMut) -> Option<usize> {
         let to = chunk_end(value, from);
-        let piece = value.get(from..to).unwrap_or_default();
+        let chunk = value.get(from..to).unwrap_or_default();
         match self {
             Encoding::Line => {
                 if from == 0 {
                     out.put_u8(b'+');
                 }
-                escape::escape(piece, out);
+                escape::escape(chunk, out);
             }
             Encoding::Resp2 | Encoding::Resp3 => {
                 if from == 0 {
                     resp::head(b'$', value.len() as u64, out);
                 }
-                out.put_slice(piece);
+                out.put_slice(chunk);
             }
         }
         if to < value.len() {
@@ -339,13 +339,13 @@ mod tests {
         }
         for value in values {
             for encoding in [Encoding::Line, Encoding::Resp2] {
-                let (mut whole, mut pieces) = (BytesMut::new(), BytesMut::new());
+                let (mut whole, mut chunks) = (BytesMut::new(), BytesMut::new());
                 encoding.put_value(&value, &mut whole);
                 let mut from = Some(0);
                 while let Some(at) = from {
-                    from = encoding.put_chunk(&value, at, &mut pieces);
+                    from = encoding.put_chunk(&value, at, &mut chunks);
                 }
-                assert!(whole == pieces, "a value of {} bytes", value.len());
+                assert!(whole == chunks, "a value of {} bytes", value.len());
             }
         }
     }

@@ -28,7 +28,7 @@ use tokio::task::yield_now;
 
 use crate::base::glob::Glob;
 use crate::base::lock;
-use crate::client::commands::{ScanStep, Walk};
+use crate::client::commands::{RangeRead, ScanStep};
 use crate::kv::{Scan, View, prefix_end};
 use crate::node::HeldView;
 pub(super) use cursor::{Cursor, Cursors};
@@ -41,7 +41,7 @@ pub(super) async fn plan(
     view: &HeldView,
     cursor: Option<Cursor>,
     step: ScanStep,
-) -> (u64, Walk) {
+) -> (u64, RangeRead) {
     // Permissions are checked against this prefix, so cursors reveal nothing about keys that the user may not read.
     let prefix = Bytes::from(Glob::new(step.pattern.as_deref().unwrap_or_default()).prefix());
     let mut scan = Scan {
@@ -64,13 +64,13 @@ pub(super) async fn plan(
         scan.to = Some(anchor.clone());
         next = lock(cursors).issue(Cursor::new(progress, view, &anchor), anchor);
     }
-    let walk = Walk {
+    let range = RangeRead {
         scan,
         pattern: step.pattern,
         values: false,
         kind: step.kind,
     };
-    (next, walk)
+    (next, range)
 }
 
 async fn find_anchor(

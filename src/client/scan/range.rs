@@ -12,7 +12,7 @@ use crate::base::glob::Glob;
 use crate::kv::{Reply, Scan, ValueType};
 use crate::node::HeldView;
 
-use crate::client::commands::Walk;
+use crate::client::commands::RangeRead;
 use crate::client::protocol::reply::{CHUNK_BYTES, Encoding};
 
 /// The number of keys examined per chunk, which takes about 50 µs.
@@ -26,7 +26,7 @@ const SHORT_BYTES: usize = 16 << 10;
 
 /// A scan in progress.
 #[derive(Debug)]
-pub(crate) struct Walker {
+pub(crate) struct RangeEncoder {
     view: HeldView,
     scan: Scan,
     glob: Option<Glob>,
@@ -38,20 +38,20 @@ pub(crate) struct Walker {
     large_value: Option<Bytes>,
 }
 
-impl Walker {
-    pub(crate) fn new(view: HeldView, walk: &Walk) -> Walker {
-        Walker {
+impl RangeEncoder {
+    pub(crate) fn new(view: HeldView, range: &RangeRead) -> RangeEncoder {
+        RangeEncoder {
             view,
-            scan: walk.scan.clone(),
-            glob: walk.pattern.as_deref().map(Glob::new),
-            kind: walk.kind,
-            values: walk.values,
+            scan: range.scan.clone(),
+            glob: range.pattern.as_deref().map(Glob::new),
+            kind: range.kind,
+            values: range.values,
             rest: None,
             large_value: None,
         }
     }
 
-    /// Encodes the first chunk and returns its length. Unless [`Walker::is_done`], count the rest and restart.
+    /// Encodes the first chunk and returns its length. Unless [`RangeEncoder::is_done`], count the rest and restart.
     pub(crate) fn first(&mut self, encoding: Encoding, out: &mut BytesMut) -> u64 {
         self.restart();
         self.chunk(encoding, SHORT_BYTES, out).unwrap_or(0)
@@ -87,7 +87,7 @@ impl Walker {
     }
 
     /// Encodes one chunk, or less once `out` has `max_bytes`. Returns the number of its elements, including that of
-    /// [`Walker::take_large_value`]; `None` after the last chunk.
+    /// [`RangeEncoder::take_large_value`]; `None` after the last chunk.
     pub(crate) fn chunk(&mut self, encoding: Encoding, max_bytes: usize, out: &mut BytesMut) -> Option<u64> {
         let scan = self.rest.take()?;
         let mut count = 0;
@@ -143,7 +143,7 @@ impl RandomKey {
     }
 
     /// Examines one chunk; returns `false` when done.
-    pub(crate) fn walk(&mut self) -> bool {
+    pub(crate) fn step(&mut self) -> bool {
         let Some(scan) = self.rest.take() else {
             return false;
         };
@@ -192,7 +192,7 @@ mod tests {
 
     fn drawn(store: &Store, random: u64) -> Option<Bytes> {
         let mut draw = RandomKey::new(Views::default().take(store, &Feeds::new(0)), random);
-        while draw.walk() {}
+        while draw.step() {}
         draw.key()
     }
 

@@ -60,10 +60,10 @@ impl Fixture {
             kind: None,
             nothing: false,
         };
-        let (next, walk) = plan(node, &view, Cursor::parse(self.cursor).unwrap(), step).await;
+        let (next, range) = plan(node, &view, Cursor::parse(self.cursor).unwrap(), step).await;
         assert!(next < 1 << 53, "a double cannot hold {next}");
-        self.seen.extend(view.scan(&walk.scan).map(|(key, _)| key));
-        (self.cursor, self.anchor) = (next, walk.scan.to.unwrap_or_default());
+        self.seen.extend(view.scan(&range.scan).map(|(key, _)| key));
+        (self.cursor, self.anchor) = (next, range.scan.to.unwrap_or_default());
         next != 0
     }
 }

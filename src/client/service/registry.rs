@@ -136,7 +136,7 @@ impl Filter {
     fn matches(&self, client: &Client) -> bool {
         let is =
             |wanted: &Option<String>, address: &str| wanted.as_deref().is_none_or(|wanted| wanted == address);
-        !self.nobody
+        !self.matches_nothing
             && self.skip != Some(client.id)
             && self
                 .is_subscriber

@@ -10,7 +10,7 @@ const BUCKETS: usize = 32;
 
 #[derive(Debug)]
 pub(crate) struct CommandStats {
-    /// By [`commands::Place`].
+    /// By [`commands::CommandId`].
     stats: Vec<Stat>,
 }
 
@@ -40,8 +40,8 @@ impl CommandStats {
         }
     }
 
-    pub(crate) fn on_ended(&self, place: commands::Place, ending: Completion, micros: u64) {
-        let Some(stat) = self.stats.get(place.index()) else {
+    pub(crate) fn on_ended(&self, id: commands::CommandId, ending: Completion, micros: u64) {
+        let Some(stat) = self.stats.get(id.index()) else {
             return;
         };
         match ending {
@@ -60,7 +60,7 @@ impl CommandStats {
         let named = commands::sorted().iter().zip(&self.stats);
         named
             .filter(|(_, stat)| stat.calls() + stat.rejected.load() > 0)
-            .map(|(row, stat)| (row.name.to_ascii_lowercase(), stat))
+            .map(|(spec, stat)| (spec.name.to_ascii_lowercase(), stat))
     }
 
     pub(crate) fn reset(&self) {
@@ -122,12 +122,12 @@ mod tests {
         }
         assert_eq!(bucket_of(u64::MAX), BUCKETS - 1);
         let stats = CommandStats::new();
-        let place = commands::place(b"get").unwrap();
+        let id = commands::lookup(b"get").unwrap();
         for micros in [3, 1, 4, 700] {
-            stats.on_ended(place, Completion::Done, micros);
+            stats.on_ended(id, Completion::Done, micros);
         }
-        stats.on_ended(place, Completion::Failed, 4);
-        stats.on_ended(place, Completion::Rejected, 4);
+        stats.on_ended(id, Completion::Failed, 4);
+        stats.on_ended(id, Completion::Rejected, 4);
         let (name, stat) = stats.seen().next().unwrap();
         assert_eq!(name, "get");
         assert_eq!(stat.histogram(), [(1, 1), (4, 4), (1024, 5)]);

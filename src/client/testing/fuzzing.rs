@@ -67,7 +67,7 @@ fn request(words: &Words) {
             action.kind();
             let write = match action {
                 Action::Write(mutation) => Write::new(mutation, None),
-                Action::Repeatable(_, mutation) => Write::new(*mutation, None),
+                Action::Retryable(_, mutation) => Write::new(*mutation, None),
                 _ => return,
             };
             let mut encoded = Vec::new();

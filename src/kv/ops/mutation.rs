@@ -75,7 +75,7 @@ impl Mutation {
     }
 
     /// Whether its reply may contain values.
-    pub(crate) fn answers_values(&self) -> bool {
+    pub(crate) fn returns_values(&self) -> bool {
         matches!(self, Mutation::Transaction { .. } | Mutation::Script(_))
             || with_op!(self, op => op.returns_values())
     }

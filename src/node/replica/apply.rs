@@ -4,7 +4,7 @@ use arrayvec::ArrayVec;
 use bytes::Bytes;
 
 use super::{Replica, UnreadableEntry};
-use crate::kv::{self, Command, LogEntry, OriginTag, TOGETHER};
+use crate::kv::{self, Command, LOOKUP_BATCH_SIZE, LogEntry, OriginTag};
 use crate::node::api::Stage;
 use crate::node::context::{Founding, Host, Origin, Received};
 use crate::node::requests::{StreamResponse, lookup_batches};
@@ -74,7 +74,7 @@ impl<C> Replica<C> {
     /// Prefetches the keys of all entries, then applies them within the budget.
     fn apply_batch(
         &mut self,
-        entries: ArrayVec<Decoded, TOGETHER>,
+        entries: ArrayVec<Decoded, LOOKUP_BATCH_SIZE>,
         limit_bytes: u64,
         host: &mut impl Host<CallId = C>,
     ) -> Result<(), UnreadableEntry> {

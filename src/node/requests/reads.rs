@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::admission::unavailable;
 use super::inline_reads::InlineReads;
 use super::read_queue::{Read, ReadKind, ReadQueue, WriteProgress};
-use crate::kv::{Code, Reply, TOGETHER};
+use crate::kv::{Code, LOOKUP_BATCH_SIZE, Reply};
 use crate::node::api::{Outcome, ReadMode, Views};
 use crate::node::context::{Context, Local};
 use crate::node::feeds::{Feeds, Freshness};
@@ -205,10 +205,12 @@ impl Reads {
 }
 
 /// Splits items into batches of the size that the store looks up together.
-pub fn lookup_batches<T>(items: impl IntoIterator<Item = T>) -> impl Iterator<Item = ArrayVec<T, TOGETHER>> {
+pub fn lookup_batches<T>(
+    items: impl IntoIterator<Item = T>,
+) -> impl Iterator<Item = ArrayVec<T, LOOKUP_BATCH_SIZE>> {
     let mut items = items.into_iter();
     std::iter::from_fn(move || {
-        let batch: ArrayVec<T, TOGETHER> = items.by_ref().take(TOGETHER).collect();
+        let batch: ArrayVec<T, LOOKUP_BATCH_SIZE> = items.by_ref().take(LOOKUP_BATCH_SIZE).collect();
         (!batch.is_empty()).then_some(batch)
     })
 }

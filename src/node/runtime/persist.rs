@@ -13,7 +13,7 @@ use self::worker::Worker;
 use crate::node::api::Stamp;
 use crate::raft::{Batch, EntryId};
 use crate::storage::fs::Fs;
-use crate::storage::{Committed, PersistError, SparePreparer, Storage, Superfluous};
+use crate::storage::{Committed, ObsoleteFiles, PersistError, SparePreparer, Storage};
 
 /// A handle to the disk thread. Its queue holds at most one batch and a few small jobs.
 #[derive(Debug)]
@@ -65,7 +65,7 @@ impl Disk {
     /// Starts the disk and preallocation threads. `remove` receives obsolete files and must not block.
     pub fn start<F: Fs>(
         mut storage: Storage<F>,
-        remove: impl Fn(Superfluous<F>) + Send + 'static,
+        remove: impl Fn(ObsoleteFiles<F>) + Send + 'static,
     ) -> std::io::Result<(Disk, async_mpsc::UnboundedReceiver<Done>)> {
         if let Some(preparer) = storage.take_preparer() {
             thread::Builder::new()
@@ -105,7 +105,7 @@ impl Disk {
 pub fn persist_batch<F: Fs>(
     storage: &mut Storage<F>,
     batch: &Batch,
-) -> Result<Option<Superfluous<F>>, PersistError> {
+) -> Result<Option<ObsoleteFiles<F>>, PersistError> {
     storage.persist(batch)?;
     batch.install.map(|last| storage.drop_head(last)).transpose()
 }

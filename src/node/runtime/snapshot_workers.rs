@@ -15,7 +15,7 @@ use crate::node::context::SnapshotEvent;
 use crate::node::feeds::Archive;
 use crate::node::snapshot::{Filled, Incoming, Outgoing, write_snapshot};
 use crate::raft::{EntryId, Envelope, Message, SnapshotHeader};
-use crate::storage::{Snapshots, Superfluous};
+use crate::storage::{ObsoleteFiles, Snapshots};
 
 /// The chunk queue holds a few of the leader's windows. Further chunks are dropped, and Raft resends them.
 const CHUNKS_MAX: usize = 192;
@@ -47,7 +47,7 @@ enum ChunkJob {
 enum FileJob {
     Take(SnapshotHeader, Box<View>, Box<History>),
     RemoveHistory,
-    Remove(Superfluous),
+    Remove(ObsoleteFiles),
 }
 
 impl SnapshotThreads {
@@ -64,7 +64,7 @@ impl SnapshotThreads {
             outgoing: Outgoing::new(snapshots.clone()),
             incoming: Incoming::new(snapshots.clone()),
             last_warning: None,
-            refused: None,
+            failed: None,
             events: events.clone(),
         };
         let stop = Arc::clone(&stopping);
@@ -115,9 +115,9 @@ impl SnapshotThreads {
     }
 
     /// Returns a function that removes files in the background.
-    pub fn remover(&self) -> impl Fn(Superfluous) + Send + use<> {
+    pub fn remover(&self) -> impl Fn(ObsoleteFiles) + Send + use<> {
         let files = self.files.clone();
-        move |superfluous| drop(files.send(FileJob::Remove(superfluous)))
+        move |obsolete| drop(files.send(FileJob::Remove(obsolete)))
     }
 
     /// Joins the threads and discards unfinished work. Blocks until every remover is dropped.
@@ -148,7 +148,7 @@ struct ChunkWorker {
     /// What was logged last, and when.
     last_warning: Option<(String, Instant)>,
     /// The snapshot that could not be stored last, and when.
-    refused: Option<(EntryId, Instant)>,
+    failed: Option<(EntryId, Instant)>,
     events: async_mpsc::UnboundedSender<SnapshotEvent>,
 }
 
@@ -193,8 +193,8 @@ impl ChunkWorker {
         };
         let last = install.header.last;
         if self
-            .refused
-            .is_some_and(|(refused, at)| refused == last && at.elapsed() < RETRY)
+            .failed
+            .is_some_and(|(failed, at)| failed == last && at.elapsed() < RETRY)
         {
             return;
         }
@@ -218,13 +218,13 @@ impl ChunkWorker {
                 let text = format!("cannot receive the leader's snapshot up to entry {last}: {error}");
                 let _ = self.events.send(SnapshotEvent::NotStored(text.clone()));
                 self.warn(text);
-                self.refused = Some((last, Instant::now()));
+                self.failed = Some((last, Instant::now()));
             }
         }
     }
 
     fn warn(&mut self, text: String) {
-        let is_new = |(said, at): &(String, Instant)| *said != text || at.elapsed() >= WARN_INTERVAL;
+        let is_new = |(logged, at): &(String, Instant)| *logged != text || at.elapsed() >= WARN_INTERVAL;
         if self.last_warning.as_ref().is_none_or(is_new) {
             tracing::warn!("{text}");
             self.last_warning = Some((text, Instant::now()));
@@ -254,8 +254,8 @@ fn run_file_jobs(
                 let result = written.map_err(|error| error.to_string());
                 let _ = events.send(SnapshotEvent::Written { header, result });
             }
-            FileJob::Remove(superfluous) => {
-                if let Err(error) = superfluous.remove() {
+            FileJob::Remove(obsolete) => {
+                if let Err(error) = obsolete.remove() {
                     tracing::warn!(%error, "failed to remove obsolete file");
                 }
             }

@@ -133,17 +133,17 @@ impl RealFile {
         if let Direct::Untried = self.direct {
             self.direct = open_direct(&self.file).unwrap_or(Direct::Unavailable);
         }
-        let Direct::Open(file, room) = &mut self.direct else {
+        let Direct::Open(file, buffer) = &mut self.direct else {
             return Ok(false);
         };
-        room.resize(bytes.len().max(room.len()) + MEMORY_ALIGN_BYTES, 0);
-        let start = room.as_ptr().align_offset(MEMORY_ALIGN_BYTES);
-        let Some(aligned) = room.get_mut(start..start.saturating_add(bytes.len())) else {
+        buffer.resize(bytes.len().max(buffer.len()) + MEMORY_ALIGN_BYTES, 0);
+        let start = buffer.as_ptr().align_offset(MEMORY_ALIGN_BYTES);
+        let Some(aligned) = buffer.get_mut(start..start.saturating_add(bytes.len())) else {
             return Ok(false);
         };
         aligned.copy_from_slice(bytes);
         let written = file.write_at(aligned, offset);
-        room.truncate(room.len() - MEMORY_ALIGN_BYTES);
+        buffer.truncate(buffer.len() - MEMORY_ALIGN_BYTES);
         match written {
             Ok(written) => Ok(written == bytes.len()),
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {

@@ -508,16 +508,16 @@ fn read_segment<F: File>(segment: &mut Segment<F>, replay: &mut Replay) -> Resul
             break read_tail(&mut reader, at, replay.next_batch)?;
         };
         let (batch, offset) = (replay.next_batch, segment::offset(at));
-        let senseless = |found: String| {
+        let invalid = |found: String| {
             let found = format!("batch {batch} is complete but invalid: {found}");
             OpenError::Senseless(Damage::new(&reader.segment.path, offset, found))
         };
-        let records = format::read_batch(data).map_err(|e| senseless(e.reason))?;
-        let sealed = replay.apply(records).map_err(senseless)?;
+        let records = format::read_batch(data).map_err(|e| invalid(e.reason))?;
+        let sealed = replay.apply(records).map_err(invalid)?;
         at += sectors;
         match sealed {
             Some(next) if next == reader.segment.id.saturating_add(1) => break Tail::Sealed,
-            Some(next) => return Err(senseless(format!("it points to segment {next}"))),
+            Some(next) => return Err(invalid(format!("it points to segment {next}"))),
             None => {}
         }
     };

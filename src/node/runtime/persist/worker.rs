@@ -11,7 +11,7 @@ use super::mark_schedule::MarkSchedule;
 use super::{Done, Job, Stamp, persist_batch};
 use crate::raft::{Batch, EntryId};
 use crate::storage::fs::Fs;
-use crate::storage::{Committed, PersistError, Storage, Superfluous};
+use crate::storage::{Committed, ObsoleteFiles, PersistError, Storage};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -48,7 +48,7 @@ pub(super) struct Worker<F: Fs, R> {
     is_gone: bool,
 }
 
-impl<F: Fs, R: Fn(Superfluous<F>)> Worker<F, R> {
+impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
     pub(super) fn new(storage: Storage<F>, done: UnboundedSender<Done>, remove: R) -> Self {
         Worker {
             storage,
@@ -201,7 +201,7 @@ impl<F: Fs, R: Fn(Superfluous<F>)> Worker<F, R> {
     }
 
     /// Removes these files and, if space is tight, all redundant ones. Then reports the free space.
-    fn reclaim(&mut self, obsolete: Superfluous<F>) -> Result<(), PersistError> {
+    fn reclaim(&mut self, obsolete: ObsoleteFiles<F>) -> Result<(), PersistError> {
         let is_urgent = self.retry_at.is_some() || self.storage.is_in_reserve();
         let is_tight = is_urgent || self.storage.is_space_tight();
         self.discard(obsolete, is_urgent);
@@ -219,7 +219,7 @@ impl<F: Fs, R: Fn(Superfluous<F>)> Worker<F, R> {
     }
 
     /// Removing a large file would delay the next batch, so this thread only does it when writes depend on the space.
-    fn discard(&self, files: Superfluous<F>, is_urgent: bool) {
+    fn discard(&self, files: ObsoleteFiles<F>, is_urgent: bool) {
         if !is_urgent {
             (self.remove)(files);
         } else if let Err(error) = files.remove() {
