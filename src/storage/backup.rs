@@ -1,7 +1,7 @@
-//! Snapshots without a membership: a backup, and the data directory that begins with one.
+//! Snapshots without a membership: backups, and data directories that are restored from one.
 //!
-//! A backup is a snapshot file like any other. What it lacks is the membership, for it belongs to no cluster: the nodes
-//! that begin with it have the one of their configuration, as new ones do.
+//! A backup is an ordinary snapshot file, but has no membership because it belongs to no cluster. Nodes that start from
+//! it use the membership in their configuration, as new nodes do.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ impl BackupWriter {
     /// one.
     ///
     /// # Errors
-    /// An I/O error; there is something of that name that is no file.
+    /// An I/O error, or the path exists and is not a file.
     pub fn begin(path: PathBuf, applied: Index) -> Result<BackupWriter, DiskError> {
         if path.exists() && !path.is_file() {
             let error = io::Error::new(io::ErrorKind::AlreadyExists, "not a file");
@@ -64,7 +64,7 @@ impl BackupWriter {
         self.writer.write_chunk(chunk)
     }
 
-    /// Makes the backup durable under its name; what had that name is replaced.
+    /// Makes the backup durable under its final name, replacing any existing file.
     ///
     /// # Errors
     /// An I/O error.
@@ -81,8 +81,8 @@ pub fn open_backup(path: &Path) -> Result<SnapshotReader<FrozenFs>, OpenError> {
     SnapshotReader::open_file(&FrozenFs, path.into())
 }
 
-/// The directory of snapshots of a new data directory, for a first one with [`seed_header`]. The node's first start
-/// makes the rest, and has the state of that snapshot.
+/// Prepares a new data directory for a snapshot with [`seed_header`]. The node's first start creates the remaining
+/// files and loads its state from that snapshot.
 ///
 /// # Errors
 /// [`OpenError::NotEmpty`], [`OpenError::Locked`], or the operating system's.
@@ -102,8 +102,8 @@ pub fn seed(dir: &Path) -> Result<Snapshots, OpenError> {
     Ok(Snapshots::new(fs, snapshots, true, Some(Arc::new(lock))))
 }
 
-/// The snapshot that [`seed`] has put into a data directory whose node has not begun with it yet. A directory that has
-/// lost its identity is none.
+/// Returns the snapshot that [`seed`] put into a data directory, unless a node has already started from it. A directory
+/// that has lost its identity file does not qualify.
 pub fn seed_in(dir: &Path) -> Option<PathBuf> {
     let may_begin = !has_node_data(dir) && must_be_new(&FrozenFs, dir).is_ok();
     let found = any_snapshot(&dir.join(SNAPSHOTS_DIR_NAME)).ok()?;

@@ -9,11 +9,11 @@ use crate::raft::NodeId;
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {}: {error}", path.display())]
 pub struct DiskError {
-    /// What was tried: "write", "sync".
+    /// The attempted action, such as "write" or "sync".
     pub action: &'static str,
-    /// With which file or directory.
+    /// The affected file or directory.
     pub path: PathBuf,
-    /// What the operating system said.
+    /// The operating system's error.
     pub error: io::Error,
 }
 
@@ -21,7 +21,7 @@ pub struct DiskError {
 const ALLOCATE: &str = "allocate space for";
 
 impl DiskError {
-    /// Whether the disk, or the share of it that this user may have, is full.
+    /// Whether the disk is full or the user's quota is exceeded.
     pub fn is_full(&self) -> bool {
         matches!(
             self.error.kind(),
@@ -44,21 +44,21 @@ impl DiskError {
         self.action == ALLOCATE
     }
 
-    /// For `map_err`: names what was tried, and with what.
+    /// For `map_err`: adds the action and the path to an error.
     pub(super) fn with(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskError {
         let path = path.to_path_buf();
         move |error| DiskError { action, path, error }
     }
 }
 
-/// Why a data directory was not opened. Nothing of it was changed, but for [`OpenError::Disk`].
+/// Why a data directory could not be opened. Nothing was modified, except after [`OpenError::Disk`].
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The operating system failed or rejected.
+    /// An I/O error.
     #[error(transparent)]
     Disk(#[from] DiskError),
 
-    /// Another process has the directory.
+    /// Another process has locked the directory.
     #[error(
         "the data directory {} is in use by another process: stop that one first, or give this node a data_dir \
          of its own", dir.display()
@@ -68,7 +68,7 @@ pub enum OpenError {
         dir: PathBuf,
     },
 
-    /// The directory is to be new, and something is in it.
+    /// A new directory was required, but this one contains data.
     #[error(
         "{} already contains a node's data: restore into a new directory, so that nothing is overwritten",
         dir.display()
@@ -87,9 +87,9 @@ pub enum OpenError {
     WrongNode {
         /// The data directory.
         dir: PathBuf,
-        /// Whose it is.
+        /// The node that owns it.
         found: NodeId,
-        /// Who opened it.
+        /// The node that tried to open it.
         configured: NodeId,
     },
 
@@ -99,7 +99,7 @@ pub enum OpenError {
          wrote it", path.display()
     )]
     Format {
-        /// The file that says so.
+        /// The file that records the version.
         path: PathBuf,
         /// The version in the file.
         found: String,
@@ -142,7 +142,7 @@ impl From<Damage> for OpenError {
 pub struct Damage {
     /// The file.
     pub path: PathBuf,
-    /// Where in it, in bytes.
+    /// The byte offset in the file.
     pub offset: u64,
     /// What was found there and what should have been.
     pub found: String,
@@ -158,8 +158,8 @@ impl Damage {
     }
 }
 
-/// Why a batch is not durable. After [`PersistError::Disk`] and [`PersistError::Poisoned`] the process has
-/// to end: what the disk holds is known again only when it is read at the next start. The exception is
+/// Why a batch is not durable. After [`PersistError::Disk`] or [`PersistError::Poisoned`] the process must exit,
+/// because the contents of the disk are unknown until the next start reads them. The exception is
 /// [`PersistError::is_retryable`].
 #[derive(Debug, thiserror::Error)]
 pub enum PersistError {
@@ -171,7 +171,7 @@ pub enum PersistError {
     #[error("storage accepts no more writes after an earlier failure ({0})")]
     Poisoned(String),
 
-    /// The batch breaks the order of the log, or a bound; nothing was written. A mistake of the caller.
+    /// The batch violates the log's order or a limit, which is a bug in the caller. Nothing was written.
     #[error("invalid write batch: {0}")]
     Refused(String),
 }

@@ -105,18 +105,18 @@ pub struct Storage<F: Fs = RealFs> {
     damaged: Vec<EntryId>,
     /// The free space below which the node rejects writes.
     reserve_bytes: u64,
-    /// Why nothing more is accepted.
+    /// The disk error after which all writes are rejected.
     poisoned: Option<String>,
     _lock: Arc<F::Lock>,
 }
 
 impl<F: Fs> Storage<F> {
-    /// Opens a data directory, or makes it if there is none: then `new_incarnation`, a random number, becomes
-    /// its incarnation. The log's entries are read into memory.
+    /// Opens a data directory and reads its log into memory. A missing directory is created, with the random number
+    /// `new_incarnation` as its incarnation.
     ///
     /// # Errors
-    /// [`OpenError`]: the process ends with its text. Nothing was changed unless it is
-    /// [`OpenError::Disk`], and then only as far as a crash at that moment would have.
+    /// The process should exit with the error's text. Only [`OpenError::Disk`] can leave changes behind, and no more
+    /// than a crash at that moment would.
     pub fn open(
         fs: F,
         options: &Options,
@@ -141,11 +141,11 @@ impl<F: Fs> Storage<F> {
         DataDir::lock(fs, options)?.open(new_incarnation, has_others)
     }
 
-    /// Makes a batch durable: all of it, or the node has to end. An entry whose index the log already holds
-    /// replaces that one and all after it. An empty batch costs nothing.
+    /// Makes a batch durable. An entry whose index is already in the log replaces that entry and all later ones. An
+    /// empty batch causes no I/O.
     ///
-    /// Where the batch installs a snapshot, that comes first, as [`Storage::install_snapshot`] does it: its file
-    /// must have been committed.
+    /// If the batch installs a snapshot, [`Storage::install_snapshot`] runs first. The snapshot's file must already be
+    /// committed.
     ///
     /// # Errors
     /// See [`PersistError`]. After a disk error every later call fails, unless [`PersistError::is_retryable`].
@@ -347,7 +347,7 @@ impl<F: Fs> Storage<F> {
     /// Free space on the data directory's disk. Appends consume it only when they need a segment and no spare is ready.
     ///
     /// # Errors
-    /// The operating system does not say.
+    /// An I/O error.
     pub fn free_space_bytes(&self) -> Result<u64, DiskError> {
         let identity = identity::path(&self.options.dir);
         self.fs

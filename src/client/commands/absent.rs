@@ -1,16 +1,16 @@
-//! What Redis has and raftline has not: the error says so, and what is here instead.
+//! Redis commands that are not supported, with the alternative that each one's error suggests.
 //!
-//! It begins as Redis's error for an unknown command, by which programs find out what a server can do.
+//! The error starts like Redis's error for an unknown command, which clients use to detect features.
 
-/// A family of commands that are not here.
+/// Unsupported commands that share an explanation.
 struct Family {
-    /// The sentence after the name.
+    /// The explanation that follows the command's name in the error.
     instead: &'static str,
     /// Their names.
     names: &'static [&'static str],
 }
 
-/// What is said of this command, given in any case; `None` if nobody knows it.
+/// Returns the explanation for a command, ignoring case, or `None` if it is not listed.
 pub(super) fn instead(name: &[u8]) -> Option<&'static str> {
     let has = |family: &&Family| {
         family

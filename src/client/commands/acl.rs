@@ -1,4 +1,4 @@
-//! ACL: who may do what. Users are made in the configuration file.
+//! ACL: inspects users and permissions. Users are defined in the configuration file.
 
 use super::administration::Administration;
 use crate::kv::Error;

@@ -28,7 +28,7 @@ pub(crate) enum Action {
     Feed {
         /// Only keys with this prefix.
         prefix: Bytes,
-        /// What has changed after this revision; `None` is from now on.
+        /// Replay the changes after this revision; `None` starts now.
         from: Option<u64>,
     },
     Unfeed,
@@ -129,7 +129,7 @@ pub(crate) enum TransactionAction {
 /// How a retry of a write is recognized.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RetryId {
-    /// It is not: the write runs each time.
+    /// Retries are not recognized: the write runs each time.
     None,
     /// The token of ONCE.
     Once(Bytes),
@@ -142,7 +142,7 @@ pub(crate) enum RetryId {
     },
 }
 
-/// What concerns one connection.
+/// A command that affects only its connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ConnectionAction {
     Hello {

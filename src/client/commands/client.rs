@@ -1,4 +1,4 @@
-//! CLIENT: the connections of this node, and what clients say of themselves.
+//! CLIENT: inspects and manages this node's connections.
 
 use std::collections::BTreeSet;
 
@@ -82,7 +82,7 @@ fn client(args: &Args<'_>) -> Result<Action, Error> {
             b"SKIP" => connection(ConnectionAction::SkipReply),
             _ => Err(err("syntax error")),
         },
-        // Nothing is ever evicted here, and no time of access is kept, so both are as wished.
+        // Nothing is evicted and access times are not tracked, so neither setting has an effect.
         b"NO-EVICT" | b"NO-TOUCH" if args.is(2, "ON") || args.is(2, "OFF") => answer(Reply::Ok),
         b"NO-EVICT" | b"NO-TOUCH" => Err(err("syntax error")),
         b"UNPAUSE" => answer(Reply::Ok),

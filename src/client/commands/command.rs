@@ -1,4 +1,4 @@
-//! COMMAND: the table itself, for programs.
+//! COMMAND: the command table in machine-readable form.
 
 use crate::base::glob::Glob;
 use crate::client::protocol::reply::{Response, value};
@@ -129,7 +129,7 @@ fn info_of(name: &[u8]) -> Option<Response> {
     Some(subcommand_info(spec, found))
 }
 
-/// Redis's ten: name, arity, flags, first key, last key, step, categories, tips, key specifications, subcommands.
+/// Redis's ten fields: name, arity, flags, first key, last key, step, categories, tips, key specs, subcommands.
 fn info(spec: &'static CommandSpec) -> Response {
     let words = |words: Vec<String>| Response::Set(words.into_iter().map(word).collect());
     let flags = spec.flags.iter().filter_map(|flag| match flag {
@@ -163,7 +163,7 @@ fn info(spec: &'static CommandSpec) -> Response {
     ])
 }
 
-/// The same for a subcommand. Its arity only says whether it takes arguments.
+/// Like [`info`], for a subcommand. Its arity only shows whether it takes arguments.
 fn subcommand_info(spec: &CommandSpec, sub: &Subcommand) -> Response {
     let Subcommand(name, syntax, _) = sub;
     let name = format!("{}|{}", spec.name, name).to_ascii_lowercase();

@@ -120,7 +120,7 @@ fn hello(args: &Args<'_>) -> Result<Action, Error> {
     })
 }
 
-/// A name that CLIENT INFO can show: no blanks, nothing that does not print.
+/// Parses a value for CLIENT INFO, which must be printable and contain no spaces.
 pub(super) fn client_text(args: &Args<'_>, at: usize, what: &str) -> Result<String, Error> {
     if !args.bytes(at).iter().all(u8::is_ascii_graphic) {
         return Err(err(format!(

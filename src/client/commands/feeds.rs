@@ -40,7 +40,7 @@ fn feed(args: &Args<'_>) -> Result<Action, Error> {
 
 fn prefix_at(args: &Args<'_>, at: usize) -> Result<Bytes, Error> {
     match args.bytes(at).len() {
-        // It stays as long as the feed, and is not to keep the request alive.
+        // The prefix lives as long as the feed, and a slice would keep the request's buffer alive.
         0..=KEY_MAX_BYTES => Ok(Bytes::copy_from_slice(args.bytes(at))),
         len => Err(err(format!(
             "a key can have at most {KEY_MAX_BYTES} bytes; the prefix has {len}"

@@ -180,7 +180,7 @@ fn id(args: &Args<'_>) -> Result<NodeId, Error> {
     }
 }
 
-/// Where others reach a node.
+/// Parses an address at which others can reach a node.
 fn address(args: &Args<'_>, at: usize) -> Result<String, Error> {
     let text = args.text(at);
     if !is_address(&text, 1) || is_unspecified(&text) {

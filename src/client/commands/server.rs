@@ -1,4 +1,4 @@
-//! Commands about the process: what operators and the tools written for Redis ask of a server.
+//! Commands about the process, for operators and for tools that were written for Redis.
 
 use super::administration::Administration;
 use crate::client::protocol::reply::Response;

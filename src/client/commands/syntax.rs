@@ -1,7 +1,7 @@
-//! The arguments of a command, as `COMMAND DOCS` tells them to programs, read from the syntax in its spec.
+//! Derives the argument descriptions of `COMMAND DOCS` from the syntax in a command's spec.
 //!
-//! A syntax is words between blanks. A word in capitals is written as it is; one in small letters stands for a value.
-//! `[…]` may be left out, `a|b` is one of them, and `…` repeats what stands before it in the same brackets.
+//! A syntax is a space-separated list of upper-case keywords and lower-case placeholders. `[…]` is optional, `a|b` is a
+//! choice, and `…` repeats the previous item in the same brackets.
 
 use std::iter::{Copied, Peekable};
 use std::slice;
@@ -15,11 +15,11 @@ struct Argument {
     /// `key`, `string`, `integer`, `pure-token`, `oneof` or `block`, as Redis names them.
     kind: &'static str,
     name: String,
-    /// The word in capitals before the value, or the word itself.
+    /// The keyword before the value, or the keyword itself.
     token: Option<String>,
     is_optional: bool,
     repeats: bool,
-    /// What it consists of.
+    /// The alternatives of a choice, or the items of a block.
     parts: Vec<Argument>,
 }
 
@@ -36,7 +36,7 @@ fn parse(syntax: &str) -> Vec<Argument> {
 
 type Words<'a> = Peekable<Copied<slice::Iter<'a, &'a str>>>;
 
-/// What stands before the next closing bracket, or the end.
+/// Parses arguments up to the next closing bracket or the end.
 fn sequence(words: &mut Words<'_>) -> Vec<Argument> {
     let mut all: Vec<Argument> = Vec::new();
     while let Some(word) = words.next() {
@@ -54,7 +54,7 @@ fn sequence(words: &mut Words<'_>) -> Vec<Argument> {
     all
 }
 
-/// One argument, or several of which one is to be chosen.
+/// Parses one argument, or a choice between several.
 fn choice(word: &str, words: &mut Words<'_>) -> Argument {
     let mut parts = vec![single(word, words)];
     while words.next_if_eq(&"|").is_some() {
@@ -78,7 +78,7 @@ fn compound(kind: &'static str, name: String, mut parts: Vec<Argument>) -> Argum
     }
 }
 
-/// What is in brackets, a word with its value, or a value.
+/// Parses an optional block, a keyword with its value, or a value.
 fn single(word: &str, words: &mut Words<'_>) -> Argument {
     if word == "[" {
         let parts = sequence(words);

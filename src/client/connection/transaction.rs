@@ -272,7 +272,7 @@ impl Transaction {
         self.is_unwatched = true;
     }
 
-    /// An action is rejected because a feed is on. What comes later may not rely on it.
+    /// Handles an action that is rejected because a feed is active, so that no later EXEC relies on it.
     pub(crate) fn on_rejected_for_feed(&mut self, action: &Action) {
         match action {
             // The client believes that its MULTI is over.

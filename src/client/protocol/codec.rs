@@ -27,14 +27,14 @@ use telnet::Decline;
 /// The largest argument table that is kept for the next request.
 const RECYCLED_ARGUMENTS_MAX: usize = 64;
 
-/// What a request may measure.
+/// The size limits of a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     /// Bytes of one line, or of one RESP request with its framing.
     pub(crate) request_max_bytes: usize,
-    /// Where that limit comes from, for people.
+    /// The source of that limit, for error messages.
     pub(crate) set_by: &'static str,
-    /// Words of one request.
+    /// The maximum number of arguments.
     pub(crate) words_max: usize,
 }
 

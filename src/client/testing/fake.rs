@@ -32,7 +32,7 @@ pub(crate) struct Fake {
 }
 
 impl Fake {
-    /// A node that answers each submission after `delay`, the requests of one in reverse order.
+    /// A node that replies to each submission after `delay`, and to its requests in reverse order.
     pub(crate) fn start(options: Options, delay: Duration) -> Fake {
         let (node, queue) = Node::channel(16);
         // Bounded by what one test sends.
@@ -51,7 +51,7 @@ impl Fake {
         self.connect_with(1 << 16)
     }
 
-    /// A new client over a pipe that holds so many bytes.
+    /// Connects a client over a pipe with this capacity in bytes.
     pub(crate) fn connect_with(&self, pipe_bytes: usize) -> DuplexStream {
         let (client, server) = duplex(pipe_bytes);
         let (service, shutdown) = (self.service.clone(), self.shutdown.clone());

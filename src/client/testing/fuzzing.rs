@@ -19,7 +19,7 @@ const LIMITS: Limits = Limits {
 
 const ENCODINGS: [Encoding; 3] = [Encoding::Line, Encoding::Resp2, Encoding::Resp3];
 
-/// Requests in both dialects, up to what they ask for and how they are refused.
+/// Decodes and parses requests in both protocols, including their errors.
 pub fn requests(data: &[u8]) {
     let (pieces, whole) = pieces(data);
     let all = decode_chunks(LIMITS, pieces);

@@ -19,8 +19,8 @@ pub fn lower(cx: &Context, write: &Write, level: FeatureLevel) -> Result<Option<
     })
 }
 
-/// Returns the order in a form that `leader` can read. A retry must start from the original, because the next
-/// leader may run a newer release.
+/// Returns the request in a form that `leader` can read. A retry must start from the original, because the next leader
+/// may run a newer release.
 pub fn readable_by(cx: &Context, leader: NodeId, request: &Bytes) -> Result<Bytes, Reply> {
     let level = peer_level(cx, leader);
     // If the release is unknown, risk an error from an old leader rather than hide the user from a new one.

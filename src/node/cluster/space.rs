@@ -15,7 +15,7 @@ const MEASURE_INTERVAL_MS: u64 = 1000;
 /// The time between two measurements on an idle node: another process may fill the disk.
 const IDLE_INTERVAL_MS: u64 = 30_000;
 
-/// What a node says whose data directory was removed.
+/// The problem to report if the data directory was removed.
 const GONE: &str = "the data directory of this node was removed, so it no longer acknowledges writes; if the \
      other nodes form a majority, restart it and readmit it with RAFT ADD; otherwise it may hold the last copy \
      of the keys, which you can still read after READ stale";

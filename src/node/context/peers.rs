@@ -1,4 +1,4 @@
-//! What the other members have said about themselves: their release in the handshake, and their latest [`Report`].
+//! The release that each other member named in its handshake, and its latest [`Report`].
 
 use std::collections::BTreeMap;
 

@@ -20,7 +20,7 @@ pub struct Hashes {
     comparison: Comparison,
 }
 
-/// What a comparison says of a node's own state.
+/// The result of a comparison for this node's own state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// It matches a majority, or a leader other than this node.

@@ -1,4 +1,5 @@
-//! Whose data a directory holds, and whether its log can be relied on: a small text file, replaced as a whole.
+//! The identity file: a small text file, replaced atomically, that records who owns a data directory and whether its
+//! log is reliable.
 //!
 //! ```text
 //! raftline data folder, format 3
@@ -54,8 +55,8 @@ pub fn is_in_use(dir: &Path) -> bool {
         .is_ok_and(|lock| lock.is_none())
 }
 
-/// Whether the log and the snapshots of a directory can be relied on. Any other than [`LogState::Whole`] says that the
-/// node is recovering: what it once acknowledged may be missing, or is wrong and is to be replaced.
+/// Whether a directory's log and snapshots are reliable. Any state but [`LogState::Whole`] means that the node is
+/// recovering: data that it acknowledged may be missing or wrong.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogState {
     /// They contain everything that the node acknowledged.
@@ -111,7 +112,7 @@ pub(crate) fn path(dir: &Path) -> PathBuf {
     dir.join(NAME)
 }
 
-/// Reads the identity and the format it says; `None` if there is none.
+/// Reads the identity and its format version; `None` if the file is missing.
 pub(crate) fn read<F: Fs>(fs: &F, dir: &Path) -> Result<Option<(Identity, u32)>, OpenError> {
     let path = path(dir);
     let file = match fs.open(&path) {

@@ -1,8 +1,7 @@
-//! The file system as storage sees it: a few operations, each with a real and a simulated meaning.
+//! The file system operations that storage uses.
 //!
-//! [`RealFs`] is the operating system's. [`SimFs`] is memory that forgets, under a seed, whatever was not
-//! synced, and fails where it is told to; in [`FrozenFs`] nothing changes. Names are paths; a directory is listed by
-//! the names in it.
+//! [`RealFs`] calls the operating system. [`SimFs`] is in memory, loses unsynced data according to a seed, and injects
+//! failures. [`FrozenFs`] ignores all changes.
 
 mod frozen;
 mod real;
@@ -94,15 +93,14 @@ pub trait File: Send {
     /// Any I/O error; any part may have been written then.
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Makes what was written durable, and as much of the file's description as is needed to read it.
+    /// Makes the written data durable, along with the metadata needed to read it.
     ///
     /// # Errors
-    /// Any I/O error. What was written may then be lost although it can still be read, and
-    /// a second call may succeed all the same: do not call again, end the process.
+    /// Any I/O error. The data may then be lost even if it is still readable and a second call succeeds. Do not retry:
+    /// exit the process.
     fn sync_data(&mut self) -> io::Result<()>;
 
-    /// As [`File::write_at`] and then [`File::sync_data`]; where the file already has these bytes' blocks there is
-    /// often a shorter way.
+    /// Like [`File::write_at`] followed by [`File::sync_data`], but often faster if the blocks are already allocated.
     ///
     /// # Errors
     /// As those two.
@@ -117,8 +115,8 @@ pub trait File: Send {
     /// Any I/O error.
     fn size_bytes(&self) -> io::Result<u64>;
 
-    /// Makes the next reads come from the disk instead of from memory, as far as that can be had: what a
-    /// failed sync left in memory is not what the disk holds. Only for files without unsynced writes.
+    /// Drops the file's page cache where possible, because after a failed sync it may differ from the disk. The file
+    /// must have no unsynced writes.
     ///
     /// # Errors
     /// Any I/O error.

@@ -21,8 +21,8 @@ pub struct RealFile {
     direct: Direct,
 }
 
-/// The same file, opened so that a write goes to the disk without a copy in memory and is durable when it returns:
-/// one call instead of two, and with several nodes on one disk a third less time.
+/// The same file opened for direct, synchronous writes. That takes one system call instead of two, and a third less
+/// time when several nodes share a disk.
 #[derive(Debug)]
 enum Direct {
     Untried,
@@ -160,7 +160,7 @@ fn is_unreadable(error: &io::Error) -> bool {
     error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
 }
 
-/// By its descriptor, for the file may have another name by now.
+/// Reopens the file by its descriptor, because it may have been renamed.
 fn open_direct(file: &fs::File) -> io::Result<Direct> {
     let flags = OFlags::DIRECT | OFlags::DSYNC;
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
@@ -180,7 +180,7 @@ pub(super) fn read_at(file: &fs::File, buf: &mut [u8], offset: u64) -> io::Resul
         }
         other => return other,
     }
-    // Page by page as they lie in the file, so that a bad one takes nothing of its neighbours with it.
+    // Retry page by page, so that a bad page does not make its neighbours unreadable.
     let (mut rest, mut at) = (buf, offset);
     while !rest.is_empty() {
         let before_next = PAGE_BYTES as u64 - at % PAGE_BYTES as u64;

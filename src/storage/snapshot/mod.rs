@@ -1,4 +1,4 @@
-//! Snapshot files: the state as of one entry, in one file that is there whole or not at all.
+//! Snapshot files, each of which holds the state after one entry and is written atomically.
 //!
 //! ```text
 //! file      | head | chunk | chunk | ... | end |
@@ -7,13 +7,12 @@
 //! end       | 0 u32 | chunks u64 | raw bytes u64 | crc32c u32 |
 //! ```
 //!
-//! Numbers are little-endian; the header is `SnapshotHeader` of `disk.proto`. A checksum covers all bytes of
-//! its part before it and starts from the checksum of the part before, the first from 0: parts cannot be
-//! left out, doubled or exchanged, and the last one says that all are there. What a chunk holds is not
-//! looked at here.
+//! Numbers are little-endian, and the header is `SnapshotHeader` of `disk.proto`. Each checksum covers its part and is
+//! seeded with the previous checksum, or with 0. This detects missing, duplicated and reordered parts, and the last
+//! checksum proves that the file is complete. The contents of a chunk are opaque here.
 //!
-//! A file is written under a temporary name, synced, renamed, and its directory synced. So a file that has a
-//! snapshot's name was whole once, and is corrupt if it is not.
+//! A file is written under a temporary name, synced and renamed, and then its directory is synced. An incomplete file
+//! with a snapshot's name is therefore corrupt.
 
 pub(super) mod history;
 
@@ -43,7 +42,7 @@ const HEADER_MAX_BYTES: usize = 1 << 20;
 /// The size of the write buffer.
 const WRITE_BYTES: usize = 256 * 1024;
 
-/// How much is written before the next sync: an append to the log waits behind no more than this.
+/// The bytes written between two syncs, which bounds how long a log append waits behind a snapshot.
 const SYNC_BYTES: u64 = 1024 * 1024;
 
 const HEAD_BYTES: usize = 16;
@@ -232,11 +231,11 @@ impl<F: Fs> SnapshotWriter<F> {
         Ok(())
     }
 
-    /// Makes the snapshot durable under its name. From here on a start will find it: [`Storage`] must be told,
-    /// by `adopt_snapshot` or `install_snapshot`. One that has this name already is replaced.
+    /// Makes the snapshot durable under its final name, replacing any existing file. Recovery finds it from then on.
+    /// Report it to [`Storage`] with `adopt_snapshot` or `install_snapshot`.
     ///
     /// # Errors
-    /// An I/O error. The snapshot may be there or not; it counts from the next start on if it is.
+    /// An I/O error. The snapshot may still exist, in which case the next start uses it.
     ///
     /// [`Storage`]: super::Storage
     pub fn commit(self) -> Result<Committed, DiskError> {
@@ -326,7 +325,7 @@ pub struct Committed {
     pub size_bytes: u64,
 }
 
-/// Reads a snapshot chunk by chunk. Goes on reading if the file is removed meanwhile.
+/// Reads a snapshot chunk by chunk, even if its file is removed meanwhile.
 pub struct SnapshotReader<F: Fs = RealFs> {
     file: F::File,
     path: PathBuf,
@@ -545,7 +544,7 @@ pub(super) fn path(dir: &Path, last: EntryId) -> PathBuf {
     dir.join(format!("{:020}-{:020}.snapshot", last.index.0, last.term.0))
 }
 
-/// Makes snapshots durable that were written without fsync, and has them read from the disk.
+/// Syncs snapshots that were written without fsync, and drops them from the page cache.
 pub(super) fn sync_all<F: Fs>(fs: &F, dir: &Path, names: &[String], fsync: bool) -> Result<(), DiskError> {
     for last in names.iter().filter_map(|name| parse(name)) {
         let path = path(dir, last);
@@ -623,7 +622,7 @@ pub(super) fn verify_all<F: Fs>(fs: &F, dir: &Path, names: &[String]) -> Result<
     Ok(damage)
 }
 
-/// No part is as long as that; `CHUNK_MAX_BYTES` and what a header holds keep it in 32 bits.
+/// Never saturates, because chunks and headers are far smaller than 4 GiB.
 fn to_u32(length: usize) -> u32 {
     u32::try_from(length).unwrap_or(u32::MAX)
 }

@@ -157,7 +157,7 @@ impl End {
         if prev.is_some_and(|prev| id.term < prev.term) {
             return Err(format!("entry {id} of an earlier term than the one before it"));
         }
-        // Term, vote and entries are one serial log: an entry's term is durable before the entry is
+        // Terms, votes and entries share one log, so an entry's term is durable before the entry.
         //.
         if id.term > self.hard_state.term {
             return Err(format!("entry {id} while the term is {}", self.hard_state.term));
@@ -394,8 +394,8 @@ fn not_covered(covered: Covered<'_>, gap: Damage) -> Damage {
     }
 }
 
-/// The header must continue what the segments before it said; `seals` is 1 where a seal is still to be
-/// written between the two.
+/// Checks that the header continues the previous segments. `seals` is 1 if the previous segment's seal is not written
+/// yet.
 fn check_header<F: File>(
     segment: &Segment<F>,
     header: &Header,
@@ -484,8 +484,7 @@ pub(crate) fn seal<F: File>(
     segment.append(&mut sectors, fsync)
 }
 
-/// Overwrites a torn batch, durably. Its sectors would otherwise be there beside those of the next batch,
-/// which gets the same number.
+/// Durably erases a torn batch. The next batch gets the same number, so their sectors could otherwise be confused.
 fn erase_torn_tail<F: File>(segment: &mut Segment<F>, until: u32, fsync: bool) -> Result<(), DiskError> {
     let zeroes = vec![0; WINDOW_SECTORS as usize * SECTOR_BYTES];
     let mut at = segment.next;

@@ -1,5 +1,5 @@
-//! One file of the log. Its length never changes once it is a segment, so that an append changes nothing but
-//! bytes that were written before: no block to allocate, no metadata to sync.
+//! One file of the log. Its length is fixed, so an append only overwrites bytes: it allocates no blocks and syncs no
+//! metadata.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -185,7 +185,7 @@ impl<F: Fs> SparePreparer<F> {
         }
     }
 
-    /// Makes one spare if one is missing, and says whether it did. Takes as long as a segment takes to write.
+    /// Creates a spare if one is missing, and returns whether it did. This writes a whole segment.
     ///
     /// # Errors
     /// See [`SparePreparer::run`].
@@ -270,8 +270,7 @@ fn make<F: Fs>(
     Ok(path)
 }
 
-/// In steps with a sync after each, so that the disk's queue never holds much of it while the log's next
-/// batch waits behind.
+/// Syncs after each step, so that the log's next batch never waits behind much data in the disk's queue.
 fn write_zeroes<F: Fs>(
     fs: &F,
     path: &Path,

@@ -1,4 +1,4 @@
-//! Writes that are sent again (traps 3.49 and 3.50).
+//! Retried writes under `ONCE` and `SEQ`.
 
 use super::*;
 
