@@ -1,8 +1,8 @@
-//! The calls of one connection that wait for an answer: request id → waiter, with deadlines.
+//! The pending calls of one connection, by request id and by deadline.
 //!
-//! A call is in the table from the moment it is queued until exactly one of these: its answer, its
-//! deadline, its cancellation, the end of the connection. `written` turns true just before its bytes are
-//! handed to the socket for the first time, so that "not written" is certain and "written" means "perhaps".
+//! A call stays in the table from when it is queued until its response, its deadline, its cancellation or the end of
+//! the connection. `written` is set just before its first write to the socket, so "not written" is certain and
+//! "written" means "possibly delivered".
 //!
 //! Memory: at most `max` calls.
 

@@ -1,9 +1,8 @@
-//! One socket after its handshake: a reader, a writer, the deadlines of its calls, and on the side that
-//! dialed a question after silence. All of them are one task, so that they end together.
+//! An established connection: a reader, a writer, the deadlines of its calls and, on the dialing side, pings. They run
+//! in one task, so they end together.
 //!
-//! [`Link`] is what others hold of a connection: its queues, and the means to close it. The requests of the
-//! side that dialed go one way and the answers to them the other; anything else is a fault of the
-//! other side and ends the connection.
+//! Other tasks hold a [`Link`], through which they queue frames and close the connection. Requests flow from the
+//! dialing side and responses flow back. Anything else is a protocol violation and closes the connection.
 //!
 //! Memory: the outbox's bounds, one write of about 256 KiB and one frame, the reader's buffer, and one frame that comes
 //! in pieces.
@@ -39,7 +38,7 @@ use crate::wire::checksum::Mismatch;
 use crate::wire::packet::{Packet, VERSION_3};
 use crate::wire::peer::{ClusterId, Frame};
 
-/// How long what the peer said before it closed may take to be read, once writing has failed.
+/// How long to keep reading the peer's last frames after a write has failed.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
 /// Who dialed.
@@ -120,7 +119,7 @@ impl Link {
         let outgoing = Outgoing::new(request_id, frame);
         let may_go = !is_long(&outgoing.packet, self.peer.version) && !self.close.is_cancelled();
         let room = outbox.shortcut().filter(|_| may_go);
-        // One that is too large takes the long way, on which somebody says so.
+        // An oversized frame goes through the queue, where the error is logged.
         if room.is_none_or(|room| self.encoder().encode(&outgoing, room).is_err()) {
             drop(outbox);
             return self.push(request_id, outgoing.packet);
@@ -222,7 +221,7 @@ pub(super) struct Connection {
     started: Instant,
     /// Milliseconds after `started` at which something came last.
     heard_ms: AtomicU64,
-    /// The reader waits for the driver, so silence is no news.
+    /// Set while the reader waits for the driver, so silence does not mean that the peer is down.
     held_up: AtomicBool,
     /// Bytes decoded since the last event. The next event may keep their buffer alive, so it counts for them.
     uncounted_bytes: AtomicUsize,
@@ -320,7 +319,7 @@ impl Connection {
         }
     }
 
-    /// A long write on a slow way is no silence: as long as the peer's kernel takes more of it, the peer is there.
+    /// Progress on a long write counts as a sign of life: the peer's kernel is accepting data.
     async fn write_whole(&self, stream: &mut (impl AsyncWrite + Unpin), mut rest: &[u8]) -> io::Result<()> {
         while !rest.is_empty() {
             let written = stream.write(rest).await?;
@@ -578,8 +577,8 @@ impl Connection {
         }
     }
 
-    /// After `ping_interval` without a byte asks whether the peer is there, and gives it `ping_timeout`.
-    /// While bytes come the timer is moved only when it fires, so a busy connection pays nothing.
+    /// Pings the peer after `ping_interval` without input, and waits `ping_timeout` for a response. The timer is reset
+    /// only when it fires, so a busy connection pays nothing.
     async fn ask_after_silence(&self) -> End {
         let options = &self.shared.options;
         loop {

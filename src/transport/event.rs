@@ -1,10 +1,9 @@
-//! What the transport tells the driver, and the one queue in which it does.
+//! The events that the transport sends to the driver, and their queue.
 //!
-//! Events keep their order: all that a connection brought comes before its end. What comes from outside
-//! needs room in the queue, counted in bytes; a reader waits for it, in turn with the other readers, so a
-//! full queue turns into back-pressure on each socket and a flooding peer gets no more than its turns.
-//! What is our own (the end of a call, the end of a connection) never waits: a connection reserves the room
-//! for the news of its end when it begins, and a call ends once.
+//! Events keep their order, so a connection's frames precede its end. Input from peers reserves queue capacity in
+//! bytes. Readers wait for it in turn, so a full queue applies backpressure to each socket and a flooding peer gets
+//! only its share. Local events never wait: a connection reserves the capacity for its last event when it starts, and
+//! each call ends once.
 //!
 //! Memory: `events_max_bytes`, and one small event for each call that has ended without a reply. An event counts
 //! with its decoded size, but for at most half of the queue: the queue holds one larger event at a time.
@@ -185,7 +184,7 @@ fn membership_bytes(membership: &Membership) -> usize {
     ROOTS_BYTES + ids * ID_BYTES + servers.sum::<usize>()
 }
 
-/// Room for an event; given back when the event is taken out of the queue.
+/// Reserved queue capacity, released when the event leaves the queue.
 pub(super) type Room = OwnedSemaphorePermit;
 
 /// The end of the queue that the connections have.
@@ -227,8 +226,8 @@ pub(super) fn queue(max_bytes: usize) -> (EventSender, EventReceiver) {
 }
 
 impl EventSender {
-    /// Waits for room for an event of this size; a larger one than half the queue waits for that half. All of it is
-    /// never free: each connection keeps room for the news of its end. `None`: nobody listens any more.
+    /// Reserves capacity for an event, but at most half of the queue: it is never entirely free, because each
+    /// connection holds a reservation. Returns `None` if the receiver was dropped.
     pub(super) async fn room(&self, size_bytes: usize) -> Option<Room> {
         let most = (self.max_bytes / 2).max(1);
         let permits = u32::try_from(size_bytes).unwrap_or(u32::MAX).min(most);

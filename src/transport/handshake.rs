@@ -1,12 +1,12 @@
-//! The first two frames of a connection: which version, which cluster, which node. What does not fit is
-//! refused with a reason that says what to do, because a human will read it.
+//! The first two frames of a connection, which agree on the version, the cluster and the nodes. A rejection includes
+//! the remedy, because an operator will read it.
 //!
 //! Nothing else is read or written before both sides have agreed, so no message of another cluster, or
 //! meant for another node, reaches the core. While one side does not know the cluster's
 //! id, the name decides alone, except on a restored node (`restored`). `members` decides which nodes and data
 //! directories are admitted.
 //!
-//! Missing: without TLS a node id is believed.
+//! Without TLS, a peer's node id is not authenticated.
 
 use std::io;
 use std::sync::Arc;

@@ -1,10 +1,10 @@
-//! Those who dial us: accept, shake hands, keep the newest connection of each node.
+//! Accepts inbound connections, performs their handshakes, and keeps the newest connection of each node.
 //!
 //! Anyone who can reach the port can open connections, so each kind has a bound (see `limits`). The oldest handshake
 //! makes way for a new one, so that slow callers cannot keep a member out. Each member has one connection. Some
 //! non-members are admitted too, because a joining node is dialed by a leader that it has never heard of.
 //!
-//! Missing: without TLS a stranger that knows the cluster's name can speak as any member.
+//! Without TLS, anyone who knows the cluster's name can impersonate any member.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub(super) async fn accept(shared: Arc<Shared>, listener: TcpListener) {
     }
 }
 
-/// A peer that has lost its connection without noticing dials once. From so many times in a row on it is two processes.
+/// A peer that has lost its connection redials once. This many replacements in a row indicate two processes.
 const RIVALS_MIN: u32 = 3;
 
 /// One connection, from its first byte to its last. `hurry` ends its handshake.
@@ -102,8 +102,8 @@ async fn greet(shared: &Shared, stream: TcpStream) -> Result<Option<Greeted>, Ha
     };
     let handshake = timeout(shared.options.handshake_timeout, handshake).await;
     let (stream, info, unread) = handshake.map_err(|_| HandshakeError::TimedOut)??;
-    // While this process stood still its peers have dialed again and again. What they gave up must not take the place
-    // of the connection that they have now, nor look like two processes that fight for one.
+    // Peers keep redialing while this process is paused. An attempt that they abandoned must neither replace their
+    // current connection nor look like a duplicate process.
     if has_hung_up(stream.socket()) {
         return Err(HandshakeError::GivenUp);
     }

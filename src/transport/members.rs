@@ -1,13 +1,13 @@
-//! Whom a node lets in: the members of its latest membership, each with the data folder that belongs to it.
+//! Decides which nodes are admitted: the members of the latest membership, each with its own incarnation.
 //!
-//! A server that comes back with an empty data folder has forgotten its votes and what it acknowledged: under its
-//! old id it could vote twice and let committed entries go (Diss. 3.8). A server that was removed would
-//! campaign for ever. Both are turned away, and told what to do, because a human reads it at night.
+//! A server that returns with an empty data directory has lost its votes and acknowledged entries. Under its old id it
+//! could vote twice and lose committed entries (Diss. 3.8). A removed server would campaign forever. Both are rejected
+//! with an error that gives the remedy.
 //!
-//! Only a node whose latest membership the other lacks may refuse it for that: a node that lags behind must never
-//! refuse one whose membership it has not heard of, or the cluster could not form or heal. So a node without any
-//! membership, which waits to be added, lets everybody in. And as with votes (Raft 5.4.1) the terms come first: what a
-//! former leader has appended and nobody else, however much it is, says nothing about those who go on without it.
+//! A node rejects a peer only if the peer lacks this node's latest membership. Otherwise a lagging node could reject
+//! members that it has not heard of, and the cluster could not form or heal. A node without a membership, which waits
+//! to be added, therefore admits all peers. As with votes (Raft 5.4.1), terms are compared first: entries that only a
+//! former leader has are no reason to reject the nodes that continued without it.
 
 use super::restored::Restored;
 use crate::raft::{Addresses, EntryId, Index, Membership, NodeId, Raft, Term};

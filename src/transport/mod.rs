@@ -1,26 +1,23 @@
-//! Long-lived connections between nodes: sending never waits, and one stream of events says what arrives.
+//! Long-lived connections between nodes. Sending never blocks, and all input arrives as one stream of events.
 //!
-//! Every node dials every other member and keeps that connection; a pair of nodes has two, one for each
-//! direction. A node's requests go out on the connection that it dialed, and the answers come back on it.
-//! What arrives on a connection that the peer dialed are the peer's requests, and our answers go back there.
-//! A peer that dials anew has lost its old connection, so the newer one replaces the older.
+//! Every node dials every other member, so each pair of nodes has two connections. A node sends its requests on the
+//! connection that it dialed, and the responses return on the same one. A peer that dials again has lost its old
+//! connection, so the new one replaces it.
 //!
-//! A connection begins with a handshake (`handshake`): version, cluster, node, and which node was meant.
-//! Then it carries requests of all kinds, each with an id that its answer repeats; answers come in any
-//! order. Messages of the core are sent and forgotten, because Raft sends again: [`Transport::send`] drops
-//! what has no place. Forwarded commands are calls ([`Transport::call`]): each ends in exactly one event,
-//! which tells "never sent" from "perhaps done". Small frames overtake large ones (`outbox`, `parts`). Silence is
-//! answered with a ping on the side that dialed, and with the kernel's keepalive on both (`connection`). A
-//! connection that ends is dialed again after a back-off (`peer`). Whoever dials us is believed only
-//! after the handshake, and bounded before and after (`inbound`).
+//! A connection starts with a `handshake` that checks the version, the cluster and both node ids. After that, each
+//! request has an id that its response repeats, and responses arrive in any order. [`Transport::send`] drops a Raft
+//! message if the queue is full, because Raft resends. Forwarded commands are calls ([`Transport::call`]): each ends in
+//! exactly one event, which distinguishes "never sent" from "possibly executed". Small frames overtake large ones
+//! (`outbox`, `parts`). The dialing side pings an idle peer, and both sides use TCP keepalive (`connection`). A lost
+//! connection is redialed after a backoff (`peer`). Inbound connections are trusted only after the handshake, and
+//! limited both before and after it (`inbound`).
 //!
-//! A peer that floods, stalls, lies about lengths or speaks another protocol costs its own connection: its
-//! frames wait for room in the driver's queue in turn with everybody else's (`event`), its lengths are
-//! checked before anything is kept for them (`codec`), and a frame that is not one ends the connection. So does
-//! a frame whose checksum does not match.
+//! A peer that floods, stalls or violates the protocol affects only its own connection. Its frames queue fairly with
+//! those of other peers (`event`), lengths are checked before memory is allocated (`codec`), and a malformed or corrupt
+//! frame closes the connection.
 //!
-//! In which order to read: `event`, `connection`, `outbox`, `shortcut`, `parts`, `calls`, `members`, `handshake`,
-//! `peer`, `inbound`.
+//! Reading order: `event`, `connection`, `outbox`, `shortcut`, `parts`, `calls`, `members`, `handshake`, `peer`,
+//! `inbound`.
 //!
 //! Memory: `events_max_bytes` for what the driver has not taken; for each connection two lanes of
 //! `queue_max_bytes` (replies: four times as much), `calls_max` calls, and buffers of about four frames of the
@@ -475,8 +472,8 @@ impl Shared {
         }
     }
 
-    /// Tells the driver why there is no connection with a member, unless it knows. Where there is one, somebody else
-    /// came with the member's number; or its process is gone, which is not known yet: then the next one comes again.
+    /// Tells the driver why there is no connection to a member, unless it already knows. Does nothing while there is
+    /// one: either another process used the member's id, or the member has restarted unnoticed and will dial again.
     async fn report_refusal(&self, peer: NodeId, refusal: Refusal) {
         let member = {
             let state = self.state();

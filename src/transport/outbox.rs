@@ -1,4 +1,4 @@
-//! What waits to be written on one connection, in two lanes, and the calls that wait for answers there.
+//! The two send queues (lanes) of one connection, and its pending calls.
 //!
 //! The urgent lane holds what is small and keeps the cluster together: votes, heartbeats, answers. The bulk
 //! lane holds entries, chunks of snapshots and forwarded commands, first in, first out. Each write takes
@@ -63,8 +63,8 @@ impl Lane {
 
     fn push(&mut self, outgoing: Outgoing) -> bool {
         let bytes = self.bytes + outgoing.packet.size_bytes();
-        // Nobody sends a reply again, and they are bounded by the calls of the peer, whose clients wait for them.
-        // And no small write may pass a large one that was refused, so the last one may be of any size.
+        // Replies are never resent, and the peer's pending calls bound them. A small write must not overtake a large
+        // one that was rejected, so the last write in the lane may have any size.
         let max_bytes = match outgoing.packet {
             Packet::Frame(Frame::ForwardResponse { .. }) => self.max_bytes.saturating_mul(REPLIES_TIMES),
             Packet::Frame(Frame::Forward { .. }) if self.bytes < self.max_bytes => usize::MAX,
@@ -86,7 +86,7 @@ impl Lane {
     }
 }
 
-/// So many times as long may the queue be for replies.
+/// The factor by which replies may exceed a lane's size limit.
 const REPLIES_TIMES: usize = 4;
 
 impl Outbox {

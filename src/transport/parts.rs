@@ -1,8 +1,8 @@
-//! Long frames in pieces, so that heartbeats and votes are not kept behind them: an entry may be of 64 MiB, and takes
-//! seconds on a slow way, in which its receiver would believe its leader dead.
+//! Fragments long frames, so that heartbeats and votes do not wait behind them. An entry of 64 MiB takes seconds on a
+//! slow link, during which the receiver would consider its leader dead.
 //!
-//! A frame that is cut is written piece by piece, each one a frame of its own (`Part`), and before each piece goes what
-//! is urgent. Nothing else comes between them, so the receiver has at most one such frame under way.
+//! Each fragment is a frame of its own (`Part`), and urgent frames are sent before each one. Nothing else is
+//! interleaved, so the receiver reassembles at most one frame at a time.
 
 use bytes::{Bytes, BytesMut};
 use tokio_util::codec::Encoder;
@@ -12,7 +12,7 @@ use super::outbox::GATHER_BYTES;
 use crate::wire::packet::Packet;
 use crate::wire::peer::{Frame, LENGTH_BYTES};
 
-/// So much of a frame is written at once.
+/// The size of a fragment.
 const PART_BYTES: usize = GATHER_BYTES;
 
 /// The version of the protocol that knows pieces.

@@ -1,8 +1,8 @@
-//! One member as we dial it: connect, shake hands, keep the connection, and after its end dial anew, with a
-//! back-off that grows up to a second and has jitter, so that a restarted node is not met by all the others
-//! at once. A member that dials us is there, so then the wait is cut short.
+//! Dials one member, performs the handshake, serves the connection, and redials when it ends. The backoff grows to one
+//! second and has jitter, so that the other nodes do not all dial a restarted node at once. An inbound connection from
+//! the member ends the wait early.
 //!
-//! The log says when a connection comes and goes and why there is none, but not each time in a loop.
+//! Connection changes and failures are logged at a limited rate.
 //!
 //! Memory: one connection at a time, and the last reason that was logged.
 
@@ -29,7 +29,7 @@ use crate::raft::NodeId;
 /// How long the same complaint about a member is not repeated.
 const SAY_AGAIN_AFTER: Duration = Duration::from_secs(60);
 
-/// So much longer than the longest back-off a refused node waits: until the member is told to take it, and dials it.
+/// After a rejection, a node waits this multiple of the maximum backoff. The member dials back once it admits the node.
 const REFUSED_PAUSES: u32 = 5;
 
 /// A member, as [`super::Transport`] and its dialer share it.

@@ -1,5 +1,5 @@
-//! The short way to a socket: a frame for which nothing waits is written by whoever sends it. The connection's task
-//! would have to be woken for it, and runs behind all the clients whose turn it is.
+//! The fast path to a socket: if nothing is queued, the sender writes its frame directly. Waking the connection's task
+//! would delay the frame behind all runnable client tasks.
 //!
 //! Memory: one frame, as far as the socket did not take it.
 
