@@ -19,7 +19,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::keyspace::key::Key;
-use super::keyspace::{COPY_BELOW_BYTES, Record};
+use super::keyspace::{Record, SHARE_FROM_BYTES};
 use super::{Code, Error, Store};
 use crate::base::tree::Tree;
 use pages::{Kind, Pages, Recorded};
@@ -39,6 +39,7 @@ const BATCH_BYTES: usize = 64 << 10;
 
 /// The capacity for changes that is retained between entries.
 const KEPT_CAPACITY: usize = 1024;
+const KEPT_VALUE_BYTES: usize = 64 << 10;
 
 /// The key changes of the current entry, in order.
 #[derive(Clone, Debug, Default)]
@@ -62,14 +63,14 @@ enum Change {
 
 impl Changes {
     pub(super) fn set(&mut self, key: Key, value: &Bytes) {
-        self.set_sharing(key, value, COPY_BELOW_BYTES);
+        self.set_sharing(key, value, SHARE_FROM_BYTES);
     }
 
     /// Records a change that keeps the value. Only a tiny value is copied, since a transaction can repeat this 100,000
     /// times.
     pub(super) fn keep(&mut self, key: Key, value: &Bytes) {
-        const SHARED_FROM_BYTES: usize = 256;
-        self.set_sharing(key, value, SHARED_FROM_BYTES);
+        const TINY_BYTES: usize = 256;
+        self.set_sharing(key, value, TINY_BYTES);
     }
 
     fn set_sharing(&mut self, key: Key, value: &Bytes, from_bytes: usize) {
@@ -104,7 +105,7 @@ impl Changes {
         self.list.clear();
         self.list.shrink_to(KEPT_CAPACITY);
         self.values.clear();
-        self.values.shrink_to(COPY_BELOW_BYTES);
+        self.values.shrink_to(KEPT_VALUE_BYTES);
     }
 }
 

@@ -96,7 +96,7 @@ impl History {
         // Readers share a large value instead of copying it. It must not keep the whole input alive.
         let shared;
         let kind = match kind {
-            Kind::Set(value) if value.len() >= super::COPY_BELOW_BYTES => {
+            Kind::Set(value) if value.len() >= super::SHARE_FROM_BYTES => {
                 shared = Bytes::copy_from_slice(value);
                 Kind::SetLarge(&shared)
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::base::rng::Rng;
-use crate::kv::{Command, Condition, Moment, SetAnswer, SetExpiry};
+use crate::kv::{Command, Condition, Moment, Query, Reply, SetAnswer, SetExpiry};
 
 fn bytes(text: impl Into<String>) -> Bytes {
     Bytes::from(text.into())
@@ -158,6 +158,28 @@ fn a_revision_that_is_larger_than_the_history_can_be_read_for_a_while() {
         "it has gone as a whole"
     );
     assert!(world.history.cursor(Some(0)).is_err());
+}
+
+#[test]
+fn a_long_value_is_shared_with_the_map_and_survives_its_overwrite() {
+    let mut world = World::new();
+    let mut cursor = world.history.cursor(None).unwrap();
+    let values = ["a", "b"].map(|letter| letter.repeat(SHARE_FROM_BYTES));
+    let commands = values.each_ref().map(|value| set("k", value, SetExpiry::Clear));
+    for command in &commands {
+        world.apply(0, command);
+    }
+    let events = world.read(&mut cursor, "");
+    let recorded: Vec<&Bytes> = events.iter().filter_map(Event::value).collect();
+    assert_eq!(recorded, values.iter().collect::<Vec<_>>());
+
+    let (Reply::Value(stored), Command::Set { value: logged, .. }) =
+        (world.store.query(&Query::Get(bytes("k")), 0), &commands[1])
+    else {
+        panic!("expected a value and a SET");
+    };
+    assert_eq!(stored.as_ptr(), recorded[1].as_ptr());
+    assert_ne!(stored.as_ptr(), logged.as_ptr(), "the entry must not be retained");
 }
 
 #[test]

@@ -26,7 +26,10 @@ use value::{Value, string_digest};
 
 /// A shorter value is copied out of its entry. A slice would keep a whole frame of entries alive, so small values could
 /// retain hundreds of times their size.
-pub(super) const COPY_BELOW_BYTES: usize = 64 << 10;
+const COPY_BELOW_BYTES: usize = 64 << 10;
+
+/// From this length, the map and the change history share a new value. Copying a shorter one is cheaper.
+pub(super) const SHARE_FROM_BYTES: usize = 4 << 10;
 
 /// A key's value and metadata.
 #[derive(Clone, Debug)]
@@ -153,8 +156,10 @@ impl Keyspace {
     /// Inserts or overwrites a key.
     pub(super) fn put(&mut self, key: &[u8], value: &Bytes, revision: u64, lifetime: Lifetime) {
         let key = Key::new(key);
-        self.changes.set(key.clone(), value);
-        self.place(key, value, compact, revision, lifetime);
+        let shared = (value.len() >= SHARE_FROM_BYTES).then(|| compact(value));
+        self.changes.set(key.clone(), shared.as_ref().unwrap_or(value));
+        let own = |value: &Bytes| shared.unwrap_or_else(|| compact(value));
+        self.place(key, value, own, revision, lifetime);
     }
 
     /// Inserts a key from a snapshot, without recording a change or retaining the chunk's buffer.
@@ -385,7 +390,7 @@ impl Keyspace {
 /// Reuses the old value's allocation if it is short, unshared and of the same length. That is common, and a new
 /// allocation would rarely be in the CPU cache.
 fn overwrite(old: Bytes, value: &Bytes) -> Option<Bytes> {
-    if old.len() != value.len() || value.len() >= COPY_BELOW_BYTES {
+    if old.len() != value.len() || value.len() >= SHARE_FROM_BYTES {
         return None;
     }
     let mut room = old.try_into_mut().ok()?;
