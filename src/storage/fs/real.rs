@@ -136,15 +136,10 @@ impl RealFile {
         let Direct::Open(file, buffer) = &mut self.direct else {
             return Ok(false);
         };
-        buffer.resize(bytes.len().max(buffer.len()) + MEMORY_ALIGN_BYTES, 0);
-        let start = buffer.as_ptr().align_offset(MEMORY_ALIGN_BYTES);
-        let Some(aligned) = buffer.get_mut(start..start.saturating_add(bytes.len())) else {
+        let Some(aligned) = page_aligned(bytes, buffer) else {
             return Ok(false);
         };
-        aligned.copy_from_slice(bytes);
-        let written = file.write_at(aligned, offset);
-        buffer.truncate(buffer.len() - MEMORY_ALIGN_BYTES);
-        match written {
+        match file.write_at(aligned, offset) {
             Ok(written) => Ok(written == bytes.len()),
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 self.direct = Direct::Unavailable;
@@ -153,6 +148,19 @@ impl RealFile {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Returns `bytes` at an address that suits direct I/O, as a copy in `buffer` if necessary. Large allocations usually
+/// need no copy.
+fn page_aligned<'a>(bytes: &'a [u8], buffer: &'a mut Vec<u8>) -> Option<&'a [u8]> {
+    if bytes.as_ptr().align_offset(MEMORY_ALIGN_BYTES) == 0 {
+        return Some(bytes);
+    }
+    buffer.resize(buffer.len().max(bytes.len() + MEMORY_ALIGN_BYTES), 0);
+    let start = buffer.as_ptr().align_offset(MEMORY_ALIGN_BYTES);
+    let copy = buffer.get_mut(start..start.saturating_add(bytes.len()))?;
+    copy.copy_from_slice(bytes);
+    Some(copy)
 }
 
 /// Whether the error reports lost data. Checksumming file systems report any flipped bit this way.
@@ -253,6 +261,20 @@ mod tests {
             let mut read = vec![0; twin.len()];
             file.read_at(&mut read, 0).unwrap();
             assert!(read == twin, "after {len} bytes at {offset}");
+        }
+    }
+
+    #[test]
+    fn only_unaligned_data_is_copied_for_a_direct_write() {
+        let memory: Vec<u8> = (0..=250).cycle().take(3 * MEMORY_ALIGN_BYTES).collect();
+        let start = memory.as_ptr().align_offset(MEMORY_ALIGN_BYTES);
+        let mut buffer = Vec::new();
+        for (shift, length) in [(0, 4096), (1, 512), (512, 4096), (1, 1024)] {
+            let bytes = &memory[start + shift..][..length];
+            let aligned = page_aligned(bytes, &mut buffer).unwrap();
+            assert_eq!(aligned, bytes);
+            assert_eq!(aligned.as_ptr().align_offset(MEMORY_ALIGN_BYTES), 0);
+            assert_eq!(aligned.as_ptr() == bytes.as_ptr(), shift == 0);
         }
     }
 

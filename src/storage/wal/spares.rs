@@ -280,16 +280,18 @@ fn write_zeroes<F: Fs>(
     pool: &Pool,
 ) -> Result<(), DiskError> {
     let mut file = fs.create(path).map_err(DiskError::with("create", path))?;
-    let (mut zeroes, mut at) = (Vec::new(), 0);
+    // One zeroed allocation is cheaper than a growing one, whose pages would all be written.
+    let zeroes = vec![0; STEP_MAX_BYTES.min(size_bytes) as usize];
+    let mut at = 0;
     while at < size_bytes {
-        let step = next_step(at).min(size_bytes - at);
+        let step = next_step(at).min(size_bytes - at) as usize;
+        let step = zeroes.get(..step).unwrap_or(&zeroes);
         if pool.is_closed() {
             let closed = io::Error::other("the storage was closed");
             return Err(DiskError::with("finish", path)(closed));
         }
-        zeroes.resize(step as usize, 0);
-        write(&mut file, &zeroes, at, fsync).map_err(DiskError::with("write", path))?;
-        at += step;
+        write(&mut file, step, at, fsync).map_err(DiskError::with("write", path))?;
+        at += step.len() as u64;
     }
     Ok(())
 }
