@@ -85,12 +85,13 @@ fn worlds_of_seven_nodes() {
 }
 
 /// Worlds, by seed and nodes, that have found something; they need not find it any more since worlds have changed.
-const KEPT: [(u64, u64); 36] = [
+const KEPT: [(u64, u64); 37] = [
     (351, 3),
     (455, 3),
     (469, 3),
     (712, 3),
     (714, 3),
+    (742, 5),
     (1146, 3),
     (5195, 3),
     (5382, 3),

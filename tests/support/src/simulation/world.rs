@@ -1340,6 +1340,7 @@ impl World {
         while self.clients.list.iter().any(|client| client.waiting.is_some()) || self.operator.waits() {
             self.run_until(self.now + 50 * MS);
         }
+        self.await_jobs_of_non_members();
         self.agree();
         let members = self.members();
         self.readers.check(&mut self.nodes, &members);

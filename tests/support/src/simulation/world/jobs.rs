@@ -48,8 +48,13 @@ const REQUESTS_MAX: usize = 600;
 pub(super) struct Jobs {
     rng: Rng,
     queue: &'static Queue,
-    /// Whether each request is a push, and where its reply arrives.
-    requests: Vec<(bool, UnboundedReceiver<Answer>)>,
+    requests: Vec<Request>,
+}
+
+struct Request {
+    node: u64,
+    is_push: bool,
+    inbox: UnboundedReceiver<Answer>,
 }
 
 impl Jobs {
@@ -88,7 +93,7 @@ impl World {
         let next = self.lull_until.max(self.now + rng.below(60 * MS));
         if self.nodes[&node].process.is_some() {
             let (answers, inbox) = mpsc::unbounded_channel();
-            requests.push((is_push, inbox));
+            requests.push(Request { node, is_push, inbox });
             let requests = vec![(0, parse(&command, number).blocking(number as u64))];
             let (boot, submission) = (
                 self.nodes[&node].boot,
@@ -110,13 +115,25 @@ impl World {
         self.at(next, Event::Job);
     }
 
+    /// Lets the requests on removed nodes time out. The cluster settles without waiting for those nodes.
+    pub(super) fn await_jobs_of_non_members(&mut self) {
+        let (members, end) = (self.members(), self.now + 2 * self.setup.request_timeout_ms * MS);
+        let is_pending = |request: &Request| {
+            !members.contains(&request.node) && request.inbox.is_empty() && !request.inbox.is_closed()
+        };
+        while self.now < end && self.jobs.requests.iter().any(is_pending) {
+            self.run_until(self.now + 50 * MS);
+        }
+    }
+
     /// Runs when the cluster has settled, and returns the number of jobs that consumers received.
     pub(super) fn check_jobs(&mut self) -> usize {
         let (queue, requests) = (self.jobs.queue, std::mem::take(&mut self.jobs.requests));
         let left = self.read_jobs(queue.contents, 0);
         let (mut found, mut unknown_pops, mut received) = (left.clone(), 0, 0);
         let (mut acknowledged, mut uncertain) = (BTreeSet::new(), BTreeSet::new());
-        for (number, (is_push, mut inbox)) in requests.into_iter().enumerate() {
+        for (number, request) in requests.into_iter().enumerate() {
+            let (is_push, mut inbox) = (request.is_push, request.inbox);
             let reply = match inbox.try_recv().map(|answer| answer.outcome) {
                 Ok(Outcome::Reply(Reply::Error(error))) if error.code == Code::UnknownResult => None,
                 Ok(Outcome::Reply(reply)) => Some(reply),
