@@ -12,6 +12,7 @@ pub(super) mod settings;
 pub(super) mod slowlog;
 pub(super) mod stats;
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -128,3 +129,7 @@ impl Service {
         lock(&self.slowlog)
     }
 }
+
+// Both are part of the released API. Tokio's channels lack them, but stay consistent after a panic.
+impl UnwindSafe for Service {}
+impl RefUnwindSafe for Service {}
