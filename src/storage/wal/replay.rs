@@ -158,7 +158,6 @@ impl End {
             return Err(format!("entry {id} of an earlier term than the one before it"));
         }
         // Terms, votes and entries share one log, so an entry's term is durable before the entry.
-        //.
         if id.term > self.hard_state.term {
             return Err(format!("entry {id} while the term is {}", self.hard_state.term));
         }
