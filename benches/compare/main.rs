@@ -4,6 +4,7 @@
 //! cargo bench --bench compare                                       # strings, scripts and collections
 //! cargo bench --bench compare -- strings --only 16KiB --rounds 7    # some of the loads
 //! cargo bench --bench compare -- --rtt 0,2,20 --plot network.svg    # a delay between the nodes
+//! cargo bench --bench compare -- --baseline old/raftline            # another build of raftline
 //! ```
 //!
 //! The servers are three raftline nodes, one `redis-server` with `appendfsync always`, three `etcd` nodes, and a
@@ -49,6 +50,9 @@ struct Arguments {
     /// Instead of the suites, compare with etcd at these round-trip times between nodes
     #[arg(long, value_name = "MS", value_delimiter = ',')]
     rtt: Vec<u64>,
+    /// Instead of the suites, compare the string loads with this raftline binary
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["rtt", "plot"])]
+    baseline: Option<PathBuf>,
     /// How often each load is run on each server
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
@@ -160,9 +164,15 @@ fn main() {
     if !arguments.rtt.is_empty() {
         return network::run(&arguments);
     }
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    if let Some(program) = &arguments.baseline {
+        let subjects = [raftline::start(Duration::ZERO), raftline::start_baseline(program)];
+        return strings(&arguments, &subjects, directory);
+    }
     for suite in &arguments.suites {
         match suite {
-            Suite::Strings => strings(&arguments),
+            Suite::Strings => strings(&arguments, &start_all(directory), directory),
             _ if which("redis-server").is_none() => {
                 println!("{suite:?} skipped: redis-server is not on the PATH")
             }
@@ -172,11 +182,10 @@ fn main() {
     }
 }
 
-fn strings(arguments: &Arguments) {
-    let folder = tempfile::tempdir().unwrap();
+fn start_all(directory: &Path) -> Vec<Subject> {
     let others = [
-        ("redis-server", redis::start(folder.path())),
-        ("etcd", etcd::start(folder.path(), Duration::ZERO)),
+        ("redis-server", redis::start(directory)),
+        ("etcd", etcd::start(directory, Duration::ZERO)),
     ];
     let mut subjects = vec![raftline::start(Duration::ZERO)];
     for (program, subject) in others {
@@ -185,8 +194,12 @@ fn strings(arguments: &Arguments) {
             None => println!("{program} is not on the PATH, so it is left out"),
         }
     }
-    subjects.push(floor::start(folder.path()));
-    print_header(&subjects);
+    subjects.push(floor::start(directory));
+    subjects
+}
+
+fn strings(arguments: &Arguments, subjects: &[Subject], directory: &Path) {
+    print_header(subjects);
     let mut client_percent = vec![0.0; subjects.len()];
     let mut rates = vec![];
     let loads: Vec<Load> = LOADS
@@ -194,7 +207,7 @@ fn strings(arguments: &Arguments) {
         .filter(|load| load.name().contains(&arguments.only))
         .collect();
     for &load in &loads {
-        let rounds = Round::run_all(arguments, &subjects, load, folder.path());
+        let rounds = Round::run_all(arguments, subjects, load, directory);
         print_row(load, &rounds);
         rates.push(medians(&rounds, |run| run.rate));
         for round in &rounds {
@@ -247,20 +260,20 @@ struct Round {
 }
 
 impl Round {
-    fn run_all(arguments: &Arguments, subjects: &[Subject], load: Load, folder: &Path) -> Vec<Round> {
+    fn run_all(arguments: &Arguments, subjects: &[Subject], load: Load, directory: &Path) -> Vec<Round> {
         let duration = Duration::from_secs(arguments.seconds);
         (0..arguments.rounds)
-            .map(|_| Round::run(subjects, load, duration, folder))
+            .map(|_| Round::run(subjects, load, duration, directory))
             .collect()
     }
 
-    fn run(subjects: &[Subject], load: Load, duration: Duration, folder: &Path) -> Round {
+    fn run(subjects: &[Subject], load: Load, duration: Duration, directory: &Path) -> Round {
         Round {
             runs: subjects
                 .iter()
                 .map(|subject| (subject.run)(load, duration))
                 .collect(),
-            sync_us: sync_us(folder),
+            sync_us: sync_us(directory),
         }
     }
 }
@@ -302,9 +315,9 @@ fn first_word(name: &str) -> &str {
 }
 
 /// The median time of a synced 4 KiB write on the servers' disk.
-fn sync_us(folder: &Path) -> f64 {
+fn sync_us(directory: &Path) -> f64 {
     const WRITES: u64 = 500;
-    let file = File::create(folder.join("sync")).unwrap();
+    let file = File::create(directory.join("sync")).unwrap();
     let page = [7; 4096];
     (0..WRITES).for_each(|n| file.write_all_at(&page, n * 4096).unwrap());
     file.sync_all().unwrap();

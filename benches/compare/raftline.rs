@@ -1,26 +1,38 @@
 //! Three raftline nodes with default settings.
 
+use std::path::Path;
 use std::time::Duration;
 
-use support::cluster::Cluster;
+use support::cluster::{Builder, Cluster};
 
 use crate::{Subject, resp};
 
+fn builder() -> Builder {
+    Cluster::builder(3).set("storage", "segment_size = \"64MiB\"")
+}
+
 /// Starts the nodes. Unless `rtt` is zero, they reach each other through a relay with that round-trip time.
 pub fn cluster(rtt: Duration) -> Cluster {
-    let builder = Cluster::builder(3).set("storage", "segment_size = \"64MiB\"");
     if rtt.is_zero() {
-        return builder.start();
+        return builder().start();
     }
-    let cluster = builder.proxied().start();
+    let cluster = builder().proxied().start();
     cluster.proxy().set_round_trip(rtt);
     cluster
 }
 
 pub fn start(rtt: Duration) -> Subject {
-    let cluster = cluster(rtt);
+    subject("raftline, 3 nodes", cluster(rtt))
+}
+
+/// Starts the nodes from another build of raftline.
+pub fn start_baseline(program: &Path) -> Subject {
+    subject("baseline, 3 nodes", builder().program(program).start())
+}
+
+fn subject(name: &'static str, cluster: Cluster) -> Subject {
     Subject {
-        name: "raftline, 3 nodes",
+        name,
         run: Box::new(move |load, duration| {
             let id = if load.at_follower {
                 cluster.follower()
