@@ -12,8 +12,7 @@ use bytes::Bytes;
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
 
-use super::link::{Link, Words};
-use super::resp::{Head, Reply};
+use super::remote::{Head, Link, Reply, Words};
 use super::{Failure, NodeArguments, progress, retention, runtime, say};
 use crate::net::TlsClient;
 use crate::raft::Index;

@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use crate::base::fuzzing::pieces;
 use crate::client::fuzzing::answers;
 
-use super::resp::{Decoder, Reply};
+use super::remote::{Decoder, Reply};
 
 /// Any bytes, in pieces, as replies; and every reply of a node, which must be read whole.
 pub fn replies(data: &[u8]) {

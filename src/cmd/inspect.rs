@@ -11,7 +11,7 @@ use clap::Args;
 use indicatif::HumanCount;
 use serde::Serialize;
 
-use super::folder::{backup_at, state_after};
+use super::offline::{backup_at, state_after};
 use super::{Failure, of_backup, tell};
 use crate::kv::Store;
 use crate::node::read_snapshot;

@@ -7,18 +7,16 @@ pub mod chart;
 mod check_config;
 mod cli;
 mod dev;
-mod folder;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod generate;
 mod hash_password;
 mod init;
 mod inspect;
-mod link;
 mod lock;
+mod offline;
 mod progress;
-mod replies;
-mod resp;
+mod remote;
 mod restore;
 mod retention;
 mod serve;
@@ -42,7 +40,7 @@ use crate::base::units::{DURATION_SYNTAX, parse_duration};
 use crate::net::TlsClient;
 use crate::node::SnapshotError;
 use crate::storage::OpenError;
-use link::Words;
+use remote::Words;
 
 /// A Raft-replicated key-value store you can talk to with netcat.
 #[derive(Debug, Parser)]

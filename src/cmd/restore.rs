@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use indicatif::HumanCount;
 
-use super::folder::state_of;
+use super::offline::state_of;
 use super::{Failure, of_backup, progress, tell};
 use crate::node::write_snapshot;
 use crate::raft::Index;

@@ -8,7 +8,7 @@ use clap::Args;
 use indicatif::HumanBytes;
 use serde::Serialize;
 
-use super::link::{Link, Words, request};
+use super::remote::{Link, Words, request};
 use super::{Failure, NodeArguments, positive_duration, runtime, tell};
 use crate::net::TlsClient;
 use crate::node::{ClusterHealth, ClusterMember, ClusterView, LinkState};

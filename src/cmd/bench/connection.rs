@@ -8,11 +8,10 @@ use anyhow::{Context, anyhow, bail};
 use bytes::{Bytes, BytesMut};
 
 use super::Greeting;
-use super::answers::{self, Answer};
 use super::record::Outcome;
 use super::requests::Requests;
 use super::socket::{Server, Socket};
-use crate::cmd::resp::{Decoder, Reply, encode_request};
+use crate::cmd::remote::{Answer, Decoder, Reply, encode_request, next};
 
 /// How much is read at once.
 const READ_BYTES: usize = 64 << 10;
@@ -119,8 +118,7 @@ impl Connection {
             Err(error) => return Err(error.into()),
         }
         let (now, mut taken) = (Instant::now(), 0);
-        while let Some((answer, bytes)) = answers::next(self.input.get(taken..self.held).unwrap_or_default())?
-        {
+        while let Some((answer, bytes)) = next(self.input.get(taken..self.held).unwrap_or_default())? {
             taken += bytes;
             if self.unasked > 0 {
                 self.unasked -= 1;

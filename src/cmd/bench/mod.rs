@@ -10,7 +10,6 @@
 //!
 //! Missing: other commands than SET, GET, INCR and PING; keys that are not chosen uniformly.
 
-mod answers;
 mod connection;
 mod load;
 mod plot;
@@ -30,8 +29,7 @@ use bytes::BytesMut;
 use clap::{Args, ValueEnum};
 use serde::Deserialize;
 
-use super::link::Words;
-use super::resp::encode_request;
+use super::remote::{Words, encode_request};
 use super::{Failure, NodeArguments, runtime, tell};
 use crate::base::units::{DURATION_SYNTAX, SIZE_SYNTAX, parse_duration, parse_size};
 use crate::kv::VALUE_MAX_BYTES;

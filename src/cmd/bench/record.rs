@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-use super::answers::Answer;
 use super::stages::StageTimes;
+use crate::cmd::remote::Answer;
 
 /// Latencies are kept from 1 µs to this, with three digits.
 const LATENCY_MAX: Duration = Duration::from_secs(3600);

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use clap::ValueEnum;
 
 use crate::base::rng::Rng;
-use crate::cmd::resp::encode_request;
+use crate::cmd::remote::encode_request;
 
 /// What requests that are no reads do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use crate::cmd::resp::Reply;
+use crate::cmd::remote::Reply;
 
 /// The pause after the first round in vain; it doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(50);

@@ -14,8 +14,7 @@ use super::attempts::{Attempts, Next, Outcome, Safety};
 use super::commands::{Commands, Plan};
 use super::feed::is_feed;
 use super::session::{Session, name};
-use crate::cmd::link::{Link, Words};
-use crate::cmd::resp::Reply;
+use crate::cmd::remote::{Link, Reply, Words};
 use crate::net::TlsClient;
 
 /// How long one node may take to accept a connection and to greet.

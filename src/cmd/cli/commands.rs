@@ -6,8 +6,7 @@ use bytes::Bytes;
 
 use super::attempts::Safety;
 use super::session::{Session, name};
-use crate::cmd::link::Words;
-use crate::cmd::resp::Reply;
+use crate::cmd::remote::{Reply, Words};
 
 /// What a command does to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

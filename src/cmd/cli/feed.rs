@@ -15,8 +15,7 @@ use tokio::time::sleep;
 use super::caller::{Caller, Unreachable};
 use super::print::{Event, Style};
 use super::session::name;
-use crate::cmd::link::Words;
-use crate::cmd::resp::Reply;
+use crate::cmd::remote::{Reply, Words};
 
 /// How long a feed may be silent. An idle one gets marks far more often, so such a node is gone.
 const SILENCE: Duration = Duration::from_secs(30);

@@ -5,7 +5,7 @@ use std::io::{self, BufRead, Read};
 use bytes::Bytes;
 
 use crate::client::line::{self, BYTE_ORDER_MARK};
-use crate::cmd::link::Words;
+use crate::cmd::remote::Words;
 
 /// The maximum number of arguments on a line.
 const WORDS_MAX: usize = 1 << 20;

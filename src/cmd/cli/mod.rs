@@ -30,8 +30,7 @@ use bytes::Bytes;
 use clap::Args;
 use tokio::runtime::Runtime;
 
-use super::link::Words;
-use super::resp::{REPLY_MAX_BYTES, Reply};
+use super::remote::{REPLY_MAX_BYTES, Reply, Words};
 use super::{Failure, NodeArguments, positive_duration, runtime};
 pub(super) use caller::Caller;
 use caller::Unreachable;

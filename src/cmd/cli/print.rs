@@ -10,7 +10,7 @@ use std::io::{self, Write};
 
 use super::session::name;
 use crate::base::escape;
-use crate::cmd::resp::Reply;
+use crate::cmd::remote::Reply;
 use bytes::Bytes;
 
 /// How replies are printed.

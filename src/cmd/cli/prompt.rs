@@ -18,7 +18,7 @@ use rustyline::{CompletionType, Config, Context, Editor, Helper};
 use super::session::name;
 use super::syntax::Syntax;
 use super::{Done, Shell, Stop, execute, feed, history, input};
-use crate::cmd::resp::Reply;
+use crate::cmd::remote::Reply;
 use crate::cmd::{Failure, say};
 
 /// How many lines the history keeps.

@@ -6,7 +6,7 @@ use anyhow::anyhow;
 
 use super::{Done, INPUT_MAX_BYTES, Shell, Stop, execute, input};
 use crate::cmd::Failure;
-use crate::cmd::resp::Reply;
+use crate::cmd::remote::Reply;
 
 /// Runs the script to its end. An error reply does not stop it, but makes it fail.
 pub(super) fn run(mut shell: Shell, mut source: impl BufRead) -> Result<(), Failure> {

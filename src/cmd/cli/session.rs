@@ -12,8 +12,7 @@
 use bytes::Bytes;
 
 use super::input::intended_command;
-use crate::cmd::link::Words;
-use crate::cmd::resp::Reply;
+use crate::cmd::remote::{Reply, Words};
 
 /// Something that lives as long as the connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

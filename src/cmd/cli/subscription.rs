@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::caller::Caller;
 use super::feed::{Ended, reader_is_gone};
 use super::print::Style;
-use crate::cmd::resp::Reply;
+use crate::cmd::remote::Reply;
 
 /// Prints confirmations and messages until no node accepts the subscription.
 pub(super) async fn run(caller: &mut Caller, words: &[Bytes], style: Style, out: &mut impl Write) -> Ended {

@@ -6,7 +6,7 @@
 
 mod console;
 mod control;
-mod folder;
+mod directory;
 mod nodes;
 mod watch;
 
@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 
 use super::{Failure, runtime, say};
 use console::Call;
-use folder::Folder;
+use directory::Folder;
 use nodes::{Nodes, Plan};
 
 /// Arguments of `raftline dev`.

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 
 use super::control::{Action, Control};
-use super::folder::Folder;
+use super::directory::Folder;
 use crate::cmd::say;
 use crate::node::Faults;
 use crate::storage::is_in_use;

@@ -10,8 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::base::escape::excerpt;
 use crate::cmd::cli::Caller;
-use crate::cmd::link::request;
-use crate::cmd::resp::Reply;
+use crate::cmd::remote::{Reply, request};
 use crate::cmd::warn;
 
 // Fractions of the TTL, counted from when the last successful renewal was *sent*. The last tenth is a margin for

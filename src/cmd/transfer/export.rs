@@ -16,7 +16,7 @@ use super::record::Record;
 use super::scan::scan;
 use super::server::Cluster;
 use super::tally::{Tally, keys};
-use crate::cmd::link::request;
+use crate::cmd::remote::request;
 use crate::cmd::{Failure, NodeArguments, progress, tell, warn};
 
 /// Arguments of `raftline export`.

@@ -11,8 +11,7 @@ use bytes::Bytes;
 use super::record::{Record, quoted, unix_ms, weight};
 use super::server::{Cluster, Server};
 use super::tally::Tally;
-use crate::cmd::link::{Words, request};
-use crate::cmd::resp::Reply;
+use crate::cmd::remote::{Reply, Words, request};
 use crate::kv::{KEY_MAX_BYTES, ValueType};
 
 /// Small enough not to delay other clients' writes noticeably.

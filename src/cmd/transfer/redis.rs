@@ -10,8 +10,7 @@ use tokio::runtime::Runtime;
 use super::server::{REQUEST_LIMIT, Server};
 use crate::base::address::is_address;
 use crate::base::escape::hex_digit;
-use crate::cmd::link::{Link, Words, request};
-use crate::cmd::resp::Reply;
+use crate::cmd::remote::{Link, Reply, Words, request};
 use crate::cmd::warn;
 use crate::net::TlsClient;
 

@@ -9,8 +9,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::record::{Record, quoted, unix_ms};
 use super::server::Server;
 use super::tally::Tally;
-use crate::cmd::link::{Words, request};
-use crate::cmd::resp::Reply;
+use crate::cmd::remote::{Reply, Words, request};
 use crate::kv::ValueType;
 
 const BATCH_KEYS: usize = 64;

@@ -9,8 +9,7 @@ use tokio::runtime::Runtime;
 
 use super::record::quoted;
 use crate::cmd::cli::Caller;
-use crate::cmd::link::{Words, request};
-use crate::cmd::resp::Reply;
+use crate::cmd::remote::{Reply, Words, request};
 use crate::cmd::{Failure, NodeArguments, runtime};
 
 /// The time limit for one request, including retries.

@@ -4,8 +4,7 @@ use bytes::Bytes;
 
 use super::{Caller, Unreachable};
 use crate::cmd::cli::commands::Plan;
-use crate::cmd::link::{Words, request};
-use crate::cmd::resp::Reply;
+use crate::cmd::remote::{Reply, Words, request};
 
 impl Caller {
     /// Runs `commands` as one transaction, and retries it on any node. Unless they are idempotent, `exec` must wrap

@@ -7,48 +7,48 @@ use super::resp::Reply;
 
 impl Reply {
     /// Whether this is an error that a later attempt may not get.
-    pub(super) fn is_temporary(&self) -> bool {
+    pub(in crate::cmd) fn is_temporary(&self) -> bool {
         matches!(
             self.code(),
             Some(b"CLUSTERDOWN" | b"TRYAGAIN" | b"LOADING" | b"BUSY" | b"READONLY" | b"UNKNOWNRESULT")
         )
     }
 
-    pub(super) fn into_result(self) -> Result<Reply> {
+    pub(in crate::cmd) fn into_result(self) -> Result<Reply> {
         match self {
             Reply::Error(text) => bail!("{}", String::from_utf8_lossy(&text)),
             reply => Ok(reply),
         }
     }
 
-    pub(super) fn into_bytes(self) -> Result<Bytes> {
+    pub(in crate::cmd) fn into_bytes(self) -> Result<Bytes> {
         match self.into_result()? {
             Reply::Text(bytes) | Reply::Value(bytes) | Reply::Number(bytes) => Ok(bytes),
             _ => bail!("the reply is not a string"),
         }
     }
 
-    pub(super) fn into_integer(self) -> Result<i64> {
+    pub(in crate::cmd) fn into_integer(self) -> Result<i64> {
         match self.into_result()? {
             Reply::Integer(number) => Ok(number),
             _ => bail!("the reply is not an integer"),
         }
     }
 
-    pub(super) fn into_list(self) -> Result<Vec<Reply>> {
+    pub(in crate::cmd) fn into_list(self) -> Result<Vec<Reply>> {
         match self.into_result()? {
             Reply::List(items) | Reply::Set(items) | Reply::Map(items) => Ok(items),
             _ => bail!("the reply is not an array"),
         }
     }
 
-    pub(super) fn into_array<const N: usize>(self) -> Result<[Reply; N]> {
+    pub(in crate::cmd) fn into_array<const N: usize>(self) -> Result<[Reply; N]> {
         self.into_list()?
             .try_into()
             .map_err(|_| anyhow!("the reply does not have {N} elements"))
     }
 
-    pub(super) fn into_strings(self) -> Result<Vec<Bytes>> {
+    pub(in crate::cmd) fn into_strings(self) -> Result<Vec<Bytes>> {
         self.into_list()?.into_iter().map(Reply::into_bytes).collect()
     }
 }

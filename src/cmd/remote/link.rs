@@ -15,13 +15,13 @@ use super::resp::{BadReply, Decoder, Head, Reply, encode_request};
 use crate::net::{SocketOptions, Stream, TlsClient};
 
 /// The words of a request.
-pub(super) type Words = Vec<Bytes>;
+pub(in crate::cmd) type Words = Vec<Bytes>;
 
 /// Builds a request from values that convert to `Bytes`.
 macro_rules! request {
     ($($word:expr),+ $(,)?) => { Vec::from([$(bytes::Bytes::from($word)),+]) };
 }
-pub(super) use request;
+pub(in crate::cmd) use request;
 
 /// The number of requests that a node accepts while the client reads no replies.
 const PIPELINE_DEPTH: usize = 256;
@@ -35,7 +35,7 @@ const READ_BYTES: usize = 64 << 10;
 
 /// A connection.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(in crate::cmd) struct Link {
     stream: Stream,
     input: BytesMut,
     decoder: Decoder,
@@ -46,7 +46,7 @@ impl Link {
     ///
     /// # Errors
     /// What the system says; `TimedOut` after `patience`.
-    pub(super) async fn connect(
+    pub(in crate::cmd) async fn connect(
         address: &str,
         tls: Option<&TlsClient>,
         patience: Duration,
@@ -74,7 +74,7 @@ impl Link {
     }
 
     /// Sends the AUTH request, if there is one, and fails if the node rejects it.
-    pub(super) async fn log_in(&mut self, login: Option<&Words>) -> io::Result<()> {
+    pub(in crate::cmd) async fn log_in(&mut self, login: Option<&Words>) -> io::Result<()> {
         let Some(login) = login else {
             return Ok(());
         };
@@ -89,7 +89,7 @@ impl Link {
     ///
     /// # Errors
     /// The connection is lost; some of them may have arrived.
-    pub(super) async fn send(&mut self, requests: &[Words]) -> io::Result<()> {
+    pub(in crate::cmd) async fn send(&mut self, requests: &[Words]) -> io::Result<()> {
         let mut out = BytesMut::new();
         requests.iter().for_each(|words| encode_request(words, &mut out));
         self.stream.write_all(&out).await?;
@@ -97,7 +97,7 @@ impl Link {
     }
 
     /// Sends requests and returns their replies. After an error, the connection is unusable.
-    pub(super) async fn pipeline(
+    pub(in crate::cmd) async fn pipeline(
         &mut self,
         requests: &[Words],
         patience: Option<Duration>,
@@ -116,7 +116,7 @@ impl Link {
     ///
     /// # Errors
     /// The connection is lost, silent, or speaks something else; it is of no more use.
-    pub(super) async fn receive(&mut self, patience: Option<Duration>) -> io::Result<Reply> {
+    pub(in crate::cmd) async fn receive(&mut self, patience: Option<Duration>) -> io::Result<Reply> {
         self.receive_as(patience, Decoder::decode).await
     }
 
@@ -124,7 +124,7 @@ impl Link {
     ///
     /// # Errors
     /// The same.
-    pub(super) async fn receive_head(&mut self, patience: Option<Duration>) -> io::Result<Head> {
+    pub(in crate::cmd) async fn receive_head(&mut self, patience: Option<Duration>) -> io::Result<Head> {
         self.receive_as(patience, Decoder::decode_head).await
     }
 
@@ -159,7 +159,7 @@ impl Link {
 
     /// Whether the other side has closed it, or has said what nobody asked for: seen before a request is sent,
     /// for then it is certain that nothing was done.
-    pub(super) fn is_gone(&self) -> bool {
+    pub(in crate::cmd) fn is_gone(&self) -> bool {
         let mut byte = [0u8; 1];
         let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
         let said = recv(self.stream.socket(), &mut byte, flags);

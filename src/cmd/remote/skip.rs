@@ -4,7 +4,7 @@ use anyhow::bail;
 
 /// How one reply ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(in crate::cmd) enum Answer {
     /// Carried out.
     Done,
     /// An error, with its line.
@@ -16,7 +16,7 @@ const LINE_MAX_BYTES: usize = 64 << 10;
 
 /// Takes the next whole reply off the start of `input`: what it is, and how many bytes it has. `None` if more must
 /// come. Lists, which no request here is answered with, are an error.
-pub(super) fn next(input: &[u8]) -> anyhow::Result<Option<(Answer, usize)>> {
+pub(in crate::cmd) fn next(input: &[u8]) -> anyhow::Result<Option<(Answer, usize)>> {
     let Some(end) = input.iter().take(LINE_MAX_BYTES).position(|byte| *byte == b'\n') else {
         if input.len() >= LINE_MAX_BYTES {
             bail!("the server sent a line of more than {LINE_MAX_BYTES} bytes");

@@ -16,7 +16,7 @@ use crate::client::resp::{encode_bulk, head};
 use crate::kv::parse_integer;
 
 /// The most bytes of one reply, with its framing: what Redis allows one value.
-pub(super) const REPLY_MAX_BYTES: usize = 512 << 20;
+pub(in crate::cmd) const REPLY_MAX_BYTES: usize = 512 << 20;
 /// How deep lists stand in lists.
 const DEPTH_MAX: usize = crate::kv::REPLY_DEPTH_MAX + 2;
 /// The longest line: of a text, an error or a number.
@@ -26,7 +26,7 @@ const ITEMS_AHEAD: usize = 1024;
 
 /// A reply, or a part of one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Reply {
+pub(in crate::cmd) enum Reply {
     /// `+`: a word or a sentence of the server.
     Text(Bytes),
     /// `$`: bytes that somebody stored, or a page.
@@ -53,7 +53,7 @@ pub(super) enum Reply {
 
 /// Why bytes are no reply: whoever sent them is no node, or the connection is out of step.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct BadReply(String);
+pub(in crate::cmd) struct BadReply(String);
 
 /// A list of which a part has arrived.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ enum Item {
 
 /// The beginning of a reply.
 #[derive(Debug)]
-pub(super) enum Head {
+pub(in crate::cmd) enum Head {
     /// Of a list of so many replies, which are to be read one by one: it may be longer than fits into memory.
     List(usize),
     /// A whole reply that is no list.
@@ -80,7 +80,7 @@ pub(super) enum Head {
 
 /// Reads replies, one after the other.
 #[derive(Debug, Default)]
-pub(super) struct Decoder {
+pub(in crate::cmd) struct Decoder {
     /// The lists that are not whole yet, outermost first.
     open: Vec<Open>,
     /// Bytes of this reply that were taken.
@@ -94,7 +94,7 @@ impl Decoder {
     ///
     /// # Errors
     /// The bytes are no reply; the connection is of no more use.
-    pub(super) fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Reply>, BadReply> {
+    pub(in crate::cmd) fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Reply>, BadReply> {
         loop {
             let Some(item) = self.item(buffer)? else {
                 return Ok(None);
@@ -131,7 +131,7 @@ impl Decoder {
     ///
     /// # Errors
     /// As of [`Decoder::decode`].
-    pub(super) fn decode_head(&mut self, buffer: &mut BytesMut) -> Result<Option<Head>, BadReply> {
+    pub(in crate::cmd) fn decode_head(&mut self, buffer: &mut BytesMut) -> Result<Option<Head>, BadReply> {
         let Some(item) = self.item(buffer)? else {
             return Ok(None);
         };
@@ -280,7 +280,7 @@ impl fmt::Display for BadReply {
 
 impl Reply {
     /// The code of an error: its first word.
-    pub(super) fn code(&self) -> Option<&[u8]> {
+    pub(in crate::cmd) fn code(&self) -> Option<&[u8]> {
         match self {
             Reply::Error(text) => text.split(|byte| *byte == b' ').next(),
             _ => None,
@@ -288,13 +288,13 @@ impl Reply {
     }
 
     /// An error that did not come from a node.
-    pub(super) fn error(text: impl Into<String>) -> Reply {
+    pub(in crate::cmd) fn error(text: impl Into<String>) -> Reply {
         Reply::Error(Bytes::from(text.into()))
     }
 }
 
 /// Appends a request.
-pub(super) fn encode_request(words: &[impl AsRef<[u8]>], out: &mut BytesMut) {
+pub(in crate::cmd) fn encode_request(words: &[impl AsRef<[u8]>], out: &mut BytesMut) {
     head(b'*', words.len() as u64, out);
     words.iter().for_each(|word| encode_bulk(word.as_ref(), out));
 }

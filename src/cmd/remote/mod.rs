@@ -1,0 +1,13 @@
+//! The client side of RESP, shared by all subcommands that talk to a server.
+//!
+//! `resp` encodes requests and decodes replies, `convert` turns replies into the types that a caller expects, and
+//! `link` is a connection. The load generator uses `skip` instead, which finds the end of a reply without decoding it.
+
+mod convert;
+mod link;
+mod resp;
+mod skip;
+
+pub(super) use link::{Link, Words, request};
+pub(super) use resp::{Decoder, Head, REPLY_MAX_BYTES, Reply, encode_request};
+pub(super) use skip::{Answer, next};
