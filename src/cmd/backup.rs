@@ -8,11 +8,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use bytes::Bytes;
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
 
-use super::remote::{Head, Link, Reply, Words};
+use super::remote::{Head, Link, Reply, Words, request};
 use super::{Failure, NodeArguments, progress, retention, runtime, say};
 use crate::net::TlsClient;
 use crate::raft::Index;
@@ -73,7 +72,7 @@ fn back_up(nodes: &NodeArguments, file: &Path) -> Result<(), Failure> {
     let runtime = runtime()?;
     let mut problems = Vec::new();
     for address in &nodes.addr {
-        match runtime.block_on(fetch(address, tls.as_ref(), login.clone(), file)) {
+        match runtime.block_on(fetch(address, tls.as_ref(), login.as_ref(), file)) {
             Ok(said) => {
                 say(said);
                 return Ok(());
@@ -91,14 +90,12 @@ fn back_up(nodes: &NodeArguments, file: &Path) -> Result<(), Failure> {
 async fn fetch(
     address: &str,
     tls: Option<&TlsClient>,
-    login: Option<Words>,
+    login: Option<&Words>,
     file: &Path,
 ) -> anyhow::Result<String> {
     let waiting = progress::spinner("preparing the backup");
-    let mut link = Link::connect(address, tls, CONNECT_PATIENCE).await?;
-    link.log_in(login.as_ref()).await?;
-    link.send(&[vec![Bytes::from_static(b"RAFT"), Bytes::from_static(b"BACKUP")]])
-        .await?;
+    let mut link = Link::open(address, tls, login, CONNECT_PATIENCE).await?;
+    link.send(&[request!["RAFT", "BACKUP"]]).await?;
     let chunks = match link.receive_head(Some(PATIENCE)).await? {
         Head::List(len) if len > 2 => len - 2,
         Head::Reply(Reply::Error(text)) => bail!("{}", String::from_utf8_lossy(&text)),
@@ -109,11 +106,8 @@ async fn fetch(
     drop(waiting);
     let bar = progress::bar("backing up", chunks as u64);
     for _ in bar.wrap_iter(0..chunks) {
-        match link
-            .receive(Some(PATIENCE))
-            .await
-            .context("the transfer was interrupted")?
-        {
+        let reply = link.receive(Some(PATIENCE)).await;
+        match reply.context("the transfer was interrupted")? {
             Reply::Value(chunk) => writer.write_chunk(&chunk)?,
             _ => bail!("the node sent an invalid backup chunk"),
         }

@@ -81,10 +81,11 @@ async fn fetch(
     login: Option<&Words>,
     limit: Duration,
 ) -> anyhow::Result<ClusterView> {
-    let mut link = Link::connect(address, tls, limit).await?;
-    link.log_in(login).await?;
-    link.send(&[request!["RAFT", "CLUSTER"]]).await?;
-    let json = link.receive(None).await?.into_bytes()?;
+    let mut link = Link::open(address, tls, login, limit).await?;
+    let json = link
+        .call(&request!["RAFT", "CLUSTER"], None)
+        .await?
+        .into_bytes()?;
     serde_json::from_slice(&json).context("unexpected reply to RAFT CLUSTER")
 }
 

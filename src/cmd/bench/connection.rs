@@ -4,14 +4,13 @@ use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
 use std::time::Instant;
 
-use anyhow::{Context, anyhow, bail};
-use bytes::{Bytes, BytesMut};
+use anyhow::bail;
+use bytes::BytesMut;
 
-use super::Greeting;
 use super::record::Outcome;
 use super::requests::Requests;
 use super::socket::{Server, Socket};
-use crate::cmd::remote::{Answer, Decoder, Reply, encode_request, next};
+use crate::cmd::remote::{Answer, Words, encode_requests, next};
 
 /// How much is read at once.
 const READ_BYTES: usize = 64 << 10;
@@ -44,15 +43,16 @@ pub(super) struct Connection {
 
 impl Connection {
     /// Connects, and says the greeting with the first requests.
-    pub(super) fn open(server: &Server, greeting: Greeting) -> anyhow::Result<Connection> {
+    pub(super) fn open(server: &Server, read_mode: Option<&Words>) -> anyhow::Result<Connection> {
+        let setup = server.login().into_iter().chain(read_mode);
         let stream = server.connect()?;
         stream.tcp().set_nonblocking(true)?;
         Ok(Connection {
             server: server.to_string(),
             stream,
             under_way: VecDeque::new(),
-            unasked: greeting.requests,
-            output: greeting.text,
+            unasked: setup.clone().count(),
+            output: encode_requests(setup),
             written: 0,
             waits_for_room: false,
             input: Vec::new(),
@@ -135,31 +135,5 @@ impl Connection {
         self.input.copy_within(taken..self.held, 0);
         self.held -= taken;
         Ok(())
-    }
-}
-
-/// One question on a connection of its own, answered by a string. `login` is said before, if it is not empty.
-pub(super) fn ask(server: &Server, login: &[u8], words: &[Bytes]) -> anyhow::Result<Bytes> {
-    let mut stream = server.connect()?;
-    let mut output = BytesMut::from(login);
-    encode_request(words, &mut output);
-    stream.write_all(&output)?;
-    stream.flush()?;
-    let mut is_let_in = login.is_empty();
-    let (mut decoder, mut input, mut piece) = (Decoder::default(), BytesMut::new(), [0; 4096]);
-    loop {
-        match decoder.decode(&mut input).map_err(|bad| anyhow!("{bad}"))? {
-            None => {
-                let count = stream.read(&mut piece).context("no reply")?;
-                if count == 0 {
-                    bail!("the server closed the connection");
-                }
-                input.extend_from_slice(piece.get(..count).unwrap_or_default());
-            }
-            Some(Reply::Error(text)) => bail!("{}", String::from_utf8_lossy(&text)),
-            Some(_) if !is_let_in => is_let_in = true,
-            Some(Reply::Value(value) | Reply::Text(value)) => return Ok(value),
-            Some(_) => bail!("the reply is not a string"),
-        }
     }
 }

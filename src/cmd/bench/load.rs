@@ -56,10 +56,7 @@ pub(super) fn run(plan: &Plan, runtime: Runtime) -> anyhow::Result<Outcome> {
     load.start(begin);
     load.run_until(begin + plan.warmup, &bar)?;
     load.outcome = Outcome::new();
-    let watch = plan
-        .watched
-        .as_deref()
-        .map(|servers| Watch::begin(servers, &plan.login));
+    let watch = plan.watched.as_deref().map(Watch::begin);
     let (measured, cpu) = (Instant::now(), cpu_time());
     let end = measured + plan.duration;
     let mut next = measured;
@@ -140,7 +137,7 @@ impl<'a> Load<'a> {
         let server = servers
             .get(server % servers.len().max(1))
             .context("no server given")?;
-        let connection = Connection::open(server, self.plan.greeting.clone())?;
+        let connection = Connection::open(server, self.plan.read_mode.as_ref())?;
         epoll::add(
             &self.epoll,
             connection.stream.tcp(),

@@ -25,16 +25,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use bytes::BytesMut;
 use clap::{Args, ValueEnum};
 use serde::Deserialize;
 
-use super::remote::{Words, encode_request};
+use super::remote::{Words, request};
 use super::{Failure, NodeArguments, runtime, tell};
 use crate::base::units::{DURATION_SYNTAX, SIZE_SYNTAX, parse_duration, parse_size};
 use crate::kv::VALUE_MAX_BYTES;
 use crate::net::TlsClient;
-use connection::ask;
 use requests::{Command, Workload};
 use socket::{Server, connect};
 
@@ -130,19 +128,10 @@ struct Plan {
     workload: Workload,
     /// Requests under way on each connection, or requests per second in all.
     pace: Pace,
-    /// AUTH, for whoever asks a server something; may be empty.
-    login: BytesMut,
-    /// What each connection of the load says first.
-    greeting: Greeting,
+    /// The READ request that each connection sends before the load.
+    read_mode: Option<Words>,
     warmup: Duration,
     duration: Duration,
-}
-
-/// Requests before the load, whose answers are not measured.
-#[derive(Clone, Debug)]
-struct Greeting {
-    text: BytesMut,
-    requests: usize,
 }
 
 /// What makes requests go out.
@@ -198,30 +187,17 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
 }
 
 fn plan(arguments: &Arguments, login: Option<Words>, tls: Option<&TlsClient>) -> anyhow::Result<Plan> {
-    let mut greeting = Greeting {
-        text: BytesMut::new(),
-        requests: 0,
-    };
-    if let Some(words) = login {
-        encode_request(&words, &mut greeting.text);
-        greeting.requests += 1;
-    }
-    let login = greeting.text.clone();
-    if let Some(mode) = arguments.read_mode {
-        let mode = format!("{mode:?}").to_lowercase();
-        encode_request(&["READ", &mode], &mut greeting.text);
-        greeting.requests += 1;
-    }
-    let resolve = |names: &[String]| resolve(names, tls);
+    let read_mode = arguments.read_mode.map(|mode| format!("{mode:?}").to_lowercase());
+    let resolve = |names: &[String]| resolve(names, tls, login.as_ref());
     let named = resolve(&arguments.nodes.addr)?;
     let servers = match arguments.to {
         Target::Named => named,
-        Target::All => resolve(&cluster(&named, &login)?.all)?,
-        Target::Leader => resolve(&[cluster(&named, &login)?.leader])?,
+        Target::All => resolve(&cluster(&named)?.all)?,
+        Target::Leader => resolve(&[cluster(&named)?.leader])?,
     };
     // A write that one server takes has most of its stages at the one that leads.
     let watched = match arguments.stages {
-        true => Some(resolve(&cluster(&servers, &login)?.all)?),
+        true => Some(resolve(&cluster(&servers)?.all)?),
         false => None,
     };
     let pace = match arguments.rate {
@@ -240,14 +216,13 @@ fn plan(arguments: &Arguments, login: Option<Words>, tls: Option<&TlsClient>) ->
             seed: arguments.seed,
         },
         pace,
-        login,
-        greeting,
+        read_mode: read_mode.map(|mode| request!["READ", mode]),
         warmup: arguments.warmup,
         duration: arguments.duration,
     })
 }
 
-fn resolve(names: &[String], tls: Option<&TlsClient>) -> anyhow::Result<Vec<Server>> {
+fn resolve(names: &[String], tls: Option<&TlsClient>, login: Option<&Words>) -> anyhow::Result<Vec<Server>> {
     names
         .iter()
         .map(|name| {
@@ -256,7 +231,7 @@ fn resolve(names: &[String], tls: Option<&TlsClient>) -> anyhow::Result<Vec<Serv
                 .with_context(|| format!("cannot resolve '{name}'"))?;
             let found: Vec<_> = found.collect();
             let address = reached(&found).with_context(|| format!("'{name}' has no address"))?;
-            Ok(Server::new(name, address, tls))
+            Ok(Server::new(name, address, tls, login))
         })
         .collect()
 }
@@ -276,10 +251,11 @@ struct Cluster {
 }
 
 /// Asks the first server that answers who is in its cluster.
-fn cluster(servers: &[Server], login: &[u8]) -> anyhow::Result<Cluster> {
+fn cluster(servers: &[Server]) -> anyhow::Result<Cluster> {
     let mut failed = anyhow!("no server given; use --addr");
     for server in servers {
-        match ask(server, login, &["RAFT".into(), "STATUS".into()]).and_then(|json| cluster_of(&json)) {
+        let json = server.call(&request!["RAFT", "STATUS"]);
+        match json.and_then(|json| cluster_of(&json)) {
             Ok(cluster) => return Ok(cluster),
             Err(error) => failed = error.context(format!("cannot get the cluster membership from {server}")),
         }

@@ -5,9 +5,11 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
+use bytes::{Bytes, BytesMut};
 use tokio_rustls::rustls::ClientConnection;
 
+use crate::cmd::remote::{Decoder, Words, encode_requests};
 use crate::net::TlsClient;
 
 /// The time limit for connecting, and for a blocking read.
@@ -19,6 +21,8 @@ pub(super) struct Server {
     name: String,
     address: SocketAddr,
     tls: Option<TlsClient>,
+    /// The AUTH request that starts each connection.
+    login: Option<Words>,
 }
 
 /// Works in blocking and non-blocking mode. Unlike `rustls::Stream`, it reads while writes are pending: a server
@@ -30,12 +34,42 @@ pub(super) struct Socket {
 }
 
 impl Server {
-    pub(super) fn new(name: &str, address: SocketAddr, tls: Option<&TlsClient>) -> Server {
+    pub(super) fn new(
+        name: &str,
+        address: SocketAddr,
+        tls: Option<&TlsClient>,
+        login: Option<&Words>,
+    ) -> Server {
         Server {
             name: name.into(),
             address,
             tls: tls.cloned(),
+            login: login.cloned(),
         }
+    }
+
+    pub(super) fn login(&self) -> Option<&Words> {
+        self.login.as_ref()
+    }
+
+    /// Sends one request on a new connection, and returns its reply, which must be a string.
+    pub(super) fn call(&self, request: &Words) -> anyhow::Result<Bytes> {
+        let mut socket = self.connect()?;
+        socket.write_all(&encode_requests(self.login.iter().chain([request])))?;
+        socket.flush()?;
+        let (mut decoder, mut input, mut chunk) = (Decoder::default(), BytesMut::new(), [0; 4096]);
+        let mut receive = || loop {
+            if let Some(reply) = decoder.decode(&mut input)? {
+                return reply.into_result();
+            }
+            let count = socket.read(&mut chunk).context("no reply")?;
+            ensure!(count > 0, "the server closed the connection");
+            input.extend_from_slice(chunk.get(..count).unwrap_or_default());
+        };
+        if self.login.is_some() {
+            receive()?;
+        }
+        receive()?.into_bytes()
     }
 
     /// Opens a blocking socket.

@@ -4,13 +4,12 @@ use std::fmt::Write;
 use std::thread::{self, JoinHandle};
 
 use anyhow::{Context, bail};
-use bytes::BytesMut;
 use serde_json::json;
 
-use super::connection::ask;
 use super::record::Latencies;
 use super::socket::Server;
 use crate::base::histogram::Distribution;
+use crate::cmd::remote::request;
 use crate::node::Stage;
 
 /// What one server has counted, in the order of [`Stage::ALL`].
@@ -19,7 +18,6 @@ type Counted = [Distribution; Stage::ALL.len()];
 /// Servers that have been asked when a measurement began.
 pub(super) struct Watch {
     servers: Vec<Server>,
-    login: BytesMut,
     /// Asked beside the load, which does not wait. In the order of the servers.
     begun: JoinHandle<Vec<anyhow::Result<Counted>>>,
 }
@@ -34,14 +32,12 @@ pub(super) struct StageTimes {
 }
 
 impl Watch {
-    /// Asks the servers for the first time, after `login` if it is not empty.
-    pub(super) fn begin(servers: &[Server], login: &BytesMut) -> Watch {
-        let (servers, login) = (servers.to_vec(), login.clone());
-        let asked = (servers.clone(), login.clone());
+    /// Takes the first reading from each server.
+    pub(super) fn begin(servers: &[Server]) -> Watch {
+        let copy = servers.to_vec();
         Watch {
-            servers,
-            login,
-            begun: thread::spawn(move || ask_all(&asked.0, &asked.1)),
+            servers: servers.to_vec(),
+            begun: thread::spawn(move || ask_all(&copy)),
         }
     }
 
@@ -54,7 +50,7 @@ impl Watch {
             bail!("internal: the thread that collects stage timings panicked");
         };
         let (mut times, mut failed) = (StageTimes::default(), None);
-        for (before, after) in begun.into_iter().zip(ask_all(&self.servers, &self.login)) {
+        for (before, after) in begun.into_iter().zip(ask_all(&self.servers)) {
             match before.and_then(|before| Ok((before, after?))) {
                 Ok((before, after)) => times.add(&before, &after),
                 Err(error) => failed = Some(error),
@@ -69,9 +65,9 @@ impl Watch {
     }
 }
 
-fn ask_all(servers: &[Server], login: &[u8]) -> Vec<anyhow::Result<Counted>> {
+fn ask_all(servers: &[Server]) -> Vec<anyhow::Result<Counted>> {
     let counted = |server: &Server| {
-        let page = ask(server, login, &["INFO".into(), "stages".into()])?;
+        let page = server.call(&request!["INFO", "stages"])?;
         counted_in(&String::from_utf8_lossy(&page))
             .with_context(|| format!("cannot read INFO stages from {server}"))
     };

@@ -14,7 +14,7 @@ use super::attempts::{Attempts, Next, Outcome, Safety};
 use super::commands::{Commands, Plan};
 use super::feed::is_feed;
 use super::session::{Session, name};
-use crate::cmd::remote::{Link, Reply, Words};
+use crate::cmd::remote::{Link, Reply, Words, request};
 use crate::net::TlsClient;
 
 /// How long one node may take to accept a connection and to greet.
@@ -176,13 +176,10 @@ impl Caller {
     async fn discard_on_server(&mut self) {
         let Some(mut link) = self.link.take() else { return };
         let patience = Some(self.limit.min(ANSWER_PATIENCE));
-        let cleared = async {
-            link.send(&["DISCARD", "UNWATCH"].map(|name| vec![Bytes::from(name)]))
-                .await?;
-            link.receive(patience).await?;
-            link.receive(patience).await
-        };
-        if matches!(cleared.await, Ok(Reply::Text(text)) if text == "OK") {
+        let replies = link
+            .pipeline(&[request!["DISCARD"], request!["UNWATCH"]], patience)
+            .await;
+        if matches!(replies.as_deref(), Ok([_, Reply::Text(text)]) if text == "OK") {
             self.link = Some(link);
         }
     }
@@ -331,13 +328,13 @@ impl Caller {
     async fn dial(&mut self, with_table: bool, left: Duration) -> io::Result<()> {
         let patience = left.min(CONNECT_PATIENCE);
         let mut link = Link::connect(self.address(), self.tls.as_ref(), patience).await?;
-        let word = Bytes::from_static;
+
         let mut requests = Vec::new();
         requests.extend(self.session.auth().cloned());
-        requests.push(vec![word(b"HELLO"), word(b"3")]);
+        requests.push(request!["HELLO", "3"]);
         requests.extend(self.session.read().cloned());
         if with_table {
-            requests.push(vec![word(b"COMMAND")]);
+            requests.push(request!["COMMAND"]);
         }
         link.send(&requests).await?;
         let mut last = Reply::Nil;
@@ -394,8 +391,7 @@ async fn talk(
     let mut rejected = None;
     if let Some((multi, steps)) = before.split_first() {
         // If this node rejects MULTI, it would execute the steps one by one.
-        link.send(std::slice::from_ref(multi)).await?;
-        if let Reply::Error(text) = link.receive(patience).await? {
+        if let Reply::Error(text) = link.call(multi, patience).await? {
             let text = String::from_utf8_lossy(&text);
             return Ok(Reply::error(format!(
                 "EXECABORT cannot retry the transaction: {text}"
@@ -407,8 +403,7 @@ async fn talk(
             .into_iter()
             .find(|reply| reply.code().is_some());
     }
-    link.send(std::slice::from_ref(request)).await?;
-    let first = link.receive(patience).await?;
+    let first = link.call(request, patience).await?;
     if let (Some(b"EXECABORT"), Some(Reply::Error(cause))) = (first.code(), rejected) {
         let cause = String::from_utf8_lossy(&cause);
         return Ok(Reply::error(format!(

@@ -154,16 +154,11 @@ fn under(token: Bytes, words: &[Bytes]) -> Words {
 /// One row: name, arity, flags, and more.
 fn effect(row: &Reply) -> Option<(Vec<u8>, Effect)> {
     let Reply::List(fields) = row else { return None };
-    let (name, flags) = match (fields.first(), fields.get(2)) {
-        (Some(Reply::Value(name) | Reply::Text(name)), Some(Reply::List(flags) | Reply::Set(flags))) => {
-            (name.to_ascii_uppercase(), flags)
-        }
-        _ => return None,
+    let name = fields.first()?.as_string()?.to_ascii_uppercase();
+    let (Reply::List(flags) | Reply::Set(flags)) = fields.get(2)? else {
+        return None;
     };
-    let has = |flag: &[u8]| {
-        let is_it = |reply: &Reply| matches!(reply, Reply::Text(text) | Reply::Value(text) if text == flag);
-        flags.iter().any(is_it)
-    };
+    let has = |flag: &[u8]| flags.iter().filter_map(Reply::as_string).any(|text| text == flag);
     let effect = if has(b"admin") {
         Effect::Administers
     } else if has(b"blocking") {

@@ -127,10 +127,7 @@ fn event(reply: Reply) -> Result<Event, Reply> {
     let Reply::Push(fields) = &reply else {
         return Err(reply);
     };
-    let bytes = |at: usize| match fields.get(at) {
-        Some(Reply::Value(bytes) | Reply::Text(bytes)) => Some(bytes.clone()),
-        _ => None,
-    };
+    let bytes = |at: usize| fields.get(at)?.as_string().cloned();
     match (fields.first(), bytes(1)) {
         (Some(Reply::Integer(revision)), Some(kind)) => Ok(Event {
             revision: *revision,

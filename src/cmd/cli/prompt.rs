@@ -166,11 +166,10 @@ impl Shell {
         let Reply::List(lines) = reply else {
             return Ok(Vec::new());
         };
-        let text = |line: &Reply| match line {
-            Reply::Value(text) | Reply::Text(text) => Some(String::from_utf8_lossy(text).into_owned()),
-            _ => None,
-        };
-        Ok(lines.iter().filter_map(text).collect())
+        let lines = lines.iter().filter_map(Reply::as_string);
+        Ok(lines
+            .map(|line| String::from_utf8_lossy(line).into_owned())
+            .collect())
     }
 }
 

@@ -14,6 +14,14 @@ impl Reply {
         )
     }
 
+    /// The content of a simple or bulk string.
+    pub(in crate::cmd) fn as_string(&self) -> Option<&Bytes> {
+        match self {
+            Reply::Text(bytes) | Reply::Value(bytes) => Some(bytes),
+            _ => None,
+        }
+    }
+
     pub(in crate::cmd) fn into_result(self) -> Result<Reply> {
         match self {
             Reply::Error(text) => bail!("{}", String::from_utf8_lossy(&text)),

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::resp::{BadReply, Decoder, Head, Reply, encode_request};
+use super::resp::{BadReply, Decoder, Head, Reply, encode_requests};
 
 use crate::net::{SocketOptions, Stream, TlsClient};
 
@@ -73,16 +73,28 @@ impl Link {
         })
     }
 
-    /// Sends the AUTH request, if there is one, and fails if the node rejects it.
-    pub(in crate::cmd) async fn log_in(&mut self, login: Option<&Words>) -> io::Result<()> {
-        let Some(login) = login else {
-            return Ok(());
-        };
-        self.send(std::slice::from_ref(login)).await?;
-        match self.receive(Some(LOGIN_TIMEOUT)).await? {
-            Reply::Error(text) => Err(io::Error::other(String::from_utf8_lossy(&text).into_owned())),
-            _ => Ok(()),
+    /// Connects, then sends the AUTH request if there is one. Fails if the server rejects it.
+    pub(in crate::cmd) async fn open(
+        address: &str,
+        tls: Option<&TlsClient>,
+        login: Option<&Words>,
+        patience: Duration,
+    ) -> anyhow::Result<Link> {
+        let mut link = Link::connect(address, tls, patience).await?;
+        if let Some(login) = login {
+            link.call(login, Some(LOGIN_TIMEOUT)).await?.into_result()?;
         }
+        Ok(link)
+    }
+
+    /// Sends one request and returns its reply.
+    pub(in crate::cmd) async fn call(
+        &mut self,
+        request: &Words,
+        patience: Option<Duration>,
+    ) -> io::Result<Reply> {
+        self.send(std::slice::from_ref(request)).await?;
+        self.receive(patience).await
     }
 
     /// Sends requests.
@@ -90,9 +102,7 @@ impl Link {
     /// # Errors
     /// The connection is lost; some of them may have arrived.
     pub(in crate::cmd) async fn send(&mut self, requests: &[Words]) -> io::Result<()> {
-        let mut out = BytesMut::new();
-        requests.iter().for_each(|words| encode_request(words, &mut out));
-        self.stream.write_all(&out).await?;
+        self.stream.write_all(&encode_requests(requests)).await?;
         self.stream.flush().await
     }
 
@@ -134,9 +144,8 @@ impl Link {
         decode: fn(&mut Decoder, &mut BytesMut) -> Result<Option<T>, BadReply>,
     ) -> io::Result<T> {
         loop {
-            let decoded = decode(&mut self.decoder, &mut self.input);
-            let decoded =
-                decoded.map_err(|bad| io::Error::new(io::ErrorKind::InvalidData, bad.to_string()))?;
+            let decoded = decode(&mut self.decoder, &mut self.input)
+                .map_err(|bad| io::Error::new(io::ErrorKind::InvalidData, bad))?;
             if let Some(reply) = decoded {
                 return Ok(reply);
             }

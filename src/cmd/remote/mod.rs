@@ -9,5 +9,5 @@ mod resp;
 mod skip;
 
 pub(super) use link::{Link, Words, request};
-pub(super) use resp::{Decoder, Head, REPLY_MAX_BYTES, Reply, encode_request};
+pub(super) use resp::{Decoder, Head, REPLY_MAX_BYTES, Reply, encode_request, encode_requests};
 pub(super) use skip::{Answer, next};

@@ -8,8 +8,6 @@
 //!
 //! Missing: the streamed types of RESP3 and its attributes, which no node sends.
 
-use std::fmt;
-
 use bytes::{Buf, Bytes, BytesMut};
 
 use crate::client::resp::{encode_bulk, head};
@@ -52,7 +50,8 @@ pub(in crate::cmd) enum Reply {
 }
 
 /// Why bytes are no reply: whoever sent them is no node, or the connection is out of step.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid reply (is this a raftline client port?): {0}")]
 pub(in crate::cmd) struct BadReply(String);
 
 /// A list of which a part has arrived.
@@ -272,12 +271,6 @@ fn unexpected(line: &[u8]) -> BadReply {
     BadReply(format!("'{}'", crate::base::escape::excerpt(line, 40)))
 }
 
-impl fmt::Display for BadReply {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "invalid reply (is this a raftline client port?): {}", self.0)
-    }
-}
-
 impl Reply {
     /// The code of an error: its first word.
     pub(in crate::cmd) fn code(&self) -> Option<&[u8]> {
@@ -297,6 +290,15 @@ impl Reply {
 pub(in crate::cmd) fn encode_request(words: &[impl AsRef<[u8]>], out: &mut BytesMut) {
     head(b'*', words.len() as u64, out);
     words.iter().for_each(|word| encode_bulk(word.as_ref(), out));
+}
+
+/// Encodes requests back to back.
+pub(in crate::cmd) fn encode_requests<'a>(requests: impl IntoIterator<Item = &'a Vec<Bytes>>) -> BytesMut {
+    let mut out = BytesMut::new();
+    for request in requests {
+        encode_request(request, &mut out);
+    }
+    out
 }
 
 #[cfg(test)]

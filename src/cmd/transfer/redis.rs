@@ -91,8 +91,13 @@ impl Redis {
             .tls
             .then(|| TlsClient::load(ca.unwrap_or(Path::new(SYSTEM_CA)), None))
             .transpose()?;
-        let mut link = runtime.block_on(Link::connect(&url.address, tls.as_ref(), REQUEST_LIMIT))?;
-        runtime.block_on(link.log_in(url.login().as_ref()))?;
+        let login = url.login();
+        let link = runtime.block_on(Link::open(
+            &url.address,
+            tls.as_ref(),
+            login.as_ref(),
+            REQUEST_LIMIT,
+        ))?;
         let mut redis = Redis { link, runtime };
         let info = redis.read(request!["INFO"])?;
         ensure!(
