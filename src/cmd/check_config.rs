@@ -19,9 +19,9 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let settings = Settings::load(&arguments.file).map_err(|error| Failure::Usage(error.into()))?;
+    let settings = Settings::load(&arguments.file).map_err(Failure::usage)?;
     let config = &settings.config;
-    let of_certificates = check_certificates(config).map_err(|error| Failure::Usage(error.into()))?;
+    let of_certificates = check_certificates(config).map_err(Failure::usage)?;
     say(format_args!(
         "{}: OK: {}",
         arguments.file.display(),

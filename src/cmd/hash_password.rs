@@ -27,11 +27,7 @@ pub(super) fn run() -> Result<(), Failure> {
         read_input()?
     };
     let password = password_in(&input).map_err(Failure::Usage)?;
-    tell(
-        PasswordHash::generate(password)
-            .context("cannot hash the password")
-            .map_err(Failure::Work)?,
-    )
+    tell(PasswordHash::generate(password).context("cannot hash the password")?)
 }
 
 fn read_input() -> Result<Vec<u8>, Failure> {
@@ -39,16 +35,13 @@ fn read_input() -> Result<Vec<u8>, Failure> {
     let read = io::stdin()
         .take(2 * PASSWORD_MAX_BYTES as u64)
         .read_to_end(&mut input);
-    read.context("cannot read standard input")
-        .map_err(Failure::Work)?;
+    read.context("cannot read standard input")?;
     Ok(input)
 }
 
 fn ask_twice() -> Result<Vec<u8>, Failure> {
     let ask = |prompt| {
-        let line = ask(prompt)
-            .context("cannot read from the terminal")
-            .map_err(Failure::Work)?;
+        let line = ask(prompt).context("cannot read from the terminal")?;
         line.ok_or(Failure::Interrupted)
     };
     let password = ask("Password: ")?;

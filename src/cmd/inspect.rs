@@ -84,11 +84,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let summary = match backup_at(path) {
         Some(file) => of_file(&file),
         None => of_folder(path),
-    };
-    let summary = summary.map_err(Failure::Work)?;
+    }?;
     if arguments.json {
-        let json = serde_json::to_string(&summary).map_err(|error| Failure::Work(error.into()))?;
-        tell(json)
+        tell(serde_json::to_string(&summary)?)
     } else {
         tell(format_args!("{}: {summary}", path.display()))
     }

@@ -31,7 +31,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use bytes::Bytes;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use tokio::runtime::Runtime;
 
@@ -40,7 +39,7 @@ use crate::base::units::{DURATION_SYNTAX, parse_duration};
 use crate::net::TlsClient;
 use crate::node::SnapshotError;
 use crate::storage::OpenError;
-use remote::Words;
+use remote::{Words, request};
 
 /// A Raft-replicated key-value store you can talk to with netcat.
 #[derive(Debug, Parser)]
@@ -116,11 +115,14 @@ fn address(text: &str) -> Result<String, String> {
         .ok_or_else(|| "expected a comma-separated list of HOST:PORT".into())
 }
 
+fn duration(text: &str) -> Result<Duration, String> {
+    parse_duration(text).ok_or_else(|| format!("expected {DURATION_SYNTAX}"))
+}
+
 fn positive_duration(text: &str) -> Result<Duration, String> {
-    match parse_duration(text) {
-        Some(Duration::ZERO) => Err("expected a duration above 0".into()),
-        Some(time) => Ok(time),
-        None => Err(format!("expected {DURATION_SYNTAX}")),
+    match duration(text)? {
+        Duration::ZERO => Err("expected a duration above 0".into()),
+        time => Ok(time),
     }
 }
 
@@ -131,19 +133,29 @@ enum Failure {
     Work(anyhow::Error),
     /// 2: the command line or the configuration is wrong.
     Usage(anyhow::Error),
-    /// 1: the work failed, and it was said.
-    Told,
     /// This exit code; any error has been reported.
     Exit(u8),
     /// 130: Ctrl-C cut it short.
     Interrupted,
 }
 
+impl Failure {
+    fn usage(error: impl Into<anyhow::Error>) -> Failure {
+        Failure::Usage(error.into())
+    }
+}
+
+impl<E: Into<anyhow::Error>> From<E> for Failure {
+    fn from(error: E) -> Failure {
+        Failure::Work(error.into())
+    }
+}
+
 /// Runs the subcommand that the command line names.
 pub fn run() -> ExitCode {
     let result = match Arguments::parse().command {
-        Command::Serve(arguments) => serve::run(&arguments),
-        Command::DevNode(arguments) => serve::run_for_dev(&arguments),
+        Command::Serve(arguments) => serve::run(&arguments, false),
+        Command::DevNode(arguments) => serve::run(&arguments, true),
         Command::Dev(arguments) => dev::run(arguments),
         Command::Cli(arguments) => cli::run(arguments),
         Command::Status(arguments) => status::run(&arguments),
@@ -164,7 +176,6 @@ pub fn run() -> ExitCode {
         Ok(()) => return ExitCode::SUCCESS,
         Err(Failure::Work(error)) => (1, error),
         Err(Failure::Usage(error)) => (2, error),
-        Err(Failure::Told) => return ExitCode::from(1),
         Err(Failure::Exit(code)) => return ExitCode::from(code),
         Err(Failure::Interrupted) => return ExitCode::from(130),
     };
@@ -205,22 +216,20 @@ impl NodeArguments {
         let login = login(tool, self.user.clone())?;
         let identity = self.cert.as_deref().zip(self.key.as_deref());
         let tls = self.ca.as_deref().map(|ca| TlsClient::load(ca, identity));
-        let tls = tls.transpose().map_err(|error| Failure::Usage(error.into()))?;
+        let tls = tls.transpose().map_err(Failure::usage)?;
         Ok((login, tls))
     }
 
     /// Connects with failover. `limit` bounds each request, including its retries.
     async fn connect(&self, tool: &str, limit: Duration) -> Result<cli::Caller, Failure> {
         let (login, tls) = self.credentials(tool)?;
-        let caller = cli::Caller::connect(self.addr.clone(), tls, login, limit, false).await;
-        caller.map_err(|error| Failure::Work(error.into()))
+        Ok(cli::Caller::connect(self.addr.clone(), tls, login, limit, false).await?)
     }
 }
 
 /// What a tool with a single thread runs on.
-fn runtime() -> Result<Runtime, Failure> {
-    let built = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    built.map_err(|error| Failure::Work(error.into()))
+fn runtime() -> io::Result<Runtime> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
 /// AUTH, if there is a password. It comes from the environment, for everybody on the machine can read command lines.
@@ -240,11 +249,7 @@ fn login(tool: &str, user: Option<String>) -> Result<Option<Words>, Failure> {
             .filter(|user| !user.is_empty())
     });
     let user = user.unwrap_or_else(|| "default".into());
-    Ok(Some(vec![
-        Bytes::from_static(b"AUTH"),
-        user.into(),
-        password.into_vec().into(),
-    ]))
+    Ok(Some(request!["AUTH", user, password.into_vec()]))
 }
 
 /// Prints what the work was done for. A reader that has gone away (`| head -1`) is no reason to fail.

@@ -39,7 +39,7 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let keys = restore(arguments).map_err(Failure::Work)?;
+    let keys = restore(arguments)?;
     tell(format_args!(
         "{}: {} keys; start the node once every node of the new cluster has been restored",
         arguments.data_dir.display(),

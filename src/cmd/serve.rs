@@ -47,24 +47,16 @@ pub(super) struct Arguments {
     exit_with_parent: Option<i32>,
 }
 
-pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    run_node(arguments, false)
-}
-
-/// Runs a node for `raftline dev`, which writes simulated network faults to its standard input.
-pub(super) fn run_for_dev(arguments: &Arguments) -> Result<(), Failure> {
-    run_node(arguments, true)
-}
-
-fn run_node(arguments: &Arguments, faults_from_stdin: bool) -> Result<(), Failure> {
+/// Runs a node. `raftline dev` sets `faults_from_stdin`, and writes simulated network faults to standard input.
+pub(super) fn run(arguments: &Arguments, faults_from_stdin: bool) -> Result<(), Failure> {
     if let Some(parent) = arguments.exit_with_parent {
-        exit_with_parent(parent).map_err(Failure::Work)?;
+        exit_with_parent(parent)?;
     }
     let file = arguments.config.as_deref();
     let settings = file.map_or_else(|| without_file(arguments), Settings::load);
-    let mut settings = settings.map_err(|error| Failure::Usage(error.into()))?;
+    let mut settings = settings.map_err(Failure::usage)?;
     settings.extensions.faults_from_stdin = faults_from_stdin;
-    let logging = Logging::start(&settings.config.log).map_err(|error| Failure::Usage(error.into()))?;
+    let logging = Logging::start(&settings.config.log).map_err(Failure::usage)?;
     let (code, text) = match server::run_from(file, &settings, &logging) {
         Ok(()) => return Ok(()),
         Err(ServerError::Interrupted) => return Err(Failure::Interrupted),

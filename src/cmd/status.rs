@@ -37,11 +37,11 @@ pub(super) struct Arguments {
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let report = Report::new(&best_view(arguments)?);
     if arguments.json {
-        tell(serde_json::to_string(&report).map_err(|error| Failure::Work(error.into()))?)?;
+        tell(serde_json::to_string(&report)?)?;
     } else {
         tell(&report)?;
     }
-    report.problems.is_empty().then_some(()).ok_or(Failure::Told)
+    report.problems.is_empty().then_some(()).ok_or(Failure::Exit(1))
 }
 
 /// Prefers the majority's side of a partition.

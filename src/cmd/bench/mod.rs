@@ -29,8 +29,8 @@ use clap::{Args, ValueEnum};
 use serde::Deserialize;
 
 use super::remote::{Words, request};
-use super::{Failure, NodeArguments, runtime, tell};
-use crate::base::units::{DURATION_SYNTAX, SIZE_SYNTAX, parse_duration, parse_size};
+use super::{Failure, NodeArguments, duration, runtime, tell};
+use crate::base::units::{SIZE_SYNTAX, parse_size};
 use crate::kv::VALUE_MAX_BYTES;
 use crate::net::TlsClient;
 use requests::{Command, Workload};
@@ -156,12 +156,11 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
             .create(true)
             .append(true)
             .open(file)
-            .with_context(|| format!("cannot write {}", file.display()))
-            .map_err(Failure::Work)?;
+            .with_context(|| format!("cannot write {}", file.display()))?;
     }
     let (login, tls) = arguments.nodes.credentials("bench")?;
-    let plan = plan(&arguments, login, tls.as_ref()).map_err(Failure::Work)?;
-    let outcome = load::run(&plan, runtime()?).map_err(Failure::Work)?;
+    let plan = plan(&arguments, login, tls.as_ref())?;
+    let outcome = load::run(&plan, runtime()?)?;
     if outcome.is_interrupted && outcome.seconds.is_empty() {
         return Err(Failure::Interrupted);
     }
@@ -173,8 +172,7 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     if let Some(file) = &arguments.plot {
         let title = report::headline(&plan);
         plot::draw(file, &title, &outcome.seconds)
-            .with_context(|| format!("cannot write the plot to {}", file.display()))
-            .map_err(Failure::Work)?;
+            .with_context(|| format!("cannot write the plot to {}", file.display()))?;
     }
     told?;
     if outcome.is_interrupted {
@@ -292,10 +290,6 @@ fn cluster_of(json: &[u8]) -> anyhow::Result<Cluster> {
         all: voters.map(|member| member.client).collect(),
         leader,
     })
-}
-
-fn duration(text: &str) -> Result<Duration, String> {
-    parse_duration(text).ok_or_else(|| format!("expected {DURATION_SYNTAX}"))
 }
 
 fn size(text: &str) -> Result<usize, String> {

@@ -136,15 +136,13 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
         _ if is_terminal => Style::Terminal,
         _ => Style::Raw,
     };
-    let caller = runtime
-        .block_on(Caller::connect(
-            arguments.nodes.addr,
-            tls,
-            login,
-            arguments.timeout,
-            is_interactive,
-        ))
-        .map_err(|error| Failure::Work(error.into()))?;
+    let caller = runtime.block_on(Caller::connect(
+        arguments.nodes.addr,
+        tls,
+        login,
+        arguments.timeout,
+        is_interactive,
+    ))?;
     let shell = Shell {
         runtime,
         caller,
@@ -176,8 +174,7 @@ fn command(arguments: &Arguments) -> Result<Words, Failure> {
             .lock()
             .take(INPUT_MAX_BYTES + 1)
             .read_to_end(&mut input);
-        read.context("cannot read standard input")
-            .map_err(Failure::Work)?;
+        read.context("cannot read standard input")?;
         if input.len() as u64 > INPUT_MAX_BYTES {
             let text = "standard input exceeds the maximum request size";
             return Err(Failure::Work(anyhow!(text)));
@@ -205,7 +202,7 @@ impl Shell {
         {
             Ok(Done::Well) => self.finish(),
             Ok(Done::Error(text)) if !self.is_terminal => Err(Failure::Work(anyhow!(text))),
-            Ok(Done::Error(_)) => Err(Failure::Told),
+            Ok(Done::Error(_)) => Err(Failure::Exit(1)),
             Err(stop) => stop.result(),
         }
     }

@@ -52,17 +52,14 @@ pub(super) fn run(mut shell: Shell) -> Result<(), Failure> {
         syntax: shell.syntax()?,
         hints: env::var_os("NO_COLOR").is_none() && env::var_os("TERM").is_none_or(|term| term != "dumb"),
     };
-    let mut prompt = Prompt::open(aid).map_err(|error| Failure::Work(error.into()))?;
+    let mut prompt = Prompt::open(aid)?;
     say(format_args!(
         "raftline {} at {}. HELP lists the commands, Tab completes, Ctrl-D exits.",
         env!("CARGO_PKG_VERSION"),
         shell.caller.address()
     ));
     loop {
-        let typed = match prompt
-            .ask(&shell.sign())
-            .map_err(|error| Failure::Work(error.into()))?
-        {
+        let typed = match prompt.ask(&shell.sign())? {
             Typed::Line(typed) => typed,
             Typed::Nothing => continue,
             Typed::End => return shell.finish(),
@@ -159,10 +156,7 @@ impl Shell {
     /// The lines of HELP; none if there are none.
     fn help(&mut self, of: &[Bytes]) -> Result<Vec<String>, Failure> {
         let words = [&[Bytes::from_static(b"HELP")], of].concat();
-        let reply = self
-            .runtime
-            .block_on(self.caller.call(&words))
-            .map_err(|error| Failure::Work(error.into()))?;
+        let reply = self.runtime.block_on(self.caller.call(&words))?;
         let Reply::List(lines) = reply else {
             return Ok(Vec::new());
         };

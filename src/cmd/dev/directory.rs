@@ -32,11 +32,10 @@ impl Folder {
                 })
                 .with_context(|| format!("--dir {}", path.display())),
             None => temporary().context("cannot create a temporary directory"),
-        };
-        let folder = folder.map_err(Failure::Work)?;
+        }?;
         folder.is_of_this_cluster(plans)?;
         for plan in plans {
-            folder.write(plan, plans, slow).map_err(Failure::Work)?;
+            folder.write(plan, plans, slow)?;
         }
         Ok(folder)
     }
@@ -62,8 +61,7 @@ impl Folder {
         let Ok(text) = fs::read_to_string(&file) else {
             return Ok(());
         };
-        let parse =
-            |text: &str| Config::parse("raftline.toml", text, []).map_err(|e| Failure::Usage(e.into()));
+        let parse = |text: &str| Config::parse("raftline.toml", text, []).map_err(Failure::usage);
         let before = parse(&text)?.cluster.members;
         let wanted = match plans.first() {
             Some(plan) => parse(&self.text(plan, plans, 1.0))?.cluster.members,

@@ -100,20 +100,16 @@ fn ports_are_free(plans: &[Plan]) -> Result<(), Failure> {
                         "port {port}, the {what} port of node {}, cannot be used (choose others with --base-port)",
                         plan.id
                     )
-                })
-                .map_err(Failure::Work)?;
+                })?;
         }
     }
     Ok(())
 }
 
 async fn cluster(plans: &[Plan], folder: &Folder) -> Result<(), Failure> {
-    let mut signals = Signals::new().map_err(|error| Failure::Work(error.into()))?;
-    let (address, calls) = console::start(plans)
-        .await
-        .context("cannot start the console")
-        .map_err(Failure::Work)?;
-    let mut nodes = Nodes::start(plans, folder).map_err(Failure::Work)?;
+    let mut signals = Signals::new()?;
+    let (address, calls) = console::start(plans).await.context("cannot start the console")?;
+    let mut nodes = Nodes::start(plans, folder)?;
     greet(&nodes, folder, address);
     let ran = run_until_asked(&mut nodes, plans, &mut signals, calls).await;
     say(format_args!(

@@ -57,14 +57,13 @@ pub(super) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     check_hosts(&arguments.hosts).map_err(Failure::Usage)?;
-    let mut files = Files::new(&arguments.dir).map_err(|error| Failure::Usage(error.into()))?;
+    let mut files = Files::new(&arguments.dir).map_err(Failure::usage)?;
     let instructions = match (arguments.add, arguments.renew) {
         (true, _) => add(&mut files, arguments),
         (_, true) => renew(&mut files, arguments),
         _ => create(&mut files, arguments),
-    };
-    let instructions = instructions.map_err(Failure::Work)?;
-    files.write().map_err(Failure::Work)?;
+    }?;
+    files.write()?;
     tell(instructions)
 }
 

@@ -20,8 +20,7 @@ use clap::Args;
 use rustix::process::{Signal, setsid};
 use tokio::time::sleep;
 
-use super::{Failure, NodeArguments, positive_duration, runtime, warn};
-use crate::base::units::{DURATION_SYNTAX, parse_duration};
+use super::{Failure, NodeArguments, duration, positive_duration, runtime, warn};
 use job::{Exit, Job};
 use lease::Lock;
 use signals::Signals;
@@ -54,7 +53,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = ttl)]
     ttl: Duration,
     /// Give up if the lock is still held after this time; 0s tries once [default: no limit]
-    #[arg(long, value_name = "TIME", value_parser = wait)]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
     wait: Option<Duration>,
     /// Run as the holder for the guard with this process ID
     #[arg(long, hide = true)]
@@ -70,10 +69,6 @@ fn ttl(text: &str) -> Result<Duration, String> {
     let ttl = positive_duration(text)?;
     let is_valid = (1..=24 * 3600).contains(&ttl.as_secs());
     is_valid.then_some(ttl).ok_or_else(|| "expected 1s to 24h".into())
-}
-
-fn wait(text: &str) -> Result<Duration, String> {
-    parse_duration(text).ok_or_else(|| format!("expected {DURATION_SYNTAX}"))
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {

@@ -52,9 +52,7 @@ pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
         stream.and_then(|stream| export(&mut cluster, prefix, stream))
     } else {
         let count = replace(path, |file| export(&mut cluster, prefix, file));
-        let count = count
-            .with_context(|| format!("cannot export to {}", path.display()))
-            .map_err(Failure::Work)?;
+        let count = count.with_context(|| format!("cannot export to {}", path.display()))?;
         return tell(format_args!("{}: {}", path.display(), keys(count)));
     };
     match streamed {

@@ -89,15 +89,12 @@ pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut loader = source
         .check_fits(&cluster)
         .and_then(|()| Loader::new(cluster, policy))
-        .context("nothing was imported")
-        .map_err(Failure::Work)?;
+        .context("nothing was imported")?;
     let mut tally = Tally::default();
     let result = copy(source, arguments.format, &mut loader, &mut tally);
     tally.report();
     let imported = keys(loader.close());
-    result
-        .with_context(|| format!("the import stopped after {imported}"))
-        .map_err(Failure::Work)?;
+    result.with_context(|| format!("the import stopped after {imported}"))?;
     let verb = if arguments.dry_run {
         "would import"
     } else {
