@@ -18,6 +18,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -36,7 +37,7 @@ use self::health::Health;
 use self::ports::Ports;
 pub(crate) use self::ports::check_certificates;
 use self::reload::Reloader;
-use self::signals::{Asked, Signals};
+pub(crate) use self::signals::Signals;
 
 /// The longest graceful stop; with what comes before and after it, a stop takes less than 5 s.
 const STOP_MAX: Duration = Duration::from_millis(4500);
@@ -135,7 +136,8 @@ async fn serve(
     logging: &Logging,
 ) -> Result<(), ServerError> {
     let config = &settings.config;
-    let mut signals = Signals::new().map_err(ServerError::Start)?;
+    let mut signals =
+        Signals::listen(&[Signal::TERM, Signal::INT, Signal::HUP]).map_err(ServerError::Start)?;
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         "starting {}",
@@ -172,9 +174,10 @@ async fn serve(
     let reason = loop {
         tokio::select! {
             ended = ended.as_mut() => return ended,
-            asked = signals.next() => match asked {
-                Asked::Stop(reason) => break reason,
-                Asked::Reload => {
+            signal = signals.next() => match signal {
+                Signal::TERM => break "SIGTERM",
+                Signal::INT => break "SIGINT",
+                _ => {
                     systemd.reloading();
                     reloader.reload(logging, &service, &health);
                     systemd.reloaded();
@@ -195,6 +198,7 @@ async fn stopped(
     mut signals: Signals,
 ) -> Result<(), ServerError> {
     let start = Instant::now();
+    let interrupted = async { while signals.next().await != Signal::INT {} };
     tokio::select! {
         ended = timeout(STOP_MAX, ended) => match ended {
             Ok(result) => {
@@ -206,7 +210,7 @@ async fn stopped(
                 Err(ServerError::StopLate)
             }
         },
-        () = signals.interrupted() => Err(ServerError::Interrupted),
+        () = interrupted => Err(ServerError::Interrupted),
     }
 }
 

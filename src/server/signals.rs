@@ -1,50 +1,32 @@
-//! What the process is asked for by signals.
+//! Waits for any of several Unix signals.
 
-use std::{future, io};
+use std::future::poll_fn;
+use std::io;
+use std::task::Poll;
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use rustix::process::Signal;
+use tokio::signal::unix::{self, SignalKind};
 
-/// What a signal asks for.
-pub(super) enum Asked {
-    /// A graceful stop, by this signal.
-    Stop(&'static str),
-    /// To read the configuration again.
-    Reload,
-}
-
-pub(super) struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
-    hangup: Signal,
-}
+/// A set of signals with installed handlers.
+pub(crate) struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
-    pub(super) fn new() -> io::Result<Signals> {
-        Ok(Signals {
-            terminate: signal(SignalKind::terminate())?,
-            interrupt: signal(SignalKind::interrupt())?,
-            hangup: signal(SignalKind::hangup())?,
+    pub(crate) fn listen(signals: &[Signal]) -> io::Result<Signals> {
+        let listen = |signal: &Signal| Ok((*signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
+        signals.iter().map(listen).collect::<io::Result<_>>().map(Signals)
+    }
+
+    /// Waits for a signal. If several are pending, returns the one that was listed first.
+    pub(crate) async fn next(&mut self) -> Signal {
+        poll_fn(|cx| {
+            for (signal, stream) in &mut self.0 {
+                // A stream ends, without a signal, when the runtime shuts down.
+                if let Poll::Ready(Some(())) = stream.poll_recv(cx) {
+                    return Poll::Ready(*signal);
+                }
+            }
+            Poll::Pending
         })
-    }
-
-    /// Waits until the process is asked for something.
-    pub(super) async fn next(&mut self) -> Asked {
-        tokio::select! {
-            () = next(&mut self.terminate) => Asked::Stop("SIGTERM"),
-            () = next(&mut self.interrupt) => Asked::Stop("SIGINT"),
-            () = next(&mut self.hangup) => Asked::Reload,
-        }
-    }
-
-    /// Waits for another SIGINT.
-    pub(super) async fn interrupted(&mut self) {
-        next(&mut self.interrupt).await;
-    }
-}
-
-/// Waits for a signal. A stream that has ended (the runtime is going down) never gives one.
-async fn next(signal: &mut Signal) {
-    if signal.recv().await.is_none() {
-        future::pending().await
+        .await
     }
 }

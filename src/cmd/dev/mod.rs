@@ -10,17 +10,17 @@ mod directory;
 mod nodes;
 mod watch;
 
-use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use clap::Args;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use rustix::process::Signal;
 use tokio::sync::mpsc;
 
 use super::{Failure, runtime, say};
+use crate::server::Signals;
 use console::Call;
 use directory::Folder;
 use nodes::{Nodes, Plan};
@@ -107,7 +107,8 @@ fn ports_are_free(plans: &[Plan]) -> Result<(), Failure> {
 }
 
 async fn cluster(plans: &[Plan], folder: &Folder) -> Result<(), Failure> {
-    let mut signals = Signals::new()?;
+    // SIGCHLD means that a node may have exited. The other signals stop the cluster.
+    let mut signals = Signals::listen(&[Signal::INT, Signal::TERM, Signal::HUP, Signal::CHILD])?;
     let (address, calls) = console::start(plans).await.context("cannot start the console")?;
     let mut nodes = Nodes::start(plans, folder)?;
     greet(&nodes, folder, address);
@@ -134,8 +135,8 @@ async fn run_until_asked(
     let mut is_watching = true;
     loop {
         tokio::select! {
-            event = signals.next() => {
-                if matches!(event, Event::Stop) {
+            signal = signals.next() => {
+                if signal != Signal::CHILD {
                     return Ok(());
                 }
                 let dead = nodes.reap();
@@ -184,7 +185,7 @@ async fn stop(nodes: &mut Nodes, signals: &mut Signals) -> Result<(), Failure> {
             return Ok(());
         }
         tokio::select! {
-            event = signals.next() => if matches!(event, Event::Stop) {
+            signal = signals.next() => if signal != Signal::CHILD {
                 nodes.kill();
                 return Err(Failure::Interrupted);
             },
@@ -204,46 +205,4 @@ fn greet(nodes: &Nodes, folder: &Folder, console: SocketAddr) {
         "In another terminal:\n\n  {}\n\nCtrl-C stops all nodes.\n",
         nodes.line_to_paste()
     ));
-}
-
-/// What a signal says.
-enum Event {
-    /// Ctrl-C, SIGTERM, or the end of the terminal.
-    Stop,
-    /// A node may have ended.
-    Child,
-}
-
-struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-    hangup: Signal,
-    child: Signal,
-}
-
-impl Signals {
-    fn new() -> io::Result<Signals> {
-        Ok(Signals {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-            hangup: signal(SignalKind::hangup())?,
-            child: signal(SignalKind::child())?,
-        })
-    }
-
-    async fn next(&mut self) -> Event {
-        tokio::select! {
-            () = next(&mut self.interrupt) => Event::Stop,
-            () = next(&mut self.terminate) => Event::Stop,
-            () = next(&mut self.hangup) => Event::Stop,
-            () = next(&mut self.child) => Event::Child,
-        }
-    }
-}
-
-/// Waits for a signal. A stream that has ended (the runtime is going down) never gives one.
-async fn next(signal: &mut Signal) {
-    if signal.recv().await.is_none() {
-        std::future::pending().await
-    }
 }

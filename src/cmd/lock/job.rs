@@ -14,7 +14,8 @@ use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::sleep;
 
-use super::signals::{Signals, is_from_keyboard};
+use super::signals::is_from_keyboard;
+use crate::server::Signals;
 
 const STOP_INTERVAL: Duration = Duration::from_millis(10);
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -23,7 +23,6 @@ use tokio::time::sleep;
 use super::{Failure, NodeArguments, duration, positive_duration, runtime, warn};
 use job::{Exit, Job};
 use lease::Lock;
-use signals::Signals;
 
 const EXIT_NOT_ACQUIRED: u8 = 75;
 const EXIT_LOST: u8 = 76;
@@ -84,7 +83,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 async fn run_guard() -> anyhow::Result<u8> {
-    let mut signals = Signals::listen()?;
+    let mut signals = signals::listen()?;
     let mut holder = Command::new("/proc/self/exe");
     holder
         .arg0("raftline")
@@ -100,7 +99,7 @@ async fn run_guard() -> anyhow::Result<u8> {
 }
 
 async fn run_holder(arguments: &Arguments, mut lock: Lock, guard: u32) -> anyhow::Result<u8> {
-    let mut signals = Signals::listen()?;
+    let mut signals = signals::listen()?;
     let is_orphaned = || std::os::unix::process::parent_id() != guard;
     let acquired = tokio::select! {
         biased;

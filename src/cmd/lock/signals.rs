@@ -1,45 +1,25 @@
 //! The signals that are forwarded to the command.
 
-use std::future::poll_fn;
-use std::task::Poll;
 use std::{fs, io};
 
 use rustix::process::{Signal, getpgrp};
 use rustix::termios::tcgetpgrp;
-use tokio::signal::unix::{self, SignalKind};
 
-pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
+use crate::server::Signals;
 
-impl Signals {
-    pub(super) fn listen() -> io::Result<Signals> {
-        let mut signals = vec![
-            Signal::TERM,
-            Signal::INT,
-            Signal::QUIT,
-            Signal::USR1,
-            Signal::USR2,
-        ];
-        // A handler would undo `nohup` for the command.
-        if !is_ignored(Signal::HUP) {
-            signals.push(Signal::HUP);
-        }
-        let listen = |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
-        signals
-            .into_iter()
-            .map(listen)
-            .collect::<io::Result<_>>()
-            .map(Signals)
+pub(super) fn listen() -> io::Result<Signals> {
+    let mut signals = vec![
+        Signal::TERM,
+        Signal::INT,
+        Signal::QUIT,
+        Signal::USR1,
+        Signal::USR2,
+    ];
+    // A handler would undo `nohup` for the command.
+    if !is_ignored(Signal::HUP) {
+        signals.push(Signal::HUP);
     }
-
-    pub(super) async fn next(&mut self) -> Signal {
-        poll_fn(|cx| {
-            let mut streams = self.0.iter_mut();
-            let received =
-                streams.find_map(|(signal, stream)| stream.poll_recv(cx).is_ready().then_some(*signal));
-            received.map_or(Poll::Pending, Poll::Ready)
-        })
-        .await
-    }
+    Signals::listen(&signals)
 }
 
 /// A terminal signals its whole foreground process group, and many programs abort their cleanup on a second Ctrl-C.
