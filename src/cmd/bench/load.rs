@@ -55,7 +55,7 @@ pub(super) fn run(plan: &Plan, runtime: Runtime) -> anyhow::Result<Outcome> {
     let begin = Instant::now();
     load.start(begin);
     load.run_until(begin + plan.warmup, &bar)?;
-    load.outcome = Outcome::new();
+    load.outcome = Outcome::default();
     let watch = plan.watched.as_deref().map(Watch::begin);
     let (measured, cpu) = (Instant::now(), cpu_time());
     let end = measured + plan.duration;
@@ -102,7 +102,7 @@ impl<'a> Load<'a> {
             connections: Vec::new(),
             broken: VecDeque::new(),
             requests: Requests::new(&plan.workload),
-            outcome: Outcome::new(),
+            outcome: Outcome::default(),
             begin: Instant::now(),
             sent: 0,
             reopened: 0,

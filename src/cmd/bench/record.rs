@@ -15,13 +15,15 @@ const LATENCY_MAX: Duration = Duration::from_secs(3600);
 #[derive(Clone, Debug)]
 pub(super) struct Latencies(Histogram<u64>);
 
-impl Latencies {
-    pub(super) fn new() -> Latencies {
+impl Default for Latencies {
+    fn default() -> Latencies {
         let bounds = Histogram::new_with_bounds(1, LATENCY_MAX.as_micros() as u64, 3);
         // The bounds are right, and constant.
         Latencies(bounds.unwrap_or_else(|error| unreachable!("{error}")))
     }
+}
 
+impl Latencies {
     pub(super) fn add(&mut self, latency: Duration) {
         self.0.saturating_record(latency.as_micros() as u64);
     }
@@ -55,7 +57,7 @@ pub(super) struct Second {
 }
 
 /// Everything that was measured after the warm-up.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Outcome {
     pub(super) reads: Latencies,
     pub(super) writes: Latencies,
@@ -81,24 +83,6 @@ pub(super) struct Outcome {
 }
 
 impl Outcome {
-    pub(super) fn new() -> Outcome {
-        Outcome {
-            reads: Latencies::new(),
-            writes: Latencies::new(),
-            refused: Latencies::new(),
-            errors: BTreeMap::new(),
-            lost: 0,
-            unanswered: 0,
-            unanswered_for: Duration::ZERO,
-            elapsed: Duration::ZERO,
-            is_interrupted: false,
-            cpu: Duration::ZERO,
-            seconds: Vec::new(),
-            stages: None,
-            second: Latencies::new(),
-        }
-    }
-
     /// An answer has come.
     pub(super) fn add(&mut self, is_read: bool, latency: Duration, answer: Answer) {
         match answer {

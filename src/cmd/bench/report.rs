@@ -1,6 +1,5 @@
 //! What a load measured, for people and for programs.
 
-use std::fmt::Write;
 use std::time::Duration;
 
 use serde_json::json;
@@ -41,59 +40,54 @@ pub(super) fn headline(plan: &Plan) -> String {
 
 /// The table for people.
 pub(super) fn text(plan: &Plan, outcome: &Outcome) -> String {
-    let mut out = headline(plan);
-    let mut line = |text: String| {
-        // A String takes everything.
-        let _ = write!(out, "\n{text}");
-    };
-    line(String::new());
-    line(format!(
+    let mut lines = vec![headline(plan), String::new()];
+    lines.push(format!(
         "{:<8} {:>10} {:>10} {:>10} {:>10} {:>10} {:>10} {:>10}   latency in µs",
         "", "requests", "/s", "p50", "p90", "p99", "p99.9", "max"
     ));
     let (reads, writes) = (&outcome.reads, &outcome.writes);
     for (name, latencies) in [("reads", reads), ("writes", writes)] {
         if latencies.count() > 0 {
-            line(row(name, latencies, outcome));
+            lines.push(row(name, latencies, outcome));
         }
     }
     if reads.count() > 0 && writes.count() > 0 {
-        line(row("all", &outcome.all(), outcome));
+        lines.push(row("all", &outcome.all(), outcome));
     }
     if outcome.failed() > 0 {
-        line(row("errors", &outcome.refused, outcome));
+        lines.push(row("errors", &outcome.refused, outcome));
     }
     for (count, first) in outcome.errors.values() {
-        line(format!("{count} errors such as: {first}"));
+        lines.push(format!("{count} errors such as: {first}"));
     }
     if outcome.lost > 0 {
-        line(format!(
+        lines.push(format!(
             "{} requests got no reply because their connection closed",
             outcome.lost
         ));
     }
     if outcome.unanswered_for > Duration::from_micros(outcome.all().max_us()) {
-        line(format!(
+        lines.push(format!(
             "{} requests were still pending at the end, the oldest for {} ms",
             outcome.unanswered,
             outcome.unanswered_for.as_millis()
         ));
     }
     if outcome.is_interrupted {
-        line(format!(
+        lines.push(format!(
             "interrupted after {:.1} s",
             outcome.elapsed.as_secs_f64()
         ));
     }
-    line(format!(
+    lines.push(format!(
         "the load generator used {:.0} % of one core",
         outcome.cpu_percent()
     ));
     if let Some(stages) = &outcome.stages {
-        line(String::new());
-        line(stages.text(writes));
+        lines.push(String::new());
+        lines.push(stages.text(writes));
     }
-    out
+    lines.join("\n")
 }
 
 fn row(name: &str, latencies: &Latencies, outcome: &Outcome) -> String {

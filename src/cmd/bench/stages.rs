@@ -1,6 +1,5 @@
 //! `--stages`: what the servers say of where the time of their writes went while the load was measured.
 
-use std::fmt::Write;
 use std::thread::{self, JoinHandle};
 
 use anyhow::{Context, bail};
@@ -119,18 +118,14 @@ impl StageTimes {
 
     /// The table for people. `seen`: how long writes took for this program.
     pub(super) fn text(&self, seen: &Latencies) -> String {
-        let mut out = format!(
+        let mut lines = vec![format!(
             "{:<12} {:>10} {:>10} {:>10} {:>10} {:>10}   stages of a write at {} servers, in µs",
             "", "writes", "mean", "p50", "p90", "p99", self.servers
-        );
-        let mut line = |text: String| {
-            // A String takes everything.
-            let _ = write!(out, "\n{text}");
-        };
+        )];
         for (stage, times) in self.rows().filter(|(_, times)| times.count() > 0) {
             let indent = if stage.is_within_commit() { "  " } else { "" };
             let [p50, p90, p99] = [50.0, 90.0, 99.0].map(|percent| us(times.percentile(percent)));
-            line(format!(
+            lines.push(format!(
                 "{:<12} {:>10} {:>10.1} {p50:>10.1} {p90:>10.1} {p99:>10.1}",
                 format!("{indent}{}", stage.name()),
                 times.count(),
@@ -138,18 +133,18 @@ impl StageTimes {
             ));
         }
         let whole = self.whole_us();
-        line(format!(
+        lines.push(format!(
             "{:<12} {:>10} {whole:>10.1}   total of the top-level stages",
             "together", ""
         ));
-        line(format!(
+        lines.push(format!(
             "{:<12} {:>10} {:>10.1}   remainder of the {:.1} seen by the client: network, sockets, load generator",
             "outside",
             "",
             (seen.mean_us() - whole).max(0.0),
             seen.mean_us()
         ));
-        out
+        lines.join("\n")
     }
 
     /// An object with one of each stage. Times are in microseconds.
@@ -208,7 +203,7 @@ mod tests {
         ]);
         let follower = (page(&[]), page(&[]));
         let times = times(&[(before, after), follower]);
-        let mut seen = Latencies::new();
+        let mut seen = Latencies::default();
         seen.add(std::time::Duration::from_micros(300));
         let text = times.text(&seen);
         let lines: Vec<Vec<&str>> = text

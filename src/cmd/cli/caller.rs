@@ -85,7 +85,7 @@ impl Caller {
             at: 0,
             link: None,
             speaks_resp2: false,
-            commands: Commands::read(&Reply::Nil),
+            commands: Commands::default(),
             session: Session::new(auth),
             tokens: Tokens::new(),
             limit,

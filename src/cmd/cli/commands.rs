@@ -21,7 +21,7 @@ enum Effect {
 }
 
 /// The server's commands.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Commands {
     effects: BTreeMap<Vec<u8>, Effect>,
 }
@@ -84,9 +84,7 @@ impl Commands {
     /// Reads the reply to `COMMAND`; what it does not understand of it is left out, and so sent once only.
     pub(super) fn read(reply: &Reply) -> Commands {
         let Reply::List(rows) = reply else {
-            return Commands {
-                effects: BTreeMap::new(),
-            };
+            return Commands::default();
         };
         Commands {
             effects: rows.iter().filter_map(effect).collect(),
@@ -98,12 +96,10 @@ impl Commands {
         let name = name(words);
         let effect = self.effects.get(&name).copied();
         let plan = |safety, writes, is_slow| Plan {
-            request: words.to_vec(),
             safety,
             writes,
             is_slow,
-            has_token: false,
-            before: Vec::new(),
+            ..Plan::of_no_write(words)
         };
         let has_once = self.effects.contains_key(b"ONCE".as_slice());
         match (name.as_slice(), effect) {

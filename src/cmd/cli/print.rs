@@ -8,10 +8,12 @@
 
 use std::io::{self, Write};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+
 use super::session::name;
 use crate::base::escape;
 use crate::cmd::remote::Reply;
-use bytes::Bytes;
 
 /// How replies are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -263,24 +265,8 @@ fn json_key(key: &Reply, out: &mut impl Write) -> io::Result<()> {
 fn json_text(bytes: &[u8], out: &mut impl Write) -> io::Result<()> {
     match std::str::from_utf8(bytes) {
         Ok(text) => Ok(serde_json::to_writer(out, text)?),
-        Err(_) => write!(out, "{{\"base64\":\"{}\"}}", base64(bytes)),
+        Err(_) => write!(out, "{{\"base64\":\"{}\"}}", BASE64_STANDARD.encode(bytes)),
     }
-}
-
-/// RFC 4648, section 4.
-fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for group in bytes.chunks(3) {
-        let byte = |at: usize| u32::from(group.get(at).copied().unwrap_or(0));
-        let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for place in 0..4 {
-            let digit = (bits >> (18 - 6 * place)) & 63;
-            let shown = DIGITS.get(digit as usize).filter(|_| place <= group.len());
-            text.push(shown.map_or('=', |digit| char::from(*digit)));
-        }
-    }
-    text
 }
 
 #[cfg(test)]
@@ -370,15 +356,15 @@ mod tests {
     #[test]
     fn base64_as_the_standard_has_it() {
         for (bytes, text) in [
-            ("", ""),
-            ("f", "Zg=="),
-            ("fo", "Zm8="),
-            ("foo", "Zm9v"),
-            ("foobar", "Zm9vYmFy"),
+            (&b"\xff"[..], "/w=="),
+            (b"\xfb\xff", "+/8="),
+            (b"fo\xff", "Zm//"),
+            (b"foobar\xff", "Zm9vYmFy/w=="),
         ] {
-            assert_eq!(base64(bytes.as_bytes()), text);
+            let mut out = Vec::new();
+            json_text(bytes, &mut out).unwrap();
+            assert_eq!(out, format!(r#"{{"base64":"{text}"}}"#).as_bytes());
         }
-        assert_eq!(base64(b"\xfb\xff"), "+/8=");
     }
 
     #[test]

@@ -17,7 +17,7 @@ use rustyline::{CompletionType, Config, Context, Editor, Helper};
 
 use super::session::name;
 use super::syntax::Syntax;
-use super::{Done, Shell, Stop, execute, feed, history, input};
+use super::{Shell, Stop, execute, feed, history, input};
 use crate::cmd::remote::Reply;
 use crate::cmd::{Failure, say};
 
@@ -37,15 +37,6 @@ struct Prompt {
     history: Option<PathBuf>,
 }
 
-/// What was typed.
-enum Typed {
-    Line(String),
-    /// Ctrl-C: the line is forgotten.
-    Nothing,
-    /// Ctrl-D.
-    End,
-}
-
 /// Asks for commands and does them.
 pub(super) fn run(mut shell: Shell) -> Result<(), Failure> {
     let aid = Aid {
@@ -59,10 +50,11 @@ pub(super) fn run(mut shell: Shell) -> Result<(), Failure> {
         shell.caller.address()
     ));
     loop {
-        let typed = match prompt.ask(&shell.sign())? {
-            Typed::Line(typed) => typed,
-            Typed::Nothing => continue,
-            Typed::End => return shell.finish(),
+        let typed = match prompt.editor.readline(&shell.sign()) {
+            Ok(typed) => typed,
+            Err(ReadlineError::Interrupted) => continue,
+            Err(ReadlineError::Eof) => return shell.finish(),
+            Err(error) => return Err(error.into()),
         };
         // Several where they were pasted.
         for line in typed.lines() {
@@ -112,8 +104,7 @@ impl Shell {
             }
         });
         match ended {
-            Some(Ok(Done::Well | Done::Error(_))) => {}
-            Some(Err(Stop::Unread)) => return Ok(()),
+            Some(Ok(_) | Err(Stop::Unread)) => {}
             Some(Err(Stop::Unreachable(error))) => say(format_args!("(error) {error}")),
             Some(Err(Stop::Failed(error))) => return Err(Failure::Work(error)),
             None => {
@@ -193,15 +184,6 @@ impl Prompt {
             editor.load_history(path).ok();
         }
         Ok(Prompt { editor, history })
-    }
-
-    fn ask(&mut self, sign: &str) -> Result<Typed, ReadlineError> {
-        match self.editor.readline(sign) {
-            Ok(line) => Ok(Typed::Line(line)),
-            Err(ReadlineError::Interrupted) => Ok(Typed::Nothing),
-            Err(ReadlineError::Eof) => Ok(Typed::End),
-            Err(error) => Err(error),
-        }
     }
 
     fn clear(&mut self) {
