@@ -42,27 +42,21 @@ fn timers(source: &mut Source, config: &Config) {
     if raft.heartbeat_interval * 2 <= raft.election_timeout {
         return;
     }
-    if source.is_given("raft.election_timeout") && !source.is_given("raft.heartbeat_interval") {
-        source.refuse_key(
-            "raft.election_timeout",
-            &format!("\"{}\"", units::duration(raft.election_timeout)),
-            &format!(
-                "at least twice raft.heartbeat_interval, which is \"{}\", so that one lost heartbeat does not \
-                 trigger an election",
-                units::duration(raft.heartbeat_interval)
-            ),
-        );
-    } else {
-        source.refuse_key(
-            "raft.heartbeat_interval",
-            &format!("\"{}\"", units::duration(raft.heartbeat_interval)),
-            &format!(
-                "at most half of raft.election_timeout, which is \"{}\", so that one lost heartbeat does not \
-                 trigger an election",
-                units::duration(raft.election_timeout)
-            ),
-        );
-    }
+    let election = ("raft.election_timeout", units::duration(raft.election_timeout));
+    let heartbeat = (
+        "raft.heartbeat_interval",
+        units::duration(raft.heartbeat_interval),
+    );
+    let ((key, found), relation, (other, value)) =
+        if source.is_given(election.0) && !source.is_given(heartbeat.0) {
+            (election, "at least twice", heartbeat)
+        } else {
+            (heartbeat, "at most half of", election)
+        };
+    let expected = format!(
+        "{relation} {other}, which is \"{value}\", so that one lost heartbeat does not trigger an election"
+    );
+    source.refuse_key(key, &format!("\"{found}\""), &expected);
 }
 
 fn listeners(source: &mut Source, config: &Config) {

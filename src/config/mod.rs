@@ -15,7 +15,6 @@ mod read;
 mod settings;
 mod source;
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -187,7 +186,8 @@ pub enum LogFormat {
 }
 
 /// Why a configuration was refused: one line for each thing that is wrong, in the order of the file.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .problems.join("\n"))]
 pub struct ConfigError {
     problems: Vec<String>,
 }
@@ -282,11 +282,3 @@ impl ConfigError {
         &self.problems
     }
 }
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.problems.join("\n"))
-    }
-}
-
-impl std::error::Error for ConfigError {}

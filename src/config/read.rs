@@ -69,11 +69,13 @@ pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option
 
 fn node(source: &mut Source) -> Option<Identity> {
     let mut table = source.section("node", &["id", "data_dir"]);
-    let data_dir = source
-        .read(&mut table, "data_dir", "a directory path", |item| {
-            item.string().filter(|path| !path.is_empty()).map(PathBuf::from)
-        })
-        .unwrap_or_else(|| "/var/lib/raftline".into());
+    let data_dir = source.read(
+        &mut table,
+        "data_dir",
+        "a directory path",
+        string_if(|path| !path.is_empty()),
+    );
+    let data_dir = data_dir.as_deref().unwrap_or("/var/lib/raftline").into();
     let id = source.require(&mut table, "id", "a whole number above 0", node_id)?;
     Some(Identity { id, data_dir })
 }
@@ -91,7 +93,7 @@ fn listen(source: &mut Source, extensions: &mut Extensions) -> Listen {
     extensions.allow_unauthenticated_clients =
         flag(source, &mut table, "allow_unauthenticated_clients", false);
     extensions.allow_plaintext_peers = flag(source, &mut table, "allow_plaintext_peers", false);
-    let mut read = |key| source.read(&mut table, key, EXPECTED, |item| address(item, 0));
+    let mut read = |key| source.read(&mut table, key, EXPECTED, address(0));
     Listen {
         client: read("client").unwrap_or_else(|| "0.0.0.0:7238".into()),
         peer: read("peer").unwrap_or_else(|| "0.0.0.0:7239".into()),
@@ -100,6 +102,7 @@ fn listen(source: &mut Source, extensions: &mut Extensions) -> Listen {
 }
 
 fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool) -> Cluster {
+    const NAME: &str = "a name of 1 to 64 letters, digits, '.', '_' or '-'";
     let mut table = source.section("cluster", &["name", "join", "members", "max_feature_level"]);
     extensions.max_feature_level = source.read(
         &mut table,
@@ -107,19 +110,12 @@ fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool) ->
         "a whole number above 0",
         |item| u32::try_from(item.integer()?).ok().filter(|level| *level > 0),
     );
-    let name = source
-        .read(
-            &mut table,
-            "name",
-            "a name of 1 to 64 letters, digits, '.', '_' or '-'",
-            |item| item.string().filter(|name| is_name(name)).map(String::from),
-        )
-        .unwrap_or_else(|| "raftline".into());
+    let name = source.read(&mut table, "name", NAME, string_if(is_name));
     let join = flag(source, &mut table, "join", false);
     let ignores_members = join || has_state;
     let members = members(source, &mut table, ignores_members);
     Cluster {
-        name,
+        name: name.unwrap_or_else(|| "raftline".into()),
         join,
         ignores_members,
         members,
@@ -142,7 +138,7 @@ fn members(source: &mut Source, table: &mut Table, ignores_members: bool) -> Vec
             let id = source.require(&mut table, "id", "a whole number above 0", node_id);
             let mut address = |key| {
                 const EXPECTED: &str = "the \"HOST:PORT\" at which this member is reachable";
-                source.require(&mut table, key, EXPECTED, |item| address(item, 1))
+                source.require(&mut table, key, EXPECTED, address(1))
             };
             let (peer, client) = (address("peer"), address("client"));
             Some(Member {
@@ -169,11 +165,8 @@ fn raft(source: &mut Source) -> Raft {
     );
     let table = &mut table;
     const MODES: &str = "\"quorum\" or \"lease\"";
-    let mode = source.read(table, "read_mode", MODES, |item| {
-        item.string()
-            .filter(|mode| ["quorum", "lease"].contains(mode))
-            .map(String::from)
-    });
+    let is_mode = |mode: &str| ["quorum", "lease"].contains(&mode);
+    let mode = source.read(table, "read_mode", MODES, string_if(is_mode));
     let drift = source.read(table, "max_clock_drift", "a number from 0 to below 1", |item| {
         item.number().filter(|drift| (0.0..1.0).contains(drift))
     });
@@ -242,9 +235,7 @@ fn log(source: &mut Source) -> Log {
     const LEVELS: &str =
         "error, warn, info, debug, trace or off, or a filter such as \"info,raftline::raft=debug\"";
     let mut table = source.section("log", &["level", "format"]);
-    let level = source.read(&mut table, "level", LEVELS, |item| {
-        item.string().filter(|level| is_filter(level)).map(String::from)
-    });
+    let level = source.read(&mut table, "level", LEVELS, string_if(is_filter));
     let format = source.read(
         &mut table,
         "format",
@@ -333,15 +324,11 @@ fn user(source: &mut Source, item: &Item, extensions: &mut Extensions) -> Option
     const COMMAND: &str = "+ or - followed by read, write, admin, connection, all or a command name; commands \
                            that every user may run cannot be denied";
     let mut table = source.table(item, &["name", "password_hash", "keys", "commands", "channels"])?;
-    let name = source.require(&mut table, "name", NAME, |item| {
-        item.string().filter(|name| is_user_name(name)).map(String::from)
-    });
+    let name = source.require(&mut table, "name", NAME, string_if(is_user_name));
     let password = source.require(&mut table, "password_hash", PASSWORD, |item| {
         PasswordHash::parse(item.string()?).filter(|hash| *hash != PasswordHash::of(b""))
     });
-    let keys = each(source, &mut table, "keys", KEY, |item| {
-        item.string().filter(|key| !key.is_empty()).map(String::from)
-    });
+    let keys = each(source, &mut table, "keys", KEY, string_if(|key| !key.is_empty()));
     let commands = each(source, &mut table, "commands", COMMAND, |item| {
         Rule::parse(item.string()?)
     });
@@ -460,14 +447,18 @@ fn count(
     source.read(table, key, &expected, read).unwrap_or(default)
 }
 
+/// Returns a reader for strings that satisfy `is_valid`.
+fn string_if(is_valid: impl Fn(&str) -> bool) -> impl Fn(&Item) -> Option<String> {
+    move |item| item.string().filter(|text| is_valid(text)).map(String::from)
+}
+
 fn node_id(item: &Item) -> Option<NodeId> {
     item.integer().filter(|id| *id > 0).map(NodeId)
 }
 
 /// `host:port` with a port of at least `port_min`.
-fn address(item: &Item, port_min: u16) -> Option<String> {
-    let text = item.string()?;
-    is_address(text, port_min).then(|| text.to_string())
+fn address(port_min: u16) -> impl Fn(&Item) -> Option<String> {
+    string_if(move |text| is_address(text, port_min))
 }
 
 /// Whether this is a valid `cluster.name`.

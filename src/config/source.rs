@@ -89,11 +89,7 @@ impl Source {
             file: file.into(),
             others: others.collect(),
             line_ends: text.match_indices('\n').map(|(at, _)| at).collect(),
-            root: Table {
-                key: String::new(),
-                place: Place::File,
-                items: BTreeMap::new(),
-            },
+            root: Table::empty("", Place::File),
             environment: environment
                 .into_iter()
                 .filter_map(|(name, value)| variable(name, value))
@@ -127,16 +123,8 @@ impl Source {
     /// Takes a section with its variables; `known` are the keys it may have.
     pub(super) fn section(&mut self, name: &str, known: &[&str]) -> Table {
         let mut table = match self.root.items.remove(name) {
-            None => Table {
-                key: name.into(),
-                place: Place::File,
-                items: BTreeMap::new(),
-            },
-            Some(item) => self.table(&item, known).unwrap_or(Table {
-                key: name.into(),
-                place: item.place,
-                items: BTreeMap::new(),
-            }),
+            None => Table::empty(name, Place::File),
+            Some(item) => self.table(&item, known).unwrap_or(Table::empty(name, item.place)),
         };
         self.places.insert(name.into(), table.place.clone());
         for key in known {
@@ -179,15 +167,10 @@ impl Source {
             self.refuse(item, expected);
             return None;
         };
-        let numbered = elements.iter().enumerate();
-        Some(
-            numbered
-                .map(|(at, (span, value))| {
-                    let key = format!("{}[{}]", item.key, at + 1);
-                    self.item(key, &item.place, span, value)
-                })
-                .collect(),
-        )
+        let element = |((span, value), number): (&(Range<usize>, Value), usize)| {
+            self.item(format!("{}[{number}]", item.key), &item.place, span, value)
+        };
+        Some(elements.iter().zip(1..).map(element).collect())
     }
 
     /// Reads a key; `None` where it is absent, or wrong and complained of.
@@ -335,6 +318,16 @@ impl Source {
 
     fn line(&self, span: &Range<usize>) -> Place {
         Place::Line(1 + self.line_ends.partition_point(|end| *end < span.start))
+    }
+}
+
+impl Table {
+    fn empty(key: &str, place: Place) -> Table {
+        Table {
+            key: key.into(),
+            place,
+            items: BTreeMap::new(),
+        }
     }
 }
 
