@@ -13,7 +13,7 @@ use super::metrics::metrics;
 use super::{Health, Parts, Running, ServerError, files};
 use crate::base::address::is_unspecified;
 use crate::client::{self, Service};
-use crate::config::{Config, Extensions, REQUEST_MAX_BYTES};
+use crate::config::{Config, Extensions, Member, REQUEST_MAX_BYTES};
 use crate::kv::{self, Reply};
 use crate::net::Tls;
 use crate::node::{self, MachineOptions, Node, NodeError, Operation, Outcome, Pulse, ReadMode};
@@ -153,11 +153,25 @@ fn service(
     max_connections: usize,
     tls: Option<Tls>,
 ) -> Arc<Service> {
-    let tcp_port = client.local_addr().map_or(0, |address| address.port());
     let options = client::Options {
         max_connections,
         tls,
-        ..client_options(config, tcp_port)
+        threads: config.limits.client_threads,
+        max_request_bytes: to_usize(config.limits.max_request),
+        idle_timeout: config.limits.idle_timeout.unwrap_or_default(),
+        once_window: config.limits.once_window,
+        read_mode: if config.raft.lease_reads {
+            ReadMode::Lease
+        } else {
+            ReadMode::Quorum
+        },
+        tcp_port: client.local_addr().map_or(0, |address| address.port()),
+        max_pending: config.limits.max_pending,
+        max_memory_bytes: config.limits.max_memory.unwrap_or(0),
+        request_timeout: config.limits.request_timeout,
+        fsync: config.storage.fsync,
+        users: config.users.clone(),
+        ..client::Options::default()
     };
     files::grow_table(client, options.max_connections);
     Service::new(node.clone(), options)
@@ -182,28 +196,6 @@ async fn hand_over(node: &Node) {
             "leadership transfer timed out after {} s",
             HAND_OVER_MAX.as_secs()
         ),
-    }
-}
-
-fn client_options(config: &Config, tcp_port: u16) -> client::Options {
-    client::Options {
-        max_connections: config.limits.max_connections,
-        threads: config.limits.client_threads,
-        max_request_bytes: to_usize(config.limits.max_request),
-        idle_timeout: config.limits.idle_timeout.unwrap_or_default(),
-        once_window: config.limits.once_window,
-        read_mode: if config.raft.lease_reads {
-            ReadMode::Lease
-        } else {
-            ReadMode::Quorum
-        },
-        tcp_port,
-        max_pending: config.limits.max_pending,
-        max_memory_bytes: config.limits.max_memory.unwrap_or(0),
-        request_timeout: config.limits.request_timeout,
-        fsync: config.storage.fsync,
-        users: config.users.clone(),
-        ..client::Options::default()
     }
 }
 
@@ -280,10 +272,7 @@ fn raft_options(config: &Config) -> raft::Options {
 /// Where others reach this node, as far as the configuration knows: for the command that adds it.
 fn own_addresses(config: &Config) -> Addresses {
     if let Some(member) = config.own_member() {
-        return Addresses {
-            peer: member.peer.clone(),
-            client: member.client.clone(),
-        };
+        return addresses(member);
     }
     let reached = |listen: &str| match listen.rsplit_once(':') {
         Some((_, port)) if is_unspecified(listen) => format!("THIS-HOST:{port}"),
@@ -299,17 +288,21 @@ fn first_membership(config: &Config) -> Membership {
     if config.cluster.join {
         return Membership::default();
     }
-    let addresses = config.cluster.members.iter().map(|member| {
-        let addresses = Addresses {
-            peer: member.peer.clone(),
-            client: member.client.clone(),
-        };
-        (member.id, addresses)
-    });
+    let members = &config.cluster.members;
     Membership {
-        voters: config.cluster.members.iter().map(|member| member.id).collect(),
-        addresses: addresses.collect(),
+        voters: members.iter().map(|member| member.id).collect(),
+        addresses: members
+            .iter()
+            .map(|member| (member.id, addresses(member)))
+            .collect(),
         ..Membership::default()
+    }
+}
+
+fn addresses(member: &Member) -> Addresses {
+    Addresses {
+        peer: member.peer.clone(),
+        client: member.client.clone(),
     }
 }
 

@@ -2,9 +2,10 @@
 //!
 //! The node includes them in every status, so STATUS, metrics, the console and systemd all agree.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use super::ports::Ports;
+use crate::base::lock;
 use crate::client::Service;
 use crate::config::Config;
 use crate::node::Node;
@@ -59,7 +60,7 @@ impl Health {
 
     /// `needs_restart` lists the changed keys that the reload could not apply.
     pub(super) fn on_reloaded(&self, config: &Config, needs_restart: &str) {
-        let mut file = self.file();
+        let mut file = lock(&self.file);
         file.config.cluster = config.cluster.clone();
         file.problem = (!needs_restart.is_empty()).then(|| {
             format!("the configuration has changes that need a restart ({needs_restart}): restart this node")
@@ -69,13 +70,13 @@ impl Health {
     pub(super) fn on_reload_failed(&self) {
         let text = "the last reload failed, so the previous configuration is still in use and a restart may fail: \
                     fix the error in this node's log, then reload";
-        self.file().problem = Some(text.into());
+        lock(&self.file).problem = Some(text.into());
     }
 
     fn problems(&self, membership: &Membership) -> Vec<String> {
         let own = membership.addresses.get(&self.id);
         let mut problems = self.tls.problems(own.map(|own| own.peer.as_str()));
-        let file = self.file();
+        let file = lock(&self.file);
         problems.extend(file.problem.clone());
         if let Some(transport) = self.transport.get().filter(|_| own.is_some()) {
             problems.extend(transport.problems());
@@ -93,10 +94,6 @@ impl Health {
             ));
         }
         problems
-    }
-
-    fn file(&self) -> MutexGuard<'_, File> {
-        self.file.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

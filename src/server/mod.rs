@@ -222,21 +222,13 @@ fn start_admin(
     connections_max: usize,
     stop: CancellationToken,
 ) -> Pin<Box<dyn Future<Output = Result<(), ServerError>>>> {
-    let Running {
-        node, metrics, ended, ..
-    } = running;
-    let admin = listener.map(|listener| {
-        tokio::spawn(admin::serve(
-            listener,
-            node,
-            metrics,
-            admin::Options {
-                connections_max,
-                ..admin::Options::default()
-            },
-            stop,
-        ))
-    });
+    let options = admin::Options {
+        connections_max,
+        ..admin::Options::default()
+    };
+    let serve = |listener| admin::serve(listener, running.node, running.metrics, options, stop);
+    let admin = listener.map(serve).map(tokio::spawn);
+    let ended = running.ended;
     Box::pin(async move {
         ended.await?;
         if let Some(admin) = admin
