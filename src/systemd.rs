@@ -30,14 +30,14 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 /// systemd discards notifications above 4096 bytes.
 const PROBLEM_MAX_BYTES: usize = 400;
 /// How long one read may take that tells whether the node is ready.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest pause between two such reads.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The line to the service manager.
 #[derive(Debug)]
 pub struct Systemd {
-    is_there: bool,
+    is_present: bool,
     /// Whether READY was said. RELOADING ends with another READY, which must not be the first.
     is_ready: AtomicBool,
 }
@@ -56,7 +56,7 @@ impl Systemd {
     /// The service manager that started this process, if one did.
     pub fn from_environment() -> Systemd {
         Systemd {
-            is_there: std::env::var_os("NOTIFY_SOCKET").is_some(),
+            is_present: std::env::var_os("NOTIFY_SOCKET").is_some(),
             is_ready: AtomicBool::new(false),
         }
     }
@@ -65,14 +65,14 @@ impl Systemd {
     /// period, with a STATUS that gives the reason. Returns when the read has been served.
     pub async fn announce(&self, node: &Node) {
         const PAUSE_MIN: Duration = Duration::from_millis(20);
-        if !self.is_there {
+        if !self.is_present {
             return;
         }
         let (mut loaded, mut led) = (Instant::now(), Instant::now());
         let mut pause = PAUSE_MIN;
         loop {
-            let probed = admin::probe(node, PATIENCE).await;
-            let (text, is_overdue) = match (probed, ask_status(node).await) {
+            let probed = admin::probe(node, PROBE_TIMEOUT).await;
+            let (text, is_overdue) = match (probed, fetch_status(node).await) {
                 (Ok(()), status) => return self.ready(&status.as_deref().map_or("serving".into(), summary)),
                 (Err(why), None) => {
                     (loaded, led) = (Instant::now(), Instant::now());
@@ -115,9 +115,9 @@ impl Systemd {
     pub(crate) async fn report(&self, node: &Node) {
         self.announce(node).await;
         let mut shown = String::new();
-        while self.is_there && !node.is_stopped() {
+        while self.is_present && !node.is_stopped() {
             sleep(STATUS_INTERVAL).await;
-            let text = ask_status(node)
+            let text = fetch_status(node)
                 .await
                 .as_deref()
                 .map_or("not responding".into(), summary);
@@ -130,7 +130,7 @@ impl Systemd {
 
     /// Whether a service manager started this process.
     pub(crate) fn is_present(&self) -> bool {
-        self.is_there
+        self.is_present
     }
 
     /// STATUS: one line for `systemctl status`.
@@ -218,8 +218,8 @@ fn send(states: &[NotifyState<'_>]) -> io::Result<()> {
     Ok(())
 }
 
-async fn ask_status(node: &Node) -> Option<Box<Status>> {
-    match tokio::time::timeout(PATIENCE, node.ask(Operation::Status)).await {
+async fn fetch_status(node: &Node) -> Option<Box<Status>> {
+    match tokio::time::timeout(PROBE_TIMEOUT, node.ask(Operation::Status)).await {
         Ok(Some(Outcome::Status(status))) => Some(status),
         _ => None,
     }

@@ -64,12 +64,12 @@ pub(crate) async fn serve_routes(
 ) {
     let acceptor = Acceptor::new(listener, options.connections_max);
     // Beyond them callers wait in the kernel's queue: there is nothing to refuse them with.
-    let places = Arc::new(Semaphore::new(options.connections_max));
+    let permits = Arc::new(Semaphore::new(options.connections_max));
     let connections = TaskTracker::new();
     let routes = Arc::new(routes);
     loop {
-        let place = tokio::select! {
-            place = Arc::clone(&places).acquire_owned() => place,
+        let permit = tokio::select! {
+            permit = Arc::clone(&permits).acquire_owned() => permit,
             () = stop.cancelled() => break,
         };
         let accepted = tokio::select! {
@@ -84,7 +84,7 @@ pub(crate) async fn serve_routes(
         );
         connections.spawn(async move {
             serving.await;
-            drop(place);
+            drop(permit);
         });
     }
     connections.close();

@@ -64,7 +64,7 @@ impl Metrics {
 
     /// Adds how long writes take; the page shows it as the histogram `raftline_write_stage_seconds`, by `stage`.
     pub fn stages(&mut self, stages: Arc<Stages>) {
-        self.registry.register_collector(Box::new(OfStages(stages)));
+        self.registry.register_collector(Box::new(StageCollector(stages)));
     }
 
     /// The page, in the OpenMetrics text format, which Prometheus reads in its own dialect too.
@@ -73,7 +73,7 @@ impl Metrics {
     /// A metric could not be written.
     pub fn page(&self, status: &Status) -> Result<String, fmt::Error> {
         let mut page = String::new();
-        text::encode_registry(&mut page, &of_status(status))?;
+        text::encode_registry(&mut page, &status_metrics(status))?;
         text::encode_registry(&mut page, &self.registry)?;
         text::encode_eof(&mut page)?;
         Ok(page)
@@ -121,12 +121,12 @@ impl<M: EncodeMetric, F: Fn() -> M + Send + Sync + 'static> Collector for Lazy<F
 
 /// Reads the histograms of a node.
 #[derive(Debug)]
-struct OfStages(Arc<Stages>);
+struct StageCollector(Arc<Stages>);
 
 /// The powers of two between which nanoseconds are told apart here: from 1 µs to 17 s.
 const STAGE_POWERS: RangeInclusive<u32> = 10..=34;
 
-impl Collector for OfStages {
+impl Collector for StageCollector {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
         let (name, help) = ("write_stage", "Duration of each stage of a write");
         let unit = Some(&Unit::Seconds);
@@ -157,7 +157,7 @@ fn seconds(distribution: &Distribution) -> Vec<(f64, u64)> {
 }
 
 /// What the status says, as metrics; the words are those of the paper and of `/status`.
-fn of_status(status: &Status) -> Registry {
+fn status_metrics(status: &Status) -> Registry {
     let mut registry = Registry::with_prefix(PREFIX);
     let info = vec![
         ("cluster", status.cluster.clone()),
@@ -168,7 +168,7 @@ fn of_status(status: &Status) -> Registry {
     for (name, help, value) in numbers(status) {
         registry.register(name, help, ConstGauge::new(value));
     }
-    of_members(&mut registry, status);
+    register_members(&mut registry, status);
     registry
 }
 
@@ -229,7 +229,7 @@ fn numbers(status: &Status) -> [(&'static str, &'static str, u64); 18] {
 }
 
 /// Replication progress, which only the leader knows.
-fn of_members(registry: &mut Registry, status: &Status) {
+fn register_members(registry: &mut Registry, status: &Status) {
     let mut register = |name: &str, help: &str, read: fn(MemberProgress) -> u64| {
         let family = Family::<[(&str, u64); 1], Gauge>::default();
         for member in &status.members {

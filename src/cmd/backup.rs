@@ -11,15 +11,15 @@ use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
 
-use super::remote::{Head, Link, Reply, Words, request};
+use super::remote::{Head, Link, Reply, Request, request};
 use super::{Failure, NodeArguments, progress, retention, runtime, say};
 use crate::net::TlsClient;
 use crate::raft::Index;
 use crate::storage::{BackupWriter, DiskError};
 
 /// How long a node may say nothing: it goes through the whole state before the first chunk.
-const PATIENCE: Duration = Duration::from_secs(300);
-const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(300);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 const NO_STATE: &str =
     "unexpected reply to RAFT BACKUP; check that this is a raftline node of a compatible version";
@@ -73,8 +73,8 @@ fn back_up(nodes: &NodeArguments, file: &Path) -> Result<(), Failure> {
     let mut problems = Vec::new();
     for address in &nodes.addr {
         match runtime.block_on(fetch(address, tls.as_ref(), login.as_ref(), file)) {
-            Ok(said) => {
-                say(said);
+            Ok(summary) => {
+                say(summary);
                 return Ok(());
             }
             // Another node would not help.
@@ -90,13 +90,13 @@ fn back_up(nodes: &NodeArguments, file: &Path) -> Result<(), Failure> {
 async fn fetch(
     address: &str,
     tls: Option<&TlsClient>,
-    login: Option<&Words>,
+    login: Option<&Request>,
     file: &Path,
 ) -> anyhow::Result<String> {
     let waiting = progress::spinner("preparing the backup");
-    let mut link = Link::open(address, tls, login, CONNECT_PATIENCE).await?;
+    let mut link = Link::open(address, tls, login, CONNECT_TIMEOUT).await?;
     link.send(&[request!["RAFT", "BACKUP"]]).await?;
-    let chunks = match link.receive_head(Some(PATIENCE)).await? {
+    let chunks = match link.receive_head(Some(TIMEOUT)).await? {
         Head::List(len) if len > 2 => len - 2,
         Head::Reply(Reply::Error(text)) => bail!("{}", String::from_utf8_lossy(&text)),
         _ => bail!(NO_STATE),
@@ -106,7 +106,7 @@ async fn fetch(
     drop(waiting);
     let bar = progress::bar("backing up", chunks as u64);
     for _ in bar.wrap_iter(0..chunks) {
-        let reply = link.receive(Some(PATIENCE)).await;
+        let reply = link.receive(Some(TIMEOUT)).await;
         match reply.context("the transfer was interrupted")? {
             Reply::Value(chunk) => writer.write_chunk(&chunk)?,
             _ => bail!("the node sent an invalid backup chunk"),
@@ -122,7 +122,7 @@ async fn fetch(
 }
 
 async fn number(link: &mut Link) -> anyhow::Result<u64> {
-    match link.receive(Some(PATIENCE)).await? {
+    match link.receive(Some(TIMEOUT)).await? {
         Reply::Integer(number) => Ok(number.unsigned_abs()),
         _ => bail!(NO_STATE),
     }

@@ -21,14 +21,19 @@ pub(super) struct Arguments {
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let settings = Settings::load(&arguments.file).map_err(Failure::usage)?;
     let config = &settings.config;
-    let of_certificates = check_certificates(config).map_err(Failure::usage)?;
+    let certificate_warnings = check_certificates(config).map_err(Failure::usage)?;
     say(format_args!(
         "{}: OK: {}",
         arguments.file.display(),
         config.summary()
     ));
     let exposed = Exposure::configured(config).warnings(&settings);
-    for warning in config.warnings().iter().chain(&exposed).chain(&of_certificates) {
+    for warning in config
+        .warnings()
+        .iter()
+        .chain(&exposed)
+        .chain(&certificate_warnings)
+    {
         say(format_args!("warning: {warning}"));
     }
     Ok(())

@@ -12,7 +12,7 @@ use indicatif::HumanCount;
 use serde::Serialize;
 
 use super::offline::{backup_at, state_after};
-use super::{Failure, of_backup, tell};
+use super::{Failure, backup_error, tell};
 use crate::kv::Store;
 use crate::node::read_snapshot;
 use crate::raft::{Addresses, EntryId, Membership, NodeId, Payload};
@@ -82,8 +82,8 @@ struct Member {
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let path = &arguments.path;
     let summary = match backup_at(path) {
-        Some(file) => of_file(&file),
-        None => of_folder(path),
+        Some(file) => inspect_backup(&file),
+        None => inspect_directory(path),
     }?;
     if arguments.json {
         tell(serde_json::to_string(&summary)?)
@@ -92,18 +92,18 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
 }
 
-fn of_file(path: &Path) -> anyhow::Result<Summary> {
-    let reader = open_backup(path).map_err(|error| of_backup(error.into()))?;
+fn inspect_backup(path: &Path) -> anyhow::Result<Summary> {
+    let reader = open_backup(path).map_err(|error| backup_error(error.into()))?;
     let mut summary = Summary::default();
     summary.set_members(&reader.header().membership);
     summary.snapshot_index = reader.header().last.index.0;
-    summary.set_state(&read_snapshot(reader).map_err(of_backup)?);
+    summary.set_state(&read_snapshot(reader).map_err(backup_error)?);
     Ok(summary)
 }
 
-fn of_folder(dir: &Path) -> anyhow::Result<Summary> {
+fn inspect_directory(dir: &Path) -> anyhow::Result<Summary> {
     let Some(Examined { identity, recovered }) = examine(dir)? else {
-        return Ok(of_interrupted_start());
+        return Ok(interrupted_start());
     };
     let mut summary = Summary::default();
     let mut owner = Owner {
@@ -162,7 +162,7 @@ fn of_folder(dir: &Path) -> anyhow::Result<Summary> {
     Ok(summary)
 }
 
-fn of_interrupted_start() -> Summary {
+fn interrupted_start() -> Summary {
     let mut summary = Summary::default();
     let note = "its first start was interrupted before any data was written; the next start initializes it";
     summary.notes.push(note.into());
@@ -259,10 +259,10 @@ mod tests {
     use crate::storage::{Options, Storage};
 
     #[test]
-    fn a_first_start_that_was_interrupted_is_no_damage() {
+    fn an_interrupted_first_start_is_not_corruption() {
         let folder = tempfile::tempdir().unwrap();
         let dir = folder.path();
-        assert!(of_folder(dir).is_err(), "no node's folder");
+        assert!(inspect_directory(dir).is_err(), "no node's folder");
         let options = Options {
             dir: dir.into(),
             node_id: NodeId(1),
@@ -272,7 +272,7 @@ mod tests {
         drop(Storage::open(RealFs, &options, 7).unwrap());
         // The last thing that a first start makes.
         std::fs::remove_file(dir.join("raftline.identity")).unwrap();
-        let said = of_folder(dir).unwrap().to_string();
+        let said = inspect_directory(dir).unwrap().to_string();
         assert!(said.contains("its first start was interrupted"), "{said}");
         assert!(said.ends_with("damage    none"), "{said}");
     }

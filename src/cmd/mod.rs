@@ -39,7 +39,7 @@ use crate::base::units::{DURATION_SYNTAX, parse_duration};
 use crate::net::TlsClient;
 use crate::node::SnapshotError;
 use crate::storage::OpenError;
-use remote::{Words, request};
+use remote::{Request, request};
 
 /// A Raft-replicated key-value store you can talk to with netcat.
 #[derive(Debug, Parser)]
@@ -212,7 +212,7 @@ struct NodeArguments {
 
 impl NodeArguments {
     /// AUTH, if there is a password, and what TLS goes by; `None` is plain TCP.
-    fn credentials(&self, tool: &str) -> Result<(Option<Words>, Option<TlsClient>), Failure> {
+    fn credentials(&self, tool: &str) -> Result<(Option<Request>, Option<TlsClient>), Failure> {
         let login = login(tool, self.user.clone())?;
         let identity = self.cert.as_deref().zip(self.key.as_deref());
         let tls = self.ca.as_deref().map(|ca| TlsClient::load(ca, identity));
@@ -233,7 +233,7 @@ fn runtime() -> io::Result<Runtime> {
 }
 
 /// AUTH, if there is a password. It comes from the environment, for everybody on the machine can read command lines.
-fn login(tool: &str, user: Option<String>) -> Result<Option<Words>, Failure> {
+fn login(tool: &str, user: Option<String>) -> Result<Option<Request>, Failure> {
     let password = std::env::var_os("RAFTLINE_PASSWORD").filter(|password| !password.is_empty());
     let Some(password) = password else {
         if user.is_some() {
@@ -275,7 +275,7 @@ fn warn(line: impl fmt::Display) {
 }
 
 /// What is wrong with a backup. Of a node's own files the same damage would mean more.
-fn of_backup(error: SnapshotError) -> anyhow::Error {
+fn backup_error(error: SnapshotError) -> anyhow::Error {
     match error {
         SnapshotError::Open(OpenError::Damage(damage)) => {
             anyhow!("{damage}; the file is corrupt or is not a raftline backup")

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 
-use super::of_backup;
+use super::backup_error;
 use crate::kv::Store;
 use crate::node::read_snapshot;
 use crate::raft::{Entry, EntryId, Payload};
@@ -21,10 +21,10 @@ pub(super) fn backup_at(path: &Path) -> Option<PathBuf> {
 ///
 /// # Errors
 /// What is damaged or not there.
-pub(super) fn state_of(path: &Path) -> anyhow::Result<Store> {
+pub(super) fn load_state(path: &Path) -> anyhow::Result<Store> {
     if let Some(file) = backup_at(path) {
-        let reader = open_backup(&file).map_err(|error| of_backup(error.into()))?;
-        return read_snapshot(reader).map_err(of_backup);
+        let reader = open_backup(&file).map_err(|error| backup_error(error.into()))?;
+        return read_snapshot(reader).map_err(backup_error);
     }
     if !path.try_exists().with_context(|| path.display().to_string())? {
         bail!("{}: no such file or directory", path.display());

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use clap::Args;
 use indicatif::HumanCount;
 
-use super::offline::state_of;
-use super::{Failure, of_backup, progress, tell};
+use super::offline::load_state;
+use super::{Failure, backup_error, progress, tell};
 use crate::node::write_snapshot;
 use crate::raft::Index;
 use crate::storage::{seed, seed_header};
@@ -50,12 +50,12 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
 /// How many keys there are.
 fn restore(arguments: &Arguments) -> anyhow::Result<u64> {
     let spinner = progress::spinner("reading and verifying");
-    let store = state_of(&arguments.file)?.for_new_cluster(arguments.generation);
+    let store = load_state(&arguments.file)?.for_new_cluster(arguments.generation);
     // The first leader generates the id, so that two restores of one backup are different clusters.
     let store = store.without_cluster_id();
     let header = seed_header(Index(store.applied()));
     spinner.set_message(format!("writing {} keys", HumanCount(store.len() as u64)));
     let written = write_snapshot(&seed(&arguments.data_dir)?, &header, &store.view(), || true);
-    let _ = written.map_err(of_backup)?;
+    let _ = written.map_err(backup_error)?;
     Ok(store.len() as u64)
 }

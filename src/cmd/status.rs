@@ -8,7 +8,7 @@ use clap::Args;
 use indicatif::HumanBytes;
 use serde::Serialize;
 
-use super::remote::{Link, Words, request};
+use super::remote::{Link, Request, request};
 use super::{Failure, NodeArguments, positive_duration, runtime, tell};
 use crate::net::TlsClient;
 use crate::node::{ClusterHealth, ClusterMember, ClusterView, LinkState};
@@ -78,7 +78,7 @@ fn outsider(cluster: &ClusterView) -> Option<String> {
 async fn fetch(
     address: &str,
     tls: Option<&TlsClient>,
-    login: Option<&Words>,
+    login: Option<&Request>,
     limit: Duration,
 ) -> anyhow::Result<ClusterView> {
     let mut link = Link::open(address, tls, login, limit).await?;

@@ -17,7 +17,7 @@ pub(super) fn config(source: &mut Source, config: &Config) {
     timers(source, config);
     listeners(source, config);
     // Complaints about members that could not all be read would mislead.
-    if !source.is_wrong() {
+    if !source.has_problems() {
         if !config.cluster.ignores_members {
             members(source, config);
         }
@@ -32,7 +32,7 @@ fn tls(source: &mut Source, config: &Config) {
         if let Some(Err(error)) = files.as_ref().map(net::Tls::load) {
             let expected = format!("a valid PEM file: {}", error.problem);
             let (key, found) = (format!("tls.{port}.{}", error.which), error.path.display());
-            source.refuse_key(&key, &format!("\"{found}\""), &expected);
+            source.reject_key(&key, &format!("\"{found}\""), &expected);
         }
     }
 }
@@ -56,7 +56,7 @@ fn timers(source: &mut Source, config: &Config) {
     let expected = format!(
         "{relation} {other}, which is \"{value}\", so that one lost heartbeat does not trigger an election"
     );
-    source.refuse_key(key, &format!("\"{found}\""), &expected);
+    source.reject_key(key, &format!("\"{found}\""), &expected);
 }
 
 fn listeners(source: &mut Source, config: &Config) {
@@ -74,7 +74,7 @@ fn listeners(source: &mut Source, config: &Config) {
             (other, one)
         };
         let expected = format!("a distinct address: {other} has \"{taken}\"");
-        source.refuse_key(key, &format!("\"{address}\""), &expected);
+        source.reject_key(key, &format!("\"{address}\""), &expected);
     }
 }
 
@@ -86,17 +86,17 @@ fn members(source: &mut Source, config: &Config) {
         let key = format!("cluster.members[{}]", at + 1);
         if let Some(other) = ids.insert(member.id, at + 1) {
             let expected = format!("a unique id: cluster.members[{other}] already uses it");
-            source.refuse_key(&format!("{key}.id"), &member.id.to_string(), &expected);
+            source.reject_key(&format!("{key}.id"), &member.id.to_string(), &expected);
         }
         for (part, address) in [("peer", &member.peer), ("client", &member.client)] {
             let key = format!("{key}.{part}");
             if let Some(other) = addresses.insert(address, key.clone()) {
                 let expected = format!("a distinct address: {other} already uses it");
-                source.refuse_key(&key, &format!("\"{address}\""), &expected);
+                source.reject_key(&key, &format!("\"{address}\""), &expected);
             }
             if is_unspecified(address) {
                 let expected = "an address that the other members can connect to";
-                source.refuse_key(&key, &format!("\"{address}\""), expected);
+                source.reject_key(&key, &format!("\"{address}\""), expected);
             }
         }
     }
@@ -109,7 +109,7 @@ fn users(source: &mut Source, config: &Config) {
         if let Some(other) = names.insert(&user.name, at + 1) {
             let key = format!("auth.users[{}].name", at + 1);
             let expected = format!("a unique name: auth.users[{other}] already uses it");
-            source.refuse_key(&key, &format!("\"{}\"", user.name), &expected);
+            source.reject_key(&key, &format!("\"{}\"", user.name), &expected);
         }
     }
 }
@@ -117,7 +117,7 @@ fn users(source: &mut Source, config: &Config) {
 fn membership(source: &mut Source, config: &Config, members: &[Member]) {
     if members.len() > MEMBERS_MAX {
         let expected = format!("at most {MEMBERS_MAX}");
-        source.refuse_key(
+        source.reject_key(
             "cluster.members",
             &format!("{} members", members.len()),
             &expected,
@@ -129,6 +129,6 @@ fn membership(source: &mut Source, config: &Config, members: &[Member]) {
             true => "a member, but cluster.members is empty".into(),
             false => format!("the id of one of cluster.members, which are {}", ids.join(", ")),
         };
-        source.refuse_key("node.id", &config.node.id.to_string(), &expected);
+        source.reject_key("node.id", &config.node.id.to_string(), &expected);
     }
 }

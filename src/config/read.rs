@@ -44,7 +44,7 @@ pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option
     {
         let dir = node.data_dir.display();
         let expected = format!("{owner}, to which {dir} belongs: correct node.id or node.data_dir");
-        source.refuse_key("node.id", &node.id.to_string(), &expected);
+        source.reject_key("node.id", &node.id.to_string(), &expected);
     }
     let cluster = cluster(source, extensions, has_state);
     let raft = raft(source);
@@ -53,7 +53,7 @@ pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option
     let log = log(source);
     let users = auth(source, extensions);
     let tls = tls(source);
-    source.refuse_rest(SECTIONS);
+    source.reject_unknown(SECTIONS);
     Some(Config {
         node: node?,
         listen,
@@ -126,7 +126,7 @@ fn members(source: &mut Source, table: &mut Table, ignores_members: bool) -> Vec
     const EXPECTED: &str = "a list of { id = …, peer = \"HOST:PORT\", client = \"HOST:PORT\" }";
     let Some(item) = source.take(table, "members") else {
         if !ignores_members {
-            source.miss(table, "members", EXPECTED);
+            source.report_missing(table, "members", EXPECTED);
         }
         return Vec::new();
     };
@@ -300,13 +300,13 @@ fn auth(source: &mut Source, extensions: &mut Extensions) -> Option<Vec<User>> {
     );
     extensions.login_timeout = Some(timeout);
     let Some(item) = source.take(&mut table, "users") else {
-        source.miss(&table, "users", EXPECTED);
+        source.report_missing(&table, "users", EXPECTED);
         return None;
     };
     let users = source.list(&item, EXPECTED)?;
     if users.is_empty() {
         let expected = "at least one user; omit [auth] to disable authentication";
-        source.refuse_key("auth.users", "an empty list", expected);
+        source.reject_key("auth.users", "an empty list", expected);
     }
     Some(
         users
@@ -370,7 +370,7 @@ fn elements<T>(
     let read = |item: &Item| {
         let value = read(item);
         if value.is_none() {
-            source.refuse(item, expected);
+            source.reject(item, expected);
         }
         value
     };
@@ -401,7 +401,7 @@ fn span(
         ),
         None => units::DURATION_SYNTAX.into(),
     };
-    source.refuse(&item, &expected);
+    source.reject(&item, &expected);
     default
 }
 
@@ -419,7 +419,7 @@ fn size(source: &mut Source, table: &mut Table, key: &str, range: RangeInclusive
         ),
         None => units::SIZE_SYNTAX.into(),
     };
-    source.refuse(&item, &expected);
+    source.reject(&item, &expected);
     default
 }
 

@@ -16,7 +16,7 @@ const SEPARATOR: &str = "__";
 
 /// Where a value stands. Orders as problems are shown: by line, then the environment.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Place {
+pub(super) enum Location {
     /// The file as a whole.
     File,
     /// A line of the file, from 1.
@@ -45,7 +45,7 @@ enum Value {
 pub(super) struct Item {
     /// The whole key: `raft.max_inflight`, `cluster.members[2].id`.
     pub key: String,
-    place: Place,
+    location: Location,
     /// `None` for a variable that is no TOML value; it can still be a bare string.
     value: Option<Value>,
     /// A variable's text.
@@ -56,7 +56,7 @@ pub(super) struct Item {
 #[derive(Debug)]
 pub(super) struct Table {
     key: String,
-    place: Place,
+    location: Location,
     items: BTreeMap<String, Item>,
 }
 
@@ -70,8 +70,8 @@ pub(super) struct Source {
     /// Variables with the prefix alone, by what follows it. Most are none of ours: Kubernetes has `RAFTLINE_PORT`.
     others: BTreeMap<String, String>,
     /// Where each key that was read stands, for checks across keys.
-    places: BTreeMap<String, Place>,
-    problems: Vec<(Place, String)>,
+    locations: BTreeMap<String, Location>,
+    problems: Vec<(Location, String)>,
 }
 
 impl Source {
@@ -89,22 +89,22 @@ impl Source {
             file: file.into(),
             others: others.collect(),
             line_ends: text.match_indices('\n').map(|(at, _)| at).collect(),
-            root: Table::empty("", Place::File),
+            root: Table::empty("", Location::File),
             environment: environment
                 .into_iter()
                 .filter_map(|(name, value)| variable(name, value))
                 .collect(),
-            places: BTreeMap::new(),
+            locations: BTreeMap::new(),
             problems: Vec::new(),
         };
         match DeTable::parse(text) {
             Ok(table) => {
                 let table = Value::table(table.get_ref());
-                source.root.items = source.items("", &Place::File, &table);
+                source.root.items = source.items("", &Location::File, &table);
                 Ok(source)
             }
             Err(error) => {
-                let place = error.span().map_or(Place::File, |span| source.line(&span));
+                let location = error.span().map_or(Location::File, |span| source.line(&span));
                 let key = error.span().and_then(|span| key_at(text, span.start));
                 let key = key.map_or(String::new(), |key| format!("{key}: "));
                 let hint = error.span().and_then(|span| lookalike_at(text, span.start));
@@ -112,7 +112,7 @@ impl Source {
                     "{key}invalid TOML: {}",
                     hint.as_deref().unwrap_or(error.message())
                 );
-                source.problems.push((place, text));
+                source.problems.push((location, text));
                 Err(ConfigError {
                     problems: source.into_problems(),
                 })
@@ -123,10 +123,12 @@ impl Source {
     /// Takes a section with its variables; `known` are the keys it may have.
     pub(super) fn section(&mut self, name: &str, known: &[&str]) -> Table {
         let mut table = match self.root.items.remove(name) {
-            None => Table::empty(name, Place::File),
-            Some(item) => self.table(&item, known).unwrap_or(Table::empty(name, item.place)),
+            None => Table::empty(name, Location::File),
+            Some(item) => self
+                .table(&item, known)
+                .unwrap_or(Table::empty(name, item.location)),
         };
-        self.places.insert(name.into(), table.place.clone());
+        self.locations.insert(name.into(), table.location.clone());
         for key in known {
             if let Some(item) = self.environment.remove(&(name.into(), (*key).into())) {
                 table.items.insert((*key).into(), item);
@@ -134,7 +136,7 @@ impl Source {
             if let Some(variable) = self.others.remove(&format!("{name}_{key}")) {
                 let meant = format!("{PREFIX}{name}{SEPARATOR}{key}").to_ascii_uppercase();
                 let text = format!("unknown variable: {meant} sets {name}.{key}");
-                self.problems.push((Place::Variable(variable), text));
+                self.problems.push((Location::Variable(variable), text));
             }
         }
         table
@@ -143,20 +145,20 @@ impl Source {
     /// The keys of an item that must be a table with no key but the `known` ones.
     pub(super) fn table(&mut self, item: &Item, known: &[&str]) -> Option<Table> {
         let Some(Value::Table(table)) = &item.value else {
-            self.refuse(item, &format!("a table with the keys {}", known.join(", ")));
+            self.reject(item, &format!("a table with the keys {}", known.join(", ")));
             return None;
         };
         let (items, unknown): (BTreeMap<_, _>, BTreeMap<_, _>) = self
-            .items(&item.key, &item.place, table)
+            .items(&item.key, &item.location, table)
             .into_iter()
             .partition(|(key, _)| known.contains(&key.as_str()));
         for item in unknown.into_values() {
             let text = format!("{}: unknown key, expected one of {}", item.key, known.join(", "));
-            self.problems.push((item.place, text));
+            self.problems.push((item.location, text));
         }
         Some(Table {
             key: item.key.clone(),
-            place: item.place.clone(),
+            location: item.location.clone(),
             items,
         })
     }
@@ -164,11 +166,11 @@ impl Source {
     /// The elements of an item that must be a list.
     pub(super) fn list(&mut self, item: &Item, expected: &str) -> Option<Vec<Item>> {
         let Some(Value::List(elements)) = &item.value else {
-            self.refuse(item, expected);
+            self.reject(item, expected);
             return None;
         };
         let element = |((span, value), number): (&(Range<usize>, Value), usize)| {
-            self.item(format!("{}[{number}]", item.key), &item.place, span, value)
+            self.item(format!("{}[{number}]", item.key), &item.location, span, value)
         };
         Some(elements.iter().zip(1..).map(element).collect())
     }
@@ -184,7 +186,7 @@ impl Source {
         let item = self.take(table, key)?;
         let value = read(&item);
         if value.is_none() {
-            self.refuse(&item, expected);
+            self.reject(&item, expected);
         }
         value
     }
@@ -200,7 +202,7 @@ impl Source {
         if table.items.contains_key(key) {
             self.read(table, key, expected, read)
         } else {
-            self.miss(table, key, expected);
+            self.report_missing(table, key, expected);
             None
         }
     }
@@ -208,45 +210,45 @@ impl Source {
     /// Takes a key as it is.
     pub(super) fn take(&mut self, table: &mut Table, key: &str) -> Option<Item> {
         let item = table.items.remove(key)?;
-        self.places.insert(item.key.clone(), item.place.clone());
+        self.locations.insert(item.key.clone(), item.location.clone());
         Some(item)
     }
 
     /// Complains that a key is not there.
-    pub(super) fn miss(&mut self, table: &Table, key: &str, expected: &str) {
+    pub(super) fn report_missing(&mut self, table: &Table, key: &str, expected: &str) {
         let text = format!("{}.{key}: missing, expected {expected}", table.key);
-        self.problems.push((table.place.clone(), text));
+        self.problems.push((table.location.clone(), text));
     }
 
     /// Complains of an item.
-    pub(super) fn refuse(&mut self, item: &Item, expected: &str) {
+    pub(super) fn reject(&mut self, item: &Item, expected: &str) {
         let text = format!("{}: found {item}, expected {expected}", item.key);
-        self.problems.push((item.place.clone(), text));
+        self.problems.push((item.location.clone(), text));
     }
 
     /// Whether a key was given, and does not have its default.
     pub(super) fn is_given(&self, key: &str) -> bool {
-        self.places.contains_key(key)
+        self.locations.contains_key(key)
     }
 
     /// Complains of a key that was read, or that has its default.
-    pub(super) fn refuse_key(&mut self, key: &str, found: &str, expected: &str) {
+    pub(super) fn reject_key(&mut self, key: &str, found: &str, expected: &str) {
         let section = key.split('.').next().unwrap_or(key);
-        let place = self.places.get(key).or_else(|| self.places.get(section));
-        let place = place.cloned().unwrap_or(Place::File);
+        let location = self.locations.get(key).or_else(|| self.locations.get(section));
+        let location = location.cloned().unwrap_or(Location::File);
         self.problems
-            .push((place, format!("{key}: found {found}, expected {expected}")));
+            .push((location, format!("{key}: found {found}, expected {expected}")));
     }
 
     /// Complains of what nobody asked for: sections and variables that are not `known`.
-    pub(super) fn refuse_rest(&mut self, known: &[&str]) {
+    pub(super) fn reject_unknown(&mut self, known: &[&str]) {
         for (name, item) in std::mem::take(&mut self.root.items) {
             let text = format!("{name}: unknown section, expected one of {}", known.join(", "));
-            self.problems.push((item.place, text));
+            self.problems.push((item.location, text));
         }
         for ((section, key), item) in std::mem::take(&mut self.environment) {
             let text = format!("unknown variable: the configuration has no key {section}.{key}");
-            self.problems.push((item.place, text));
+            self.problems.push((item.location, text));
         }
     }
 
@@ -266,7 +268,7 @@ impl Source {
     }
 
     /// Whether anything was wrong so far.
-    pub(super) fn is_wrong(&self) -> bool {
+    pub(super) fn has_problems(&self) -> bool {
         !self.problems.is_empty()
     }
 
@@ -276,10 +278,10 @@ impl Source {
         let file = &self.file;
         self.problems
             .iter()
-            .map(|(place, text)| match place {
-                Place::File => format!("{file}: {text}"),
-                Place::Line(line) => format!("{file}:{line}: {text}"),
-                Place::Variable(name) => format!("environment variable {name}: {text}"),
+            .map(|(location, text)| match location {
+                Location::File => format!("{file}: {text}"),
+                Location::Line(line) => format!("{file}:{line}: {text}"),
+                Location::Variable(name) => format!("environment variable {name}: {text}"),
             })
             .collect()
     }
@@ -287,7 +289,7 @@ impl Source {
     fn items(
         &self,
         parent: &str,
-        place: &Place,
+        location: &Location,
         table: &[(String, Range<usize>, Value)],
     ) -> BTreeMap<String, Item> {
         table
@@ -297,35 +299,35 @@ impl Source {
                     "" => name.clone(),
                     _ => format!("{parent}.{name}"),
                 };
-                (name.clone(), self.item(key, place, span, value))
+                (name.clone(), self.item(key, location, span, value))
             })
             .collect()
     }
 
     /// An item inside one at `parent`: on its own line, but all of a variable is that variable.
-    fn item(&self, key: String, parent: &Place, span: &Range<usize>, value: &Value) -> Item {
-        let place = match parent {
-            Place::Variable(_) => parent.clone(),
-            Place::File | Place::Line(_) => self.line(span),
+    fn item(&self, key: String, parent: &Location, span: &Range<usize>, value: &Value) -> Item {
+        let location = match parent {
+            Location::Variable(_) => parent.clone(),
+            Location::File | Location::Line(_) => self.line(span),
         };
         Item {
             key,
-            place,
+            location,
             value: Some(value.clone()),
             raw: None,
         }
     }
 
-    fn line(&self, span: &Range<usize>) -> Place {
-        Place::Line(1 + self.line_ends.partition_point(|end| *end < span.start))
+    fn line(&self, span: &Range<usize>) -> Location {
+        Location::Line(1 + self.line_ends.partition_point(|end| *end < span.start))
     }
 }
 
 impl Table {
-    fn empty(key: &str, place: Place) -> Table {
+    fn empty(key: &str, location: Location) -> Table {
         Table {
             key: key.into(),
-            place,
+            location,
             items: BTreeMap::new(),
         }
     }
@@ -479,7 +481,7 @@ fn variable(name: String, raw: String) -> Option<((String, String), Item)> {
     let value = value.map(|value| Value::from(value.get_ref()));
     let item = Item {
         key: format!("{section}.{key}"),
-        place: Place::Variable(name),
+        location: Location::Variable(name),
         value,
         raw: Some(raw),
     };

@@ -23,12 +23,12 @@ use crate::systemd::Watchdog;
 use crate::transport::{self, Transport};
 
 /// How long a leader that stops waits for its successor.
-const HAND_OVER_MAX: Duration = Duration::from_secs(1);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long clients may take to get their last answers when the node ends by itself.
-const LAST_ANSWERS_MAX: Duration = Duration::from_secs(1);
+const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long clients may take for their last answers when the node stops.
-const CLIENTS_END_MAX: Duration = Duration::from_millis(1500);
+const CLIENT_DRAIN_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How many submissions may wait for the driver; a connection has a few under way at most.
 const SUBMISSIONS_MAX: usize = 65_536;
 /// How long RAFT SNAPSHOT waits at least.
@@ -51,7 +51,7 @@ const UNCOMMITTED_MAX_BYTES: usize = 64 * 1024 * 1024;
 const INFLIGHT_MAX_BYTES: usize = 8 * 1024 * 1024;
 /// A request that is one of several under way to a follower waits for so many bytes of entries. From here on its own
 /// cost is small beside that of its bytes.
-const GATHER_BYTES: usize = 64 * 1024;
+const APPEND_BATCH_BYTES: usize = 64 * 1024;
 /// Committed entries applied in one turn of the driver, in bytes: about a millisecond's work.
 const APPLY_MAX_BYTES: usize = 256 * 1024;
 /// A lower `storage.min_free_space` counts as this. Without a reserve, the deletes that could free a full disk would
@@ -128,9 +128,9 @@ async fn until_ended(
     let clients_end = clients_end.shared();
     let graceful = async {
         stop.cancelled().await;
-        hand_over(&node).await;
+        transfer_leadership(&node).await;
         // One that does not read its answers is not waited for.
-        let _ = timeout(CLIENTS_END_MAX, clients_end.clone()).await;
+        let _ = timeout(CLIENT_DRAIN_TIMEOUT, clients_end.clone()).await;
         stop_node.cancel();
         std::future::pending::<()>().await;
     };
@@ -140,7 +140,7 @@ async fn until_ended(
     };
     if let Err(NodeError::Rebuild) = &result {
         // Whoever asked for it is to hear that it is done.
-        let _ = timeout(LAST_ANSWERS_MAX, clients_end).await;
+        let _ = timeout(LAST_REPLIES_TIMEOUT, clients_end).await;
     }
     result.map_err(ServerError::from)
 }
@@ -179,7 +179,7 @@ fn service(
 
 /// A leader that stops hands over first, so that nobody has to notice its silence. Requests are served on
 /// meanwhile.
-async fn hand_over(node: &Node) {
+async fn transfer_leadership(node: &Node) {
     let leads = match node.ask(Operation::Status).await {
         Some(Outcome::Status(status)) => status.leader == Some(status.node) && status.members.len() > 1,
         _ => false,
@@ -187,14 +187,14 @@ async fn hand_over(node: &Node) {
     if !leads {
         return;
     }
-    match timeout(HAND_OVER_MAX, node.ask(Operation::Transfer(None))).await {
+    match timeout(TRANSFER_TIMEOUT, node.ask(Operation::Transfer(None))).await {
         Ok(Some(Outcome::Reply(Reply::Ok))) => tracing::info!("leadership transferred"),
         Ok(Some(Outcome::Reply(Reply::Error(error)))) => {
             tracing::warn!("leadership transfer failed: {error}")
         }
         _ => tracing::warn!(
             "leadership transfer timed out after {} s",
-            HAND_OVER_MAX.as_secs()
+            TRANSFER_TIMEOUT.as_secs()
         ),
     }
 }
@@ -254,7 +254,7 @@ fn raft_options(config: &Config) -> raft::Options {
         window: Window {
             max_requests: config.raft.max_inflight,
             max_bytes: INFLIGHT_MAX_BYTES,
-            gather_bytes: GATHER_BYTES,
+            gather_bytes: APPEND_BATCH_BYTES,
         },
         max_uncommitted_bytes: UNCOMMITTED_MAX_BYTES,
         max_apply_bytes: APPLY_MAX_BYTES,

@@ -64,10 +64,10 @@ impl Budget {
                 demand.minimum()
             ))
         })?;
-        let room = budget.clients;
-        if room < clients {
+        let capacity = budget.clients;
+        if capacity < clients {
             tracing::warn!(
-                "the system lets this process have {allowed} files open: it takes {room} clients, and not \
+                "the system lets this process have {allowed} files open: it takes {capacity} clients, and not \
                  limits.max_connections ({clients}); raise its hard limit of open files (LimitNOFILE, ulimit -Hn) to \
                  {needed}"
             );

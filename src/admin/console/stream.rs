@@ -32,7 +32,7 @@ pub(crate) trait Source: Send + Sync + 'static {
 
 /// Limits the number of streams.
 pub(crate) struct Viewers {
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     max: usize,
 }
 
@@ -41,7 +41,7 @@ impl Viewers {
     pub(crate) fn new(connections_max: usize) -> Viewers {
         let max = VIEWERS_MAX.min(connections_max / 2);
         Viewers {
-            places: Arc::new(Semaphore::new(max)),
+            permits: Arc::new(Semaphore::new(max)),
             max,
         }
     }
@@ -53,18 +53,18 @@ impl Viewers {
         headers: &HeaderMap,
         closing: CancellationToken,
     ) -> Reply {
-        let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
             let text = format!("the console has reached its limit of {} viewers\n", self.max);
             return plain(StatusCode::SERVICE_UNAVAILABLE, text);
         };
         let cursors: Cursors = last_event_id(headers).unwrap_or_default();
-        let start = (source, cursors, place, Duration::ZERO);
-        let events = stream::unfold(start, |(source, mut cursors, place, pause)| async move {
+        let start = (source, cursors, permit, Duration::ZERO);
+        let events = stream::unfold(start, |(source, mut cursors, permit, pause)| async move {
             sleep(pause).await;
             let view = source.next_view(&mut cursors).await;
             Some((
                 Ok(Frame::data(encode(view, &cursors))),
-                (source, cursors, place, INTERVAL),
+                (source, cursors, permit, INTERVAL),
             ))
         });
         let body = StreamBody::new(events.take_until(closing.cancelled_owned()));

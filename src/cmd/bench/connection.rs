@@ -10,16 +10,16 @@ use bytes::BytesMut;
 use super::record::Outcome;
 use super::requests::Requests;
 use super::socket::{Server, Socket};
-use crate::cmd::remote::{Answer, Words, encode_requests, next};
+use crate::cmd::remote::{ReplyKind, Request, encode_requests, skip_reply};
 
 /// How much is read at once.
 const READ_BYTES: usize = 64 << 10;
 
 /// A request under way.
 #[derive(Clone, Copy, Debug)]
-struct Request {
+struct Pending {
     /// When it was sent, or in an open loop when it was due.
-    since: Instant,
+    started: Instant,
     is_read: bool,
 }
 
@@ -28,51 +28,51 @@ struct Request {
 pub(super) struct Connection {
     pub(super) server: String,
     pub(super) stream: Socket,
-    under_way: VecDeque<Request>,
+    in_flight: VecDeque<Pending>,
     output: BytesMut,
     /// How much of `output` is written.
     written: usize,
     /// The socket did not take all of it.
-    pub(super) waits_for_room: bool,
+    pub(super) is_write_blocked: bool,
     input: Vec<u8>,
     /// So much of it has come and is not taken yet; the rest is room, cleared once.
-    held: usize,
+    filled: usize,
     /// Replies to the greeting that are still to come.
-    unasked: usize,
+    setup_replies: usize,
 }
 
 impl Connection {
     /// Connects, and says the greeting with the first requests.
-    pub(super) fn open(server: &Server, read_mode: Option<&Words>) -> anyhow::Result<Connection> {
+    pub(super) fn open(server: &Server, read_mode: Option<&Request>) -> anyhow::Result<Connection> {
         let setup = server.login().into_iter().chain(read_mode);
         let stream = server.connect()?;
         stream.tcp().set_nonblocking(true)?;
         Ok(Connection {
             server: server.to_string(),
             stream,
-            under_way: VecDeque::new(),
-            unasked: setup.clone().count(),
+            in_flight: VecDeque::new(),
+            setup_replies: setup.clone().count(),
             output: encode_requests(setup),
             written: 0,
-            waits_for_room: false,
+            is_write_blocked: false,
             input: Vec::new(),
-            held: 0,
+            filled: 0,
         })
     }
 
-    pub(super) fn under_way(&self) -> usize {
-        self.under_way.len()
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight.len()
     }
 
     /// Since when the oldest request waits.
     pub(super) fn oldest(&self) -> Option<Instant> {
-        self.under_way.front().map(|request| request.since)
+        self.in_flight.front().map(|request| request.started)
     }
 
     /// One more request, due at that time.
-    pub(super) fn ask(&mut self, since: Instant, requests: &mut Requests) {
+    pub(super) fn enqueue(&mut self, started: Instant, requests: &mut Requests) {
         let is_read = requests.put(&mut self.output);
-        self.under_way.push_back(Request { since, is_read });
+        self.in_flight.push_back(Pending { started, is_read });
     }
 
     /// Writes as much as the socket takes.
@@ -88,7 +88,7 @@ impl Connection {
                 Ok(_) if rest.is_empty() => break,
                 Ok(count) => self.written += count,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    self.waits_for_room = true;
+                    self.is_write_blocked = true;
                     return Ok(());
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -96,7 +96,7 @@ impl Connection {
             }
         }
         self.output.clear();
-        (self.written, self.waits_for_room) = (0, false);
+        (self.written, self.is_write_blocked) = (0, false);
         Ok(())
     }
 
@@ -105,35 +105,35 @@ impl Connection {
     /// # Errors
     /// The connection is of no more use.
     pub(super) fn read(&mut self, outcome: &mut Outcome) -> anyhow::Result<()> {
-        if self.input.len() < self.held + READ_BYTES {
-            self.input.resize(self.held + READ_BYTES, 0);
+        if self.input.len() < self.filled + READ_BYTES {
+            self.input.resize(self.filled + READ_BYTES, 0);
         }
-        let room = self.input.get_mut(self.held..).unwrap_or_default();
-        match self.stream.read(room) {
+        let free = self.input.get_mut(self.filled..).unwrap_or_default();
+        match self.stream.read(free) {
             Ok(0) => bail!("the server closed the connection"),
-            Ok(bytes) => self.held += bytes,
+            Ok(bytes) => self.filled += bytes,
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
                 return Ok(());
             }
             Err(error) => return Err(error.into()),
         }
         let (now, mut taken) = (Instant::now(), 0);
-        while let Some((answer, bytes)) = next(self.input.get(taken..self.held).unwrap_or_default())? {
+        while let Some((kind, bytes)) = skip_reply(self.input.get(taken..self.filled).unwrap_or_default())? {
             taken += bytes;
-            if self.unasked > 0 {
-                self.unasked -= 1;
-                if let Answer::Error(text) = answer {
+            if self.setup_replies > 0 {
+                self.setup_replies -= 1;
+                if let ReplyKind::Error(text) = kind {
                     bail!("the server rejected the connection setup: {text}");
                 }
                 continue;
             }
-            let Some(request) = self.under_way.pop_front() else {
+            let Some(request) = self.in_flight.pop_front() else {
                 bail!("the server sent more replies than there were requests");
             };
-            outcome.add(request.is_read, now - request.since, answer);
+            outcome.add(request.is_read, now - request.started, kind);
         }
-        self.input.copy_within(taken..self.held, 0);
-        self.held -= taken;
+        self.input.copy_within(taken..self.filled, 0);
+        self.filled -= taken;
         Ok(())
     }
 }

@@ -20,7 +20,7 @@ use super::connection::Connection;
 use super::record::Outcome;
 use super::requests::Requests;
 use super::stages::Watch;
-use super::{Pace, Plan, UNDER_WAY_MAX};
+use super::{IN_FLIGHT_MAX, Pace, Plan};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -41,7 +41,7 @@ struct Load<'a> {
     /// How many connections were opened again, or tried to be.
     reopened: usize,
     /// The last reason for which a connection could not be used.
-    trouble: Option<anyhow::Error>,
+    last_error: Option<anyhow::Error>,
     interrupted: Arc<AtomicBool>,
 }
 
@@ -70,7 +70,7 @@ pub(super) fn run(plan: &Plan, runtime: Runtime) -> anyhow::Result<Outcome> {
     }
     load.outcome.elapsed = measured.elapsed();
     load.outcome.is_interrupted = load.is_interrupted();
-    load.note_unanswered(Instant::now());
+    load.record_pending(Instant::now());
     load.outcome.cpu = cpu_time().saturating_sub(cpu);
     bar.finish_and_clear();
     load.outcome.stages = watch.map(Watch::end).transpose()?;
@@ -106,7 +106,7 @@ impl<'a> Load<'a> {
             begin: Instant::now(),
             sent: 0,
             reopened: 0,
-            trouble: None,
+            last_error: None,
             interrupted,
         };
         for n in 0..plan.connections {
@@ -119,11 +119,11 @@ impl<'a> Load<'a> {
     }
 
     /// What is under way at the end has no latency yet, but if a server hangs this is all there is to see of it.
-    fn note_unanswered(&mut self, now: Instant) {
+    fn record_pending(&mut self, now: Instant) {
         let connections = || self.connections.iter().flatten();
         let oldest = connections().filter_map(Connection::oldest).min();
-        self.outcome.unanswered = connections().map(Connection::under_way).sum();
-        self.outcome.unanswered_for =
+        self.outcome.pending = connections().map(Connection::in_flight).sum();
+        self.outcome.pending_for =
             oldest.map_or(Duration::ZERO, |oldest| now.saturating_duration_since(oldest));
     }
 
@@ -160,13 +160,13 @@ impl<'a> Load<'a> {
             return;
         };
         if let Pace::Closed(depth) = self.plan.pace {
-            while connection.under_way() < depth {
-                connection.ask(now, &mut self.requests);
+            while connection.in_flight() < depth {
+                connection.enqueue(now, &mut self.requests);
             }
         }
-        let had_output = connection.waits_for_room;
+        let had_output = connection.is_write_blocked;
         let written = connection.write().and_then(|()| {
-            if connection.waits_for_room == had_output {
+            if connection.is_write_blocked == had_output {
                 return Ok(());
             }
             // The socket tells when it takes more, as long as there is more.
@@ -247,7 +247,7 @@ impl<'a> Load<'a> {
                 break now + Duration::from_millis(1);
             };
             if let Some(Some(connection)) = self.connections.get_mut(n) {
-                connection.ask(due, &mut self.requests);
+                connection.enqueue(due, &mut self.requests);
                 self.sent += 1;
                 touched.push(n);
             }
@@ -264,15 +264,15 @@ impl<'a> Load<'a> {
         let first = (self.sent % count.max(1) as u64) as usize;
         (0..count).map(|n| (first + n) % count).find(|n| {
             let connection = self.connections.get(*n).and_then(Option::as_ref);
-            connection.is_some_and(|connection| connection.under_way() < UNDER_WAY_MAX)
+            connection.is_some_and(|connection| connection.in_flight() < IN_FLIGHT_MAX)
         })
     }
 
     /// A connection is of no more use; what was under way on it is lost.
     fn lose(&mut self, n: usize, error: anyhow::Error) {
         if let Some(connection) = self.connections.get_mut(n).and_then(Option::take) {
-            self.outcome.lost += connection.under_way() as u64;
-            self.trouble = Some(error.context(connection.server));
+            self.outcome.lost += connection.in_flight() as u64;
+            self.last_error = Some(error.context(connection.server));
             self.broken.push_back((Instant::now() + RECONNECT, n));
         }
     }
@@ -284,23 +284,23 @@ impl<'a> Load<'a> {
             self.reopened += 1;
             match self.connect(n, n + self.reopened) {
                 Ok(connection) => {
-                    if let Some(place) = self.connections.get_mut(n) {
-                        *place = Some(connection);
+                    if let Some(slot) = self.connections.get_mut(n) {
+                        *slot = Some(connection);
                     }
                     self.fill(n, now);
                 }
                 Err(error) => {
-                    self.trouble = Some(error);
+                    self.last_error = Some(error);
                     self.broken.push_back((Instant::now() + RECONNECT, n));
                 }
             }
         }
         if self.broken.len() == self.connections.len() {
-            let trouble = self
-                .trouble
+            let last_error = self
+                .last_error
                 .take()
                 .unwrap_or_else(|| anyhow::anyhow!("no connection"));
-            return Err(trouble.context("all connections were lost"));
+            return Err(last_error.context("all connections were lost"));
         }
         Ok(())
     }

@@ -28,7 +28,7 @@ use anyhow::{Context, anyhow};
 use clap::{Args, ValueEnum};
 use serde::Deserialize;
 
-use super::remote::{Words, request};
+use super::remote::{Request, request};
 use super::{Failure, NodeArguments, duration, runtime, tell};
 use crate::base::units::{SIZE_SYNTAX, parse_size};
 use crate::kv::VALUE_MAX_BYTES;
@@ -129,7 +129,7 @@ struct Plan {
     /// Requests under way on each connection, or requests per second in all.
     pace: Pace,
     /// The READ request that each connection sends before the load.
-    read_mode: Option<Words>,
+    read_mode: Option<Request>,
     warmup: Duration,
     duration: Duration,
 }
@@ -144,7 +144,7 @@ enum Pace {
 }
 
 /// How many requests may be under way on one connection in an open loop. Behind it they wait, and the clock runs on.
-const UNDER_WAY_MAX: usize = 10_000;
+const IN_FLIGHT_MAX: usize = 10_000;
 
 pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     if arguments.duration.is_zero() {
@@ -164,7 +164,7 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     if outcome.is_interrupted && outcome.seconds.is_empty() {
         return Err(Failure::Interrupted);
     }
-    let told = if arguments.json {
+    let printed = if arguments.json {
         tell(report::json(&plan, &outcome))
     } else {
         tell(report::text(&plan, &outcome))
@@ -174,7 +174,7 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
         plot::draw(file, &title, &outcome.seconds)
             .with_context(|| format!("cannot write the plot to {}", file.display()))?;
     }
-    told?;
+    printed?;
     if outcome.is_interrupted {
         return Err(Failure::Interrupted);
     }
@@ -184,7 +184,7 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-fn plan(arguments: &Arguments, login: Option<Words>, tls: Option<&TlsClient>) -> anyhow::Result<Plan> {
+fn plan(arguments: &Arguments, login: Option<Request>, tls: Option<&TlsClient>) -> anyhow::Result<Plan> {
     let read_mode = arguments.read_mode.map(|mode| format!("{mode:?}").to_lowercase());
     let resolve = |names: &[String]| resolve(names, tls, login.as_ref());
     let named = resolve(&arguments.nodes.addr)?;
@@ -220,7 +220,11 @@ fn plan(arguments: &Arguments, login: Option<Words>, tls: Option<&TlsClient>) ->
     })
 }
 
-fn resolve(names: &[String], tls: Option<&TlsClient>, login: Option<&Words>) -> anyhow::Result<Vec<Server>> {
+fn resolve(
+    names: &[String],
+    tls: Option<&TlsClient>,
+    login: Option<&Request>,
+) -> anyhow::Result<Vec<Server>> {
     names
         .iter()
         .map(|name| {
@@ -253,7 +257,7 @@ fn cluster(servers: &[Server]) -> anyhow::Result<Cluster> {
     let mut failed = anyhow!("no server given; use --addr");
     for server in servers {
         let json = server.call(&request!["RAFT", "STATUS"]);
-        match json.and_then(|json| cluster_of(&json)) {
+        match json.and_then(|json| parse_cluster(&json)) {
             Ok(cluster) => return Ok(cluster),
             Err(error) => failed = error.context(format!("cannot get the cluster membership from {server}")),
         }
@@ -275,7 +279,7 @@ struct Member {
     client: String,
 }
 
-fn cluster_of(json: &[u8]) -> anyhow::Result<Cluster> {
+fn parse_cluster(json: &[u8]) -> anyhow::Result<Cluster> {
     let status: Status = serde_json::from_slice(json).context("unexpected reply to RAFT STATUS")?;
     let leader = status
         .members

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 
 use super::stages::StageTimes;
-use crate::cmd::remote::Answer;
+use crate::cmd::remote::ReplyKind;
 
 /// Latencies are kept from 1 µs to this, with three digits.
 const LATENCY_MAX: Duration = Duration::from_secs(3600);
@@ -62,14 +62,14 @@ pub(super) struct Outcome {
     pub(super) reads: Latencies,
     pub(super) writes: Latencies,
     /// Requests answered with an error: how long a server takes to say no.
-    pub(super) refused: Latencies,
+    pub(super) rejected: Latencies,
     /// Errors by code: how many, and the first of them.
     pub(super) errors: BTreeMap<String, (u64, String)>,
     /// Requests whose connection ended before their answer.
     pub(super) lost: u64,
     /// Requests that were under way at the end, and for how long the oldest of them.
-    pub(super) unanswered: usize,
-    pub(super) unanswered_for: Duration,
+    pub(super) pending: usize,
+    pub(super) pending_for: Duration,
     /// How long was measured.
     pub(super) elapsed: Duration,
     /// Somebody has ended it early.
@@ -84,9 +84,9 @@ pub(super) struct Outcome {
 
 impl Outcome {
     /// An answer has come.
-    pub(super) fn add(&mut self, is_read: bool, latency: Duration, answer: Answer) {
-        match answer {
-            Answer::Done => {
+    pub(super) fn add(&mut self, is_read: bool, latency: Duration, kind: ReplyKind) {
+        match kind {
+            ReplyKind::Success => {
                 let kind = if is_read {
                     &mut self.reads
                 } else {
@@ -95,8 +95,8 @@ impl Outcome {
                 kind.add(latency);
                 self.second.add(latency);
             }
-            Answer::Error(text) => {
-                self.refused.add(latency);
+            ReplyKind::Error(text) => {
+                self.rejected.add(latency);
                 let code = text.split(' ').next().unwrap_or_default().to_owned();
                 self.errors.entry(code).or_insert((0, text)).0 += 1;
             }
@@ -127,7 +127,7 @@ impl Outcome {
     }
 
     pub(super) fn failed(&self) -> u64 {
-        self.refused.count()
+        self.rejected.count()
     }
 
     /// Requests carried out per second.

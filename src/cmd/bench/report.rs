@@ -55,7 +55,7 @@ pub(super) fn text(plan: &Plan, outcome: &Outcome) -> String {
         lines.push(row("all", &outcome.all(), outcome));
     }
     if outcome.failed() > 0 {
-        lines.push(row("errors", &outcome.refused, outcome));
+        lines.push(row("errors", &outcome.rejected, outcome));
     }
     for (count, first) in outcome.errors.values() {
         lines.push(format!("{count} errors such as: {first}"));
@@ -66,11 +66,11 @@ pub(super) fn text(plan: &Plan, outcome: &Outcome) -> String {
             outcome.lost
         ));
     }
-    if outcome.unanswered_for > Duration::from_micros(outcome.all().max_us()) {
+    if outcome.pending_for > Duration::from_micros(outcome.all().max_us()) {
         lines.push(format!(
             "{} requests were still pending at the end, the oldest for {} ms",
-            outcome.unanswered,
-            outcome.unanswered_for.as_millis()
+            outcome.pending,
+            outcome.pending_for.as_millis()
         ));
     }
     if outcome.is_interrupted {
@@ -131,13 +131,13 @@ pub(super) fn json(plan: &Plan, outcome: &Outcome) -> String {
         "done": outcome.done(),
         "failed": outcome.failed(),
         "lost": outcome.lost,
-        "unanswered": outcome.unanswered,
-        "unanswered_us": outcome.unanswered_for.as_micros() as u64,
+        "unanswered": outcome.pending,
+        "unanswered_us": outcome.pending_for.as_micros() as u64,
         "errors": errors,
         "latency": latency(&outcome.all()),
         "read_latency": latency(&outcome.reads),
         "write_latency": latency(&outcome.writes),
-        "error_latency": latency(&outcome.refused),
+        "error_latency": latency(&outcome.rejected),
         "cpu_percent": outcome.cpu_percent(),
         "seconds": seconds,
         "stages": outcome.stages.as_ref().map(StageTimes::json),

@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use bytes::{Bytes, BytesMut};
 use tokio_rustls::rustls::ClientConnection;
 
-use crate::cmd::remote::{Decoder, Words, encode_requests};
+use crate::cmd::remote::{Decoder, Request, encode_requests};
 use crate::net::TlsClient;
 
 /// The time limit for connecting, and for a blocking read.
@@ -22,7 +22,7 @@ pub(super) struct Server {
     address: SocketAddr,
     tls: Option<TlsClient>,
     /// The AUTH request that starts each connection.
-    login: Option<Words>,
+    login: Option<Request>,
 }
 
 /// Works in blocking and non-blocking mode. Unlike `rustls::Stream`, it reads while writes are pending: a server
@@ -38,7 +38,7 @@ impl Server {
         name: &str,
         address: SocketAddr,
         tls: Option<&TlsClient>,
-        login: Option<&Words>,
+        login: Option<&Request>,
     ) -> Server {
         Server {
             name: name.into(),
@@ -48,12 +48,12 @@ impl Server {
         }
     }
 
-    pub(super) fn login(&self) -> Option<&Words> {
+    pub(super) fn login(&self) -> Option<&Request> {
         self.login.as_ref()
     }
 
     /// Sends one request on a new connection, and returns its reply, which must be a string.
-    pub(super) fn call(&self, request: &Words) -> anyhow::Result<Bytes> {
+    pub(super) fn call(&self, request: &Request) -> anyhow::Result<Bytes> {
         let mut socket = self.connect()?;
         socket.write_all(&encode_requests(self.login.iter().chain([request])))?;
         socket.flush()?;

@@ -36,7 +36,7 @@ impl Watch {
         let copy = servers.to_vec();
         Watch {
             servers: servers.to_vec(),
-            begun: thread::spawn(move || ask_all(&copy)),
+            begun: thread::spawn(move || read_all(&copy)),
         }
     }
 
@@ -49,7 +49,7 @@ impl Watch {
             bail!("internal: the thread that collects stage timings panicked");
         };
         let (mut times, mut failed) = (StageTimes::default(), None);
-        for (before, after) in begun.into_iter().zip(ask_all(&self.servers)) {
+        for (before, after) in begun.into_iter().zip(read_all(&self.servers)) {
             match before.and_then(|before| Ok((before, after?))) {
                 Ok((before, after)) => times.add(&before, &after),
                 Err(error) => failed = Some(error),
@@ -64,22 +64,22 @@ impl Watch {
     }
 }
 
-fn ask_all(servers: &[Server]) -> Vec<anyhow::Result<Counted>> {
+fn read_all(servers: &[Server]) -> Vec<anyhow::Result<Counted>> {
     let counted = |server: &Server| {
         let page = server.call(&request!["INFO", "stages"])?;
-        counted_in(&String::from_utf8_lossy(&page))
+        parse_stages(&String::from_utf8_lossy(&page))
             .with_context(|| format!("cannot read INFO stages from {server}"))
     };
     servers.iter().map(counted).collect()
 }
 
-fn counted_in(page: &str) -> anyhow::Result<Counted> {
+fn parse_stages(page: &str) -> anyhow::Result<Counted> {
     let mut counted = Counted::default();
-    for (stage, place) in Stage::ALL.iter().zip(&mut counted) {
+    for (stage, slot) in Stage::ALL.iter().zip(&mut counted) {
         let name = format!("stage_{}:", stage.name());
         let line = page.lines().find_map(|line| line.strip_prefix(&name));
         let line = line.with_context(|| format!("missing field {name}"))?;
-        *place = line.parse().map_err(anyhow::Error::msg)?;
+        *slot = line.parse().map_err(anyhow::Error::msg)?;
     }
     Ok(counted)
 }
@@ -108,12 +108,12 @@ impl StageTimes {
 
     /// The mean time of a write at the server that was asked, of those stages that follow one another. What a follower
     /// has passed on is `forward` there, in which the leader's `commit` and `apply` are.
-    fn whole_us(&self) -> f64 {
-        let passed_on = self.count(Stage::Forward) as f64 / self.count(Stage::Queue).max(1) as f64;
+    fn total_us(&self) -> f64 {
+        let forwarded = self.count(Stage::Forward) as f64 / self.count(Stage::Queue).max(1) as f64;
         let at_leader = self.mean_us(Stage::Commit) + self.mean_us(Stage::Apply);
-        let carried_out = self.mean_us(Stage::Forward) * passed_on + at_leader * (1.0 - passed_on).max(0.0);
+        let executed = self.mean_us(Stage::Forward) * forwarded + at_leader * (1.0 - forwarded).max(0.0);
         let around = [Stage::Decode, Stage::Queue, Stage::Reply].map(|stage| self.mean_us(stage));
-        around.iter().sum::<f64>() + carried_out
+        around.iter().sum::<f64>() + executed
     }
 
     /// The table for people. `seen`: how long writes took for this program.
@@ -132,7 +132,7 @@ impl StageTimes {
                 times.mean() / 1000.0,
             ));
         }
-        let whole = self.whole_us();
+        let whole = self.total_us();
         lines.push(format!(
             "{:<12} {:>10} {whole:>10.1}   total of the top-level stages",
             "together", ""
@@ -185,7 +185,7 @@ mod tests {
     fn times(pages: &[(String, String)]) -> StageTimes {
         let mut times = StageTimes::default();
         for (before, after) in pages {
-            times.add(&counted_in(before).unwrap(), &counted_in(after).unwrap());
+            times.add(&parse_stages(before).unwrap(), &parse_stages(after).unwrap());
         }
         times
     }
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_passed_on_is_not_counted_twice() {
+    fn forwarded_writes_are_not_counted_twice() {
         let at_follower = page(&[
             ("decode", "count=2,sum=2000,le_1023=2"),
             ("queue", "count=2,sum=2000,le_1023=2"),
@@ -235,12 +235,12 @@ mod tests {
             ("apply", "count=2,sum=20000,le_10239=2"),
         ]);
         let times = times(&[(page(&[]), at_follower), (page(&[]), at_leader)]);
-        assert_eq!(times.whole_us(), 1.0 + 1.0 + 300.0 + 2.0);
+        assert_eq!(times.total_us(), 1.0 + 1.0 + 300.0 + 2.0);
     }
 
     #[test]
-    fn a_page_without_stages_is_refused() {
-        assert!(counted_in("# Stages\r\nstage_decode:count=0,sum=0\r\n").is_err());
-        assert!(counted_in(&page(&[("queue", "count=x")])).is_err());
+    fn a_page_without_stages_is_rejected() {
+        assert!(parse_stages("# Stages\r\nstage_decode:count=0,sum=0\r\n").is_err());
+        assert!(parse_stages(&page(&[("queue", "count=x")])).is_err());
     }
 }

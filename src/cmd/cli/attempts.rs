@@ -17,13 +17,13 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// A little less than the shortest `limits.once_window`, for the last attempt may take a while.
-const TOKEN_PATIENCE: Duration = Duration::from_secs(50);
+const TOKEN_RETRY_LIMIT: Duration = Duration::from_secs(50);
 
 /// What a command may bear.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Safety {
     /// It may be sent again even if it was done: a read, or a write under a token.
-    Repeatable,
+    Retryable,
     /// It may be sent again only if it was certainly not done.
     Once,
     /// It means something on this connection or this node only: never sent again.
@@ -57,7 +57,7 @@ impl Outcome<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
     /// Try the next address after this pause.
-    Elsewhere(Duration),
+    NextAddress(Duration),
     /// It stays at this outcome.
     Stop,
 }
@@ -93,7 +93,7 @@ impl Attempts {
 
     /// What was done, perhaps, by an attempt that began after so long is repeated only while its token is remembered.
     pub(super) fn depend_on_token(&mut self, began: Duration) {
-        self.limit = self.limit.min(began + TOKEN_PATIENCE);
+        self.limit = self.limit.min(began + TOKEN_RETRY_LIMIT);
     }
 
     /// What follows an attempt that ended so, `elapsed` after the first one began.
@@ -102,7 +102,7 @@ impl Attempts {
         let round_is_over = self.failures.is_multiple_of(self.addresses);
         let may_go_on = match outcome {
             Outcome::NotConnected => self.reached || !round_is_over,
-            outcome if outcome.is_unknown() => self.safety == Safety::Repeatable,
+            outcome if outcome.is_unknown() => self.safety == Safety::Retryable,
             Outcome::Error(b"CLUSTERDOWN" | b"TRYAGAIN" | b"LOADING" | b"BUSY") => {
                 self.safety != Safety::Bound
             }
@@ -125,7 +125,7 @@ impl Attempts {
         if round_is_over {
             self.pause = (self.pause * 2).min(PAUSE_MAX);
         }
-        Next::Elsewhere(pause)
+        Next::NextAddress(pause)
     }
 }
 
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     const LIMIT: Duration = Duration::from_secs(10);
-    const NOW: Next = Next::Elsewhere(Duration::ZERO);
+    const NOW: Next = Next::NextAddress(Duration::ZERO);
 
     fn attempts(safety: Safety, addresses: usize) -> Attempts {
         Attempts::new(safety, addresses, true, LIMIT)
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn what_was_perhaps_done_is_repeated_only_where_that_does_no_harm() {
         for outcome in [Outcome::Lost, Outcome::Error(b"UNKNOWNRESULT")] {
-            assert!(goes_on(Safety::Repeatable, outcome));
+            assert!(goes_on(Safety::Retryable, outcome));
             assert!(!goes_on(Safety::Once, outcome));
             assert!(!goes_on(Safety::Bound, outcome));
         }
@@ -156,35 +156,35 @@ mod tests {
     #[test]
     fn what_was_certainly_not_done_is_tried_elsewhere() {
         for code in [&b"CLUSTERDOWN"[..], b"TRYAGAIN", b"LOADING", b"BUSY", b"READONLY"] {
-            assert!(goes_on(Safety::Repeatable, Outcome::Error(code)));
+            assert!(goes_on(Safety::Retryable, Outcome::Error(code)));
             assert!(goes_on(Safety::Once, Outcome::Error(code)));
             assert!(!goes_on(Safety::Bound, Outcome::Error(code)));
         }
         for code in [&b"ERR"[..], b"OOM", b"CONFLICT", b"NOPERM", b"EXECABORT", b""] {
-            assert!(!goes_on(Safety::Repeatable, Outcome::Error(code)));
+            assert!(!goes_on(Safety::Retryable, Outcome::Error(code)));
         }
         assert!(goes_on(Safety::Bound, Outcome::NotConnected));
     }
 
     #[test]
     fn a_pause_comes_after_each_round_and_grows() {
-        let mut attempts = attempts(Safety::Repeatable, 2);
+        let mut attempts = attempts(Safety::Retryable, 2);
         let pauses = (0..20).map(|_| attempts.next(Outcome::NotConnected, Duration::ZERO));
         let pauses: Vec<Next> = pauses.collect();
         assert_eq!(pauses[0], NOW);
-        assert_eq!(pauses[1], Next::Elsewhere(Duration::from_millis(50)));
+        assert_eq!(pauses[1], Next::NextAddress(Duration::from_millis(50)));
         assert_eq!(pauses[2], NOW);
-        assert_eq!(pauses[3], Next::Elsewhere(Duration::from_millis(100)));
-        assert_eq!(pauses[19], Next::Elsewhere(Duration::from_secs(1)));
+        assert_eq!(pauses[3], Next::NextAddress(Duration::from_millis(100)));
+        assert_eq!(pauses[19], Next::NextAddress(Duration::from_secs(1)));
     }
 
     #[test]
     fn a_cluster_that_was_never_reached_is_tried_once_all_round() {
-        let mut attempts = Attempts::new(Safety::Repeatable, 2, false, LIMIT);
+        let mut attempts = Attempts::new(Safety::Retryable, 2, false, LIMIT);
         assert_eq!(attempts.next(Outcome::NotConnected, Duration::ZERO), NOW);
         assert_eq!(attempts.next(Outcome::NotConnected, Duration::ZERO), Next::Stop);
         // One that answered, if only to say that it cannot, is worth waiting for.
-        let mut attempts = Attempts::new(Safety::Repeatable, 2, false, LIMIT);
+        let mut attempts = Attempts::new(Safety::Retryable, 2, false, LIMIT);
         assert_eq!(attempts.next(Outcome::NotConnected, Duration::ZERO), NOW);
         assert_ne!(
             attempts.next(Outcome::Error(b"LOADING"), Duration::ZERO),
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn it_ends_at_the_limit() {
-        let mut attempts = attempts(Safety::Repeatable, 1);
+        let mut attempts = attempts(Safety::Retryable, 1);
         assert_ne!(
             attempts.next(Outcome::Lost, LIMIT - Duration::from_secs(1)),
             Next::Stop
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn what_may_have_been_done_is_not_repeated_when_its_token_may_be_forgotten() {
-        let mut attempts = Attempts::new(Safety::Repeatable, 1, true, Duration::from_secs(3600));
+        let mut attempts = Attempts::new(Safety::Retryable, 1, true, Duration::from_secs(3600));
         attempts.depend_on_token(Duration::from_secs(100));
         for (elapsed, goes_on) in [(149, true), (150, false)] {
             let next = attempts.next(Outcome::NotConnected, Duration::from_secs(elapsed));
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn full_disks_everywhere_are_told_after_one_round() {
-        let mut attempts = attempts(Safety::Repeatable, 2);
+        let mut attempts = attempts(Safety::Retryable, 2);
         assert_eq!(attempts.next(Outcome::Error(b"READONLY"), Duration::ZERO), NOW);
         assert_eq!(
             attempts.next(Outcome::Error(b"READONLY"), Duration::ZERO),

@@ -14,14 +14,14 @@ use super::attempts::{Attempts, Next, Outcome, Safety};
 use super::commands::{Commands, Plan};
 use super::feed::is_feed;
 use super::session::{Session, name};
-use crate::cmd::remote::{Link, Reply, Words, request};
+use crate::cmd::remote::{Link, Reply, Request, request};
 use crate::net::TlsClient;
 
 /// How long one node may take to accept a connection and to greet.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long one node may be silent over a command that may be repeated elsewhere: a little longer than
 /// `limits.request_timeout`, within which it answers if it can.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A cluster and the connection to one of its nodes.
 #[derive(Debug)]
@@ -42,14 +42,14 @@ pub(in crate::cmd) struct Caller {
     /// How long one node may be silent before a repeatable command goes to the next.
     attempt_limit: Duration,
     /// Whether to tell of attempts in vain.
-    talks: bool,
+    is_verbose: bool,
 }
 
 /// No node can be reached.
 #[derive(Debug)]
 pub(in crate::cmd) struct Unreachable {
     /// Each address with what failed there.
-    troubles: Vec<(String, String)>,
+    failures: Vec<(String, String)>,
 }
 
 /// How an attempt failed.
@@ -75,9 +75,9 @@ impl Caller {
     pub(in crate::cmd) async fn connect(
         addresses: Vec<String>,
         tls: Option<TlsClient>,
-        auth: Option<Words>,
+        auth: Option<Request>,
         limit: Duration,
-        talks: bool,
+        is_verbose: bool,
     ) -> Result<Caller, Unreachable> {
         let mut caller = Caller {
             addresses,
@@ -89,24 +89,24 @@ impl Caller {
             session: Session::new(auth),
             tokens: Tokens::new(),
             limit,
-            attempt_limit: ANSWER_PATIENCE,
-            talks,
+            attempt_limit: REPLY_TIMEOUT,
+            is_verbose,
         };
-        let mut troubles = Vec::new();
-        let patience = limit / u32::try_from(caller.addresses.len()).unwrap_or(u32::MAX).max(1);
+        let mut failures = Vec::new();
+        let timeout = limit / u32::try_from(caller.addresses.len()).unwrap_or(u32::MAX).max(1);
         for at in 0..caller.addresses.len() {
             caller.at = at;
-            match caller.dial(true, patience).await {
+            match caller.dial(true, timeout).await {
                 Ok(()) => return Ok(caller),
-                Err(error) => troubles.push((caller.address().to_string(), error.to_string())),
+                Err(error) => failures.push((caller.address().to_string(), error.to_string())),
             }
         }
-        Err(Unreachable { troubles })
+        Err(Unreachable { failures })
     }
 
     /// Gives up on a silent node sooner than by default.
     pub(in crate::cmd) fn limit_attempts(&mut self, limit: Duration) {
-        self.attempt_limit = limit.min(ANSWER_PATIENCE);
+        self.attempt_limit = limit.min(REPLY_TIMEOUT);
     }
 
     /// The address in use.
@@ -135,15 +135,15 @@ impl Caller {
     }
 
     /// The reply to a command that must not be sent.
-    fn refuse(&mut self, words: &[Bytes]) -> Option<Reply> {
-        let text = if means_one_node(words) && self.addresses.len() > 1 {
+    fn reject(&mut self, args: &[Bytes]) -> Option<Reply> {
+        let text = if means_one_node(args) && self.addresses.len() > 1 {
             "ERR not sent: RAFT REBUILD acts on a single node; pass only that node's address to --addr"
-        } else if silences(words) {
+        } else if silences(args) {
             "ERR not sent: raftline cli waits for every reply, so replies cannot be turned off"
         } else {
-            return self.session.refuse(words);
+            return self.session.reject(args);
         };
-        self.session.not_executed(&name(words));
+        self.session.not_executed(&name(args));
         Some(Reply::error(text))
     }
 
@@ -151,20 +151,20 @@ impl Caller {
     ///
     /// # Errors
     /// No node can be reached, and nothing was done.
-    pub(in crate::cmd) async fn call(&mut self, words: &[Bytes]) -> Result<Reply, Unreachable> {
+    pub(in crate::cmd) async fn call(&mut self, args: &[Bytes]) -> Result<Reply, Unreachable> {
         // A new connection begins with HELLO 3.
-        let must_dial = self.speaks_resp2 && is_feed(words);
-        if must_dial || self.link.as_ref().is_some_and(Link::is_gone) {
+        let must_dial = self.speaks_resp2 && is_feed(args);
+        if must_dial || self.link.as_ref().is_some_and(Link::is_stale) {
             self.abandon();
         }
         let was_open = self.awaits_exec();
-        let (result, was_sent) = match self.refuse(words) {
+        let (result, was_sent) = match self.reject(args) {
             Some(reply) => (Ok(reply), false),
-            None => (self.send(words).await, true),
+            None => (self.send(args).await, true),
         };
         let has_failed = matches!(result, Ok(Reply::Error(_)) | Err(_));
         if has_failed && !was_open {
-            self.session.not_executed(&name(words));
+            self.session.not_executed(&name(args));
         }
         if was_open && !self.awaits_exec() && (has_failed || !was_sent) {
             self.discard_on_server().await;
@@ -175,9 +175,9 @@ impl Caller {
     /// Clears whatever the server still holds of a transaction that ended here. Failing that, drops the connection.
     async fn discard_on_server(&mut self) {
         let Some(mut link) = self.link.take() else { return };
-        let patience = Some(self.limit.min(ANSWER_PATIENCE));
+        let timeout = Some(self.limit.min(REPLY_TIMEOUT));
         let replies = link
-            .pipeline(&[request!["DISCARD"], request!["UNWATCH"]], patience)
+            .pipeline(&[request!["DISCARD"], request!["UNWATCH"]], timeout)
             .await;
         if matches!(replies.as_deref(), Ok([_, Reply::Text(text)]) if text == "OK") {
             self.link = Some(link);
@@ -185,75 +185,75 @@ impl Caller {
     }
 
     /// Sends a command, and retries it where that is safe.
-    async fn send(&mut self, words: &[Bytes]) -> Result<Reply, Unreachable> {
-        let plan = self.commands.plan(words, &self.session, || self.tokens.next());
-        if self.in_transaction() && name(words) == b"EXEC" {
-            self.session.executes();
+    async fn send(&mut self, args: &[Bytes]) -> Result<Reply, Unreachable> {
+        let plan = self.commands.plan(args, &self.session, || self.tokens.next());
+        if self.in_transaction() && name(args) == b"EXEC" {
+            self.session.on_exec_sent();
         }
-        self.execute(words, plan, false).await
+        self.execute(args, plan, false).await
     }
 
     /// Makes the attempts. `again` says whether the first must also send the commands in `plan.before`.
     async fn execute(
         &mut self,
-        words: &[Bytes],
+        args: &[Bytes],
         mut plan: Plan,
         mut again: bool,
     ) -> Result<Reply, Unreachable> {
         let start = Instant::now();
         let mut attempts = Attempts::new(plan.safety, self.addresses.len(), true, self.limit);
-        let mut troubles = Vec::new();
+        let mut failures = Vec::new();
         // Whether an earlier attempt may have had its effect.
-        let mut perhaps = false;
+        let mut may_have_run = false;
         loop {
             let began = start.elapsed();
             let result = self.attempt(&plan, again, self.limit.saturating_sub(began)).await;
-            if result.as_ref().is_ok_and(|reply| plan.is_no_write(reply)) {
-                plan = Plan::of_no_write(words);
+            if result.as_ref().is_ok_and(|reply| plan.is_not_a_write(reply)) {
+                plan = Plan::read_only(args);
                 continue;
             }
             again = true;
             if let Ok(reply) = &result
-                && let Some(untold) = plan.untold(words, reply).filter(|_| !perhaps)
+                && let Some(without_token) = plan.without_token(args, reply).filter(|_| !may_have_run)
             {
-                plan = untold;
+                plan = without_token;
                 attempts = Attempts::new(plan.safety, self.addresses.len(), true, self.limit);
                 continue;
             }
-            let (outcome, trouble) = match &result {
+            let (outcome, failure) = match &result {
                 Ok(reply @ Reply::Error(text)) => (Outcome::of(reply), String::from_utf8_lossy(text).into()),
-                Ok(reply) => break self.done(words, reply.clone()),
+                Ok(reply) => break self.done(args, reply.clone()),
                 Err(Failed::NotConnected(error)) => (Outcome::NotConnected, error.to_string()),
                 Err(Failed::Lost(error)) => (Outcome::Lost, error.to_string()),
             };
-            troubles.push((self.address().to_string(), trouble));
-            if let Next::Elsewhere(pause) = attempts.next(outcome, start.elapsed()) {
-                if plan.writes && !perhaps && outcome.is_unknown() {
-                    perhaps = true;
+            failures.push((self.address().to_string(), failure));
+            if let Next::NextAddress(pause) = attempts.next(outcome, start.elapsed()) {
+                if plan.writes && !may_have_run && outcome.is_unknown() {
+                    may_have_run = true;
                     attempts.depend_on_token(began);
                 }
-                self.move_on(&troubles);
+                self.move_on(&failures);
                 tokio::time::sleep(pause).await;
                 continue;
             }
             break match result {
                 // What is remembered under the token is the write's own answer, also if it is an error.
-                Ok(reply) if perhaps && reply.code() != Some(b"ERR") => {
-                    self.done(words, unknown(&troubles, &reply))
+                Ok(reply) if may_have_run && reply.code() != Some(b"ERR") => {
+                    self.done(args, unknown(&failures, &reply))
                 }
-                Ok(reply) => self.done(words, reply),
+                Ok(reply) => self.done(args, reply),
                 Err(Failed::Lost(error)) => Ok(self.lost(&plan, &error)),
-                Err(Failed::NotConnected(_)) if perhaps => Ok(unknown(&troubles, &Reply::Nil)),
-                Err(Failed::NotConnected(_)) => Err(self.unreachable(troubles)),
+                Err(Failed::NotConnected(_)) if may_have_run => Ok(unknown(&failures, &Reply::Nil)),
+                Err(Failed::NotConnected(_)) => Err(self.unreachable(failures)),
             };
         }
     }
 
     /// Nothing was done: the last round says why.
-    fn unreachable(&self, mut troubles: Vec<(String, String)>) -> Unreachable {
-        let recent = troubles.len().saturating_sub(self.addresses.len());
+    fn unreachable(&self, mut failures: Vec<(String, String)>) -> Unreachable {
+        let recent = failures.len().saturating_sub(self.addresses.len());
         Unreachable {
-            troubles: troubles.split_off(recent),
+            failures: failures.split_off(recent),
         }
     }
 
@@ -261,11 +261,11 @@ impl Caller {
     ///
     /// # Errors
     /// The connection is lost.
-    pub(super) async fn receive(&mut self, patience: Duration) -> io::Result<Reply> {
+    pub(super) async fn receive(&mut self, timeout: Duration) -> io::Result<Reply> {
         let Some(link) = &mut self.link else {
             return Err(io::ErrorKind::NotConnected.into());
         };
-        let received = link.receive(Some(patience)).await;
+        let received = link.receive(Some(timeout)).await;
         if received.is_err() {
             self.abandon();
         }
@@ -282,7 +282,7 @@ impl Caller {
 
     /// Tells the user what goes on, where one sits at the other end.
     pub(super) fn mention(&self, text: fmt::Arguments<'_>) {
-        if self.talks {
+        if self.is_verbose {
             note(text);
         }
     }
@@ -293,10 +293,10 @@ impl Caller {
         self.at = (self.at + 1) % self.addresses.len().max(1);
     }
 
-    fn done(&mut self, words: &[Bytes], reply: Reply) -> Result<Reply, Unreachable> {
-        self.session.answered(words, &reply);
+    fn done(&mut self, args: &[Bytes], reply: Reply) -> Result<Reply, Unreachable> {
+        self.session.on_reply(args, &reply);
         if reply.code().is_none() {
-            self.speaks_resp2 = speaks_resp2(words).unwrap_or(self.speaks_resp2);
+            self.speaks_resp2 = speaks_resp2(args).unwrap_or(self.speaks_resp2);
         }
         Ok(reply)
     }
@@ -310,13 +310,13 @@ impl Caller {
         let Some(link) = &mut self.link else {
             return Err(Failed::NotConnected(io::ErrorKind::NotConnected.into()));
         };
-        let patience = match plan.safety {
-            Safety::Repeatable => Some(left.min(self.attempt_limit)),
+        let timeout = match plan.safety {
+            Safety::Retryable => Some(left.min(self.attempt_limit)),
             _ if plan.is_slow => None,
             _ => Some(left),
         };
         let before = if again { &plan.before[..] } else { &[] };
-        talk(link, before, &plan.request, patience)
+        exchange(link, before, &plan.request, timeout)
             .await
             .map_err(|error| {
                 self.link = None;
@@ -326,8 +326,8 @@ impl Caller {
 
     /// Connects to the address in use, within about this time, and asks for its table of commands.
     async fn dial(&mut self, with_table: bool, left: Duration) -> io::Result<()> {
-        let patience = left.min(CONNECT_PATIENCE);
-        let mut link = Link::connect(self.address(), self.tls.as_ref(), patience).await?;
+        let timeout = left.min(CONNECT_TIMEOUT);
+        let mut link = Link::connect(self.address(), self.tls.as_ref(), timeout).await?;
 
         let mut requests = Vec::new();
         requests.extend(self.session.auth().cloned());
@@ -339,7 +339,7 @@ impl Caller {
         link.send(&requests).await?;
         let mut last = Reply::Nil;
         for _ in &requests {
-            last = link.receive(Some(patience)).await?;
+            last = link.receive(Some(timeout)).await?;
             if let Reply::Error(text) = &last {
                 return Err(io::Error::other(String::from_utf8_lossy(text).into_owned()));
             }
@@ -353,9 +353,9 @@ impl Caller {
     }
 
     /// Turns to the next address. With one alone a connection that still stands is kept.
-    fn move_on(&mut self, troubles: &[(String, String)]) {
-        if let Some((address, trouble)) = troubles.last() {
-            self.mention(format_args!("{address}: {trouble}; retrying"));
+    fn move_on(&mut self, failures: &[(String, String)]) {
+        if let Some((address, failure)) = failures.last() {
+            self.mention(format_args!("{address}: {failure}; retrying"));
         }
         if self.addresses.len() > 1 {
             self.abandon();
@@ -382,28 +382,28 @@ impl Caller {
 
 /// Sends a request and receives its reply, after those that come before it. What one of those is refused for spoils the
 /// transaction, and EXEC says so.
-async fn talk(
+async fn exchange(
     link: &mut Link,
-    before: &[Words],
-    request: &Words,
-    patience: Option<Duration>,
+    before: &[Request],
+    request: &Request,
+    timeout: Option<Duration>,
 ) -> io::Result<Reply> {
     let mut rejected = None;
     if let Some((multi, steps)) = before.split_first() {
         // If this node rejects MULTI, it would execute the steps one by one.
-        if let Reply::Error(text) = link.call(multi, patience).await? {
+        if let Reply::Error(text) = link.call(multi, timeout).await? {
             let text = String::from_utf8_lossy(&text);
             return Ok(Reply::error(format!(
                 "EXECABORT cannot retry the transaction: {text}"
             )));
         }
         rejected = link
-            .pipeline(steps, patience)
+            .pipeline(steps, timeout)
             .await?
             .into_iter()
             .find(|reply| reply.code().is_some());
     }
-    let first = link.call(request, patience).await?;
+    let first = link.call(request, timeout).await?;
     if let (Some(b"EXECABORT"), Some(Reply::Error(cause))) = (first.code(), rejected) {
         let cause = String::from_utf8_lossy(&cause);
         return Ok(Reply::error(format!(
@@ -416,57 +416,57 @@ async fn talk(
     // Each channel has its own confirmation.
     let mut all = vec![first];
     for _ in 2..request.len() {
-        all.push(link.receive(patience).await?);
+        all.push(link.receive(timeout).await?);
     }
     Ok(Reply::List(all))
 }
 
 /// Whether a command would harm another node than the one that is meant: it must not go to whichever answers.
-fn means_one_node(words: &[Bytes]) -> bool {
-    begins_with(words, &["RAFT", "REBUILD"])
+fn means_one_node(args: &[Bytes]) -> bool {
+    begins_with(args, &["RAFT", "REBUILD"])
 }
 
 /// Whether no reply follows.
-fn silences(words: &[Bytes]) -> bool {
+fn silences(args: &[Bytes]) -> bool {
     ["OFF", "SKIP"]
         .iter()
-        .any(|mode| begins_with(words, &["CLIENT", "REPLY", mode]))
+        .any(|mode| begins_with(args, &["CLIENT", "REPLY", mode]))
 }
 
-fn begins_with(words: &[Bytes], names: &[&str]) -> bool {
-    let mut pairs = names.iter().zip(words);
-    words.len() >= names.len() && pairs.all(|(name, word)| word.eq_ignore_ascii_case(name.as_bytes()))
+fn begins_with(args: &[Bytes], names: &[&str]) -> bool {
+    let mut pairs = names.iter().zip(args);
+    args.len() >= names.len() && pairs.all(|(name, arg)| arg.eq_ignore_ascii_case(name.as_bytes()))
 }
 
 /// Whether the connection speaks RESP2 after this command; `None` where that stays as it was.
-fn speaks_resp2(words: &[Bytes]) -> Option<bool> {
-    match name(words).as_slice() {
+fn speaks_resp2(args: &[Bytes]) -> Option<bool> {
+    match name(args).as_slice() {
         b"RESET" => Some(true),
-        b"HELLO" => words.get(1).map(|version| version == "2"),
+        b"HELLO" => args.get(1).map(|version| version == "2"),
         _ => None,
     }
 }
 
 /// The answer where the last attempt did nothing but one before it may have.
-fn unknown(troubles: &[(String, String)], last: &Reply) -> Reply {
+fn unknown(failures: &[(String, String)], last: &Reply) -> Reply {
     if last.code() == Some(b"UNKNOWNRESULT") {
         return last.clone();
     }
-    let shown = troubles
+    let shown = failures
         .last()
-        .map(|(address, trouble)| format!("{address}: {trouble}"));
+        .map(|(address, failure)| format!("{address}: {failure}"));
     Reply::error(format!(
         "UNKNOWNRESULT the command may have been executed by one of {} attempts; last error: {}",
-        troubles.len(),
+        failures.len(),
         shown.unwrap_or_default()
     ))
 }
 
 /// Whether a node has refused the greeting for its AUTH, or for want of one.
-fn is_about_login(trouble: &str) -> bool {
+fn is_auth_error(failure: &str) -> bool {
     ["NOAUTH ", "WRONGPASS ", "ERR AUTH "]
         .iter()
-        .any(|code| trouble.starts_with(code))
+        .any(|code| failure.starts_with(code))
 }
 
 /// Says something beside the replies.
@@ -493,11 +493,11 @@ impl Tokens {
 impl fmt::Display for Unreachable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("cannot reach any node; the command was not executed")?;
-        for (address, trouble) in &self.troubles {
-            write!(f, "\n  {address}: {trouble}")?;
+        for (address, failure) in &self.failures {
+            write!(f, "\n  {address}: {failure}")?;
         }
         // Which other address there is does not help then.
-        if self.troubles.iter().any(|(_, trouble)| is_about_login(trouble)) {
+        if self.failures.iter().any(|(_, failure)| is_auth_error(failure)) {
             return f.write_str(
                 "\nAuthentication failed. Set RAFTLINE_PASSWORD, and pass --user NAME unless the user is \
                  \"default\". If the nodes have no [auth] section, unset RAFTLINE_PASSWORD.",
@@ -522,11 +522,11 @@ mod tests {
 
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let mut link = Link::connect(&address, None, CONNECT_PATIENCE).await.unwrap();
+        let mut link = Link::connect(&address, None, CONNECT_TIMEOUT).await.unwrap();
         let (mut server, _) = listener.accept().await.unwrap();
         server.write_all(b"-NOPERM no\r\n").await.unwrap();
         let [multi, step, exec] = ["MULTI", "FLUSHALL", "EXEC"].map(|name| vec![Bytes::from(name)]);
-        let reply = talk(&mut link, &[multi, step], &exec, Some(ANSWER_PATIENCE))
+        let reply = exchange(&mut link, &[multi, step], &exec, Some(REPLY_TIMEOUT))
             .await
             .unwrap();
         assert_eq!(reply.code(), Some(b"EXECABORT".as_slice()));
@@ -546,10 +546,10 @@ mod tests {
 
     #[test]
     fn what_was_perhaps_done_is_said_so_whatever_the_last_attempt_answers() {
-        let troubles = [("a:1".to_string(), "BUSY".to_string())];
-        let reply = unknown(&troubles, &Reply::error("BUSY later"));
+        let failures = [("a:1".to_string(), "BUSY".to_string())];
+        let reply = unknown(&failures, &Reply::error("BUSY later"));
         assert_eq!(reply.code(), Some(b"UNKNOWNRESULT".as_slice()));
         let own = Reply::error("UNKNOWNRESULT it was proposed");
-        assert_eq!(unknown(&troubles, &own), own);
+        assert_eq!(unknown(&failures, &own), own);
     }
 }

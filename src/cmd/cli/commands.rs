@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::attempts::Safety;
 use super::session::{Session, name};
-use crate::cmd::remote::{Reply, Words};
+use crate::cmd::remote::{Reply, Request};
 
 /// What a command does to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub(super) struct Commands {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Plan {
     /// What goes out: the command, perhaps under a token.
-    pub(super) request: Words,
+    pub(super) request: Request,
     /// Whether it may be sent again.
     pub(super) safety: Safety,
     /// Whether it may change something.
@@ -40,16 +40,16 @@ pub(super) struct Plan {
     /// Whether the request is the command under a token of ours.
     pub(super) has_token: bool,
     /// What is to be said before it when it is sent again, on a connection where it was not said.
-    pub(super) before: Vec<Words>,
+    pub(super) before: Vec<Request>,
 }
 
 impl Plan {
     /// How to send a command that the server said is no write after all: some of a family that writes only
     /// read (LEASE INFO), and a token is not for them.
-    pub(super) fn of_no_write(words: &[Bytes]) -> Plan {
+    pub(super) fn read_only(args: &[Bytes]) -> Plan {
         Plan {
-            request: words.to_vec(),
-            safety: Safety::Repeatable,
+            request: args.to_vec(),
+            safety: Safety::Retryable,
             writes: false,
             is_slow: false,
             has_token: false,
@@ -59,23 +59,23 @@ impl Plan {
 
     /// What to send instead, where the reply says that the answer can't be remembered under the token that we gave it:
     /// it is too long, or there is no room for any. Nothing was done then.
-    pub(super) fn untold(&self, words: &[Bytes], reply: &Reply) -> Option<Plan> {
+    pub(super) fn without_token(&self, args: &[Bytes], reply: &Reply) -> Option<Plan> {
         const REASONS: [&str; 2] = ["too long to be remembered", "the answers remembered for ONCE"];
-        let is_ours = self.has_token || words.len() == 1 && !self.before.is_empty();
-        let is_unremembered = matches!(reply, Reply::Error(text) if {
+        let is_ours = self.has_token || args.len() == 1 && !self.before.is_empty();
+        let is_uncacheable = matches!(reply, Reply::Error(text) if {
             let text = String::from_utf8_lossy(text);
             REASONS.iter().any(|reason| text.contains(reason))
         });
-        (is_ours && is_unremembered).then(|| Plan {
+        (is_ours && is_uncacheable).then(|| Plan {
             safety: Safety::Once,
             writes: true,
             before: self.before.clone(),
-            ..Plan::of_no_write(words)
+            ..Plan::read_only(args)
         })
     }
 
     /// Whether the reply says that the command cannot stand under a token; nothing was done then.
-    pub(super) fn is_no_write(&self, reply: &Reply) -> bool {
+    pub(super) fn is_not_a_write(&self, reply: &Reply) -> bool {
         self.has_token && matches!(reply, Reply::Error(text) if text.starts_with(b"ERR ONCE is for writes"))
     }
 }
@@ -92,43 +92,43 @@ impl Commands {
     }
 
     /// How to send a command in this session. `token` is asked for a token when one is needed.
-    pub(super) fn plan(&self, words: &[Bytes], session: &Session, token: impl FnOnce() -> Bytes) -> Plan {
-        let name = name(words);
+    pub(super) fn plan(&self, args: &[Bytes], session: &Session, token: impl FnOnce() -> Bytes) -> Plan {
+        let name = name(args);
         let effect = self.effects.get(&name).copied();
         let plan = |safety, writes, is_slow| Plan {
             safety,
             writes,
             is_slow,
-            ..Plan::of_no_write(words)
+            ..Plan::read_only(args)
         };
         let has_once = self.effects.contains_key(b"ONCE".as_slice());
         match (name.as_slice(), effect) {
-            (b"EXEC", _) => match session.transaction_to_repeat() {
+            (b"EXEC", _) => match session.transaction_to_retry() {
                 Some(transaction) if has_once => Plan {
                     // The user's own token is as good.
-                    request: if words.len() > 1 {
-                        words.to_vec()
+                    request: if args.len() > 1 {
+                        args.to_vec()
                     } else {
-                        under(token(), words)
+                        with_token(token(), args)
                     },
                     before: transaction.to_vec(),
-                    ..plan(Safety::Repeatable, true, false)
+                    ..plan(Safety::Retryable, true, false)
                 },
                 _ => plan(Safety::Bound, true, false),
             },
-            (_, Some(Effect::Administers)) => plan(Safety::Bound, true, takes_long(&name, words)),
+            (_, Some(Effect::Administers)) => plan(Safety::Bound, true, takes_long(&name, args)),
             (_, Some(Effect::Blocks)) if session.is_bound() => {
                 plan(Safety::Bound, true, !session.in_transaction())
             }
             (_, Some(Effect::Blocks)) => plan(Safety::Once, true, true),
             _ if session.is_bound() => plan(Safety::Bound, effect != Some(Effect::Harmless), false),
             // The user's own token.
-            (b"ONCE" | b"SEQ", Some(_)) => plan(Safety::Repeatable, true, false),
-            (_, Some(Effect::Harmless)) => plan(Safety::Repeatable, false, false),
+            (b"ONCE" | b"SEQ", Some(_)) => plan(Safety::Retryable, true, false),
+            (_, Some(Effect::Harmless)) => plan(Safety::Retryable, false, false),
             (_, Some(Effect::Writes)) if has_once => Plan {
-                request: under(token(), words),
+                request: with_token(token(), args),
                 has_token: true,
-                ..plan(Safety::Repeatable, true, false)
+                ..plan(Safety::Retryable, true, false)
             },
             _ => plan(Safety::Once, true, false),
         }
@@ -136,15 +136,15 @@ impl Commands {
 }
 
 /// Whether an answer may take minutes, so that no timeout applies: learners catch up, snapshots are written.
-fn takes_long(name: &[u8], words: &[Bytes]) -> bool {
+fn takes_long(name: &[u8], args: &[Bytes]) -> bool {
     const LONG: [&[u8]; 5] = [b"ADD", b"PROMOTE", b"REMOVE", b"SNAPSHOT", b"VERIFY"];
-    let under = words.get(1).map(|word| word.to_ascii_uppercase());
-    name == b"SAVE" || name == b"RAFT" && under.is_some_and(|under| LONG.contains(&under.as_slice()))
+    let subcommand = args.get(1).map(|arg| arg.to_ascii_uppercase());
+    name == b"SAVE" || name == b"RAFT" && subcommand.is_some_and(|name| LONG.contains(&name.as_slice()))
 }
 
 /// A command under a token.
-fn under(token: Bytes, words: &[Bytes]) -> Words {
-    [&[Bytes::from_static(b"ONCE"), token], words].concat()
+fn with_token(token: Bytes, args: &[Bytes]) -> Request {
+    [&[Bytes::from_static(b"ONCE"), token], args].concat()
 }
 
 /// One row: name, arity, flags, and more.
@@ -171,9 +171,9 @@ fn effect(row: &Reply) -> Option<(Vec<u8>, Effect)> {
 mod tests {
     use super::*;
 
-    fn words(line: &str) -> Words {
+    fn args(line: &str) -> Request {
         line.split(' ')
-            .map(|word| Bytes::copy_from_slice(word.as_bytes()))
+            .map(|arg| Bytes::copy_from_slice(arg.as_bytes()))
             .collect()
     }
 
@@ -191,13 +191,13 @@ mod tests {
     fn plan(commands: &Commands, line: &str, bound: bool) -> (String, Safety, bool) {
         let mut session = Session::default();
         if bound {
-            session.answered(&words("WATCH k"), &Reply::Text("OK".into()));
+            session.on_reply(&args("WATCH k"), &Reply::Text("OK".into()));
         }
-        let plan = commands.plan(&words(line), &session, || "t1".into());
+        let plan = commands.plan(&args(line), &session, || "t1".into());
         let shown: Vec<_> = plan
             .request
             .iter()
-            .map(|word| String::from_utf8_lossy(word))
+            .map(|arg| String::from_utf8_lossy(arg))
             .collect();
         (shown.join(" "), plan.safety, plan.writes)
     }
@@ -213,47 +213,51 @@ mod tests {
     #[test]
     fn writes_go_under_a_token() {
         let all = commands(&ROWS);
-        let once = ("ONCE t1 set a 1".into(), Safety::Repeatable, true);
+        let once = ("ONCE t1 set a 1".into(), Safety::Retryable, true);
         assert_eq!(plan(&all, "set a 1", false), once);
         assert_eq!(
             plan(&all, "SET a 1", true),
             ("SET a 1".into(), Safety::Bound, true)
         );
-        let own = ("once x SET a 1".into(), Safety::Repeatable, true);
+        let own = ("once x SET a 1".into(), Safety::Retryable, true);
         assert_eq!(plan(&all, "once x SET a 1", false), own);
     }
 
     #[test]
     fn what_is_no_write_goes_without_a_token() {
-        let plan = commands(&ROWS).plan(&words("set a"), &Session::default(), || "t1".into());
-        let refusal = Reply::error("ERR ONCE is for writes, and 'set' is none; nothing was done");
-        assert!(plan.is_no_write(&refusal));
-        assert!(!plan.is_no_write(&Reply::error("ERR value is not an integer or out of range")));
-        let plain = Plan::of_no_write(&words("set a"));
-        assert!(!plain.is_no_write(&refusal) && !plain.writes);
+        let plan = commands(&ROWS).plan(&args("set a"), &Session::default(), || "t1".into());
+        let rejection = Reply::error("ERR ONCE is for writes, and 'set' is none; nothing was done");
+        assert!(plan.is_not_a_write(&rejection));
+        assert!(!plan.is_not_a_write(&Reply::error("ERR value is not an integer or out of range")));
+        let plain = Plan::read_only(&args("set a"));
+        assert!(!plain.is_not_a_write(&rejection) && !plain.writes);
         let too_long = Reply::error("ERR an answer of 70000 bytes is too long to be remembered, …");
-        let untold = plan.untold(&words("GETDEL a"), &too_long).unwrap();
+        let without_token = plan.without_token(&args("GETDEL a"), &too_long).unwrap();
         assert_eq!(
-            (untold.request.clone(), untold.safety),
-            (words("GETDEL a"), Safety::Once)
+            (without_token.request.clone(), without_token.safety),
+            (args("GETDEL a"), Safety::Once)
         );
-        assert!(untold.untold(&words("GETDEL a"), &too_long).is_none());
-        assert_eq!(plain.request, words("set a"));
+        assert!(
+            without_token
+                .without_token(&args("GETDEL a"), &too_long)
+                .is_none()
+        );
+        assert_eq!(plain.request, args("set a"));
     }
 
     #[test]
     fn a_transaction_goes_under_a_token_and_its_commands_before_it() {
         let mut session = Session::default();
-        session.answered(&words("MULTI"), &Reply::Text("OK".into()));
-        session.answered(&words("SET a 1"), &Reply::Text("QUEUED".into()));
-        let plan = commands(&ROWS).plan(&words("EXEC"), &session, || "t1".into());
-        assert_eq!(plan.request, words("ONCE t1 EXEC"));
-        assert_eq!(plan.before, [words("MULTI"), words("SET a 1")]);
-        assert_eq!(plan.safety, Safety::Repeatable);
-        let own = commands(&ROWS).plan(&words("SEQ 7 1 exec"), &session, || "t1".into());
-        assert_eq!((own.request, own.before.len()), (words("SEQ 7 1 exec"), 2));
-        let plain = commands(&ROWS[..3]).plan(&words("EXEC"), &session, || "t1".into());
-        assert_eq!((plain.request, plain.safety), (words("EXEC"), Safety::Bound));
+        session.on_reply(&args("MULTI"), &Reply::Text("OK".into()));
+        session.on_reply(&args("SET a 1"), &Reply::Text("QUEUED".into()));
+        let plan = commands(&ROWS).plan(&args("EXEC"), &session, || "t1".into());
+        assert_eq!(plan.request, args("ONCE t1 EXEC"));
+        assert_eq!(plan.before, [args("MULTI"), args("SET a 1")]);
+        assert_eq!(plan.safety, Safety::Retryable);
+        let own = commands(&ROWS).plan(&args("SEQ 7 1 exec"), &session, || "t1".into());
+        assert_eq!((own.request, own.before.len()), (args("SEQ 7 1 exec"), 2));
+        let plain = commands(&ROWS[..3]).plan(&args("EXEC"), &session, || "t1".into());
+        assert_eq!((plain.request, plain.safety), (args("EXEC"), Safety::Bound));
     }
 
     #[test]
@@ -270,9 +274,9 @@ mod tests {
         let all = commands(&ROWS);
         assert_eq!(
             plan(&all, "GET a", false),
-            ("GET a".into(), Safety::Repeatable, false)
+            ("GET a".into(), Safety::Retryable, false)
         );
-        assert_eq!(plan(&all, "PING", false).1, Safety::Repeatable);
+        assert_eq!(plan(&all, "PING", false).1, Safety::Retryable);
         assert_eq!(plan(&all, "RAFT REMOVE 1", false).1, Safety::Bound);
         assert_eq!(plan(&all, "EXEC", true).1, Safety::Bound);
         assert_eq!(plan(&all, "NEW thing", false).1, Safety::Once);

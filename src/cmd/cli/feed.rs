@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::caller::{Caller, Unreachable};
 use super::print::{Event, Style};
 use super::session::name;
-use crate::cmd::remote::{Reply, Words};
+use crate::cmd::remote::{Reply, Request};
 
 /// How long a feed may be silent. An idle one gets marks far more often, so such a node is gone.
 const SILENCE: Duration = Duration::from_secs(30);
@@ -24,7 +24,7 @@ const SILENCE: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(super) enum Ended {
     /// The node refused it, with this error.
-    Refused(Reply),
+    Rejected(Reply),
     /// No node can be reached; how to go on from there, if that is known.
     Unreachable(Unreachable, Option<String>),
     /// What it shows cannot be written.
@@ -35,7 +35,7 @@ pub(super) enum Ended {
 #[derive(Debug)]
 struct Position {
     /// The request without its FROM.
-    request: Words,
+    request: Request,
     /// Changes up to this revision were all shown; `None` while that is not known.
     complete: Option<i64>,
     /// The revision after it, and how many of its changes were shown.
@@ -45,25 +45,25 @@ struct Position {
 }
 
 /// Whether a request begins a feed.
-pub(super) fn is_feed(words: &[Bytes]) -> bool {
-    name(words) == b"FEED"
+pub(super) fn is_feed(args: &[Bytes]) -> bool {
+    name(args) == b"FEED"
 }
 
 /// Whether a request starts a stream that lasts until the user interrupts it.
-pub(super) fn is_stream(words: &[Bytes]) -> bool {
+pub(super) fn is_stream(args: &[Bytes]) -> bool {
     matches!(
-        name(words).as_slice(),
+        name(args).as_slice(),
         b"FEED" | b"MONITOR" | b"SUBSCRIBE" | b"PSUBSCRIBE" | b"SSUBSCRIBE"
     )
 }
 
 /// Shows changes until it cannot go on.
-pub(super) async fn run(caller: &mut Caller, words: &[Bytes], style: Style, out: &mut impl Write) -> Ended {
-    let mut position = Position::new(words);
-    let mut request = words.to_vec();
+pub(super) async fn run(caller: &mut Caller, args: &[Bytes], style: Style, out: &mut impl Write) -> Ended {
+    let mut position = Position::new(args);
+    let mut request = args.to_vec();
     loop {
         match caller.call(&request).await {
-            Ok(reply @ Reply::Error(_)) => return Ended::Refused(reply),
+            Ok(reply @ Reply::Error(_)) => return Ended::Rejected(reply),
             Ok(_) => {}
             Err(error) => return Ended::Unreachable(error, position.resumption()),
         }
@@ -89,7 +89,7 @@ pub(super) async fn run(caller: &mut Caller, words: &[Bytes], style: Style, out:
                     position.note_end(&text);
                     break io::Error::other(String::from_utf8_lossy(&text).into_owned());
                 }
-                Err(Reply::Error(text)) => return Ended::Refused(Reply::Error(text)),
+                Err(Reply::Error(text)) => return Ended::Rejected(Reply::Error(text)),
                 Err(other) => style.reply(&other, false, out),
             };
             if let Err(error) = written.and_then(|()| out.flush()) {
@@ -140,16 +140,16 @@ fn event(reply: Reply) -> Result<Event, Reply> {
 }
 
 impl Position {
-    fn new(words: &[Bytes]) -> Position {
+    fn new(args: &[Bytes]) -> Position {
         let mut position = Position {
-            request: words.get(..1).unwrap_or_default().to_vec(),
+            request: args.get(..1).unwrap_or_default().to_vec(),
             complete: None,
             shown: None,
             again: None,
         };
-        for option in words.get(1..).unwrap_or_default().chunks(2) {
+        for option in args.get(1..).unwrap_or_default().chunks(2) {
             match option {
-                [word, revision] if word.eq_ignore_ascii_case(b"FROM") => {
+                [arg, revision] if arg.eq_ignore_ascii_case(b"FROM") => {
                     position.complete = std::str::from_utf8(revision)
                         .ok()
                         .and_then(|text| text.parse().ok());
@@ -167,7 +167,7 @@ impl Position {
             self.shown = None;
             return true;
         }
-        let place = match self.shown {
+        let ordinal = match self.shown {
             Some((revision, count)) if revision == event.revision => count + 1,
             Some((revision, _)) => {
                 self.complete = Some(revision);
@@ -175,9 +175,9 @@ impl Position {
             }
             None => 1,
         };
-        self.shown = Some((event.revision, place));
+        self.shown = Some((event.revision, ordinal));
         self.again
-            .is_none_or(|(revision, count)| event.revision != revision || place > count)
+            .is_none_or(|(revision, count)| event.revision != revision || ordinal > count)
     }
 
     /// Takes the resume revision from the error that ended the feed, which may come before any event or mark.
@@ -190,28 +190,28 @@ impl Position {
     }
 
     /// The request that goes on after the connection was lost.
-    fn resume(&mut self) -> Words {
+    fn resume(&mut self) -> Request {
         if let Some((revision, count)) = self.shown.take() {
             // What was shown of it before an earlier loss may be more than came again since.
             let before = self.again.filter(|(other, _)| *other == revision);
             self.again = Some((revision, before.map_or(count, |(_, other)| count.max(other))));
             self.complete = self.complete.or(Some(revision - 1));
         }
-        let mut words = self.request.clone();
+        let mut args = self.request.clone();
         if let Some(complete) = self.complete {
-            words.extend([Bytes::from_static(b"FROM"), Bytes::from(complete.to_string())]);
+            args.extend([Bytes::from_static(b"FROM"), Bytes::from(complete.to_string())]);
         }
-        words
+        args
     }
 
     /// How the user may go on.
     fn resumption(&self) -> Option<String> {
         self.complete.map(|revision| {
             let mut text = Vec::new();
-            for (n, word) in self.request.iter().enumerate() {
+            for (n, arg) in self.request.iter().enumerate() {
                 match n {
-                    0 | 1 => text.extend_from_slice(word),
-                    _ => crate::base::escape::quote(word, &mut text),
+                    0 | 1 => text.extend_from_slice(arg),
+                    _ => crate::base::escape::quote(arg, &mut text),
                 }
                 text.push(b' ');
             }
@@ -225,8 +225,8 @@ mod tests {
     use super::*;
 
     fn position(line: &str) -> Position {
-        let words: Words = line.split(' ').map(|w| Bytes::from(w.to_string())).collect();
-        Position::new(&words)
+        let args: Request = line.split(' ').map(|w| Bytes::from(w.to_string())).collect();
+        Position::new(&args)
     }
 
     fn takes(position: &mut Position, revision: i64, kind: &'static str) -> bool {
@@ -239,9 +239,9 @@ mod tests {
     }
 
     fn resumed(position: &mut Position) -> String {
-        let words = position.resume();
-        let words: Vec<_> = words.iter().map(|w| String::from_utf8_lossy(w)).collect();
-        words.join(" ")
+        let args = position.resume();
+        let args: Vec<_> = args.iter().map(|w| String::from_utf8_lossy(w)).collect();
+        args.join(" ")
     }
 
     #[test]

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 
 /// `$XDG_STATE_HOME/raftline/cli_history`, by default under `~/.local/state`; `None` for a user without a home.
 pub(super) fn path() -> Option<PathBuf> {
-    let folder = |variable: &str| {
+    let directory = |variable: &str| {
         env::var_os(variable)
             .map(PathBuf::from)
             .filter(|path| path.is_absolute())
     };
-    let state = folder("XDG_STATE_HOME").or_else(|| Some(folder("HOME")?.join(".local/state")))?;
+    let state = directory("XDG_STATE_HOME").or_else(|| Some(directory("HOME")?.join(".local/state")))?;
     Some(state.join("raftline/cli_history"))
 }
 
@@ -22,8 +22,11 @@ pub(super) fn path() -> Option<PathBuf> {
 /// # Errors
 /// What the system says.
 pub(super) fn prepare(path: &Path) -> io::Result<()> {
-    if let Some(folder) = path.parent() {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    if let Some(directory) = path.parent() {
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(directory)?;
     }
     let file = OpenOptions::new()
         .append(true)
@@ -39,8 +42,8 @@ mod tests {
 
     #[test]
     fn the_file_is_for_its_owner_alone() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a/b/history");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a/b/history");
         for _ in 0..2 {
             prepare(&path).unwrap();
             let mode = fs::metadata(&path).unwrap().permissions().mode();

@@ -5,10 +5,10 @@ use std::io::{self, BufRead, Read};
 use bytes::Bytes;
 
 use crate::client::line::{self, BYTE_ORDER_MARK};
-use crate::cmd::remote::Words;
+use crate::cmd::remote::Request;
 
 /// The maximum number of arguments on a line.
-const WORDS_MAX: usize = 1 << 20;
+const ARGUMENTS_MAX: usize = 1 << 20;
 
 /// Reads the next line, or `None` at the end of the input.
 ///
@@ -42,7 +42,7 @@ fn has_unquoted_cr(line: &[u8]) -> bool {
 ///
 /// # Errors
 /// The line is malformed; the text is the error reply to show.
-pub(super) fn parse(mut line: &[u8]) -> Result<Words, String> {
+pub(super) fn parse(mut line: &[u8]) -> Result<Request, String> {
     // Concatenated files have a byte order mark on later lines too.
     while let Some(rest) = line.strip_prefix(BYTE_ORDER_MARK) {
         line = rest;
@@ -56,9 +56,9 @@ pub(super) fn parse(mut line: &[u8]) -> Result<Words, String> {
                 "ERR the comment contains a CR, which may hide a command; end lines with LF; not sent".into(),
             );
         }
-        return Ok(Words::new());
+        return Ok(Request::new());
     }
-    line::words(&Bytes::copy_from_slice(line), WORDS_MAX)
+    line::words(&Bytes::copy_from_slice(line), ARGUMENTS_MAX)
         .map_err(|error| format!("ERR {}; not sent", error.explain(line)))
 }
 

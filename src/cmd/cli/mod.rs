@@ -30,7 +30,7 @@ use bytes::Bytes;
 use clap::Args;
 use tokio::runtime::Runtime;
 
-use super::remote::{REPLY_MAX_BYTES, Reply, Words};
+use super::remote::{REPLY_MAX_BYTES, Reply, Request};
 use super::{Failure, NodeArguments, positive_duration, runtime};
 pub(super) use caller::Caller;
 use caller::Unreachable;
@@ -83,7 +83,7 @@ pub(super) struct Arguments {
 /// How a command ended.
 enum Done {
     /// With a reply that is no error.
-    Well,
+    Success,
     /// With this error reply, which was printed.
     Error(String),
 }
@@ -91,7 +91,7 @@ enum Done {
 /// Why no further command can be done.
 enum Stop {
     /// Whoever read the output has gone away (`| head -1`), which is no failure.
-    Unread,
+    OutputClosed,
     /// No node can be reached.
     Unreachable(anyhow::Error),
     /// The output or the input fails.
@@ -101,7 +101,7 @@ enum Stop {
 impl From<io::Error> for Stop {
     fn from(error: io::Error) -> Stop {
         match error.kind() {
-            io::ErrorKind::BrokenPipe => Stop::Unread,
+            io::ErrorKind::BrokenPipe => Stop::OutputClosed,
             _ => Stop::Failed(anyhow!(error).context("cannot write to standard output")),
         }
     }
@@ -117,18 +117,18 @@ impl Stop {
     /// What it means for a command or a script.
     fn result(self) -> Result<(), Failure> {
         match self {
-            Stop::Unread => Ok(()),
+            Stop::OutputClosed => Ok(()),
             Stop::Unreachable(error) | Stop::Failed(error) => Err(Failure::Work(error)),
         }
     }
 }
 
 pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
-    let words = command(&arguments)?;
+    let args = command(&arguments)?;
     let (login, tls) = arguments.nodes.credentials("cli")?;
     let runtime = runtime()?;
     let is_terminal = io::stdout().is_terminal();
-    let is_interactive = words.is_empty() && is_terminal && io::stdin().is_terminal();
+    let is_interactive = args.is_empty() && is_terminal && io::stdin().is_terminal();
     let style = match (arguments.json, arguments.raw, arguments.no_raw) {
         (true, _, _) => Style::Json,
         (_, true, _) => Style::Raw,
@@ -151,18 +151,18 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     };
     if is_interactive {
         prompt::run(shell)
-    } else if words.is_empty() {
+    } else if args.is_empty() {
         script::run(shell, io::stdin().lock())
     } else {
-        shell.one(&words)
+        shell.one(&args)
     }
 }
 
 /// The words of the command line.
-fn command(arguments: &Arguments) -> Result<Words, Failure> {
-    let words = arguments.command.iter().cloned().map(OsString::into_vec);
-    let mut words: Words = words.map(Bytes::from).collect();
-    if let Some(option) = words.first().filter(|word| word.starts_with(b"-")) {
+fn command(arguments: &Arguments) -> Result<Request, Failure> {
+    let args = arguments.command.iter().cloned().map(OsString::into_vec);
+    let mut args: Request = args.map(Bytes::from).collect();
+    if let Some(option) = args.first().filter(|arg| arg.starts_with(b"-")) {
         let option = crate::base::escape::excerpt(option, 40);
         return Err(Failure::Usage(anyhow!(
             "cli: unknown option '{option}'; see `raftline cli --help`"
@@ -179,9 +179,9 @@ fn command(arguments: &Arguments) -> Result<Words, Failure> {
             let text = "standard input exceeds the maximum request size";
             return Err(Failure::Work(anyhow!(text)));
         }
-        words.push(Bytes::from(input));
+        args.push(Bytes::from(input));
     }
-    Ok(words)
+    Ok(args)
 }
 
 /// What commands are done with.
@@ -195,12 +195,9 @@ struct Shell {
 
 impl Shell {
     /// The command of the command line.
-    fn one(mut self, words: &[Bytes]) -> Result<(), Failure> {
-        match self
-            .runtime
-            .block_on(execute(&mut self.caller, words, self.style))
-        {
-            Ok(Done::Well) => self.finish(),
+    fn one(mut self, args: &[Bytes]) -> Result<(), Failure> {
+        match self.runtime.block_on(execute(&mut self.caller, args, self.style)) {
+            Ok(Done::Success) => self.finish(),
             Ok(Done::Error(text)) if !self.is_terminal => Err(Failure::Work(anyhow!(text))),
             Ok(Done::Error(_)) => Err(Failure::Exit(1)),
             Err(stop) => stop.result(),
@@ -218,15 +215,15 @@ impl Shell {
 }
 
 /// Does one command and prints what comes of it.
-async fn execute(caller: &mut Caller, words: &[Bytes], style: Style) -> Result<Done, Stop> {
+async fn execute(caller: &mut Caller, args: &[Bytes], style: Style) -> Result<Done, Stop> {
     let mut out = BufWriter::new(io::stdout().lock());
-    let reply = if feed::is_stream(words) && !caller.in_transaction() {
-        let ended = match feed::is_feed(words) {
-            true => feed::run(caller, words, style, &mut out).await,
-            false => subscription::run(caller, words, style, &mut out).await,
+    let reply = if feed::is_stream(args) && !caller.in_transaction() {
+        let ended = match feed::is_feed(args) {
+            true => feed::run(caller, args, style, &mut out).await,
+            false => subscription::run(caller, args, style, &mut out).await,
         };
         match ended {
-            Ended::Refused(reply) => reply,
+            Ended::Rejected(reply) => reply,
             Ended::Unwritable(error) => return Err(error.into()),
             Ended::Unreachable(error, Some(again)) => {
                 return Err(Stop::Unreachable(anyhow!("{error}\nTo resume the feed: {again}")));
@@ -234,13 +231,13 @@ async fn execute(caller: &mut Caller, words: &[Bytes], style: Style) -> Result<D
             Ended::Unreachable(error, None) => return Err(error.into()),
         }
     } else {
-        caller.call(words).await?
+        caller.call(args).await?
     };
-    style.reply(&reply, print::is_page(words), &mut out)?;
+    style.reply(&reply, print::is_page(args), &mut out)?;
     out.flush()?;
     Ok(match reply {
         Reply::Error(text) => Done::Error(String::from_utf8_lossy(&text).into_owned()),
-        _ => Done::Well,
+        _ => Done::Success,
     })
 }
 

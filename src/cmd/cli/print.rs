@@ -40,18 +40,17 @@ pub(super) struct Event {
 }
 
 /// Whether the replies to this command are pages for people.
-pub(super) fn is_page(words: &[Bytes]) -> bool {
-    let under = |list: &[&[u8]]| {
-        words
-            .get(1)
-            .is_some_and(|word| list.contains(&word.to_ascii_uppercase().as_slice()))
+pub(super) fn is_page(args: &[Bytes]) -> bool {
+    let has_subcommand = |list: &[&[u8]]| {
+        args.get(1)
+            .is_some_and(|arg| list.contains(&arg.to_ascii_uppercase().as_slice()))
     };
-    match name(words).as_slice() {
+    match name(args).as_slice() {
         b"HELP" | b"INFO" | b"STATUS" => true,
-        b"RAFT" => under(&[b"STATUS", b"CLUSTER", b"EVENTS", b"HELP"]),
-        b"LATENCY" => under(&[b"DOCTOR", b"HELP"]),
-        b"CLIENT" => under(&[b"INFO", b"LIST", b"HELP"]),
-        b"COMMAND" | b"CONFIG" | b"LEASE" | b"SESSION" => under(&[b"HELP"]),
+        b"RAFT" => has_subcommand(&[b"STATUS", b"CLUSTER", b"EVENTS", b"HELP"]),
+        b"LATENCY" => has_subcommand(&[b"DOCTOR", b"HELP"]),
+        b"CLIENT" => has_subcommand(&[b"INFO", b"LIST", b"HELP"]),
+        b"COMMAND" | b"CONFIG" | b"LEASE" | b"SESSION" => has_subcommand(&[b"HELP"]),
         _ => false,
     }
 }
@@ -379,15 +378,13 @@ mod tests {
             shown(Style::Terminal, &info, true),
             "# Server\na:1\n\n# Stats\nb:2\n"
         );
-        let words = |line: &str| {
+        let args = |line: &str| {
             line.split(' ')
                 .map(|w| Bytes::from(w.to_string()))
                 .collect::<Vec<_>>()
         };
-        assert!(
-            is_page(&words("help set")) && is_page(&words("RAFT help")) && is_page(&words("CLIENT HELP"))
-        );
-        assert!(!is_page(&words("GET HELP")) && !is_page(&words("RAFT MEMBERS")));
+        assert!(is_page(&args("help set")) && is_page(&args("RAFT help")) && is_page(&args("CLIENT HELP")));
+        assert!(!is_page(&args("GET HELP")) && !is_page(&args("RAFT MEMBERS")));
     }
 
     #[test]

@@ -25,7 +25,7 @@ use crate::cmd::{Failure, say};
 const HISTORY_MAX_LINES: usize = 1000;
 
 /// What helps with a line while it is typed.
-struct Aid {
+struct Completion {
     syntax: Syntax,
     /// Whether what is still to come is shown, in grey.
     hints: bool,
@@ -33,24 +33,24 @@ struct Aid {
 
 /// The editor and where it keeps its lines.
 struct Prompt {
-    editor: Editor<Aid, FileHistory>,
+    editor: Editor<Completion, FileHistory>,
     history: Option<PathBuf>,
 }
 
 /// Asks for commands and does them.
 pub(super) fn run(mut shell: Shell) -> Result<(), Failure> {
-    let aid = Aid {
+    let completion = Completion {
         syntax: shell.syntax()?,
         hints: env::var_os("NO_COLOR").is_none() && env::var_os("TERM").is_none_or(|term| term != "dumb"),
     };
-    let mut prompt = Prompt::open(aid)?;
+    let mut prompt = Prompt::open(completion)?;
     say(format_args!(
         "raftline {} at {}. HELP lists the commands, Tab completes, Ctrl-D exits.",
         env!("CARGO_PKG_VERSION"),
         shell.caller.address()
     ));
     loop {
-        let typed = match prompt.editor.readline(&shell.sign()) {
+        let typed = match prompt.editor.readline(&shell.prompt_text()) {
             Ok(typed) => typed,
             Err(ReadlineError::Interrupted) => continue,
             Err(ReadlineError::Eof) => return shell.finish(),
@@ -68,60 +68,60 @@ pub(super) fn run(mut shell: Shell) -> Result<(), Failure> {
 impl Shell {
     /// Does what a line says; whether it is the last one.
     fn typed(&mut self, line: &str, prompt: &mut Prompt) -> Result<bool, Failure> {
-        let words = match input::parse(line.as_bytes()) {
-            Ok(words) => words,
+        let args = match input::parse(line.as_bytes()) {
+            Ok(args) => args,
             Err(error) => {
                 self.caller.not_executed(line.as_bytes());
                 // A malformed AUTH contains a password too.
-                let words: Vec<Bytes> = line
+                let args: Vec<Bytes> = line
                     .split_whitespace()
-                    .map(|word| word.to_string().into())
+                    .map(|arg| arg.to_string().into())
                     .collect();
-                prompt.keep(line, &words);
+                prompt.keep(line, &args);
                 say(format_args!("(error) {error}"));
                 return Ok(false);
             }
         };
-        let Some((first, rest)) = words.split_first() else {
+        let Some((first, rest)) = args.split_first() else {
             return Ok(false);
         };
-        prompt.keep(line, &words);
+        prompt.keep(line, &args);
         match first.to_ascii_lowercase().as_slice() {
             b"exit" | b"quit" if rest.is_empty() => return Ok(true),
             b"clear" if rest.is_empty() => prompt.clear(),
             b"?" => self.interruptible(&[&[Bytes::from_static(b"HELP")], rest].concat())?,
-            _ => self.interruptible(&words)?,
+            _ => self.interruptible(&args)?,
         }
         Ok(false)
     }
 
     /// Does a command unless Ctrl-C comes first.
-    fn interruptible(&mut self, words: &[Bytes]) -> Result<(), Failure> {
+    fn interruptible(&mut self, args: &[Bytes]) -> Result<(), Failure> {
         let ended = self.runtime.block_on(async {
             tokio::select! {
-                ended = execute(&mut self.caller, words, self.style) => Some(ended),
+                ended = execute(&mut self.caller, args, self.style) => Some(ended),
                 _ = tokio::signal::ctrl_c() => None,
             }
         });
         match ended {
-            Some(Ok(_) | Err(Stop::Unread)) => {}
+            Some(Ok(_) | Err(Stop::OutputClosed)) => {}
             Some(Err(Stop::Unreachable(error))) => say(format_args!("(error) {error}")),
             Some(Err(Stop::Failed(error))) => return Err(Failure::Work(error)),
             None => {
-                say(if feed::is_stream(words) {
+                say(if feed::is_stream(args) {
                     ""
                 } else {
                     "\n(interrupted; the command may have been executed)"
                 });
                 self.caller.abandon();
-                self.caller.not_executed(&name(words));
+                self.caller.not_executed(&name(args));
             }
         }
         Ok(())
     }
 
     /// What stands before a line.
-    fn sign(&self) -> String {
+    fn prompt_text(&self) -> String {
         match (self.caller.is_connected(), self.caller.awaits_exec()) {
             (_, true) => format!("{}(TX)> ", self.caller.address()),
             (true, false) => format!("{}> ", self.caller.address()),
@@ -135,7 +135,7 @@ impl Shell {
         for line in self.help(&[])? {
             syntax.add(&line);
         }
-        for name in syntax.with_words_under() {
+        for name in syntax.with_subcommands() {
             // The first line is that command's own.
             for line in self.help(&[Bytes::from(name)])?.iter().skip(1) {
                 syntax.add(line);
@@ -146,8 +146,8 @@ impl Shell {
 
     /// The lines of HELP; none if there are none.
     fn help(&mut self, of: &[Bytes]) -> Result<Vec<String>, Failure> {
-        let words = [&[Bytes::from_static(b"HELP")], of].concat();
-        let reply = self.runtime.block_on(self.caller.call(&words))?;
+        let args = [&[Bytes::from_static(b"HELP")], of].concat();
+        let reply = self.runtime.block_on(self.caller.call(&args))?;
         let Reply::List(lines) = reply else {
             return Ok(Vec::new());
         };
@@ -159,14 +159,14 @@ impl Shell {
 }
 
 impl Prompt {
-    fn open(aid: Aid) -> Result<Prompt, ReadlineError> {
+    fn open(completion: Completion) -> Result<Prompt, ReadlineError> {
         let config = Config::builder()
             .max_history_size(HISTORY_MAX_LINES)?
             .history_ignore_space(true)
             .completion_type(CompletionType::List)
             .build();
         let mut editor = Editor::with_config(config)?;
-        editor.set_helper(Some(aid));
+        editor.set_helper(Some(completion));
         let history = history::path().filter(|path| match history::prepare(path) {
             Ok(()) => true,
             Err(error) => {
@@ -191,8 +191,8 @@ impl Prompt {
     }
 
     /// Keeps a line, at once: the process may be killed.
-    fn keep(&mut self, line: &str, words: &[Bytes]) {
-        let is_new = !crate::client::has_secret(words)
+    fn keep(&mut self, line: &str, args: &[Bytes]) {
+        let is_new = !crate::client::has_secret(args)
             && self.editor.add_history_entry(line.trim_end()).unwrap_or(false);
         if let Some(path) = self.history.as_ref().filter(|_| is_new) {
             self.editor.append_history(path).ok();
@@ -200,11 +200,11 @@ impl Prompt {
     }
 }
 
-impl Helper for Aid {}
+impl Helper for Completion {}
 
-impl Validator for Aid {}
+impl Validator for Completion {}
 
-impl Completer for Aid {
+impl Completer for Completion {
     type Candidate = String;
 
     fn complete(&self, line: &str, at: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
@@ -216,7 +216,7 @@ impl Completer for Aid {
     }
 }
 
-impl Hinter for Aid {
+impl Hinter for Completion {
     type Hint = String;
 
     fn hint(&self, line: &str, at: usize, _: &Context<'_>) -> Option<String> {
@@ -224,7 +224,7 @@ impl Hinter for Aid {
     }
 }
 
-impl Highlighter for Aid {
+impl Highlighter for Completion {
     fn highlight_hint<'h>(&self, hint: &'h str) -> Cow<'h, str> {
         Cow::Owned(format!("\x1b[90m{hint}\x1b[0m"))
     }

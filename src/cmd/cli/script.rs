@@ -23,23 +23,23 @@ pub(super) fn run(mut shell: Shell, mut source: impl BufRead) -> Result<(), Fail
             break;
         };
         let parsed = input::parse(&line);
-        let is_last = matches!(parsed.as_deref(), Ok([word]) if word.eq_ignore_ascii_case(b"QUIT"));
+        let is_last = matches!(parsed.as_deref(), Ok([arg]) if arg.eq_ignore_ascii_case(b"QUIT"));
         let result = match parsed {
-            Ok(words) if words.is_empty() => continue,
-            Ok(words) => shell
+            Ok(args) if args.is_empty() => continue,
+            Ok(args) => shell
                 .runtime
-                .block_on(execute(&mut shell.caller, &words, shell.style)),
+                .block_on(execute(&mut shell.caller, &args, shell.style)),
             Err(error) => reject(&mut shell, &line, error),
         };
         commands += 1;
         match result {
-            Ok(Done::Well) => {}
+            Ok(Done::Success) => {}
             Ok(Done::Error(text)) => {
                 writeln!(io::stderr(), "line {number}: {text}").ok();
                 failed += 1;
             }
             Err(Stop::Unreachable(error)) => return Err(stopped(error.to_string())),
-            Err(Stop::Unread) => {
+            Err(Stop::OutputClosed) => {
                 return Err(Failure::Work(anyhow!(
                     "line {number}: standard output was closed; the remaining lines were not executed"
                 )));

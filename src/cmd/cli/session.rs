@@ -12,7 +12,7 @@
 use bytes::Bytes;
 
 use super::input::intended_command;
-use crate::cmd::remote::{Reply, Words};
+use crate::cmd::remote::{Reply, Request};
 
 /// Something that lives as long as the connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,20 +30,20 @@ pub(super) struct Session {
     transaction: Held,
     watch: Held,
     /// MULTI and what was queued after it, as much as a node takes.
-    queued: Vec<Words>,
+    queued: Vec<Request>,
     /// A command after MULTI was refused.
-    is_spoiled: bool,
+    has_error: bool,
     /// A WATCH or a command of the transaction failed, possibly without the server knowing.
     must_abort: bool,
     /// The last AUTH.
-    auth: Option<Words>,
+    auth: Option<Request>,
     /// The last READ.
-    read: Option<Words>,
+    read: Option<Request>,
 }
 
 impl Session {
     /// One that begins with this AUTH, if there is one.
-    pub(super) fn new(auth: Option<Words>) -> Session {
+    pub(super) fn new(auth: Option<Request>) -> Session {
         Session {
             auth,
             ..Session::default()
@@ -76,29 +76,29 @@ impl Session {
 
     /// MULTI and what was queued after it, if EXEC may be sent again after the same on another connection: there would
     /// be no watch there, and what was refused here might be taken.
-    pub(super) fn transaction_to_repeat(&self) -> Option<&[Words]> {
-        let may_repeat = self.transaction == Held::Yes && self.watch == Held::No && !self.is_spoiled;
-        may_repeat.then_some(&self.queued)
+    pub(super) fn transaction_to_retry(&self) -> Option<&[Request]> {
+        let may_retry = self.transaction == Held::Yes && self.watch == Held::No && !self.has_error;
+        may_retry.then_some(&self.queued)
     }
 
     /// EXEC is sent: whatever becomes of it, the transaction is over.
-    pub(super) fn executes(&mut self) {
+    pub(super) fn on_exec_sent(&mut self) {
         self.end();
     }
 
     /// The AUTH that a new connection begins with.
-    pub(super) fn auth(&self) -> Option<&Words> {
+    pub(super) fn auth(&self) -> Option<&Request> {
         self.auth.as_ref()
     }
 
     /// The READ that it is to be told then.
-    pub(super) fn read(&self) -> Option<&Words> {
+    pub(super) fn read(&self) -> Option<&Request> {
         self.read.as_ref()
     }
 
     /// The connection is lost. What to tell the user of it.
     pub(super) fn lost(&mut self) -> Option<&'static str> {
-        let told = match (self.transaction, self.watch) {
+        let notice = match (self.transaction, self.watch) {
             (Held::Yes, _) => Some(
                 "the connection was lost and the transaction was discarded; commands up to EXEC or DISCARD will \
                  not be sent",
@@ -113,12 +113,12 @@ impl Session {
                 *held = Held::Lost;
             }
         }
-        told
+        notice
     }
 
     /// The answer to a command that must not be sent, because what it belongs to was lost.
-    pub(super) fn refuse(&mut self, words: &[Bytes]) -> Option<Reply> {
-        let name = name(words);
+    pub(super) fn reject(&mut self, args: &[Bytes]) -> Option<Reply> {
+        let name = name(args);
         match (self.transaction, name.as_slice()) {
             (Held::Yes, b"EXEC") if self.must_abort => {
                 self.end();
@@ -151,27 +151,27 @@ impl Session {
     }
 
     /// A command was answered.
-    pub(super) fn answered(&mut self, words: &[Bytes], reply: &Reply) {
+    pub(super) fn on_reply(&mut self, args: &[Bytes], reply: &Reply) {
         let is_error = matches!(reply, Reply::Error(_));
-        match name(words).as_slice() {
+        match name(args).as_slice() {
             // Whatever the answer is, the transaction is over; only EXEC without MULTI changes nothing.
             b"EXEC" if self.transaction == Held::Yes => self.end(),
             b"EXEC" | b"DISCARD" if !is_error => self.end(),
             b"RESET" if !is_error => *self = Session::default(),
             _ if self.transaction == Held::Yes => {
-                self.is_spoiled |= is_error;
-                self.queued.push(words.to_vec());
+                self.has_error |= is_error;
+                self.queued.push(args.to_vec());
             }
             _ if is_error => {}
             b"MULTI" => {
                 self.transaction = Held::Yes;
-                self.queued = vec![words.to_vec()];
+                self.queued = vec![args.to_vec()];
             }
             b"WATCH" if self.watch == Held::No => self.watch = Held::Yes,
             b"UNWATCH" => (self.watch, self.must_abort) = (Held::No, false),
-            b"AUTH" => self.auth = Some(words.to_vec()),
-            b"HELLO" => self.auth = login_within(words).or(self.auth.take()),
-            b"READ" => self.read = Some(words.to_vec()),
+            b"AUTH" => self.auth = Some(args.to_vec()),
+            b"HELLO" => self.auth = login_within(args).or(self.auth.take()),
+            b"READ" => self.read = Some(args.to_vec()),
             _ => {}
         }
     }
@@ -180,40 +180,39 @@ impl Session {
         self.transaction = Held::No;
         self.watch = Held::No;
         self.queued = Vec::new();
-        self.is_spoiled = false;
+        self.has_error = false;
         self.must_abort = false;
     }
 }
 
 /// The AUTH that stands in a HELLO.
-fn login_within(words: &[Bytes]) -> Option<Words> {
-    let at = words.iter().position(|word| word.eq_ignore_ascii_case(b"AUTH"))?;
-    words.get(at..at + 3).map(<[Bytes]>::to_vec)
+fn login_within(args: &[Bytes]) -> Option<Request> {
+    let at = args.iter().position(|arg| arg.eq_ignore_ascii_case(b"AUTH"))?;
+    args.get(at..at + 3).map(<[Bytes]>::to_vec)
 }
 
 /// The name of a command, in capitals; EXEC also where it stands under a token or a number of the user's.
-pub(super) fn name(words: &[Bytes]) -> Vec<u8> {
-    let word = |at: usize| {
-        words
-            .get(at)
-            .map(|word| word.to_ascii_uppercase())
+pub(super) fn name(args: &[Bytes]) -> Vec<u8> {
+    let arg = |at: usize| {
+        args.get(at)
+            .map(|arg| arg.to_ascii_uppercase())
             .unwrap_or_default()
     };
-    let within = match word(0).as_slice() {
-        b"ONCE" => word(2),
-        b"SEQ" => word(3),
+    let within = match arg(0).as_slice() {
+        b"ONCE" => arg(2),
+        b"SEQ" => arg(3),
         _ => Vec::new(),
     };
-    if within == b"EXEC" { within } else { word(0) }
+    if within == b"EXEC" { within } else { arg(0) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn words(line: &str) -> Words {
+    fn args(line: &str) -> Request {
         line.split(' ')
-            .map(|word| Bytes::copy_from_slice(word.as_bytes()))
+            .map(|arg| Bytes::copy_from_slice(arg.as_bytes()))
             .collect()
     }
 
@@ -224,7 +223,7 @@ mod tests {
     fn session(lines: &[&str]) -> Session {
         let mut session = Session::default();
         for line in lines {
-            session.answered(&words(line), &ok());
+            session.on_reply(&args(line), &ok());
         }
         session
     }
@@ -233,12 +232,12 @@ mod tests {
     fn a_login_is_remembered_wherever_it_was_said() {
         for line in ["AUTH app secret", "HELLO 3 auth app secret SETNAME me"] {
             let session = session(&[line, "HELLO 3"]);
-            assert_eq!(session.auth().unwrap()[1..], words("app secret"), "{line}");
+            assert_eq!(session.auth().unwrap()[1..], args("app secret"), "{line}");
         }
     }
 
-    fn is_refused(session: &mut Session, line: &str) -> bool {
-        matches!(session.refuse(&words(line)), Some(Reply::Error(_)))
+    fn is_rejected(session: &mut Session, line: &str) -> bool {
+        matches!(session.reject(&args(line)), Some(Reply::Error(_)))
     }
 
     #[test]
@@ -248,17 +247,17 @@ mod tests {
         assert!(session.lost().unwrap().contains("was discarded"));
         assert!(session.lost().is_none());
         assert!(!session.in_transaction());
-        assert!(is_refused(&mut session, "set b 1"));
-        assert!(is_refused(&mut session, "exec"));
-        assert!(session.refuse(&words("SET b 1")).is_none());
+        assert!(is_rejected(&mut session, "set b 1"));
+        assert!(is_rejected(&mut session, "exec"));
+        assert!(session.reject(&args("SET b 1")).is_none());
     }
 
     #[test]
     fn discard_ends_a_lost_transaction_too() {
         let mut session = session(&["MULTI"]);
         session.lost();
-        assert_eq!(session.refuse(&words("DISCARD")), Some(ok()));
-        assert!(session.refuse(&words("GET b")).is_none());
+        assert_eq!(session.reject(&args("DISCARD")), Some(ok()));
+        assert!(session.reject(&args("GET b")).is_none());
     }
 
     #[test]
@@ -266,69 +265,69 @@ mod tests {
         let mut session = session(&["WATCH k", "GET k"]);
         assert!(session.is_bound());
         assert!(session.lost().unwrap().contains("watched keys"));
-        assert!(session.refuse(&words("GET k")).is_none());
-        session.answered(&words("WATCH k2"), &ok());
-        assert!(is_refused(&mut session, "MULTI"));
-        assert!(is_refused(&mut session, "SET k 2"));
-        assert!(is_refused(&mut session, "EXEC"));
-        assert!(session.refuse(&words("MULTI")).is_none());
+        assert!(session.reject(&args("GET k")).is_none());
+        session.on_reply(&args("WATCH k2"), &ok());
+        assert!(is_rejected(&mut session, "MULTI"));
+        assert!(is_rejected(&mut session, "SET k 2"));
+        assert!(is_rejected(&mut session, "EXEC"));
+        assert!(session.reject(&args("MULTI")).is_none());
     }
 
     #[test]
     fn a_transaction_may_be_repeated_unless_it_relies_on_its_connection() {
         let queued = session(&["MULTI", "SET a 1"]);
-        let kept = [words("MULTI"), words("SET a 1")];
-        assert_eq!(queued.transaction_to_repeat(), Some(&kept[..]));
-        assert_eq!(session(&["SET a 1"]).transaction_to_repeat(), None);
+        let kept = [args("MULTI"), args("SET a 1")];
+        assert_eq!(queued.transaction_to_retry(), Some(&kept[..]));
+        assert_eq!(session(&["SET a 1"]).transaction_to_retry(), None);
         assert_eq!(
-            session(&["WATCH k", "MULTI", "SET a 1"]).transaction_to_repeat(),
+            session(&["WATCH k", "MULTI", "SET a 1"]).transaction_to_retry(),
             None
         );
         let mut spoiled = queued.clone();
-        spoiled.answered(&words("NOSUCH"), &Reply::error("ERR no"));
-        assert_eq!(spoiled.transaction_to_repeat(), None);
+        spoiled.on_reply(&args("NOSUCH"), &Reply::error("ERR no"));
+        assert_eq!(spoiled.transaction_to_retry(), None);
         let mut own = queued.clone();
-        own.answered(&words("ONCE t EXEC"), &Reply::List(vec![]));
+        own.on_reply(&args("ONCE t EXEC"), &Reply::List(vec![]));
         assert!(!own.in_transaction());
         let mut sent = queued;
-        sent.executes();
-        assert!(sent.lost().is_none() && sent.refuse(&words("EXEC")).is_none());
-        sent.answered(&words("MULTI"), &ok());
-        assert_eq!(sent.transaction_to_repeat(), Some(&kept[..1]));
+        sent.on_exec_sent();
+        assert!(sent.lost().is_none() && sent.reject(&args("EXEC")).is_none());
+        sent.on_reply(&args("MULTI"), &ok());
+        assert_eq!(sent.transaction_to_retry(), Some(&kept[..1]));
     }
 
     #[test]
     fn unwatch_forgets_a_lost_watch() {
         let mut session = session(&["WATCH k"]);
         session.lost();
-        session.answered(&words("UNWATCH"), &ok());
-        assert!(session.refuse(&words("MULTI")).is_none());
+        session.on_reply(&args("UNWATCH"), &ok());
+        assert!(session.reject(&args("MULTI")).is_none());
     }
 
     #[test]
     fn exec_ends_whatever_it_answers_and_errors_begin_nothing() {
         let mut session = session(&["WATCH k", "MULTI"]);
-        session.answered(&words("EXEC"), &Reply::Nil);
+        session.on_reply(&args("EXEC"), &Reply::Nil);
         assert!(!session.is_bound());
-        session.answered(&words("MULTI"), &Reply::error("ERR no"));
+        session.on_reply(&args("MULTI"), &Reply::error("ERR no"));
         assert!(!session.in_transaction());
-        session.answered(&words("WATCH k"), &ok());
-        session.answered(&words("EXEC"), &Reply::error("ERR EXEC without MULTI"));
+        session.on_reply(&args("WATCH k"), &ok());
+        session.on_reply(&args("EXEC"), &Reply::error("ERR EXEC without MULTI"));
         assert!(session.is_bound());
-        session.answered(&words("MULTI"), &ok());
-        session.answered(&words("EXEC"), &Reply::error("EXECABORT no"));
+        session.on_reply(&args("MULTI"), &ok());
+        session.on_reply(&args("EXEC"), &Reply::error("EXECABORT no"));
         assert!(!session.is_bound());
     }
 
     #[test]
     fn read_and_auth_are_said_again_and_reset_forgets_them() {
         let mut session = session(&["READ stale"]);
-        session.answered(&words("AUTH app secret"), &ok());
-        session.answered(&words("AUTH app wrong"), &Reply::error("WRONGPASS no"));
+        session.on_reply(&args("AUTH app secret"), &ok());
+        session.on_reply(&args("AUTH app wrong"), &Reply::error("WRONGPASS no"));
         session.lost();
-        assert_eq!(session.read(), Some(&words("READ stale")));
-        assert_eq!(session.auth(), Some(&words("AUTH app secret")));
-        session.answered(&words("RESET"), &ok());
+        assert_eq!(session.read(), Some(&args("READ stale")));
+        assert_eq!(session.auth(), Some(&args("AUTH app secret")));
+        session.on_reply(&args("RESET"), &ok());
         assert_eq!((session.read(), session.auth()), (None, None));
     }
 }

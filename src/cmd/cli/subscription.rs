@@ -11,10 +11,10 @@ use super::print::Style;
 use crate::cmd::remote::Reply;
 
 /// Prints confirmations and messages until no node accepts the subscription.
-pub(super) async fn run(caller: &mut Caller, words: &[Bytes], style: Style, out: &mut impl Write) -> Ended {
+pub(super) async fn run(caller: &mut Caller, args: &[Bytes], style: Style, out: &mut impl Write) -> Ended {
     loop {
-        let mut received = match caller.call(words).await {
-            Ok(reply @ Reply::Error(_)) => return Ended::Refused(reply),
+        let mut received = match caller.call(args).await {
+            Ok(reply @ Reply::Error(_)) => return Ended::Rejected(reply),
             Ok(reply) => Ok(reply),
             Err(error) => return Ended::Unreachable(error, None),
         };

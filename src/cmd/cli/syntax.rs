@@ -43,11 +43,11 @@ impl Syntax {
     }
 
     /// The commands that have words of their own under them, for which more help may be asked.
-    pub(super) fn with_words_under(&self) -> Vec<String> {
+    pub(super) fn with_subcommands(&self) -> Vec<String> {
         let entries = self
             .entries
             .iter()
-            .filter(|entry| entry.name.len() == 1 && !entry.under().is_empty());
+            .filter(|entry| entry.name.len() == 1 && !entry.subcommands().is_empty());
         entries.filter_map(|entry| entry.name.first().cloned()).collect()
     }
 
@@ -111,8 +111,8 @@ impl Syntax {
         if typed.len() == 1 && entry.name.first().is_some_and(|name| name == "HELP") {
             return names().collect();
         }
-        if typed.len() == 1 && !entry.under().is_empty() {
-            return entry.under();
+        if typed.len() == 1 && !entry.subcommands().is_empty() {
+            return entry.subcommands();
         }
         let arguments = typed.get(entry.name.len()..).unwrap_or_default();
         let rest = entry.rest(arguments);
@@ -145,7 +145,7 @@ impl Syntax {
 
 impl Entry {
     /// The words under this command: `STATUS|MEMBERS|…` at its start.
-    fn under(&self) -> Vec<String> {
+    fn subcommands(&self) -> Vec<String> {
         match self.parts.first() {
             Some(first) if self.name.len() == 1 && first.contains('|') => keywords(first),
             _ => Vec::new(),
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn names_words_under_them_and_options_are_completed() {
+    fn names_subcommands_and_options_are_completed() {
         assert_eq!(complete("ge"), "0:get getdel");
         assert_eq!(complete("R"), "0:RAFT READ");
         assert_eq!(complete("RAFT ST"), "5:STATUS");
@@ -289,8 +289,8 @@ mod tests {
     }
 
     #[test]
-    fn words_under_a_command_are_known() {
-        assert_eq!(syntax().with_words_under(), ["READ", "RAFT"]);
+    fn subcommands_are_known() {
+        assert_eq!(syntax().with_subcommands(), ["READ", "RAFT"]);
     }
 
     #[test]

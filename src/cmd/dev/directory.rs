@@ -15,29 +15,29 @@ use crate::config::Config;
 use crate::storage::is_in_use;
 
 /// `DIR/node-k/{raftline.toml,data,log}`. A temporary folder goes with this value.
-pub(super) struct Folder {
+pub(super) struct Directory {
     path: PathBuf,
     is_temporary: bool,
 }
 
-impl Folder {
+impl Directory {
     /// Makes the folder, or takes an existing one, and writes the configurations into it.
-    pub(super) fn open(dir: Option<PathBuf>, plans: &[Plan], slow: f64) -> Result<Folder, Failure> {
-        let folder = match dir {
+    pub(super) fn open(dir: Option<PathBuf>, plans: &[Plan], slow: f64) -> Result<Directory, Failure> {
+        let directory = match dir {
             Some(path) => fs::create_dir_all(&path)
                 .and_then(|()| fs::canonicalize(&path))
-                .map(|path| Folder {
+                .map(|path| Directory {
                     path,
                     is_temporary: false,
                 })
                 .with_context(|| format!("--dir {}", path.display())),
             None => temporary().context("cannot create a temporary directory"),
         }?;
-        folder.is_of_this_cluster(plans)?;
+        directory.check_same_cluster(plans)?;
         for plan in plans {
-            folder.write(plan, plans, slow)?;
+            directory.write(plan, plans, slow)?;
         }
-        Ok(folder)
+        Ok(directory)
     }
 
     /// The folder of one node.
@@ -56,7 +56,7 @@ impl Folder {
     }
 
     /// A folder that was used before holds a membership, addresses included, which cannot be changed from here.
-    fn is_of_this_cluster(&self, plans: &[Plan]) -> Result<(), Failure> {
+    fn check_same_cluster(&self, plans: &[Plan]) -> Result<(), Failure> {
         let file = self.config(1);
         let Ok(text) = fs::read_to_string(&file) else {
             return Ok(());
@@ -87,8 +87,8 @@ impl Folder {
     }
 
     fn write(&self, plan: &Plan, plans: &[Plan], slow: f64) -> anyhow::Result<()> {
-        let folder = self.node(plan.id);
-        fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
+        let directory = self.node(plan.id);
+        fs::create_dir_all(&directory).with_context(|| directory.display().to_string())?;
         let file = self.config(plan.id);
         fs::write(&file, self.text(plan, plans, slow)).with_context(|| file.display().to_string())
     }
@@ -124,7 +124,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for Directory {
     fn drop(&mut self) {
         if !self.is_temporary {
             return;
@@ -142,7 +142,7 @@ impl Drop for Folder {
     }
 }
 
-impl fmt::Display for Folder {
+impl fmt::Display for Directory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let fate = match self.is_temporary {
             true => "temporary: removed on exit",
@@ -157,13 +157,13 @@ impl fmt::Display for Folder {
 }
 
 /// A folder of our own, readable by nobody else.
-fn temporary() -> io::Result<Folder> {
+fn temporary() -> io::Result<Directory> {
     let unique = SystemTime::UNIX_EPOCH
         .elapsed()
         .map_or(0, |age| age.subsec_nanos());
     let path = Path::new(&env::temp_dir()).join(format!("raftline-dev-{}-{unique}", process::id()));
     DirBuilder::new().mode(0o700).create(&path)?;
-    Ok(Folder {
+    Ok(Directory {
         path,
         is_temporary: true,
     })

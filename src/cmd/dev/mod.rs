@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use super::{Failure, runtime, say};
 use crate::server::Signals;
 use console::Call;
-use directory::Folder;
+use directory::Directory;
 use nodes::{Nodes, Plan};
 
 /// Arguments of `raftline dev`.
@@ -58,9 +58,9 @@ fn slow(text: &str) -> Result<f64, String> {
 pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     let plans = plan(&arguments)?;
     ports_are_free(&plans)?;
-    let folder = Folder::open(arguments.dir, &plans, arguments.slow)?;
+    let directory = Directory::open(arguments.dir, &plans, arguments.slow)?;
     let runtime = runtime()?;
-    runtime.block_on(cluster(&plans, &folder))
+    runtime.block_on(cluster(&plans, &directory))
 }
 
 /// Who listens where.
@@ -106,13 +106,13 @@ fn ports_are_free(plans: &[Plan]) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn cluster(plans: &[Plan], folder: &Folder) -> Result<(), Failure> {
+async fn cluster(plans: &[Plan], directory: &Directory) -> Result<(), Failure> {
     // SIGCHLD means that a node may have exited. The other signals stop the cluster.
     let mut signals = Signals::listen(&[Signal::INT, Signal::TERM, Signal::HUP, Signal::CHILD])?;
     let (address, calls) = console::start(plans).await.context("cannot start the console")?;
-    let mut nodes = Nodes::start(plans, folder)?;
-    greet(&nodes, folder, address);
-    let ran = run_until_asked(&mut nodes, plans, &mut signals, calls).await;
+    let mut nodes = Nodes::start(plans, directory)?;
+    greet(&nodes, directory, address);
+    let ran = run_until_signal(&mut nodes, plans, &mut signals, calls).await;
     say(format_args!(
         "{}stopping {} nodes",
         if ran.is_ok() { "\n" } else { "" },
@@ -123,7 +123,7 @@ async fn cluster(plans: &[Plan], folder: &Folder) -> Result<(), Failure> {
 }
 
 /// Reports leaders and exits, and serves the console, until a signal arrives.
-async fn run_until_asked(
+async fn run_until_signal(
     nodes: &mut Nodes,
     plans: &[Plan],
     signals: &mut Signals,
@@ -147,7 +147,7 @@ async fn run_until_asked(
                     return Err(Failure::Work(anyhow!("a node could not start")));
                 }
                 if !dead.is_empty() {
-                    say(nodes.prospects());
+                    say(nodes.availability());
                     since = Instant::now();
                     leader = Box::pin(watch::leader(plans));
                     is_watching = true;
@@ -170,9 +170,9 @@ async fn run_until_asked(
 
 /// Asks every node to stop and waits for all; at a second signal, or after too long, kills them.
 async fn stop(nodes: &mut Nodes, signals: &mut Signals) -> Result<(), Failure> {
-    const PATIENCE: Duration = Duration::from_secs(6);
+    const TIMEOUT: Duration = Duration::from_secs(6);
     nodes.terminate();
-    let deadline = tokio::time::sleep(PATIENCE);
+    let deadline = tokio::time::sleep(TIMEOUT);
     tokio::pin!(deadline);
     loop {
         for death in nodes.reap() {
@@ -197,8 +197,8 @@ async fn stop(nodes: &mut Nodes, signals: &mut Signals) -> Result<(), Failure> {
     }
 }
 
-fn greet(nodes: &Nodes, folder: &Folder, console: SocketAddr) {
-    say(format_args!("{folder}\n"));
+fn greet(nodes: &Nodes, directory: &Directory, console: SocketAddr) {
+    say(format_args!("{directory}\n"));
     say(nodes);
     say(format_args!("Console: http://{console}/\n"));
     say(format_args!(

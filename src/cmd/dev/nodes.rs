@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 
 use super::control::{Action, Control};
-use super::directory::Folder;
+use super::directory::Directory;
 use crate::cmd::say;
 use crate::node::Faults;
 use crate::storage::is_in_use;
@@ -61,7 +61,7 @@ pub(super) struct Death {
 
 impl Nodes {
     /// Starts one process for each plan.
-    pub(super) fn start(plans: &[Plan], folder: &Folder) -> anyhow::Result<Nodes> {
+    pub(super) fn start(plans: &[Plan], directory: &Directory) -> anyhow::Result<Nodes> {
         let program = env::current_exe().context("cannot locate the raftline executable")?;
         let mut nodes = Nodes {
             program,
@@ -69,7 +69,7 @@ impl Nodes {
             faults: Faults::default(),
         };
         for plan in plans {
-            let (config, log) = (folder.config(plan.id), folder.log(plan.id));
+            let (config, log) = (directory.config(plan.id), directory.log(plan.id));
             let process = spawn(&nodes.program, &config, &log)
                 .with_context(|| format!("cannot start node {}", plan.id))?;
             nodes.nodes.push(Node {
@@ -137,7 +137,7 @@ impl Nodes {
             };
             if let Ok(Some(status)) = process.try_wait() {
                 node.process = None;
-                let text = node.obituary(status, &self.program);
+                let text = node.describe_exit(status, &self.program);
                 deaths.push(Death { status, text });
             }
         }
@@ -145,7 +145,7 @@ impl Nodes {
     }
 
     /// What can be expected of the nodes that are left.
-    pub(super) fn prospects(&self) -> String {
+    pub(super) fn availability(&self) -> String {
         let (alive, all) = (self.alive(), self.nodes.len());
         let verdict = match alive * 2 > all {
             true => "a majority: reads and writes continue",
@@ -242,7 +242,7 @@ impl Node {
         Ok(())
     }
 
-    fn obituary(&self, status: ExitStatus, program: &Path) -> String {
+    fn describe_exit(&self, status: ExitStatus, program: &Path) -> String {
         let mut text = format!("node {} (pid {}) ended: {status}", self.plan.id, self.pid);
         if status.signal().is_none() {
             for line in last_lines(&self.log, 3) {

@@ -22,8 +22,8 @@ pub(super) struct Leader {
 pub(super) async fn leader(plans: &[Plan]) -> Leader {
     const PAUSE: Duration = Duration::from_millis(100);
     loop {
-        let asked = join_all(plans.iter().map(|plan| leads(plan.admin))).await;
-        let latest = asked.into_iter().flatten().max_by_key(|leader| leader.term);
+        let responses = join_all(plans.iter().map(|plan| leads(plan.admin))).await;
+        let latest = responses.into_iter().flatten().max_by_key(|leader| leader.term);
         if let Some(leader) = latest {
             return leader;
         }
@@ -54,20 +54,20 @@ pub(super) async fn member(admin: u16, cursor: Option<Cursor>) -> Option<MemberV
 
 /// The body of a page that is answered with 200.
 async fn get(port: u16, path: &str, headers: &str) -> Option<String> {
-    const PATIENCE: Duration = Duration::from_secs(2);
+    const TIMEOUT: Duration = Duration::from_secs(2);
     let exchange = async {
         let mut socket = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.ok()?;
         let request = format!("GET {path} HTTP/1.0\r\n{headers}\r\n");
         socket.write_all(request.as_bytes()).await.ok()?;
-        let mut answer = String::new();
+        let mut response = String::new();
         socket
             .take(VIEW_MAX_BYTES as u64)
-            .read_to_string(&mut answer)
+            .read_to_string(&mut response)
             .await
             .ok()?;
-        let (head, body) = answer.split_once("\r\n\r\n")?;
+        let (head, body) = response.split_once("\r\n\r\n")?;
         let status = head.split(' ').nth(1)?;
         (status == "200").then(|| body.to_string())
     };
-    timeout(PATIENCE, exchange).await.ok()?
+    timeout(TIMEOUT, exchange).await.ok()?
 }

@@ -15,11 +15,11 @@ use super::resp::{BadReply, Decoder, Head, Reply, encode_requests};
 use crate::net::{SocketOptions, Stream, TlsClient};
 
 /// The words of a request.
-pub(in crate::cmd) type Words = Vec<Bytes>;
+pub(in crate::cmd) type Request = Vec<Bytes>;
 
 /// Builds a request from values that convert to `Bytes`.
 macro_rules! request {
-    ($($word:expr),+ $(,)?) => { Vec::from([$(bytes::Bytes::from($word)),+]) };
+    ($($arg:expr),+ $(,)?) => { Vec::from([$(bytes::Bytes::from($arg)),+]) };
 }
 pub(in crate::cmd) use request;
 
@@ -49,11 +49,11 @@ impl Link {
     pub(in crate::cmd) async fn connect(
         address: &str,
         tls: Option<&TlsClient>,
-        patience: Duration,
+        limit: Duration,
     ) -> io::Result<Link> {
-        let stream = timeout(patience, TcpStream::connect(address))
+        let stream = timeout(limit, TcpStream::connect(address))
             .await
-            .map_err(|_| timed_out(format_args!("connection timed out after {patience:?}")))??;
+            .map_err(|_| timed_out(format_args!("connection timed out after {limit:?}")))??;
         let options = SocketOptions {
             keepalive: KEEPALIVE / 2,
             user_timeout: Some(KEEPALIVE),
@@ -61,9 +61,9 @@ impl Link {
         };
         options.apply(&stream)?;
         let stream = match tls {
-            Some(tls) => timeout(patience, tls.connect(stream, address))
+            Some(tls) => timeout(limit, tls.connect(stream, address))
                 .await
-                .map_err(|_| timed_out(format_args!("TLS handshake timed out after {patience:?}")))??,
+                .map_err(|_| timed_out(format_args!("TLS handshake timed out after {limit:?}")))??,
             None => Stream::Plain(stream),
         };
         Ok(Link {
@@ -77,10 +77,10 @@ impl Link {
     pub(in crate::cmd) async fn open(
         address: &str,
         tls: Option<&TlsClient>,
-        login: Option<&Words>,
-        patience: Duration,
+        login: Option<&Request>,
+        limit: Duration,
     ) -> anyhow::Result<Link> {
-        let mut link = Link::connect(address, tls, patience).await?;
+        let mut link = Link::connect(address, tls, limit).await?;
         if let Some(login) = login {
             link.call(login, Some(LOGIN_TIMEOUT)).await?.into_result()?;
         }
@@ -90,18 +90,18 @@ impl Link {
     /// Sends one request and returns its reply.
     pub(in crate::cmd) async fn call(
         &mut self,
-        request: &Words,
-        patience: Option<Duration>,
+        request: &Request,
+        limit: Option<Duration>,
     ) -> io::Result<Reply> {
         self.send(std::slice::from_ref(request)).await?;
-        self.receive(patience).await
+        self.receive(limit).await
     }
 
     /// Sends requests.
     ///
     /// # Errors
     /// The connection is lost; some of them may have arrived.
-    pub(in crate::cmd) async fn send(&mut self, requests: &[Words]) -> io::Result<()> {
+    pub(in crate::cmd) async fn send(&mut self, requests: &[Request]) -> io::Result<()> {
         self.stream.write_all(&encode_requests(requests)).await?;
         self.stream.flush().await
     }
@@ -109,14 +109,14 @@ impl Link {
     /// Sends requests and returns their replies. After an error, the connection is unusable.
     pub(in crate::cmd) async fn pipeline(
         &mut self,
-        requests: &[Words],
-        patience: Option<Duration>,
+        requests: &[Request],
+        limit: Option<Duration>,
     ) -> io::Result<Vec<Reply>> {
         let mut replies = Vec::with_capacity(requests.len());
         for batch in requests.chunks(PIPELINE_DEPTH) {
             self.send(batch).await?;
             for _ in batch {
-                replies.push(self.receive(patience).await?);
+                replies.push(self.receive(limit).await?);
             }
         }
         Ok(replies)
@@ -126,21 +126,21 @@ impl Link {
     ///
     /// # Errors
     /// The connection is lost, silent, or speaks something else; it is of no more use.
-    pub(in crate::cmd) async fn receive(&mut self, patience: Option<Duration>) -> io::Result<Reply> {
-        self.receive_as(patience, Decoder::decode).await
+    pub(in crate::cmd) async fn receive(&mut self, limit: Option<Duration>) -> io::Result<Reply> {
+        self.receive_as(limit, Decoder::decode).await
     }
 
     /// The beginning of the next reply, as [`Link::receive`].
     ///
     /// # Errors
     /// The same.
-    pub(in crate::cmd) async fn receive_head(&mut self, patience: Option<Duration>) -> io::Result<Head> {
-        self.receive_as(patience, Decoder::decode_head).await
+    pub(in crate::cmd) async fn receive_head(&mut self, limit: Option<Duration>) -> io::Result<Head> {
+        self.receive_as(limit, Decoder::decode_head).await
     }
 
     async fn receive_as<T>(
         &mut self,
-        patience: Option<Duration>,
+        limit: Option<Duration>,
         decode: fn(&mut Decoder, &mut BytesMut) -> Result<Option<T>, BadReply>,
     ) -> io::Result<T> {
         loop {
@@ -151,10 +151,10 @@ impl Link {
             }
             self.input.reserve(READ_BYTES);
             let reading = self.stream.read_buf(&mut self.input);
-            let count = match patience {
-                Some(patience) => timeout(patience, reading)
+            let count = match limit {
+                Some(limit) => timeout(limit, reading)
                     .await
-                    .map_err(|_| timed_out(format_args!("no reply within {patience:.1?}")))??,
+                    .map_err(|_| timed_out(format_args!("no reply within {limit:.1?}")))??,
                 None => reading.await?,
             };
             if count == 0 {
@@ -168,11 +168,11 @@ impl Link {
 
     /// Whether the other side has closed it, or has said what nobody asked for: seen before a request is sent,
     /// for then it is certain that nothing was done.
-    pub(in crate::cmd) fn is_gone(&self) -> bool {
+    pub(in crate::cmd) fn is_stale(&self) -> bool {
         let mut byte = [0u8; 1];
         let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
-        let said = recv(self.stream.socket(), &mut byte, flags);
-        !self.input.is_empty() || said != Err(rustix::io::Errno::AGAIN)
+        let peeked = recv(self.stream.socket(), &mut byte, flags);
+        !self.input.is_empty() || peeked != Err(rustix::io::Errno::AGAIN)
     }
 }
 

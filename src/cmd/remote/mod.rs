@@ -8,6 +8,6 @@ mod link;
 mod resp;
 mod skip;
 
-pub(super) use link::{Link, Words, request};
+pub(super) use link::{Link, Request, request};
 pub(super) use resp::{Decoder, Head, REPLY_MAX_BYTES, Reply, encode_request, encode_requests};
-pub(super) use skip::{Answer, next};
+pub(super) use skip::{ReplyKind, skip_reply};

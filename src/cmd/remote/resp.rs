@@ -20,7 +20,7 @@ const DEPTH_MAX: usize = crate::kv::REPLY_DEPTH_MAX + 2;
 /// The longest line: of a text, an error or a number.
 const LINE_MAX_BYTES: usize = 4 << 20;
 /// How many items are made room for before they arrive.
-const ITEMS_AHEAD: usize = 1024;
+const PREALLOCATED_ITEMS_MAX: usize = 1024;
 
 /// A reply, or a part of one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub(in crate::cmd) struct BadReply(String);
 
 /// A list of which a part has arrived.
 #[derive(Debug)]
-struct Open {
+struct Partial {
     kind: u8,
     left: usize,
     items: Vec<Reply>,
@@ -64,8 +64,8 @@ struct Open {
 
 /// One thing that was read.
 enum Item {
-    Whole(Reply),
-    Open(Open),
+    Complete(Reply),
+    Partial(Partial),
 }
 
 /// The beginning of a reply.
@@ -81,7 +81,7 @@ pub(in crate::cmd) enum Head {
 #[derive(Debug, Default)]
 pub(in crate::cmd) struct Decoder {
     /// The lists that are not whole yet, outermost first.
-    open: Vec<Open>,
+    open: Vec<Partial>,
     /// Bytes of this reply that were taken.
     taken: usize,
     /// Bytes at the start of the buffer that hold no line end.
@@ -99,29 +99,29 @@ impl Decoder {
                 return Ok(None);
             };
             let mut whole = match item {
-                Item::Whole(reply) => reply,
-                Item::Open(open) if open.left == 0 => open.close(),
-                Item::Open(_) if self.open.len() == DEPTH_MAX => {
+                Item::Complete(reply) => reply,
+                Item::Partial(open) if open.left == 0 => open.close(),
+                Item::Partial(_) if self.open.len() == DEPTH_MAX => {
                     return Err(BadReply(format!("arrays nested more than {DEPTH_MAX} deep")));
                 }
-                Item::Open(open) => {
+                Item::Partial(open) => {
                     self.open.push(open);
                     continue;
                 }
             };
             // The end of one list may be the end of those around it.
             loop {
-                let Some(mut around) = self.open.pop() else {
+                let Some(mut parent) = self.open.pop() else {
                     self.taken = 0;
                     return Ok(Some(whole));
                 };
-                around.items.push(whole);
-                around.left -= 1;
-                if around.left > 0 {
-                    self.open.push(around);
+                parent.items.push(whole);
+                parent.left -= 1;
+                if parent.left > 0 {
+                    self.open.push(parent);
                     break;
                 }
-                whole = around.close();
+                whole = parent.close();
             }
         }
     }
@@ -136,8 +136,8 @@ impl Decoder {
         };
         self.taken = 0;
         Ok(Some(match item {
-            Item::Whole(reply) => Head::Reply(reply),
-            Item::Open(open) => Head::List(open.left),
+            Item::Complete(reply) => Head::Reply(reply),
+            Item::Partial(open) => Head::List(open.left),
         }))
     }
 
@@ -152,9 +152,9 @@ impl Decoder {
         match kind {
             b'$' | b'=' | b'!' => return self.bulk(buffer, kind, end),
             b'*' | b'~' | b'%' | b'>' => {
-                let open = length(line)?.map(|len| Open::new(kind, len));
+                let open = length(line)?.map(|len| Partial::new(kind, len));
                 self.take(buffer, end + 2)?;
-                return Ok(Some(open.map_or(Item::Whole(Reply::Nil), Item::Open)));
+                return Ok(Some(open.map_or(Item::Complete(Reply::Nil), Item::Partial)));
             }
             _ => {}
         }
@@ -165,7 +165,7 @@ impl Decoder {
             (b'_', b"") => Reply::Nil,
             (b'+' | b'-' | b',' | b'(', _) => {
                 let text = self.take(buffer, end + 2)?.slice(1..end);
-                return Ok(Some(Item::Whole(match kind {
+                return Ok(Some(Item::Complete(match kind {
                     b'+' => Reply::Text(text),
                     b'-' => Reply::Error(text),
                     _ => Reply::Number(text),
@@ -174,7 +174,7 @@ impl Decoder {
             _ => return Err(unexpected(line)),
         };
         self.take(buffer, end + 2)?;
-        Ok(Some(Item::Whole(simple)))
+        Ok(Some(Item::Complete(simple)))
     }
 
     /// A string of a length that its head line, which ends at `end`, tells.
@@ -182,7 +182,7 @@ impl Decoder {
         let line = buffer.get(..end).unwrap_or_default();
         let Some(len) = length(line)? else {
             self.take(buffer, end + 2)?;
-            return Ok(Some(Item::Whole(Reply::Nil)));
+            return Ok(Some(Item::Complete(Reply::Nil)));
         };
         let whole = end + 2 + len + 2;
         self.check(whole)?;
@@ -196,7 +196,7 @@ impl Decoder {
             return Err(BadReply(format!("missing CRLF after a string of {len} bytes")));
         }
         let text = taken.slice(end + 2..whole - 2);
-        Ok(Some(Item::Whole(match kind {
+        Ok(Some(Item::Complete(match kind {
             b'!' => Reply::Error(text),
             // The text's kind, three letters and a colon, stands before it.
             b'=' => Reply::Value(text.slice(text.len().min(4)..)),
@@ -238,13 +238,13 @@ impl Decoder {
     }
 }
 
-impl Open {
-    fn new(kind: u8, len: usize) -> Open {
+impl Partial {
+    fn new(kind: u8, len: usize) -> Partial {
         let left = if kind == b'%' { len * 2 } else { len };
-        Open {
+        Partial {
             kind,
             left,
-            items: Vec::with_capacity(left.min(ITEMS_AHEAD)),
+            items: Vec::with_capacity(left.min(PREALLOCATED_ITEMS_MAX)),
         }
     }
 
@@ -287,9 +287,9 @@ impl Reply {
 }
 
 /// Appends a request.
-pub(in crate::cmd) fn encode_request(words: &[impl AsRef<[u8]>], out: &mut BytesMut) {
-    head(b'*', words.len() as u64, out);
-    words.iter().for_each(|word| encode_bulk(word.as_ref(), out));
+pub(in crate::cmd) fn encode_request(args: &[impl AsRef<[u8]>], out: &mut BytesMut) {
+    head(b'*', args.len() as u64, out);
+    args.iter().for_each(|arg| encode_bulk(arg.as_ref(), out));
 }
 
 /// Encodes requests back to back.
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_of_any_size_give_the_same_replies() {
+    fn chunks_of_any_size_give_the_same_replies() {
         let bytes = b"*3\r\n$5\r\nhello\r\n%1\r\n+k\r\n:1\r\n_\r\n+OK\r\n";
         let mut decoder = Decoder::default();
         let (mut buffer, mut replies) = (BytesMut::new(), vec![]);
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_reply_is_an_error_that_shows_it() {
+    fn an_invalid_reply_is_quoted_in_the_error() {
         let text = |bytes: &[u8]| decode(bytes).unwrap_err().to_string();
         assert_eq!(
             text(b"HTTP/1.1 400 Bad Request\r\n"),
@@ -405,11 +405,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_reply_or_an_error(pieces: Vec<Vec<u8>>) {
+        fn any_bytes_are_a_reply_or_an_error(chunks: Vec<Vec<u8>>) {
             let mut decoder = Decoder::default();
             let mut buffer = BytesMut::new();
-            for piece in pieces {
-                buffer.extend_from_slice(&piece);
+            for chunk in chunks {
+                buffer.extend_from_slice(&chunk);
                 if decoder.decode(&mut buffer).is_err() {
                     break;
                 }

@@ -4,9 +4,9 @@ use anyhow::bail;
 
 /// How one reply ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::cmd) enum Answer {
+pub(in crate::cmd) enum ReplyKind {
     /// Carried out.
-    Done,
+    Success,
     /// An error, with its line.
     Error(String),
 }
@@ -16,7 +16,7 @@ const LINE_MAX_BYTES: usize = 64 << 10;
 
 /// Takes the next whole reply off the start of `input`: what it is, and how many bytes it has. `None` if more must
 /// come. Lists, which no request here is answered with, are an error.
-pub(in crate::cmd) fn next(input: &[u8]) -> anyhow::Result<Option<(Answer, usize)>> {
+pub(in crate::cmd) fn skip_reply(input: &[u8]) -> anyhow::Result<Option<(ReplyKind, usize)>> {
     let Some(end) = input.iter().take(LINE_MAX_BYTES).position(|byte| *byte == b'\n') else {
         if input.len() >= LINE_MAX_BYTES {
             bail!("the server sent a line of more than {LINE_MAX_BYTES} bytes");
@@ -26,18 +26,18 @@ pub(in crate::cmd) fn next(input: &[u8]) -> anyhow::Result<Option<(Answer, usize
     let line = input.get(..end).unwrap_or_default();
     let line = line.strip_suffix(b"\r").unwrap_or(line);
     match line.first() {
-        Some(b'+' | b':' | b'_' | b'#') => Ok(Some((Answer::Done, end + 1))),
+        Some(b'+' | b':' | b'_' | b'#') => Ok(Some((ReplyKind::Success, end + 1))),
         Some(b'-') => {
             let text = String::from_utf8_lossy(line.get(1..).unwrap_or_default()).into_owned();
-            Ok(Some((Answer::Error(text), end + 1)))
+            Ok(Some((ReplyKind::Error(text), end + 1)))
         }
         Some(b'$') => {
             let length = std::str::from_utf8(line.get(1..).unwrap_or_default()).ok();
             match length.and_then(|length| length.parse::<i64>().ok()) {
-                Some(-1) => Ok(Some((Answer::Done, end + 1))),
+                Some(-1) => Ok(Some((ReplyKind::Success, end + 1))),
                 Some(length @ 0..=0x2000_0000) => {
                     let whole = end + 1 + length as usize + 2;
-                    Ok((input.len() >= whole).then_some((Answer::Done, whole)))
+                    Ok((input.len() >= whole).then_some((ReplyKind::Success, whole)))
                 }
                 _ => bail!("the server sent an invalid bulk string length"),
             }
@@ -54,22 +54,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_are_told_apart_and_never_taken_in_part() {
+    fn replies_are_classified_and_never_consumed_in_part() {
         let all = b"+OK\r\n:12\r\n$-1\r\n_\r\n$5\r\nab\r\nc\r\n-ERR no\r\n";
         for cut in 0..=all.len() {
             let (mut rest, mut found) = (&all[..cut], Vec::new());
-            while let Some((answer, bytes)) = next(rest).unwrap() {
-                found.push(answer);
+            while let Some((kind, bytes)) = skip_reply(rest).unwrap() {
+                found.push(kind);
                 rest = &rest[bytes..];
             }
             let whole = [5, 10, 15, 18, 29, 38].iter().filter(|end| **end <= cut).count();
             assert_eq!(found.len(), whole, "of the first {cut} bytes");
             if cut == all.len() {
-                assert_eq!(found[5], Answer::Error("ERR no".into()));
+                assert_eq!(found[5], ReplyKind::Error("ERR no".into()));
             }
         }
         for bad in ["*1\r\n", "$x\r\n", "$-2\r\n", "hello\r\n", "\r\n"] {
-            assert!(next(bad.as_bytes()).is_err(), "{bad:?}");
+            assert!(skip_reply(bad.as_bytes()).is_err(), "{bad:?}");
         }
     }
 }

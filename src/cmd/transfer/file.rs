@@ -130,9 +130,9 @@ fn read_lines(mut input: impl BufRead, mut sink: impl FnMut(Record) -> Result<()
             "line {number} ends with CR; use LF or CR LF"
         );
         if !line.is_empty() {
-            let place = || format!("line {number}");
-            let record = jsonl::parse(line).with_context(place)?;
-            checker.check(&record, number).with_context(place)?;
+            let location = || format!("line {number}");
+            let record = jsonl::parse(line).with_context(location)?;
+            checker.check(&record, number).with_context(location)?;
             sink(record)?;
         }
     }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::record::{Record, quoted, unix_ms, weight};
 use super::server::{Cluster, Server};
 use super::tally::Tally;
-use crate::cmd::remote::{Reply, Words, request};
+use crate::cmd::remote::{Reply, Request, request};
 use crate::kv::{KEY_MAX_BYTES, ValueType};
 
 /// Small enough not to delay other clients' writes noticeably.
@@ -54,7 +54,7 @@ pub(super) struct Loader {
     policy: Policy,
     session: i64,
     sequence: u64,
-    batch: Vec<(Words, (Bytes, Step))>,
+    batch: Vec<(Request, (Bytes, Step))>,
     batch_bytes: usize,
     current: Current,
     /// A staging key that outlives its transaction.
@@ -218,7 +218,7 @@ impl Loader {
         Ok(())
     }
 
-    fn queue(&mut self, record: &Record, step: Step, command: Words) {
+    fn queue(&mut self, record: &Record, step: Step, command: Request) {
         self.batch_bytes += weight(&command);
         self.batch.push((command, (record.key.clone(), step)));
     }

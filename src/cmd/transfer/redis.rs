@@ -10,7 +10,7 @@ use tokio::runtime::Runtime;
 use super::server::{REQUEST_LIMIT, Server};
 use crate::base::address::is_address;
 use crate::base::escape::hex_digit;
-use crate::cmd::remote::{Link, Reply, Words, request};
+use crate::cmd::remote::{Link, Reply, Request, request};
 use crate::cmd::warn;
 use crate::net::TlsClient;
 
@@ -53,7 +53,7 @@ impl Url {
         &self.address
     }
 
-    fn login(&self) -> Option<Words> {
+    fn login(&self) -> Option<Request> {
         let password = match self.password.is_empty() {
             true => std::env::var_os("REDISCLI_AUTH")
                 .unwrap_or_default()
@@ -132,14 +132,14 @@ fn warn_of_other_keys(info: &str, selected: u32) {
 }
 
 impl Server for Redis {
-    fn read_all(&mut self, requests: &[Words]) -> Result<Vec<Reply>> {
+    fn read_all(&mut self, requests: &[Request]) -> Result<Vec<Reply>> {
         let replies = self
             .runtime
             .block_on(self.link.pipeline(requests, Some(REQUEST_LIMIT)));
         replies.context("lost the connection to Redis")
     }
 
-    fn list_version(&self, key: Bytes) -> Words {
+    fn list_version(&self, key: Bytes) -> Request {
         request!["LLEN", key]
     }
 }

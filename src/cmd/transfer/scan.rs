@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::record::{Record, quoted, unix_ms};
 use super::server::Server;
 use super::tally::Tally;
-use crate::cmd::remote::{Reply, Words, request};
+use crate::cmd::remote::{Reply, Request, request};
 use crate::kv::ValueType;
 
 const BATCH_KEYS: usize = 64;
@@ -121,7 +121,7 @@ impl Scanner<'_> {
     }
 
     /// Lists are read by index, so a concurrent write can shift elements between pages.
-    fn version_request(&self, pager: &Pager) -> Option<Words> {
+    fn version_request(&self, pager: &Pager) -> Option<Request> {
         (pager.kind == ValueType::List).then(|| self.server.list_version(pager.key.clone()))
     }
 
@@ -130,7 +130,7 @@ impl Scanner<'_> {
         mut pager: Pager,
         mut page: Reply,
         expires_at_ms: Option<u64>,
-        version: Option<(Words, Reply)>,
+        version: Option<(Request, Reply)>,
     ) -> Result<()> {
         loop {
             if page.code() == Some(b"ERR") && pager.count > 1 {
@@ -176,7 +176,7 @@ struct Pager {
 }
 
 impl Pager {
-    fn request(&self) -> Words {
+    fn request(&self) -> Request {
         let (key, position) = (self.key.clone(), self.position.to_string());
         let scan = match self.kind {
             ValueType::String => return request!["GET", key],

@@ -9,7 +9,7 @@ use tokio::runtime::Runtime;
 
 use super::record::quoted;
 use crate::cmd::cli::Caller;
-use crate::cmd::remote::{Reply, Words, request};
+use crate::cmd::remote::{Reply, Request, request};
 use crate::cmd::{Failure, NodeArguments, runtime};
 
 /// The time limit for one request, including retries.
@@ -17,12 +17,12 @@ pub(super) const REQUEST_LIMIT: Duration = Duration::from_secs(30);
 
 pub(super) trait Server {
     /// Returns one reply for each request.
-    fn read_all(&mut self, requests: &[Words]) -> Result<Vec<Reply>>;
+    fn read_all(&mut self, requests: &[Request]) -> Result<Vec<Reply>>;
 
     /// A request whose reply reveals that a list has changed.
-    fn list_version(&self, key: Bytes) -> Words;
+    fn list_version(&self, key: Bytes) -> Request;
 
-    fn read(&mut self, request: Words) -> Result<Reply> {
+    fn read(&mut self, request: Request) -> Result<Reply> {
         self.read_all(&[request])?.pop().context("no reply")
     }
 }
@@ -70,7 +70,7 @@ impl Cluster {
         self.runtime.block_on(self.caller.call(request))?.into_result()
     }
 
-    pub(super) fn transact(&mut self, commands: Vec<Words>, exec: &[Bytes]) -> Result<Vec<Reply>> {
+    pub(super) fn transact(&mut self, commands: Vec<Request>, exec: &[Bytes]) -> Result<Vec<Reply>> {
         self.runtime
             .block_on(self.caller.transact(commands, exec))?
             .into_list()
@@ -78,7 +78,7 @@ impl Cluster {
 
     /// The keys of all leases that this user may see.
     pub(super) fn leased_keys(&mut self) -> Result<HashSet<Bytes>> {
-        let (mut keys, mut after) = (HashSet::new(), Words::new());
+        let (mut keys, mut after) = (HashSet::new(), Request::new());
         loop {
             let mut requests = Vec::new();
             for row in self
@@ -107,11 +107,11 @@ impl Cluster {
 }
 
 impl Server for Cluster {
-    fn read_all(&mut self, requests: &[Words]) -> Result<Vec<Reply>> {
+    fn read_all(&mut self, requests: &[Request]) -> Result<Vec<Reply>> {
         Ok(self.runtime.block_on(self.caller.read_all(requests))?)
     }
 
-    fn list_version(&self, key: Bytes) -> Words {
+    fn list_version(&self, key: Bytes) -> Request {
         request!["REV", key]
     }
 }

@@ -4,27 +4,27 @@ use bytes::Bytes;
 
 use super::{Caller, Unreachable};
 use crate::cmd::cli::commands::Plan;
-use crate::cmd::remote::{Reply, Words, request};
+use crate::cmd::remote::{Reply, Request, request};
 
 impl Caller {
     /// Runs `commands` as one transaction, and retries it on any node. Unless they are idempotent, `exec` must wrap
     /// `EXEC` in `ONCE` or `SEQ`.
     pub(in crate::cmd) async fn transact(
         &mut self,
-        mut commands: Vec<Words>,
+        mut commands: Vec<Request>,
         exec: &[Bytes],
     ) -> Result<Reply, Unreachable> {
         commands.insert(0, request!["MULTI"]);
         let plan = Plan {
             before: commands,
             writes: true,
-            ..Plan::of_no_write(exec)
+            ..Plan::read_only(exec)
         };
         self.execute(exec, plan, true).await
     }
 
     /// Pipelines reads. Those that fail are retried one by one, on any node.
-    pub(in crate::cmd) async fn read_all(&mut self, reads: &[Words]) -> Result<Vec<Reply>, Unreachable> {
+    pub(in crate::cmd) async fn read_all(&mut self, reads: &[Request]) -> Result<Vec<Reply>, Unreachable> {
         let mut pipelined = Vec::new().into_iter();
         if let Some(mut link) = self.link.take()
             && let Ok(replies) = link.pipeline(reads, Some(self.attempt_limit)).await
@@ -35,7 +35,7 @@ impl Caller {
         for read in reads {
             let reply = match pipelined.next() {
                 Some(reply) if !reply.is_temporary() => reply,
-                _ => self.execute(read, Plan::of_no_write(read), false).await?,
+                _ => self.execute(read, Plan::read_only(read), false).await?,
             };
             if reply.is_temporary() {
                 // The remaining reads would each wait for the time limit too.
