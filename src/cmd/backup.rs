@@ -1,7 +1,7 @@
-//! `raftline backup`: the state of a running cluster in a file.
+//! `raftline backup`: writes the state of a running cluster to a file.
 //!
-//! One node sends its state as of one moment, in chunks that go to the file as they come: neither side has it in memory
-//! a second time, and writes go on.
+//! One node streams a point-in-time view of its state, and each chunk is written as it arrives. Neither side holds a
+//! second copy in memory, and writes continue.
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use crate::net::TlsClient;
 use crate::raft::Index;
 use crate::storage::{BackupWriter, DiskError};
 
-/// How long a node may say nothing: it goes through the whole state before the first chunk.
+/// How long a node may be silent. It scans the whole state before it sends the first chunk.
 const TIMEOUT: Duration = Duration::from_secs(300);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -86,7 +86,7 @@ fn back_up(nodes: &NodeArguments, file: &Path) -> Result<(), Failure> {
     Err(Failure::Work(error))
 }
 
-/// Writes the state of this node to the file; what there is to say of it.
+/// Writes this node's state to the file, and returns a summary line.
 async fn fetch(
     address: &str,
     tls: Option<&TlsClient>,

@@ -1,7 +1,6 @@
-//! Pictures of what was measured: for `raftline bench --plot`, and for the measurements of `benches` and `examples`.
+//! Draws charts for `raftline bench --plot`, and for the measurements in `benches` and `examples`.
 //!
-//! Their colours are of middling lightness and their ground is left out, so that they can be read on white and on
-//! black.
+//! The colours have medium lightness and the background is transparent, so charts are legible on white and on black.
 
 use std::error::Error;
 use std::path::Path;
@@ -12,7 +11,7 @@ use plotters::coord::combinators::BindKeyPoints;
 use plotters::coord::ranged1d::{AsRangedCoord, ValueFormatter};
 use plotters::prelude::*;
 
-/// What lines and bars are drawn in, one after the other.
+/// The colours of the series, in order.
 const COLORS: [RGBColor; 4] = [
     RGBColor(58, 134, 220),
     RGBColor(224, 128, 32),
@@ -21,13 +20,13 @@ const COLORS: [RGBColor; 4] = [
 ];
 const INK: RGBColor = RGBColor(128, 128, 128);
 
-/// A picture or a part of it.
+/// An image or a part of it.
 pub type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
-/// What went wrong with a picture.
+/// An error while drawing.
 pub type DrawError = Box<dyn Error>;
 
-/// Draws an SVG of so many pixels into a file.
+/// Writes an SVG image of `size` pixels to a file.
 ///
 /// # Errors
 /// If the file can't be written, or `content` can't be drawn.
@@ -42,37 +41,37 @@ pub fn draw(
         content(&area)?;
         Ok(root.present()?)
     });
-    // Its errors can't be sent anywhere.
+    // `DrawError` is not `Send`.
     drawn.map_err(|error: DrawError| anyhow!("{error}"))
 }
 
-/// Where a chart's values lie.
+/// The scale of the y axis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scale {
-    /// From 0 on.
+    /// Starts at 0.
     Linear,
-    /// The same distance for the same ratio; 0 has no place there.
+    /// Equal ratios have equal distances; 0 cannot be shown.
     Logarithmic,
 }
 
-/// Named rows of values, with one name for each place in them.
+/// Named series of values that share the positions on the x axis.
 pub struct Chart<'a> {
-    /// What is written below the places.
+    /// Returns the label of a position on the x axis.
     pub places: &'a dyn Fn(usize) -> String,
-    /// What these are; may be empty.
+    /// The title of the x axis; may be empty.
     pub places_are: &'a str,
-    /// What is written beside the values.
+    /// Returns the label of a value on the y axis.
     pub values: &'a dyn Fn(f64) -> String,
-    /// What these are.
+    /// The title of the y axis.
     pub values_are: &'a str,
-    /// How the values are laid out.
+    /// The scale of the y axis.
     pub scale: Scale,
-    /// At most four.
+    /// The name and values of each series; at most four.
     pub rows: Vec<(&'a str, Vec<f64>)>,
 }
 
 impl Chart<'_> {
-    /// A line for each row.
+    /// Draws a line for each series.
     ///
     /// # Errors
     /// If it can't be drawn.
@@ -122,7 +121,7 @@ impl Chart<'_> {
         self.legend(&mut chart, position)
     }
 
-    /// A bar for each value, those of one place side by side, and a line across all of them at `goal`.
+    /// Draws a bar for each value, grouped by position, and a horizontal line at `goal`.
     ///
     /// # Errors
     /// If it can't be drawn.
@@ -157,7 +156,7 @@ impl Chart<'_> {
         self.legend(&mut chart, SeriesLabelPosition::UpperLeft)
     }
 
-    /// One row needs no name beside what its values are.
+    /// Draws the legend, unless there is only one series, which the axis title describes.
     fn legend<'a, 'b: 'a, C: CoordTranslate>(
         &self,
         chart: &mut ChartContext<'a, SVGBackend<'b>, C>,
@@ -182,7 +181,7 @@ impl Chart<'_> {
         self.rows.iter().flat_map(|(_, row)| row.iter().copied())
     }
 
-    /// An axis has some length.
+    /// The greatest value; always positive, so that the axis is not empty.
     fn most(&self) -> f64 {
         self.all().fold(f64::MIN_POSITIVE, f64::max)
     }
@@ -192,8 +191,8 @@ impl Chart<'_> {
     }
 }
 
-/// 1, 2, 5, 10 and so on, as far as they lie between these; only the powers of ten where that is a long way. None where
-/// one of these has no place on such an axis.
+/// The ticks of a logarithmic axis: 1, 2, 5, 10 and so on, or only the powers of ten if the range is wide. Empty if a
+/// bound cannot be shown on such an axis.
 fn round_values(least: f64, most: f64) -> Vec<f64> {
     if least <= 0.0 || !most.is_finite() {
         return Vec::new();

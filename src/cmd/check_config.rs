@@ -1,4 +1,4 @@
-//! `raftline check-config`: is this file good?
+//! `raftline check-config`: validates a configuration file.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Fuzz target: what nodes answer, as the tools of this program read it.
+//! Fuzz target for the reply decoder of the subcommands.
 
 use bytes::BytesMut;
 
@@ -7,7 +7,7 @@ use crate::client::fuzzing::answers;
 
 use super::remote::{Decoder, Reply};
 
-/// Any bytes, in pieces, as replies; and every reply of a node, which must be read whole.
+/// Decodes arbitrary bytes, in chunks and at once. Also checks that every reply of a node is decoded completely.
 pub fn replies(data: &[u8]) {
     let (pieces, whole) = pieces(data);
     assert_eq!(

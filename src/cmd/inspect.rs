@@ -1,6 +1,7 @@
-//! `raftline inspect`: what is in the data folder of a stopped node, or in a backup, and whether it is whole.
+//! `raftline inspect`: verifies and summarizes a backup or the data directory of a stopped node.
 //!
-//! It reads as a start does, with every checksum, and changes nothing. Then it applies the log to the snapshot's state.
+//! It reads the files as startup does, verifying every checksum, but modifies nothing. Then it applies the log to the
+//! snapshot's state.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -33,18 +34,18 @@ pub(super) struct Arguments {
     json: bool,
 }
 
-/// What was found.
+/// The result of the inspection.
 #[derive(Debug, Default, Serialize)]
 struct Summary {
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<Owner>,
     /// The last entry of the newest snapshot; 0 without one.
     snapshot_index: u64,
-    /// The log behind it; 0 and 0 where there is none.
+    /// The log after the snapshot; both are 0 if it is empty.
     first_index: u64,
     last_index: u64,
-    /// The last entry there is, be it in the snapshot. Of two nodes the one with the greater term has what counts, and
-    /// where that is the same, the one with the greater index.
+    /// The last entry, in the log or the snapshot. Of two nodes, the more up-to-date one has the greater term or, if
+    /// the terms are equal, the greater index.
     end_index: u64,
     end_term: u64,
     /// The state after the last entry, which need not be committed.
@@ -55,11 +56,11 @@ struct Summary {
     #[serde(skip_serializing_if = "Option::is_none")]
     feature_level: Option<u32>,
     members: Vec<Member>,
-    /// What is no damage and worth to be known.
+    /// Findings that are not corruption.
     notes: Vec<String>,
 }
 
-/// Whose folder it is.
+/// The node that owns the data directory.
 #[derive(Debug, Serialize)]
 struct Owner {
     id: u64,
@@ -67,7 +68,7 @@ struct Owner {
     incarnation: String,
     term: u64,
     vote: Option<u64>,
-    /// It has lost what it acknowledged, and does not vote until it has fetched it again.
+    /// The node lost acknowledged data, and does not vote until it has resynced.
     recovering: bool,
 }
 

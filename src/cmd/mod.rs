@@ -1,5 +1,4 @@
-//! The subcommands: arguments in, exit code out. 0 success, 1 the work failed, 2 the command line or the
-//! configuration is wrong.
+//! The subcommands. Exit codes: 0 success, 1 the operation failed, 2 invalid command line or configuration.
 
 mod backup;
 mod bench;
@@ -102,10 +101,10 @@ enum Command {
     Man(generate::Man),
 }
 
-/// The port of a node's clients by default.
+/// The default client port.
 const PORT: u16 = 7238;
 
-/// The address of a node's clients, of an argument.
+/// Parses a client address, adding the default port if it has none.
 fn address(text: &str) -> Result<String, String> {
     let with_port = format!("{text}:{PORT}");
     [text, &with_port]
@@ -129,13 +128,13 @@ fn positive_duration(text: &str) -> Result<Duration, String> {
 /// Why a subcommand failed, by exit code.
 #[derive(Debug)]
 enum Failure {
-    /// 1: the work failed.
+    /// 1: the operation failed.
     Work(anyhow::Error),
-    /// 2: the command line or the configuration is wrong.
+    /// 2: the command line or the configuration is invalid.
     Usage(anyhow::Error),
     /// This exit code; any error has been reported.
     Exit(u8),
-    /// 130: Ctrl-C cut it short.
+    /// 130: interrupted by Ctrl-C.
     Interrupted,
 }
 
@@ -211,7 +210,7 @@ struct NodeArguments {
 }
 
 impl NodeArguments {
-    /// AUTH, if there is a password, and what TLS goes by; `None` is plain TCP.
+    /// Returns the AUTH request, if there is a password, and the TLS configuration; `None` means plain TCP.
     fn credentials(&self, tool: &str) -> Result<(Option<Request>, Option<TlsClient>), Failure> {
         let login = login(tool, self.user.clone())?;
         let identity = self.cert.as_deref().zip(self.key.as_deref());
@@ -227,12 +226,13 @@ impl NodeArguments {
     }
 }
 
-/// What a tool with a single thread runs on.
+/// Builds the single-threaded runtime of a subcommand.
 fn runtime() -> io::Result<Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
-/// AUTH, if there is a password. It comes from the environment, for everybody on the machine can read command lines.
+/// Returns the AUTH request, if there is a password. The password comes from the environment, because every local user
+/// can read command lines.
 fn login(tool: &str, user: Option<String>) -> Result<Option<Request>, Failure> {
     let password = std::env::var_os("RAFTLINE_PASSWORD").filter(|password| !password.is_empty());
     let Some(password) = password else {
@@ -252,7 +252,7 @@ fn login(tool: &str, user: Option<String>) -> Result<Option<Request>, Failure> {
     Ok(Some(request!["AUTH", user, password.into_vec()]))
 }
 
-/// Prints what the work was done for. A reader that has gone away (`| head -1`) is no reason to fail.
+/// Prints a subcommand's result. A closed pipe (`| head -1`) is not a failure.
 fn tell(result: impl fmt::Display) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     match writeln!(out, "{result}").and_then(|()| out.flush()) {
@@ -264,7 +264,7 @@ fn tell(result: impl fmt::Display) -> Result<(), Failure> {
     }
 }
 
-/// Prints a line that is good to know.
+/// Prints an informational line, ignoring write errors.
 fn say(line: impl fmt::Display) {
     tell(line).ok();
 }
@@ -274,7 +274,8 @@ fn warn(line: impl fmt::Display) {
     writeln!(io::stderr(), "raftline: {line}").ok();
 }
 
-/// What is wrong with a backup. Of a node's own files the same damage would mean more.
+/// Describes an error in a backup. The default text for corruption is meant for a node's own files, where it has
+/// further consequences.
 fn backup_error(error: SnapshotError) -> anyhow::Error {
     match error {
         SnapshotError::Open(OpenError::Damage(damage)) => {

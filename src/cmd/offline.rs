@@ -1,4 +1,4 @@
-//! The state in the data folder of a stopped node: that of its snapshot, and what its log makes of it.
+//! Loads the state from a backup, or from the snapshot and log of a stopped node.
 
 use std::path::{Path, PathBuf};
 
@@ -11,16 +11,17 @@ use crate::raft::{Entry, EntryId, Payload};
 use crate::storage::fs::Fs;
 use crate::storage::{Examined, SnapshotReader, examine, open_backup, seed_in};
 
-/// The backup that is meant by this path: the file itself, or what `raftline restore` has left in a new data folder.
+/// Returns the backup that `path` refers to: the file itself, or the one that `raftline restore` left in a new data
+/// directory.
 pub(super) fn backup_at(path: &Path) -> Option<PathBuf> {
     seed_in(path).or_else(|| path.is_file().then(|| path.to_path_buf()))
 }
 
-/// The state of a backup, or that after the last entry in a node's data folder. That one need not be committed: whoever
-/// begins anew with it may find writes done of which nobody was told so.
+/// Returns the state of a backup, or the state after the last entry in a node's data directory. That entry may be
+/// uncommitted, so a cluster restored from it may contain writes that were never acknowledged.
 ///
 /// # Errors
-/// What is damaged or not there.
+/// The data is corrupt or missing.
 pub(super) fn load_state(path: &Path) -> anyhow::Result<Store> {
     if let Some(file) = backup_at(path) {
         let reader = open_backup(&file).map_err(|error| backup_error(error.into()))?;
@@ -40,7 +41,7 @@ pub(super) fn load_state(path: &Path) -> anyhow::Result<Store> {
     state_after(recovered.snapshot, recovered.entries)
 }
 
-/// The state of a snapshot after these entries.
+/// Applies `entries` to the state of a snapshot.
 pub(super) fn state_after<F: Fs>(
     snapshot: Option<SnapshotReader<F>>,
     entries: Vec<Entry>,

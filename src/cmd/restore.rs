@@ -1,4 +1,4 @@
-//! `raftline restore`: a new cluster begins with the state of a backup.
+//! `raftline restore`: seeds a new cluster with the state of a backup.
 
 use std::path::PathBuf;
 
@@ -47,7 +47,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     ))
 }
 
-/// How many keys there are.
+/// Returns the number of keys restored.
 fn restore(arguments: &Arguments) -> anyhow::Result<u64> {
     let spinner = progress::spinner("reading and verifying");
     let store = load_state(&arguments.file)?.for_new_cluster(arguments.generation);

@@ -140,8 +140,7 @@ fn describe(error: ServerError, data_dir: &Path) -> (u8, String) {
     (code, format!("{:#}{hint}", anyhow::Error::new(error)))
 }
 
-/// Has the kernel kill this process when its parent ends, however that ends: even after kill -9 no node
-/// stays behind.
+/// Asks the kernel to kill this process when its parent exits, so that no node is left behind even after `kill -9`.
 fn exit_with_parent(parent: i32) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL)).context("cannot set the parent-death signal")?;
     // The parent may have ended before the line above.

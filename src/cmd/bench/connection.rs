@@ -1,4 +1,4 @@
-//! One connection of a load.
+//! One connection of the load generator.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
@@ -12,10 +12,10 @@ use super::requests::Requests;
 use super::socket::{Server, Socket};
 use crate::cmd::remote::{ReplyKind, Request, encode_requests, skip_reply};
 
-/// How much is read at once.
+/// The size of one read.
 const READ_BYTES: usize = 64 << 10;
 
-/// A request under way.
+/// A request in flight.
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     /// When it was sent, or in an open loop when it was due.
@@ -23,7 +23,7 @@ struct Pending {
     is_read: bool,
 }
 
-/// A connection and what is under way on it.
+/// A connection and its requests in flight.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) server: String,
@@ -32,17 +32,17 @@ pub(super) struct Connection {
     output: BytesMut,
     /// How much of `output` is written.
     written: usize,
-    /// The socket did not take all of it.
+    /// The socket did not accept all of `output`.
     pub(super) is_write_blocked: bool,
     input: Vec<u8>,
-    /// So much of it has come and is not taken yet; the rest is room, cleared once.
+    /// The number of unconsumed bytes in `input`. The rest is free space, zeroed only once.
     filled: usize,
-    /// Replies to the greeting that are still to come.
+    /// The number of outstanding replies to AUTH and READ.
     setup_replies: usize,
 }
 
 impl Connection {
-    /// Connects, and says the greeting with the first requests.
+    /// Connects. AUTH and READ are sent together with the first requests.
     pub(super) fn open(server: &Server, read_mode: Option<&Request>) -> anyhow::Result<Connection> {
         let setup = server.login().into_iter().chain(read_mode);
         let stream = server.connect()?;
@@ -64,12 +64,12 @@ impl Connection {
         self.in_flight.len()
     }
 
-    /// Since when the oldest request waits.
+    /// The start time of the oldest request in flight.
     pub(super) fn oldest(&self) -> Option<Instant> {
         self.in_flight.front().map(|request| request.started)
     }
 
-    /// One more request, due at that time.
+    /// Queues a request whose latency counts from `started`.
     pub(super) fn enqueue(&mut self, started: Instant, requests: &mut Requests) {
         let is_read = requests.put(&mut self.output);
         self.in_flight.push_back(Pending { started, is_read });
@@ -100,10 +100,10 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads what has come, once, and records the answers in it.
+    /// Reads once, and records the replies that are complete.
     ///
     /// # Errors
-    /// The connection is of no more use.
+    /// The connection is unusable.
     pub(super) fn read(&mut self, outcome: &mut Outcome) -> anyhow::Result<()> {
         if self.input.len() < self.filled + READ_BYTES {
             self.input.resize(self.filled + READ_BYTES, 0);

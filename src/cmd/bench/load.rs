@@ -1,4 +1,4 @@
-//! The loop: one thread, all connections, one `epoll`.
+//! The event loop of the load generator: one thread and one `epoll` for all connections.
 
 use std::collections::VecDeque;
 use std::io::IsTerminal;
@@ -24,31 +24,31 @@ use super::{IN_FLIGHT_MAX, Pace, Plan};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A connection that ended is opened again after this time.
+/// The delay before a lost connection is reopened.
 const RECONNECT: Duration = Duration::from_millis(100);
 
 struct Load<'a> {
     plan: &'a Plan,
     epoll: OwnedFd,
     connections: Vec<Option<Connection>>,
-    /// Connections that are to be opened again, and when, the earliest first.
+    /// The connections to reopen and when, earliest first.
     broken: VecDeque<(Instant, usize)>,
     requests: Requests,
     outcome: Outcome,
-    /// The open loop's first request, and how many it has sent.
+    /// When the open loop began, and how many requests it has sent.
     begin: Instant,
     sent: u64,
-    /// How many connections were opened again, or tried to be.
+    /// The number of attempts to reopen a connection.
     reopened: usize,
-    /// The last reason for which a connection could not be used.
+    /// The most recent connection error.
     last_error: Option<anyhow::Error>,
     interrupted: Arc<AtomicBool>,
 }
 
-/// Runs the load to its end, or to Ctrl-C, for which `runtime` waits.
+/// Runs the load until it ends or Ctrl-C arrives. `runtime` waits for the signal.
 ///
 /// # Errors
-/// Where not all connections can be opened at the start, or none is left.
+/// A connection cannot be opened at the start, or all connections are lost.
 pub(super) fn run(plan: &Plan, runtime: Runtime) -> anyhow::Result<Outcome> {
     let mut load = Load::open(plan, watch_for_interrupt(runtime)?)?;
     let bar = progress(plan);
@@ -77,7 +77,7 @@ pub(super) fn run(plan: &Plan, runtime: Runtime) -> anyhow::Result<Outcome> {
     Ok(load.outcome)
 }
 
-/// Becomes true at the first Ctrl-C, which ends the load and not the program; the second one ends that.
+/// Returns a flag that the first Ctrl-C sets, which ends the load. The second Ctrl-C exits the program.
 fn watch_for_interrupt(runtime: Runtime) -> anyhow::Result<Arc<AtomicBool>> {
     let mut signals = {
         let _entered = runtime.enter();
@@ -118,7 +118,7 @@ impl<'a> Load<'a> {
         Ok(load)
     }
 
-    /// What is under way at the end has no latency yet, but if a server hangs this is all there is to see of it.
+    /// Requests in flight at the end have no latency yet, but they are the only evidence of a server that hangs.
     fn record_pending(&mut self, now: Instant) {
         let connections = || self.connections.iter().flatten();
         let oldest = connections().filter_map(Connection::oldest).min();
@@ -131,7 +131,7 @@ impl<'a> Load<'a> {
         self.interrupted.load(Ordering::Relaxed)
     }
 
-    /// Opens connection `n`. `server` counts round the list of servers.
+    /// Opens connection `n`. `server` is an index into the servers, and wraps around.
     fn connect(&self, n: usize, server: usize) -> anyhow::Result<Connection> {
         let servers = &self.plan.servers;
         let server = servers
@@ -154,7 +154,7 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// Gives a connection of a closed loop as many requests as may be under way, and writes what there is.
+    /// Fills the connection's pipeline in a closed loop, and writes its pending output.
     fn fill(&mut self, n: usize, now: Instant) {
         let Some(Some(connection)) = self.connections.get_mut(n) else {
             return;
@@ -169,7 +169,7 @@ impl<'a> Load<'a> {
             if connection.is_write_blocked == had_output {
                 return Ok(());
             }
-            // The socket tells when it takes more, as long as there is more.
+            // Wait for writability only while output is pending.
             let flags = if had_output {
                 EventFlags::IN
             } else {
@@ -230,7 +230,7 @@ impl<'a> Load<'a> {
         self.fill(n, Instant::now());
     }
 
-    /// Sends what is due in an open loop; when the next one is.
+    /// Sends the requests that are due in an open loop, and returns when the next one is due.
     fn send_due(&mut self, now: Instant) -> Option<Instant> {
         let Pace::Open(rate) = self.plan.pace else {
             return None;
@@ -243,7 +243,7 @@ impl<'a> Load<'a> {
                 break due;
             }
             let Some(n) = self.next_open() else {
-                // All are full or broken: the clock runs on, and the next answer makes room.
+                // All connections are full or broken. Latency keeps accruing, and the next reply frees capacity.
                 break now + Duration::from_millis(1);
             };
             if let Some(Some(connection)) = self.connections.get_mut(n) {
@@ -258,7 +258,7 @@ impl<'a> Load<'a> {
         Some(next)
     }
 
-    /// The connection whose turn it is, or the next one with room.
+    /// The next connection in round-robin order that has capacity.
     fn next_open(&self) -> Option<usize> {
         let count = self.connections.len();
         let first = (self.sent % count.max(1) as u64) as usize;
@@ -268,7 +268,7 @@ impl<'a> Load<'a> {
         })
     }
 
-    /// A connection is of no more use; what was under way on it is lost.
+    /// Drops a failed connection, and counts its requests in flight as lost.
     fn lose(&mut self, n: usize, error: anyhow::Error) {
         if let Some(connection) = self.connections.get_mut(n).and_then(Option::take) {
             self.outcome.lost += connection.in_flight() as u64;
@@ -280,7 +280,7 @@ impl<'a> Load<'a> {
     fn reopen(&mut self, now: Instant) -> anyhow::Result<()> {
         while let Some((_, n)) = self.broken.front().copied().filter(|(at, _)| *at <= now) {
             self.broken.pop_front();
-            // Another server, if there is one: this one may be gone.
+            // Try another server, if there is one: this one may be down.
             self.reopened += 1;
             match self.connect(n, n + self.reopened) {
                 Ok(connection) => {

@@ -1,14 +1,14 @@
 //! `raftline bench`: a load generator for anything that speaks RESP: a raftline cluster, or a Redis to compare with.
 //!
-//! **Closed loop** (the default): each connection keeps as many requests under way as `--pipeline` says and sends the
-//! next one when an answer comes, so the rate is what the server makes of it. **Open loop** (`--rate`): requests are
-//! due at a constant rate whatever the answers do, and latency counts from when a request was due and not from when
-//! there was a chance to send it: a server that stalls is charged for everybody who would have waited.
+//! **Closed loop** (the default): each connection keeps `--pipeline` requests in flight and sends the next one when a
+//! reply arrives, so the server determines the rate. **Open loop** (`--rate`): requests are due at a constant rate
+//! regardless of replies. Latency counts from when a request was due, not from when it could be sent, so a stall is
+//! charged to every request that would have waited.
 //!
-//! `load` is the loop, one thread on all connections; `connection` one of them; `answers` counts replies in bytes;
-//! `record` is what was measured, `stages` what the servers say of it; `report` and `plot` show it.
+//! `load` is the event loop, which runs every `connection` on one thread. `record` holds the measurements, and `stages`
+//! the server-side timings; `report` and `plot` present them.
 //!
-//! Missing: other commands than SET, GET, INCR and PING; keys that are not chosen uniformly.
+//! Not supported: commands other than SET, GET, INCR and PING, and non-uniform key distributions.
 
 mod connection;
 mod load;
@@ -99,7 +99,7 @@ Examples:
   raftline bench --to all --addr 10.0.0.1:7238            spread the load across the cluster
   raftline bench --addr 127.0.0.1:6379                    measure Redis for comparison";
 
-/// Whom to ask.
+/// Which servers receive the load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Target {
     /// The servers given in --addr.
@@ -110,7 +110,7 @@ enum Target {
     Leader,
 }
 
-/// What READ takes.
+/// The argument of READ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum ReadMode {
     Quorum,
@@ -118,15 +118,15 @@ enum ReadMode {
     Stale,
 }
 
-/// What is to be done, with all names resolved.
+/// The run to perform, with all host names resolved.
 #[derive(Debug)]
 struct Plan {
     servers: Vec<Server>,
-    /// Those that are asked where the time goes, where that is wanted.
+    /// The servers to query for stage timings, with `--stages`.
     watched: Option<Vec<Server>>,
     connections: usize,
     workload: Workload,
-    /// Requests under way on each connection, or requests per second in all.
+    /// Requests in flight per connection, or total requests per second.
     pace: Pace,
     /// The READ request that each connection sends before the load.
     read_mode: Option<Request>,
@@ -134,16 +134,17 @@ struct Plan {
     duration: Duration,
 }
 
-/// What makes requests go out.
+/// What triggers a request.
 #[derive(Clone, Copy, Debug)]
 enum Pace {
-    /// An answer: so many are under way on each connection.
+    /// A reply: each connection keeps this many requests in flight.
     Closed(usize),
-    /// The clock: so many a second in all.
+    /// The clock: this many requests per second in total.
     Open(u64),
 }
 
-/// How many requests may be under way on one connection in an open loop. Behind it they wait, and the clock runs on.
+/// The maximum number of requests in flight per connection in an open loop. Further requests wait, which counts toward
+/// their latency.
 const IN_FLIGHT_MAX: usize = 10_000;
 
 pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
@@ -151,7 +152,7 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
         return Err(Failure::Usage(anyhow!("--duration must be greater than 0")));
     }
     if let Some(file) = &arguments.plot {
-        // Before the load, which may take long; and the last plot stays until there is another one.
+        // Fail before the run, which may be long. An existing plot is kept until the new one replaces it.
         OpenOptions::new()
             .create(true)
             .append(true)
@@ -193,7 +194,7 @@ fn plan(arguments: &Arguments, login: Option<Request>, tls: Option<&TlsClient>) 
         Target::All => resolve(&cluster(&named)?.all)?,
         Target::Leader => resolve(&[cluster(&named)?.leader])?,
     };
-    // A write that one server takes has most of its stages at the one that leads.
+    // Most stages of a write run on the leader, whichever server receives it.
     let watched = match arguments.stages {
         true => Some(resolve(&cluster(&servers)?.all)?),
         false => None,
@@ -238,8 +239,8 @@ fn resolve(
         .collect()
 }
 
-/// The first of a name's addresses that takes a connection: the server may listen on some of them only. The last one is
-/// not tried here: if nobody listens there either, its first use says so.
+/// Returns the first address that accepts a connection, since a server may listen on only some of a name's addresses.
+/// The last one is not probed: its first use reports any error.
 fn reached(addresses: &[SocketAddr]) -> Option<SocketAddr> {
     let (last, others) = addresses.split_last()?;
     let reached = others.iter().find(|address| connect(**address).is_ok());
@@ -252,7 +253,7 @@ struct Cluster {
     leader: String,
 }
 
-/// Asks the first server that answers who is in its cluster.
+/// Gets the membership from the first server that replies.
 fn cluster(servers: &[Server]) -> anyhow::Result<Cluster> {
     let mut failed = anyhow!("no server given; use --addr");
     for server in servers {

@@ -1,4 +1,4 @@
-//! A picture of a load: throughput and latency, second by second.
+//! Plots throughput and latency for each second of a run.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use crate::cmd::chart::{self, Chart, Scale};
 
 const SIZE: (u32, u32) = (900, 620);
 
-/// Draws the seconds of a load into a file.
+/// Writes the plot to a file.
 pub(super) fn draw(file: &Path, title: &str, seconds: &[Second]) -> anyhow::Result<()> {
     let row = |of: fn(&Second) -> u64| seconds.iter().map(|second| of(second) as f64).collect();
     let throughput = Chart {

@@ -1,4 +1,4 @@
-//! What a load measures.
+//! The measurements of a run.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use hdrhistogram::Histogram;
 use super::stages::StageTimes;
 use crate::cmd::remote::ReplyKind;
 
-/// Latencies are kept from 1 µs to this, with three digits.
+/// Latencies are recorded from 1 µs up to this, with three significant digits.
 const LATENCY_MAX: Duration = Duration::from_secs(3600);
 
 /// Latencies in microseconds.
@@ -18,7 +18,7 @@ pub(super) struct Latencies(Histogram<u64>);
 impl Default for Latencies {
     fn default() -> Latencies {
         let bounds = Histogram::new_with_bounds(1, LATENCY_MAX.as_micros() as u64, 3);
-        // The bounds are right, and constant.
+        // The bounds are constant and valid.
         Latencies(bounds.unwrap_or_else(|error| unreachable!("{error}")))
     }
 }
@@ -28,7 +28,7 @@ impl Latencies {
         self.0.saturating_record(latency.as_micros() as u64);
     }
 
-    /// The latency that so many percent do not exceed, in microseconds.
+    /// The latency at this percentile, in microseconds.
     pub(super) fn percentile_us(&self, percent: f64) -> u64 {
         self.0.value_at_percentile(percent)
     }
@@ -49,7 +49,7 @@ impl Latencies {
 /// One second of a load, for the plot.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Second {
-    /// Requests carried out.
+    /// The number of successful requests.
     pub(super) done: u64,
     pub(super) p50_us: u64,
     pub(super) p99_us: u64,
@@ -61,29 +61,29 @@ pub(super) struct Second {
 pub(super) struct Outcome {
     pub(super) reads: Latencies,
     pub(super) writes: Latencies,
-    /// Requests answered with an error: how long a server takes to say no.
+    /// The latencies of error replies.
     pub(super) rejected: Latencies,
-    /// Errors by code: how many, and the first of them.
+    /// The count and the first text of the errors, by code.
     pub(super) errors: BTreeMap<String, (u64, String)>,
-    /// Requests whose connection ended before their answer.
+    /// Requests whose connection closed before their reply.
     pub(super) lost: u64,
-    /// Requests that were under way at the end, and for how long the oldest of them.
+    /// The number of requests in flight at the end, and the age of the oldest.
     pub(super) pending: usize,
     pub(super) pending_for: Duration,
-    /// How long was measured.
+    /// The duration of the measurement.
     pub(super) elapsed: Duration,
-    /// Somebody has ended it early.
+    /// The user ended the run with Ctrl-C.
     pub(super) is_interrupted: bool,
     /// Processor time of this program in that time.
     pub(super) cpu: Duration,
     pub(super) seconds: Vec<Second>,
-    /// What the servers have measured, where they were asked.
+    /// The server-side timings, with `--stages`.
     pub(super) stages: Option<StageTimes>,
     second: Latencies,
 }
 
 impl Outcome {
-    /// An answer has come.
+    /// Records a reply.
     pub(super) fn add(&mut self, is_read: bool, latency: Duration, kind: ReplyKind) {
         match kind {
             ReplyKind::Success => {
@@ -103,7 +103,7 @@ impl Outcome {
         }
     }
 
-    /// A second has gone by.
+    /// Ends the current one-second sample.
     pub(super) fn end_second(&mut self) {
         self.seconds.push(Second {
             done: self.second.count(),
@@ -121,7 +121,7 @@ impl Outcome {
         all
     }
 
-    /// Requests carried out.
+    /// The number of successful requests.
     pub(super) fn done(&self) -> u64 {
         self.reads.count() + self.writes.count()
     }
@@ -130,12 +130,12 @@ impl Outcome {
         self.rejected.count()
     }
 
-    /// Requests carried out per second.
+    /// Successful requests per second.
     pub(super) fn rate(&self) -> f64 {
         self.done() as f64 / self.elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
     }
 
-    /// How many percent of one core this program used.
+    /// This program's CPU usage, in percent of one core.
     pub(super) fn cpu_percent(&self) -> f64 {
         100.0 * self.cpu.as_secs_f64() / self.elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
     }

@@ -1,4 +1,4 @@
-//! What a load measured, for people and for programs.
+//! Formats the results as a table or as JSON.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::stages::StageTimes;
 use super::{Pace, Plan};
 use crate::base::units::{duration, size};
 
-/// What ran, in a line.
+/// Describes the run in one line.
 pub(super) fn headline(plan: &Plan) -> String {
     let servers: Vec<String> = plan.servers.iter().map(ToString::to_string).collect();
     let pace = match plan.pace {
@@ -38,7 +38,7 @@ pub(super) fn headline(plan: &Plan) -> String {
     )
 }
 
-/// The table for people.
+/// The human-readable table.
 pub(super) fn text(plan: &Plan, outcome: &Outcome) -> String {
     let mut lines = vec![headline(plan), String::new()];
     lines.push(format!(

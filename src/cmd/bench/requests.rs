@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use crate::base::rng::Rng;
 use crate::cmd::remote::encode_request;
 
-/// What requests that are no reads do.
+/// The command for requests that are not reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Command {
     /// SET key value
@@ -17,7 +17,7 @@ pub(super) enum Command {
     Ping,
 }
 
-/// What the requests are like.
+/// The parameters of the generated requests.
 #[derive(Clone, Debug)]
 pub(super) struct Workload {
     pub(super) command: Command,
@@ -28,7 +28,7 @@ pub(super) struct Workload {
     pub(super) seed: u64,
 }
 
-/// Makes one request after the other.
+/// Generates requests.
 #[derive(Debug)]
 pub(super) struct Requests {
     workload: Workload,
@@ -39,7 +39,7 @@ pub(super) struct Requests {
 impl Requests {
     pub(super) fn new(workload: &Workload) -> Requests {
         let mut rng = Rng::new(workload.seed);
-        // Letters and digits at random: nothing that a disk or a log could make shorter for nothing.
+        // Random letters and digits, so that a disk or a log cannot trivially compress the value.
         let letter = |_| {
             b"abcdefghijklmnopqrstuvwxyz012345"
                 .get(rng.below(32) as usize)
@@ -53,7 +53,7 @@ impl Requests {
         }
     }
 
-    /// Puts the next request behind `out`; whether it is a read.
+    /// Appends the next request to `out`, and returns whether it is a read.
     pub(super) fn put(&mut self, out: &mut BytesMut) -> bool {
         let is_read = self.rng.below(100) < u64::from(self.workload.reads_percent);
         if !is_read && self.workload.command == Command::Ping {
@@ -64,7 +64,7 @@ impl Requests {
         match self.workload.command {
             _ if is_read => encode_request(&["GET", &key], out),
             Command::Set => encode_request(&[b"SET".as_slice(), key.as_bytes(), &self.value], out),
-            // A value of SET is no number.
+            // The values that SET writes are not numbers, so INCR uses other keys.
             Command::Incr | Command::Ping => encode_request(&["INCR", &format!("count:{key}")], out),
         }
         is_read

@@ -1,4 +1,4 @@
-//! `--stages`: what the servers say of where the time of their writes went while the load was measured.
+//! `--stages`: the server-side duration of each stage of a write during the measurement.
 
 use std::thread::{self, JoinHandle};
 
@@ -11,20 +11,20 @@ use crate::base::histogram::Distribution;
 use crate::cmd::remote::request;
 use crate::node::Stage;
 
-/// What one server has counted, in the order of [`Stage::ALL`].
+/// One server's histograms, in the order of [`Stage::ALL`].
 type Counted = [Distribution; Stage::ALL.len()];
 
-/// Servers that have been asked when a measurement began.
+/// The servers' readings from the start of a measurement.
 pub(super) struct Watch {
     servers: Vec<Server>,
-    /// Asked beside the load, which does not wait. In the order of the servers.
+    /// Collected on a thread, so that the load does not wait. In the order of `servers`.
     begun: JoinHandle<Vec<anyhow::Result<Counted>>>,
 }
 
-/// How long the stages of the writes took that were under way between two moments.
+/// The stage durations of the writes between two readings.
 #[derive(Debug, Default)]
 pub(super) struct StageTimes {
-    /// How many servers they are from.
+    /// The number of servers that contributed.
     servers: usize,
     /// In nanoseconds, in the order of [`Stage::ALL`].
     counted: Counted,
@@ -40,10 +40,10 @@ impl Watch {
         }
     }
 
-    /// Asks them again. One that did not answer both times is left out.
+    /// Takes the second reading. A server that failed either reading is left out.
     ///
     /// # Errors
-    /// That is so of all.
+    /// Every server failed.
     pub(super) fn end(self) -> anyhow::Result<StageTimes> {
         let Ok(begun) = self.begun.join() else {
             bail!("internal: the thread that collects stage timings panicked");
@@ -106,8 +106,8 @@ impl StageTimes {
         of.map_or(0, |(_, distribution)| distribution.count())
     }
 
-    /// The mean time of a write at the server that was asked, of those stages that follow one another. What a follower
-    /// has passed on is `forward` there, in which the leader's `commit` and `apply` are.
+    /// The mean duration of a write on the server that received it, as the sum of the sequential stages. On a follower,
+    /// `forward` includes the leader's `commit` and `apply`.
     fn total_us(&self) -> f64 {
         let forwarded = self.count(Stage::Forward) as f64 / self.count(Stage::Queue).max(1) as f64;
         let at_leader = self.mean_us(Stage::Commit) + self.mean_us(Stage::Apply);
@@ -116,7 +116,7 @@ impl StageTimes {
         around.iter().sum::<f64>() + executed
     }
 
-    /// The table for people. `seen`: how long writes took for this program.
+    /// The human-readable table. `seen` holds the write latencies that the client measured.
     pub(super) fn text(&self, seen: &Latencies) -> String {
         let mut lines = vec![format!(
             "{:<12} {:>10} {:>10} {:>10} {:>10} {:>10}   stages of a write at {} servers, in µs",
@@ -147,7 +147,7 @@ impl StageTimes {
         lines.join("\n")
     }
 
-    /// An object with one of each stage. Times are in microseconds.
+    /// A JSON object with one field per stage. Times are in microseconds.
     pub(super) fn json(&self) -> serde_json::Value {
         let stages = self.rows().map(|(stage, times)| {
             let at = |percent| us(times.percentile(percent));

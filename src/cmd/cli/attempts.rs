@@ -1,32 +1,32 @@
-//! Whether a command is tried again, and when: the rules, without a clock or a socket.
+//! The rules for whether and when a command is retried. They use no clock or socket.
 //!
-//! - A node that cannot be reached has done nothing: the next address is tried at once, and after a round of
-//!   all of them the next round begins a little later. Before any node was ever reached there is one round
-//!   only: a wrong address is to be told at once.
-//! - A reply whose code says "not done, try again" moves on likewise.
-//! - When the connection is lost after the request went out, or the reply is `UNKNOWNRESULT`, the command may
-//!   have been done. It is repeated only if that does no harm: a read, or a write under a token.
-//! - What holds only on this connection, or is meant for this node, is never moved elsewhere.
+//! - An unreachable node has executed nothing, so the next address is tried at once. A short pause follows each round
+//!   of all addresses. Until some node has been reached there is only one round, so that a wrong address is reported at
+//!   once.
+//! - An error code that means "not executed, try again" also moves on to the next address.
+//! - If the connection is lost after the request was sent, or the reply is `UNKNOWNRESULT`, the command may have been
+//!   executed. It is retried only if that is safe: a read, or a write with a ONCE token.
+//! - A command that depends on this connection, or is meant for this node, is never sent elsewhere.
 
 use std::time::Duration;
 
 use crate::cmd::remote::Reply;
 
-/// The pause after the first round in vain; it doubles up to [`PAUSE_MAX`].
+/// The pause after the first failed round; it doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// A little less than the shortest `limits.once_window`, for the last attempt may take a while.
+/// Slightly less than the shortest `limits.once_window`, because the last attempt takes time too.
 const TOKEN_RETRY_LIMIT: Duration = Duration::from_secs(50);
 
-/// What a command may bear.
+/// When a command may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Safety {
-    /// It may be sent again even if it was done: a read, or a write under a token.
+    /// Even if it was executed: a read, or a write with a token.
     Retryable,
-    /// It may be sent again only if it was certainly not done.
+    /// Only if it was certainly not executed.
     Once,
-    /// It means something on this connection or this node only: never sent again.
+    /// Never: it is meaningful only on this connection or node.
     Bound,
 }
 
@@ -35,19 +35,19 @@ pub(super) enum Safety {
 pub(super) enum Outcome<'a> {
     /// No connection: nothing was sent.
     NotConnected,
-    /// The connection was lost, or the node was silent, after the request went out.
+    /// The connection was lost or timed out after the request was sent.
     Lost,
-    /// A reply with this error code came.
+    /// An error reply with this code.
     Error(&'a [u8]),
 }
 
 impl Outcome<'_> {
-    /// That of an error reply.
+    /// The outcome of an error reply.
     pub(super) fn of(reply: &Reply) -> Outcome<'_> {
         Outcome::Error(reply.code().unwrap_or_default())
     }
 
-    /// Whether it may have had its effect.
+    /// Whether the command may have been executed.
     pub(super) fn is_unknown(self) -> bool {
         matches!(self, Outcome::Lost | Outcome::Error(b"UNKNOWNRESULT"))
     }
@@ -58,7 +58,7 @@ impl Outcome<'_> {
 pub(super) enum Next {
     /// Try the next address after this pause.
     NextAddress(Duration),
-    /// It stays at this outcome.
+    /// Do not retry; this outcome is final.
     Stop,
 }
 
@@ -69,7 +69,7 @@ pub(super) struct Attempts {
     addresses: usize,
     /// Whether a node was ever reached.
     reached: bool,
-    /// How long all of it may take.
+    /// The time limit for all attempts together.
     limit: Duration,
     failures: usize,
     pause: Duration,
@@ -78,7 +78,7 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    /// A command that has not been tried, at so many addresses (at least one).
+    /// Starts the attempts of a command. `addresses` is the number of addresses, at least one.
     pub(super) fn new(safety: Safety, addresses: usize, reached: bool, limit: Duration) -> Attempts {
         Attempts {
             safety,
@@ -91,12 +91,13 @@ impl Attempts {
         }
     }
 
-    /// What was done, perhaps, by an attempt that began after so long is repeated only while its token is remembered.
+    /// Limits retries to the time for which the token is cached. The attempt that began at `began` may have been
+    /// executed.
     pub(super) fn depend_on_token(&mut self, began: Duration) {
         self.limit = self.limit.min(began + TOKEN_RETRY_LIMIT);
     }
 
-    /// What follows an attempt that ended so, `elapsed` after the first one began.
+    /// Decides what follows an attempt that ended `elapsed` after the first one began.
     pub(super) fn next(&mut self, outcome: Outcome<'_>, elapsed: Duration) -> Next {
         self.failures += 1;
         let round_is_over = self.failures.is_multiple_of(self.addresses);
@@ -106,15 +107,16 @@ impl Attempts {
             Outcome::Error(b"CLUSTERDOWN" | b"TRYAGAIN" | b"LOADING" | b"BUSY") => {
                 self.safety != Safety::Bound
             }
-            // One node may be shutting down; if all refuse, their disks are full. And of the changes that a feed wants,
-            // one that has started again keeps fewer than the others.
+            // One node may be shutting down; if all reject the write, their disks are full. Likewise, a restarted node
+            // has less feed history than the others.
             Outcome::Error(b"READONLY" | b"COMPACTED") => {
                 self.safety != Safety::Bound && self.failures < self.addresses
             }
             Outcome::Lost | Outcome::Error(_) => false,
         };
         self.reached |= outcome != Outcome::NotConnected;
-        // A node that says after a while that nothing was done would be cut off before it could say so again.
+        // If a node was slow to report that nothing was executed, another attempt would time out before it got the same
+        // definite reply.
         let took = elapsed.saturating_sub(std::mem::replace(&mut self.elapsed, elapsed));
         let is_clear = matches!(outcome, Outcome::Error(code) if code != b"UNKNOWNRESULT");
         let is_too_late = is_clear && elapsed + took > self.limit;

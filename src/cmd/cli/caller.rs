@@ -1,5 +1,5 @@
-//! Commands to a cluster: one connection at a time, to the first address that answers, and on to the next one
-//! when it is lost. Whether a command is sent again is decided by [`Attempts`].
+//! Sends commands to a cluster over one connection at a time: to the first address that responds, and to the next when
+//! that connection is lost. [`Attempts`] decides whether a command is retried.
 
 mod batches;
 
@@ -17,10 +17,10 @@ use super::session::{Session, name};
 use crate::cmd::remote::{Link, Reply, Request, request};
 use crate::net::TlsClient;
 
-/// How long one node may take to accept a connection and to greet.
+/// How long one node may take to accept a connection and complete the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long one node may be silent over a command that may be repeated elsewhere: a little longer than
-/// `limits.request_timeout`, within which it answers if it can.
+/// How long to wait for one node's reply to a retryable command. Slightly longer than `limits.request_timeout`, within
+/// which a working node replies.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A cluster and the connection to one of its nodes.
@@ -32,35 +32,35 @@ pub(in crate::cmd) struct Caller {
     /// The address that is in use, or tried next.
     at: usize,
     link: Option<Link>,
-    /// Since RESET, or HELLO 2: events could not be told from replies.
+    /// Set by RESET or HELLO 2. In RESP2, events cannot be distinguished from replies.
     speaks_resp2: bool,
     commands: Commands,
     session: Session,
     tokens: Tokens,
     /// How long a command may take with all its attempts.
     limit: Duration,
-    /// How long one node may be silent before a repeatable command goes to the next.
+    /// How long one node may be silent before a retryable command goes to the next.
     attempt_limit: Duration,
-    /// Whether to tell of attempts in vain.
+    /// Whether to report failed attempts.
     is_verbose: bool,
 }
 
 /// No node can be reached.
 #[derive(Debug)]
 pub(in crate::cmd) struct Unreachable {
-    /// Each address with what failed there.
+    /// Each address with its error.
     failures: Vec<(String, String)>,
 }
 
 /// How an attempt failed.
 enum Failed {
-    /// Before the request went out.
+    /// Before the request was sent.
     NotConnected(io::Error),
-    /// After it.
+    /// After the request was sent.
     Lost(io::Error),
 }
 
-/// Words that no other writer uses.
+/// Generates ONCE tokens that no other client uses.
 #[derive(Debug)]
 struct Tokens {
     prefix: u64,
@@ -68,10 +68,10 @@ struct Tokens {
 }
 
 impl Caller {
-    /// Connects to the first of the addresses, of which there is at least one, that takes it, and its AUTH.
+    /// Connects to the first address that accepts the connection and `auth`. There must be at least one address.
     ///
     /// # Errors
-    /// None does.
+    /// No address accepts them.
     pub(in crate::cmd) async fn connect(
         addresses: Vec<String>,
         tls: Option<TlsClient>,
@@ -119,7 +119,7 @@ impl Caller {
         self.link.is_some()
     }
 
-    /// Whether a transaction is being put together.
+    /// Whether a transaction is open on the connection.
     pub(super) fn in_transaction(&self) -> bool {
         self.session.in_transaction()
     }
@@ -147,10 +147,10 @@ impl Caller {
         Some(Reply::error(text))
     }
 
-    /// One command and its answer, after as many attempts as are safe and fit into the time.
+    /// Sends a command and returns its reply, retrying as far as is safe and the time limit allows.
     ///
     /// # Errors
-    /// No node can be reached, and nothing was done.
+    /// No node can be reached, and the command was not executed.
     pub(in crate::cmd) async fn call(&mut self, args: &[Bytes]) -> Result<Reply, Unreachable> {
         // A new connection begins with HELLO 3.
         let must_dial = self.speaks_resp2 && is_feed(args);
@@ -203,7 +203,7 @@ impl Caller {
         let start = Instant::now();
         let mut attempts = Attempts::new(plan.safety, self.addresses.len(), true, self.limit);
         let mut failures = Vec::new();
-        // Whether an earlier attempt may have had its effect.
+        // Whether an earlier attempt may have been executed.
         let mut may_have_run = false;
         loop {
             let began = start.elapsed();
@@ -237,7 +237,7 @@ impl Caller {
                 continue;
             }
             break match result {
-                // What is remembered under the token is the write's own answer, also if it is an error.
+                // The token caches the write's own reply, even if that is an error.
                 Ok(reply) if may_have_run && reply.code() != Some(b"ERR") => {
                     self.done(args, unknown(&failures, &reply))
                 }
@@ -249,7 +249,7 @@ impl Caller {
         }
     }
 
-    /// Nothing was done: the last round says why.
+    /// The error for a command that was not executed, with the failures of the last round.
     fn unreachable(&self, mut failures: Vec<(String, String)>) -> Unreachable {
         let recent = failures.len().saturating_sub(self.addresses.len());
         Unreachable {
@@ -257,7 +257,7 @@ impl Caller {
         }
     }
 
-    /// The next thing that comes unasked.
+    /// Receives the next pushed message.
     ///
     /// # Errors
     /// The connection is lost.
@@ -272,7 +272,7 @@ impl Caller {
         received
     }
 
-    /// Lets go of the connection, with all that was bound to it.
+    /// Drops the connection, and with it any transaction and watched keys.
     pub(in crate::cmd) fn abandon(&mut self) {
         self.link = None;
         if let Some(text) = self.session.lost() {
@@ -280,7 +280,7 @@ impl Caller {
         }
     }
 
-    /// Tells the user what goes on, where one sits at the other end.
+    /// Prints a progress note in an interactive session.
     pub(super) fn mention(&self, text: fmt::Arguments<'_>) {
         if self.is_verbose {
             note(text);
@@ -324,7 +324,7 @@ impl Caller {
             })
     }
 
-    /// Connects to the address in use, within about this time, and asks for its table of commands.
+    /// Connects to the current address within about `left`. With `with_table`, also fetches the command table.
     async fn dial(&mut self, with_table: bool, left: Duration) -> io::Result<()> {
         let timeout = left.min(CONNECT_TIMEOUT);
         let mut link = Link::connect(self.address(), self.tls.as_ref(), timeout).await?;
@@ -352,7 +352,7 @@ impl Caller {
         Ok(())
     }
 
-    /// Turns to the next address. With one alone a connection that still stands is kept.
+    /// Switches to the next address. If there is only one, an open connection is kept.
     fn move_on(&mut self, failures: &[(String, String)]) {
         if let Some((address, failure)) = failures.last() {
             self.mention(format_args!("{address}: {failure}; retrying"));
@@ -363,7 +363,7 @@ impl Caller {
         }
     }
 
-    /// The connection was lost, and the command is not sent again.
+    /// The reply for a command whose connection was lost and that is not retried.
     fn lost(&mut self, plan: &Plan, error: &io::Error) -> Reply {
         let address = self.address();
         let reply = if self.in_transaction() {
@@ -380,8 +380,8 @@ impl Caller {
     }
 }
 
-/// Sends a request and receives its reply, after those that come before it. What one of those is refused for spoils the
-/// transaction, and EXEC says so.
+/// Sends the commands in `before`, then `request`, and returns its reply. If one of the former is rejected, the
+/// transaction is aborted and EXEC reports it.
 async fn exchange(
     link: &mut Link,
     before: &[Request],
@@ -421,12 +421,12 @@ async fn exchange(
     Ok(Reply::List(all))
 }
 
-/// Whether a command would harm another node than the one that is meant: it must not go to whichever answers.
+/// Whether a command would do harm on any node but the intended one, so that it must not fail over.
 fn means_one_node(args: &[Bytes]) -> bool {
     begins_with(args, &["RAFT", "REBUILD"])
 }
 
-/// Whether no reply follows.
+/// Whether a command turns replies off.
 fn silences(args: &[Bytes]) -> bool {
     ["OFF", "SKIP"]
         .iter()
@@ -438,7 +438,7 @@ fn begins_with(args: &[Bytes], names: &[&str]) -> bool {
     args.len() >= names.len() && pairs.all(|(name, arg)| arg.eq_ignore_ascii_case(name.as_bytes()))
 }
 
-/// Whether the connection speaks RESP2 after this command; `None` where that stays as it was.
+/// Whether the connection uses RESP2 after this command; `None` if the protocol does not change.
 fn speaks_resp2(args: &[Bytes]) -> Option<bool> {
     match name(args).as_slice() {
         b"RESET" => Some(true),
@@ -447,7 +447,7 @@ fn speaks_resp2(args: &[Bytes]) -> Option<bool> {
     }
 }
 
-/// The answer where the last attempt did nothing but one before it may have.
+/// The reply when the last attempt executed nothing, but an earlier one may have.
 fn unknown(failures: &[(String, String)], last: &Reply) -> Reply {
     if last.code() == Some(b"UNKNOWNRESULT") {
         return last.clone();
@@ -462,14 +462,14 @@ fn unknown(failures: &[(String, String)], last: &Reply) -> Reply {
     ))
 }
 
-/// Whether a node has refused the greeting for its AUTH, or for want of one.
+/// Whether a node rejected the handshake because AUTH was wrong or missing.
 fn is_auth_error(failure: &str) -> bool {
     ["NOAUTH ", "WRONGPASS ", "ERR AUTH "]
         .iter()
         .any(|code| failure.starts_with(code))
 }
 
-/// Says something beside the replies.
+/// Prints a note to standard error.
 fn note(text: fmt::Arguments<'_>) {
     use io::Write;
     writeln!(io::stderr(), "({text})").ok();
@@ -496,7 +496,7 @@ impl fmt::Display for Unreachable {
         for (address, failure) in &self.failures {
             write!(f, "\n  {address}: {failure}")?;
         }
-        // Which other address there is does not help then.
+        // Advice about addresses would not help here.
         if self.failures.iter().any(|(_, failure)| is_auth_error(failure)) {
             return f.write_str(
                 "\nAuthentication failed. Set RAFTLINE_PASSWORD, and pass --user NAME unless the user is \

@@ -1,4 +1,4 @@
-//! What the commands do, from the server's own table (`COMMAND`), and so how each is to be sent.
+//! Classifies commands by the server's command table (`COMMAND`), and plans how to send each.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ enum Effect {
     Writes,
     /// A write that may wait for any time, and cannot run under a token.
     Blocks,
-    /// Is for operators: it may do something to one node, or take its time.
+    /// An administrative command, which may act on a single node or take long.
     Administers,
     /// Reads, or concerns the connection.
     Harmless,
@@ -29,23 +29,23 @@ pub(super) struct Commands {
 /// How a command is sent.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Plan {
-    /// What goes out: the command, perhaps under a token.
+    /// The request to send: the command, possibly wrapped in ONCE.
     pub(super) request: Request,
-    /// Whether it may be sent again.
+    /// When it may be retried.
     pub(super) safety: Safety,
     /// Whether it may change something.
     pub(super) writes: bool,
     /// Whether an answer may take as long as it likes.
     pub(super) is_slow: bool,
-    /// Whether the request is the command under a token of ours.
+    /// Whether the request wraps the command in a token that this program generated.
     pub(super) has_token: bool,
-    /// What is to be said before it when it is sent again, on a connection where it was not said.
+    /// The commands to send first when the request is retried on a new connection.
     pub(super) before: Vec<Request>,
 }
 
 impl Plan {
-    /// How to send a command that the server said is no write after all: some of a family that writes only
-    /// read (LEASE INFO), and a token is not for them.
+    /// The plan for a command that does not write. Some subcommands of a write command only read (LEASE INFO), and the
+    /// server rejects a token for them.
     pub(super) fn read_only(args: &[Bytes]) -> Plan {
         Plan {
             request: args.to_vec(),
@@ -57,8 +57,8 @@ impl Plan {
         }
     }
 
-    /// What to send instead, where the reply says that the answer can't be remembered under the token that we gave it:
-    /// it is too long, or there is no room for any. Nothing was done then.
+    /// Returns a plan without our token if the server could not cache the reply: it is too long, or the cache is full.
+    /// The command was not executed in that case.
     pub(super) fn without_token(&self, args: &[Bytes], reply: &Reply) -> Option<Plan> {
         const REASONS: [&str; 2] = ["too long to be remembered", "the answers remembered for ONCE"];
         let is_ours = self.has_token || args.len() == 1 && !self.before.is_empty();
@@ -74,14 +74,14 @@ impl Plan {
         })
     }
 
-    /// Whether the reply says that the command cannot stand under a token; nothing was done then.
+    /// Whether the server rejected the token because the command is not a write. The command was not executed.
     pub(super) fn is_not_a_write(&self, reply: &Reply) -> bool {
         self.has_token && matches!(reply, Reply::Error(text) if text.starts_with(b"ERR ONCE is for writes"))
     }
 }
 
 impl Commands {
-    /// Reads the reply to `COMMAND`; what it does not understand of it is left out, and so sent once only.
+    /// Parses the reply to `COMMAND`. Unrecognized rows are skipped, so those commands are sent only once.
     pub(super) fn read(reply: &Reply) -> Commands {
         let Reply::List(rows) = reply else {
             return Commands::default();
@@ -91,7 +91,7 @@ impl Commands {
         }
     }
 
-    /// How to send a command in this session. `token` is asked for a token when one is needed.
+    /// Plans how to send a command in this session. Calls `token` if a token is needed.
     pub(super) fn plan(&self, args: &[Bytes], session: &Session, token: impl FnOnce() -> Bytes) -> Plan {
         let name = name(args);
         let effect = self.effects.get(&name).copied();
@@ -105,7 +105,7 @@ impl Commands {
         match (name.as_slice(), effect) {
             (b"EXEC", _) => match session.transaction_to_retry() {
                 Some(transaction) if has_once => Plan {
-                    // The user's own token is as good.
+                    // A token that the user supplied works too.
                     request: if args.len() > 1 {
                         args.to_vec()
                     } else {
@@ -135,19 +135,19 @@ impl Commands {
     }
 }
 
-/// Whether an answer may take minutes, so that no timeout applies: learners catch up, snapshots are written.
+/// Whether the reply may take minutes, so that no timeout applies: learners catch up, snapshots are written.
 fn takes_long(name: &[u8], args: &[Bytes]) -> bool {
     const LONG: [&[u8]; 5] = [b"ADD", b"PROMOTE", b"REMOVE", b"SNAPSHOT", b"VERIFY"];
     let subcommand = args.get(1).map(|arg| arg.to_ascii_uppercase());
     name == b"SAVE" || name == b"RAFT" && subcommand.is_some_and(|name| LONG.contains(&name.as_slice()))
 }
 
-/// A command under a token.
+/// Wraps a command in ONCE.
 fn with_token(token: Bytes, args: &[Bytes]) -> Request {
     [&[Bytes::from_static(b"ONCE"), token], args].concat()
 }
 
-/// One row: name, arity, flags, and more.
+/// Parses one row of `COMMAND`: name, arity, flags and further fields.
 fn effect(row: &Reply) -> Option<(Vec<u8>, Effect)> {
     let Reply::List(fields) = row else { return None };
     let name = fields.first()?.as_string()?.to_ascii_uppercase();

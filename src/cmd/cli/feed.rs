@@ -1,9 +1,8 @@
-//! A change feed that survives its connection: it goes on at the next node, and shows nothing twice.
+//! Prints a change feed. If the connection is lost, it resumes on the next node without printing anything twice.
 //!
-//! The changes of one revision come together, in the same order from every node, and a mark of that revision
-//! follows where they are several. So a revision is complete when a later one was seen, or its mark; a feed
-//! that is resumed starts above the last complete one, and as many changes of the next as were shown before
-//! are left out.
+//! The changes of one revision are contiguous and in the same order on every node, and a mark follows if there are
+//! several. A revision is therefore complete once its mark or a later revision is seen. A resumed feed starts after the
+//! last complete revision, and skips the changes of the next one that were already printed.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -17,21 +16,21 @@ use super::print::{Event, Style};
 use super::session::name;
 use crate::cmd::remote::{Reply, Request};
 
-/// How long a feed may be silent. An idle one gets marks far more often, so such a node is gone.
+/// How long a feed may be silent. An idle feed gets marks far more often, so a silent node is down.
 const SILENCE: Duration = Duration::from_secs(30);
 
-/// How a feed ended by itself.
+/// Why a feed ended.
 #[derive(Debug)]
 pub(super) enum Ended {
-    /// The node refused it, with this error.
+    /// The node rejected it with this error.
     Rejected(Reply),
-    /// No node can be reached; how to go on from there, if that is known.
+    /// No node can be reached. Holds the command that resumes the feed, if known.
     Unreachable(Unreachable, Option<String>),
-    /// What it shows cannot be written.
+    /// The output cannot be written.
     Unwritable(io::Error),
 }
 
-/// How far a feed has come.
+/// The position of a feed.
 #[derive(Debug)]
 struct Position {
     /// The request without its FROM.
@@ -40,7 +39,7 @@ struct Position {
     complete: Option<i64>,
     /// The revision after it, and how many of its changes were shown.
     shown: Option<(i64, usize)>,
-    /// How many changes of which revision come again after the feed was resumed.
+    /// The revision that the resumed feed sends again, and how many of its changes to skip.
     again: Option<(i64, usize)>,
 }
 
@@ -57,7 +56,7 @@ pub(super) fn is_stream(args: &[Bytes]) -> bool {
     )
 }
 
-/// Shows changes until it cannot go on.
+/// Prints changes until the feed cannot continue.
 pub(super) async fn run(caller: &mut Caller, args: &[Bytes], style: Style, out: &mut impl Write) -> Ended {
     let mut position = Position::new(args);
     let mut request = args.to_vec();
@@ -79,7 +78,7 @@ pub(super) async fn run(caller: &mut Caller, args: &[Bytes], style: Style, out: 
             let written = match event(reply) {
                 Ok(event) if position.is_new(&event) => style.event(&event, out),
                 Ok(_) => Ok(()),
-                // This node can't go on, and says so; another one can.
+                // This node cannot continue the feed, but another one can.
                 Err(Reply::Error(text))
                     if [&b"READONLY "[..], b"CLUSTERDOWN ", b"COMPACTED "]
                         .iter()
@@ -106,8 +105,8 @@ pub(super) async fn run(caller: &mut Caller, args: &[Bytes], style: Style, out: 
     }
 }
 
-/// Waits until nobody can read any more what is printed, as after `| head -1`. Where nothing changes, nothing is
-/// written, and no write would say so.
+/// Waits until the reader of standard output has exited, as with `| head -1`. An idle feed writes nothing, so no write
+/// error would reveal that.
 pub(super) async fn reader_is_gone() {
     const LOOK_EVERY: Duration = Duration::from_millis(500);
     let out = io::stdout();
@@ -122,7 +121,7 @@ pub(super) async fn reader_is_gone() {
     }
 }
 
-/// The change that was pushed, or what it is instead.
+/// Parses a pushed change; returns any other reply as the error.
 fn event(reply: Reply) -> Result<Event, Reply> {
     let Reply::Push(fields) = &reply else {
         return Err(reply);
@@ -160,7 +159,7 @@ impl Position {
         position
     }
 
-    /// Takes note of an event; whether it is to be shown.
+    /// Records an event, and returns whether to print it.
     fn is_new(&mut self, event: &Event) -> bool {
         if event.kind == "mark" {
             self.complete = Some(event.revision);
@@ -189,10 +188,10 @@ impl Position {
         self.complete = self.complete.max(revision);
     }
 
-    /// The request that goes on after the connection was lost.
+    /// The request that resumes the feed after the connection was lost.
     fn resume(&mut self) -> Request {
         if let Some((revision, count)) = self.shown.take() {
-            // What was shown of it before an earlier loss may be more than came again since.
+            // More of this revision may have been printed before an earlier disconnect than has been received since.
             let before = self.again.filter(|(other, _)| *other == revision);
             self.again = Some((revision, before.map_or(count, |(_, other)| count.max(other))));
             self.complete = self.complete.or(Some(revision - 1));
@@ -204,7 +203,7 @@ impl Position {
         args
     }
 
-    /// How the user may go on.
+    /// The command with which the user can resume the feed.
     fn resumption(&self) -> Option<String> {
         self.complete.map(|revision| {
             let mut text = Vec::new();

@@ -1,4 +1,4 @@
-//! Where the lines typed at the prompt are kept: for this user alone, and without passwords.
+//! The prompt's history file, which is private to the user and holds no passwords.
 
 use std::env;
 use std::fs::{self, OpenOptions};
@@ -17,10 +17,10 @@ pub(super) fn path() -> Option<PathBuf> {
     Some(state.join("raftline/cli_history"))
 }
 
-/// Makes the file, with its folder, if it is not there, and readable for its owner only.
+/// Creates the file and its directory if necessary, and makes the file readable only by its owner.
 ///
 /// # Errors
-/// What the system says.
+/// An I/O error.
 pub(super) fn prepare(path: &Path) -> io::Result<()> {
     if let Some(directory) = path.parent() {
         fs::DirBuilder::new()

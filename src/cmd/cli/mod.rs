@@ -1,11 +1,11 @@
-//! `raftline cli`: commands to a cluster. One from the command line, many from a pipe, or a prompt.
+//! `raftline cli`: sends commands to a cluster from the command line, a pipe or a prompt.
 //!
-//! A command goes to the first address that answers, and on to the next one when that is lost. Its own writes
-//! it sends under ONCE, so that repeating one does it once: `caller` talks to the nodes, `attempts` has the
-//! rules, `commands` knows which commands write, `session` what is bound to a connection, `feed` how a change
-//! feed goes on. `print` shows replies; `prompt`, `syntax` and `history` are what a person sees.
+//! A command goes to the first address that responds, and to the next when that connection is lost. Writes are wrapped
+//! in ONCE, so a retry cannot execute them twice. `caller` talks to the nodes, `attempts` has the retry rules,
+//! `commands` knows which commands write, `session` tracks the state of the connection, and `feed` resumes change
+//! feeds. `print` formats replies; `prompt`, `syntax` and `history` make up the interactive mode.
 //!
-//! Missing: EXEC is not repeated when keys were watched and its outcome is unknown.
+//! Limitation: EXEC is not retried if keys were watched and its outcome is unknown.
 
 mod attempts;
 mod caller;
@@ -37,7 +37,7 @@ use caller::Unreachable;
 use feed::Ended;
 use print::Style;
 
-/// The longest line, and the most of standard input, that is taken in.
+/// The maximum size of a line, and of standard input with `-x`.
 const INPUT_MAX_BYTES: u64 = REPLY_MAX_BYTES as u64;
 
 /// Arguments of `raftline cli`.
@@ -82,15 +82,15 @@ pub(super) struct Arguments {
 
 /// How a command ended.
 enum Done {
-    /// With a reply that is no error.
+    /// With a reply that is not an error.
     Success,
     /// With this error reply, which was printed.
     Error(String),
 }
 
-/// Why no further command can be done.
+/// Why no further command can be executed.
 enum Stop {
-    /// Whoever read the output has gone away (`| head -1`), which is no failure.
+    /// The reader closed standard output (`| head -1`), which is not a failure.
     OutputClosed,
     /// No node can be reached.
     Unreachable(anyhow::Error),
@@ -114,7 +114,7 @@ impl From<Unreachable> for Stop {
 }
 
 impl Stop {
-    /// What it means for a command or a script.
+    /// Converts this to the result of a single command or a script.
     fn result(self) -> Result<(), Failure> {
         match self {
             Stop::OutputClosed => Ok(()),
@@ -158,7 +158,7 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     }
 }
 
-/// The words of the command line.
+/// The command given on the command line.
 fn command(arguments: &Arguments) -> Result<Request, Failure> {
     let args = arguments.command.iter().cloned().map(OsString::into_vec);
     let mut args: Request = args.map(Bytes::from).collect();
@@ -184,7 +184,7 @@ fn command(arguments: &Arguments) -> Result<Request, Failure> {
     Ok(args)
 }
 
-/// What commands are done with.
+/// The state needed to execute commands and print their replies.
 struct Shell {
     runtime: Runtime,
     caller: Caller,
@@ -194,7 +194,7 @@ struct Shell {
 }
 
 impl Shell {
-    /// The command of the command line.
+    /// Runs the single command given on the command line.
     fn one(mut self, args: &[Bytes]) -> Result<(), Failure> {
         match self.runtime.block_on(execute(&mut self.caller, args, self.style)) {
             Ok(Done::Success) => self.finish(),
@@ -214,7 +214,7 @@ impl Shell {
     }
 }
 
-/// Does one command and prints what comes of it.
+/// Executes one command and prints its reply or stream.
 async fn execute(caller: &mut Caller, args: &[Bytes], style: Style) -> Result<Done, Stop> {
     let mut out = BufWriter::new(io::stdout().lock());
     let reply = if feed::is_stream(args) && !caller.in_transaction() {

@@ -1,10 +1,10 @@
-//! Replies as people and programs read them.
+//! Formats replies for terminals and programs.
 //!
-//! - **Terminal**: as redis-cli prints them: `"quoted"`, `(integer) 2`, `(nil)`, `(error) …`, numbered lists.
-//!   Quoted text is a word of the line dialect again. Pages for people (INFO, STATUS, HELP) are printed as they are.
-//! - **Raw**: the bytes alone, each reply ended by LF, the items of a list too.
-//! - **JSON**: one value in one line. Bytes that are no UTF-8 are `{"base64":"…"}`, an error is
-//!   `{"error":"CODE","message":"…"}`, nothing is `null`.
+//! - **Terminal**: as redis-cli prints them: `"quoted"`, `(integer) 2`, `(nil)`, `(error) …`, numbered lists. Quoted
+//!   text is a valid argument in the line protocol. Text pages (INFO, STATUS, HELP) are printed unquoted.
+//! - **Raw**: only the bytes, with LF after each reply and each list element.
+//! - **JSON**: one value per line. Invalid UTF-8 is `{"base64":"…"}`, an error is `{"error":"CODE","message":"…"}`, and
+//!   nil is `null`.
 
 use std::io::{self, Write};
 
@@ -26,7 +26,7 @@ pub(super) enum Style {
     Json,
 }
 
-/// A change, as FEED tells it.
+/// A change reported by FEED.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Event {
     /// The revision.
@@ -39,7 +39,7 @@ pub(super) struct Event {
     pub(super) value: Option<Bytes>,
 }
 
-/// Whether the replies to this command are pages for people.
+/// Whether this command replies with a human-readable text page.
 pub(super) fn is_page(args: &[Bytes]) -> bool {
     let has_subcommand = |list: &[&[u8]]| {
         args.get(1)
@@ -59,7 +59,7 @@ impl Style {
     /// Prints a reply.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The output cannot be written.
     pub(super) fn reply(self, reply: &Reply, is_page: bool, out: &mut impl Write) -> io::Result<()> {
         match self {
             Style::Json => {
@@ -78,7 +78,7 @@ impl Style {
     /// Prints a change in one line. Marks are for programs: they say that a revision is complete.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The output cannot be written.
     pub(super) fn event(self, event: &Event, out: &mut impl Write) -> io::Result<()> {
         let kind = String::from_utf8_lossy(&event.kind);
         if self == Style::Json {
@@ -110,7 +110,7 @@ impl Style {
     }
 }
 
-/// As redis-cli prints it; `indent` stands before all lines but the first.
+/// Prints a reply as redis-cli does. `indent` precedes every line but the first.
 fn terminal(reply: &Reply, indent: &str, out: &mut impl Write) -> io::Result<()> {
     match reply {
         Reply::Text(text) | Reply::Error(text) => {
@@ -140,7 +140,7 @@ fn terminal(reply: &Reply, indent: &str, out: &mut impl Write) -> io::Result<()>
     out.write_all(b"\n")
 }
 
-/// The items of a list, numbered; `step` is 2 where keys and values take turns.
+/// Prints the numbered elements of an aggregate; `step` is 2 for alternating keys and values.
 fn lines(
     items: &[Reply],
     step: usize,
@@ -170,7 +170,7 @@ fn lines(
     Ok(())
 }
 
-/// Lines for people, as they are.
+/// Prints a text page without quotes.
 fn page(reply: &Reply, out: &mut impl Write) -> io::Result<()> {
     match reply {
         Reply::Value(text) | Reply::Text(text) => {
@@ -185,7 +185,7 @@ fn page(reply: &Reply, out: &mut impl Write) -> io::Result<()> {
     }
 }
 
-/// A line of text that cannot do anything to the terminal.
+/// Escapes a line so that it cannot control the terminal.
 fn sentence(text: &[u8]) -> Vec<u8> {
     let mut shown = Vec::new();
     escape::sentence(&String::from_utf8_lossy(text), &mut shown);
@@ -254,7 +254,7 @@ fn json(reply: &Reply, out: &mut impl Write) -> io::Result<()> {
     }
 }
 
-/// A member's name has to be a string, whatever it is.
+/// A JSON key must be a string, whatever the type of the reply.
 fn json_key(key: &Reply, out: &mut impl Write) -> io::Result<()> {
     let mut text = Vec::new();
     raw(key, &mut text)?;

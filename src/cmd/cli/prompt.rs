@@ -1,5 +1,4 @@
-//! The prompt: a line is edited, done, and the next one is asked for. Ctrl-C ends what is under way, or forgets
-//! the line; Ctrl-D or `exit` ends it all.
+//! The interactive prompt. Ctrl-C interrupts the running command or discards the line; Ctrl-D or `exit` quits.
 
 use std::borrow::Cow;
 use std::env;
@@ -24,20 +23,20 @@ use crate::cmd::{Failure, say};
 /// How many lines the history keeps.
 const HISTORY_MAX_LINES: usize = 1000;
 
-/// What helps with a line while it is typed.
+/// Provides completion and hints for the line being typed.
 struct Completion {
     syntax: Syntax,
-    /// Whether what is still to come is shown, in grey.
+    /// Whether to show the remaining arguments in grey.
     hints: bool,
 }
 
-/// The editor and where it keeps its lines.
+/// The line editor and its history file.
 struct Prompt {
     editor: Editor<Completion, FileHistory>,
     history: Option<PathBuf>,
 }
 
-/// Asks for commands and does them.
+/// Reads and executes commands until the user quits.
 pub(super) fn run(mut shell: Shell) -> Result<(), Failure> {
     let completion = Completion {
         syntax: shell.syntax()?,
@@ -56,7 +55,7 @@ pub(super) fn run(mut shell: Shell) -> Result<(), Failure> {
             Err(ReadlineError::Eof) => return shell.finish(),
             Err(error) => return Err(error.into()),
         };
-        // Several where they were pasted.
+        // Pasted text can have several lines.
         for line in typed.lines() {
             if shell.typed(line, &mut prompt)? {
                 return shell.finish();
@@ -66,7 +65,7 @@ pub(super) fn run(mut shell: Shell) -> Result<(), Failure> {
 }
 
 impl Shell {
-    /// Does what a line says; whether it is the last one.
+    /// Executes a line, and returns whether to quit.
     fn typed(&mut self, line: &str, prompt: &mut Prompt) -> Result<bool, Failure> {
         let args = match input::parse(line.as_bytes()) {
             Ok(args) => args,
@@ -95,7 +94,7 @@ impl Shell {
         Ok(false)
     }
 
-    /// Does a command unless Ctrl-C comes first.
+    /// Executes a command unless Ctrl-C interrupts it.
     fn interruptible(&mut self, args: &[Bytes]) -> Result<(), Failure> {
         let ended = self.runtime.block_on(async {
             tokio::select! {
@@ -120,7 +119,7 @@ impl Shell {
         Ok(())
     }
 
-    /// What stands before a line.
+    /// The text of the prompt.
     fn prompt_text(&self) -> String {
         match (self.caller.is_connected(), self.caller.awaits_exec()) {
             (_, true) => format!("{}(TX)> ", self.caller.address()),
@@ -129,7 +128,7 @@ impl Shell {
         }
     }
 
-    /// Asks the server how its commands are written.
+    /// Gets the syntax of all commands from the server.
     fn syntax(&mut self) -> Result<Syntax, Failure> {
         let mut syntax = Syntax::default();
         for line in self.help(&[])? {
@@ -144,7 +143,7 @@ impl Shell {
         Ok(syntax)
     }
 
-    /// The lines of HELP; none if there are none.
+    /// Returns the lines of HELP, or none if the reply is not an array.
     fn help(&mut self, of: &[Bytes]) -> Result<Vec<String>, Failure> {
         let args = [&[Bytes::from_static(b"HELP")], of].concat();
         let reply = self.runtime.block_on(self.caller.call(&args))?;
@@ -180,7 +179,7 @@ impl Prompt {
             }
         });
         if let Some(path) = &history {
-            // One that cannot be read is not worth an error: it begins anew.
+            // An unreadable history is not worth an error: start with an empty one.
             editor.load_history(path).ok();
         }
         Ok(Prompt { editor, history })
@@ -190,7 +189,7 @@ impl Prompt {
         self.editor.clear_screen().ok();
     }
 
-    /// Keeps a line, at once: the process may be killed.
+    /// Saves a line to the history immediately, because the process may be killed.
     fn keep(&mut self, line: &str, args: &[Bytes]) {
         let is_new = !crate::client::has_secret(args)
             && self.editor.add_history_entry(line.trim_end()).unwrap_or(false);

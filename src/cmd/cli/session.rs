@@ -1,20 +1,20 @@
-//! What is bound to the connection, and what becomes of it when the connection is lost.
+//! Tracks the state that is bound to the connection, and handles its loss.
 //!
-//! A transaction and the watched keys are gone with their connection. The commands that were to be part of the
-//! transaction must not be done outside of it on the next connection, and what the watch was to protect must
-//! not be done without it: until EXEC or DISCARD they are refused here. AUTH and READ are simply said again.
+//! A transaction and watched keys are lost with their connection. The remaining commands of the transaction must not
+//! run outside it on the next connection, and a transaction must not run without its WATCH. Such commands are rejected
+//! locally until EXEC or DISCARD. AUTH and READ are simply sent again.
 //!
 //! The same holds for failures that the server cannot see. If a command of a transaction or a WATCH before it was never
 //! sent, EXEC is not sent either. If MULTI failed, the commands after it are held back instead of running one by one.
 //!
-//! The transaction is kept until its EXEC, which may have to be sent again on another connection, after all of it.
+//! The commands of a transaction are kept until EXEC, because a retry on another connection must resend all of them.
 
 use bytes::Bytes;
 
 use super::input::intended_command;
 use crate::cmd::remote::{Reply, Request};
 
-/// Something that lives as long as the connection.
+/// The status of a transaction or a WATCH, which lasts only as long as the connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Held {
     #[default]
@@ -24,14 +24,14 @@ enum Held {
     Lost,
 }
 
-/// The state of the connection as its commands made it.
+/// The connection state that the commands so far have established.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Session {
     transaction: Held,
     watch: Held,
-    /// MULTI and what was queued after it, as much as a node takes.
+    /// MULTI and the commands queued after it, bounded by what a node accepts.
     queued: Vec<Request>,
-    /// A command after MULTI was refused.
+    /// A command after MULTI was rejected.
     has_error: bool,
     /// A WATCH or a command of the transaction failed, possibly without the server knowing.
     must_abort: bool,
@@ -42,7 +42,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// One that begins with this AUTH, if there is one.
+    /// Creates a session that starts with this AUTH request, if any.
     pub(super) fn new(auth: Option<Request>) -> Session {
         Session {
             auth,
@@ -50,7 +50,7 @@ impl Session {
         }
     }
 
-    /// Whether a transaction is being put together.
+    /// Whether a transaction is open on the connection.
     pub(super) fn in_transaction(&self) -> bool {
         self.transaction == Held::Yes
     }
@@ -74,14 +74,14 @@ impl Session {
         self.transaction == Held::Yes || self.watch == Held::Yes
     }
 
-    /// MULTI and what was queued after it, if EXEC may be sent again after the same on another connection: there would
-    /// be no watch there, and what was refused here might be taken.
+    /// Returns MULTI and the queued commands if the transaction may be retried on another connection. It may not after
+    /// a WATCH, which would be missing there, or after a rejected command, which might be accepted there.
     pub(super) fn transaction_to_retry(&self) -> Option<&[Request]> {
         let may_retry = self.transaction == Held::Yes && self.watch == Held::No && !self.has_error;
         may_retry.then_some(&self.queued)
     }
 
-    /// EXEC is sent: whatever becomes of it, the transaction is over.
+    /// Records that EXEC is being sent, which ends the transaction whatever the outcome.
     pub(super) fn on_exec_sent(&mut self) {
         self.end();
     }
@@ -91,12 +91,12 @@ impl Session {
         self.auth.as_ref()
     }
 
-    /// The READ that it is to be told then.
+    /// The READ that a new connection sends next.
     pub(super) fn read(&self) -> Option<&Request> {
         self.read.as_ref()
     }
 
-    /// The connection is lost. What to tell the user of it.
+    /// Records the loss of the connection, and returns a notice for the user.
     pub(super) fn lost(&mut self) -> Option<&'static str> {
         let notice = match (self.transaction, self.watch) {
             (Held::Yes, _) => Some(
@@ -116,7 +116,7 @@ impl Session {
         notice
     }
 
-    /// The answer to a command that must not be sent, because what it belongs to was lost.
+    /// The reply to a command that must not be sent, because its transaction or WATCH was lost.
     pub(super) fn reject(&mut self, args: &[Bytes]) -> Option<Reply> {
         let name = name(args);
         match (self.transaction, name.as_slice()) {
@@ -150,11 +150,11 @@ impl Session {
         }
     }
 
-    /// A command was answered.
+    /// Updates the state from a command and its reply.
     pub(super) fn on_reply(&mut self, args: &[Bytes], reply: &Reply) {
         let is_error = matches!(reply, Reply::Error(_));
         match name(args).as_slice() {
-            // Whatever the answer is, the transaction is over; only EXEC without MULTI changes nothing.
+            // Any reply ends the transaction; only EXEC without MULTI changes nothing.
             b"EXEC" if self.transaction == Held::Yes => self.end(),
             b"EXEC" | b"DISCARD" if !is_error => self.end(),
             b"RESET" if !is_error => *self = Session::default(),
@@ -185,13 +185,13 @@ impl Session {
     }
 }
 
-/// The AUTH that stands in a HELLO.
+/// Extracts the AUTH clause of a HELLO.
 fn login_within(args: &[Bytes]) -> Option<Request> {
     let at = args.iter().position(|arg| arg.eq_ignore_ascii_case(b"AUTH"))?;
     args.get(at..at + 3).map(<[Bytes]>::to_vec)
 }
 
-/// The name of a command, in capitals; EXEC also where it stands under a token or a number of the user's.
+/// The name of a command in upper case. Returns EXEC also if the user wrapped it in ONCE or SEQ.
 pub(super) fn name(args: &[Bytes]) -> Vec<u8> {
     let arg = |at: usize| {
         args.get(at)

@@ -1,7 +1,7 @@
-//! How the commands are written, from the server's own help: what can be completed, and what is still to come.
+//! Derives completions and hints from the server's HELP output.
 //!
-//! A line of help is `NAME syntax - summary`. In the syntax, words in capitals are to be typed as they are,
-//! the others name what stands there; `[…]` may be left out, `A|B` is a choice, `…` repeats.
+//! A line of help is `NAME syntax - summary`. In the syntax, upper-case words are keywords and the others are
+//! placeholders; `[…]` is optional, `A|B` is a choice, and `…` repeats.
 
 /// The commands' syntax.
 #[derive(Debug, Default)]
@@ -14,18 +14,18 @@ pub(super) struct Syntax {
 struct Entry {
     /// The words that name it: `SET`, or `RAFT ADD`.
     name: Vec<String>,
-    /// What follows, in parts that belong together: `key`, `[NX|XX]`.
+    /// The argument groups that follow: `key`, `[NX|XX]`.
     parts: Vec<String>,
 }
 
 impl Syntax {
-    /// Takes in a line of help; what is none is left out.
+    /// Adds a line of help; ignores a line of any other form.
     pub(super) fn add(&mut self, line: &str) {
         let Some((usage, _)) = line.split_once(" - ") else {
             return;
         };
         let mut parts = parts(usage);
-        // A line under a command has a word of its own behind that command's name.
+        // The line of a subcommand has a keyword after the command's name.
         let is_known = self
             .entries
             .iter()
@@ -42,7 +42,7 @@ impl Syntax {
         self.entries.push(Entry { name, parts });
     }
 
-    /// The commands that have words of their own under them, for which more help may be asked.
+    /// The commands that have subcommands, for which HELP has more lines.
     pub(super) fn with_subcommands(&self) -> Vec<String> {
         let entries = self
             .entries
@@ -51,8 +51,8 @@ impl Syntax {
         entries.filter_map(|entry| entry.name.first().cloned()).collect()
     }
 
-    /// What the last word of the line may become, in capitals or, if it is typed so, in small letters. The
-    /// place is where that word begins.
+    /// Returns the offset of the line's last word and its completions, in lower case if it was typed that way and
+    /// otherwise in upper case.
     pub(super) fn complete(&self, line: &str) -> (usize, Vec<String>) {
         let start = line.rfind([' ', '\t']).map_or(0, |at| at + 1);
         let (before, word) = line.split_at(start);
@@ -71,7 +71,7 @@ impl Syntax {
         (start, found)
     }
 
-    /// What is still to be typed after the line; nothing while its last word is being typed.
+    /// The arguments that remain after the line, excluding the one being typed.
     pub(super) fn hint(&self, line: &str) -> Option<String> {
         let typed: Vec<&str> = line.split_whitespace().collect();
         let entry = self.entry(&typed)?;
@@ -94,7 +94,7 @@ impl Syntax {
         (!text.is_empty()).then(|| format!("{blank}{text}"))
     }
 
-    /// The words that may stand after those typed.
+    /// The keywords that may follow the typed words.
     fn candidates(&self, typed: &[&str]) -> Vec<String> {
         let names = || {
             self.entries
@@ -118,9 +118,9 @@ impl Syntax {
         let rest = entry.rest(arguments);
         let fixed = rest.iter().take_while(|part| !part.starts_with('[')).count();
         match rest.first() {
-            // ONCE and SEQ have a whole command behind them.
+            // ONCE and SEQ are followed by a whole command.
             Some(first) if *first == "command" => names().collect(),
-            // Before an argument that must come there is nothing else to type.
+            // Nothing can precede a required argument.
             Some(first) if fixed > 0 && !is_repeat(first) => keywords(first),
             _ => rest.iter().flat_map(|part| keywords(part)).collect(),
         }
@@ -144,7 +144,7 @@ impl Syntax {
 }
 
 impl Entry {
-    /// The words under this command: `STATUS|MEMBERS|…` at its start.
+    /// The subcommands, from a leading `STATUS|MEMBERS|…`.
     fn subcommands(&self) -> Vec<String> {
         match self.parts.first() {
             Some(first) if self.name.len() == 1 && first.contains('|') => keywords(first),
@@ -152,8 +152,8 @@ impl Entry {
         }
     }
 
-    /// The parts that remain after these arguments: each takes the place of one that must stand there; what may
-    /// be left out remains until one of its words was typed.
+    /// The parts that remain after these arguments. Each argument fills one required part; an optional part remains
+    /// until one of its keywords is typed.
     fn rest(&self, arguments: &[&str]) -> Vec<&str> {
         let mut count = arguments.len();
         let mut rest = Vec::new();
@@ -181,8 +181,8 @@ fn is_used(part: &str, arguments: &[&str]) -> bool {
         .any(|argument| words.iter().any(|word| word.eq_ignore_ascii_case(argument)))
 }
 
-/// The words of a part that are typed as they are: in capitals, or the choices of a part that has only such
-/// in small letters (`quorum|lease|stale`), folded.
+/// The keywords of a part, in upper case: its upper-case words, or all alternatives of a lower-case choice
+/// (`quorum|lease|stale`).
 fn keywords(part: &str) -> Vec<String> {
     let words = part.split(['[', ']', '|', ' ']).filter(|word| !word.is_empty());
     let is_choice = part.contains('|') && !part.contains(' ') && !part.starts_with('[');
@@ -196,7 +196,7 @@ fn is_capital(word: &str) -> bool {
     word.len() > 1 && word.chars().all(|c| c.is_ascii_uppercase() || c == '-')
 }
 
-/// A usage in parts: blanks separate them, except within brackets.
+/// Splits a usage line at spaces, except within brackets.
 fn parts(usage: &str) -> Vec<String> {
     let mut parts = vec![String::new()];
     let mut depth = 0usize;

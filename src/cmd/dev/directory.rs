@@ -1,4 +1,4 @@
-//! The folder of a `dev` cluster: for each node its configuration, its data and its log.
+//! The directory of a `dev` cluster, which holds each node's configuration, data and log.
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
@@ -14,14 +14,14 @@ use crate::base::units;
 use crate::config::Config;
 use crate::storage::is_in_use;
 
-/// `DIR/node-k/{raftline.toml,data,log}`. A temporary folder goes with this value.
+/// `DIR/node-k/{raftline.toml,data,log}`. A temporary directory is removed on drop.
 pub(super) struct Directory {
     path: PathBuf,
     is_temporary: bool,
 }
 
 impl Directory {
-    /// Makes the folder, or takes an existing one, and writes the configurations into it.
+    /// Creates the directory or reuses an existing one, and writes the configuration files.
     pub(super) fn open(dir: Option<PathBuf>, plans: &[Plan], slow: f64) -> Result<Directory, Failure> {
         let directory = match dir {
             Some(path) => fs::create_dir_all(&path)
@@ -40,7 +40,7 @@ impl Directory {
         Ok(directory)
     }
 
-    /// The folder of one node.
+    /// The directory of one node.
     pub(super) fn node(&self, id: u16) -> PathBuf {
         self.path.join(format!("node-{id}"))
     }
@@ -55,7 +55,7 @@ impl Directory {
         self.node(id).join("log")
     }
 
-    /// A folder that was used before holds a membership, addresses included, which cannot be changed from here.
+    /// A reused directory holds a membership, including addresses, which `dev` cannot change.
     fn check_same_cluster(&self, plans: &[Plan]) -> Result<(), Failure> {
         let file = self.config(1);
         let Ok(text) = fs::read_to_string(&file) else {
@@ -79,7 +79,7 @@ impl Directory {
         )))
     }
 
-    /// The data of a node that still runs, though all that were started here have ended.
+    /// The data directory of a node that still runs, although all nodes that `dev` started have exited.
     fn data_in_use(&self) -> Option<PathBuf> {
         let nodes = fs::read_dir(&self.path).ok()?;
         let data = nodes.filter_map(|node| Some(node.ok()?.path().join("data")));
@@ -118,7 +118,7 @@ impl Directory {
             time(50, slow),
             time(500, slow),
             time(2000, slow.max(1.0)),
-            // Not a timer of Raft's, but a request must outlast an election.
+            // Not a Raft timer, but a request must outlast an election.
             time(4000, slow.max(1.0)),
         )
     }
@@ -156,7 +156,7 @@ impl fmt::Display for Directory {
     }
 }
 
-/// A folder of our own, readable by nobody else.
+/// Creates a new directory that only this user can read.
 fn temporary() -> io::Result<Directory> {
     let unique = SystemTime::UNIX_EPOCH
         .elapsed()

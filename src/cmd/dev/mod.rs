@@ -1,8 +1,8 @@
 //! `raftline dev`: a whole cluster on this machine, each node a real server process.
 //!
-//! The nodes are in process groups of their own, so that Ctrl-C in the terminal reaches this process alone, which
-//! stops them in an orderly way; and each is tied to this process's life by the kernel, so that none stays
-//! behind even if this one is killed. A node that dies is reported, and the console can restart it.
+//! Each node has its own process group, so Ctrl-C reaches only this process, which stops the nodes gracefully. The
+//! kernel kills them when this process exits, so none is left behind even if it is killed. A node that dies is
+//! reported, and the console can restart it.
 
 mod console;
 mod control;
@@ -63,7 +63,7 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     runtime.block_on(cluster(&plans, &directory))
 }
 
-/// Who listens where.
+/// Assigns the ports of each node.
 fn plan(arguments: &Arguments) -> Result<Vec<Plan>, Failure> {
     let base = arguments.base_port;
     let last = 10 * (arguments.nodes - 1) + 2;
@@ -86,7 +86,7 @@ fn plan(arguments: &Arguments) -> Result<Vec<Plan>, Failure> {
     Ok((1..=arguments.nodes).map(plan).collect())
 }
 
-/// Binds each port for a moment: a port in use is better named here than found in three logs.
+/// Binds each port briefly, so that a port in use is reported here instead of in three logs.
 fn ports_are_free(plans: &[Plan]) -> Result<(), Failure> {
     for plan in plans {
         for (what, port) in [

@@ -26,7 +26,7 @@ pub(super) struct Plan {
     pub admin: u16,
 }
 
-/// All nodes that were started. Those still running are killed when this value goes.
+/// All nodes that were started. Those still running are killed on drop.
 pub(super) struct Nodes {
     program: PathBuf,
     nodes: Vec<Node>,
@@ -53,7 +53,7 @@ pub(super) struct Condition {
     delayed: bool,
 }
 
-/// How a node ended, for people.
+/// How a node exited, with a description for the user.
 pub(super) struct Death {
     status: ExitStatus,
     text: String,
@@ -123,7 +123,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// How many run.
+    /// The number of running nodes.
     pub(super) fn alive(&self) -> usize {
         self.nodes.iter().filter(|node| node.process.is_some()).count()
     }
@@ -144,7 +144,7 @@ impl Nodes {
         deaths
     }
 
-    /// What can be expected of the nodes that are left.
+    /// Says whether the remaining nodes form a majority.
     pub(super) fn availability(&self) -> String {
         let (alive, all) = (self.alive(), self.nodes.len());
         let verdict = match alive * 2 > all {
@@ -154,8 +154,8 @@ impl Nodes {
         format!("{alive} of {all} nodes are running, {verdict}")
     }
 
-    /// A line for a shell that writes and reads something. QUIT ends it with every netcat, of which some
-    /// do not close their sending half at the end of input.
+    /// A shell command that writes and reads a key. It ends with QUIT, because some netcat variants do not half-close
+    /// the connection at the end of their input.
     pub(super) fn line_to_paste(&self) -> String {
         let port = self.nodes.first().map_or(0, |node| node.plan.client);
         format!("printf 'SET hello world\\nGET hello\\nQUIT\\n' | nc 127.0.0.1 {port}")
@@ -167,7 +167,7 @@ impl Nodes {
         self.signal(Signal::CONT);
     }
 
-    /// Ends every node at once, and says which those were.
+    /// Kills every running node, and returns their IDs.
     pub(super) fn kill(&mut self) -> Vec<u16> {
         self.signal(Signal::KILL);
         let mut killed = Vec::new();
@@ -259,7 +259,7 @@ impl Node {
 }
 
 impl Death {
-    /// Whether it ended by itself and badly.
+    /// Whether the node exited with a non-zero code, as opposed to a signal.
     pub(super) fn is_failure(&self) -> bool {
         self.status.code().is_some_and(|code| code != 0)
     }
@@ -286,7 +286,7 @@ fn spawn(program: &Path, config: &Path, log: &Path) -> anyhow::Result<Child> {
         .stdout(log.try_clone()?)
         .stderr(log)
         .process_group(0);
-    // What is ours alone, or would make all nodes the same one.
+    // Variables that are meant for this process only, or that would give all nodes the same identity.
     let is_ours = |name: &str| {
         ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"].contains(&name)
             || ["RAFTLINE_NODE__", "RAFTLINE_LISTEN__", "RAFTLINE_CLUSTER__"]
@@ -309,7 +309,7 @@ fn last_lines(file: &Path, count: usize) -> Vec<String> {
     lines
 }
 
-/// A path as a shell takes it.
+/// Quotes a path for a shell.
 fn quoted(path: &Path) -> String {
     let text = path.display().to_string();
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+".contains(c);

@@ -11,14 +11,14 @@ use tokio::time::{sleep, timeout};
 use super::nodes::Plan;
 use crate::node::{Cursor, MemberView, VIEW_MAX_BYTES};
 
-/// A node that leads, by its own word, and that a quorum confirms.
+/// A node that reports itself as leader, confirmed by a quorum.
 #[derive(Debug)]
 pub(super) struct Leader {
     pub id: u64,
     pub term: u64,
 }
 
-/// Waits until there is a leader that can serve. Asks all nodes, also those started again by hand.
+/// Waits until there is a leader that can serve. Polls all nodes, including those restarted by hand.
 pub(super) async fn leader(plans: &[Plan]) -> Leader {
     const PAUSE: Duration = Duration::from_millis(100);
     loop {
@@ -52,7 +52,7 @@ pub(super) async fn member(admin: u16, cursor: Option<Cursor>) -> Option<MemberV
     serde_json::from_str(&get(admin, "/member", &header).await?).ok()
 }
 
-/// The body of a page that is answered with 200.
+/// Returns the body of a page if the status is 200.
 async fn get(port: u16, path: &str, headers: &str) -> Option<String> {
     const TIMEOUT: Duration = Duration::from_secs(2);
     let exchange = async {

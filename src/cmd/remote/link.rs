@@ -1,4 +1,4 @@
-//! One connection of a tool to a node: requests go out, replies come in.
+//! A connection from a subcommand to a server.
 
 use std::fmt;
 use std::io;
@@ -14,7 +14,7 @@ use super::resp::{BadReply, Decoder, Head, Reply, encode_requests};
 
 use crate::net::{SocketOptions, Stream, TlsClient};
 
-/// The words of a request.
+/// A command name and its arguments.
 pub(in crate::cmd) type Request = Vec<Bytes>;
 
 /// Builds a request from values that convert to `Bytes`.
@@ -26,11 +26,11 @@ pub(in crate::cmd) use request;
 /// The number of requests that a node accepts while the client reads no replies.
 const PIPELINE_DEPTH: usize = 256;
 
-/// How long a node that is gone without a word may stay unnoticed while nothing is expected of it.
+/// How long it may take to detect a dead host on an idle connection.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 /// How long a node may take to verify a password.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// How much is read at once.
+/// The size of one read.
 const READ_BYTES: usize = 64 << 10;
 
 /// A connection.
@@ -42,10 +42,10 @@ pub(in crate::cmd) struct Link {
 }
 
 impl Link {
-    /// Connects to `host:port`, with TLS where there is something to go by.
+    /// Connects to `host:port`, with TLS if `tls` is given.
     ///
     /// # Errors
-    /// What the system says; `TimedOut` after `patience`.
+    /// An I/O error, or `TimedOut` after `limit`.
     pub(in crate::cmd) async fn connect(
         address: &str,
         tls: Option<&TlsClient>,
@@ -100,7 +100,7 @@ impl Link {
     /// Sends requests.
     ///
     /// # Errors
-    /// The connection is lost; some of them may have arrived.
+    /// The connection is lost; some of the requests may have arrived.
     pub(in crate::cmd) async fn send(&mut self, requests: &[Request]) -> io::Result<()> {
         self.stream.write_all(&encode_requests(requests)).await?;
         self.stream.flush().await
@@ -122,18 +122,18 @@ impl Link {
         Ok(replies)
     }
 
-    /// The next reply. A silence longer than `patience` is an error; `None` waits for good.
+    /// Receives the next reply. Fails if no bytes arrive for `limit`; `None` waits indefinitely.
     ///
     /// # Errors
-    /// The connection is lost, silent, or speaks something else; it is of no more use.
+    /// The connection is lost or timed out, or the server does not speak RESP. The connection is then unusable.
     pub(in crate::cmd) async fn receive(&mut self, limit: Option<Duration>) -> io::Result<Reply> {
         self.receive_as(limit, Decoder::decode).await
     }
 
-    /// The beginning of the next reply, as [`Link::receive`].
+    /// Receives the head of the next reply.
     ///
     /// # Errors
-    /// The same.
+    /// As for [`Link::receive`].
     pub(in crate::cmd) async fn receive_head(&mut self, limit: Option<Duration>) -> io::Result<Head> {
         self.receive_as(limit, Decoder::decode_head).await
     }
@@ -166,8 +166,8 @@ impl Link {
         }
     }
 
-    /// Whether the other side has closed it, or has said what nobody asked for: seen before a request is sent,
-    /// for then it is certain that nothing was done.
+    /// Whether the server has closed the connection or sent unsolicited data. Check this before sending a request,
+    /// while it is still certain that the request was not executed.
     pub(in crate::cmd) fn is_stale(&self) -> bool {
         let mut byte = [0u8; 1];
         let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;

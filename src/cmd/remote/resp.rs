@@ -1,60 +1,60 @@
-//! The replies of a node, as its clients read them: RESP2 and RESP3, for the tools of this program.
+//! Encodes requests, and decodes RESP2 and RESP3 replies.
 //!
-//! A reply may arrive in pieces of any size. What has arrived of it is taken off the buffer at once, so that
-//! no byte is looked at twice, however long a list is.
+//! A reply may arrive in chunks of any size. Each complete element is removed from the buffer at once, so no byte is
+//! scanned twice, however long an array is.
 //!
-//! **Bounds.** One reply has at most [`REPLY_MAX_BYTES`] and is nested at most [`DEPTH_MAX`] deep; a length is
-//! believed only as far as bytes arrive. Any bytes are a reply, the start of one, or an error; none panics.
+//! **Bounds.** A reply has at most [`REPLY_MAX_BYTES`] and is nested at most [`DEPTH_MAX`] deep. A declared length is
+//! trusted only as far as its bytes arrive. Any input is a reply, the start of one, or an error; none panics.
 //!
-//! Missing: the streamed types of RESP3 and its attributes, which no node sends.
+//! Not supported: RESP3's streamed types and attributes, which no node sends.
 
 use bytes::{Buf, Bytes, BytesMut};
 
 use crate::client::resp::{encode_bulk, head};
 use crate::kv::parse_integer;
 
-/// The most bytes of one reply, with its framing: what Redis allows one value.
+/// The maximum size of a reply, including its framing. Equals Redis's limit for one value.
 pub(in crate::cmd) const REPLY_MAX_BYTES: usize = 512 << 20;
-/// How deep lists stand in lists.
+/// The maximum nesting depth of arrays.
 const DEPTH_MAX: usize = crate::kv::REPLY_DEPTH_MAX + 2;
-/// The longest line: of a text, an error or a number.
+/// The maximum length of a simple string, an error or a number.
 const LINE_MAX_BYTES: usize = 4 << 20;
-/// How many items are made room for before they arrive.
+/// The maximum number of elements allocated before they arrive.
 const PREALLOCATED_ITEMS_MAX: usize = 1024;
 
 /// A reply, or a part of one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::cmd) enum Reply {
-    /// `+`: a word or a sentence of the server.
+    /// `+`: a simple string.
     Text(Bytes),
-    /// `$`: bytes that somebody stored, or a page.
+    /// `$`: a bulk string, such as a stored value or a text page.
     Value(Bytes),
     /// `:`.
     Integer(i64),
     /// `#`.
     Boolean(bool),
-    /// `,` and `(`: a number as it is written.
+    /// `,` and `(`: a double or a big number, as text.
     Number(Bytes),
-    /// `-`: a code, a blank, a sentence.
+    /// `-`: a code, a space and a message.
     Error(Bytes),
-    /// `_`, and the two of RESP2.
+    /// `_`, and the two null replies of RESP2.
     Nil,
     /// `*`.
     List(Vec<Reply>),
     /// `~`.
     Set(Vec<Reply>),
-    /// `%`: keys and values in turn.
+    /// `%`: alternating keys and values.
     Map(Vec<Reply>),
-    /// `>`: what comes unasked.
+    /// `>`: an out-of-band message.
     Push(Vec<Reply>),
 }
 
-/// Why bytes are no reply: whoever sent them is no node, or the connection is out of step.
+/// The input is not valid RESP: the sender is not a node, or the connection is out of sync.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid reply (is this a raftline client port?): {0}")]
 pub(in crate::cmd) struct BadReply(String);
 
-/// A list of which a part has arrived.
+/// An aggregate whose elements have not all arrived.
 #[derive(Debug)]
 struct Partial {
     kind: u8,
@@ -62,7 +62,7 @@ struct Partial {
     items: Vec<Reply>,
 }
 
-/// One thing that was read.
+/// One decoded element.
 enum Item {
     Complete(Reply),
     Partial(Partial),
@@ -71,28 +71,28 @@ enum Item {
 /// The beginning of a reply.
 #[derive(Debug)]
 pub(in crate::cmd) enum Head {
-    /// Of a list of so many replies, which are to be read one by one: it may be longer than fits into memory.
+    /// An array of this length. The caller reads its elements one by one, because it may not fit into memory.
     List(usize),
-    /// A whole reply that is no list.
+    /// A complete reply that is not an array.
     Reply(Reply),
 }
 
-/// Reads replies, one after the other.
+/// Decodes a stream of replies.
 #[derive(Debug, Default)]
 pub(in crate::cmd) struct Decoder {
-    /// The lists that are not whole yet, outermost first.
+    /// The incomplete aggregates, outermost first.
     open: Vec<Partial>,
-    /// Bytes of this reply that were taken.
+    /// The number of bytes consumed for the current reply.
     taken: usize,
-    /// Bytes at the start of the buffer that hold no line end.
+    /// The number of bytes at the start of the buffer that are known to contain no line end.
     searched: usize,
 }
 
 impl Decoder {
-    /// The next reply, cut off `buffer`; `None` if more bytes are needed.
+    /// Removes the next reply from `buffer`; returns `None` if more bytes are needed.
     ///
     /// # Errors
-    /// The bytes are no reply; the connection is of no more use.
+    /// The input is not valid RESP, and the connection is unusable.
     pub(in crate::cmd) fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Reply>, BadReply> {
         loop {
             let Some(item) = self.item(buffer)? else {
@@ -109,7 +109,7 @@ impl Decoder {
                     continue;
                 }
             };
-            // The end of one list may be the end of those around it.
+            // Completing one aggregate may complete those that enclose it.
             loop {
                 let Some(mut parent) = self.open.pop() else {
                     self.taken = 0;
@@ -126,10 +126,10 @@ impl Decoder {
         }
     }
 
-    /// The beginning of the next reply.
+    /// Decodes the head of the next reply.
     ///
     /// # Errors
-    /// As of [`Decoder::decode`].
+    /// As for [`Decoder::decode`].
     pub(in crate::cmd) fn decode_head(&mut self, buffer: &mut BytesMut) -> Result<Option<Head>, BadReply> {
         let Some(item) = self.item(buffer)? else {
             return Ok(None);
@@ -177,7 +177,7 @@ impl Decoder {
         Ok(Some(Item::Complete(simple)))
     }
 
-    /// A string of a length that its head line, which ends at `end`, tells.
+    /// Decodes a bulk string whose header line ends at `end`.
     fn bulk(&mut self, buffer: &mut BytesMut, kind: u8, end: usize) -> Result<Option<Item>, BadReply> {
         let line = buffer.get(..end).unwrap_or_default();
         let Some(len) = length(line)? else {
@@ -187,7 +187,7 @@ impl Decoder {
         let whole = end + 2 + len + 2;
         self.check(whole)?;
         if buffer.len() < whole {
-            // The head line is looked for again when more has come; it is short.
+            // The header is short, so it is scanned again when more bytes arrive.
             self.searched = 0;
             return Ok(None);
         }
@@ -198,7 +198,7 @@ impl Decoder {
         let text = taken.slice(end + 2..whole - 2);
         Ok(Some(Item::Complete(match kind {
             b'!' => Reply::Error(text),
-            // The text's kind, three letters and a colon, stands before it.
+            // A verbatim string starts with its format: three letters and a colon.
             b'=' => Reply::Value(text.slice(text.len().min(4)..)),
             _ => Reply::Value(text),
         })))
@@ -221,7 +221,7 @@ impl Decoder {
         }
     }
 
-    /// Takes so many bytes off the buffer.
+    /// Removes `len` bytes from the buffer.
     fn take(&mut self, buffer: &mut BytesMut, len: usize) -> Result<Bytes, BadReply> {
         self.check(len)?;
         self.taken += len;
@@ -229,7 +229,7 @@ impl Decoder {
         Ok(buffer.split_to(len.min(buffer.remaining())).freeze())
     }
 
-    /// Refuses a reply that would be too large with so many bytes more.
+    /// Fails if `len` more bytes would make the reply too large.
     fn check(&self, len: usize) -> Result<(), BadReply> {
         if self.taken.saturating_add(len) > REPLY_MAX_BYTES {
             return Err(BadReply(format!("a reply of more than {REPLY_MAX_BYTES} bytes")));
@@ -258,7 +258,7 @@ impl Partial {
     }
 }
 
-/// The length that a head line tells; `None` for -1, which is nothing.
+/// Parses the length in a header line; returns `None` for -1, which means null.
 fn length(line: &[u8]) -> Result<Option<usize>, BadReply> {
     match line.get(1..).and_then(parse_integer) {
         Some(-1) => Ok(None),

@@ -1,21 +1,21 @@
-//! Replies as a load generator sees them: where one ends, and whether it is an error. Nothing is copied but errors.
+//! Finds the end of a reply and whether it is an error, for the load generator. Only errors are copied.
 
 use anyhow::bail;
 
-/// How one reply ended.
+/// Whether a request succeeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::cmd) enum ReplyKind {
-    /// Carried out.
+    /// Any reply but an error.
     Success,
-    /// An error, with its line.
+    /// An error, with its text.
     Error(String),
 }
 
-/// The longest line that is no string.
+/// The maximum length of a line, excluding the content of a bulk string.
 const LINE_MAX_BYTES: usize = 64 << 10;
 
-/// Takes the next whole reply off the start of `input`: what it is, and how many bytes it has. `None` if more must
-/// come. Lists, which no request here is answered with, are an error.
+/// Returns the kind and length of the reply at the start of `input`, or `None` if it is incomplete. Arrays are an
+/// error, because no request of the load generator returns one.
 pub(in crate::cmd) fn skip_reply(input: &[u8]) -> anyhow::Result<Option<(ReplyKind, usize)>> {
     let Some(end) = input.iter().take(LINE_MAX_BYTES).position(|byte| *byte == b'\n') else {
         if input.len() >= LINE_MAX_BYTES {
