@@ -1,8 +1,8 @@
-//! Where log lines go: stderr as text or JSON, or the journal with its fields.
+//! Sets up logging: to stderr as text or JSON, or to the journal with structured fields.
 //!
-//! A thread of its own writes to stderr. That may be a pipe that nobody reads, or a file on the disk that the log is
-//! synced to, and no node may miss its heartbeats for a line. The journal's own socket (`format = "journald"`) is
-//! written to at once: that waits while the journal hangs.
+//! A dedicated thread writes to stderr, which may be an unread pipe or a file on the same disk as the Raft log: logging
+//! must not delay heartbeats. Writes to the journal's socket (`format = "journald"`) are synchronous, and block while
+//! the journal hangs.
 
 mod journal;
 
@@ -24,10 +24,10 @@ use crate::config::{Log, LogFormat};
 /// Why logging could not be set up or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum LoggingError {
-    /// The level is no filter. [`Config`](crate::config::Config) lets none such pass.
+    /// The level is not a valid filter. [`Config`](crate::config::Config) rejects such levels.
     #[error("log.level: {0}")]
     Level(#[from] ParseError),
-    /// This process logs already.
+    /// Logging was already set up in this process.
     #[error("logging was set up twice: {0}")]
     Twice(#[from] TryInitError),
     /// The subscriber is gone.
@@ -35,10 +35,10 @@ pub enum LoggingError {
     Reload(#[from] reload::Error),
 }
 
-/// So many lines may wait to be written. Those that come while as many wait are lost.
+/// The maximum number of queued lines. Further lines are dropped.
 const WAITING_MAX: usize = 10_000;
 
-/// The log of a running process. What waits to be written is written when it is dropped, as far as a second is enough.
+/// The logging of a running process. Dropping it flushes the queued lines, for at most one second.
 #[derive(Debug)]
 pub struct Logging {
     filter: reload::Handle<EnvFilter, Registry>,
@@ -46,11 +46,10 @@ pub struct Logging {
 }
 
 impl Logging {
-    /// Sends this process's log lines where `log` says. Without a journal they go to stderr as text, and the
-    /// first one says so.
+    /// Starts logging as configured. If the journal is unavailable, logs text to stderr, starting with a warning.
     ///
     /// # Errors
-    /// The level is no filter, or logging is set up already.
+    /// The level is not a valid filter, or logging is already set up.
     pub fn start(log: &Log) -> Result<Logging, LoggingError> {
         let (filter, handle) = reload::Layer::new(EnvFilter::try_new(&log.level)?);
         let (stderr, writer) = NonBlockingBuilder::default()
@@ -71,10 +70,10 @@ impl Logging {
         })
     }
 
-    /// From now on logs what `level` says.
+    /// Changes the log filter.
     ///
     /// # Errors
-    /// The level is no filter, or the subscriber is gone.
+    /// The level is not a valid filter, or the subscriber is gone.
     pub fn set_level(&self, level: &str) -> Result<(), LoggingError> {
         Ok(self.filter.reload(EnvFilter::try_new(level)?)?)
     }
@@ -83,7 +82,7 @@ impl Logging {
 type Lines<S> = Box<dyn Layer<S> + Send + Sync>;
 type Filtered = tracing_subscriber::layer::Layered<reload::Layer<EnvFilter, Registry>, Registry>;
 
-/// The layer that writes lines, and why it is not the one asked for.
+/// Returns the layer that writes lines, and the error if it had to fall back to text.
 fn lines(format: LogFormat, stderr: NonBlocking) -> (Lines<Filtered>, Option<io::Error>) {
     let stderr = match is_journal() {
         true => BoxMakeWriter::new(journal::Prefixed(stderr, Level::INFO)),
@@ -125,8 +124,8 @@ fn is_journal() -> bool {
     std::env::var("JOURNAL_STREAM").is_ok_and(|stream| is_stream(io::stderr(), &stream))
 }
 
-/// Whether JOURNAL_STREAM names this output, by device and inode. A process inherits the variable also when its output
-/// goes elsewhere, as that of a shell in a unit does.
+/// Whether JOURNAL_STREAM names this output, by device and inode. A process inherits the variable even if its output is
+/// redirected, for example by a shell in a unit.
 fn is_stream(output: impl AsFd, stream: &str) -> bool {
     fstat(output).is_ok_and(|stat| format!("{}:{}", stat.st_dev, stat.st_ino) == stream)
 }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
-// The system's allocator stalls the one thread that writes while another one drops a copy of the map.
+// The system allocator stalls the writing thread while another thread drops a copy of the map.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -18,12 +18,12 @@ fn main() -> ExitCode {
     raftline::cmd::run()
 }
 
-/// What is freed goes back to the system once a minute. Under load the log in memory grows and shrinks by some hundred
-/// megabytes every few seconds, and where that goes back at once, the kernel clears the same pages again and again.
+/// Returns freed memory to the system once a minute. Under load, the in-memory log grows and shrinks by hundreds of
+/// megabytes every few seconds; returning that at once would make the kernel zero the same pages repeatedly.
 ///
-/// Left to itself the allocator does it while somebody asks for memory: the thread that serves all clients would wait
-/// for it, and a node without anything to do would keep all it ever had. So a thread does nothing else.
-/// `MIMALLOC_PURGE_DELAY` in the environment still wins.
+/// By default, the allocator purges during allocations. That would delay the thread that serves all clients, and an
+/// idle node would never release anything, so a dedicated thread does it. `MIMALLOC_PURGE_DELAY` in the environment
+/// still takes precedence.
 #[allow(unsafe_code)]
 fn give_memory_back_in_time() {
     const PURGE_DELAY: c_int = 15; // mi_option_purge_delay, which has no name in the crate
@@ -39,13 +39,13 @@ fn give_memory_back_in_time() {
             unsafe { libmimalloc_sys::mi_collect(true) }
         }
     };
-    // Without it, memory goes back once a day.
+    // If the thread cannot start, memory is returned once a day.
     let _ = thread::Builder::new().name("memory".into()).spawn(purge);
 }
 
-/// The thread that first touches a page clears it. With those of 2 MiB that stopped a node for 100 ms and more while it
-/// took much memory at once, writes waited half as long again at the 99th percentile, and an idle node took twice the
-/// memory. Where this is refused, it is slower at worst.
+/// Disables transparent huge pages. The thread that first touches a page zeroes it. With 2 MiB pages, that stalled a
+/// fast-growing node for 100 ms or more, raised the p99 write latency by half, and doubled the memory of an idle node.
+/// If the call fails, the node is at worst slower.
 fn use_small_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }

@@ -1,4 +1,4 @@
-//! What the service manager is told: READY, STATUS, RELOADING, STOPPING, and the watchdog's pulse.
+//! Notifies the service manager: READY, STATUS, RELOADING, STOPPING and watchdog pings.
 //!
 //! Outside systemd (no NOTIFY_SOCKET) every function here does nothing and no timer runs. A notification is one
 //! datagram to a socket that the service manager drains; it is sent from the runtime's thread.
@@ -17,7 +17,7 @@ use crate::admin;
 use crate::base::escape::excerpt;
 use crate::node::{Node, Operation, Outcome, Status};
 
-/// How long a cluster that has never had a leader may take to get one before its nodes call themselves started.
+/// How long a cluster that has never had a leader may take to elect one before its nodes report READY anyway.
 const FORMING_GRACE: Duration = Duration::from_secs(2);
 /// How long a node waits for a leader before it completes its start without one, so that the machine can boot.
 const LEADERLESS_GRACE: Duration = Duration::from_secs(10);
@@ -29,23 +29,23 @@ const EXTENSION_US: u32 = 60_000_000;
 const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 /// systemd discards notifications above 4096 bytes.
 const PROBLEM_MAX_BYTES: usize = 400;
-/// How long one read may take that tells whether the node is ready.
+/// The time limit for one readiness probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest pause between two such reads.
+/// The longest pause between two probes.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The line to the service manager.
+/// The connection to the service manager.
 #[derive(Debug)]
 pub struct Systemd {
     is_present: bool,
-    /// Whether READY was said. RELOADING ends with another READY, which must not be the first.
+    /// Whether READY was sent. RELOADING ends with another READY, which must not be the first.
     is_ready: AtomicBool,
 }
 
-/// The pulse that keeps `WatchdogSec=` from killing this process.
+/// Sends the pings that keep `WatchdogSec=` from killing this process.
 ///
-/// The driver calls [`ping`](Watchdog::ping) whenever its loop turns and sees to it that the loop turns at
-/// least every [`interval`](Watchdog::interval); a driver that hangs is restarted.
+/// The driver calls [`ping`](Watchdog::ping) on every event loop iteration, and runs one at least every
+/// [`interval`](Watchdog::interval). If the driver hangs, systemd restarts the node.
 #[derive(Debug)]
 pub struct Watchdog {
     interval: Option<Duration>,
@@ -138,7 +138,7 @@ impl Systemd {
         self.notify(&[NotifyState::Status(text)]);
     }
 
-    /// RELOADING: SIGHUP came.
+    /// Sends RELOADING, after SIGHUP.
     pub fn reloading(&self) {
         if self.is_ready.load(Ordering::Relaxed)
             && let Ok(now) = NotifyState::monotonic_usec_now()
@@ -154,7 +154,7 @@ impl Systemd {
         }
     }
 
-    /// STOPPING, and why.
+    /// Sends STOPPING with the reason.
     pub fn stopping(&self, why: &str) {
         self.notify(&[NotifyState::Stopping, NotifyState::Status(why)]);
     }
@@ -182,12 +182,13 @@ impl Watchdog {
         }
     }
 
-    /// At least so often [`ping`](Watchdog::ping) must be called: half of `WatchdogSec=`. `None`: never.
+    /// The maximum time between calls of [`ping`](Watchdog::ping): half of `WatchdogSec=`. `None` without a watchdog.
     pub fn interval(&self) -> Option<Duration> {
         self.interval
     }
 
-    /// The driver lives. Cheap: a datagram is sent only when half of the interval has passed since the last one.
+    /// Reports that the driver is alive. Cheap: a datagram is sent only if half of the interval has passed since the
+    /// last one.
     pub fn ping(&mut self, now: Instant) {
         let Some(interval) = self.interval else {
             return;
@@ -204,7 +205,7 @@ impl Watchdog {
     }
 }
 
-/// As `sd_notify::notify`, which knows no abstract names (`@…`): some who start services in containers give those.
+/// Like `sd_notify::notify`, but also supports abstract socket names (`@…`), which some container managers use.
 fn send(states: &[NotifyState<'_>]) -> io::Result<()> {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else {
         return Ok(());

@@ -33,7 +33,7 @@ struct Admin {
     viewers: Viewers,
 }
 
-/// Serves until `stop`; then what is being answered is answered, and connections close.
+/// Serves until `stop`, then finishes the responses in flight and closes the connections.
 pub async fn serve(
     listener: TcpListener,
     node: Node,
@@ -149,11 +149,11 @@ impl Admin {
         }
     }
 
-    /// The node's picture of itself, or a line that says why there is none.
+    /// The node's status, or a line that says why it is unavailable.
     async fn status(&self) -> Result<Box<Status>, String> {
         match timeout(self.patience, self.node.ask(Operation::Status)).await {
             Ok(Some(Outcome::Status(status))) => Ok(status),
-            // While it reads its data folder.
+            // The node is still loading its data directory.
             Ok(Some(Outcome::Reply(KvReply::Error(error)))) => Err(format!("{error}\n")),
             _ => Err(format!("{NOT_RESPONDING}\n")),
         }
@@ -178,7 +178,7 @@ mod tests {
     use crate::kv::Code;
     use crate::node::{Answer, Stamp};
 
-    /// A node that answers every read with `reply`, and whatever is asked if it says that the node is loading.
+    /// A node that replies to every read with `reply`, and to every request if `reply` says that the node is loading.
     fn node(reply: Option<KvReply>) -> Node {
         let (node, mut queue) = Node::channel(16);
         let is_loading = matches!(&reply, Some(KvReply::Error(error)) if error.code == Code::Loading);
@@ -217,12 +217,12 @@ mod tests {
         (address, stop)
     }
 
-    /// What comes back for these bytes until the server closes.
+    /// Sends these bytes, and returns everything received until the server closes the connection.
     async fn exchange(address: SocketAddr, bytes: &str) -> String {
         let mut socket = TcpStream::connect(address).await.unwrap();
         socket.write_all(bytes.as_bytes()).await.unwrap();
         let mut answer = String::new();
-        // A reset after the answer is the server's right when more was sent than it read.
+        // The server may reset the connection after its response if it left input unread.
         socket.read_to_string(&mut answer).await.ok();
         answer
     }
@@ -317,7 +317,7 @@ mod tests {
         let long = format!("GET / HTTP/1.1\r\nA: {}\r\n\r\n", "a".repeat(64 << 10));
         let long = exchange(address, &long).await;
         assert!(long.is_empty() || long.starts_with("HTTP/1.1 431 "), "{long}");
-        // More silent clients than there are places: they are dropped, and the next one is served.
+        // More silent clients than permits: they are dropped, and the next one is served.
         let mut silent = Vec::new();
         for _ in 0..4 {
             silent.push(TcpStream::connect(address).await.unwrap());

@@ -22,15 +22,15 @@ use crate::net::Acceptor;
 /// Bounds on what clients may do.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Connections at once; more wait in the kernel's queue. Default 64.
+    /// The maximum number of connections; more wait in the kernel's queue. Default 64.
     pub connections_max: usize,
-    /// How long the node may take for an answer. Default 1 s.
+    /// How long the node may take to reply. Default 1 s.
     pub patience: Duration,
-    /// How long a client may take for the head of a request, the next one on a kept connection included.
-    /// Default 10 s.
+    /// How long a client may take to send a request head, including the next one on a keep-alive connection. Default 10
+    /// s.
     pub head_timeout: Duration,
-    /// How long a connection may live in all; it is closed between requests. A client that does not read takes a place
-    /// for so long. Default 30 s.
+    /// The maximum lifetime of a connection; it is closed between requests. A client that does not read occupies a
+    /// connection for this long. Default 30 s.
     pub life_max: Duration,
 }
 
@@ -63,7 +63,7 @@ pub(crate) async fn serve_routes(
     stop: CancellationToken,
 ) {
     let acceptor = Acceptor::new(listener, options.connections_max);
-    // Beyond them callers wait in the kernel's queue: there is nothing to refuse them with.
+    // Beyond the limit, clients wait in the kernel's queue, because no resources are left to reject them with.
     let permits = Arc::new(Semaphore::new(options.connections_max));
     let connections = TaskTracker::new();
     let routes = Arc::new(routes);
@@ -116,7 +116,7 @@ async fn connection(
         () = closing.cancelled() => None,
         () = sleep(options.life_max) => None,
     };
-    // A client that does not read its answer is cut off after the grace.
+    // A client that does not read its response is disconnected after the grace period.
     let ended = match ended {
         Some(ended) => Ok(ended),
         None => {

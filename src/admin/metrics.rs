@@ -1,7 +1,7 @@
-//! The metrics page: what the node's status says, and the counters that other layers registered.
+//! The metrics page: values from the node's status, and the counters of other layers.
 //!
-//! Lower layers know nothing of this module: they count in plain atomics, and whoever wires them together
-//! registers a function that reads them.
+//! Lower layers do not depend on this module. They count in plain atomics, and `server` registers functions that read
+//! them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,10 +20,10 @@ use prometheus_client::registry::{Registry, Unit};
 use crate::base::histogram::Distribution;
 use crate::node::{MemberProgress, Role, Stages, Status};
 
-/// Put before every name.
+/// The prefix of every metric name.
 const PREFIX: &str = "raftline";
 
-/// Counters and gauges that are read whenever the page is asked for.
+/// Counters and gauges that are read on each scrape.
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
@@ -33,14 +33,14 @@ pub struct Metrics {
 struct Lazy<F>(&'static str, &'static str, F);
 
 impl Metrics {
-    /// No metrics but those of the status.
+    /// Creates a registry that has only the status metrics.
     pub fn new() -> Metrics {
         Metrics {
             registry: Registry::with_prefix(PREFIX),
         }
     }
 
-    /// Adds a number that only grows; the page shows it as `raftline_{name}_total`.
+    /// Adds a counter, exposed as `raftline_{name}_total`.
     pub fn counter(
         &mut self,
         name: &'static str,
@@ -51,7 +51,7 @@ impl Metrics {
             .register_collector(Box::new(Lazy(name, help, move || ConstCounter::new(read()))));
     }
 
-    /// Adds a number that goes up and down; the page shows it as `raftline_{name}`.
+    /// Adds a gauge, exposed as `raftline_{name}`.
     pub fn gauge(
         &mut self,
         name: &'static str,
@@ -62,12 +62,12 @@ impl Metrics {
             .register_collector(Box::new(Lazy(name, help, move || ConstGauge::new(read()))));
     }
 
-    /// Adds how long writes take; the page shows it as the histogram `raftline_write_stage_seconds`, by `stage`.
+    /// Adds the write latencies, exposed as the histogram `raftline_write_stage_seconds` with the label `stage`.
     pub fn stages(&mut self, stages: Arc<Stages>) {
         self.registry.register_collector(Box::new(StageCollector(stages)));
     }
 
-    /// The page, in the OpenMetrics text format, which Prometheus reads in its own dialect too.
+    /// Renders the page in the OpenMetrics text format, which Prometheus also accepts as its own format.
     ///
     /// # Errors
     /// A metric could not be written.
@@ -80,7 +80,7 @@ impl Metrics {
     }
 }
 
-/// A page in the text format 0.0.4, which names a counter as its sample is named, and knows no infos.
+/// Converts a page to the text format 0.0.4, which names a counter like its sample and has no info type.
 pub(super) fn in_plain_text(page: &str) -> String {
     let kinds = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     let kinds: BTreeMap<&str, &str> = kinds.filter_map(|line| line.split_once(' ')).collect();
@@ -123,7 +123,7 @@ impl<M: EncodeMetric, F: Fn() -> M + Send + Sync + 'static> Collector for Lazy<F
 #[derive(Debug)]
 struct StageCollector(Arc<Stages>);
 
-/// The powers of two between which nanoseconds are told apart here: from 1 µs to 17 s.
+/// The bucket bounds, as powers of two in nanoseconds: from 1 µs to 17 s.
 const STAGE_POWERS: RangeInclusive<u32> = 10..=34;
 
 impl Collector for StageCollector {
@@ -143,7 +143,7 @@ impl Collector for StageCollector {
     }
 }
 
-/// For each bound in seconds, how many values lie between the one before and it.
+/// Returns each bucket's upper bound in seconds, and its non-cumulative count.
 fn seconds(distribution: &Distribution) -> Vec<(f64, u64)> {
     let mut below = 0;
     let mut between = |upto: u64| upto - std::mem::replace(&mut below, upto);
@@ -156,7 +156,7 @@ fn seconds(distribution: &Distribution) -> Vec<(f64, u64)> {
     buckets
 }
 
-/// What the status says, as metrics; the words are those of the paper and of `/status`.
+/// Converts the status to metrics, named as in the Raft paper and `/status`.
 fn status_metrics(status: &Status) -> Registry {
     let mut registry = Registry::with_prefix(PREFIX);
     let info = vec![

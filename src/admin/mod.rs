@@ -1,7 +1,7 @@
-//! The admin HTTP: health, readiness, status, metrics, and the console. It asks the node what any client
-//! could ask and changes nothing.
+//! The admin HTTP server: health, readiness, status, metrics and the console. It only makes requests that any client
+//! could make, and changes nothing.
 //!
-//! What is missing: TLS and passwords; keep it on the loopback or a trusted network.
+//! It has no TLS or authentication, so keep it on loopback or a trusted network.
 
 pub(crate) mod console;
 mod http;

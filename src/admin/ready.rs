@@ -1,4 +1,4 @@
-//! Whether a node can serve linearizable reads: it does one.
+//! Checks whether a node can serve linearizable reads, by performing one.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use crate::node::{Node, Operation, Outcome, ReadMode};
 /// Why a node cannot serve linearizable reads at the moment.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotReady {
-    /// The read was refused.
+    /// The read was rejected.
     #[error("a quorum read was rejected: {0}")]
     Refused(kv::Error),
-    /// The read was not answered in time.
+    /// The read timed out.
     #[error("a quorum read took longer than {} ms", .0.as_millis())]
     Late(Duration),
-    /// Too many requests wait already.
+    /// The node's request queue is full.
     #[error("the node's queue is full")]
     Busy,
     /// The driver has ended.
@@ -24,7 +24,7 @@ pub enum NotReady {
     Stopped,
 }
 
-/// Does one linearizable read, which a quorum must confirm (Diss. 6.4), within `patience`.
+/// Performs one linearizable read, which a quorum must confirm (Diss. 6.4), within `patience`.
 ///
 /// # Errors
 /// The node cannot serve such reads now.

@@ -1,4 +1,4 @@
-//! What must hold between keys.
+//! Checks the constraints between keys.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +12,11 @@ use super::{Config, Member};
 /// The maximum length of `cluster.members`.
 pub(crate) const MEMBERS_MAX: usize = 64;
 
-/// Complains of keys that are good alone and wrong together.
+/// Reports keys that are valid on their own but conflict with each other.
 pub(super) fn config(source: &mut Source, config: &Config) {
     timers(source, config);
     listeners(source, config);
-    // Complaints about members that could not all be read would mislead.
+    // Errors about members would mislead if some of them could not be read.
     if !source.has_problems() {
         if !config.cluster.ignores_members {
             members(source, config);
@@ -26,7 +26,7 @@ pub(super) fn config(source: &mut Source, config: &Config) {
     }
 }
 
-/// Files that can't be used are known before a port is opened.
+/// Detects unusable files before any port is opened.
 fn tls(source: &mut Source, config: &Config) {
     for (port, files) in [("client", &config.tls.client), ("peer", &config.tls.peer)] {
         if let Some(Err(error)) = files.as_ref().map(net::Tls::load) {
@@ -67,7 +67,7 @@ fn listeners(source: &mut Source, config: &Config) {
         let Some(other) = named.iter().take(at).find(|other| collide(one.1, other.1)) else {
             continue;
         };
-        // The one that was given: the other may have its default.
+        // Blame the key that was set: the other may have its default.
         let ((key, address), (other, taken)) = if source.is_given(one.0) {
             (one, other)
         } else {

@@ -1,12 +1,11 @@
-//! The configuration of one node: a TOML file, and the environment, which wins over it.
+//! The configuration of one node: a TOML file, and environment variables that override it.
 //!
-//! [`Settings::load`] gives plain values in plain units; the wiring in [`server`](crate::server) turns them
-//! into each module's own `Options`, so that no lower layer knows the file. A configuration that is wrong
-//! gives all that is wrong with it at once, each line naming the file and line (or the variable), the key,
-//! what was found and what was expected.
+//! [`Settings::load`] returns plain values in plain units. [`server`](crate::server) turns them into each module's own
+//! `Options`, so no lower layer depends on the file. All errors are reported at once, each with the file and line (or
+//! the variable), the key, the value found and what was expected.
 //!
-//! The file is walked by hand over the parser's spanned tree instead of through serde: serde's errors name a
-//! key or a place but not both, end at the first one, and cannot tell the file from the environment.
+//! The parser's spanned tree is traversed by hand instead of through serde, whose errors name a key or a location but
+//! not both, stop at the first problem, and cannot distinguish the file from the environment.
 
 mod check;
 mod exposure;
@@ -32,21 +31,22 @@ pub use settings::Settings;
 /// The core keys of the configuration. [`Settings`] holds these and all others.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
-    /// `[node]`: who this is.
+    /// `[node]`: this node's identity.
     pub node: Identity,
     /// `[listen]`: where this node listens.
     pub listen: Listen,
-    /// `[cluster]`: whom it belongs to.
+    /// `[cluster]`: the cluster's name and initial members.
     pub cluster: Cluster,
     /// `[raft]`: the protocol's timers and windows.
     pub raft: Raft,
     /// `[storage]`: the disk.
     pub storage: Storage,
-    /// `[limits]`: what clients may ask for.
+    /// `[limits]`: limits on clients and their requests.
     pub limits: Limits,
-    /// `[auth]`: who may do what, at least one user; `None` without the section: everybody may do everything.
+    /// `[auth]`: the users and their permissions, at least one. `None` without the section: every client has full
+    /// access.
     pub users: Option<Vec<User>>,
-    /// `[tls]`: which ports speak it, and with which files.
+    /// `[tls]`: which ports use TLS, and their files.
     pub tls: Tls,
     /// `[log]`: what is logged and how.
     pub log: Log,
@@ -55,7 +55,7 @@ pub struct Config {
 /// `[tls]`. Without a file the port is plain TCP.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tls {
-    /// For clients; with `ca` they must show a certificate.
+    /// For clients; with `ca`, they must present a certificate.
     pub client: Option<TlsFiles>,
     /// Between nodes, always in both directions.
     pub peer: Option<TlsFiles>,
@@ -64,9 +64,9 @@ pub struct Tls {
 /// `[node]`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Identity {
-    /// This node's number: at least 1, never reused in a cluster. No default.
+    /// This node's ID: at least 1, never reused in a cluster. No default.
     pub id: NodeId,
-    /// The folder of the log and the snapshots; default `/var/lib/raftline`.
+    /// The directory of the log and the snapshots; default `/var/lib/raftline`.
     pub data_dir: PathBuf,
 }
 
@@ -77,28 +77,28 @@ pub struct Listen {
     pub client: String,
     /// For the other nodes; default `0.0.0.0:7239`.
     pub peer: String,
-    /// For the admin HTTP; `None` (the default) switches it off.
+    /// For the admin HTTP server; `None` (the default) disables it.
     pub admin: Option<String>,
 }
 
 /// `[cluster]`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Cluster {
-    /// A peer of another name is refused at the handshake; default `raftline`.
+    /// A peer with a different cluster name is rejected in the handshake; default `raftline`.
     pub name: String,
     /// Whether the node starts without a membership and waits for RAFT ADD; ignored once `data_dir` holds state.
     /// Default false.
     pub join: bool,
-    /// Whether the node joins, or `data_dir` holds state: then `members` may say what it likes.
+    /// Whether `members` is ignored, because the node joins or `data_dir` holds state.
     pub ignores_members: bool,
-    /// The first membership, by id; ignored if the node joins, and once `data_dir` holds state. No default.
+    /// The initial membership, by id; ignored if the node joins, and once `data_dir` holds state. No default.
     pub members: Vec<Member>,
 }
 
-/// One server of the first membership.
+/// One server of the initial membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its number.
+    /// Its node ID.
     pub id: NodeId,
     /// `host:port` where other nodes reach it.
     pub peer: String,
@@ -109,21 +109,21 @@ pub struct Member {
 /// `[raft]`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Raft {
-    /// How often an idle leader is heard; 1 ms to 10 min, at most half of `election_timeout`, default 50 ms.
+    /// How often an idle leader sends heartbeats; 1 ms to 10 min, at most half of `election_timeout`, default 50 ms.
     pub heartbeat_interval: Duration,
-    /// Each wait is drawn from 1 to 2 times this; 2 ms to 1 h, default 500 ms.
+    /// Each election timeout is chosen at random between 1 and 2 times this; 2 ms to 1 h, default 500 ms.
     pub election_timeout: Duration,
     /// AppendEntries in flight to one peer; 1 to 65536, default 256.
     pub max_inflight: usize,
     /// Bytes of entries in one write to the disk and, up to 256 KiB, in one AppendEntries; 1 KiB to 64 MiB, default
     /// 1 MiB.
     pub max_batch_bytes: u64,
-    /// A leader whose disk finishes nothing for so long steps down; 10 ms to 1 h, default 2 s.
+    /// A leader steps down if its disk completes no write for this long; 10 ms to 1 h, default 2 s.
     pub disk_stall_timeout: Duration,
-    /// `read_mode = "lease"`: connections read by the leader's lease unless they say otherwise, and this node gives the
-    /// promise that leases rest on.
+    /// `read_mode = "lease"`: connections use lease reads by default, and this node makes the promise that leader
+    /// leases depend on.
     pub lease_reads: bool,
-    /// By how much one clock may run faster than another, from 0 to below 1; only for leases.
+    /// The fraction by which one clock may run faster than another, from 0 to below 1; used only for leases.
     pub max_clock_drift: f64,
 }
 
@@ -132,15 +132,15 @@ pub struct Raft {
 pub struct Storage {
     /// Whether a write waits for the disk; default true. False loses acknowledged writes at power loss.
     pub fsync: bool,
-    /// The size of one log file; 1 KiB to 4 GiB, default 64 MiB. It has 8 KiB at least.
+    /// The size of one log segment; 1 KiB to 4 GiB, default 64 MiB. A segment always has at least 8 KiB.
     pub segment_size: u64,
-    /// Snapshot at the latest when the log behind the last one is larger; 1 KiB or more, default 256 MiB.
+    /// A snapshot is taken at the latest when the log since the last one exceeds this; 1 KiB or more, default 256 MiB.
     pub snapshot_log_bytes: u64,
-    /// Below this much free space writes are refused; default 256 MiB, 0 never refuses.
+    /// Writes are rejected below this much free space; default 256 MiB, 0 never rejects.
     pub min_free_space: u64,
 }
 
-/// The most that `limits.max_request` may be.
+/// The maximum value of `limits.max_request`.
 pub const REQUEST_MAX_BYTES: u64 = 64 << 20;
 
 /// `[limits]`.
@@ -150,17 +150,17 @@ pub struct Limits {
     pub max_request: u64,
     /// Client connections; 1 to 1,000,000, default 10,000.
     pub max_connections: usize,
-    /// Threads that serve nothing but clients; 0 to 64, default 0: the node's one thread serves them too.
+    /// Dedicated client threads; 0 to 64, default 0, in which case the main thread serves clients.
     pub client_threads: usize,
     /// Requests waiting for commit; 1 to 16,777,216, default 65,536.
     pub max_pending: usize,
     /// Bytes of keys and values, `None` without a bound (the default, written "0").
     pub max_memory: Option<u64>,
-    /// How long a request may wait for its answer; 10 ms to 10 min, default 4 s.
+    /// How long a request may wait for its reply; 10 ms to 10 min, default 4 s.
     pub request_timeout: Duration,
     /// How long ONCE tokens are remembered; 1 ms to 30 days, default 1 h. See [`Config::warnings`].
     pub once_window: Duration,
-    /// A client connection idle for so long is closed; `None` never (the default, written "0s").
+    /// A client connection is closed after being idle for this long; `None` (the default, written "0s") disables this.
     pub idle_timeout: Option<Duration>,
 }
 
@@ -176,16 +176,16 @@ pub struct Log {
 /// How log lines are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people, on stderr.
+    /// Human-readable text, on stderr.
     #[default]
     Text,
-    /// One JSON object a line, on stderr.
+    /// One JSON object per line, on stderr.
     Json,
     /// To the journal, with its fields.
     Journald,
 }
 
-/// Why a configuration was refused: one line for each thing that is wrong, in the order of the file.
+/// Why a configuration was rejected: one line per problem, in file order.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .problems.join("\n"))]
 pub struct ConfigError {
@@ -196,15 +196,15 @@ impl Config {
     /// Reads `path` and the `RAFTLINE_SECTION__KEY` variables of this process.
     ///
     /// # Errors
-    /// The file cannot be read, or something in it or in the environment is wrong.
+    /// The file cannot be read, or it or a variable is invalid.
     pub fn load(path: &Path) -> Result<Config, ConfigError> {
         Settings::load(path).map(|settings| settings.config)
     }
 
-    /// Reads `text`, which messages call `file`, and the `RAFTLINE_SECTION__KEY` variables among `environment`.
+    /// Parses `text` and the `RAFTLINE_SECTION__KEY` variables in `environment`. `file` is the name used in errors.
     ///
     /// # Errors
-    /// Something in one of them is wrong.
+    /// The text or a variable is invalid.
     pub fn parse(
         file: &str,
         text: &str,
@@ -213,7 +213,8 @@ impl Config {
         Settings::parse(file, text, environment).map(|settings| settings.config)
     }
 
-    /// Where a newer configuration differs in what counts at the start alone. Members count only until there are some.
+    /// The sections and keys that differ in `newer` and take effect only after a restart. `cluster.members` is not
+    /// among them, because it matters only until the node has a membership.
     pub fn needs_restart(&self, newer: &Config) -> Vec<&'static str> {
         let parts = [
             ("node", self.node != newer.node),
@@ -228,13 +229,14 @@ impl Config {
         differing.map(|(name, _)| name).collect()
     }
 
-    /// What is allowed, and may lose something: a sentence for each.
+    /// One warning for each setting that is valid but unsafe.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if !self.storage.fsync {
             warnings.push("storage.fsync is false: a power loss can destroy acknowledged writes".into());
         }
-        // `raftline cli` repeats a write for almost a minute, and a node may hold the last one for `request_timeout`.
+        // `raftline cli` retries a write for almost a minute, and a node may hold the last attempt for
+        // `request_timeout`.
         let least = Duration::from_secs(60) + self.limits.request_timeout;
         if self.limits.once_window < least {
             warnings.push(format!(
@@ -253,7 +255,7 @@ impl Config {
         members.find(|member| member.id == self.node.id && !self.cluster.join)
     }
 
-    /// One line for people: who this node is and where it listens.
+    /// A one-line description of this node and its listeners.
     pub fn summary(&self) -> String {
         let members = match self.cluster.members.len() {
             _ if self.cluster.join => "joining".into(),
@@ -277,7 +279,7 @@ impl Config {
 }
 
 impl ConfigError {
-    /// One line for each thing that is wrong.
+    /// One line per problem.
     pub fn problems(&self) -> &[String] {
         &self.problems
     }

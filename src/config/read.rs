@@ -34,7 +34,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Reads the whole configuration; `None` where a key without a default is absent or wrong.
+/// Reads the whole configuration; returns `None` if a required key is missing or invalid.
 pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option<Config> {
     let node = node(source);
     let listen = listen(source, extensions);
@@ -261,7 +261,7 @@ fn tls(source: &mut Source) -> Tls {
     }
 }
 
-/// The files of one port. Nodes must be able to tell each other from strangers, so between them `ca` is needed.
+/// The files of one port. The peer port requires `ca`, because nodes must distinguish members from non-members.
 fn tls_files(source: &mut Source, table: &mut Table, key: &str, needs_ca: bool) -> Option<TlsFiles> {
     const EXPECTED: &str = "the path of a PEM file";
     let path = |item: &Item| {
@@ -346,7 +346,7 @@ fn user(source: &mut Source, item: &Item, extensions: &mut Extensions) -> Option
     })
 }
 
-/// The elements of a list that may be left out; those that are wrong are complained of.
+/// Reads the elements of an optional list, and reports the invalid ones.
 fn each<T>(
     source: &mut Source,
     table: &mut Table,
@@ -469,13 +469,13 @@ pub(crate) fn is_name(text: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
 }
 
-/// Whether CLIENT LIST can show it.
+/// Whether CLIENT LIST can display this user name.
 fn is_user_name(text: &str) -> bool {
     (1..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-/// Whether the log filter means what its writer thinks: a lone word that is no level is refused, although the
-/// filter's own syntax would take it for the name of a module.
+/// Whether this is a valid log filter. A bare word that is not a level is rejected as a likely mistake, although the
+/// filter syntax would take it for a module name.
 fn is_filter(text: &str) -> bool {
     const LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];
     let is_meant = |directive: &str| {

@@ -1,4 +1,4 @@
-//! Where values come from: a tree of items, each with its key and its place, and the list of what is wrong.
+//! The values from the file and the environment, each with its key and location, and the problems found in them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,12 +9,12 @@ use toml::de::{DeTable, DeValue};
 
 use super::ConfigError;
 
-/// Variables that begin so and contain [`SEPARATOR`] set keys.
+/// Variables that have this prefix and contain [`SEPARATOR`] set keys.
 const PREFIX: &str = "RAFTLINE_";
-/// What stands between section and key in a variable's name.
+/// Separates the section from the key in a variable's name.
 const SEPARATOR: &str = "__";
 
-/// Where a value stands. Orders as problems are shown: by line, then the environment.
+/// Where a value is defined. Sorts in the order that problems are reported: by line, then the environment.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Location {
     /// The file as a whole.
@@ -25,7 +25,7 @@ pub(super) enum Location {
     Variable(String),
 }
 
-/// A TOML value that knows where its parts stand.
+/// A TOML value with the spans of its parts.
 #[derive(Clone, Debug)]
 enum Value {
     String(String),
@@ -34,25 +34,25 @@ enum Value {
     Float(String),
     Boolean(bool),
     Datetime(String),
-    /// Elements, each after where it stands.
+    /// The span and value of each element.
     List(Vec<(Range<usize>, Value)>),
-    /// Keys, where they stand, and their values.
+    /// The name, span and value of each key.
     Table(Vec<(String, Range<usize>, Value)>),
 }
 
-/// A value with its key and place.
+/// A value with its key and location.
 #[derive(Clone, Debug)]
 pub(super) struct Item {
     /// The whole key: `raft.max_inflight`, `cluster.members[2].id`.
     pub key: String,
     location: Location,
-    /// `None` for a variable that is no TOML value; it can still be a bare string.
+    /// `None` for a variable that is not a TOML value; it can still be a bare string.
     value: Option<Value>,
     /// A variable's text.
     raw: Option<String>,
 }
 
-/// The keys of one table, as yet unread.
+/// The keys of one table that have not been read yet.
 #[derive(Debug)]
 pub(super) struct Table {
     key: String,
@@ -60,16 +60,16 @@ pub(super) struct Table {
     items: BTreeMap<String, Item>,
 }
 
-/// The file, the environment, and what was found wrong with them.
+/// The file, the environment, and the problems found in them.
 pub(super) struct Source {
     file: String,
     line_ends: Vec<usize>,
     root: Table,
     /// By section and key.
     environment: BTreeMap<(String, String), Item>,
-    /// Variables with the prefix alone, by what follows it. Most are none of ours: Kubernetes has `RAFTLINE_PORT`.
+    /// All variables with the prefix, by the rest of their name. Most are unrelated: Kubernetes sets `RAFTLINE_PORT`.
     others: BTreeMap<String, String>,
-    /// Where each key that was read stands, for checks across keys.
+    /// The location of each key that was read, for checks across keys.
     locations: BTreeMap<String, Location>,
     problems: Vec<(Location, String)>,
 }
@@ -175,7 +175,7 @@ impl Source {
         Some(elements.iter().zip(1..).map(element).collect())
     }
 
-    /// Reads a key; `None` where it is absent, or wrong and complained of.
+    /// Reads a key. Returns `None` if it is absent or invalid, and reports the latter.
     pub(super) fn read<T>(
         &mut self,
         table: &mut Table,
@@ -191,7 +191,7 @@ impl Source {
         value
     }
 
-    /// Reads a key that must be there.
+    /// Reads a required key.
     pub(super) fn require<T>(
         &mut self,
         table: &mut Table,
@@ -207,31 +207,31 @@ impl Source {
         }
     }
 
-    /// Takes a key as it is.
+    /// Takes a key without validating it.
     pub(super) fn take(&mut self, table: &mut Table, key: &str) -> Option<Item> {
         let item = table.items.remove(key)?;
         self.locations.insert(item.key.clone(), item.location.clone());
         Some(item)
     }
 
-    /// Complains that a key is not there.
+    /// Reports a missing key.
     pub(super) fn report_missing(&mut self, table: &Table, key: &str, expected: &str) {
         let text = format!("{}.{key}: missing, expected {expected}", table.key);
         self.problems.push((table.location.clone(), text));
     }
 
-    /// Complains of an item.
+    /// Reports an invalid item.
     pub(super) fn reject(&mut self, item: &Item, expected: &str) {
         let text = format!("{}: found {item}, expected {expected}", item.key);
         self.problems.push((item.location.clone(), text));
     }
 
-    /// Whether a key was given, and does not have its default.
+    /// Whether a key was set explicitly.
     pub(super) fn is_given(&self, key: &str) -> bool {
         self.locations.contains_key(key)
     }
 
-    /// Complains of a key that was read, or that has its default.
+    /// Reports an invalid key that was already read or has its default.
     pub(super) fn reject_key(&mut self, key: &str, found: &str, expected: &str) {
         let section = key.split('.').next().unwrap_or(key);
         let location = self.locations.get(key).or_else(|| self.locations.get(section));
@@ -240,7 +240,7 @@ impl Source {
             .push((location, format!("{key}: found {found}, expected {expected}")));
     }
 
-    /// Complains of what nobody asked for: sections and variables that are not `known`.
+    /// Reports the sections and variables that were never read. `known` lists the valid sections.
     pub(super) fn reject_unknown(&mut self, known: &[&str]) {
         for (name, item) in std::mem::take(&mut self.root.items) {
             let text = format!("{name}: unknown section, expected one of {}", known.join(", "));
@@ -252,7 +252,7 @@ impl Source {
         }
     }
 
-    /// Whether a section is in the file, or a variable sets this key of it, or means to.
+    /// Whether the file or a variable has this section, or a misspelled variable is meant to set this key of it.
     pub(super) fn has_section(&self, name: &str, key: &str) -> bool {
         self.root.items.contains_key(name)
             || self.environment.keys().any(|(section, _)| section == name)
@@ -267,12 +267,12 @@ impl Source {
         beside.filter(|beside| beside.exists()).unwrap_or(path)
     }
 
-    /// Whether anything was wrong so far.
+    /// Whether any problem has been reported.
     pub(super) fn has_problems(&self) -> bool {
         !self.problems.is_empty()
     }
 
-    /// What is wrong, in the order of the file.
+    /// The problems, in file order.
     pub(super) fn into_problems(mut self) -> Vec<String> {
         self.problems.sort_by(|a, b| a.0.cmp(&b.0));
         let file = &self.file;
@@ -304,7 +304,7 @@ impl Source {
             .collect()
     }
 
-    /// An item inside one at `parent`: on its own line, but all of a variable is that variable.
+    /// An item nested in one at `parent`. Its location is its own line, or the variable that holds the parent.
     fn item(&self, key: String, parent: &Location, span: &Range<usize>, value: &Value) -> Item {
         let location = match parent {
             Location::Variable(_) => parent.clone(),
@@ -386,7 +386,7 @@ impl Item {
         }
     }
 
-    /// A whole number from 0.
+    /// A non-negative integer.
     pub(super) fn integer(&self) -> Option<u64> {
         match &self.value {
             Some(Value::Integer(digits, radix)) => u64::from_str_radix(digits, *radix).ok(),
@@ -444,7 +444,7 @@ fn lookalike_at(text: &str, at: usize) -> Option<String> {
     })
 }
 
-/// The key, or the section, that the line at this place is about, as far as that can be seen in a text that is no TOML.
+/// The key or section on the line at offset `at`, as far as it can be determined in invalid TOML.
 fn key_at(text: &str, at: usize) -> Option<String> {
     let is_key = |key: &str| {
         let is_part = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
@@ -464,7 +464,7 @@ fn key_at(text: &str, at: usize) -> Option<String> {
     let mut before = text.get(..start)?.lines().rev();
     let begins_list = |line: &&str| line.matches('[').count() > line.matches(']').count();
     let key = if line.trim_start().starts_with('{') {
-        // In a list, which began further up.
+        // The line is inside a list that starts on an earlier line.
         key_of(before.clone().find(begins_list)?)
     } else {
         key_of(line)

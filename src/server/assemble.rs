@@ -1,4 +1,4 @@
-//! The parts of a node, made from the configuration and connected; and the order in which they stop.
+//! Builds and connects the parts of a node, and stops them in order.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -22,22 +22,22 @@ use crate::storage;
 use crate::systemd::Watchdog;
 use crate::transport::{self, Transport};
 
-/// How long a leader that stops waits for its successor.
+/// How long a stopping leader waits for its successor.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long clients may take to get their last answers when the node ends by itself.
+/// How long clients may take to read their last replies when the node exits by itself.
 const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long clients may take for their last answers when the node stops.
+/// How long clients may take to read their last replies during a graceful stop.
 const CLIENT_DRAIN_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How many submissions may wait for the driver; a connection has a few under way at most.
+/// The capacity of the driver's queue; a connection has at most a few submissions in flight.
 const SUBMISSIONS_MAX: usize = 65_536;
-/// How long RAFT SNAPSHOT waits at least.
+/// The minimum timeout of RAFT SNAPSHOT.
 const SNAPSHOT_TIMEOUT_MS: u64 = 600_000;
-/// What the log's encoding adds to a request, generously: names, lengths, time.
+/// A generous bound on what the log encoding adds to a request: names, lengths and time.
 const ENTRY_OVERHEAD_BYTES: usize = 64 * 1024;
-/// The longest entry, and the longest reply to a follower's write: an old value, what a transaction has read. This
-/// node's own limits.max_request has no part in it. Another node may take longer requests, and what that one leads has
-/// to reach this one, or nothing behind it would ever be committed.
+/// The maximum size of an entry, and of the reply to a forwarded write (an old value, or a transaction's reads). It is
+/// independent of this node's `limits.max_request`: a leader may accept larger requests, and its entries must reach
+/// this node, or no later entry would ever commit.
 const ENTRY_MAX_BYTES: usize = REQUEST_MAX_BYTES as usize + ENTRY_OVERHEAD_BYTES;
 const _: () = assert!(kv::REPLY_MAX_BYTES <= REQUEST_MAX_BYTES as usize);
 const FRAME_MAX_BYTES: u32 = transport::frame_max_bytes(ENTRY_MAX_BYTES);
@@ -47,19 +47,19 @@ const _: () = assert!(
 );
 /// Entries accepted and not yet committed, in bytes.
 const UNCOMMITTED_MAX_BYTES: usize = 64 * 1024 * 1024;
-/// Entries under way to one follower, in bytes.
+/// Entries in flight to one follower, in bytes.
 const INFLIGHT_MAX_BYTES: usize = 8 * 1024 * 1024;
-/// A request that is one of several under way to a follower waits for so many bytes of entries. From here on its own
-/// cost is small beside that of its bytes.
+/// While other requests to a follower are in flight, the next one waits for this many bytes of entries. At this size,
+/// the per-request cost is small compared to that of the payload.
 const APPEND_BATCH_BYTES: usize = 64 * 1024;
-/// Committed entries applied in one turn of the driver, in bytes: about a millisecond's work.
+/// Committed entries applied per event loop iteration, in bytes: about a millisecond's work.
 const APPLY_MAX_BYTES: usize = 256 * 1024;
 /// A lower `storage.min_free_space` counts as this. Without a reserve, the deletes that could free a full disk would
 /// queue behind a write that is waiting for space.
 const RESERVE_MIN_BYTES: u64 = 2 * 1024 * 1024;
 
-/// Makes the parts and connects them. The listeners are bound; nothing has been accepted yet. Everything that is
-/// spawned here ends when `parts.stop` is cancelled.
+/// Builds and connects the parts. The listeners are bound, but have accepted nothing yet. Every task spawned here ends
+/// when `parts.stop` is cancelled.
 pub(super) fn assemble(parts: Parts) -> Running {
     let Parts {
         config,
@@ -90,8 +90,8 @@ pub(super) fn assemble(parts: Parts) -> Running {
         made.limit_descriptors(budget.peers);
         drop(transport.set(made));
     };
-    // A task of its own: the future that the runtime blocks on costs a write to an eventfd and a round of epoll each
-    // time it is woken, even by its own thread.
+    // A separate task, because waking the future that the runtime blocks on costs an eventfd write and an epoll call,
+    // even from its own thread.
     let run = tokio::spawn(node::run_with(
         node_options(&config, watchdog, tls.peer),
         node_settings(&extensions),
@@ -116,7 +116,8 @@ pub(super) fn assemble(parts: Parts) -> Running {
     }
 }
 
-/// Waits until the node ends by itself, or `stop` comes and it is led to its end. `clients_end` lets the clients go.
+/// Waits until the node exits by itself, or stops it gracefully once `stop` is cancelled. `clients_end` closes the
+/// client connections.
 async fn until_ended(
     node: Node,
     mut run: JoinHandle<Result<(), NodeError>>,
@@ -124,12 +125,12 @@ async fn until_ended(
     stop: CancellationToken,
     stop_node: CancellationToken,
 ) -> Result<(), ServerError> {
-    // Waited for twice where a rebuild is marked while the node is being stopped.
+    // Awaited twice if the node is marked for a rebuild while it is stopping.
     let clients_end = clients_end.shared();
     let graceful = async {
         stop.cancelled().await;
         transfer_leadership(&node).await;
-        // One that does not read its answers is not waited for.
+        // Do not wait for a client that does not read its replies.
         let _ = timeout(CLIENT_DRAIN_TIMEOUT, clients_end.clone()).await;
         stop_node.cancel();
         std::future::pending::<()>().await;
@@ -139,13 +140,13 @@ async fn until_ended(
         () = graceful => Ok(()),
     };
     if let Err(NodeError::Rebuild) = &result {
-        // Whoever asked for it is to hear that it is done.
+        // Let the client that requested the rebuild receive its reply.
         let _ = timeout(LAST_REPLIES_TIMEOUT, clients_end).await;
     }
     result.map_err(ServerError::from)
 }
 
-/// What answers on the client port, for as many clients as the system lets it.
+/// Builds the service of the client port. `max_connections` is what the open file limit allows.
 fn service(
     node: &Node,
     config: &Config,
@@ -177,8 +178,8 @@ fn service(
     Service::new(node.clone(), options)
 }
 
-/// A leader that stops hands over first, so that nobody has to notice its silence. Requests are served on
-/// meanwhile.
+/// A stopping leader transfers leadership first, so that the followers need not wait for an election timeout. It keeps
+/// serving requests meanwhile.
 async fn transfer_leadership(node: &Node) {
     let leads = match node.ask(Operation::Status).await {
         Some(Outcome::Status(status)) => status.leader == Some(status.node) && status.members.len() > 1,
@@ -269,7 +270,7 @@ fn raft_options(config: &Config) -> raft::Options {
     }
 }
 
-/// Where others reach this node, as far as the configuration knows: for the command that adds it.
+/// This node's addresses as far as the configuration knows them, for the suggested RAFT ADD command.
 fn own_addresses(config: &Config) -> Addresses {
     if let Some(member) = config.own_member() {
         return addresses(member);

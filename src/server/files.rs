@@ -29,7 +29,7 @@ const CLIENTS_MIN: usize = 8;
 /// What everything except clients gets if the limit allows it.
 const OVERHEAD: usize = 512;
 
-/// For no more files than this is room made before they are opened: 1 MiB.
+/// The maximum number of descriptor table slots to preallocate, which take 1 MiB.
 const TABLE_MAX: u64 = 1 << 17;
 
 /// How many descriptors each kind of connection may use.
@@ -140,9 +140,9 @@ fn raise_limit(wanted: usize) -> usize {
     usize::try_from(allowed).unwrap_or(usize::MAX)
 }
 
-/// Has the kernel's table of this process's descriptors grow now to what so many clients need, by a copy of `any` with
-/// the greatest number. Else it doubles when the 64th, the 128th, … is opened, and each time the thread that accepts
-/// the client, which is the driver's, stands still for 10 to 30 ms. The table takes 8 bytes for each and never shrinks.
+/// Grows the kernel's descriptor table to the size that `clients` need, by duplicating `any` to the highest number.
+/// Otherwise the table doubles at the 64th, 128th, … descriptor, and each time stalls the accepting thread, which is
+/// the driver's, for 10 to 30 ms. The table takes 8 bytes per slot and never shrinks.
 pub(super) fn grow_table(any: impl AsFd, clients: usize) {
     let allowed = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let files = (clients.saturating_add(OVERHEAD) as u64)

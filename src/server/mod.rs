@@ -42,41 +42,41 @@ pub(crate) use self::signals::Signals;
 /// The longest graceful stop; with what comes before and after it, a stop takes less than 5 s.
 const STOP_MAX: Duration = Duration::from_millis(4500);
 
-/// Why a server ended, other than by being asked to.
+/// Why a server exited, other than by a requested stop.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// The runtime or the signal handlers could not be made, or the open file limit is too low.
+    /// The runtime or the signal handlers could not be created, or the open file limit is too low.
     #[error("cannot start: {0}")]
     Start(io::Error),
-    /// A listener could not be made.
+    /// A listener could not be bound.
     #[error("{key}: {error}")]
     Listen {
-        /// The key of the configuration.
+        /// The configuration key.
         key: &'static str,
-        /// The address, and what the system said.
+        /// The address and the I/O error.
         error: ListenError,
     },
-    /// A file of `[tls]` can't be used any more.
+    /// A file in `[tls]` is no longer usable.
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// The node could not start, or ended by itself.
     #[error(transparent)]
     Node(#[from] NodeError),
-    /// The graceful stop took too long. Everything acknowledged is on disk all the same.
+    /// The graceful stop timed out. All acknowledged writes are still on disk.
     #[error("graceful shutdown timed out after {} ms", STOP_MAX.as_millis())]
     StopLate,
-    /// SIGINT came again while stopping.
+    /// Another SIGINT arrived while stopping.
     #[error("interrupted while stopping")]
     Interrupted,
 }
 
-/// What the parts of a node are made from.
+/// The inputs from which a node is assembled.
 struct Parts {
     config: Arc<Config>,
     extensions: Extensions,
     client: TcpListener,
     peer: TcpListener,
-    /// Cancelled when the process is to end: hand leadership over, answer what is in flight, sync, close.
+    /// Cancelled to stop the node: transfer leadership, finish the requests in flight, sync and close.
     stop: CancellationToken,
     /// To be pinged by the driver.
     watchdog: Watchdog,
@@ -84,13 +84,13 @@ struct Parts {
     budget: Budget,
 }
 
-/// A node at work.
+/// A running node.
 struct Running {
     node: Node,
     service: Arc<Service>,
     metrics: Metrics,
     health: Arc<Health>,
-    /// Ends when all parts have ended: after `stop` was cancelled, or with the error that ended them.
+    /// Completes when all parts have stopped: after `stop` was cancelled, or with the error that stopped them.
     ended: Pin<Box<dyn Future<Output = Result<(), ServerError>>>>,
 }
 
@@ -125,7 +125,7 @@ pub(crate) fn run_from(
         .build()
         .map_err(ServerError::Start)?;
     let result = runtime.block_on(serve(config_file, settings, logging));
-    // A blocking task that hangs must not hold the exit up.
+    // A blocking task that hangs must not delay the exit.
     runtime.shutdown_background();
     result
 }
@@ -192,7 +192,7 @@ async fn serve(
     stopped(ended, signals).await
 }
 
-/// Waits for the graceful stop, but not for ever.
+/// Waits for the graceful stop, until `STOP_MAX` or another SIGINT.
 async fn stopped(
     ended: impl Future<Output = Result<(), ServerError>>,
     mut signals: Signals,
@@ -214,7 +214,7 @@ async fn stopped(
     }
 }
 
-/// Starts the admin HTTP, if it is wanted, beside the node. The result ends when both have ended, or at once
+/// Starts the admin HTTP server, if configured. The future completes when both it and the node have stopped, or at once
 /// with the node's error.
 fn start_admin(
     running: Running,
@@ -240,7 +240,7 @@ fn start_admin(
     })
 }
 
-/// Binds the listeners of clients, peers and admin, so that a port in use is known before the disk is touched.
+/// Binds the client, peer and admin listeners, so that a port in use is detected before the disk is touched.
 async fn bind(listen: &Listen) -> Result<(TcpListener, TcpListener, Option<TcpListener>), ServerError> {
     let client = bind_one("listen.client", &listen.client).await?;
     let peer = bind_one("listen.peer", &listen.peer).await?;

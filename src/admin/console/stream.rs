@@ -1,8 +1,8 @@
 //! Sends views of the cluster as server-sent events.
 //!
-//! A view is gathered only when the connection can take it, so a stalled viewer causes no work and has no queue. A
-//! stream ends with its connection's lifetime. A browser then reconnects with the last event's id, which holds its
-//! cursors, whereas a stalled viewer loses its place.
+//! A view is built only when the connection can take it, so a stalled viewer causes no work and has no queue. A stream
+//! ends with its connection's lifetime. A browser then reconnects with the last event's id, which holds its cursors,
+//! whereas a stalled viewer loses its slot.
 
 use std::sync::Arc;
 use std::time::Duration;
