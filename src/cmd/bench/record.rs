@@ -87,12 +87,12 @@ impl Outcome {
     pub(super) fn add(&mut self, is_read: bool, latency: Duration, kind: ReplyKind) {
         match kind {
             ReplyKind::Success => {
-                let kind = if is_read {
+                let latencies = if is_read {
                     &mut self.reads
                 } else {
                     &mut self.writes
                 };
-                kind.add(latency);
+                latencies.add(latency);
                 self.second.add(latency);
             }
             ReplyKind::Error(text) => {

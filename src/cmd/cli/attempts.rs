@@ -185,7 +185,7 @@ mod tests {
         let mut attempts = Attempts::new(Safety::Retryable, 2, false, LIMIT);
         assert_eq!(attempts.next(Outcome::NotConnected, Duration::ZERO), NOW);
         assert_eq!(attempts.next(Outcome::NotConnected, Duration::ZERO), Next::Stop);
-        // One that answered, if only to say that it cannot, is worth waiting for.
+        // A node that replied, even with an error, is worth waiting for.
         let mut attempts = Attempts::new(Safety::Retryable, 2, false, LIMIT);
         assert_eq!(attempts.next(Outcome::NotConnected, Duration::ZERO), NOW);
         assert_ne!(

@@ -35,7 +35,7 @@ pub(super) struct Plan {
     pub(super) safety: Safety,
     /// Whether it may change something.
     pub(super) writes: bool,
-    /// Whether an answer may take as long as it likes.
+    /// Whether the reply may take any amount of time.
     pub(super) is_slow: bool,
     /// Whether the request wraps the command in a token that this program generated.
     pub(super) has_token: bool,
