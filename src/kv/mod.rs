@@ -77,7 +77,7 @@ pub(crate) use commands::describe::{Describe, Property};
 pub(crate) use commands::pubsub::{GetEventFilter, SetEventFilter};
 pub(crate) use commands::spec::{CommandSpec, Flag, Keys, Parsed, Subcommand, spec};
 pub(crate) use commands::strings::slice;
-pub(crate) use commands::{ListKeys, PickKey, ScanStep, specs};
+pub(crate) use commands::{KeyListing, RangeRead, ScanStep, specs};
 pub(crate) use encoding::entry::OriginTag;
 pub(crate) use notify::{EventFilter, Message};
 pub(crate) use ops::budget::Budget;

@@ -6,7 +6,7 @@ use super::administration::Administration;
 use super::discovery::Discovery;
 use super::login::Login;
 use crate::client::protocol::reply::Response;
-use crate::kv::{BlockingPop, Describe, Mutation, Read, Scan, ScanStep, ValueType};
+use crate::kv::{BlockingPop, Describe, KeyListing, Mutation, RangeRead, Read, ScanStep};
 use crate::node::{Operation, ReadMode, Task, TopicKind};
 
 /// A parsed request.
@@ -61,19 +61,6 @@ pub(crate) enum Kind {
     Read,
     /// Independent of both.
     Local,
-}
-
-/// A range read and the form of its reply.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RangeRead {
-    /// The range. Its limit counts matching keys.
-    pub(crate) scan: Scan,
-    /// Only keys that match this pattern.
-    pub(crate) pattern: Option<Bytes>,
-    /// Whether each key's value follows it.
-    pub(crate) values: bool,
-    /// Only keys of this type.
-    pub(crate) kind: Option<ValueType>,
 }
 
 /// Topics to add to or remove from a connection's subscriptions.
@@ -246,5 +233,22 @@ impl From<Read> for Action {
     #[inline]
     fn from(read: Read) -> Action {
         Action::Read(read)
+    }
+}
+
+/// A connection streams these from a view, so that they do not stall the node.
+impl From<KeyListing> for Action {
+    fn from(listing: KeyListing) -> Action {
+        match listing {
+            KeyListing::Matching(pattern) => Action::Range(RangeRead::matching(pattern)),
+            KeyListing::Scan(step) => Action::Scan(step),
+            KeyListing::Random => Action::RandomKey,
+        }
+    }
+}
+
+impl From<RangeRead> for Action {
+    fn from(range: RangeRead) -> Action {
+        Action::Range(range)
     }
 }

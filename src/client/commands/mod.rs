@@ -1,7 +1,7 @@
 //! The command table, from which lookup, argument checks, `HELP` and `COMMAND` are derived.
 //!
-//! Commands that the state machine executes come from `kv::commands`. The files here add those that need a connection
-//! or a node. A command with subcommands (`RAFT STATUS`, `CLIENT ID`) has one spec, whose parser dispatches on them.
+//! The commands on data come from `kv::commands`. The files here add those that need a connection or a node. A command
+//! with subcommands (`RAFT STATUS`, `CLIENT ID`) has one spec, whose parser dispatches on them.
 
 mod absent;
 mod acl;
@@ -17,7 +17,6 @@ pub(super) mod login;
 mod node;
 mod once;
 mod pubsub;
-mod scans;
 pub(super) mod secrets;
 mod server;
 mod syntax;
@@ -29,20 +28,18 @@ use crate::base::escape;
 use crate::client::protocol::reply::Response;
 use crate::kv::{self, Args, Error, Keys, Reply, Subcommand, Words, spec};
 
-pub(crate) use crate::kv::{Flag, ScanStep, err};
+pub(crate) use crate::kv::{Flag, RangeRead, ScanStep, err};
 pub(crate) use action::{
-    Action, ConnectionAction, Kind, LibraryField, Page, RangeRead, RetryId, TopicChange, TopicQuery,
-    TransactionAction,
+    Action, ConnectionAction, Kind, LibraryField, Page, RetryId, TopicChange, TopicQuery, TransactionAction,
 };
 
 pub(crate) type CommandSpec = kv::CommandSpec<Action>;
 
 /// This layer's families: Redis's name for the group, the commands, and the `kv` command that they precede in `HELP`.
-const FAMILIES: [(&str, &[CommandSpec], Option<&str>); 11] = [
-    ("generic", &[scans::RANDOM_KEY], Some("LEASE")),
+const FAMILIES: [(&str, &[CommandSpec], Option<&str>); 10] = [
     ("generic", &[once::ONCE], Some("SESSION")),
-    ("generic", &[once::SEQ], Some("DBSIZE")),
-    ("generic", scans::SPECS, Some("DBSIZE")),
+    ("generic", &[once::SEQ], Some("SCAN")),
+    ("generic", CommandSpec::RANGES, Some("SCAN")),
     ("transactions", transaction::SPECS, None),
     ("pubsub", pubsub::SPECS, Some("PUBLISH")),
     ("pubsub", feeds::SPECS, None),

@@ -19,8 +19,7 @@ use bytes::Bytes;
 
 use crate::client::introspection::event_config::{self, EventConfig};
 use crate::kv::{
-    Code, Describe, Error, GetEventFilter, ListKeys, Mutation, PickKey, Read, Reply, STEPS_MAX, Scope,
-    Statement,
+    Code, Describe, Error, GetEventFilter, KeyListing, Mutation, Reply, STEPS_MAX, Scope, Statement,
 };
 use crate::node::Broker;
 
@@ -145,9 +144,9 @@ impl Queue {
             Action::Range(RangeRead {
                 pattern: Some(pattern),
                 ..
-            }) => self.read(ListKeys::matching(pattern)),
-            Action::Scan(step) => self.read(ListKeys::from(step)),
-            Action::RandomKey => self.read(PickKey {}),
+            }) => self.steps.push(KeyListing::Matching(pattern).into()),
+            Action::Scan(step) => self.steps.push(KeyListing::Scan(step).into()),
+            Action::RandomKey => self.steps.push(KeyListing::Random.into()),
             Action::Page(page) => self.defer(position, Local::Page(page))?,
             Action::Topics(query) => self.defer(position, Local::Topics(query))?,
             Action::Administer(command @ (Administration::ConfigGet(_) | Administration::ConfigSet(_))) => {
@@ -161,10 +160,6 @@ impl Queue {
             }
         }
         Ok(())
-    }
-
-    fn read(&mut self, read: impl Into<Read>) {
-        self.steps.push(Statement::Read(read.into()));
     }
 
     fn defer(&mut self, position: usize, local: Local) -> Result<(), Error> {

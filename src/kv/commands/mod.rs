@@ -34,7 +34,7 @@ use std::sync::LazyLock;
 use crate::kv::ops::Decoder;
 use crate::kv::{Args, CommandSpec, Error, Mutation, Parsed, Read, Statement, Words};
 pub(crate) use collections::blocking::BlockingPop;
-pub(crate) use collections::key_listings::{ListKeys, PickKey, ScanStep};
+pub(crate) use collections::key_listings::{KeyListing, RangeRead, ScanStep};
 
 /// The decoder of each write, by log tag.
 pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] = by_tag(&[
@@ -91,7 +91,7 @@ pub(super) static READS: [Option<Decoder<Read>>; 256] = by_tag(&[
     transaction::READS,
 ]);
 
-/// Returns all commands in the order of `HELP`.
+/// Returns the commands that the state machine can run by name, in the order of `HELP`.
 pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
     let families = [
         ("string", CommandSpec::<A>::STRINGS),
@@ -99,8 +99,10 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
         ("string", CommandSpec::DELETION),
         ("generic", CommandSpec::EXPIRY),
         ("generic", CommandSpec::KEYS),
+        ("generic", CommandSpec::RANDOM_KEY),
         ("generic", CommandSpec::LEASES),
         ("generic", CommandSpec::SESSIONS),
+        ("generic", CommandSpec::KEY_LISTINGS),
         ("generic", CommandSpec::DATABASE),
         ("hash", CommandSpec::HASHES),
         ("sorted-set", CommandSpec::SORTED_SETS),
@@ -129,12 +131,8 @@ impl Statement {
 
     /// Looks up the command of a request, ignoring case.
     pub(crate) fn spec(words: &Words) -> Option<&'static CommandSpec<Statement>> {
-        static BY_NAME: LazyLock<BTreeMap<&[u8], CommandSpec<Statement>>> = LazyLock::new(|| {
-            specs()
-                .chain(CommandSpec::KEY_LISTINGS)
-                .map(|spec| (spec.name.as_bytes(), spec))
-                .collect()
-        });
+        static BY_NAME: LazyLock<BTreeMap<&[u8], CommandSpec<Statement>>> =
+            LazyLock::new(|| specs().map(|spec| (spec.name.as_bytes(), spec)).collect());
         BY_NAME.get(words.get(0)?.to_ascii_uppercase().as_slice())
     }
 }

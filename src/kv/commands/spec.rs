@@ -3,7 +3,7 @@
 use std::iter::successors;
 use std::ops::Deref;
 
-use crate::kv::{Args, Command, Error, Mutation, Query, Read};
+use crate::kv::{Args, Command, Error, KeyListing, Mutation, Query, Read};
 
 /// A command's description and its parser.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ pub(crate) struct Subcommand(
 
 /// The output of a parser. It is generic so that the client's table can hold these commands beside its own without
 /// converting each request.
-pub(crate) trait Parsed: From<Mutation> + From<Read> + 'static {
+pub(crate) trait Parsed: From<Mutation> + From<Read> + From<KeyListing> + 'static {
     fn write(command: Command) -> Self {
         Mutation::Base(command).into()
     }
@@ -50,7 +50,7 @@ pub(crate) trait Parsed: From<Mutation> + From<Read> + 'static {
     }
 }
 
-impl<A: From<Mutation> + From<Read> + 'static> Parsed for A {}
+impl<A: From<Mutation> + From<Read> + From<KeyListing> + 'static> Parsed for A {}
 
 /// A property of a command, for ACL rules and `COMMAND`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

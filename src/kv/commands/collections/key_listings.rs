@@ -1,4 +1,7 @@
-//! `KEYS`, `SCAN` and `RANDOMKEY` as steps of a transaction or script. Elsewhere a connection streams them from a view.
+//! Commands that list keys: `KEYS`, `SCAN`, `RANDOMKEY`, `RANGE` and `PREFIX`.
+//!
+//! A connection streams their replies from a view. The first three can also be steps of a transaction or script, and
+//! then run here.
 //!
 //! The state machine keeps no cursors, so `SCAN` ignores its cursor and `COUNT` and finishes in one step. That meets
 //! Redis's guarantees: a scan may repeat keys, and `COUNT` is a hint.
@@ -6,7 +9,7 @@
 use super::prelude::*;
 use crate::base::glob::Glob;
 use crate::kv::keyspace::key::Key;
-use crate::kv::{KEY_MAX_BYTES, ValueType};
+use crate::kv::{KEY_MAX_BYTES, Scan, Statement, ValueType, prefix_end};
 
 /// `RANDOMKEY` picks among this many keys at the start of the keyspace, because the tree cannot seek by rank.
 const CANDIDATES_MAX: usize = 16 << 10;
@@ -15,10 +18,38 @@ const CANDIDATES_MAX: usize = 16 << 10;
 const MATCH_BYTES: usize = 4;
 
 impl<A: Parsed> CommandSpec<A> {
-    pub(in crate::kv::commands) const KEY_LISTINGS: [Self; 3] = [
-        spec("KEYS", 2, READ, Keys::NONE).parser(|args| read(ListKeys::matching(args.word(1)))),
-        spec("SCAN", -2, READ, Keys::NONE).parser(|args| read(ListKeys::from(ScanStep::parse(args)?))),
-        spec("RANDOMKEY", 1, READ, Keys::NONE).parser(|_| read(PickKey {})),
+    pub(in crate::kv::commands) const RANDOM_KEY: &'static [Self] = &[spec("RANDOMKEY", 1, READ, Keys::NONE)
+        .summary("returns a random key, or _ if there is none; takes time proportional to the number of keys")
+        .parser(|_| Ok(KeyListing::Random.into()))];
+
+    pub(in crate::kv::commands) const KEY_LISTINGS: &'static [Self] = &[
+        spec("SCAN", -2, READ, Keys::NONE)
+            .syntax("cursor [MATCH pattern] [COUNT n] [TYPE type]")
+            .summary(
+                "returns the next cursor and a batch of keys; a scan starts and ends at 0; a cursor \
+                 works on any node",
+            )
+            .parser(|args| Ok(KeyListing::Scan(ScanStep::parse(args)?).into())),
+        spec("KEYS", 2, READ, Keys::NONE)
+            .syntax("pattern")
+            .summary("returns all matching keys in byte order; pattern syntax: * ? [a-z] \\")
+            .parser(|args| Ok(KeyListing::Matching(args.word(1)).into())),
+    ];
+}
+
+/// These have no operation in the log, so only a caller that can stream a range lists them in its table.
+impl<A: From<RangeRead> + 'static> CommandSpec<A> {
+    pub(crate) const RANGES: &'static [Self] = &[
+        spec("RANGE", -3, READ, Keys::NONE)
+            .syntax("from to [LIMIT n] [KEYS]")
+            .summary(
+                "returns key, value, key, value … in byte order for from ≤ key < to; KEYS returns only the keys",
+            )
+            .parser(|args| RangeRead::parse(args, Some(args.word(2)), 3).map(A::from)),
+        spec("PREFIX", -2, READ, Keys::NONE)
+            .syntax("p [LIMIT n] [KEYS]")
+            .summary("like RANGE, for all keys that start with p")
+            .parser(|args| RangeRead::parse(args, prefix_end(args.bytes(1)), 2).map(A::from)),
     ];
 }
 
@@ -29,6 +60,73 @@ operations! {
             prefix: Bytes, pattern: Bytes, type_name: Option<Bytes>, has_cursor: bool
         } in if prefix.is_empty() { Scope::AllKeys } else { Scope::Prefix(prefix) };
         76 => V2("RANDOMKEY in a transaction") PickKey {} in Scope::AllKeys;
+    }
+}
+
+/// A parsed `KEYS`, `SCAN` or `RANDOMKEY`, which the caller either streams or runs as a [`Read`].
+#[derive(Debug)]
+pub(crate) enum KeyListing {
+    Matching(Bytes),
+    Scan(ScanStep),
+    Random,
+}
+
+impl From<KeyListing> for Statement {
+    fn from(listing: KeyListing) -> Statement {
+        Statement::Read(match listing {
+            KeyListing::Matching(pattern) => ListKeys::matching(pattern).into(),
+            KeyListing::Scan(step) => ListKeys::from(step).into(),
+            KeyListing::Random => PickKey {}.into(),
+        })
+    }
+}
+
+/// A range read and the form of its reply.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RangeRead {
+    /// The range. Its limit counts matching keys.
+    pub(crate) scan: Scan,
+    /// Only keys that match this pattern.
+    pub(crate) pattern: Option<Bytes>,
+    /// Whether each key's value follows it.
+    pub(crate) values: bool,
+    /// Only keys of this type.
+    pub(crate) kind: Option<ValueType>,
+}
+
+impl RangeRead {
+    /// All keys that match a pattern, without their values.
+    pub(crate) fn matching(pattern: Bytes) -> RangeRead {
+        let from = Bytes::from(Glob::new(&pattern).prefix());
+        let to = prefix_end(&from);
+        RangeRead {
+            scan: Scan::new(from, to),
+            pattern: Some(pattern),
+            values: false,
+            kind: None,
+        }
+    }
+
+    /// Parses a range that starts at the first argument and has its options from `at` on.
+    fn parse(args: &Args<'_>, to: Option<Bytes>, mut at: usize) -> Result<RangeRead, Error> {
+        let (mut scan, mut values) = (Scan::new(args.word(1), to), true);
+        while at < args.len() {
+            if args.is(at, "KEYS") && values {
+                values = false;
+            } else if args.is(at, "LIMIT") && scan.limit.is_none() {
+                at = args.value_at(at)?;
+                scan.limit = Some(args.integer_in(at, .., "LIMIT must be a non-negative integer")?);
+            } else {
+                return Err(args.syntax(at));
+            }
+            at += 1;
+        }
+        Ok(RangeRead {
+            scan,
+            pattern: None,
+            values,
+            kind: None,
+        })
     }
 }
 
@@ -48,7 +146,7 @@ pub(crate) struct ScanStep {
 }
 
 impl ScanStep {
-    pub(crate) fn parse(args: &Args<'_>) -> Result<ScanStep, Error> {
+    fn parse(args: &Args<'_>) -> Result<ScanStep, Error> {
         let cursor = std::str::from_utf8(args.bytes(1))
             .ok()
             .and_then(|text| text.parse().ok());
@@ -85,7 +183,7 @@ impl ScanStep {
 }
 
 impl ListKeys {
-    pub(crate) fn matching(pattern: Bytes) -> ListKeys {
+    fn matching(pattern: Bytes) -> ListKeys {
         let mut prefix = Glob::new(&pattern).prefix();
         prefix.truncate(KEY_MAX_BYTES);
         ListKeys {
