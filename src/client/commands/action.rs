@@ -252,3 +252,9 @@ impl From<RangeRead> for Action {
         Action::Range(range)
     }
 }
+
+impl From<Describe> for Action {
+    fn from(describe: Describe) -> Action {
+        Action::Describe(describe)
+    }
+}

@@ -2,7 +2,7 @@
 
 use super::administration::Administration;
 use crate::client::protocol::reply::Response;
-use crate::kv::{Describe, Error, Property, Reply};
+use crate::kv::{Describe, Error, Reply};
 use crate::node::Operation;
 
 use super::{
@@ -52,11 +52,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
         .summary("reports memory usage")
         .subcommands(MEMORY)
         .parser(memory),
-    spec("OBJECT", -2, &[Flag::Read], Keys::NONE)
-        .syntax("ENCODING|REFCOUNT|IDLETIME|FREQ|HELP")
-        .summary("reports how a value is stored")
-        .subcommands(OBJECT)
-        .parser(object),
+    CommandSpec::OBJECT,
     spec("MODULE", -2, &[Flag::Admin], Keys::NONE)
         .syntax("LIST")
         .summary("returns an empty list")
@@ -166,18 +162,6 @@ const MEMORY: &[Subcommand] = &[
     Subcommand("HELP", "", "lists the subcommands"),
 ];
 
-const OBJECT: &[Subcommand] = &[
-    Subcommand(
-        "ENCODING",
-        "key",
-        "returns raw, hashtable, quicklist or skiplist; _ if absent",
-    ),
-    Subcommand("REFCOUNT", "key", "returns 1, or _ if absent"),
-    Subcommand("IDLETIME", "key", "not supported: key accesses are not tracked"),
-    Subcommand("FREQ", "key", "not supported: key accesses are not tracked"),
-    Subcommand("HELP", "", "lists the subcommands"),
-];
-
 fn administer(asked: Administration) -> Result<Action, Error> {
     Ok(Action::Administer(asked))
 }
@@ -251,12 +235,7 @@ fn latency(args: &Args<'_>) -> Result<Action, Error> {
 
 fn memory(args: &Args<'_>) -> Result<Action, Error> {
     match args.bytes(1).to_ascii_uppercase().as_slice() {
-        b"USAGE" if args.len() == 5 && args.is(3, "SAMPLES") => {
-            args.integer(4)?;
-            describe(args, Property::Memory)
-        }
-        b"USAGE" if args.len() == 3 => describe(args, Property::Memory),
-        b"USAGE" => Err(args.wrong_subcommand_arity()),
+        b"USAGE" => Describe::parse_usage(args).map(Action::Describe),
         b"STATS" => args.expect_len(2).map(|()| Action::Page(Page::MemoryStats)),
         b"DOCTOR" => {
             let text = "Every node holds all keys and values in memory. INFO memory reports their size, and \
@@ -265,25 +244,4 @@ fn memory(args: &Args<'_>) -> Result<Action, Error> {
         }
         _ => Err(args.unknown_subcommand()),
     }
-}
-
-fn object(args: &Args<'_>) -> Result<Action, Error> {
-    args.expect_len(3)?;
-    match args.bytes(1).to_ascii_uppercase().as_slice() {
-        b"ENCODING" => describe(args, Property::Encoding),
-        b"REFCOUNT" => describe(args, Property::References),
-        b"IDLETIME" => Err(err(
-            "An LRU maxmemory policy is not selected, idle time not tracked.",
-        )),
-        b"FREQ" => Err(err(
-            "An LFU maxmemory policy is not selected, access frequency not tracked.",
-        )),
-        _ => Err(args.unknown_subcommand()),
-    }
-}
-
-fn describe(args: &Args<'_>, property: Property) -> Result<Action, Error> {
-    args.check_key(2)?;
-    let key = args.word(2);
-    Ok(Action::Describe(Describe { key, property }))
 }

@@ -1,6 +1,6 @@
-//! The read behind `MEMORY USAGE` and `OBJECT`.
+//! `OBJECT` and `MEMORY USAGE`. The other subcommands of `MEMORY` describe a node, so its spec is in `client`.
 //!
-//! In a transaction at the base feature level it is logged as a `GET`, and the connection describes the string.
+//! In a transaction at the base feature level the read is logged as a `GET`, and the connection describes the string.
 
 use super::prelude::*;
 use crate::kv::ValueType;
@@ -9,6 +9,27 @@ use crate::kv::keyspace::value::Value;
 /// The approximate overhead of a key: its map node, its record and two allocation headers.
 const KEY_OVERHEAD_BYTES: usize = 112;
 const COLLECTION_OVERHEAD_BYTES: usize = 160;
+
+/// Only a caller that passes the reply to [`Describe::finish`] lists it in its table.
+impl<A: From<Describe>> CommandSpec<A> {
+    pub(crate) const OBJECT: Self = spec("OBJECT", -2, &[Flag::Read], Keys::NONE)
+        .syntax("ENCODING|REFCOUNT|IDLETIME|FREQ|HELP")
+        .summary("reports how a value is stored")
+        .subcommands(SUBCOMMANDS)
+        .parser(|args| Describe::parse_object(args).map(A::from));
+}
+
+const SUBCOMMANDS: &[Subcommand] = &[
+    Subcommand(
+        "ENCODING",
+        "key",
+        "returns raw, hashtable, quicklist or skiplist; _ if absent",
+    ),
+    Subcommand("REFCOUNT", "key", "returns 1, or _ if absent"),
+    Subcommand("IDLETIME", "key", "not supported: key accesses are not tracked"),
+    Subcommand("FREQ", "key", "not supported: key accesses are not tracked"),
+    Subcommand("HELP", "", "lists the subcommands"),
+];
 
 operations! {
     writes {}
@@ -27,6 +48,37 @@ pub(crate) enum Property {
 enum_field!(Property, "unknown property of a key"; 0 => Memory, 1 => Encoding, 2 => References);
 
 impl Describe {
+    /// Parses `MEMORY USAGE key [SAMPLES count]`. The size is known without sampling, so the count has no effect.
+    pub(crate) fn parse_usage(args: &Args<'_>) -> Result<Describe, Error> {
+        if args.len() == 5 && args.is(3, "SAMPLES") {
+            args.integer(4)?;
+        } else {
+            args.expect_len(3)?;
+        }
+        Describe::parse_key(args, Property::Memory)
+    }
+
+    fn parse_object(args: &Args<'_>) -> Result<Describe, Error> {
+        args.expect_len(3)?;
+        match args.bytes(1).to_ascii_uppercase().as_slice() {
+            b"ENCODING" => Describe::parse_key(args, Property::Encoding),
+            b"REFCOUNT" => Describe::parse_key(args, Property::References),
+            b"IDLETIME" => Err(err(
+                "An LRU maxmemory policy is not selected, idle time not tracked.",
+            )),
+            b"FREQ" => Err(err(
+                "An LFU maxmemory policy is not selected, access frequency not tracked.",
+            )),
+            _ => Err(args.unknown_subcommand()),
+        }
+    }
+
+    fn parse_key(args: &Args<'_>, property: Property) -> Result<Describe, Error> {
+        args.check_key(2)?;
+        let key = args.word(2);
+        Ok(Describe { key, property })
+    }
+
     pub(crate) fn to_read(&self) -> Read {
         Describe {
             key: self.key.clone(),
