@@ -36,60 +36,43 @@ use crate::kv::{Args, CommandSpec, Error, Mutation, Parsed, Read, Statement, Wor
 pub(crate) use collections::blocking::BlockingPop;
 pub(crate) use collections::key_listings::{KeyListing, RangeRead, ScanStep};
 
-/// The decoder of each write, by log tag.
-pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] = by_tag(&[
-    collections::hashes::WRITES,
-    collections::key_listings::WRITES,
-    collections::list_elements::WRITES,
-    collections::lists::WRITES,
-    collections::blocking::WRITES,
-    collections::sets::WRITES,
-    collections::sort::WRITES,
-    collections::sorted_algebra::WRITES,
-    collections::sorted_ranges::WRITES,
-    collections::sorted_sets::WRITES,
-    collections::tables::WRITES,
-    counters::WRITES,
-    database::WRITES,
-    deletion::WRITES,
-    describe::WRITES,
-    expiry::WRITES,
-    keys::WRITES,
-    leases::WRITES,
-    pubsub::WRITES,
-    scripts::WRITES,
-    sessions::WRITES,
-    strings::WRITES,
-    transaction::WRITES,
-    crate::kv::encoding::RESERVED_TAGS,
-]);
+/// Builds the decoder tables from the `operations!` of these families.
+macro_rules! decoders {
+    ($($($family:ident)::+,)*) => {
+        /// The decoder of each write, by log tag.
+        pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] =
+            by_tag(&[$($($family)::+::WRITES,)* crate::kv::encoding::RESERVED_TAGS]);
 
-/// The decoder of each read, by its tag as a step of a transaction.
-pub(super) static READS: [Option<Decoder<Read>>; 256] = by_tag(&[
-    collections::hashes::READS,
-    collections::key_listings::READS,
-    collections::list_elements::READS,
-    collections::lists::READS,
-    collections::blocking::READS,
-    collections::sets::READS,
-    collections::sort::READS,
-    collections::sorted_algebra::READS,
-    collections::sorted_ranges::READS,
-    collections::sorted_sets::READS,
-    collections::tables::READS,
-    counters::READS,
-    database::READS,
-    deletion::READS,
-    describe::READS,
-    expiry::READS,
-    keys::READS,
-    leases::READS,
-    pubsub::READS,
-    scripts::READS,
-    sessions::READS,
-    strings::READS,
-    transaction::READS,
-]);
+        /// The decoder of each read, by its tag as a step of a transaction.
+        pub(super) static READS: [Option<Decoder<Read>>; 256] = by_tag(&[$($($family)::+::READS),*]);
+    };
+}
+
+decoders! {
+    collections::hashes,
+    collections::key_listings,
+    collections::list_elements,
+    collections::lists,
+    collections::blocking,
+    collections::sets,
+    collections::sort,
+    collections::sorted_algebra,
+    collections::sorted_ranges,
+    collections::sorted_sets,
+    collections::tables,
+    counters,
+    database,
+    deletion,
+    describe,
+    expiry,
+    keys,
+    leases,
+    pubsub,
+    scripts,
+    sessions,
+    strings,
+    transaction,
+}
 
 /// Returns the commands that the state machine can run by name, in the order of `HELP`.
 pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
