@@ -34,7 +34,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
 operations! {
     writes {}
     reads {
-        180 => V2("MEMORY or OBJECT") Describe { key: Bytes, property: Property } in Scope::Key(key);
+        180 => V2("MEMORY or OBJECT") #[derive(Clone)] Describe { key: Bytes, property: Property } in Scope::Key(key);
     }
 }
 
@@ -80,11 +80,7 @@ impl Describe {
     }
 
     pub(crate) fn to_read(&self) -> Read {
-        Describe {
-            key: self.key.clone(),
-            ..*self
-        }
-        .into()
+        self.clone().into()
     }
 
     /// Converts the store's reply, or that of the `GET`, into the client's.

@@ -10,18 +10,18 @@
 /// log, and the scope. Tags and fields never change once released. A duplicate tag fails to compile.
 ///
 /// A `BASE` struct borrows the fields of the `Command` or `Query` variant of the same name. Other structs own their
-/// fields and convert into a `Mutation` or a `Read`.
+/// fields and convert into a `Mutation` or a `Read`. A `#[derive]` may precede their name.
 macro_rules! operations {
     (writes { $($writes:tt)* } reads { $($reads:tt)* }) => {
         operations!(@list WRITES Mutation Command $($writes)*);
         operations!(@list READS Read Query $($reads)*);
     };
     (@list $list:ident $kind:ident $base:ident
-        $($tag:literal => $level:ident $(($title:literal))? $name:ident $fields:tt in $scope:expr;)*
+        $($tag:literal => $level:ident $(($title:literal))? $(#[$attr:meta])? $name:ident $fields:tt in $scope:expr;)*
     ) => {
         pub(in $crate::kv::commands) const $list: &[(u8, $crate::kv::ops::Decoder<$crate::kv::$kind>)] =
             &[$(($tag, operations!(@decoder $level $kind $base $name $fields))),*];
-        $(operations!(@define $level $($title)? $kind $tag $name $fields $scope);)*
+        $(operations!(@define $level $($title)? $kind $tag $(#[$attr])? $name $fields $scope);)*
     };
 
     (@decoder BASE $kind:ident $base:ident $name:ident ($field:ident: $type:ty)) => {
@@ -58,10 +58,11 @@ macro_rules! operations {
         }
         operations!(@operation $name<'_>, None, $tag, [$($field: $type),*], $scope);
     };
-    (@define $level:ident $title:literal $kind:ident $tag:literal $name:ident { $($field:ident: $type:ty),* }
-        $scope:expr
+    (@define $level:ident $title:literal $kind:ident $tag:literal
+        $(#[$attr:meta])? $name:ident { $($field:ident: $type:ty),* } $scope:expr
     ) => {
         #[derive(Debug)]
+        $(#[$attr])?
         pub(crate) struct $name { $(pub(crate) $field: $type),* }
         impl From<$name> for $crate::kv::$kind {
             fn from(op: $name) -> Self { Self::Extension(std::sync::Arc::new(op)) }

@@ -61,8 +61,8 @@ impl<A: Parsed> CommandSpec<A> {
 
 operations! {
     writes {
-        87 => V2("a blocking pop") BlockingPop { keys: Vec<Bytes>, form: Form, end: End, timeout_ms: u64 }
-            in Scope::Keys(keys);
+        87 => V2("a blocking pop") #[derive(Clone, PartialEq, Eq)]
+            BlockingPop { keys: Vec<Bytes>, form: Form, end: End, timeout_ms: u64 } in Scope::Keys(keys);
     }
     reads {}
 }
@@ -187,23 +187,6 @@ impl BlockingPop {
         }
     }
 }
-
-impl Clone for BlockingPop {
-    fn clone(&self) -> BlockingPop {
-        BlockingPop {
-            keys: self.keys.clone(),
-            ..*self
-        }
-    }
-}
-
-impl PartialEq for BlockingPop {
-    fn eq(&self, other: &BlockingPop) -> bool {
-        (self as &dyn WriteOp) == (other as &dyn WriteOp)
-    }
-}
-
-impl Eq for BlockingPop {}
 
 impl WriteOp for BlockingPop {
     fn cost(&self, store: &Store, is_next: bool) -> Cost {
