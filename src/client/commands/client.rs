@@ -127,10 +127,10 @@ fn list(args: &Args<'_>) -> Result<Action, Error> {
     let mut filter = Filter::default();
     let mut at = 2;
     while at < args.len() {
-        if args.is(at, "TYPE") && at + 1 < args.len() {
+        if args.is_option(at, "TYPE", 1) {
             select_type(args, at + 1, &mut filter)?;
             at += 2;
-        } else if args.is(at, "ID") && at + 1 < args.len() {
+        } else if args.is_option(at, "ID", 1) {
             let ids = (at + 1..args.len()).map(|at| id(args, at));
             filter.ids = Some(ids.collect::<Result<_, _>>()?);
             at = args.len();
@@ -183,7 +183,5 @@ fn select_type(args: &Args<'_>, at: usize, filter: &mut Filter) -> Result<(), Er
 }
 
 fn id(args: &Args<'_>, at: usize) -> Result<u64, Error> {
-    let id = args.integer(at).ok().and_then(|id| u64::try_from(id).ok());
-    id.filter(|id| *id > 0)
-        .ok_or_else(|| err("client-id should be greater than 0"))
+    args.at_least(at, 1, "client-id should be greater than 0")
 }

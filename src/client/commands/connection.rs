@@ -103,10 +103,10 @@ fn hello(args: &Args<'_>) -> Result<Action, Error> {
     let (mut auth, mut name) = (None, None);
     let mut at = 2;
     while at < args.len() {
-        if args.is(at, "AUTH") && at + 2 < args.len() {
+        if args.is_option(at, "AUTH", 2) {
             auth = Some(login(Some(args.word(at + 1)), args.bytes(at + 2)));
             at += 3;
-        } else if args.is(at, "SETNAME") && at + 1 < args.len() {
+        } else if args.is_option(at, "SETNAME", 1) {
             name = Some(client_text(args, at + 1, "names")?);
             at += 2;
         } else {

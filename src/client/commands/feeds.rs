@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::kv::{Error, KEY_MAX_BYTES, parse_integer};
+use crate::kv::{Error, KEY_MAX_BYTES};
 
 use super::{Action, Args, CommandSpec, Flag, Keys, err, spec};
 
@@ -26,7 +26,7 @@ fn feed(args: &Args<'_>) -> Result<Action, Error> {
         if args.is(at, "PREFIX") && prefix.is_none() {
             prefix = Some(prefix_at(args, args.value_at(at)?)?);
         } else if args.is(at, "FROM") && from.is_none() {
-            from = Some(revision_at(args, args.value_at(at)?)?);
+            from = Some(args.at_least(args.value_at(at)?, 0, "a revision must be a non-negative integer")?);
         } else {
             return Err(args.syntax(at));
         }
@@ -46,9 +46,4 @@ fn prefix_at(args: &Args<'_>, at: usize) -> Result<Bytes, Error> {
             "a key can have at most {KEY_MAX_BYTES} bytes; the prefix has {len}"
         ))),
     }
-}
-
-fn revision_at(args: &Args<'_>, at: usize) -> Result<u64, Error> {
-    let revision = parse_integer(args.bytes(at)).and_then(|number| u64::try_from(number).ok());
-    revision.ok_or_else(|| err("a revision must be a non-negative integer"))
 }

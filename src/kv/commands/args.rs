@@ -103,6 +103,11 @@ impl<'a> Args<'a> {
         self.bytes(at).eq_ignore_ascii_case(word.as_bytes())
     }
 
+    /// Whether this keyword is at `at` and at least `operands` arguments follow it.
+    pub(crate) fn is_option(&self, at: usize, keyword: &str, operands: usize) -> bool {
+        self.is(at, keyword) && at + operands < self.len()
+    }
+
     pub(crate) fn integer(&self, at: usize) -> Result<i64, Error> {
         parse_integer(self.bytes(at)).ok_or_else(|| err("value is not an integer or out of range"))
     }
@@ -122,6 +127,12 @@ impl<'a> Args<'a> {
 
     pub(crate) fn positive(&self, at: usize, message: &'static str) -> Result<u64, Error> {
         self.integer_in(at, 1.., message)
+    }
+
+    /// Parses an integer of at least `min`. `message` is the error both for a smaller integer and for other text.
+    pub(crate) fn at_least(&self, at: usize, min: i64, message: &'static str) -> Result<u64, Error> {
+        let number = parse_integer(self.bytes(at)).filter(|number| *number >= min);
+        number.map(i64::unsigned_abs).ok_or_else(|| err(message))
     }
 
     /// Parses the value of a `LIMIT` option.

@@ -5,19 +5,19 @@ use super::prelude::*;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const COUNTERS: &'static [Self] = &[
-        spec("INCR", 2, &[Flag::Write, Flag::Fast], Keys::FIRST)
+        spec("INCR", 2, FAST_WRITE, Keys::FIRST)
             .syntax("key")
             .summary("adds 1; returns the new value")
             .parser(|args| Ok(increment(args, 1))),
-        spec("DECR", 2, &[Flag::Write, Flag::Fast], Keys::FIRST)
+        spec("DECR", 2, FAST_WRITE, Keys::FIRST)
             .syntax("key")
             .summary("subtracts 1; returns the new value")
             .parser(|args| Ok(increment(args, -1))),
-        spec("INCRBY", 3, &[Flag::Write, Flag::Fast], Keys::FIRST)
+        spec("INCRBY", 3, FAST_WRITE, Keys::FIRST)
             .syntax("key n")
             .summary("adds n; returns the new value")
             .parser(|args| Ok(increment(args, args.integer(2)?))),
-        spec("DECRBY", 3, &[Flag::Write, Flag::Fast], Keys::FIRST)
+        spec("DECRBY", 3, FAST_WRITE, Keys::FIRST)
             .syntax("key n")
             .summary("subtracts n; returns the new value")
             .parser(|args| {
@@ -27,7 +27,7 @@ impl<A: Parsed> CommandSpec<A> {
                     .ok_or_else(|| err("decrement would overflow"))?;
                 Ok(increment(args, by))
             }),
-        spec("INCRBYFLOAT", 3, &[Flag::Write, Flag::Fast], Keys::FIRST)
+        spec("INCRBYFLOAT", 3, FAST_WRITE, Keys::FIRST)
             .syntax("key number")
             .summary("adds a decimal number, exact to 17 decimal places; returns the new value")
             .parser(|args| {

@@ -5,14 +5,14 @@ use crate::kv::Garbage;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const DATABASE: &'static [Self] = &[
-        spec("DBSIZE", 1, &[Flag::Read, Flag::Fast], Keys::NONE)
+        spec("DBSIZE", 1, FAST_READ, Keys::NONE)
             .summary("returns the number of keys")
             .parser(|_| Ok(A::query(Query::Size))),
-        spec("FLUSHALL", -1, &[Flag::Write], Keys::NONE)
+        spec("FLUSHALL", -1, WRITE, Keys::NONE)
             .syntax("[ASYNC|SYNC]")
             .summary("deletes every key")
             .parser(flush),
-        spec("FLUSHDB", -1, &[Flag::Write], Keys::NONE)
+        spec("FLUSHDB", -1, WRITE, Keys::NONE)
             .syntax("[ASYNC|SYNC]")
             .summary("the same as FLUSHALL")
             .parser(flush),

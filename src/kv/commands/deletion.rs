@@ -6,26 +6,26 @@ use crate::kv::commands::expiry::{Persist, new_expiry};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const DELETION: &'static [Self] = &[
-        spec("DEL", -2, &[Flag::Write], Keys::ALL)
+        spec("DEL", -2, WRITE, Keys::ALL)
             .syntax("key …")
             .summary("deletes the keys; returns the number deleted")
             .parser(|args| Ok(A::write(Command::Delete { keys: args.rest(1) }))),
-        spec("UNLINK", -2, &[Flag::Write, Flag::Fast], Keys::ALL)
+        spec("UNLINK", -2, FAST_WRITE, Keys::ALL)
             .syntax("key …")
             .summary("the same as DEL")
             .parser(|args| Ok(A::write(Command::Delete { keys: args.rest(1) }))),
-        spec("DELIFEQ", 3, &[Flag::Write, Flag::Fast], Keys::FIRST)
+        spec("DELIFEQ", 3, FAST_WRITE, Keys::FIRST)
             .syntax("key old")
             .summary("deletes the key if its value equals old; returns 1 if it was deleted, otherwise 0")
             .parser(|args| {
                 let (key, old) = (args.word(1), args.word(2));
                 Ok(A::write(Command::DeleteIfEqual { key, old }))
             }),
-        spec("GETDEL", 2, &[Flag::Write, Flag::Fast], Keys::FIRST)
+        spec("GETDEL", 2, FAST_WRITE, Keys::FIRST)
             .syntax("key")
             .summary("deletes the key; returns the old value, or _")
             .parser(|args| Ok(A::write(Command::GetDelete { key: args.word(1) }))),
-        spec("GETEX", -2, &[Flag::Write, Flag::Fast], Keys::FIRST)
+        spec("GETEX", -2, FAST_WRITE, Keys::FIRST)
             .syntax("key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]")
             .summary("returns the value, or _, and updates the key's expiry")
             .parser(get_expire),

@@ -12,7 +12,7 @@ const COLLECTION_OVERHEAD_BYTES: usize = 160;
 
 /// Only a caller that passes the reply to [`Describe::finish`] lists it in its table.
 impl<A: From<Describe>> CommandSpec<A> {
-    pub(crate) const OBJECT: Self = spec("OBJECT", -2, &[Flag::Read], Keys::NONE)
+    pub(crate) const OBJECT: Self = spec("OBJECT", -2, READ, Keys::NONE)
         .syntax("ENCODING|REFCOUNT|IDLETIME|FREQ|HELP")
         .summary("reports how a value is stored")
         .subcommands(SUBCOMMANDS)

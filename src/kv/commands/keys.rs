@@ -6,29 +6,29 @@ use crate::kv::keyspace::key::Key;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const KEYS: &'static [Self] = &[
-        spec("RENAME", 3, &[Flag::Write], Keys::FIRST_TWO)
+        spec("RENAME", 3, WRITE, Keys::FIRST_TWO)
             .syntax("key newkey")
             .summary("renames the key, overwriting newkey; fails if there is no such key")
             .parser(|args| Ok(rename(args, false))),
-        spec("RENAMENX", 3, &[Flag::Write, Flag::Fast], Keys::FIRST_TWO)
+        spec("RENAMENX", 3, FAST_WRITE, Keys::FIRST_TWO)
             .syntax("key newkey")
             .summary("renames the key unless newkey exists; returns 1 if it was renamed, otherwise 0")
             .parser(|args| Ok(rename(args, true))),
-        spec("COPY", -3, &[Flag::Write], Keys::FIRST_TWO)
+        spec("COPY", -3, WRITE, Keys::FIRST_TWO)
             .syntax("key newkey [DB 0] [REPLACE]")
             .summary(
                 "copies the value and expiry if newkey is absent or REPLACE is given; returns 1 if \
                  copied, otherwise 0",
             )
             .parser(copy),
-        spec("DELPREFIX", -2, &[Flag::Write], Keys::NONE)
+        spec("DELPREFIX", -2, WRITE, Keys::NONE)
             .syntax("prefix [LIMIT n]")
             .summary(
                 "atomically deletes the keys that start with the prefix, or the first n; returns their \
                  number",
             )
             .parser(delete_prefix),
-        spec("TOUCH", -2, &[Flag::Read, Flag::Fast], Keys::ALL)
+        spec("TOUCH", -2, FAST_READ, Keys::ALL)
             .syntax("key …")
             .summary("the same as EXISTS, because keys are never evicted")
             .parser(|args| Ok(A::query(Query::Exists(args.rest(1))))),
@@ -97,7 +97,7 @@ fn copy<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
         if args.is(at, "REPLACE") {
             replace = true;
             at += 1;
-        } else if args.is(at, "DB") && at + 1 < args.len() {
+        } else if args.is_option(at, "DB", 1) {
             if args.integer(at + 1)? != 0 {
                 return Err(err("DB index is out of range"));
             }
@@ -169,7 +169,7 @@ fn delete_prefix<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
         4 => Some(args.limit(3, PREFIX_KEYS_MAX)?),
         _ => return Err(args.syntax(4)),
     };
-    Ok(Mutation::from(DeletePrefix { prefix, limit }).into())
+    write(DeletePrefix { prefix, limit })
 }
 
 impl WriteOp for DeletePrefix {

@@ -13,7 +13,7 @@ use crate::kv::{LEASES_MAX, LIFE_MAX_MS};
 const LIST_MAX: u64 = 10_000;
 
 impl<A: Parsed> CommandSpec<A> {
-    pub(super) const LEASES: &'static [Self] = &[spec("LEASE", -2, &[Flag::Write], Keys::NONE)
+    pub(super) const LEASES: &'static [Self] = &[spec("LEASE", -2, WRITE, Keys::NONE)
         .syntax("GRANT|KEEPALIVE|REVOKE|INFO|LIST|HELP")
         .summary(
             "manages leases: keys set with LEASE id are deleted together when the lease expires; see \
@@ -76,10 +76,7 @@ fn lease<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
         b"KEEPALIVE" => Ok(A::write(Command::RenewLease { id: only_id(args)? })),
         b"REVOKE" => Ok(A::write(Command::RevokeLease { id: only_id(args)? })),
         b"INFO" => Ok(A::query(Query::Lease(only_id(args)?))),
-        b"LIST" => Ok(Read::from(ListLeases {
-            range: id_range(args)?,
-        })
-        .into()),
+        b"LIST" => id_range(args).and_then(|range| read(ListLeases { range })),
         _ => Err(args.unknown_subcommand()),
     }
 }
@@ -233,10 +230,9 @@ pub(super) fn id_range(args: &Args<'_>) -> Result<IdRange, Error> {
         limit: LIST_MAX,
     };
     for at in (2..args.len()).step_by(2) {
-        let has_value = at + 1 < args.len();
-        if has_value && args.is(at, "AFTER") {
+        if args.is_option(at, "AFTER", 1) {
             range.after = args.integer_in(at + 1, .., "AFTER must not be negative")?;
-        } else if has_value && args.is(at, "LIMIT") {
+        } else if args.is_option(at, "LIMIT", 1) {
             range.limit = args.limit(at + 1, LIST_MAX)?;
         } else {
             let name = args.spec.name;

@@ -13,3 +13,18 @@ pub(super) use crate::kv::{
     Args, Code, Command, CommandSpec, Error, Flag, Keys, Malformed, Mutation, Parsed, Query, Read, Reply,
     Scope, Store, Subcommand, User, err, spec,
 };
+
+pub(super) const READ: &[Flag] = &[Flag::Read];
+pub(super) const FAST_READ: &[Flag] = &[Flag::Read, Flag::Fast];
+pub(super) const WRITE: &[Flag] = &[Flag::Write];
+pub(super) const FAST_WRITE: &[Flag] = &[Flag::Write, Flag::Fast];
+
+/// The result of a parser, for a read above the base feature level.
+pub(super) fn read<A: Parsed>(op: impl Into<Read>) -> Result<A, Error> {
+    Ok(A::from(op.into()))
+}
+
+/// The same for a write.
+pub(super) fn write<A: Parsed>(op: impl Into<Mutation>) -> Result<A, Error> {
+    Ok(A::from(op.into()))
+}

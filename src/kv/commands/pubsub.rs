@@ -6,21 +6,18 @@ use crate::kv::{EventFilter, KEY_MAX_BYTES, Message, VALUE_MAX_BYTES};
 /// The maximum length of a channel or a pattern. The notification channel of the longest key fits.
 const CHANNEL_MAX_BYTES: usize = KEY_MAX_BYTES + 64;
 
+const FLAGS: &[Flag] = &[Flag::Write, Flag::PubSub, Flag::Fast];
+
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const PUBSUB: &'static [Self] = &[
-        spec("PUBLISH", 3, &[Flag::Write, Flag::PubSub, Flag::Fast], Keys::NONE)
+        spec("PUBLISH", 3, FLAGS, Keys::NONE)
             .syntax("channel message")
             .summary("sends the message to subscribers on all nodes; returns their number on this node")
             .parser(|args| publish(args, false)),
-        spec(
-            "SPUBLISH",
-            3,
-            &[Flag::Write, Flag::PubSub, Flag::Fast],
-            Keys::NONE,
-        )
-        .syntax("shardchannel message")
-        .summary("the same as PUBLISH, for clients that use SSUBSCRIBE")
-        .parser(|args| publish(args, true)),
+        spec("SPUBLISH", 3, FLAGS, Keys::NONE)
+            .syntax("shardchannel message")
+            .summary("the same as PUBLISH, for clients that use SSUBSCRIBE")
+            .parser(|args| publish(args, true)),
     ];
 }
 
@@ -52,12 +49,11 @@ fn publish<A: Parsed>(args: &Args<'_>, is_sharded: bool) -> Result<A, Error> {
     if payload.len() > VALUE_MAX_BYTES {
         return Err(err(format!("a message can have at most {VALUE_MAX_BYTES} bytes")));
     }
-    Ok(Mutation::from(Publish {
+    write(Publish {
         channel,
         payload,
         is_sharded,
     })
-    .into())
 }
 
 impl WriteOp for Publish {

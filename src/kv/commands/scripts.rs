@@ -6,23 +6,23 @@ use crate::kv::{ScriptAction, ScriptRequest, Sha};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const SCRIPTS: &'static [Self] = &[
-        spec("EVAL", -3, &[Flag::Write], Keys::counted(2))
+        spec("EVAL", -3, WRITE, Keys::counted(2))
             .syntax("script numkeys [key …] [arg …]")
             .summary("runs a Lua script atomically and returns its result")
             .parser(|args| eval(args, by_source(args.word(1), ScriptAction::Eval)?)),
-        spec("EVALSHA", -3, &[Flag::Write], Keys::counted(2))
+        spec("EVALSHA", -3, WRITE, Keys::counted(2))
             .syntax("sha1 numkeys [key …] [arg …]")
             .summary("like EVAL, for a cached script; NOSCRIPT if it is not cached")
             .parser(|args| eval(args, by_id(args.bytes(1), ScriptAction::Eval))),
-        spec("EVAL_RO", -3, &[Flag::Read], Keys::counted(2))
+        spec("EVAL_RO", -3, READ, Keys::counted(2))
             .syntax("script numkeys [key …] [arg …]")
             .summary("like EVAL, but the script may not write")
             .parser(|args| eval(args, by_source(args.word(1), ScriptAction::EvalReadOnly)?)),
-        spec("EVALSHA_RO", -3, &[Flag::Read], Keys::counted(2))
+        spec("EVALSHA_RO", -3, READ, Keys::counted(2))
             .syntax("sha1 numkeys [key …] [arg …]")
             .summary("like EVALSHA, but the script may not write")
             .parser(|args| eval(args, by_id(args.bytes(1), ScriptAction::EvalReadOnly))),
-        spec("SCRIPT", -2, &[Flag::Write], Keys::NONE)
+        spec("SCRIPT", -2, WRITE, Keys::NONE)
             .syntax("LOAD|EXISTS|FLUSH|KILL|HELP …")
             .summary("manages the cluster's script cache, or stops the running script")
             .subcommands(&[
@@ -90,7 +90,7 @@ fn eval<A: Parsed>(args: &Args<'_>, mut request: ScriptRequest) -> Result<A, Err
     }
     request.keys = (3..3 + keys).map(|at| args.word(at)).collect();
     request.args = (3 + keys..args.len()).map(|at| args.word(at)).collect();
-    Ok(Mutation::Script(Box::new(request)).into())
+    write(Mutation::Script(Box::new(request)))
 }
 
 fn script<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
@@ -101,15 +101,13 @@ fn script<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
             action: ScriptAction::Kill,
             ..ScriptRequest::default()
         },
-        (b"EXISTS", 3..) => return Ok(Read::from(ScriptsExist { ids: args.rest(2) }).into()),
-        (b"FLUSH", len) if len == 2 + usize::from(has_mode) => {
-            return Ok(Mutation::from(FlushScripts {}).into());
-        }
+        (b"EXISTS", 3..) => return read(ScriptsExist { ids: args.rest(2) }),
+        (b"FLUSH", len) if len == 2 + usize::from(has_mode) => return write(FlushScripts {}),
         (b"FLUSH", _) => return Err(err("SCRIPT FLUSH only support SYNC|ASYNC option")),
         (b"LOAD" | b"KILL" | b"EXISTS", _) => return Err(args.wrong_subcommand_arity()),
         _ => return Err(args.unknown_subcommand()),
     };
-    Ok(Mutation::Script(Box::new(request)).into())
+    write(Mutation::Script(Box::new(request)))
 }
 
 impl ReadOp for ScriptsExist {

@@ -10,7 +10,7 @@ use crate::kv::dedup::session::{Session, no_session};
 const DEFAULT_TTL_MS: u64 = 3600 * 1000;
 
 impl<A: Parsed> CommandSpec<A> {
-    pub(super) const SESSIONS: &'static [Self] = &[spec("SESSION", -2, &[Flag::Write], Keys::NONE)
+    pub(super) const SESSIONS: &'static [Self] = &[spec("SESSION", -2, WRITE, Keys::NONE)
         .syntax("OPEN|CLOSE|LIST|HELP")
         .summary("manages sessions for SEQ, which expire when idle; see HELP SESSION")
         .subcommands(SUBCOMMANDS)
@@ -59,10 +59,7 @@ fn session<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
             let id = args.positive(2, "a session id must be a number returned by SESSION OPEN")?;
             Ok(A::write(Command::CloseSession { id }))
         }
-        b"LIST" => Ok(Read::from(ListSessions {
-            range: id_range(args)?,
-        })
-        .into()),
+        b"LIST" => id_range(args).and_then(|range| read(ListSessions { range })),
         _ => Err(args.unknown_subcommand()),
     }
 }

@@ -8,74 +8,74 @@ use crate::kv::{Condition, SetAnswer, SetExpiry, VALUE_MAX_BYTES};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const STRINGS: &'static [Self] = &[
-        spec("GET", 2, &[Flag::Read, Flag::Fast], Keys::FIRST)
+        spec("GET", 2, FAST_READ, Keys::FIRST)
             .syntax("key")
             .summary("returns the key's value, or _ if there is none")
             .parser(|args| Ok(A::query(Query::Get(args.word(1))))),
-        spec("MGET", -2, &[Flag::Read, Flag::Fast], Keys::ALL)
+        spec("MGET", -2, FAST_READ, Keys::ALL)
             .syntax("key …")
             .summary("returns the values of several keys, read atomically")
             .parser(|args| Ok(A::query(Query::MultiGet(args.rest(1))))),
-        spec("EXISTS", -2, &[Flag::Read, Flag::Fast], Keys::ALL)
+        spec("EXISTS", -2, FAST_READ, Keys::ALL)
             .syntax("key …")
             .summary("returns how many of the keys exist")
             .parser(|args| Ok(A::query(Query::Exists(args.rest(1))))),
-        spec("STRLEN", 2, &[Flag::Read, Flag::Fast], Keys::FIRST)
+        spec("STRLEN", 2, FAST_READ, Keys::FIRST)
             .syntax("key")
             .summary("returns the value's length in bytes, or 0 if there is no such key")
             .parser(|args| Ok(A::query(Query::Length(args.word(1))))),
-        spec("GETRANGE", 4, &[Flag::Read], Keys::FIRST)
+        spec("GETRANGE", 4, READ, Keys::FIRST)
             .syntax("key start end")
             .summary("returns a substring of the value, both ends included; -1 is the last byte")
             .parser(get_range),
-        spec("SUBSTR", 4, &[Flag::Read], Keys::FIRST)
+        spec("SUBSTR", 4, READ, Keys::FIRST)
             .syntax("key start end")
             .summary("the same as GETRANGE")
             .parser(get_range),
-        spec("TYPE", 2, &[Flag::Read, Flag::Fast], Keys::FIRST)
+        spec("TYPE", 2, FAST_READ, Keys::FIRST)
             .syntax("key")
             .summary("returns string, hash, list, set or zset; none if there is no such key")
             .parser(|args| Ok(A::query(Query::Type(args.word(1))))),
-        spec("REV", 2, &[Flag::Read, Flag::Fast], Keys::FIRST)
+        spec("REV", 2, FAST_READ, Keys::FIRST)
             .syntax("key")
             .summary("returns the revision of the key's last write, or 0 if there is no such key")
             .parser(|args| Ok(A::query(Query::Revision(args.word(1))))),
-        spec("SET", -3, &[Flag::Write], Keys::FIRST)
+        spec("SET", -3, WRITE, Keys::FIRST)
             .syntax("key value [NX|XX|IFEQ old|IFREV n] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL|LEASE id] [GET]")
             .summary("returns +OK, or _ if the condition fails; with GET, the old value")
             .parser(set),
-        spec("SETNX", 3, &[Flag::Write, Flag::Fast], Keys::FIRST)
+        spec("SETNX", 3, FAST_WRITE, Keys::FIRST)
             .syntax("key value")
             .summary("sets the key if it is absent; returns 1 if it was set, otherwise 0")
             .parser(|args| set_variant(args, Condition::IfAbsent, SetAnswer::Count)),
-        spec("SETEX", 4, &[Flag::Write], Keys::FIRST)
+        spec("SETEX", 4, WRITE, Keys::FIRST)
             .syntax("key seconds value")
             .summary("sets the key with a TTL in seconds")
             .parser(|args| set_with_expiry(args, b"EX")),
-        spec("PSETEX", 4, &[Flag::Write], Keys::FIRST)
+        spec("PSETEX", 4, WRITE, Keys::FIRST)
             .syntax("key milliseconds value")
             .summary("sets the key with a TTL in milliseconds")
             .parser(|args| set_with_expiry(args, b"PX")),
-        spec("GETSET", 3, &[Flag::Write, Flag::Fast], Keys::FIRST)
+        spec("GETSET", 3, FAST_WRITE, Keys::FIRST)
             .syntax("key value")
             .summary("sets the key; returns the old value, or _")
             .parser(|args| set_variant(args, Condition::Always, SetAnswer::OldValue)),
-        spec("MSET", -3, &[Flag::Write], Keys::PAIRS)
+        spec("MSET", -3, WRITE, Keys::PAIRS)
             .syntax("key value …")
             .summary("sets several keys atomically")
             .parser(|args| Ok(A::write(Command::MultiSet { pairs: pairs(args)? }))),
-        spec("MSETNX", -3, &[Flag::Write], Keys::PAIRS)
+        spec("MSETNX", -3, WRITE, Keys::PAIRS)
             .syntax("key value …")
             .summary("sets several keys if none of them exists; returns 1 if they were set, otherwise 0")
             .parser(|args| Ok(A::write(Command::MultiSetIfAbsent { pairs: pairs(args)? }))),
-        spec("APPEND", 3, &[Flag::Write, Flag::Fast], Keys::FIRST)
+        spec("APPEND", 3, FAST_WRITE, Keys::FIRST)
             .syntax("key value")
             .summary("appends to the value; returns the new length")
             .parser(|args| {
                 let (key, value) = (args.word(1), args.word(2));
                 Ok(A::write(Command::Append { key, value }))
             }),
-        spec("SETRANGE", 4, &[Flag::Write], Keys::FIRST)
+        spec("SETRANGE", 4, WRITE, Keys::FIRST)
             .syntax("key offset value")
             .summary("overwrites part of the value, padding with zero bytes; returns the new length")
             .parser(set_range),

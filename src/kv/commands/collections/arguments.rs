@@ -3,14 +3,9 @@
 use super::prelude::*;
 
 pub(super) const NOT_POSITIVE: &str = "value is out of range, must be positive";
+pub(super) const INVALID_COUNT: &str = "syntax error: COUNT must be a positive integer";
 
 impl Args<'_> {
-    /// `message` is the error both for a smaller integer and for other text.
-    pub(super) fn at_least(&self, at: usize, min: i64, message: &'static str) -> Result<u64, Error> {
-        let number = parse_integer(self.bytes(at)).filter(|number| *number >= min);
-        number.map(i64::unsigned_abs).ok_or_else(|| err(message))
-    }
-
     /// Parses an integer that can be negated.
     pub(super) fn symmetric(&self, at: usize) -> Result<i64, Error> {
         match self.integer(at)? {
@@ -24,11 +19,6 @@ impl Args<'_> {
 
     pub(super) fn score(&self, at: usize) -> Result<Score, Error> {
         Score::parse(self.bytes(at)).ok_or_else(|| err("value is not a valid float"))
-    }
-
-    /// Whether this keyword is at `at` and at least `operands` arguments follow it.
-    pub(super) fn is_option(&self, at: usize, keyword: &str, operands: usize) -> bool {
-        self.is(at, keyword) && at + operands < self.len()
     }
 
     pub(super) fn end(&self, at: usize, [front, back]: [&str; 2]) -> Result<End, Error> {

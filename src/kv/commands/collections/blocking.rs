@@ -107,13 +107,12 @@ fn finish<A: Parsed>(keys: &[Bytes], form: Form, end: End, timeout: &[u8]) -> Re
     }
     // A slice would keep the connection's buffer alive for the whole wait.
     let keys = keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
-    Ok(Mutation::from(BlockingPop {
+    write(BlockingPop {
         keys,
         form,
         end,
         timeout_ms: timeout_ms(timeout)?,
     })
-    .into())
 }
 
 /// Parses seconds. Rounds up, because 0 means no limit.

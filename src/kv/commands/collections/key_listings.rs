@@ -6,6 +6,7 @@
 //! The state machine keeps no cursors, so `SCAN` ignores its cursor and `COUNT` and finishes in one step. That meets
 //! Redis's guarantees: a scan may repeat keys, and `COUNT` is a hint.
 
+use super::arguments::INVALID_COUNT;
 use super::prelude::*;
 use crate::base::glob::Glob;
 use crate::kv::keyspace::key::Key;
@@ -147,36 +148,24 @@ pub(crate) struct ScanStep {
 
 impl ScanStep {
     fn parse(args: &Args<'_>) -> Result<ScanStep, Error> {
-        let cursor = std::str::from_utf8(args.bytes(1))
-            .ok()
-            .and_then(|text| text.parse().ok());
         let mut step = ScanStep {
-            cursor: cursor.ok_or_else(|| err("invalid cursor"))?,
+            cursor: args.text(1).parse().map_err(|_| err("invalid cursor"))?,
             pattern: None,
             count: 10,
             kind: None,
             nothing: false,
         };
-        let mut at = 2;
-        while at < args.len() {
-            if at + 1 >= args.len() {
-                return Err(args.syntax(at + 1));
-            }
+        for at in (2..args.len()).step_by(2) {
+            let value = args.value_at(at)?;
             match args.bytes(at).to_ascii_uppercase().as_slice() {
-                b"MATCH" => step.pattern = Some(args.word(at + 1)),
-                b"COUNT" => {
-                    step.count = match u64::try_from(args.integer(at + 1)?) {
-                        Ok(count) if count > 0 => count,
-                        _ => return Err(err("syntax error: COUNT must be a positive integer")),
-                    }
-                }
+                b"MATCH" => step.pattern = Some(args.word(value)),
+                b"COUNT" => step.count = args.positive(value, INVALID_COUNT)?,
                 b"TYPE" => {
-                    step.kind = ValueType::parse(args.bytes(at + 1));
+                    step.kind = ValueType::parse(args.bytes(value));
                     step.nothing = step.kind.is_none();
                 }
                 _ => return Err(args.syntax(at)),
             }
-            at += 2;
         }
         Ok(step)
     }

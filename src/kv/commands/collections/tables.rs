@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::arguments::INVALID_COUNT;
 use super::prelude::*;
 use crate::base::glob::Glob;
 use crate::base::rng::Rng;
@@ -97,7 +98,7 @@ pub(super) fn scan<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
     let (mut count, mut pattern) = (10, None);
     for at in (3..args.len()).step_by(2) {
         if args.is_option(at, "COUNT", 1) {
-            count = args.positive(at + 1, "syntax error: COUNT must be a positive integer")?;
+            count = args.positive(at + 1, INVALID_COUNT)?;
         } else if args.is_option(at, "MATCH", 1) {
             pattern = Some(args.word(at + 1));
         } else {
