@@ -48,9 +48,8 @@ impl WriteOp for Delete<'_> {
     }
 
     fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
-        let keys = self.keys;
         let mut count = 0usize;
-        for key in keys {
+        for key in self.keys {
             if store.get_for_write(key).is_some() {
                 store.delete(key);
                 count += 1;
@@ -70,13 +69,12 @@ impl WriteOp for DeleteIfEqual<'_> {
     }
 
     fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
-        let (key, old) = (self.key, self.old);
-        let Some((value, _)) = store.string_for_write(key) else {
+        let Some((value, _)) = store.string_for_write(self.key) else {
             return wrong_type().into();
         };
-        let equal = value == Some(old);
+        let equal = value == Some(self.old);
         if equal {
-            store.delete(key);
+            store.delete(self.key);
         }
         Reply::Integer(equal.into())
     }

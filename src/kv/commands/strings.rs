@@ -405,8 +405,7 @@ impl WriteOp for MultiSet<'_> {
     }
 
     fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
-        let pairs = self.pairs;
-        for (key, value) in pairs {
+        for (key, value) in self.pairs {
             store.keys.put(key, value, store.applied, Lifetime::default());
             store.notify(EventClass::String, "set", key);
         }

@@ -104,17 +104,13 @@ impl WriteOp for Exec<'_> {
     }
 
     fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
-        let (watched, steps) = (self.watched, self.steps);
-        if watched
-            .iter()
-            .any(|(key, revision)| store.revision(key) != *revision)
-        {
+        if store.has_changed(self.watched) {
             return Reply::Nil;
         }
         let (returned, read) = if context.is_cached {
             (REMEMBERED_MAX_BYTES, 0)
         } else {
-            (RETURNED_MAX_BYTES, read_max_bytes(steps))
+            (RETURNED_MAX_BYTES, read_max_bytes(self.steps))
         };
         let mut allowance = Allowance {
             returned,
@@ -122,8 +118,8 @@ impl WriteOp for Exec<'_> {
             read,
             collection_reads: Budget::for_reads(),
         };
-        let replies = steps.iter().map(|step| store.step(step, &mut allowance, context));
-        Reply::List(replies.collect())
+        let execute = |step| store.step(step, &mut allowance, context);
+        Reply::List(self.steps.iter().map(execute).collect())
     }
 
     fn validation_error(&self) -> Option<Reply> {
@@ -174,6 +170,23 @@ impl Allowance {
 }
 
 impl Store {
+    /// Whether a watched key no longer has the revision that `WATCH` found.
+    pub(crate) fn has_changed(&self, watched: &[(Bytes, u64)]) -> bool {
+        watched
+            .iter()
+            .any(|(key, revision)| self.revision(key) != *revision)
+    }
+
+    /// The number of keys that a write deletes by revoking their lease.
+    pub(in crate::kv) fn revoked_keys(&self, mutation: &Mutation) -> usize {
+        match mutation.base() {
+            Some(Command::RevokeLease { id }) => {
+                NonZeroU64::new(*id).map_or(0, |id| self.keys.leased_len(id))
+            }
+            _ => 0,
+        }
+    }
+
     fn step(&mut self, step: &Statement, allowance: &mut Allowance, context: &mut Context<'_>) -> Reply {
         match step {
             Statement::Write(mutation) => {
@@ -222,17 +235,8 @@ impl Store {
     /// The error if a transaction revokes more keys than one lease may have, which would stall other clients. Only the
     /// leader checks this: an entry that is already in the log is applied.
     pub(crate) fn revocation_error(&self, write: &Write) -> Option<Reply> {
-        let keys = write
-            .mutation
-            .steps()
-            .iter()
-            .map(|step| match step.mutation().and_then(Mutation::base) {
-                Some(Command::RevokeLease { id }) => {
-                    NonZeroU64::new(*id).map_or(0, |id| self.keys.leased_len(id))
-                }
-                _ => 0,
-            });
-        if keys.sum::<usize>() <= LEASE_KEYS_MAX {
+        let writes = write.mutation.steps().iter().filter_map(Statement::mutation);
+        if writes.map(|write| self.revoked_keys(write)).sum::<usize>() <= LEASE_KEYS_MAX {
             return None;
         }
         let text = format!(

@@ -1,7 +1,5 @@
 //! Builds the entry for a write with scripts, by running its commands on a copy of the state.
 
-use std::num::NonZeroU64;
-
 use bytes::Bytes;
 
 use super::effects::Effects;
@@ -10,8 +8,8 @@ use crate::kv::commands::scripts::AddScript;
 use crate::kv::commands::transaction::PROCESSED_MAX_BYTES;
 use crate::kv::ops::{Context, Operation};
 use crate::kv::{
-    Budget, Command, Error, Garbage, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply, STEPS_MAX,
-    Statement, Store, TRANSACTION_MAX_BYTES, User, Write, answer_too_long, decode_reply, encode_reply, err,
+    Budget, Error, Garbage, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply, STEPS_MAX, Statement,
+    Store, TRANSACTION_MAX_BYTES, User, Write, answer_too_long, decode_reply, encode_reply, err,
 };
 
 /// The maximum number of items in the reply, which other nodes must be able to decode.
@@ -62,12 +60,6 @@ impl<'a> Draft<'a> {
         &self.request.user
     }
 
-    pub(crate) fn has_changed(&self, watched: &[(Bytes, u64)]) -> bool {
-        watched
-            .iter()
-            .any(|(key, revision)| self.store.revision(key) != *revision)
-    }
-
     /// Runs a command. Its own failure is an error reply; `Err` means that the entry exceeds a limit.
     pub(crate) fn execute(&mut self, statement: Statement) -> Result<Reply, Error> {
         let write = match statement {
@@ -103,9 +95,7 @@ impl<'a> Draft<'a> {
     }
 
     fn charge(&mut self, write: &Mutation) -> Result<(), Error> {
-        if let Some(Command::RevokeLease { id }) = write.base() {
-            self.revoked_keys += NonZeroU64::new(*id).map_or(0, |id| self.store.keys.leased_len(id));
-        }
+        self.revoked_keys += self.store.revoked_keys(write);
         self.written_keys += write.scope().keys().count();
         self.entry_bytes += write.size_hint();
         self.processed_bytes = self

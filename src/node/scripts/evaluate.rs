@@ -43,7 +43,7 @@ fn run(store: &mut Store, request: &Write, broker: &Broker, timer: &mut Timer) -
             Err(Failure::Rejected(error)) => return Ok(request.rejected(error)),
             Err(Failure::Aborted(error)) => return Err(error),
         },
-        Mutation::Transaction { watched, .. } if run.draft.has_changed(watched) => Reply::Nil,
+        Mutation::Transaction { watched, .. } if run.draft.store().has_changed(watched) => Reply::Nil,
         transaction => {
             let replies = transaction.steps().iter().map(|step| run.step(step));
             Reply::List(replies.collect::<Result<_, _>>()?)
