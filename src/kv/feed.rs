@@ -18,8 +18,8 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use super::keyspace::Record;
 use super::keyspace::key::Key;
-use super::keyspace::{Record, SHARE_FROM_BYTES};
 use super::{Code, Error, Store};
 use crate::base::tree::Tree;
 use pages::{Kind, Pages, Recorded};
@@ -62,25 +62,22 @@ enum Change {
 }
 
 impl Changes {
-    pub(super) fn set(&mut self, key: Key, value: &Bytes) {
-        self.set_sharing(key, value, SHARE_FROM_BYTES);
+    /// Records a new value, by sharing it with the map or else by copying it.
+    pub(super) fn set(&mut self, key: Key, value: &Bytes, is_shared: bool) {
+        let change = if is_shared {
+            Change::SetLarge(key, value.clone())
+        } else {
+            self.values.extend_from_slice(value);
+            Change::Set(key, value.len())
+        };
+        self.list.push(change);
     }
 
     /// Records a change that keeps the value. Only a tiny value is copied, since a transaction can repeat this 100,000
     /// times.
     pub(super) fn keep(&mut self, key: Key, value: &Bytes) {
         const TINY_BYTES: usize = 256;
-        self.set_sharing(key, value, TINY_BYTES);
-    }
-
-    fn set_sharing(&mut self, key: Key, value: &Bytes, from_bytes: usize) {
-        let change = if value.len() < from_bytes {
-            self.values.extend_from_slice(value);
-            Change::Set(key, value.len())
-        } else {
-            Change::SetLarge(key, value.clone())
-        };
-        self.list.push(change);
+        self.set(key, value, value.len() >= TINY_BYTES);
     }
 
     /// The key holds a collection that was created or changed. The elements are not recorded.
@@ -195,10 +192,8 @@ impl From<Recorded<'_>> for Event {
 impl fmt::Debug for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.revision, self.kind())?;
-        let words = self.key().into_iter().chain(self.value().map(Bytes::as_ref));
-        words
-            .into_iter()
-            .try_for_each(|word| write!(f, " {}", word.escape_ascii()))
+        let mut fields = self.key().into_iter().chain(self.value().map(Bytes::as_ref));
+        fields.try_for_each(|field| write!(f, " {}", field.escape_ascii()))
     }
 }
 
@@ -336,8 +331,7 @@ impl History {
                 "there is no revision {complete} yet (the latest is {}): it may belong to another cluster",
                 self.newest
             );
-            let (code, text) = (Code::Err, text.into());
-            return Err(Error { code, text });
+            return Err(Error::new(Code::Err, text));
         }
         if complete < self.oldest {
             return Err(self.compacted(complete));

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use super::pages::{Kind, Recorded};
 use super::{HISTORY_MAX_BYTES, History};
 use crate::kv::encoding::fields::{Reader, put_bytes, put_number};
+use crate::kv::keyspace::SHARE_FROM_BYTES;
 use crate::kv::{Malformed, Store};
 
 const VERSION: u8 = 1;
@@ -82,25 +83,22 @@ impl History {
         if revision <= self.oldest || revision < self.newest {
             return Err(reader.malformed("revisions are out of order"));
         }
-        let value;
+        let mut value;
         let kind = match tag {
             SET => {
                 value = reader.bytes()?;
-                Kind::Set(&value)
+                if value.len() < SHARE_FROM_BYTES {
+                    Kind::Set(&value)
+                } else {
+                    // Readers share a large value instead of copying it. It must not keep the whole input alive.
+                    value = Bytes::copy_from_slice(&value);
+                    Kind::SetLarge(&value)
+                }
             }
             COLLECTION => Kind::Collection,
             DELETE => Kind::Delete,
             EXPIRE => Kind::Expire,
             _ => return Err(reader.malformed("unknown event kind")),
-        };
-        // Readers share a large value instead of copying it. It must not keep the whole input alive.
-        let shared;
-        let kind = match kind {
-            Kind::Set(value) if value.len() >= super::SHARE_FROM_BYTES => {
-                shared = Bytes::copy_from_slice(value);
-                Kind::SetLarge(&shared)
-            }
-            kind => kind,
         };
         self.newest = revision;
         self.events.push(Recorded { revision, key, kind });

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::base::rng::Rng;
+use crate::kv::keyspace::SHARE_FROM_BYTES;
 use crate::kv::{Command, Condition, Moment, Query, Reply, SetAnswer, SetExpiry};
 
 fn bytes(text: impl Into<String>) -> Bytes {

@@ -157,7 +157,8 @@ impl Keyspace {
     pub(super) fn put(&mut self, key: &[u8], value: &Bytes, revision: u64, lifetime: Lifetime) {
         let key = Key::new(key);
         let shared = (value.len() >= SHARE_FROM_BYTES).then(|| compact(value));
-        self.changes.set(key.clone(), shared.as_ref().unwrap_or(value));
+        let recorded = shared.as_ref().unwrap_or(value);
+        self.changes.set(key.clone(), recorded, shared.is_some());
         let own = |value: &Bytes| shared.unwrap_or_else(|| compact(value));
         self.place(key, value, own, revision, lifetime);
     }
