@@ -45,6 +45,7 @@ use super::collection::Collection;
 use super::dedup::cached_reply::CachedReply;
 use super::dedup::once::{TOKEN_MAX_BYTES, Token, TokenId};
 use super::dedup::session::{SESSIONS_MAX, Session};
+use super::encoding::Field;
 use super::encoding::entry::level;
 use super::encoding::fields::{Malformed, Reader, put_bytes, put_number, put_signed};
 use super::encoding::write::{put_user, read_user};
@@ -166,13 +167,7 @@ fn head(view: &View) -> Bytes {
     }
     put_number(&mut out, view.applied());
     put_number(&mut out, view.time_ms());
-    match view.cluster_id() {
-        None => out.push(0),
-        Some(id) => {
-            out.push(1);
-            out.extend_from_slice(&id);
-        }
-    }
+    view.cluster_id().encode(&mut out);
     put_number(&mut out, view.len() as u64);
     put_number(&mut out, view.bytes());
     out.extend_from_slice(&view.hash().to_le_bytes());

@@ -60,7 +60,7 @@ impl View {
     /// Lazily iterates over the unexpired keys of a scan and their values, in byte order. A collection appears as an
     /// empty value.
     pub fn scan<'a>(&'a self, scan: &Scan) -> impl Iterator<Item = (Bytes, Bytes)> + use<'a> {
-        let limit = scan.limit.map_or(usize::MAX, to_usize);
+        let limit = scan.limit.and_then(|limit| limit.try_into().ok());
         self.records(scan)
             .filter(|(_, record)| !record.is_expired(self.time_ms))
             .map(|(key, record)| {
@@ -69,7 +69,7 @@ impl View {
                     record.value.string().cloned().unwrap_or_default(),
                 )
             })
-            .take(limit)
+            .take(limit.unwrap_or(usize::MAX))
     }
 
     /// Calls `visit` for each key and value until it returns `false` or `keys_max` keys (at least one) were scanned.
@@ -263,10 +263,6 @@ pub fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     let mut end = prefix.get(..=last)?.to_vec();
     *end.last_mut()? += 1;
     Some(end.into())
-}
-
-fn to_usize(number: u64) -> usize {
-    usize::try_from(number).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]
