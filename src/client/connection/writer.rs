@@ -19,7 +19,7 @@ use crate::client::commands::err;
 use crate::client::protocol::reply::{CHUNK_BYTES, Encoding, Response};
 use crate::client::protocol::resp::{Scalars, encode_error};
 use crate::client::scan;
-use crate::client::scan::range::{RandomKey, RangeEncoder, random};
+use crate::client::scan::range::{RangeEncoder, random, random_key};
 use crate::client::service::pins::{Held, PinGuard};
 use crate::kv::{Code, Error, Event, Read, Reply};
 use crate::node::HeldView;
@@ -193,11 +193,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 
     async fn put_random_key(&mut self, encoding: Encoding, view: HeldView) -> io::Result<()> {
         let _pin = self.pin_view(&view);
-        let mut draw = RandomKey::new(view, random());
-        while draw.step() {
-            yield_now().await;
-        }
-        let reply = draw.key().map_or(Reply::Nil, Reply::Value);
+        let reply = random_key(&view, random()).await.map_or(Reply::Nil, Reply::Value);
+        drop(view);
         self.put(encoding, &reply.into()).await
     }
 

@@ -24,15 +24,14 @@ mod tests;
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use tokio::task::yield_now;
 
 use crate::base::glob::Glob;
 use crate::base::lock;
 use crate::client::commands::{RangeRead, ScanStep};
-use crate::kv::{Scan, View, prefix_end};
+use crate::kv::{Scan, prefix_end};
 use crate::node::HeldView;
 pub(super) use cursor::{Cursor, Cursors};
-use range::CHUNK_KEYS;
+use range::nth_key;
 use search::Search;
 
 /// Plans one step. Returns the next cursor, which is 0 at the end, and the keys to reply with.
@@ -60,7 +59,7 @@ pub(super) async fn plan(
         },
     };
     let mut next = 0;
-    if let Some(anchor) = nth_key(view, scan.clone(), progress.step_keys(step.count)).await {
+    if let Ok(anchor) = nth_key(view, scan.clone(), progress.step_keys(step.count)).await {
         scan.to = Some(anchor.clone());
         next = lock(cursors).issue(Cursor::new(progress, view, &anchor), anchor);
     }
@@ -87,23 +86,4 @@ async fn find_anchor(
         cursors.hint(cursor)
     };
     Search::new(view, cursor, prefix).run(hint).await
-}
-
-/// Returns the key that follows the first `skip` keys of a range.
-async fn nth_key(view: &View, mut range: Scan, mut skip: u64) -> Option<Bytes> {
-    loop {
-        let mut found = None;
-        let rest = view.visit(&range, CHUNK_KEYS, |key, _| {
-            match skip.checked_sub(1) {
-                Some(fewer) => skip = fewer,
-                None => found = Some(Bytes::copy_from_slice(key)),
-            }
-            found.is_none()
-        });
-        if found.is_some() {
-            return found;
-        }
-        range = rest?;
-        yield_now().await;
-    }
 }

@@ -7,9 +7,10 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use tokio::task::yield_now;
 
 use crate::base::glob::Glob;
-use crate::kv::{Reply, Scan, ValueType};
+use crate::kv::{Reply, Scan, ValueType, View};
 use crate::node::HeldView;
 
 use crate::client::commands::RangeRead;
@@ -117,61 +118,32 @@ impl RangeEncoder {
     }
 }
 
-/// Picks a random key. The choice is uniform unless the view contains expired keys.
-#[derive(Debug)]
-pub(crate) struct RandomKey {
-    view: HeldView,
-    rest: Option<Scan>,
-    /// The number of keys still to skip.
-    left: u64,
-    /// How many keys this pass has found.
-    live: u64,
-    key: Option<Bytes>,
+/// Returns the key that follows the first `skip` keys of a range, or as `Err` the number of keys if there is none.
+pub(super) async fn nth_key(view: &View, mut range: Scan, skip: u64) -> Result<Bytes, u64> {
+    let mut skipped = 0;
+    loop {
+        let mut found = None;
+        let rest = view.visit(&range, CHUNK_KEYS, |key, _| {
+            found = (skipped == skip).then(|| Bytes::copy_from_slice(key));
+            skipped += 1;
+            found.is_none()
+        });
+        if let Some(key) = found {
+            return Ok(key);
+        }
+        range = rest.ok_or(skipped)?;
+        yield_now().await;
+    }
 }
 
-impl RandomKey {
-    /// `random` selects the key.
-    pub(crate) fn new(view: HeldView, random: u64) -> RandomKey {
-        let left = random % (view.len() as u64).max(1);
-        RandomKey {
-            view,
-            rest: Some(Scan::new(Bytes::new(), None)),
-            left,
-            live: 0,
-            key: None,
-        }
-    }
-
-    /// Examines one chunk; returns `false` when done.
-    pub(crate) fn step(&mut self) -> bool {
-        let Some(scan) = self.rest.take() else {
-            return false;
-        };
-        let (left, live, drawn) = (&mut self.left, &mut self.live, &mut self.key);
-        let rest = self.view.visit(&scan, CHUNK_KEYS, |key, _| {
-            *live += 1;
-            if *left == 0 {
-                *drawn = Some(Bytes::copy_from_slice(key));
-                return false;
-            }
-            *left -= 1;
-            true
-        });
-        if self.key.is_some() {
-            return false;
-        }
-        self.rest = rest;
-        if self.rest.is_none() && self.live > 0 {
-            // The count included expired keys. Retry among the live ones.
-            self.left %= self.live;
-            self.live = 0;
-            self.rest = Some(Scan::new(Bytes::new(), None));
-        }
-        self.rest.is_some()
-    }
-
-    pub(crate) fn key(self) -> Option<Bytes> {
-        self.key
+/// Picks the key that `random` selects. The choice is uniform unless the view contains expired keys.
+pub(crate) async fn random_key(view: &View, random: u64) -> Option<Bytes> {
+    let all = Scan::new(Bytes::new(), None);
+    let skip = random.checked_rem(view.len() as u64)?;
+    match nth_key(view, all.clone(), skip).await {
+        Ok(key) => Some(key),
+        // The length included expired keys. Retry among the live ones.
+        Err(live) => nth_key(view, all, skip.checked_rem(live)?).await.ok(),
     }
 }
 
@@ -188,18 +160,11 @@ fn is_match(glob: Option<&Glob>, wanted: Option<ValueType>, key: &[u8], kind: Va
 mod tests {
     use super::*;
     use crate::kv::{Command, Condition, Moment, SetAnswer, SetExpiry, Store};
-    use crate::node::{Feeds, Views};
 
-    fn drawn(store: &Store, random: u64) -> Option<Bytes> {
-        let mut draw = RandomKey::new(Views::default().take(store, &Feeds::new(0)), random);
-        while draw.step() {}
-        draw.key()
-    }
-
-    #[test]
-    fn every_number_draws_a_key_and_every_key_is_drawn() {
+    #[tokio::test]
+    async fn every_number_draws_a_key_and_every_key_is_drawn() {
         let mut store = Store::new();
-        assert_eq!(drawn(&store, 7), None);
+        assert_eq!(random_key(&store.view(), 7).await, None);
         for n in 0..1200u64 {
             // Two of three expire, and nothing has removed them when the view is taken.
             let at = if n % 3 == 0 { i64::MAX } else { 1000 };
@@ -213,7 +178,10 @@ mod tests {
             store.apply(n + 1, 0, &set);
         }
         store.apply(1201, 1000, &Command::ExpireDue { limit: 0 });
-        let mut keys: Vec<Bytes> = (0..1200).map(|random| drawn(&store, random).unwrap()).collect();
+        let (view, mut keys) = (store.view(), Vec::new());
+        for random in 0..1200 {
+            keys.push(random_key(&view, random).await.unwrap());
+        }
         keys.sort();
         keys.dedup();
         assert_eq!(keys.len(), 400);
