@@ -4,7 +4,7 @@ use super::administration::Administration;
 use crate::kv::Error;
 
 use super::connection::connection;
-use super::{Action, Args, ConnectionAction, Subcommand, categories, err};
+use super::{Action, Args, ConnectionAction, Subcommand, administer, categories, err};
 
 pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     Subcommand("WHOAMI", "", "returns this connection's user name"),
@@ -19,25 +19,18 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
 ];
 
 pub(super) fn acl(args: &Args<'_>) -> Result<Action, Error> {
-    let sub = args.bytes(1).to_ascii_uppercase();
-    if sub.as_slice() != b"CAT" && SUBCOMMANDS.iter().any(|Subcommand(name, ..)| args.is(1, name)) {
-        args.expect_len(2)?;
-    }
-    let response = match sub.as_slice() {
-        b"WHOAMI" => return connection(ConnectionAction::WhoAmI),
-        b"LIST" => return Ok(Action::Administer(Administration::ListUsers)),
-        b"USERS" => return Ok(Action::Administer(Administration::UserNames)),
-        b"CAT" if args.len() > 3 => return Err(args.wrong_subcommand_arity()),
+    match args.bytes(1).to_ascii_uppercase().as_slice() {
+        b"WHOAMI" => args.expect_len(2).and(connection(ConnectionAction::WhoAmI)),
+        b"LIST" => args.expect_len(2).and(administer(Administration::ListUsers)),
+        b"USERS" => args.expect_len(2).and(administer(Administration::UserNames)),
+        b"CAT" if args.len() > 3 => Err(args.wrong_subcommand_arity()),
         b"CAT" => {
             let name = (args.len() == 3).then(|| args.shown(2).to_ascii_lowercase());
-            categories::list(name.as_deref())?
+            categories::list(name.as_deref()).map(Action::Answer)
         }
-        b"SETUSER" | b"DELUSER" | b"LOAD" | b"SAVE" => {
-            return Err(err(
-                "users are defined in the configuration file; nothing was done",
-            ));
-        }
-        _ => return Err(args.unknown_subcommand()),
-    };
-    Ok(Action::Answer(response))
+        b"SETUSER" | b"DELUSER" | b"LOAD" | b"SAVE" => Err(err(
+            "users are defined in the configuration file; nothing was done",
+        )),
+        _ => Err(args.unknown_subcommand()),
+    }
 }

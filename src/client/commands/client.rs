@@ -9,7 +9,8 @@ use crate::node::Task;
 
 use super::connection::{client_text, connection};
 use super::{
-    Action, Args, CommandSpec, ConnectionAction, Flag, Keys, LibraryField, Subcommand, answer, err, spec,
+    Action, Args, CommandSpec, ConnectionAction, Flag, Keys, LibraryField, Subcommand, administer, answer,
+    err, spec,
 };
 
 pub(super) const SPEC: CommandSpec = spec("CLIENT", -2, &[Flag::Connection], Keys::NONE)
@@ -138,13 +139,13 @@ fn list(args: &Args<'_>) -> Result<Action, Error> {
             return Err(err("syntax error"));
         }
     }
-    Ok(Action::Administer(Administration::ListClients(filter)))
+    administer(Administration::ListClients(filter))
 }
 
 /// Parses the old form (an address) or the new one (pairs of filter and value).
 fn kill(args: &Args<'_>) -> Result<Action, Error> {
     if args.len() == 3 {
-        return Ok(Action::Administer(Administration::KillClient(args.text(2))));
+        return administer(Administration::KillClient(args.text(2)));
     }
     let mut filter = Filter::default();
     let mut skip_me = true;
@@ -166,10 +167,7 @@ fn kill(args: &Args<'_>) -> Result<Action, Error> {
             _ => return Err(err("syntax error")),
         }
     }
-    Ok(Action::Administer(Administration::KillClients {
-        filter,
-        skip_me,
-    }))
+    administer(Administration::KillClients { filter, skip_me })
 }
 
 fn select_type(args: &Args<'_>, at: usize, filter: &mut Filter) -> Result<(), Error> {

@@ -1,5 +1,7 @@
 //! COMMAND: the command table in machine-readable form.
 
+use std::borrow::Cow;
+
 use crate::base::glob::Glob;
 use crate::client::protocol::reply::{Response, value};
 use crate::kv::{Error, Reply, Words, parse_integer};
@@ -130,8 +132,7 @@ fn info_of(name: &[u8]) -> Option<Response> {
 }
 
 /// Redis's ten fields: name, arity, flags, first key, last key, step, categories, tips, key specs, subcommands.
-fn info(spec: &'static CommandSpec) -> Response {
-    let words = |words: Vec<String>| Response::Set(words.into_iter().map(word).collect());
+fn info(spec: &CommandSpec) -> Response {
     let flags = spec.flags.iter().filter_map(|flag| match flag {
         Flag::Write => Some("write"),
         Flag::Read => Some("readonly"),
@@ -142,51 +143,44 @@ fn info(spec: &'static CommandSpec) -> Response {
         Flag::Blocking => Some("blocking"),
         Flag::Connection => None,
     });
-    let integer = |number: i32| Reply::Integer(number.into()).into();
-    let sub = spec.subcommands.iter().map(|sub| subcommand_info(spec, sub));
+    let flags = flags.chain(spec.keys.count_at.map(|_| "movablekeys"));
+    let subcommands = spec.subcommands.iter().map(|sub| subcommand_info(spec, sub));
     Response::List(vec![
         value(spec.name.to_ascii_lowercase()).into(),
         integer(spec.arity),
-        words(
-            flags
-                .chain(spec.keys.count_at.map(|_| "movablekeys"))
-                .map(String::from)
-                .collect(),
-        ),
+        Response::Set(flags.map(text).collect()),
         integer(spec.keys.first),
         integer(spec.keys.last),
         integer(spec.keys.step),
-        words(categories(spec).map(|category| format!("@{category}")).collect()),
+        category_set(spec),
         Response::Set(vec![]),
         Response::Set(key_specs(spec)),
-        Response::List(sub.collect()),
+        Response::List(subcommands.collect()),
     ])
 }
 
 /// Like [`info`], for a subcommand. Its arity only shows whether it takes arguments.
-fn subcommand_info(spec: &CommandSpec, sub: &Subcommand) -> Response {
-    let Subcommand(name, syntax, _) = sub;
-    let name = format!("{}|{}", spec.name, name).to_ascii_lowercase();
-    let arity = if syntax.is_empty() { 2 } else { -2 };
-    let integer = |number: i64| Response::from(Reply::Integer(number));
-    let categories = categories(spec).map(|category| word(format!("@{category}")));
+fn subcommand_info(spec: &CommandSpec, Subcommand(name, syntax, _): &Subcommand) -> Response {
     Response::List(vec![
-        value(name).into(),
-        integer(arity),
+        value(format!("{}|{name}", spec.name).to_ascii_lowercase()).into(),
+        integer(if syntax.is_empty() { 2 } else { -2 }),
         Response::Set(vec![]),
         integer(0),
         integer(0),
         integer(0),
-        Response::Set(categories.collect()),
+        category_set(spec),
         Response::Set(vec![]),
         Response::Set(vec![]),
         Response::List(vec![]),
     ])
 }
 
+fn category_set(spec: &CommandSpec) -> Response {
+    Response::Set(categories(spec).map(|name| text(format!("@{name}"))).collect())
+}
+
 /// The key specifications of Redis 7: a range of keys, and the keys that follow a count.
 fn key_specs(spec: &CommandSpec) -> Vec<Response> {
-    let integer = |number: i32| Response::from(Reply::Integer(number.into()));
     let typed =
         |kind: &'static str, details| Response::map([("type", value(kind).into()), ("spec", details)]);
     let access = if spec.flags.contains(&Flag::Write) {
@@ -195,19 +189,12 @@ fn key_specs(spec: &CommandSpec) -> Vec<Response> {
         "RO"
     };
     let key_spec = |index, kind, fields: [(&'static str, i32); 3]| {
+        let start = Response::map([("index", integer(index))]);
+        let fields = Response::map(fields.map(|(name, number)| (name, integer(number))));
         Response::map([
-            ("flags", Response::Set(vec![word(access.into())])),
-            (
-                "begin_search",
-                typed("index", Response::map([("index", integer(index))])),
-            ),
-            (
-                "find_keys",
-                typed(
-                    kind,
-                    Response::map(fields.map(|(name, number)| (name, integer(number)))),
-                ),
-            ),
+            ("flags", Response::Set(vec![text(access)])),
+            ("begin_search", typed("index", start)),
+            ("find_keys", typed(kind, fields)),
         ])
     };
     let keys = spec.keys;
@@ -223,7 +210,11 @@ fn key_specs(spec: &CommandSpec) -> Vec<Response> {
     range.into_iter().chain(counted).collect()
 }
 
-fn word(text: String) -> Response {
+fn integer(number: i32) -> Response {
+    Reply::Integer(number.into()).into()
+}
+
+fn text(text: impl Into<Cow<'static, str>>) -> Response {
     Reply::Text(text.into()).into()
 }
 

@@ -27,6 +27,7 @@ use std::sync::LazyLock;
 use crate::base::escape;
 use crate::client::protocol::reply::Response;
 use crate::kv::{self, Args, Error, Keys, Reply, Subcommand, Words, spec};
+use administration::Administration;
 
 pub(crate) use crate::kv::{Flag, RangeRead, ScanStep, err};
 pub(crate) use action::{
@@ -165,6 +166,10 @@ pub(crate) fn parse_at(id: Option<CommandId>, words: &Words) -> Result<Action, E
 
 fn answer(reply: Reply) -> Result<Action, Error> {
     Ok(Action::Answer(Response::Reply(reply)))
+}
+
+fn administer(command: Administration) -> Result<Action, Error> {
+    Ok(Action::Administer(command))
 }
 
 /// Redis's error, with a space after each argument, or a pointer to our alternative to a Redis command.

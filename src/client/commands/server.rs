@@ -6,7 +6,8 @@ use crate::kv::{Describe, Error, Reply};
 use crate::node::Operation;
 
 use super::{
-    Action, Args, CommandSpec, ConnectionAction, Flag, Keys, Page, Subcommand, acl, answer, err, spec,
+    Action, Args, CommandSpec, ConnectionAction, Flag, Keys, Page, Subcommand, acl, administer, answer, err,
+    spec,
 };
 
 pub(super) const SPECS: &[CommandSpec] = &[
@@ -65,7 +66,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
         .summary("starts a snapshot on this node, like RAFT SNAPSHOT, without waiting for it to finish")
         .parser(
             |args| match args.len() == 1 || (args.len() == 2 && args.is(1, "SCHEDULE")) {
-                true => Ok(Action::Administer(Administration::SaveInBackground)),
+                true => administer(Administration::SaveInBackground),
                 false => Err(args.syntax(1)),
             },
         ),
@@ -161,10 +162,6 @@ const MEMORY: &[Subcommand] = &[
     Subcommand("DOCTOR", "", "suggests diagnostic commands"),
     Subcommand("HELP", "", "lists the subcommands"),
 ];
-
-fn administer(asked: Administration) -> Result<Action, Error> {
-    Ok(Action::Administer(asked))
-}
 
 fn config(args: &Args<'_>) -> Result<Action, Error> {
     match args.bytes(1).to_ascii_uppercase().as_slice() {
