@@ -119,14 +119,14 @@ impl View {
 
     /// Like [`View::chunks`], with a target size from 3 bytes to 128 KiB.
     pub fn chunks_of(&self, bytes: usize) -> impl Iterator<Item = Bytes> + Send + use<'_> {
-        let kind = if self.has_collections() {
+        let kind = if self.has_collections {
             TYPED_RECORDS
-        } else if self.leases().is_empty() {
+        } else if self.leases.is_empty() {
             RECORDS
         } else {
             RECORDS_AND_LEASES
         };
-        let leases = self.leases().iter().map(|(id, lease)| Item::Lease(*id, lease));
+        let leases = self.leases.iter().map(|(id, lease)| Item::Lease(*id, lease));
         let records = self.all().flat_map(move |(key, record)| {
             let elements = record
                 .value
@@ -135,13 +135,13 @@ impl View {
                 .flat_map(Collection::encoded);
             std::iter::once(Item::Record(kind, key, record)).chain(elements.map(Item::Element))
         });
-        let sessions = self.sessions();
+        let sessions = &self.sessions;
         let answers = sessions.iter().flat_map(|(id, session)| {
             let answers = session.answers().iter();
             answers.map(|(n, answer)| Item::CachedReply(*id, *n, answer))
         });
         let sessions = sessions.iter().map(|(id, session)| Item::Session(*id, session));
-        let tokens = self.tokens().iter().map(|(token, then)| Item::Token(token, then));
+        let tokens = self.tokens.iter().map(|(token, then)| Item::Token(token, then));
         let scripts = self.scripts().map(Item::Script);
         let tables = leases.chain(sessions).chain(answers).chain(tokens).chain(scripts);
         Chunks {

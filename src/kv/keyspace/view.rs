@@ -26,9 +26,9 @@ use crate::kv::{FeatureLevel, Scan, Store, ValueType};
 #[derive(Clone)]
 pub struct View {
     map: Tree<Key, Record>,
-    leases: Tree<NonZeroU64, Lease>,
-    sessions: Tree<u64, Session>,
-    tokens: Tree<TokenId, Token>,
+    pub(in crate::kv) leases: Tree<NonZeroU64, Lease>,
+    pub(in crate::kv) sessions: Tree<u64, Session>,
+    pub(in crate::kv) tokens: Tree<TokenId, Token>,
     scripts: Tree<Key, CachedScript>,
     settings: Settings,
     time_ms: u64,
@@ -36,7 +36,7 @@ pub struct View {
     cluster_id: Option<[u8; 16]>,
     bytes: u64,
     hash: u64,
-    has_collections: bool,
+    pub(in crate::kv) has_collections: bool,
 }
 
 impl View {
@@ -214,25 +214,6 @@ impl View {
             *counts.entry(record.value.kind().name()).or_default() += 1;
         }
         counts
-    }
-
-    pub(in crate::kv) fn has_collections(&self) -> bool {
-        self.has_collections
-    }
-
-    /// All leases by id.
-    pub(in crate::kv) fn leases(&self) -> &Tree<NonZeroU64, Lease> {
-        &self.leases
-    }
-
-    /// All sessions by id.
-    pub(in crate::kv) fn sessions(&self) -> &Tree<u64, Session> {
-        &self.sessions
-    }
-
-    /// All tokens in the order of their bytes.
-    pub(in crate::kv) fn tokens(&self) -> &Tree<TokenId, Token> {
-        &self.tokens
     }
 
     pub(in crate::kv) fn scripts(&self) -> impl Iterator<Item = &CachedScript> + Send {

@@ -9,7 +9,7 @@ use crate::kv::commands::transaction::PROCESSED_MAX_BYTES;
 use crate::kv::ops::{Context, Operation};
 use crate::kv::{
     Budget, Error, Garbage, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply, STEPS_MAX, Statement,
-    Store, TRANSACTION_MAX_BYTES, User, Write, answer_too_long, decode_reply, encode_reply, err,
+    Store, TRANSACTION_MAX_BYTES, Write, answer_too_long, decode_reply, encode_reply, err,
 };
 
 /// The maximum number of items in the reply, which other nodes must be able to decode.
@@ -56,10 +56,6 @@ impl<'a> Draft<'a> {
         self.store
     }
 
-    fn user(&self) -> &User {
-        &self.request.user
-    }
-
     /// Runs a command. Its own failure is an error reply; `Err` means that the entry exceeds a limit.
     pub(crate) fn execute(&mut self, statement: Statement) -> Result<Reply, Error> {
         let write = match statement {
@@ -74,7 +70,7 @@ impl<'a> Draft<'a> {
             return Ok(error);
         }
         if let Some(access) = write.scope().access()
-            && let Err(error) = self.store.check_access(access, self.user())
+            && let Err(error) = self.store.check_access(access, &self.request.user)
         {
             return Ok(Reply::Error(error));
         }
