@@ -121,14 +121,10 @@ fn keys(words: &Words) -> Result<Response, Error> {
 fn info_of(name: &[u8]) -> Option<Response> {
     let mut parts = name.splitn(2, |byte| *byte == b'|');
     let spec = find(parts.next()?)?;
-    let Some(asked) = parts.next() else {
-        return Some(info(spec));
-    };
-    let found = spec
-        .subcommands
-        .iter()
-        .find(|Subcommand(name, ..)| name.as_bytes().eq_ignore_ascii_case(asked))?;
-    Some(subcommand_info(spec, found))
+    match parts.next() {
+        None => Some(info(spec)),
+        Some(sub) => Some(subcommand_info(spec, spec.subcommand(sub)?)),
+    }
 }
 
 /// Redis's ten fields: name, arity, flags, first key, last key, step, categories, tips, key specs, subcommands.

@@ -142,12 +142,8 @@ pub(crate) fn lookup_request(words: &Words) -> Option<CommandId> {
 
 /// The names of a request's command and subcommand.
 pub(crate) fn subcommand_of(words: &Words) -> Option<(&'static str, &'static str)> {
-    let (asked, spec) = (words.get(1)?, find(words.get(0)?)?);
-    let mut names = spec.subcommands.iter().map(|Subcommand(name, ..)| *name);
-    Some((
-        spec.name,
-        names.find(|name| name.as_bytes().eq_ignore_ascii_case(asked))?,
-    ))
+    let (sub, spec) = (words.get(1)?, find(words.get(0)?)?);
+    spec.subcommand(sub).map(|Subcommand(sub, ..)| (spec.name, *sub))
 }
 
 /// Like [`parse`], for a request that was already looked up with [`lookup_request`].

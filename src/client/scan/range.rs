@@ -29,10 +29,9 @@ const SHORT_BYTES: usize = 16 << 10;
 #[derive(Debug)]
 pub(crate) struct RangeEncoder {
     view: HeldView,
-    scan: Scan,
+    range: RangeRead,
+    /// The compiled pattern of the range.
     glob: Option<Glob>,
-    kind: Option<ValueType>,
-    values: bool,
     /// The remainder of the current pass.
     rest: Option<Scan>,
     /// A value that ended the last chunk and is too large to be encoded at once.
@@ -43,10 +42,8 @@ impl RangeEncoder {
     pub(crate) fn new(view: HeldView, range: &RangeRead) -> RangeEncoder {
         RangeEncoder {
             view,
-            scan: range.scan.clone(),
+            range: range.clone(),
             glob: range.pattern.as_deref().map(Glob::new),
-            kind: range.kind,
-            values: range.values,
             rest: None,
             large_value: None,
         }
@@ -64,7 +61,7 @@ impl RangeEncoder {
 
     /// Begins a pass over all keys.
     pub(crate) fn restart(&mut self) {
-        self.rest = Some(self.scan.clone());
+        self.rest = Some(self.range.scan.clone());
         self.large_value = None;
     }
 
@@ -74,7 +71,7 @@ impl RangeEncoder {
         let (glob, per_key) = (self.glob.as_ref(), self.per_key());
         let (mut count, until) = (0, Instant::now() + CHUNK_TIME);
         self.rest = self.view.visit_typed(&scan, CHUNK_KEYS, |key, kind, _| {
-            if is_match(glob, self.kind, key, kind) {
+            if is_match(glob, self.range.kind, key, kind) {
                 count += per_key;
             }
             glob.is_none() || Instant::now() < until
@@ -92,10 +89,10 @@ impl RangeEncoder {
     pub(crate) fn chunk(&mut self, encoding: Encoding, max_bytes: usize, out: &mut BytesMut) -> Option<u64> {
         let scan = self.rest.take()?;
         let mut count = 0;
-        let (glob, per_key, values) = (self.glob.as_ref(), self.per_key(), self.values);
+        let (glob, per_key, values) = (self.glob.as_ref(), self.per_key(), self.range.values);
         let until = Instant::now() + CHUNK_TIME;
         self.rest = self.view.visit_typed(&scan, CHUNK_KEYS, |key, kind, value| {
-            if is_match(glob, self.kind, key, kind) {
+            if is_match(glob, self.range.kind, key, kind) {
                 count += per_key;
                 encoding.put_value(key, out);
                 match value {
@@ -114,7 +111,7 @@ impl RangeEncoder {
     }
 
     fn per_key(&self) -> u64 {
-        if self.values { 2 } else { 1 }
+        if self.range.values { 2 } else { 1 }
     }
 }
 

@@ -151,6 +151,12 @@ impl CommandInfo {
         CommandSpec { info: self, parse }
     }
 
+    /// Looks up a subcommand, ignoring case.
+    pub(crate) fn subcommand(&self, name: &[u8]) -> Option<&'static Subcommand> {
+        let is_named = |sub: &&Subcommand| sub.0.as_bytes().eq_ignore_ascii_case(name);
+        self.subcommands.iter().find(is_named)
+    }
+
     /// The command's line in `HELP`.
     pub(crate) fn help(&self) -> String {
         let blank = if self.syntax.is_empty() { "" } else { " " };
