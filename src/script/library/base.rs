@@ -89,10 +89,7 @@ fn collectgarbage(call: &Call<'_>) -> Fallible<Value> {
 /// Lua's version overflows on extreme ranges (CVE-2025-46817).
 fn unpack(call: &Call<'_>) -> Fallible<MultiValue> {
     let table = call.table(1)?;
-    let (first, last) = (
-        call.integer_or(2, 1)?,
-        call.integer_or(3, table.raw_len() as i64)?,
-    );
+    let (first, last) = call.bounds(2, table)?;
     if last.saturating_sub(first) >= RESULTS_MAX as i64 - 1 {
         return Err(Fault::message("too many results to unpack"));
     }

@@ -42,16 +42,9 @@ fn charge_shift(call: &Call<'_>) -> Fallible<()> {
 }
 
 fn concat(call: &Call<'_>) -> Fallible<Value> {
-    let separator = if call.value(2).is_nil() {
-        None
-    } else {
-        Some(call.bytes(2)?)
-    };
+    let separator = (!call.value(2).is_nil()).then(|| call.bytes(2)).transpose()?;
     let table = call.table(1)?;
-    let (first, last) = (
-        call.integer_or(3, 1)?,
-        call.integer_or(4, table.raw_len() as i64)?,
-    );
+    let (first, last) = call.bounds(3, table)?;
     let mut out = Buffer::new(call);
     for index in first..=last {
         call.context.charge(VALUE_STEPS)?;

@@ -129,6 +129,12 @@ impl Call<'_> {
         }
     }
 
+    /// The optional first and last index of a table, at `number` and after it. The default is the whole table.
+    pub fn bounds(&self, number: usize, table: &Table) -> Fallible<(i64, i64)> {
+        let first = self.integer_or(number, 1)?;
+        Ok((first, self.integer_or(number + 1, table.raw_len() as i64)?))
+    }
+
     pub fn new_string(&self, bytes: &[u8]) -> Fallible<Value> {
         self.context.charge_bytes(bytes.len())?;
         Ok(Value::String(self.lua.create_string(bytes)?))
