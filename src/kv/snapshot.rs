@@ -3,10 +3,10 @@
 //! ```text
 //! head      1 │ 1 │ applied │ time │ 0, or 1 and the cluster id │ count │ bytes │ hash u64 │ check u64
 //! chunk     1 │ kind │ the rest of a value │ item │ item │ ... │ item, perhaps without the end of its value
-//! items     4: lease │ 5: session │ 6: answer of a session │ 7: token │ 2 or 3: record
+//! items     4: lease │ 5: session │ 6: cached reply │ 7: token │ 2 or 3: record
 //! lease     number │ ttl │ deadline
 //! session   number │ ttl │ deadline
-//! answer    number of the session │ its own number │ fingerprint u64 │ reply
+//! cached    session id │ sequence number │ fingerprint u64 │ reply
 //! token     token │ deadline │ fingerprint u64 │ reply
 //! record    key │ revision │ expiry, 0 for none │ in chunks of kind 3: lease, 0 for none │ value
 //! ```
@@ -66,7 +66,7 @@ const RECORDS: u8 = 2;
 const RECORDS_AND_LEASES: u8 = 3;
 const LEASES: u8 = 4;
 const SESSIONS: u8 = 5;
-const ANSWERS: u8 = 6;
+const CACHED_REPLIES: u8 = 6;
 const TOKENS: u8 = 7;
 const TYPED_RECORDS: u8 = 8;
 const SCRIPTS: u8 = 20;
@@ -136,14 +136,14 @@ impl View {
             std::iter::once(Item::Record(kind, key, record)).chain(elements.map(Item::Element))
         });
         let sessions = &self.sessions;
-        let answers = sessions.iter().flat_map(|(id, session)| {
-            let answers = session.answers().iter();
-            answers.map(|(n, answer)| Item::CachedReply(*id, *n, answer))
+        let replies = sessions.iter().flat_map(|(id, session)| {
+            let replies = session.replies().iter();
+            replies.map(|(n, cached)| Item::CachedReply(*id, *n, cached))
         });
         let sessions = sessions.iter().map(|(id, session)| Item::Session(*id, session));
-        let tokens = self.tokens.iter().map(|(token, then)| Item::Token(token, then));
+        let tokens = self.tokens.iter().map(|(id, token)| Item::Token(id, token));
         let scripts = self.scripts().map(Item::Script);
-        let tables = leases.chain(sessions).chain(answers).chain(tokens).chain(scripts);
+        let tables = leases.chain(sessions).chain(replies).chain(tokens).chain(scripts);
         Chunks {
             head: Some(head(self)),
             level: self.level(),
@@ -194,7 +194,7 @@ impl<'a> Item<'a> {
         match self {
             Item::Lease(..) => LEASES,
             Item::Session(..) => SESSIONS,
-            Item::CachedReply(..) => ANSWERS,
+            Item::CachedReply(..) => CACHED_REPLIES,
             Item::Token(..) => TOKENS,
             Item::Script(_) => SCRIPTS,
             Item::Record(kind, ..) => *kind,
@@ -225,17 +225,17 @@ impl<'a> Item<'a> {
                 &[]
             }
             Item::Session(id, session) => {
-                put_numbers(out, [*id, session.life_ms, session.deadline_ms]);
+                put_numbers(out, [*id, session.ttl_ms, session.deadline_ms]);
                 &[]
             }
-            Item::CachedReply(session, n, answer) => {
+            Item::CachedReply(session, n, cached) => {
                 put_numbers(out, [*session, *n]);
-                put_answer(out, answer)
+                put_cached_reply(out, cached)
             }
-            Item::Token(id, then) => {
+            Item::Token(id, token) => {
                 put_bytes(out, id.token.as_slice());
-                put_number(out, then.deadline_ms);
-                put_answer(out, &then.answer)
+                put_number(out, token.deadline_ms);
+                put_cached_reply(out, &token.cached)
             }
             Item::Script(script) => {
                 put_numbers(out, [script.rank, script.source.len() as u64]);
@@ -270,10 +270,10 @@ fn put_numbers<const N: usize>(out: &mut Vec<u8>, numbers: [u64; N]) {
     numbers.into_iter().for_each(|number| put_number(out, number));
 }
 
-fn put_answer<'a>(out: &mut Vec<u8>, answer: &'a CachedReply) -> &'a [u8] {
-    out.extend_from_slice(&answer.fingerprint.to_le_bytes());
-    put_number(out, answer.reply.len() as u64);
-    &answer.reply
+fn put_cached_reply<'a>(out: &mut Vec<u8>, cached: &'a CachedReply) -> &'a [u8] {
+    out.extend_from_slice(&cached.fingerprint.to_le_bytes());
+    put_number(out, cached.reply.len() as u64);
+    &cached.reply
 }
 
 struct Chunks<'a, I: Iterator> {
@@ -301,8 +301,8 @@ impl<'a, I: Iterator<Item = Item<'a>>> Iterator for Chunks<'a, I> {
         let mut out = Vec::with_capacity(self.full_bytes + RECORD_HEAD_MAX_BYTES);
         out.extend_from_slice(&[VERSION, self.kind]);
         loop {
-            let room = self.full_bytes.saturating_sub(out.len());
-            let (part, rest) = self.value.split_at(self.value.len().min(room));
+            let free_bytes = self.full_bytes.saturating_sub(out.len());
+            let (part, rest) = self.value.split_at(self.value.len().min(free_bytes));
             out.extend_from_slice(part);
             self.value = rest;
             if out.len() >= self.full_bytes {
@@ -324,7 +324,7 @@ pub struct Restore {
     store: Store,
     /// The last key read.
     last_key: Bytes,
-    /// Every second key of the chunk that is being read, see [`place`](Restore::place).
+    /// Every second key of the chunk that is being read, see [`Restore::insert`].
     later: Vec<(Bytes, Bytes, u64, Lifetime)>,
     is_later: bool,
     partial: Option<Partial>,
@@ -377,7 +377,7 @@ impl Start {
     /// The kind of chunk in which the value continues.
     fn kind(&self) -> u8 {
         match self {
-            Start::CachedReply { .. } => ANSWERS,
+            Start::CachedReply { .. } => CACHED_REPLIES,
             Start::Token { .. } => TOKENS,
             Start::Script { .. } => SCRIPTS,
             Start::Record { kind, .. } => *kind,
@@ -511,7 +511,7 @@ impl Restore {
                     self.read_session(reader)?;
                     continue;
                 }
-                ANSWERS => self.start_of_answer(reader)?,
+                CACHED_REPLIES => self.start_of_cached_reply(reader)?,
                 TOKENS => self.start_of_token(reader)?,
                 SCRIPTS => Start::Script {
                     rank: reader.number()?,
@@ -547,7 +547,7 @@ impl Restore {
 
     /// Inserting in order would leave every tree node half empty after its split. Every second key is therefore
     /// deferred to the end of its chunk, where it fills those nodes.
-    fn place(&mut self, key: Bytes, value: Bytes, revision: u64, lifetime: Lifetime) {
+    fn insert(&mut self, key: Bytes, value: Bytes, revision: u64, lifetime: Lifetime) {
         if self.is_later {
             self.later.push((key, value, revision, lifetime));
         } else {
@@ -605,10 +605,10 @@ impl Restore {
             .ok_or_else(|| reader.malformed("id outside the log or out of order"))
     }
 
-    fn start_of_answer(&self, reader: &mut Reader) -> Result<Start, Malformed> {
+    fn start_of_cached_reply(&self, reader: &mut Reader) -> Result<Start, Malformed> {
         let (session, n) = (reader.number()?, reader.number()?);
         let known = self.store.sessions.get(&session);
-        let newest = known.map(|known| known.answers().last().map_or(0, |(n, _)| *n));
+        let newest = known.map(|known| known.replies().last().map_or(0, |(n, _)| *n));
         if newest.is_none_or(|newest| n <= newest) {
             return Err(reader.malformed("cached reply without a session or out of order"));
         }
@@ -699,7 +699,7 @@ impl Restore {
     }
 
     fn take_item(&mut self, start: Start, value: Bytes, reader: &Reader) -> Result<(), Malformed> {
-        let answer = |fingerprint| {
+        let cached_reply = |fingerprint| {
             decode_reply(value.clone()).map_err(|_| reader.malformed("invalid cached reply"))?;
             // A slice would keep the chunk alive.
             let reply = Bytes::copy_from_slice(&value);
@@ -711,17 +711,17 @@ impl Restore {
                 n,
                 fingerprint,
             } => {
-                let answer = answer(fingerprint)?;
+                let cached = cached_reply(fingerprint)?;
                 let sessions = &mut self.store.sessions;
-                sessions.update(&session, |session| session.remember(n, answer));
+                sessions.update(&session, |session| session.cache(n, cached));
             }
             Start::Token {
                 token,
                 deadline_ms,
                 fingerprint,
             } => {
-                let answer = answer(fingerprint)?;
-                self.store.tokens.put(token, Token { deadline_ms, answer });
+                let cached = cached_reply(fingerprint)?;
+                self.store.tokens.put(token, Token { deadline_ms, cached });
             }
             Start::Element => {
                 if let Some(collection) = self.collection.take() {
@@ -736,7 +736,7 @@ impl Restore {
                 ..
             } => {
                 self.last_key = key.clone();
-                self.place(key, value, revision, lifetime);
+                self.insert(key, value, revision, lifetime);
             }
         }
         Ok(())
@@ -836,7 +836,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_taken_or_refused(mut bytes: Vec<u8>) {
+        fn any_bytes_are_restored_or_rejected(mut bytes: Vec<u8>) {
             let mut restore = Restore::new();
             restore.push(chunks(&with(&[("a", 9)]))[0].clone()).unwrap();
             bytes.splice(0..0, [VERSION, RECORDS]);
@@ -848,7 +848,7 @@ mod tests {
 
     #[test]
     fn every_flipped_byte_and_every_cut_is_seen() {
-        // The head, leases, sessions, their answers, tokens, records.
+        // The head, leases, sessions, their cached replies, tokens, records.
         let mut wholes = (0..).map(|seed| chunks(&any_store(seed, 60)));
         let whole = wholes.find(|whole| whole.len() == 6).unwrap();
         for (at, chunk) in whole.iter().enumerate() {
@@ -978,7 +978,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_with_answers() {
+    fn golden_with_cached_replies() {
         let mut store = Store::new();
         let get_set = |value: Bytes| Command::Set {
             key: Bytes::from("k"),

@@ -65,7 +65,7 @@ fn help_fits_a_line_and_says_whether_a_command_writes() {
 }
 
 #[test]
-fn the_number_of_words_is_checked_as_in_redis() {
+fn the_arity_is_checked_as_in_redis() {
     assert_eq!(error("get"), "wrong number of arguments for 'get' command");
     assert_eq!(error("GET a b"), "wrong number of arguments for 'get' command");
     assert_eq!(
@@ -118,7 +118,7 @@ fn raft_takes_changes_of_the_membership() {
 }
 
 #[test]
-fn raft_refuses_nodes_and_addresses_that_cannot_be() {
+fn raft_rejects_invalid_nodes_and_addresses() {
     assert_eq!(
         error("RAFT ADD 4 a:1"),
         "wrong number of arguments for 'raft|add' command"
@@ -221,7 +221,7 @@ fn set_takes_its_options_in_any_order() {
 }
 
 #[test]
-fn set_refuses_what_contradicts_itself() {
+fn set_rejects_contradictory_options() {
     for line in [
         "SET k v NX XX",
         "SET k v EX 1 PX 1",
@@ -304,13 +304,13 @@ fn ranges_and_scans() {
 
 proptest! {
     #[test]
-    fn any_words_are_an_action_or_an_error(words in prop::collection::vec(any::<Vec<u8>>(), 0..6)) {
+    fn any_arguments_parse_to_an_action_or_an_error(words in prop::collection::vec(any::<Vec<u8>>(), 0..6)) {
         let words: Words = words.into_iter().map(Bytes::from).collect();
         let _ = parse(&words);
     }
 
     #[test]
-    fn any_words_after_a_name_too(
+    fn any_arguments_after_a_known_name_parse_too(
         spec in prop::sample::select(specs().collect::<Vec<_>>()),
         words in prop::collection::vec("[a-z]{0,3}|-?[0-9]{1,20}|GET|NX|EX|LIMIT|KEYS|MATCH|COUNT|SETNAME|ON", 0..6),
     ) {

@@ -71,7 +71,7 @@ impl WriteOp for OpenSession<'_> {
     }
 
     fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
-        let (life_ms, user) = (*self.life_ms, context.user);
+        let (ttl_ms, user) = (*self.life_ms, context.user);
         if store.sessions.len() >= SESSIONS_MAX {
             let text = format!("there are {SESSIONS_MAX} sessions, the most there may be; nothing was done");
             return Reply::error(Code::Busy, text);
@@ -83,10 +83,10 @@ impl WriteOp for OpenSession<'_> {
             }
         }
         let owner = store.sessions.ledger().intern(user);
-        let deadline_ms = store.time_ms.saturating_add(life_ms);
+        let deadline_ms = store.time_ms.saturating_add(ttl_ms);
         store
             .sessions
-            .put(store.applied, Session::new(life_ms, deadline_ms, owner));
+            .put(store.applied, Session::new(ttl_ms, deadline_ms, owner));
         integer(store.applied)
     }
 
@@ -120,7 +120,7 @@ impl ReadOp for ListSessions {
         let visible = open.filter(|(_, session)| user.controls(&session.owner));
         self.range.reply(visible.map(|(id, session)| {
             let remaining_ms = session.deadline_ms.saturating_sub(now_ms);
-            let numbers = [session.life_ms, remaining_ms, session.newest()];
+            let numbers = [session.ttl_ms, remaining_ms, session.newest()];
             (*id, &session.owner, numbers)
         }))
     }

@@ -273,7 +273,7 @@ mod tests {
         Step::Write(Command::Append { key, value })
     }
 
-    fn refused(reply: &Reply) -> usize {
+    fn rejected(reply: &Reply) -> usize {
         let Reply::List(replies) = reply else {
             panic!("{reply:?}")
         };
@@ -283,24 +283,24 @@ mod tests {
     }
 
     #[test]
-    fn replies_stay_within_their_bound_and_what_is_refused_is_not_done() {
+    fn replies_stay_within_their_bound_and_a_rejected_step_has_no_effect() {
         let mut store = Store::new();
         let key = Bytes::from("k");
         store.apply(1, 0, &transaction(vec![append(VALUE_MAX_BYTES)]));
         let get = Step::Read(Query::Get(key.clone()));
         let reads = [vec![get; 4], vec![append(1)]].concat();
         let reply = store.apply(2, 0, &transaction(reads));
-        assert_eq!(refused(&reply), 1);
+        assert_eq!(rejected(&reply), 1);
         assert!(encode_reply(&reply).len() <= REPLY_MAX_BYTES);
         let take = Step::Write(Command::GetDelete { key: key.clone() });
-        let piece = Step::Read(Query::Slice {
+        let substring = Step::Read(Query::Slice {
             key: key.clone(),
             start: 0,
             end: 2 << 20,
         });
-        let pieces = [vec![piece; 7], vec![take]].concat();
-        let reply = store.apply(3, 0, &transaction(pieces));
-        assert_eq!(refused(&reply), 1);
+        let substrings = [vec![substring; 7], vec![take]].concat();
+        let reply = store.apply(3, 0, &transaction(substrings));
+        assert_eq!(rejected(&reply), 1);
         assert_eq!(store.len(), 1);
         // The longest errors there are.
         let fails = Step::Write(Command::SetRange {
@@ -317,13 +317,13 @@ mod tests {
         let mut store = Store::new();
         store.apply(1, 0, &transaction(vec![append(VALUE_MAX_BYTES - 100)]));
         let reply = store.apply(2, 0, &transaction(vec![append(1); 50]));
-        let done = 50 - refused(&reply);
+        let done = 50 - rejected(&reply);
         assert_eq!(store.length(b"k"), VALUE_MAX_BYTES - 100 + done);
         assert!((10..20).contains(&done), "{done}");
     }
 
     #[test]
-    fn what_may_be_no_step_refuses_the_whole() {
+    fn a_forbidden_step_rejects_the_whole_transaction() {
         let mut store = Store::new();
         for step in [
             transaction(vec![]),

@@ -20,7 +20,7 @@ pub(in crate::kv) const ONCE: &str = "ONCE within limits.once_window";
 pub(in crate::kv) const SEQ: &str = "SEQ";
 
 /// The memory overhead of a cached reply.
-const ANSWER_BYTES: u64 = 200;
+const OVERHEAD_BYTES: u64 = 200;
 
 /// The reply that a retry gets.
 #[derive(Clone, Debug)]
@@ -45,7 +45,7 @@ impl CachedReply {
     }
 
     /// Returns the cached reply, or an error if the client reused the token for another command.
-    pub(in crate::kv) fn repeat(&self, mutation: &Mutation) -> Reply {
+    pub(in crate::kv) fn replay(&self, mutation: &Mutation) -> Reply {
         if !self.is_for(mutation) {
             let text = "this token or sequence number was already used for another command; nothing was done";
             return Reply::error(Code::Err, text);
@@ -65,7 +65,7 @@ impl CachedReply {
 
     /// Its size for the cache limit, which must be the same on all nodes.
     pub(in crate::kv) fn bytes(&self) -> u64 {
-        without_error_texts(&self.reply).len() as u64 + ANSWER_BYTES
+        without_error_texts(&self.reply).len() as u64 + OVERHEAD_BYTES
     }
 }
 
@@ -92,8 +92,8 @@ impl Store {
             return Err(answer_too_long(bytes));
         }
         let reply = mutation.execute(self, context);
-        let answer = CachedReply::new(mutation, &reply);
-        Ok((reply, answer))
+        let cached = CachedReply::new(mutation, &reply);
+        Ok((reply, cached))
     }
 }
 
@@ -208,7 +208,7 @@ mod tests {
 
     /// The leader's check is not enough: values can grow after it, or within the transaction.
     #[test]
-    fn long_answers_are_neither_done_nor_remembered() {
+    fn a_command_with_a_long_reply_is_neither_executed_nor_cached() {
         let mut store = Store::new();
         let key = Bytes::from_static(b"k");
         let long = Command::SetRange {
@@ -250,12 +250,12 @@ mod tests {
                 .collect(),
             steps: vec![Statement::Read(Read::Base(Query::Get(key.into())))],
         };
-        let answer = CachedReply::new(&transaction(Some(7), "k"), &Reply::Nil);
+        let cached = CachedReply::new(&transaction(Some(7), "k"), &Reply::Nil);
         for again in [Some(7), Some(8), None] {
-            assert_eq!(answer.repeat(&transaction(again, "k")), Reply::Nil);
+            assert_eq!(cached.replay(&transaction(again, "k")), Reply::Nil);
         }
         assert!(matches!(
-            answer.repeat(&transaction(Some(7), "l")),
+            cached.replay(&transaction(Some(7), "l")),
             Reply::Error(_)
         ));
     }

@@ -49,7 +49,7 @@ impl Headed for TokenId {
 pub(in crate::kv) struct Token {
     /// When it expires, in log time.
     pub(in crate::kv) deadline_ms: u64,
-    pub(in crate::kv) answer: CachedReply,
+    pub(in crate::kv) cached: CachedReply,
 }
 
 impl Timed<TokenId> for Token {
@@ -65,13 +65,13 @@ impl Timed<TokenId> for Token {
         let words = [
             xxh3_64(id.token.as_slice()),
             self.deadline_ms,
-            self.answer.weight(),
+            self.cached.weight(),
         ];
         id.owner.mix_into(hash_words(words))
     }
 
     fn bytes(&self, id: &TokenId) -> u64 {
-        id.token.as_slice().len() as u64 + self.answer.bytes()
+        id.token.as_slice().len() as u64 + self.cached.bytes()
     }
 }
 
@@ -96,13 +96,13 @@ impl Store {
         let mut found = None;
         for (id, known) in uses.filter(|(_, known)| known.deadline_ms > time_ms) {
             if id.owner.name() == user.name() {
-                return Some(&known.answer);
+                return Some(&known.cached);
             }
             // A restricted user must not be able to hand its own lease or session to an administrator.
             let is_shared = id.owner.has_all_keys()
                 || !mutation.accesses().any(|access| matches!(access, Access::Create));
-            if id.owner.is_anonymous() || user.has_all_keys() && is_shared && known.answer.is_for(mutation) {
-                found = found.or(Some(&known.answer));
+            if id.owner.is_anonymous() || user.has_all_keys() && is_shared && known.cached.is_for(mutation) {
+                found = found.or(Some(&known.cached));
             }
         }
         found
@@ -116,8 +116,8 @@ impl Store {
         context: &mut Context<'_>,
     ) -> Reply {
         let user = context.user;
-        if let Some(answer) = self.cached_reply(token, user, mutation, self.time_ms) {
-            return answer.repeat(mutation);
+        if let Some(cached) = self.cached_reply(token, user, mutation, self.time_ms) {
+            return cached.replay(mutation);
         }
         if self.tokens.bytes() >= ANSWERS_MAX_BYTES {
             return cache_full(ONCE);
@@ -125,16 +125,16 @@ impl Store {
         if let Some(error) = Resource::OnceReplies.quota_error(self.tokens.ledger(), user, user) {
             return error;
         }
-        let (reply, answer) = match self.execute_and_cache(mutation, context) {
+        let (reply, cached) = match self.execute_and_cache(mutation, context) {
             Ok(done) => done,
-            Err(refusal) => return refusal,
+            Err(error) => return error,
         };
         let deadline_ms = self.time_ms.saturating_add(window_ms);
         let id = TokenId {
             token: Key::new(token),
             owner: self.tokens.ledger().intern(user),
         };
-        self.tokens.put(id, Token { deadline_ms, answer });
+        self.tokens.put(id, Token { deadline_ms, cached });
         reply
     }
 }
@@ -177,7 +177,7 @@ mod tests {
             let index = store.applied() + 1;
             store.apply(index, time_ms, command)
         };
-        // Room for about ten tokens more.
+        // Leave space for about ten more tokens.
         store.tokens.fill(ANSWERS_MAX_BYTES - 10 * 458);
         let is_busy = |reply: &Reply| matches!(reply, Reply::Error(Error { code: Code::Busy, .. }));
         let done = (0..20)

@@ -31,14 +31,14 @@ pub(in crate::kv) type Sessions = Table<u64, Session>;
 #[derive(Clone, Debug)]
 pub(in crate::kv) struct Session {
     /// Its idle timeout in milliseconds.
-    pub(in crate::kv) life_ms: u64,
+    pub(in crate::kv) ttl_ms: u64,
     /// When it ends: milliseconds since 1970-01-01 UTC.
     pub(in crate::kv) deadline_ms: u64,
     pub(in crate::kv) owner: User,
     /// The highest sequence number seen; 0 before the first.
     newest: u64,
     /// The replies for sequence numbers above `newest` - [`SEQ_WINDOW`].
-    answers: Tree<u64, CachedReply>,
+    replies: Tree<u64, CachedReply>,
     /// The wrapping sum of the cached replies' weights, and the sum of their sizes.
     sum: u64,
     bytes: u64,
@@ -55,7 +55,7 @@ impl Timed<u64> for Session {
 
     fn weight(&self, id: &u64) -> u64 {
         let tag = u64::from_le_bytes(*b"session\0");
-        let words = [tag, *id, self.life_ms, self.deadline_ms, self.newest, self.sum];
+        let words = [tag, *id, self.ttl_ms, self.deadline_ms, self.newest, self.sum];
         self.owner.mix_into(hash_words(words))
     }
 
@@ -66,13 +66,13 @@ impl Timed<u64> for Session {
 
 impl Session {
     /// A session without cached replies.
-    pub(in crate::kv) fn new(life_ms: u64, deadline_ms: u64, owner: User) -> Session {
+    pub(in crate::kv) fn new(ttl_ms: u64, deadline_ms: u64, owner: User) -> Session {
         Session {
-            life_ms,
+            ttl_ms,
             deadline_ms,
             owner,
             newest: 0,
-            answers: Tree::default(),
+            replies: Tree::default(),
             sum: 0,
             bytes: 0,
         }
@@ -83,19 +83,19 @@ impl Session {
     }
 
     /// The cached replies by sequence number.
-    pub(in crate::kv) fn answers(&self) -> &Tree<u64, CachedReply> {
-        &self.answers
+    pub(in crate::kv) fn replies(&self) -> &Tree<u64, CachedReply> {
+        &self.replies
     }
 
     /// Caches a reply and evicts those that leave the window.
-    pub(in crate::kv) fn remember(&mut self, n: u64, answer: CachedReply) {
+    pub(in crate::kv) fn cache(&mut self, n: u64, cached: CachedReply) {
         self.newest = self.newest.max(n);
-        self.sum = self.sum.wrapping_add(weight(n, &answer));
-        self.bytes += answer.bytes();
-        self.answers.insert(n, answer);
-        while let Some((n, _)) = self.answers.first().filter(|(n, _)| self.is_too_old(**n)) {
+        self.sum = self.sum.wrapping_add(weight(n, &cached));
+        self.bytes += cached.bytes();
+        self.replies.insert(n, cached);
+        while let Some((n, _)) = self.replies.first().filter(|(n, _)| self.is_too_old(**n)) {
             let n = *n;
-            if let Some(old) = self.answers.remove(&n) {
+            if let Some(old) = self.replies.remove(&n) {
                 self.sum = self.sum.wrapping_sub(weight(n, &old));
                 self.bytes -= old.bytes();
             }
@@ -108,16 +108,16 @@ impl Session {
 
     /// A copy with recomputed sums.
     pub(in crate::kv) fn recounted(&self) -> Session {
-        let mut again = Session::new(self.life_ms, self.deadline_ms, self.owner.clone());
-        for (n, answer) in &self.answers {
-            again.remember(*n, answer.clone());
+        let mut again = Session::new(self.ttl_ms, self.deadline_ms, self.owner.clone());
+        for (n, cached) in &self.replies {
+            again.cache(*n, cached.clone());
         }
         again
     }
 }
 
-fn weight(n: u64, answer: &CachedReply) -> u64 {
-    hash_words([n, answer.weight()])
+fn weight(n: u64, cached: &CachedReply) -> u64 {
+    hash_words([n, cached.weight()])
 }
 
 impl Store {
@@ -132,8 +132,8 @@ impl Store {
         let Some(session) = session.filter(|session| session.deadline_ms > self.time_ms) else {
             return no_session(id);
         };
-        if let Some(answer) = session.answers.get(&n) {
-            let reply = answer.repeat(mutation);
+        if let Some(cached) = session.replies.get(&n) {
+            let reply = cached.replay(mutation);
             self.renew(id);
             return reply;
         }
@@ -152,11 +152,11 @@ impl Store {
         if let Some(error) = Resource::SeqReplies.quota_error(ledger, context.user, &session.owner) {
             return error;
         }
-        let (reply, answer) = match self.execute_and_cache(mutation, context) {
+        let (reply, cached) = match self.execute_and_cache(mutation, context) {
             Ok(done) => done,
-            Err(refusal) => return refusal,
+            Err(error) => return error,
         };
-        self.sessions.update(&id, |session| session.remember(n, answer));
+        self.sessions.update(&id, |session| session.cache(n, cached));
         self.renew(id);
         reply
     }
@@ -164,7 +164,7 @@ impl Store {
     fn renew(&mut self, id: u64) {
         let time_ms = self.time_ms;
         self.sessions.update(&id, |session| {
-            session.deadline_ms = time_ms.saturating_add(session.life_ms);
+            session.deadline_ms = time_ms.saturating_add(session.ttl_ms);
         });
     }
 }
@@ -187,9 +187,9 @@ mod tests {
     #[test]
     fn the_greatest_number_is_remembered_like_any_other() {
         let mut session = Session::new(1000, 1000, User::ANONYMOUS);
-        let answer = CachedReply::new(&Command::FlushAll.into(), &Reply::Ok);
-        session.remember(u64::MAX, answer);
-        assert_eq!(session.answers().len(), 1);
+        let cached = CachedReply::new(&Command::FlushAll.into(), &Reply::Ok);
+        session.cache(u64::MAX, cached);
+        assert_eq!(session.replies().len(), 1);
         assert_eq!(session.recounted().weight(&1), session.weight(&1));
     }
 
@@ -228,7 +228,7 @@ mod tests {
             });
             assert_eq!(reply, *first, "{n} at {index}");
             let session = store.sessions.get(&1).unwrap();
-            assert!(session.answers.len() <= SEQ_WINDOW as usize);
+            assert!(session.replies.len() <= SEQ_WINDOW as usize);
             let again = session.recounted();
             assert_eq!((session.sum, session.bytes), (again.sum, again.bytes));
         }

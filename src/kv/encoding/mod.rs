@@ -3,7 +3,7 @@
 //! ```text
 //! entry    1 │ time │ command          in the log
 //! command  1 │ tag │ fields            between nodes: a follower passes a client's command on
-//! reply    1 │ tag │ fields            between nodes: the leader's answer
+//! reply    1 │ tag │ fields            between nodes: the leader's reply to a forwarded command
 //! ```
 //!
 //! The 1 is the format version; the time is Unix time in milliseconds. Numbers are varints (zigzag if signed), byte
@@ -208,14 +208,14 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(mut bytes: Vec<u8>) {
+        fn any_bytes_are_decoded_or_rejected(mut bytes: Vec<u8>) {
             bytes.splice(0..0, [ENTRY_VERSION, 5, COMMAND_VERSION]);
             let _ = decode_entry(bytes.into());
         }
     }
 
     #[test]
-    fn an_entry_cut_anywhere_is_refused() {
+    fn an_entry_truncated_anywhere_is_rejected() {
         let mut rng = Rng::new(3);
         for _ in 0..200 {
             let entry = encode_entry(1 << 40, &any_command(&mut rng, 1000));

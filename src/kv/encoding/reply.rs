@@ -140,7 +140,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(mut bytes: Vec<u8>) {
+        fn any_bytes_are_decoded_or_rejected(mut bytes: Vec<u8>) {
             bytes.insert(0, VERSION);
             let _ = decode_reply(bytes.into());
         }

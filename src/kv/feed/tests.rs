@@ -111,7 +111,7 @@ fn a_feed_can_t_begin_with_a_revision_to_come() {
 }
 
 #[test]
-fn what_is_not_kept_is_refused_and_never_skipped() {
+fn a_dropped_revision_is_an_error_and_never_skipped() {
     let mut world = World::new();
     let (mut idle, mut late) = (
         world.history.cursor(None).unwrap(),

@@ -21,13 +21,13 @@ impl Keyspace {
                     self.outbox.notify(EventClass::New, "new", key);
                 }
                 self.changes.collection(Key::new(key));
-                self.place_collection(key, collection, revision, lifetime);
+                self.insert_collection(key, collection, revision, lifetime);
             }
         }
     }
 
     /// Writes a collection without recording a change.
-    pub(in crate::kv) fn place_collection(
+    pub(in crate::kv) fn insert_collection(
         &mut self,
         key: &[u8],
         collection: Arc<Collection>,

@@ -64,12 +64,12 @@ impl Headed for Key {
         match &self.0 {
             Repr::Inline([text @ .., _]) => {
                 // Two overlapping parts cover the text.
-                let (piece, from) = match from.checked_sub(INLINE_MAX - 16) {
+                let (chunk, from) = match from.checked_sub(INLINE_MAX - 16) {
                     Some(from) => (text.last_chunk(), from),
                     None => (text.first_chunk(), from),
                 };
-                let piece = piece.copied().map_or(0, u128::from_be_bytes);
-                (piece.unbounded_shl(8 * from as u32) >> 64) as u64
+                let chunk = chunk.copied().map_or(0, u128::from_be_bytes);
+                (chunk.unbounded_shl(8 * from as u32) >> 64) as u64
             }
             Repr::Shared(text) => {
                 let rest = text.get(from..).unwrap_or_default();
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn heads_are_pieces_of_the_text_with_zeroes_behind() {
+    fn heads_are_substrings_padded_with_zeroes() {
         let text: Vec<u8> = (1..60).collect();
         for length in [0, 1, 7, 8, 15, 16, 21, 22, 23, 30, 59] {
             let padded = [&text[..length], &[0; 80]].concat();

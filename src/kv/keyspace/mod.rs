@@ -160,7 +160,7 @@ impl Keyspace {
         let recorded = shared.as_ref().unwrap_or(value);
         self.changes.set(key.clone(), recorded, shared.is_some());
         let own = |value: &Bytes| shared.unwrap_or_else(|| compact(value));
-        self.place(key, value, own, revision, lifetime);
+        self.insert_string(key, value, own, revision, lifetime);
     }
 
     /// Inserts a key from a snapshot, without recording a change or retaining the chunk's buffer.
@@ -172,11 +172,11 @@ impl Keyspace {
                 Bytes::copy_from_slice(value)
             }
         };
-        self.place(Key::new(key), value, own, revision, lifetime);
+        self.insert_string(Key::new(key), value, own, revision, lifetime);
     }
 
     /// `own` converts the value into the one to store.
-    fn place(
+    fn insert_string(
         &mut self,
         key: Key,
         value: &Bytes,
@@ -394,9 +394,9 @@ fn overwrite(old: Bytes, value: &Bytes) -> Option<Bytes> {
     if old.len() != value.len() || value.len() >= SHARE_FROM_BYTES {
         return None;
     }
-    let mut room = old.try_into_mut().ok()?;
-    room.copy_from_slice(value);
-    Some(room.freeze())
+    let mut buffer = old.try_into_mut().ok()?;
+    buffer.copy_from_slice(value);
+    Some(buffer.freeze())
 }
 
 fn compact(value: &Bytes) -> Bytes {
@@ -455,7 +455,7 @@ mod tests {
         let read = [put("one", 1), put("two", 2), put("six", 3)];
         assert_eq!(read, ["one", "two", "six"].map(|value| Some(value.into())));
         drop(read);
-        let (before, place) = (
+        let (before, address) = (
             keys.clone(),
             keys.get(b"k")
                 .map(|record| record.value.string().unwrap().as_ptr()),
@@ -476,7 +476,7 @@ mod tests {
                 .map(|record| record.value.string().unwrap().as_ptr()),
             now
         );
-        assert_ne!(now, place);
+        assert_ne!(now, address);
         keys.check();
     }
 

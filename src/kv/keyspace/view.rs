@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_make_up_the_whole() {
+    fn chunks_make_up_the_whole() {
         let mut store = store(&[
             ("a", None),
             ("b", Some(5)),

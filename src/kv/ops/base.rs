@@ -146,7 +146,7 @@ pub enum Command {
     Once {
         /// 1 to [`TOKEN_MAX_BYTES`](crate::kv::TOKEN_MAX_BYTES) bytes.
         token: Bytes,
-        /// How long the token is remembered, in milliseconds.
+        /// How long the reply stays cached, in milliseconds.
         window_ms: u64,
         /// What to do; see [`Command::may_be_wrapped`].
         command: Box<Command>,

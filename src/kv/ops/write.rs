@@ -176,7 +176,7 @@ impl Store {
                 .is_some(),
             Some(Dedup::Seq { session, n }) => {
                 let session = self.sessions.get(session);
-                session.is_some_and(|session| session.answers().get(n).is_some())
+                session.is_some_and(|session| session.replies().get(n).is_some())
             }
         }
     }

@@ -57,7 +57,7 @@ impl PartialCollection {
         if (self.collection.len() as u64) < self.len {
             return Ok(Some(self));
         }
-        keys.place_collection(&self.key, Arc::new(self.collection), self.revision, self.lifetime);
+        keys.insert_collection(&self.key, Arc::new(self.collection), self.revision, self.lifetime);
         Ok(None)
     }
 }

@@ -21,7 +21,7 @@ struct Row {
 struct Session {
     lifetime: i64,
     deadline: i64,
-    answers: BTreeMap<u64, (Command, Reply)>,
+    replies: BTreeMap<u64, (Command, Reply)>,
 }
 
 #[derive(Clone, Default)]
@@ -88,8 +88,8 @@ impl Model {
         else {
             return no_session(id);
         };
-        let newest = session.answers.keys().last().copied().unwrap_or(0);
-        let known = session.answers.get(&n).cloned();
+        let newest = session.replies.keys().last().copied().unwrap_or(0);
+        let known = session.replies.get(&n).cloned();
         if known.is_none() && n + 128 <= newest {
             let text = format!(
                 "sequence number {n} of session {id} is 128 or more behind the latest ({newest}): the outcome \
@@ -110,9 +110,9 @@ impl Model {
         let reply = self.execute(command);
         // It may have closed itself.
         if let Some(session) = self.sessions.get_mut(&id) {
-            session.answers.insert(n, (command.clone(), reply.clone()));
+            session.replies.insert(n, (command.clone(), reply.clone()));
             let newest = newest.max(n);
-            session.answers.retain(|n, _| n + 128 > newest);
+            session.replies.retain(|n, _| n + 128 > newest);
         }
         reply
     }
@@ -124,7 +124,7 @@ impl Model {
                 let session = Session {
                     lifetime,
                     deadline: self.time + lifetime,
-                    answers: BTreeMap::new(),
+                    replies: BTreeMap::new(),
                 };
                 self.sessions.insert(self.index, session);
                 Reply::Integer(self.index as i64)
@@ -915,7 +915,7 @@ fn run(seed: u64, steps: u64) {
 }
 
 #[test]
-fn agrees_with_the_twin() {
+fn agrees_with_the_reference_model() {
     for seed in 0..60 {
         run(seed, 1000);
     }

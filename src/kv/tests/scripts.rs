@@ -1,8 +1,8 @@
-//! Runs `testscripts/`: after each line `> command` stands what it answered when the script was recorded.
-//! With UPDATE=1 in the environment the answers are recorded anew; read them before committing.
+//! Runs `testscripts/`: each line `> command` is followed by the reply that was recorded for it.
+//! With UPDATE=1 in the environment the replies are recorded again; read them before committing.
 //!
 //! Writes are applied at the next index and at the time of the last `at ms`; the clock for TTL is that of
-//! the last `now ms`. Words are those of the client protocol; a word `""` is empty, `[n]x` is n times x.
+//! the last `now ms`. Arguments are as in the client protocol; `""` is empty, `[n]x` is n times x.
 //! `user NAME` runs what follows as a restricted user, `user NAME all` as one with access to all keys.
 
 use bytes::Bytes;
@@ -151,7 +151,12 @@ fn scripts() {
         if std::env::var_os("UPDATE").is_some() {
             std::fs::write(&file, found).unwrap();
         } else {
-            assert_eq!(recorded, found, "{} answers otherwise now", file.display());
+            assert_eq!(
+                recorded,
+                found,
+                "the replies differ from those recorded in {}",
+                file.display()
+            );
         }
     }
 }
