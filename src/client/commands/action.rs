@@ -84,7 +84,7 @@ pub(crate) enum TopicQuery {
 /// A page made of the node's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Page {
-    /// INFO, with the sections that were asked for.
+    /// INFO, with the requested sections.
     Info(Vec<String>),
     Status,
     /// RAFT STATUS.

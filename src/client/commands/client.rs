@@ -9,7 +9,7 @@ use crate::node::Task;
 
 use super::connection::{client_text, connection};
 use super::{
-    Action, Args, CommandSpec, ConnectionAction, Flag, Keys, LibraryField, Subcommand, administer, answer,
+    Action, Args, CommandSpec, ConnectionAction, Flag, Keys, LibraryField, Subcommand, administer, reply_with,
     err, spec,
 };
 
@@ -84,10 +84,10 @@ fn client(args: &Args<'_>) -> Result<Action, Error> {
             _ => Err(err("syntax error")),
         },
         // Nothing is evicted and access times are not tracked, so neither setting has an effect.
-        b"NO-EVICT" | b"NO-TOUCH" if args.is(2, "ON") || args.is(2, "OFF") => answer(Reply::Ok),
+        b"NO-EVICT" | b"NO-TOUCH" if args.is(2, "ON") || args.is(2, "OFF") => reply_with(Reply::Ok),
         b"NO-EVICT" | b"NO-TOUCH" => Err(err("syntax error")),
-        b"UNPAUSE" => answer(Reply::Ok),
-        b"GETREDIR" => answer(Reply::Integer(-1)),
+        b"UNPAUSE" => reply_with(Reply::Ok),
+        b"GETREDIR" => reply_with(Reply::Integer(-1)),
         b"UNBLOCK" if args.len() < 3 => Err(args.wrong_subcommand_arity()),
         b"UNBLOCK" => unblock(args),
         b"TRACKING" | b"CACHING" | b"TRACKINGINFO" => Err(err(

@@ -50,16 +50,16 @@ fn command(args: &Args<'_>) -> Result<Action, Error> {
         }
         b"INFO" if args.len() == 2 => Response::List(specs().map(info).collect()),
         b"INFO" => {
-            let asked = |at| info_of(args.bytes(at)).unwrap_or(Reply::Nil.into());
-            Response::List((2..args.len()).map(asked).collect())
+            let requested = |at| info_of(args.bytes(at)).unwrap_or(Reply::Nil.into());
+            Response::List((2..args.len()).map(requested).collect())
         }
         b"DOCS" if args.len() == 2 => Response::Map(specs().map(docs).collect()),
         b"DOCS" => {
-            let asked = (2..args.len()).filter_map(|at| find(args.bytes(at)));
-            Response::Map(asked.map(docs).collect())
+            let requested = (2..args.len()).filter_map(|at| find(args.bytes(at)));
+            Response::Map(requested.map(docs).collect())
         }
         b"GETKEYS" if args.len() < 3 => return Err(args.wrong_subcommand_arity()),
-        b"GETKEYS" => keys(&args.words.from(2))?,
+        b"GETKEYS" => keys(&args.argv.from(2))?,
         _ => return Err(args.unknown_subcommand()),
     };
     Ok(Action::Answer(response))
@@ -93,23 +93,23 @@ fn list(args: &Args<'_>) -> Result<Response, Error> {
 }
 
 /// Validates a command and returns its keys.
-fn keys(words: &Words) -> Result<Response, Error> {
-    let Some(spec) = words.get(0).and_then(find) else {
+fn keys(argv: &Words) -> Result<Response, Error> {
+    let Some(spec) = argv.get(0).and_then(find) else {
         return Err(err("Invalid command specified"));
     };
     if spec.keys.step == 0 && spec.keys.count_at.is_none() {
         return Err(err("The command has no key arguments"));
     }
-    if !spec.takes(words.len()) {
+    if !spec.takes(argv.len()) {
         return Err(err("Invalid number of arguments specified for command"));
     }
-    let action = parse(words)?;
+    let action = parse(argv)?;
     let counted = spec.keys.count_at.map(usize::from).map_or(0..0, |at| {
-        let count = words.get(at).and_then(parse_integer).unwrap_or(0);
+        let count = argv.get(at).and_then(parse_integer).unwrap_or(0);
         at + 1..at + 1 + count as usize
     });
-    let positions = spec.keys.positions(words.len()).chain(counted);
-    let mut keys: Vec<_> = positions.filter_map(|at| words.word(at)).collect();
+    let positions = spec.keys.positions(argv.len()).chain(counted);
+    let mut keys: Vec<_> = positions.filter_map(|at| argv.word(at)).collect();
     if let Action::Write(write) = action {
         // An option can name a further key, as in SORT … STORE.
         keys.extend(write.scope().keys().skip(keys.len()).cloned());

@@ -6,7 +6,7 @@ use super::login::{DEFAULT_USER, Login, Password};
 use crate::kv::{Code, Error, Reply};
 use crate::node::ReadMode;
 
-use super::{Action, Args, CommandSpec, ConnectionAction, Flag, Keys, answer, err, spec};
+use super::{Action, Args, CommandSpec, ConnectionAction, Flag, Keys, reply_with, err, spec};
 
 const BEFORE_AUTH: &[Flag] = &[Flag::Connection, Flag::Fast, Flag::NoAuth];
 
@@ -19,14 +19,14 @@ pub(super) const SPECS: &[CommandSpec] = &[
         .syntax("[message]")
         .summary("returns +PONG, or the message")
         .parser(|args| match args.len() {
-            1 => answer(Reply::Text("PONG".into())),
-            2 => answer(Reply::Value(args.word(1))),
+            1 => reply_with(Reply::Text("PONG".into())),
+            2 => reply_with(Reply::Value(args.owned(1))),
             _ => Err(args.wrong_arity()),
         }),
     spec("ECHO", 2, &[Flag::Connection, Flag::Fast], Keys::NONE)
         .syntax("message")
         .summary("returns the message")
-        .parser(|args| answer(Reply::Value(args.word(1)))),
+        .parser(|args| reply_with(Reply::Value(args.owned(1)))),
     spec("TIME", 1, &[Flag::Fast], Keys::NONE)
         .summary("returns this node's clock as Unix seconds and microseconds")
         .parser(|_| connection(ConnectionAction::Time)),
@@ -40,7 +40,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
         .syntax("0")
         .summary("selects a database; only database 0 exists")
         .parser(|args| match args.integer(1)? {
-            0 => answer(Reply::Ok),
+            0 => reply_with(Reply::Ok),
             _ => Err(err("DB index is out of range")),
         }),
     spec("HELLO", -1, BEFORE_AUTH, Keys::NONE)
@@ -52,7 +52,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
         .summary("authenticates as the user (default if omitted); fails if no users are configured")
         .parser(|args| match args.len() {
             2 => connection(ConnectionAction::Login(login(None, args.bytes(1)))),
-            3 => connection(ConnectionAction::Login(login(Some(args.word(1)), args.bytes(2)))),
+            3 => connection(ConnectionAction::Login(login(Some(args.owned(1)), args.bytes(2)))),
             _ => Err(args.syntax(3)),
         }),
     spec("READONLY", 1, &[Flag::Connection, Flag::Fast], Keys::NONE)
@@ -104,7 +104,7 @@ fn hello(args: &Args<'_>) -> Result<Action, Error> {
     let mut at = 2;
     while at < args.len() {
         if args.is_option(at, "AUTH", 2) {
-            auth = Some(login(Some(args.word(at + 1)), args.bytes(at + 2)));
+            auth = Some(login(Some(args.owned(at + 1)), args.bytes(at + 2)));
             at += 3;
         } else if args.is_option(at, "SETNAME", 1) {
             name = Some(client_text(args, at + 1, "names")?);

@@ -1,6 +1,6 @@
 //! SENTINEL and CLUSTER, with which Redis clients find the members and the leader.
 
-use super::{Action, Args, CommandSpec, Flag, Keys, Page, Subcommand, answer, err, spec};
+use super::{Action, Args, CommandSpec, Flag, Keys, Page, Subcommand, reply_with, err, spec};
 use crate::kv::{Error, Reply};
 
 /// The number of hash slots in Redis Cluster.
@@ -112,7 +112,7 @@ fn cluster(args: &Args<'_>) -> Result<Action, Error> {
         b"MYID" => discover(args, 2, Discovery::MyId),
         b"KEYSLOT" => {
             args.expect_len(3)?;
-            answer(Reply::Integer(key_slot(args.bytes(2)).into()))
+            reply_with(Reply::Integer(key_slot(args.bytes(2)).into()))
         }
         _ => Err(unsupported(args)),
     }

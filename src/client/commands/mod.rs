@@ -131,27 +131,27 @@ fn subcommand_help(name: &str, sub: &'static [Subcommand]) -> impl Iterator<Item
 ///
 /// # Errors
 /// If the request is invalid. The text is Redis's where Redis has one.
-pub(crate) fn parse(words: &Words) -> Result<Action, Error> {
-    parse_at(lookup_request(words), words)
+pub(crate) fn parse(argv: &Words) -> Result<Action, Error> {
+    parse_at(lookup_request(argv), argv)
 }
 
 /// Looks up the command of a request.
-pub(crate) fn lookup_request(words: &Words) -> Option<CommandId> {
-    words.get(0).and_then(lookup)
+pub(crate) fn lookup_request(argv: &Words) -> Option<CommandId> {
+    argv.get(0).and_then(lookup)
 }
 
 /// The names of a request's command and subcommand.
-pub(crate) fn subcommand_of(words: &Words) -> Option<(&'static str, &'static str)> {
-    let (sub, spec) = (words.get(1)?, find(words.get(0)?)?);
+pub(crate) fn subcommand_of(argv: &Words) -> Option<(&'static str, &'static str)> {
+    let (sub, spec) = (argv.get(1)?, find(argv.get(0)?)?);
     spec.subcommand(sub).map(|Subcommand(sub, ..)| (spec.name, *sub))
 }
 
 /// Like [`parse`], for a request that was already looked up with [`lookup_request`].
-pub(crate) fn parse_at(id: Option<CommandId>, words: &Words) -> Result<Action, Error> {
+pub(crate) fn parse_at(id: Option<CommandId>, argv: &Words) -> Result<Action, Error> {
     let Some(spec) = id.and_then(at) else {
-        return Err(unknown(words));
+        return Err(unknown(argv));
     };
-    let args = Args::new(spec, words)?;
+    let args = Args::new(spec, argv)?;
     if !spec.subcommands.is_empty() && args.is(1, "HELP") {
         args.expect_len(2)?;
         let lines = subcommand_help(spec.name, spec.subcommands);
@@ -160,7 +160,7 @@ pub(crate) fn parse_at(id: Option<CommandId>, words: &Words) -> Result<Action, E
     (spec.parse)(&args)
 }
 
-fn answer(reply: Reply) -> Result<Action, Error> {
+fn reply_with(reply: Reply) -> Result<Action, Error> {
     Ok(Action::Answer(Response::Reply(reply)))
 }
 
@@ -169,8 +169,8 @@ fn administer(command: Administration) -> Result<Action, Error> {
 }
 
 /// Redis's error, with a space after each argument, or a pointer to our alternative to a Redis command.
-fn unknown(words: &Words) -> Error {
-    let name = words.get(0).unwrap_or_default();
+fn unknown(argv: &Words) -> Error {
+    let name = argv.get(0).unwrap_or_default();
     if let Some(instead) = absent::instead(name) {
         return err(format!(
             "unknown command '{}'; {instead}",
@@ -178,11 +178,11 @@ fn unknown(words: &Words) -> Error {
         ));
     }
     let mut shown = String::new();
-    for word in words.iter().skip(1) {
+    for argument in argv.iter().skip(1) {
         if shown.len() >= 128 {
             break;
         }
-        shown.push_str(&format!("'{}' ", escape::excerpt(&word, 128 - shown.len())));
+        shown.push_str(&format!("'{}' ", escape::excerpt(&argument, 128 - shown.len())));
     }
     err(format!(
         "unknown command '{}', with args beginning with: {shown}",

@@ -9,7 +9,7 @@ use crate::node::{Inspection, MembershipChange, Operation, Task};
 use crate::raft::{Addresses, NodeId};
 
 use super::{
-    Action, Args, CommandSpec, Flag, Keys, Page, Subcommand, answer, err, find, spec, specs, subcommand_help,
+    Action, Args, CommandSpec, Flag, Keys, Page, Subcommand, reply_with, err, find, spec, specs, subcommand_help,
 };
 
 pub(super) const SPECS: &[CommandSpec] = &[
@@ -195,7 +195,7 @@ fn address(args: &Args<'_>, at: usize) -> Result<String, Error> {
 fn help(args: &Args<'_>) -> Result<Action, Error> {
     if args.len() == 1 {
         let lines = specs().map(|spec| value(spec.help()));
-        return answer(Reply::List(lines.collect()));
+        return reply_with(Reply::List(lines.collect()));
     }
     let Some(spec) = find(args.bytes(1)) else {
         return Err(err(format!(
@@ -204,5 +204,5 @@ fn help(args: &Args<'_>) -> Result<Action, Error> {
         )));
     };
     let lines = once(spec.help()).chain(subcommand_help(spec.name, spec.subcommands));
-    answer(Reply::List(lines.map(value).collect()))
+    reply_with(Reply::List(lines.map(value).collect()))
 }

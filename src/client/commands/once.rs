@@ -20,7 +20,7 @@ pub(super) const SEQ: CommandSpec = spec("SEQ", -4, &[Flag::Write], Keys::NONE)
     .parser(seq);
 
 fn once(args: &Args<'_>) -> Result<Action, Error> {
-    let token = args.word(1);
+    let token = args.owned(1);
     if !(1..=TOKEN_MAX_BYTES).contains(&token.len()) {
         let text = format!(
             "a token must be 1 to {TOKEN_MAX_BYTES} bytes long; this one has {}",
@@ -50,7 +50,7 @@ fn wrapped(args: &Args<'_>, at: usize, retry_id: RetryId) -> Result<Action, Erro
     if args.is(at, "ONCE") || args.is(at, "SEQ") {
         return Err(not_a_write());
     }
-    match parse(&args.words.from(at))? {
+    match parse(&args.argv.from(at))? {
         Action::Write(mutation) if mutation.may_be_wrapped() => {
             Ok(Action::Retryable(retry_id, Box::new(mutation)))
         }

@@ -4,9 +4,8 @@ use bytes::Bytes;
 
 /// Whether the request may contain a secret. This includes Redis commands that raftline rejects, and malformed lines
 /// that were split at spaces.
-pub(crate) fn has_secret(words: &[Bytes]) -> bool {
-    let mut words = words;
-    while let Some((name, arguments)) = words.split_first() {
+pub(crate) fn has_secret(mut argv: &[Bytes]) -> bool {
+    while let Some((name, arguments)) = argv.split_first() {
         let mentions = |parts: &[&str]| {
             let mut arguments = arguments.iter().map(normalize);
             arguments.any(|argument| parts.iter().any(|part| argument.contains(part)))
@@ -19,14 +18,14 @@ pub(crate) fn has_secret(words: &[Bytes]) -> bool {
             "config" | "sentinel" | "migrate" => return mentions(&["pass", "auth"]),
             name => return name.starts_with("auth"),
         };
-        words = arguments.get(wrapped_at..).unwrap_or_default();
+        argv = arguments.get(wrapped_at..).unwrap_or_default();
     }
     false
 }
 
-/// The start of a word in lower case, without quotes and other punctuation.
-fn normalize(word: &Bytes) -> String {
-    let letters = word.iter().take(64).filter(|byte| byte.is_ascii_alphabetic());
+/// The start of an argument in lower case, without quotes and other punctuation.
+fn normalize(argument: &Bytes) -> String {
+    let letters = argument.iter().take(64).filter(|byte| byte.is_ascii_alphabetic());
     letters
         .map(|byte| char::from(byte.to_ascii_lowercase()))
         .collect()

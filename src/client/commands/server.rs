@@ -6,7 +6,7 @@ use crate::kv::{Describe, Error, Reply};
 use crate::node::Operation;
 
 use super::{
-    Action, Args, CommandSpec, ConnectionAction, Flag, Keys, Page, Subcommand, acl, administer, answer, err,
+    Action, Args, CommandSpec, ConnectionAction, Flag, Keys, Page, Subcommand, acl, administer, reply_with, err,
     spec,
 };
 
@@ -58,7 +58,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
         .syntax("LIST")
         .summary("returns an empty list")
         .parser(|args| match args.is(1, "LIST") {
-            true => answer(Reply::List(vec![])),
+            true => reply_with(Reply::List(vec![])),
             false => Err(err("modules are not supported; MODULE LIST is empty")),
         }),
     spec("BGSAVE", -1, &[Flag::Admin], Keys::NONE)
@@ -187,9 +187,9 @@ fn config(args: &Args<'_>) -> Result<Action, Error> {
 
 fn function(args: &Args<'_>) -> Result<Action, Error> {
     match (args.bytes(1).to_ascii_uppercase().as_slice(), args.len()) {
-        (b"LIST", _) => answer(Reply::List(vec![])),
-        (b"FLUSH", 2) => answer(Reply::Ok),
-        (b"FLUSH", 3) if args.is(2, "SYNC") || args.is(2, "ASYNC") => answer(Reply::Ok),
+        (b"LIST", _) => reply_with(Reply::List(vec![])),
+        (b"FLUSH", 2) => reply_with(Reply::Ok),
+        (b"FLUSH", 3) if args.is(2, "SYNC") || args.is(2, "ASYNC") => reply_with(Reply::Ok),
         (b"FLUSH", _) => Err(err("FUNCTION FLUSH only supports SYNC|ASYNC option")),
         _ => Err(err("functions are not supported: use EVAL or SCRIPT LOAD")),
     }
@@ -218,9 +218,9 @@ fn latency(args: &Args<'_>) -> Result<Action, Error> {
             let names = (2..args.len()).map(|at| args.text(at).to_ascii_lowercase());
             administer(Administration::LatencyHistogram(names.collect()))
         }
-        b"LATEST" => args.expect_len(2).and_then(|()| answer(Reply::List(vec![]))),
-        b"HISTORY" => args.expect_len(3).and_then(|()| answer(Reply::List(vec![]))),
-        b"RESET" => answer(Reply::Integer(0)),
+        b"LATEST" => args.expect_len(2).and_then(|()| reply_with(Reply::List(vec![]))),
+        b"HISTORY" => args.expect_len(3).and_then(|()| reply_with(Reply::List(vec![]))),
+        b"RESET" => reply_with(Reply::Integer(0)),
         b"DOCTOR" => {
             let text = "Latency events are not tracked. Use LATENCY HISTOGRAM for per-command latency, SLOWLOG \
                  GET for slow commands, and STATUS for problems with the node.";

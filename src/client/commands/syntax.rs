@@ -30,16 +30,16 @@ pub(super) fn arguments(syntax: &str) -> Response {
 
 fn parse(syntax: &str) -> Vec<Argument> {
     let spaced = syntax.replace('[', " [ ").replace(']', " ] ").replace('|', " | ");
-    let words: Vec<&str> = spaced.split_whitespace().collect();
-    sequence(&mut words.iter().copied().peekable())
+    let tokens: Vec<&str> = spaced.split_whitespace().collect();
+    sequence(&mut tokens.iter().copied().peekable())
 }
 
-type Words<'a> = Peekable<Copied<slice::Iter<'a, &'a str>>>;
+type Tokens<'a> = Peekable<Copied<slice::Iter<'a, &'a str>>>;
 
 /// Parses arguments up to the next closing bracket or the end.
-fn sequence(words: &mut Words<'_>) -> Vec<Argument> {
+fn sequence(tokens: &mut Tokens<'_>) -> Vec<Argument> {
     let mut all: Vec<Argument> = Vec::new();
-    while let Some(word) = words.next() {
+    while let Some(word) = tokens.next() {
         match word {
             "]" => break,
             "…" => {
@@ -48,18 +48,18 @@ fn sequence(words: &mut Words<'_>) -> Vec<Argument> {
                 }
             }
             "|" => {}
-            word => all.push(choice(word, words)),
+            word => all.push(choice(word, tokens)),
         }
     }
     all
 }
 
 /// Parses one argument, or a choice between several.
-fn choice(word: &str, words: &mut Words<'_>) -> Argument {
-    let mut parts = vec![single(word, words)];
-    while words.next_if_eq(&"|").is_some() {
-        let Some(word) = words.next() else { break };
-        parts.push(single(word, words));
+fn choice(word: &str, tokens: &mut Tokens<'_>) -> Argument {
+    let mut parts = vec![single(word, tokens)];
+    while tokens.next_if_eq(&"|").is_some() {
+        let Some(word) = tokens.next() else { break };
+        parts.push(single(word, tokens));
     }
     let names: Vec<&str> = parts.iter().map(|part| part.name.as_str()).collect();
     compound("oneof", names.join("-or-"), parts)
@@ -79,9 +79,9 @@ fn compound(kind: &'static str, name: String, mut parts: Vec<Argument>) -> Argum
 }
 
 /// Parses an optional block, a keyword with its value, or a value.
-fn single(word: &str, words: &mut Words<'_>) -> Argument {
+fn single(word: &str, tokens: &mut Tokens<'_>) -> Argument {
     if word == "[" {
-        let parts = sequence(words);
+        let parts = sequence(tokens);
         let name = parts.first().map(|part| part.name.clone()).unwrap_or_default();
         return Argument {
             is_optional: true,
@@ -92,7 +92,7 @@ fn single(word: &str, words: &mut Words<'_>) -> Argument {
         return value_of(word);
     }
     let token = Some(word.to_owned());
-    match words.next_if(|next| is_value(next)) {
+    match tokens.next_if(|next| is_value(next)) {
         Some(next) => Argument {
             token,
             ..value_of(next)

@@ -9,11 +9,11 @@ use crate::node::{MembershipChange, Operation, Task};
 use crate::raft::{Addresses, NodeId};
 
 fn request(line: &str) -> Result<Action, Error> {
-    let words: Words = line
+    let argv: Words = line
         .split(' ')
         .map(|w| Bytes::copy_from_slice(w.as_bytes()))
         .collect();
-    parse(&words)
+    parse(&argv)
 }
 
 fn error(line: &str) -> String {
@@ -167,12 +167,12 @@ fn keys_have_1_to_4096_bytes() {
 
 #[test]
 fn set_takes_its_options_in_any_order() {
-    let set = |condition, expiry, answer| Command::Set {
+    let set = |condition, expiry, reply_with| Command::Set {
         key: "k".into(),
         value: "v".into(),
         condition,
         expiry,
-        answer,
+        reply_with,
     };
     assert_eq!(
         command("SET k v"),
@@ -304,18 +304,18 @@ fn ranges_and_scans() {
 
 proptest! {
     #[test]
-    fn any_arguments_parse_to_an_action_or_an_error(words in prop::collection::vec(any::<Vec<u8>>(), 0..6)) {
-        let words: Words = words.into_iter().map(Bytes::from).collect();
-        let _ = parse(&words);
+    fn any_arguments_parse_to_an_action_or_an_error(argv in prop::collection::vec(any::<Vec<u8>>(), 0..6)) {
+        let argv: Words = argv.into_iter().map(Bytes::from).collect();
+        let _ = parse(&argv);
     }
 
     #[test]
     fn any_arguments_after_a_known_name_parse_too(
         spec in prop::sample::select(specs().collect::<Vec<_>>()),
-        words in prop::collection::vec("[a-z]{0,3}|-?[0-9]{1,20}|GET|NX|EX|LIMIT|KEYS|MATCH|COUNT|SETNAME|ON", 0..6),
+        argv in prop::collection::vec("[a-z]{0,3}|-?[0-9]{1,20}|GET|NX|EX|LIMIT|KEYS|MATCH|COUNT|SETNAME|ON", 0..6),
     ) {
         let mut all = vec![Bytes::from_static(spec.name.as_bytes())];
-        all.extend(words.into_iter().map(Bytes::from));
+        all.extend(argv.into_iter().map(Bytes::from));
         let _ = parse(&all.into_iter().collect());
     }
 }

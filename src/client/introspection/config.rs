@@ -154,8 +154,8 @@ fn to_i64(count: usize) -> i64 {
 /// CONFIG GET: the settings that match one of the lowercase patterns.
 pub(crate) fn matching(service: &Service, patterns: &[Vec<u8>]) -> Vec<(String, Response)> {
     let globs: Vec<Glob> = patterns.iter().map(|pattern| Glob::new(pattern)).collect();
-    let is_asked = |setting: &&Setting| globs.iter().any(|glob| glob.matches(setting.name.as_bytes()));
-    let found = SETTINGS.iter().filter(is_asked);
+    let is_requested = |setting: &&Setting| globs.iter().any(|glob| glob.matches(setting.name.as_bytes()));
+    let found = SETTINGS.iter().filter(is_requested);
     found
         .map(|setting| (setting.name.into(), value((setting.get)(service)).into()))
         .collect()

@@ -37,7 +37,7 @@ const STAGES: &str = "stages";
 
 /// Renders the default sections, all of them, or those requested by lowercase name.
 pub(crate) fn info(requested: &[String], status: &Status, service: &Service) -> Vec<String> {
-    let is_asked = |name: &str| {
+    let is_requested = |name: &str| {
         let by_default = !NOT_BY_DEFAULT.contains(&name);
         requested.is_empty() && by_default
             || requested.iter().any(|section| match section.as_str() {
@@ -49,7 +49,7 @@ pub(crate) fn info(requested: &[String], status: &Status, service: &Service) -> 
     };
     let mut page = Vec::new();
     for (name, title, fields) in SECTIONS {
-        if is_asked(name) {
+        if is_requested(name) {
             if !page.is_empty() {
                 page.push(String::new());
             }

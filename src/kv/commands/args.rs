@@ -48,11 +48,11 @@ impl Words {
 }
 
 impl FromIterator<Bytes> for Words {
-    fn from_iter<T: IntoIterator<Item = Bytes>>(words: T) -> Words {
+    fn from_iter<T: IntoIterator<Item = Bytes>>(arguments: T) -> Words {
         let (mut text, mut places) = (Vec::with_capacity(64), Vec::new());
-        for word in words {
-            places.push(text.len()..text.len() + word.len());
-            text.extend_from_slice(&word);
+        for argument in arguments {
+            places.push(text.len()..text.len() + argument.len());
+            text.extend_from_slice(&argument);
         }
         let text = text.into();
         Words { text, places }
@@ -63,44 +63,44 @@ impl FromIterator<Bytes> for Words {
 #[derive(Debug)]
 pub(crate) struct Args<'a> {
     pub(crate) spec: &'a CommandInfo,
-    pub(crate) words: &'a Words,
+    pub(crate) argv: &'a Words,
 }
 
 impl<'a> Args<'a> {
     #[inline]
-    pub(crate) fn new(spec: &'a CommandInfo, words: &'a Words) -> Result<Args<'a>, Error> {
-        let args = Args { spec, words };
-        if !spec.takes(words.len()) {
+    pub(crate) fn new(spec: &'a CommandInfo, argv: &'a Words) -> Result<Args<'a>, Error> {
+        let args = Args { spec, argv };
+        if !spec.takes(argv.len()) {
             return Err(args.wrong_arity());
         }
         spec.keys
-            .positions(words.len())
+            .positions(argv.len())
             .try_for_each(|at| args.check_key(at))?;
         Ok(args)
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.words.len()
+        self.argv.len()
     }
 
     /// Returns an owned argument, which is empty if it is missing.
     #[inline]
-    pub(crate) fn word(&self, at: usize) -> Bytes {
-        self.words.word(at).unwrap_or_default()
+    pub(crate) fn owned(&self, at: usize) -> Bytes {
+        self.argv.word(at).unwrap_or_default()
     }
 
     #[inline]
     pub(crate) fn bytes(&self, at: usize) -> &[u8] {
-        self.words.get(at).unwrap_or_default()
+        self.argv.get(at).unwrap_or_default()
     }
 
     pub(crate) fn rest(&self, from: usize) -> Vec<Bytes> {
-        self.words.iter().skip(from).collect()
+        self.argv.iter().skip(from).collect()
     }
 
     /// Compares an argument with a keyword, ignoring case.
-    pub(crate) fn is(&self, at: usize, word: &str) -> bool {
-        self.bytes(at).eq_ignore_ascii_case(word.as_bytes())
+    pub(crate) fn is(&self, at: usize, keyword: &str) -> bool {
+        self.bytes(at).eq_ignore_ascii_case(keyword.as_bytes())
     }
 
     /// Whether this keyword is at `at` and at least `operands` arguments follow it.
@@ -169,9 +169,9 @@ impl<'a> Args<'a> {
     }
 
     pub(crate) fn wrong_subcommand_arity(&self) -> Error {
-        let under = escape::excerpt(&self.bytes(1).to_ascii_lowercase(), 32);
+        let sub = escape::excerpt(&self.bytes(1).to_ascii_lowercase(), 32);
         err(format!(
-            "wrong number of arguments for '{}|{under}' command",
+            "wrong number of arguments for '{}|{sub}' command",
             self.lower_name()
         ))
     }
@@ -195,7 +195,7 @@ impl<'a> Args<'a> {
 
     /// The syntax error for an unexpected or missing argument.
     pub(crate) fn syntax(&self, at: usize) -> Error {
-        let what = match self.words.get(at) {
+        let what = match self.argv.get(at) {
             Some(_) => format!("unexpected '{}' (word {})", self.shown(at), at + 1),
             None => "an argument is missing at the end".into(),
         };

@@ -34,7 +34,7 @@ impl<A: Parsed> CommandSpec<A> {
                 if !is_float(args.bytes(2)) {
                     return Err(err("value is not a valid float"));
                 }
-                let (key, by) = (args.word(1), args.word(2));
+                let (key, by) = (args.owned(1), args.owned(2));
                 Ok(A::write(Command::IncrementFloat { key, by }))
             }),
     ];
@@ -49,7 +49,7 @@ operations! {
 }
 
 fn increment<A: Parsed>(args: &Args<'_>, by: i64) -> A {
-    let key = args.word(1);
+    let key = args.owned(1);
     A::write(Command::Increment { key, by })
 }
 

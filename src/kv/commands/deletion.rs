@@ -18,13 +18,13 @@ impl<A: Parsed> CommandSpec<A> {
             .syntax("key old")
             .summary("deletes the key if its value equals old; returns 1 if it was deleted, otherwise 0")
             .parser(|args| {
-                let (key, old) = (args.word(1), args.word(2));
+                let (key, old) = (args.owned(1), args.owned(2));
                 Ok(A::write(Command::DeleteIfEqual { key, old }))
             }),
         spec("GETDEL", 2, FAST_WRITE, Keys::FIRST)
             .syntax("key")
             .summary("deletes the key; returns the old value, or _")
-            .parser(|args| Ok(A::write(Command::GetDelete { key: args.word(1) }))),
+            .parser(|args| Ok(A::write(Command::GetDelete { key: args.owned(1) }))),
         spec("GETEX", -2, FAST_WRITE, Keys::FIRST)
             .syntax("key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]")
             .summary("returns the value, or _, and updates the key's expiry")
@@ -115,7 +115,7 @@ impl WriteOp for GetDelete<'_> {
 }
 
 fn get_expire<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
-    let key = args.word(1);
+    let key = args.owned(1);
     if args.len() == 2 {
         return Ok(A::query(Query::Get(key)));
     }

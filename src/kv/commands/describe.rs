@@ -75,7 +75,7 @@ impl Describe {
 
     fn parse_key(args: &Args<'_>, property: Property) -> Result<Describe, Error> {
         args.check_key(2)?;
-        let key = args.word(2);
+        let key = args.owned(2);
         Ok(Describe { key, property })
     }
 

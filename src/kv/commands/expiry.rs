@@ -47,7 +47,7 @@ impl<A: Parsed> CommandSpec<A> {
         spec("PERSIST", 2, FAST_WRITE, Keys::FIRST)
             .syntax("key")
             .summary("removes the key's expiry; returns 1 if it had one, otherwise 0")
-            .parser(|args| Ok(A::write(Command::Persist { key: args.word(1) }))),
+            .parser(|args| Ok(A::write(Command::Persist { key: args.owned(1) }))),
     ];
 }
 
@@ -67,7 +67,7 @@ fn expire<A: Parsed>(args: &Args<'_>, unit: &[u8]) -> Result<A, Error> {
     let condition = expire_condition(args)?;
     let number = args.integer(2)?;
     let at = expiry_moment(args, expiry_unit(unit).and_then(|unit| unit(number)))?;
-    let key = args.word(1);
+    let key = args.owned(1);
     Ok(A::write(Command::Expire { key, at, condition }))
 }
 
@@ -193,7 +193,7 @@ impl WriteOp for ExpireDue<'_> {
 }
 
 fn time_to_live<A: Parsed>(args: &Args<'_>, milliseconds: bool) -> A {
-    let key = args.word(1);
+    let key = args.owned(1);
     A::query(Query::TimeToLive { key, milliseconds })
 }
 
@@ -206,7 +206,7 @@ impl ReadOp for TimeToLive<'_> {
 }
 
 fn expire_time<A: Parsed>(args: &Args<'_>, milliseconds: bool) -> A {
-    let key = args.word(1);
+    let key = args.owned(1);
     A::query(Query::ExpireTime { key, milliseconds })
 }
 
@@ -236,8 +236,8 @@ pub(super) fn new_expiry(args: &Args<'_>, at: usize) -> Result<Option<Moment>, E
 }
 
 /// Returns the conversion for the number after EX, PX, EXAT or PXAT. The conversion returns `None` on overflow.
-pub(super) fn expiry_unit(word: &[u8]) -> Option<fn(i64) -> Option<Moment>> {
-    match word.to_ascii_uppercase().as_slice() {
+pub(super) fn expiry_unit(keyword: &[u8]) -> Option<fn(i64) -> Option<Moment>> {
+    match keyword.to_ascii_uppercase().as_slice() {
         b"EX" => Some(|n| n.checked_mul(1000).map(Moment::In)),
         b"PX" => Some(|n| Some(Moment::In(n))),
         b"EXAT" => Some(|n| n.checked_mul(1000).map(Moment::At)),

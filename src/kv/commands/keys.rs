@@ -46,8 +46,8 @@ operations! {
 
 fn rename<A: Parsed>(args: &Args<'_>, if_absent: bool) -> A {
     A::write(Command::Rename {
-        from: args.word(1),
-        to: args.word(2),
+        from: args.owned(1),
+        to: args.owned(2),
         if_absent,
     })
 }
@@ -106,7 +106,7 @@ fn copy<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
             return Err(args.syntax(at));
         }
     }
-    let (from, to) = (args.word(1), args.word(2));
+    let (from, to) = (args.owned(1), args.owned(2));
     if from == to {
         return Err(err("source and destination objects are the same"));
     }
@@ -155,7 +155,7 @@ const PREFIX_KEYS_MAX: u64 = 100_000;
 const PREFIX_KEYS_MAX_BYTES: usize = 16 << 20;
 
 fn delete_prefix<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
-    let prefix = args.word(1);
+    let prefix = args.owned(1);
     // An unset variable in a script must not delete everything.
     if prefix.is_empty() {
         return Err(err("the prefix is empty; use FLUSHALL to delete all keys"));

@@ -45,7 +45,7 @@ impl Args<'_> {
 }
 
 fn publish<A: Parsed>(args: &Args<'_>, is_sharded: bool) -> Result<A, Error> {
-    let (channel, payload) = (args.channel(1)?, args.word(2));
+    let (channel, payload) = (args.channel(1)?, args.owned(2));
     if payload.len() > VALUE_MAX_BYTES {
         return Err(err(format!("a message can have at most {VALUE_MAX_BYTES} bytes")));
     }

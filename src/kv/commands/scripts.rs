@@ -9,7 +9,7 @@ impl<A: Parsed> CommandSpec<A> {
         spec("EVAL", -3, WRITE, Keys::counted(2))
             .syntax("script numkeys [key …] [arg …]")
             .summary("runs a Lua script atomically and returns its result")
-            .parser(|args| eval(args, by_source(args.word(1), ScriptAction::Eval)?)),
+            .parser(|args| eval(args, by_source(args.owned(1), ScriptAction::Eval)?)),
         spec("EVALSHA", -3, WRITE, Keys::counted(2))
             .syntax("sha1 numkeys [key …] [arg …]")
             .summary("like EVAL, for a cached script; NOSCRIPT if it is not cached")
@@ -17,7 +17,7 @@ impl<A: Parsed> CommandSpec<A> {
         spec("EVAL_RO", -3, READ, Keys::counted(2))
             .syntax("script numkeys [key …] [arg …]")
             .summary("like EVAL, but the script may not write")
-            .parser(|args| eval(args, by_source(args.word(1), ScriptAction::EvalReadOnly)?)),
+            .parser(|args| eval(args, by_source(args.owned(1), ScriptAction::EvalReadOnly)?)),
         spec("EVALSHA_RO", -3, READ, Keys::counted(2))
             .syntax("sha1 numkeys [key …] [arg …]")
             .summary("like EVALSHA, but the script may not write")
@@ -88,15 +88,15 @@ fn eval<A: Parsed>(args: &Args<'_>, mut request: ScriptRequest) -> Result<A, Err
     if keys > args.len() - 3 {
         return Err(err("Number of keys can't be greater than number of args"));
     }
-    request.keys = (3..3 + keys).map(|at| args.word(at)).collect();
-    request.args = (3 + keys..args.len()).map(|at| args.word(at)).collect();
+    request.keys = (3..3 + keys).map(|at| args.owned(at)).collect();
+    request.args = (3 + keys..args.len()).map(|at| args.owned(at)).collect();
     write(Mutation::Script(Box::new(request)))
 }
 
 fn script<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     let has_mode = args.is(2, "ASYNC") || args.is(2, "SYNC");
     let request = match (args.bytes(1).to_ascii_uppercase().as_slice(), args.len()) {
-        (b"LOAD", 3) => by_source(args.word(2), ScriptAction::Load)?,
+        (b"LOAD", 3) => by_source(args.owned(2), ScriptAction::Load)?,
         (b"KILL", 2) => ScriptRequest {
             action: ScriptAction::Kill,
             ..ScriptRequest::default()

@@ -109,11 +109,11 @@ impl Keys {
 
     /// The positions of the keys in a request with this number of arguments.
     #[inline]
-    pub(crate) fn positions(self, words: usize) -> impl Iterator<Item = usize> {
+    pub(crate) fn positions(self, argc: usize) -> impl Iterator<Item = usize> {
         let end = match usize::try_from(self.last) {
             _ if self.step <= 0 => 0,
-            Ok(last) => words.min(last + 1),
-            Err(_) => words.saturating_add_signed(self.last as isize + 1),
+            Ok(last) => argc.min(last + 1),
+            Err(_) => argc.saturating_add_signed(self.last as isize + 1),
         };
         let next = move |at: &usize| Some(at + self.step.max(1) as usize);
         successors(Some(self.first as usize), next).take_while(move |at| *at < end)
@@ -164,8 +164,8 @@ impl CommandInfo {
     }
 
     /// Whether the command accepts this number of arguments, including its name.
-    pub(crate) fn takes(&self, words: usize) -> bool {
-        let count = i32::try_from(words).unwrap_or(i32::MAX);
+    pub(crate) fn takes(&self, argc: usize) -> bool {
+        let count = i32::try_from(argc).unwrap_or(i32::MAX);
         count == self.arity || (self.arity < 0 && count >= -self.arity)
     }
 }

@@ -11,7 +11,7 @@ impl<A: Parsed> CommandSpec<A> {
         spec("GET", 2, FAST_READ, Keys::FIRST)
             .syntax("key")
             .summary("returns the key's value, or _ if there is none")
-            .parser(|args| Ok(A::query(Query::Get(args.word(1))))),
+            .parser(|args| Ok(A::query(Query::Get(args.owned(1))))),
         spec("MGET", -2, FAST_READ, Keys::ALL)
             .syntax("key …")
             .summary("returns the values of several keys, read atomically")
@@ -23,7 +23,7 @@ impl<A: Parsed> CommandSpec<A> {
         spec("STRLEN", 2, FAST_READ, Keys::FIRST)
             .syntax("key")
             .summary("returns the value's length in bytes, or 0 if there is no such key")
-            .parser(|args| Ok(A::query(Query::Length(args.word(1))))),
+            .parser(|args| Ok(A::query(Query::Length(args.owned(1))))),
         spec("GETRANGE", 4, READ, Keys::FIRST)
             .syntax("key start end")
             .summary("returns a substring of the value, both ends included; -1 is the last byte")
@@ -35,11 +35,11 @@ impl<A: Parsed> CommandSpec<A> {
         spec("TYPE", 2, FAST_READ, Keys::FIRST)
             .syntax("key")
             .summary("returns string, hash, list, set or zset; none if there is no such key")
-            .parser(|args| Ok(A::query(Query::Type(args.word(1))))),
+            .parser(|args| Ok(A::query(Query::Type(args.owned(1))))),
         spec("REV", 2, FAST_READ, Keys::FIRST)
             .syntax("key")
             .summary("returns the revision of the key's last write, or 0 if there is no such key")
-            .parser(|args| Ok(A::query(Query::Revision(args.word(1))))),
+            .parser(|args| Ok(A::query(Query::Revision(args.owned(1))))),
         spec("SET", -3, WRITE, Keys::FIRST)
             .syntax("key value [NX|XX|IFEQ old|IFREV n] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL|LEASE id] [GET]")
             .summary("returns +OK, or _ if the condition fails; with GET, the old value")
@@ -72,7 +72,7 @@ impl<A: Parsed> CommandSpec<A> {
             .syntax("key value")
             .summary("appends to the value; returns the new length")
             .parser(|args| {
-                let (key, value) = (args.word(1), args.word(2));
+                let (key, value) = (args.owned(1), args.owned(2));
                 Ok(A::write(Command::Append { key, value }))
             }),
         spec("SETRANGE", 4, WRITE, Keys::FIRST)
@@ -153,7 +153,7 @@ impl ReadOp for Revision<'_> {
 
 fn get_range<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     let (start, end) = (args.integer(2)?, args.integer(3)?);
-    let key = args.word(1);
+    let key = args.owned(1);
     Ok(A::query(Query::Slice { key, start, end }))
 }
 
@@ -195,8 +195,8 @@ impl SetOptions {
     #[inline]
     fn finish<A: Parsed>(self, args: &Args<'_>, value_at: usize) -> A {
         A::write(Command::Set {
-            key: args.word(1),
-            value: args.word(value_at),
+            key: args.owned(1),
+            value: args.owned(value_at),
             condition: self.condition,
             expiry: self.expiry,
             answer: self.answer,
@@ -226,7 +226,7 @@ fn set_condition(args: &Args<'_>, at: usize) -> Result<Option<(Condition, usize)
     Ok(match args.bytes(at).to_ascii_uppercase().as_slice() {
         b"NX" => Some((Condition::IfAbsent, 1)),
         b"XX" => Some((Condition::IfPresent, 1)),
-        b"IFEQ" => Some((Condition::IfEqual(args.word(args.value_at(at)?)), 2)),
+        b"IFEQ" => Some((Condition::IfEqual(args.owned(args.value_at(at)?)), 2)),
         b"IFREV" => {
             let message = "a revision must be a non-negative integer; see REV";
             let revision = args.integer_in(args.value_at(at)?, .., message)?;
@@ -388,8 +388,8 @@ enum_field!(SetAnswer, "unknown kind of reply";
     0 => Status, 1 => OldValue, 2 => Count);
 
 fn pairs(args: &Args<'_>) -> Result<Vec<(Bytes, Bytes)>, Error> {
-    let words = args.rest(1);
-    let (pairs, rest) = words.as_chunks::<2>();
+    let arguments = args.rest(1);
+    let (pairs, rest) = arguments.as_chunks::<2>();
     if !rest.is_empty() {
         return Err(args.wrong_arity());
     }
@@ -463,7 +463,7 @@ impl WriteOp for Append<'_> {
 
 fn set_range<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     let offset = u64::try_from(args.integer(2)?).map_err(|_| err("offset is out of range"))?;
-    let (key, value) = (args.word(1), args.word(3));
+    let (key, value) = (args.owned(1), args.owned(3));
     Ok(A::write(Command::SetRange { key, offset, value }))
 }
 

@@ -9,9 +9,9 @@ use bytes::Bytes;
 
 use crate::kv::*;
 
-mod words;
+mod arguments;
 
-use words::{number, read, word, write};
+use arguments::{number, read, argument, write};
 
 #[derive(Default)]
 struct Runner {
@@ -23,8 +23,8 @@ struct Runner {
 
 impl Runner {
     fn line(&mut self, line: &str) -> String {
-        let words: Vec<Bytes> = line.split_whitespace().map(word).collect();
-        let texts: Vec<&str> = words.iter().map(|w| std::str::from_utf8(w).unwrap()).collect();
+        let argv: Vec<Bytes> = line.split_whitespace().map(argument).collect();
+        let texts: Vec<&str> = argv.iter().map(|w| std::str::from_utf8(w).unwrap()).collect();
         let index = self.store.applied() + 1;
         match texts[..] {
             ["at", ms] => self.at = number(ms) as u64,
@@ -42,9 +42,9 @@ impl Runner {
             ["scan", from, to, limit] => return self.scan(from, to, limit),
             _ => {
                 let user = self.user.clone().unwrap_or(User::ANONYMOUS);
-                return match read(&words, &texts) {
+                return match read(&argv, &texts) {
                     Some(read) => show(&self.store.read(&read, &user, self.now)),
-                    None => self.write(write(&words, &texts).by(&user)),
+                    None => self.write(write(&argv, &texts).by(&user)),
                 };
             }
         }
@@ -97,8 +97,8 @@ impl Runner {
 
     fn scan(&self, from: &str, to: &str, limit: &str) -> String {
         let scan = Scan {
-            from: word(from),
-            to: (to != "-").then(|| word(to)),
+            from: argument(from),
+            to: (to != "-").then(|| argument(to)),
             limit: (limit != "-").then(|| number(limit) as u64),
         };
         let view = self.store.view();

@@ -44,7 +44,7 @@ impl Args<'_> {
             return Err(self.syntax(self.len()));
         }
         (first..end)
-            .map(|at| self.check_key(at).map(|()| self.word(at)))
+            .map(|at| self.check_key(at).map(|()| self.owned(at)))
             .collect()
     }
 

@@ -19,28 +19,28 @@ impl<A: Parsed> CommandSpec<A> {
             .syntax("key field value")
             .summary("sets the field if it is absent; returns 1 if it was set, otherwise 0")
             .parser(|args| {
-                let [key, field, value] = [1, 2, 3].map(|at| args.word(at));
+                let [key, field, value] = [1, 2, 3].map(|at| args.owned(at));
                 write(HashSetIfAbsent { key, field, value })
             }),
         spec("HDEL", -3, FAST_WRITE, Keys::FIRST)
             .syntax("key field …")
             .summary("deletes fields; returns the number deleted")
             .parser(|args| {
-                let (key, fields) = (args.word(1), args.rest(2));
+                let (key, fields) = (args.owned(1), args.rest(2));
                 write(HashDelete { key, fields })
             }),
         spec("HINCRBY", 4, FAST_WRITE, Keys::FIRST)
             .syntax("key field n")
             .summary("adds n to the field; returns the new value")
             .parser(|args| {
-                let (key, field, by) = (args.word(1), args.word(2), args.integer(3)?);
+                let (key, field, by) = (args.owned(1), args.owned(2), args.integer(3)?);
                 write(HashIncrement { key, field, by })
             }),
         spec("HINCRBYFLOAT", 4, FAST_WRITE, Keys::FIRST)
             .syntax("key field number")
             .summary("adds a decimal number to the field, like INCRBYFLOAT; returns the new value")
             .parser(|args| {
-                let [key, field, by] = [1, 2, 3].map(|at| args.word(at));
+                let [key, field, by] = [1, 2, 3].map(|at| args.owned(at));
                 write(HashIncrementFloat { key, field, by })
             }),
         spec("HGET", 3, FAST_READ, Keys::FIRST)
@@ -55,14 +55,14 @@ impl<A: Parsed> CommandSpec<A> {
             .syntax("key field")
             .summary("returns 1 if the field exists, otherwise 0")
             .parser(|args| {
-                let (key, field) = (args.word(1), args.word(2));
+                let (key, field) = (args.owned(1), args.owned(2));
                 read(HashExists { key, field })
             }),
         spec("HSTRLEN", 3, FAST_READ, Keys::FIRST)
             .syntax("key field")
             .summary("returns the length of the field's value, or 0 if there is none")
             .parser(|args| {
-                let (key, field) = (args.word(1), args.word(2));
+                let (key, field) = (args.owned(1), args.owned(2));
                 read(HashValueLength { key, field })
             }),
         spec("HLEN", 2, FAST_READ, Keys::FIRST)
@@ -72,15 +72,15 @@ impl<A: Parsed> CommandSpec<A> {
         spec("HGETALL", 2, READ, Keys::FIRST)
             .syntax("key")
             .summary("returns all fields and their values")
-            .parser(|args| read(HashEntries { key: args.word(1) })),
+            .parser(|args| read(HashEntries { key: args.owned(1) })),
         spec("HKEYS", 2, READ, Keys::FIRST)
             .syntax("key")
             .summary("returns all fields")
-            .parser(|args| read(HashFields { key: args.word(1) })),
+            .parser(|args| read(HashFields { key: args.owned(1) })),
         spec("HVALS", 2, READ, Keys::FIRST)
             .syntax("key")
             .summary("returns the values of all fields")
-            .parser(|args| read(HashValues { key: args.word(1) })),
+            .parser(|args| read(HashValues { key: args.owned(1) })),
         spec("HRANDFIELD", -2, READ, Keys::FIRST)
             .syntax("key [count [WITHVALUES]]")
             .summary("returns random fields; a negative count allows duplicates")
@@ -115,8 +115,8 @@ fn set<A: Parsed>(args: &Args<'_>, counts: bool) -> Result<A, Error> {
     }
     let pairs = (2..args.len())
         .step_by(2)
-        .map(|at| (args.word(at), args.word(at + 1)));
-    let (key, pairs) = (args.word(1), pairs.collect());
+        .map(|at| (args.owned(at), args.owned(at + 1)));
+    let (key, pairs) = (args.owned(1), pairs.collect());
     write(HashSet { key, pairs, counts })
 }
 

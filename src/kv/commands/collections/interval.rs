@@ -37,8 +37,8 @@ enum_field!(Cut, "unknown kind of bound";
 impl Interval {
     pub(super) fn parse(args: &Args<'_>, by: By, min_at: usize, max_at: usize) -> Result<Interval, Error> {
         let cuts = |parse: fn(Bytes, bool) -> Option<Cut>, problem: &'static str| {
-            parse(args.word(min_at), false)
-                .zip(parse(args.word(max_at), true))
+            parse(args.owned(min_at), false)
+                .zip(parse(args.owned(max_at), true))
                 .ok_or_else(|| err(problem))
         };
         Ok(match by {

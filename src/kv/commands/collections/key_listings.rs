@@ -34,7 +34,7 @@ impl<A: Parsed> CommandSpec<A> {
         spec("KEYS", 2, READ, Keys::NONE)
             .syntax("pattern")
             .summary("returns all matching keys in byte order; pattern syntax: * ? [a-z] \\")
-            .parser(|args| Ok(KeyListing::Matching(args.word(1)).into())),
+            .parser(|args| Ok(KeyListing::Matching(args.owned(1)).into())),
     ];
 }
 
@@ -46,7 +46,7 @@ impl<A: From<RangeRead> + 'static> CommandSpec<A> {
             .summary(
                 "returns key, value, key, value … in byte order for from ≤ key < to; KEYS returns only the keys",
             )
-            .parser(|args| RangeRead::parse(args, Some(args.word(2)), 3).map(A::from)),
+            .parser(|args| RangeRead::parse(args, Some(args.owned(2)), 3).map(A::from)),
         spec("PREFIX", -2, READ, Keys::NONE)
             .syntax("p [LIMIT n] [KEYS]")
             .summary("like RANGE, for all keys that start with p")
@@ -110,7 +110,7 @@ impl RangeRead {
 
     /// Parses a range that starts at the first argument and has its options from `at` on.
     fn parse(args: &Args<'_>, to: Option<Bytes>, mut at: usize) -> Result<RangeRead, Error> {
-        let (mut scan, mut values) = (Scan::new(args.word(1), to), true);
+        let (mut scan, mut values) = (Scan::new(args.owned(1), to), true);
         while at < args.len() {
             if args.is(at, "KEYS") && values {
                 values = false;
@@ -158,7 +158,7 @@ impl ScanStep {
         for at in (2..args.len()).step_by(2) {
             let value = args.value_at(at)?;
             match args.bytes(at).to_ascii_uppercase().as_slice() {
-                b"MATCH" => step.pattern = Some(args.word(value)),
+                b"MATCH" => step.pattern = Some(args.owned(value)),
                 b"COUNT" => step.count = args.positive(value, INVALID_COUNT)?,
                 b"TYPE" => {
                     step.kind = ValueType::parse(args.bytes(value));

@@ -7,19 +7,19 @@ impl<A: Parsed> CommandSpec<A> {
         spec("LLEN", 2, FAST_READ, Keys::FIRST)
             .syntax("key")
             .summary("returns the length of a list")
-            .parser(|args| read(ListLength { key: args.word(1) })),
+            .parser(|args| read(ListLength { key: args.owned(1) })),
         spec("LINDEX", 3, READ, Keys::FIRST)
             .syntax("key index")
             .summary("returns the element at the index, or _; -1 is the last element")
             .parser(|args| {
-                let (key, index) = (args.word(1), args.integer(2)?);
+                let (key, index) = (args.owned(1), args.integer(2)?);
                 read(ListGet { key, index })
             }),
         spec("LRANGE", 4, READ, Keys::FIRST)
             .syntax("key start stop")
             .summary("returns the elements between two indexes, both included")
             .parser(|args| {
-                let (key, start, stop) = (args.word(1), args.integer(2)?, args.integer(3)?);
+                let (key, start, stop) = (args.owned(1), args.integer(2)?, args.integer(3)?);
                 read(ListRange { key, start, stop })
             }),
         spec("LPOS", -3, READ, Keys::FIRST)
@@ -30,7 +30,7 @@ impl<A: Parsed> CommandSpec<A> {
             .syntax("key index element")
             .summary("replaces the element at the index")
             .parser(|args| {
-                let (key, index, element) = (args.word(1), args.integer(2)?, args.word(3));
+                let (key, index, element) = (args.owned(1), args.integer(2)?, args.owned(3));
                 write(ListSet { key, index, element })
             }),
         spec("LINSERT", 5, WRITE, Keys::FIRST)
@@ -38,24 +38,24 @@ impl<A: Parsed> CommandSpec<A> {
             .summary("inserts next to the pivot; returns the new length, or -1 if there is no pivot")
             .parser(|args| {
                 write(ListInsert {
-                    key: args.word(1),
+                    key: args.owned(1),
                     side: args.end(2, ["BEFORE", "AFTER"])?,
-                    pivot: args.word(3),
-                    element: args.word(4),
+                    pivot: args.owned(3),
+                    element: args.owned(4),
                 })
             }),
         spec("LREM", 4, WRITE, Keys::FIRST)
             .syntax("key count element")
             .summary("removes count matches, from the back if negative, all if 0; returns their number")
             .parser(|args| {
-                let (key, count, element) = (args.word(1), args.integer(2)?, args.word(3));
+                let (key, count, element) = (args.owned(1), args.integer(2)?, args.owned(3));
                 write(ListRemove { key, count, element })
             }),
         spec("LTRIM", 4, WRITE, Keys::FIRST)
             .syntax("key start stop")
             .summary("keeps only the elements between two indexes, both included")
             .parser(|args| {
-                let (key, start, stop) = (args.word(1), args.integer(2)?, args.integer(3)?);
+                let (key, start, stop) = (args.owned(1), args.integer(2)?, args.integer(3)?);
                 write(ListTrim { key, start, stop })
             }),
     ];
@@ -119,8 +119,8 @@ fn find<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
         }
     }
     read(ListFind {
-        key: args.word(1),
-        element: args.word(2),
+        key: args.owned(1),
+        element: args.owned(2),
         rank,
         count,
         max_len,

@@ -58,7 +58,7 @@ operations! {
 
 fn push<A: Parsed>(args: &Args<'_>, end: End, if_present: bool) -> Result<A, Error> {
     write(ListPush {
-        key: args.word(1),
+        key: args.owned(1),
         end,
         if_present,
         elements: args.rest(2),
@@ -118,7 +118,7 @@ fn pop<A: Parsed>(args: &Args<'_>, end: End) -> Result<A, Error> {
     if args.len() > 3 {
         return Err(args.wrong_arity());
     }
-    let (key, count) = (args.word(1), args.pop_count()?);
+    let (key, count) = (args.owned(1), args.pop_count()?);
     write(ListPop { key, end, count })
 }
 
@@ -165,8 +165,8 @@ impl ListMove {
 
     pub(in crate::kv) fn between(args: &Args<'_>, from_end: End, to_end: End) -> ListMove {
         ListMove {
-            from: args.word(1),
-            to: args.word(2),
+            from: args.owned(1),
+            to: args.owned(2),
             from_end,
             to_end,
         }

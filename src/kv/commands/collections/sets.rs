@@ -11,28 +11,28 @@ impl<A: Parsed> CommandSpec<A> {
             .syntax("key member …")
             .summary("adds members to a set; returns the number of new members")
             .parser(|args| {
-                let (key, members) = (args.word(1), args.rest(2));
+                let (key, members) = (args.owned(1), args.rest(2));
                 write(SetAdd { key, members })
             }),
         spec("SREM", -3, FAST_WRITE, Keys::FIRST)
             .syntax("key member …")
             .summary("removes members; returns the number removed")
             .parser(|args| {
-                let (key, members) = (args.word(1), args.rest(2));
+                let (key, members) = (args.owned(1), args.rest(2));
                 write(SetRemove { key, members })
             }),
         spec("SPOP", -2, FAST_WRITE, Keys::FIRST)
             .syntax("key [count]")
             .summary("removes and returns random members")
             .parser(|args| {
-                let (key, count) = (args.word(1), args.pop_count()?);
+                let (key, count) = (args.owned(1), args.pop_count()?);
                 write(SetPop { key, count })
             }),
         spec("SMOVE", 4, FAST_WRITE, Keys::FIRST_TWO)
             .syntax("source destination member")
             .summary("moves a member to another set; returns 1 if it was in the source, otherwise 0")
             .parser(|args| {
-                let [from, to, member] = [1, 2, 3].map(|at| args.word(at));
+                let [from, to, member] = [1, 2, 3].map(|at| args.owned(at));
                 write(SetMove { from, to, member })
             }),
         spec("SCARD", 2, FAST_READ, Keys::FIRST)

@@ -54,15 +54,15 @@ fn parse<A: Parsed>(args: &Args<'_>, may_store: bool) -> Result<A, Error> {
             b"DESC" => options.descending = true,
             b"ALPHA" => options.alpha = true,
             b"LIMIT" => options.limit = Some((args.integer(at + 1)?, args.integer(at + 2)?)),
-            b"BY" if args.bytes(at + 1).contains(&b'*') => options.by = Some(args.word(at + 1)),
+            b"BY" if args.bytes(at + 1).contains(&b'*') => options.by = Some(args.owned(at + 1)),
             b"BY" => options.unsorted = true,
-            b"GET" => options.gets.push(args.word(at + 1)),
+            b"GET" => options.gets.push(args.owned(at + 1)),
             b"STORE" if may_store => destination = args.keys(at + 1, 1)?.pop(),
             _ => return Err(args.syntax(at)),
         }
         at += 1 + operands;
     }
-    let key = args.word(1);
+    let key = args.owned(1);
     match destination {
         Some(to) => write(SortStore { key, to, options }),
         None => read(Sort { key, options }),

@@ -137,7 +137,7 @@ fn store<A: Parsed>(args: &Args<'_>, operator: Operator) -> Result<A, Error> {
     let SortedCombine {
         mut keys, formula, ..
     } = parse(args, operator, true)?;
-    keys.insert(0, args.word(1));
+    keys.insert(0, args.owned(1));
     write(SortedStore { keys, formula })
 }
 

@@ -35,7 +35,7 @@ impl<A: Parsed> CommandSpec<A> {
             .summary("stores the result of ZRANGE; returns its size")
             .parser(|args| {
                 let SortedRange { key, selection, .. } = parse(args, true, None)?;
-                let to = args.word(1);
+                let to = args.owned(1);
                 write(SortedRangeStore { to, key, selection })
             }),
         spec("ZCOUNT", 4, FAST_READ, Keys::FIRST)
@@ -148,7 +148,7 @@ fn parse(args: &Args<'_>, stores: bool, fixed: Option<(By, End)>) -> Result<Sort
         count,
     };
     Ok(SortedRange {
-        key: args.word(key_at),
+        key: args.owned(key_at),
         selection,
         with_scores,
     })
@@ -177,7 +177,7 @@ impl CollectionWrite for SortedRangeStore {
 }
 
 fn count<A: Parsed>(args: &Args<'_>, by: By) -> Result<A, Error> {
-    let (key, interval) = (args.word(1), Interval::parse(args, by, 2, 3)?);
+    let (key, interval) = (args.owned(1), Interval::parse(args, by, 2, 3)?);
     read(SortedCount { key, interval })
 }
 
@@ -189,7 +189,7 @@ impl CollectionRead for SortedCount {
 }
 
 fn remove<A: Parsed>(args: &Args<'_>, by: By) -> Result<A, Error> {
-    let (key, interval) = (args.word(1), Interval::parse(args, by, 2, 3)?);
+    let (key, interval) = (args.owned(1), Interval::parse(args, by, 2, 3)?);
     write(SortedRemoveRange { key, interval })
 }
 

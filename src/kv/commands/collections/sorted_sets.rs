@@ -17,7 +17,7 @@ impl<A: Parsed> CommandSpec<A> {
             .syntax("key member …")
             .summary("removes members; returns the number removed")
             .parser(|args| {
-                let (key, members) = (args.word(1), args.rest(2));
+                let (key, members) = (args.owned(1), args.rest(2));
                 write(SortedRemove { key, members })
             }),
         spec("ZPOPMIN", -2, FAST_WRITE, Keys::FIRST)
@@ -127,7 +127,7 @@ fn add<A: Parsed>(args: &Args<'_>, mut increments: bool) -> Result<A, Error> {
         return Err(args.syntax(args.len()));
     }
     only.validate()?;
-    let key = args.word(1);
+    let key = args.owned(1);
     if increments {
         if args.len() > at + 2 {
             return Err(err("INCR option supports a single increment-element pair"));
@@ -135,13 +135,13 @@ fn add<A: Parsed>(args: &Args<'_>, mut increments: bool) -> Result<A, Error> {
         return write(SortedIncrement {
             key,
             only,
-            member: args.word(at + 1),
+            member: args.owned(at + 1),
             by: args.score(at)?,
         });
     }
     let members = (at..args.len())
         .step_by(2)
-        .map(|at| Ok((args.word(at + 1), args.score(at)?)));
+        .map(|at| Ok((args.owned(at + 1), args.score(at)?)));
     write(SortedAdd {
         key,
         only,
@@ -217,7 +217,7 @@ impl CollectionWrite for SortedRemove {
 }
 
 fn pop<A: Parsed>(args: &Args<'_>, end: End) -> Result<A, Error> {
-    let (key, count) = (args.word(1), args.pop_count()?);
+    let (key, count) = (args.owned(1), args.pop_count()?);
     write(SortedPop { key, end, count })
 }
 
@@ -272,7 +272,7 @@ impl CollectionWrite for SortedMultiPop {
 }
 
 fn rank<A: Parsed>(args: &Args<'_>, end: End) -> Result<A, Error> {
-    let (key, member) = (args.word(1), args.word(2));
+    let (key, member) = (args.owned(1), args.owned(2));
     read(SortedRank { key, member, end })
 }
 

@@ -53,7 +53,7 @@ impl Kind {
 
 pub(super) fn length<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
     read(TableLength {
-        key: args.word(1),
+        key: args.owned(1),
         kind,
     })
 }
@@ -65,7 +65,7 @@ impl CollectionRead for TableLength {
 }
 
 pub(super) fn get<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
-    let (key, name) = (args.word(1), args.word(2));
+    let (key, name) = (args.owned(1), args.owned(2));
     read(TableGet { key, kind, name })
 }
 
@@ -77,7 +77,7 @@ impl CollectionRead for TableGet {
 }
 
 pub(super) fn multi_get<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
-    let (key, names) = (args.word(1), args.rest(2));
+    let (key, names) = (args.owned(1), args.rest(2));
     read(TableMultiGet { key, kind, names })
 }
 
@@ -100,13 +100,13 @@ pub(super) fn scan<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
         if args.is_option(at, "COUNT", 1) {
             count = args.positive(at + 1, INVALID_COUNT)?;
         } else if args.is_option(at, "MATCH", 1) {
-            pattern = Some(args.word(at + 1));
+            pattern = Some(args.owned(at + 1));
         } else {
             return Err(args.syntax(at));
         }
     }
     read(TableScan {
-        key: args.word(1),
+        key: args.owned(1),
         kind,
         cursor,
         count,
@@ -165,7 +165,7 @@ pub(super) fn sample<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error>
         return Err(err("value is out of range"));
     }
     read(TableSample {
-        key: args.word(1),
+        key: args.owned(1),
         kind,
         count,
         with_values,

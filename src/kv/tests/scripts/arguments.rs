@@ -1,4 +1,4 @@
-//! The words of a script line as a command or query.
+//! Parses the arguments of a script line into a command or query.
 
 use bytes::Bytes;
 
@@ -6,7 +6,7 @@ use crate::kv::commands::leases::{IdRange, ListLeases};
 use crate::kv::commands::sessions::ListSessions;
 use crate::kv::*;
 
-pub(super) fn word(text: &str) -> Bytes {
+pub(super) fn argument(text: &str) -> Bytes {
     match text.strip_prefix('[').and_then(|t| t.split_once(']')) {
         Some((n, unit)) => Bytes::from(unit.repeat(n.parse().unwrap())),
         None => Bytes::from(text.trim_matches('"').to_owned()),
@@ -19,16 +19,16 @@ pub(super) fn number(text: &str) -> i64 {
 }
 
 /// `exec KEY REVISION … : STEP | STEP …`
-fn transaction(words: &[Bytes], texts: &[&str]) -> Mutation {
+fn transaction(argv: &[Bytes], texts: &[&str]) -> Mutation {
     let colon = texts.iter().position(|text| *text == ":").expect("a colon");
-    let watched = words[1..colon].chunks(2).zip(texts[1..colon].chunks(2));
+    let watched = argv[1..colon].chunks(2).zip(texts[1..colon].chunks(2));
     let step = |texts: &[&str]| {
-        let words: Vec<Bytes> = texts.iter().map(|text| word(text)).collect();
-        read(&words, texts).map_or_else(|| Statement::Write(mutation(&words, texts)), Statement::Read)
+        let argv: Vec<Bytes> = texts.iter().map(|text| argument(text)).collect();
+        read(&argv, texts).map_or_else(|| Statement::Write(mutation(&argv, texts)), Statement::Read)
     };
     Mutation::Transaction {
         watched: watched
-            .map(|(words, texts)| (words[0].clone(), number(texts[1]) as u64))
+            .map(|(argv, texts)| (argv[0].clone(), number(texts[1]) as u64))
             .collect(),
         steps: texts[colon + 1..]
             .split(|text| *text == "|")
@@ -38,34 +38,34 @@ fn transaction(words: &[Bytes], texts: &[&str]) -> Mutation {
     }
 }
 
-pub(super) fn write(words: &[Bytes], texts: &[&str]) -> Write {
+pub(super) fn write(argv: &[Bytes], texts: &[&str]) -> Write {
     let at = |n: usize| number(texts[n]) as u64;
     let dedup = match texts[0] {
         "once" => Dedup::Once {
-            token: words[1].clone(),
+            token: argv[1].clone(),
             window_ms: at(2),
         },
         "seq" => Dedup::Seq {
             session: at(1),
             n: at(2),
         },
-        _ => return Write::new(mutation(words, texts), None),
+        _ => return Write::new(mutation(argv, texts), None),
     };
-    Write::new(mutation(&words[3..], &texts[3..]), Some(dedup))
+    Write::new(mutation(&argv[3..], &texts[3..]), Some(dedup))
 }
 
-fn mutation(words: &[Bytes], texts: &[&str]) -> Mutation {
+fn mutation(argv: &[Bytes], texts: &[&str]) -> Mutation {
     match texts[0] {
-        "exec" => transaction(words, texts),
+        "exec" => transaction(argv, texts),
         "delprefix" => Mutation::from(DeletePrefix {
-            prefix: words[1].clone(),
+            prefix: argv[1].clone(),
             limit: texts.get(2).map(|limit| number(limit) as u64),
         }),
-        _ => Mutation::Base(command(words, texts)),
+        _ => Mutation::Base(command(argv, texts)),
     }
 }
 
-pub(super) fn read(words: &[Bytes], texts: &[&str]) -> Option<Read> {
+pub(super) fn read(argv: &[Bytes], texts: &[&str]) -> Option<Read> {
     let range = || IdRange {
         after: number(texts[1]) as u64,
         limit: number(texts[2]) as u64,
@@ -73,12 +73,12 @@ pub(super) fn read(words: &[Bytes], texts: &[&str]) -> Option<Read> {
     match texts[0] {
         "leases" => Some(ListLeases { range: range() }.into()),
         "sessions" => Some(ListSessions { range: range() }.into()),
-        _ => query(words, texts).map(Read::Base),
+        _ => query(argv, texts).map(Read::Base),
     }
 }
 
-fn query(words: &[Bytes], texts: &[&str]) -> Option<Query> {
-    let (keys, key) = (words[1..].to_vec(), words.get(1).cloned().unwrap_or_default());
+fn query(argv: &[Bytes], texts: &[&str]) -> Option<Query> {
+    let (keys, key) = (argv[1..].to_vec(), argv.get(1).cloned().unwrap_or_default());
     Some(match texts[0] {
         "get" => Query::Get(key),
         "mget" => Query::MultiGet(keys),
@@ -106,13 +106,13 @@ fn query(words: &[Bytes], texts: &[&str]) -> Option<Query> {
     })
 }
 
-fn command(words: &[Bytes], texts: &[&str]) -> Command {
-    let at = |n: usize| words.get(n).cloned().unwrap_or_default();
+fn command(argv: &[Bytes], texts: &[&str]) -> Command {
+    let at = |n: usize| argv.get(n).cloned().unwrap_or_default();
     let (key, value) = (at(1), at(2));
     match texts[0] {
-        "set" => set(words, texts),
+        "set" => set(argv, texts),
         "del" => Command::Delete {
-            keys: words[1..].to_vec(),
+            keys: argv[1..].to_vec(),
         },
         "delifeq" => Command::DeleteIfEqual { key, old: value },
         "getdel" => Command::GetDelete { key },
@@ -121,8 +121,8 @@ fn command(words: &[Bytes], texts: &[&str]) -> Command {
             by: number(texts[2]),
         },
         "append" => Command::Append { key, value },
-        "mset" => Command::MultiSet { pairs: pairs(words) },
-        "msetnx" => Command::MultiSetIfAbsent { pairs: pairs(words) },
+        "mset" => Command::MultiSet { pairs: pairs(argv) },
+        "msetnx" => Command::MultiSetIfAbsent { pairs: pairs(argv) },
         "setrange" => Command::SetRange {
             key,
             offset: number(texts[2]) as u64,
@@ -170,7 +170,7 @@ fn command(words: &[Bytes], texts: &[&str]) -> Command {
         "once" => Command::Once {
             token: key,
             window_ms: number(texts[2]) as u64,
-            command: Box::new(command(&words[3..], &texts[3..])),
+            command: Box::new(command(&argv[3..], &texts[3..])),
         },
         "open" => Command::OpenSession {
             life_ms: number(texts[1]) as u64,
@@ -178,7 +178,7 @@ fn command(words: &[Bytes], texts: &[&str]) -> Command {
         "seq" => Command::Seq {
             session: number(texts[1]) as u64,
             n: number(texts[2]) as u64,
-            command: Box::new(command(&words[3..], &texts[3..])),
+            command: Box::new(command(&argv[3..], &texts[3..])),
         },
         "close" => Command::CloseSession {
             id: number(texts[1]) as u64,
@@ -194,8 +194,8 @@ fn command(words: &[Bytes], texts: &[&str]) -> Command {
     }
 }
 
-fn pairs(words: &[Bytes]) -> Vec<(Bytes, Bytes)> {
-    let pairs = words[1..].chunks(2);
+fn pairs(argv: &[Bytes]) -> Vec<(Bytes, Bytes)> {
+    let pairs = argv[1..].chunks(2);
     pairs.map(|pair| (pair[0].clone(), pair[1].clone())).collect()
 }
 
@@ -208,13 +208,13 @@ fn moment(kind: &str, ms: &str) -> Moment {
     }
 }
 
-fn set(words: &[Bytes], texts: &[&str]) -> Command {
+fn set(argv: &[Bytes], texts: &[&str]) -> Command {
     let (mut condition, mut expiry, mut answer) = Default::default();
     for (n, option) in texts.iter().enumerate().skip(3) {
         match *option {
             "nx" => condition = Condition::IfAbsent,
             "xx" => condition = Condition::IfPresent,
-            "ifeq" => condition = Condition::IfEqual(words[n + 1].clone()),
+            "ifeq" => condition = Condition::IfEqual(argv[n + 1].clone()),
             "ifrev" => condition = Condition::IfRevision(number(texts[n + 1]) as u64),
             "px" | "pxat" => expiry = SetExpiry::At(moment(option, texts[n + 1])),
             "lease" => expiry = SetExpiry::Lease(number(texts[n + 1]) as u64),
@@ -224,7 +224,7 @@ fn set(words: &[Bytes], texts: &[&str]) -> Command {
             _ => {}
         }
     }
-    let (key, value) = (words[1].clone(), words[2].clone());
+    let (key, value) = (argv[1].clone(), argv[2].clone());
     Command::Set {
         key,
         value,
