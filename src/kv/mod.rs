@@ -72,7 +72,7 @@ pub(crate) use access::grants::Grants;
 pub(crate) use access::scope::Scope;
 pub(crate) use access::user::User;
 pub(crate) use collection::{Score, ValueType};
-pub(crate) use commands::args::{Args, Words, err};
+pub(crate) use commands::args::{Args, Argv, err};
 pub(crate) use commands::describe::Describe;
 pub(crate) use commands::pubsub::{GetEventFilter, SetEventFilter};
 pub(crate) use commands::spec::{CommandSpec, Flag, Keys, Parsed, Subcommand, spec};

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::kv::{Error, Reply, Sha, Words};
+use crate::kv::{Argv, Error, Reply, Sha};
 
 /// A script with its inputs.
 pub(crate) struct Invocation<'a> {
@@ -42,10 +42,10 @@ impl Default for Budget {
 pub(crate) trait Host {
     /// Executes a command. `args` starts with its name. A command that fails returns an error reply, which the script
     /// may handle; `Err` aborts the script.
-    fn call(&mut self, args: Words) -> Result<Reply, Error>;
+    fn call(&mut self, args: Argv) -> Result<Reply, Error>;
 
     /// Whether the caller's ACL permits a command, or `None` if the command is unknown.
-    fn is_permitted(&mut self, args: Words) -> Option<bool>;
+    fn is_permitted(&mut self, args: Argv) -> Option<bool>;
 
     /// Polled frequently while the script runs. An error aborts the script.
     fn interrupt(&mut self) -> Option<Error>;

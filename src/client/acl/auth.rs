@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::channels::UserChannels;
-use crate::kv::{self, Code, Error, Words};
+use crate::kv::{self, Argv, Code, Error};
 use crate::node::Delivery;
 
 use super::password::PasswordHash;
@@ -218,7 +218,7 @@ impl Access {
     }
 
     /// Parses a request and checks that the user may send it.
-    pub(crate) fn parse(&self, id: Option<CommandId>, words: &Words) -> Result<Action, Error> {
+    pub(crate) fn parse(&self, id: Option<CommandId>, words: &Argv) -> Result<Action, Error> {
         match &self.identity {
             Identity::Open => commands::parse_at(id, words),
             Identity::Anonymous => {

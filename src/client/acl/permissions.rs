@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::channels::check_topic;
 use crate::base::escape;
 use crate::base::glob::Glob;
-use crate::kv::{self, Error, Grants, Scope, Words};
+use crate::kv::{self, Argv, Error, Grants, Scope};
 use crate::node::{Delivery, SWITCH_MASTER, TopicKind};
 
 use super::auth::User;
@@ -160,7 +160,7 @@ impl Permissions {
     ///
     /// # Errors
     /// NOPERM: it names the user, and the command or the key.
-    pub(crate) fn check(&self, id: Option<CommandId>, words: &Words, action: &Action) -> Result<(), Error> {
+    pub(crate) fn check(&self, id: Option<CommandId>, words: &Argv, action: &Action) -> Result<(), Error> {
         let id = match action {
             Action::Retryable(RetryId::Once(_), _) => words.get(2).and_then(commands::lookup),
             Action::Retryable(RetryId::Seq { .. }, _) => words.get(3).and_then(commands::lookup),
@@ -245,7 +245,7 @@ impl Permissions {
             | Action::Operate(_)
             | Action::Page(_)
             | Action::Administer(_)
-            | Action::Answer(_)
+            | Action::Respond(_)
             | Action::Connection(_) => Ok(()),
         }
     }
@@ -272,7 +272,7 @@ mod tests {
 
     /// What is said against a request, empty if nothing is.
     fn check(permissions: &Permissions, line: &str) -> String {
-        let words: Words = line
+        let words: Argv = line
             .split(' ')
             .map(|word| Bytes::copy_from_slice(word.as_bytes()))
             .collect();

@@ -26,7 +26,7 @@ pub(super) fn acl(args: &Args<'_>) -> Result<Action, Error> {
         b"CAT" if args.len() > 3 => Err(args.wrong_subcommand_arity()),
         b"CAT" => {
             let name = (args.len() == 3).then(|| args.shown(2).to_ascii_lowercase());
-            categories::list(name.as_deref()).map(Action::Answer)
+            categories::list(name.as_deref()).map(Action::Respond)
         }
         b"SETUSER" | b"DELUSER" | b"LOAD" | b"SAVE" => Err(err(
             "users are defined in the configuration file; nothing was done",

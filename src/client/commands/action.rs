@@ -45,7 +45,7 @@ pub(crate) enum Action {
     /// A request to this process rather than to the cluster.
     Administer(Administration),
     /// An immediate reply.
-    Answer(Response),
+    Respond(Response),
     /// Transaction control.
     Transaction(TransactionAction),
     /// Concerns this connection.
@@ -200,7 +200,7 @@ impl Action {
             Action::Transaction(TransactionAction::Multi) => Kind::Local,
             // These must wait for the reply to an earlier WATCH.
             Action::Transaction(_) | Action::Connection(ConnectionAction::Reset) => Kind::Write,
-            Action::Answer(_)
+            Action::Respond(_)
             | Action::Administer(_)
             | Action::Connection(_)
             | Action::Topics(_)

@@ -9,8 +9,8 @@ use crate::node::Task;
 
 use super::connection::{client_text, connection};
 use super::{
-    Action, Args, CommandSpec, ConnectionAction, Flag, Keys, LibraryField, Subcommand, administer, reply_with,
-    err, spec,
+    Action, Args, CommandSpec, ConnectionAction, Flag, Keys, LibraryField, Subcommand, administer, err,
+    reply_with, spec,
 };
 
 pub(super) const SPEC: CommandSpec = spec("CLIENT", -2, &[Flag::Connection], Keys::NONE)

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use crate::base::glob::Glob;
 use crate::client::protocol::reply::{Response, value};
-use crate::kv::{Error, Reply, Words, parse_integer};
+use crate::kv::{Argv, Error, Reply, parse_integer};
 
 use super::categories::categories;
 use super::syntax::arguments;
@@ -62,7 +62,7 @@ fn command(args: &Args<'_>) -> Result<Action, Error> {
         b"GETKEYS" => keys(&args.argv.from(2))?,
         _ => return Err(args.unknown_subcommand()),
     };
-    Ok(Action::Answer(response))
+    Ok(Action::Respond(response))
 }
 
 fn list(args: &Args<'_>) -> Result<Response, Error> {
@@ -93,7 +93,7 @@ fn list(args: &Args<'_>) -> Result<Response, Error> {
 }
 
 /// Validates a command and returns its keys.
-fn keys(argv: &Words) -> Result<Response, Error> {
+fn keys(argv: &Argv) -> Result<Response, Error> {
     let Some(spec) = argv.get(0).and_then(find) else {
         return Err(err("Invalid command specified"));
     };
@@ -109,7 +109,7 @@ fn keys(argv: &Words) -> Result<Response, Error> {
         at + 1..at + 1 + count as usize
     });
     let positions = spec.keys.positions(argv.len()).chain(counted);
-    let mut keys: Vec<_> = positions.filter_map(|at| argv.word(at)).collect();
+    let mut keys: Vec<_> = positions.filter_map(|at| argv.owned(at)).collect();
     if let Action::Write(write) = action {
         // An option can name a further key, as in SORT … STORE.
         keys.extend(write.scope().keys().skip(keys.len()).cloned());

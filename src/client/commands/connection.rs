@@ -6,7 +6,7 @@ use super::login::{DEFAULT_USER, Login, Password};
 use crate::kv::{Code, Error, Reply};
 use crate::node::ReadMode;
 
-use super::{Action, Args, CommandSpec, ConnectionAction, Flag, Keys, reply_with, err, spec};
+use super::{Action, Args, CommandSpec, ConnectionAction, Flag, Keys, err, reply_with, spec};
 
 const BEFORE_AUTH: &[Flag] = &[Flag::Connection, Flag::Fast, Flag::NoAuth];
 

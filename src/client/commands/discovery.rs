@@ -1,6 +1,6 @@
 //! SENTINEL and CLUSTER, with which Redis clients find the members and the leader.
 
-use super::{Action, Args, CommandSpec, Flag, Keys, Page, Subcommand, reply_with, err, spec};
+use super::{Action, Args, CommandSpec, Flag, Keys, Page, Subcommand, err, reply_with, spec};
 use crate::kv::{Error, Reply};
 
 /// The number of hash slots in Redis Cluster.

@@ -26,7 +26,7 @@ use std::sync::LazyLock;
 
 use crate::base::escape;
 use crate::client::protocol::reply::Response;
-use crate::kv::{self, Args, Error, Keys, Reply, Subcommand, Words, spec};
+use crate::kv::{self, Args, Argv, Error, Keys, Reply, Subcommand, spec};
 use administration::Administration;
 
 pub(crate) use crate::kv::{Flag, RangeRead, ScanStep, err};
@@ -131,23 +131,23 @@ fn subcommand_help(name: &str, sub: &'static [Subcommand]) -> impl Iterator<Item
 ///
 /// # Errors
 /// If the request is invalid. The text is Redis's where Redis has one.
-pub(crate) fn parse(argv: &Words) -> Result<Action, Error> {
+pub(crate) fn parse(argv: &Argv) -> Result<Action, Error> {
     parse_at(lookup_request(argv), argv)
 }
 
 /// Looks up the command of a request.
-pub(crate) fn lookup_request(argv: &Words) -> Option<CommandId> {
+pub(crate) fn lookup_request(argv: &Argv) -> Option<CommandId> {
     argv.get(0).and_then(lookup)
 }
 
 /// The names of a request's command and subcommand.
-pub(crate) fn subcommand_of(argv: &Words) -> Option<(&'static str, &'static str)> {
+pub(crate) fn subcommand_of(argv: &Argv) -> Option<(&'static str, &'static str)> {
     let (sub, spec) = (argv.get(1)?, find(argv.get(0)?)?);
     spec.subcommand(sub).map(|Subcommand(sub, ..)| (spec.name, *sub))
 }
 
 /// Like [`parse`], for a request that was already looked up with [`lookup_request`].
-pub(crate) fn parse_at(id: Option<CommandId>, argv: &Words) -> Result<Action, Error> {
+pub(crate) fn parse_at(id: Option<CommandId>, argv: &Argv) -> Result<Action, Error> {
     let Some(spec) = id.and_then(at) else {
         return Err(unknown(argv));
     };
@@ -155,13 +155,13 @@ pub(crate) fn parse_at(id: Option<CommandId>, argv: &Words) -> Result<Action, Er
     if !spec.subcommands.is_empty() && args.is(1, "HELP") {
         args.expect_len(2)?;
         let lines = subcommand_help(spec.name, spec.subcommands);
-        return Ok(Action::Answer(Response::words(lines)));
+        return Ok(Action::Respond(Response::words(lines)));
     }
     (spec.parse)(&args)
 }
 
 fn reply_with(reply: Reply) -> Result<Action, Error> {
-    Ok(Action::Answer(Response::Reply(reply)))
+    Ok(Action::Respond(Response::Reply(reply)))
 }
 
 fn administer(command: Administration) -> Result<Action, Error> {
@@ -169,7 +169,7 @@ fn administer(command: Administration) -> Result<Action, Error> {
 }
 
 /// Redis's error, with a space after each argument, or a pointer to our alternative to a Redis command.
-fn unknown(argv: &Words) -> Error {
+fn unknown(argv: &Argv) -> Error {
     let name = argv.get(0).unwrap_or_default();
     if let Some(instead) = absent::instead(name) {
         return err(format!(

@@ -9,7 +9,8 @@ use crate::node::{Inspection, MembershipChange, Operation, Task};
 use crate::raft::{Addresses, NodeId};
 
 use super::{
-    Action, Args, CommandSpec, Flag, Keys, Page, Subcommand, reply_with, err, find, spec, specs, subcommand_help,
+    Action, Args, CommandSpec, Flag, Keys, Page, Subcommand, err, find, reply_with, spec, specs,
+    subcommand_help,
 };
 
 pub(super) const SPECS: &[CommandSpec] = &[

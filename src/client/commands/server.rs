@@ -6,8 +6,8 @@ use crate::kv::{Describe, Error, Reply};
 use crate::node::Operation;
 
 use super::{
-    Action, Args, CommandSpec, ConnectionAction, Flag, Keys, Page, Subcommand, acl, administer, reply_with, err,
-    spec,
+    Action, Args, CommandSpec, ConnectionAction, Flag, Keys, Page, Subcommand, acl, administer, err,
+    reply_with, spec,
 };
 
 pub(super) const SPECS: &[CommandSpec] = &[
@@ -224,7 +224,7 @@ fn latency(args: &Args<'_>) -> Result<Action, Error> {
         b"DOCTOR" => {
             let text = "Latency events are not tracked. Use LATENCY HISTOGRAM for per-command latency, SLOWLOG \
                  GET for slow commands, and STATUS for problems with the node.";
-            Ok(Action::Answer(Response::Lines(vec![text.into()])))
+            Ok(Action::Respond(Response::Lines(vec![text.into()])))
         }
         _ => Err(args.unknown_subcommand()),
     }
@@ -237,7 +237,7 @@ fn memory(args: &Args<'_>) -> Result<Action, Error> {
         b"DOCTOR" => {
             let text = "Every node holds all keys and values in memory. INFO memory reports their size, and \
                  limits.max_memory limits it.";
-            Ok(Action::Answer(Response::Lines(vec![text.into()])))
+            Ok(Action::Respond(Response::Lines(vec![text.into()])))
         }
         _ => Err(args.unknown_subcommand()),
     }

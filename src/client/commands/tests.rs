@@ -9,7 +9,7 @@ use crate::node::{MembershipChange, Operation, Task};
 use crate::raft::{Addresses, NodeId};
 
 fn request(line: &str) -> Result<Action, Error> {
-    let argv: Words = line
+    let argv: Argv = line
         .split(' ')
         .map(|w| Bytes::copy_from_slice(w.as_bytes()))
         .collect();
@@ -305,7 +305,7 @@ fn ranges_and_scans() {
 proptest! {
     #[test]
     fn any_arguments_parse_to_an_action_or_an_error(argv in prop::collection::vec(any::<Vec<u8>>(), 0..6)) {
-        let argv: Words = argv.into_iter().map(Bytes::from).collect();
+        let argv: Argv = argv.into_iter().map(Bytes::from).collect();
         let _ = parse(&argv);
     }
 

@@ -21,9 +21,7 @@ use crate::client::protocol::codec::{Frame, Protocol};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::scan::Cursor;
 use crate::client::service::{Service, audit};
-use crate::kv::{
-    Code, Dedup, Error, Mutation, Query, Read, Reply, TRANSACTION_MAX_BYTES, User, Words, Write,
-};
+use crate::kv::{Argv, Code, Dedup, Error, Mutation, Query, Read, Reply, TRANSACTION_MAX_BYTES, User, Write};
 use crate::node::{Answer, Operation, Outcome, ReadMode, Stage, Stamp, Task, stopping};
 
 pub(super) struct Dispatcher<'a> {
@@ -139,7 +137,7 @@ impl<'a> Dispatcher<'a> {
 
     /// Inspects the arguments of a valid request. Reads and writes come here only while there is a monitor.
     #[cold]
-    fn observe(&mut self, words: &Words) {
+    fn observe(&mut self, words: &Argv) {
         let (service, client) = (self.service, self.session.client());
         if service.monitors.is_active() {
             service
@@ -311,7 +309,7 @@ impl<'a> Dispatcher<'a> {
         let mode = self.session.mode();
         let view = |mode| Task::from(Operation::View(mode));
         let (continuation, task) = match action {
-            Action::Answer(response) => return Err(response),
+            Action::Respond(response) => return Err(response),
             Action::Unfeed => return Err(Reply::Ok.into()),
             Action::Connection(action) => return Err(self.update_session(action, input)),
             Action::Administer(command) => self.route_administration(command, input)?,

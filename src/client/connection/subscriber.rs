@@ -138,13 +138,13 @@ impl Subscriber {
 pub(super) fn restrict_resp2(request: &mut Request) {
     let name = request.trace.command_name().unwrap_or_default();
     let pong = |text| {
-        Ok(Action::Answer(
+        Ok(Action::Respond(
             Reply::List(vec![Reply::Value("pong".into()), Reply::Value(text)]).into(),
         ))
     };
     request.action = match (name, &request.action) {
         ("QUIT" | "RESET", _) | (_, Err(_) | Ok(Action::Subscription(_))) => return,
-        ("PING", Ok(Action::Answer(Response::Reply(Reply::Value(text))))) => pong(text.clone()),
+        ("PING", Ok(Action::Respond(Response::Reply(Reply::Value(text))))) => pong(text.clone()),
         ("PING", _) => pong(Bytes::new()),
         _ => Err(err(format!(
             "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \

@@ -122,7 +122,7 @@ impl Queue {
                 self.locals.push((position, Local::Describe(describe)));
             }
             // A list such as HELP's is much longer than its request, and would be buffered until EXEC.
-            Action::Answer(Response::Reply(reply)) if !matches!(reply, Reply::List(_)) => {
+            Action::Respond(Response::Reply(reply)) if !matches!(reply, Reply::List(_)) => {
                 self.locals.push((position, Local::Reply(reply)));
             }
             Action::Connection(ConnectionAction::Time) => self.locals.push((position, Local::Time)),
@@ -431,11 +431,11 @@ fn abort(text: impl Into<Cow<'static, str>>) -> Error {
 mod tests {
     use super::*;
     use crate::client::commands;
-    use crate::kv::Words;
+    use crate::kv::Argv;
     use crate::kv::{LogEntry, Write};
 
     fn request(transaction: &mut Transaction, line: &str) -> Result<NodeRequest, Response> {
-        let words: Words = line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
+        let words: Argv = line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
         match commands::parse(&words).unwrap() {
             action if transaction.queues(&action) => {
                 Err(transaction.queue(action, line.len() + 1, words.len()))

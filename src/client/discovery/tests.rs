@@ -43,7 +43,7 @@ fn ask(topology: &Topology<'_>, request: &str) -> String {
         .map(|word| Bytes::from(word.replace('#', &padding)));
     let response = match parse(&words.collect()).unwrap() {
         Action::Page(Page::Discovery(query)) => render(&query, topology),
-        Action::Answer(response) => response,
+        Action::Respond(response) => response,
         other => panic!("{other:?}"),
     };
     let mut out = BytesMut::new();

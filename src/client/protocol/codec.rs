@@ -20,7 +20,7 @@ use tokio_util::codec::{Decoder, Encoder};
 use super::line;
 use super::reply::{Encoding, Response};
 use super::resp;
-use crate::kv::Words;
+use crate::kv::Argv;
 use editor::{Event, LineEditor};
 use telnet::Decline;
 
@@ -51,7 +51,7 @@ pub(crate) enum Protocol {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Frame {
     /// A command and its arguments; never empty.
-    Request(Protocol, Words),
+    Request(Protocol, Argv),
     /// A malformed line, with the error message. Decoding continues at the next line.
     Invalid(String),
     /// A telnet option request, with the reply to send.
@@ -114,10 +114,10 @@ impl Codec {
 
     /// Takes back a request's allocation, so that decoding the next one needs none. Returns the request's text.
     #[inline]
-    pub(crate) fn recycle(&mut self, mut words: Words) -> Bytes {
-        if self.places.capacity() == 0 && words.places.capacity() <= RECYCLED_ARGUMENTS_MAX {
-            words.places.clear();
-            self.places = words.places;
+    pub(crate) fn recycle(&mut self, mut words: Argv) -> Bytes {
+        if self.places.capacity() == 0 && words.ranges.capacity() <= RECYCLED_ARGUMENTS_MAX {
+            words.ranges.clear();
+            self.places = words.ranges;
         }
         words.text
     }
@@ -166,8 +166,8 @@ impl Decoder for Codec {
             };
             // Empty lines and empty arrays are skipped.
             if !self.places.is_empty() {
-                let places = std::mem::take(&mut self.places);
-                return Ok(Some(Frame::Request(protocol, Words { text, places })));
+                let ranges = std::mem::take(&mut self.places);
+                return Ok(Some(Frame::Request(protocol, Argv { text, ranges })));
             }
         }
         Ok(None)

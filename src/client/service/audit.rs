@@ -8,7 +8,7 @@ use crate::base::escape::excerpt;
 use crate::client::commands::Action;
 use crate::client::commands::administration::Administration;
 use crate::client::commands::secrets::has_secret;
-use crate::kv::{Command, Mutation, Words};
+use crate::kv::{Argv, Command, Mutation};
 use crate::net::LogLimit;
 
 const TARGET: &str = "raftline::audit";
@@ -73,7 +73,7 @@ pub(in crate::client) fn applies_to(action: &Action) -> bool {
 
 /// Logs a permitted command before it runs.
 #[cold]
-pub(in crate::client) fn log_command(client: &Client, words: &Words) {
+pub(in crate::client) fn log_command(client: &Client, words: &Argv) {
     let mut words: Vec<Bytes> = words.iter().take(ARGUMENTS_MAX).collect();
     if has_secret(&words) {
         words.truncate(2);

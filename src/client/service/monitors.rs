@@ -12,7 +12,7 @@ use tokio::sync::broadcast::{self, Receiver, Sender};
 
 use crate::base::lock;
 use crate::client::commands::{self, Flag};
-use crate::kv::Words;
+use crate::kv::Argv;
 
 /// The capacity of the ring, and the length at which a line is truncated: about 64 MiB together.
 const LINES_MAX: usize = 16 << 10;
@@ -41,7 +41,7 @@ impl Monitors {
 
     /// Shows a request that was accepted. A rejected one could be a mistyped AUTH.
     #[cold]
-    pub(crate) fn show(&self, words: &Words, address: &str, now: Duration) {
+    pub(crate) fn show(&self, words: &Argv, address: &str, now: Duration) {
         let Some(line) = line(words, address, now) else {
             return;
         };
@@ -53,7 +53,7 @@ impl Monitors {
 }
 
 /// Formats a request like Redis, which also omits administrative commands.
-fn line(words: &Words, address: &str, now: Duration) -> Option<Bytes> {
+fn line(words: &Argv, address: &str, now: Duration) -> Option<Bytes> {
     let spec = commands::find(words.get(0)?).filter(|spec| !spec.flags.contains(&Flag::Admin))?;
     let public = match spec.name {
         "AUTH" => 1,
@@ -97,7 +97,7 @@ fn quote(argument: &[u8], line: &mut String) {
 mod tests {
     use super::*;
 
-    fn words(request: &str) -> Words {
+    fn words(request: &str) -> Argv {
         request
             .split(' ')
             .map(|word| Bytes::from(word.to_owned()))

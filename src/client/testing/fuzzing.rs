@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use tokio_util::codec::Decoder;
 
 use crate::base::fuzzing::pieces;
-use crate::kv::{Error, Reply, Words, Write, decode_reply};
+use crate::kv::{Argv, Error, Reply, Write, decode_reply};
 
 use crate::client::commands::{self, Action};
 use crate::client::protocol::codec::{Codec, Frame, Limits, ProtocolError};
@@ -60,7 +60,7 @@ pub(crate) fn decode_chunks<'a>(
     all
 }
 
-fn request(words: &Words) {
+fn request(words: &Argv) {
     assert!((1..=LIMITS.words_max).contains(&words.len()));
     match commands::parse(words) {
         Ok(action) => {

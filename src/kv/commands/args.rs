@@ -12,50 +12,50 @@ use crate::kv::{Code, Error, KEY_MAX_BYTES, parse_integer};
 
 /// The arguments of a request, as ranges of its buffer. This avoids an allocation or reference count per argument.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Words {
+pub(crate) struct Argv {
     pub(crate) text: Bytes,
     /// All lie within `text` once the request is complete.
-    pub(crate) places: Vec<Range<usize>>,
+    pub(crate) ranges: Vec<Range<usize>>,
 }
 
-impl Words {
+impl Argv {
     pub(crate) fn len(&self) -> usize {
-        self.places.len()
+        self.ranges.len()
     }
 
     #[inline]
     pub(crate) fn get(&self, at: usize) -> Option<&[u8]> {
-        self.text.get(self.places.get(at)?.clone())
+        self.text.get(self.ranges.get(at)?.clone())
     }
 
     /// Returns an owned argument, which keeps the whole buffer alive.
     #[inline]
-    pub(crate) fn word(&self, at: usize) -> Option<Bytes> {
-        Some(self.text.slice(self.places.get(at)?.clone()))
+    pub(crate) fn owned(&self, at: usize) -> Option<Bytes> {
+        Some(self.text.slice(self.ranges.get(at)?.clone()))
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Bytes> {
-        self.places.iter().map(|place| self.text.slice(place.clone()))
+        self.ranges.iter().map(|range| self.text.slice(range.clone()))
     }
 
     /// Returns the arguments from this position on, as a request.
-    pub(crate) fn from(&self, at: usize) -> Words {
-        Words {
+    pub(crate) fn from(&self, at: usize) -> Argv {
+        Argv {
             text: self.text.clone(),
-            places: self.places.get(at..).unwrap_or_default().to_vec(),
+            ranges: self.ranges.get(at..).unwrap_or_default().to_vec(),
         }
     }
 }
 
-impl FromIterator<Bytes> for Words {
-    fn from_iter<T: IntoIterator<Item = Bytes>>(arguments: T) -> Words {
-        let (mut text, mut places) = (Vec::with_capacity(64), Vec::new());
+impl FromIterator<Bytes> for Argv {
+    fn from_iter<T: IntoIterator<Item = Bytes>>(arguments: T) -> Argv {
+        let (mut text, mut ranges) = (Vec::with_capacity(64), Vec::new());
         for argument in arguments {
-            places.push(text.len()..text.len() + argument.len());
+            ranges.push(text.len()..text.len() + argument.len());
             text.extend_from_slice(&argument);
         }
         let text = text.into();
-        Words { text, places }
+        Argv { text, ranges }
     }
 }
 
@@ -63,12 +63,12 @@ impl FromIterator<Bytes> for Words {
 #[derive(Debug)]
 pub(crate) struct Args<'a> {
     pub(crate) spec: &'a CommandInfo,
-    pub(crate) argv: &'a Words,
+    pub(crate) argv: &'a Argv,
 }
 
 impl<'a> Args<'a> {
     #[inline]
-    pub(crate) fn new(spec: &'a CommandInfo, argv: &'a Words) -> Result<Args<'a>, Error> {
+    pub(crate) fn new(spec: &'a CommandInfo, argv: &'a Argv) -> Result<Args<'a>, Error> {
         let args = Args { spec, argv };
         if !spec.takes(argv.len()) {
             return Err(args.wrong_arity());
@@ -86,7 +86,7 @@ impl<'a> Args<'a> {
     /// Returns an owned argument, which is empty if it is missing.
     #[inline]
     pub(crate) fn owned(&self, at: usize) -> Bytes {
-        self.argv.word(at).unwrap_or_default()
+        self.argv.owned(at).unwrap_or_default()
     }
 
     #[inline]

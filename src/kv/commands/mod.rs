@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use crate::kv::ops::Decoder;
-use crate::kv::{Args, CommandSpec, Error, Mutation, Parsed, Read, Statement, Words};
+use crate::kv::{Args, Argv, CommandSpec, Error, Mutation, Parsed, Read, Statement};
 pub(crate) use collections::blocking::BlockingPop;
 pub(crate) use collections::key_listings::{KeyListing, RangeRead, ScanStep};
 
@@ -107,13 +107,13 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
 
 impl Statement {
     /// Parses a command from its name and arguments. Returns `None` if the state machine has no such command.
-    pub(crate) fn parse(argv: &Words) -> Option<Result<Statement, Error>> {
+    pub(crate) fn parse(argv: &Argv) -> Option<Result<Statement, Error>> {
         let spec = Statement::spec(argv)?;
         Some(Args::new(spec, argv).and_then(|args| (spec.parse)(&args)))
     }
 
     /// Looks up the command of a request, ignoring case.
-    pub(crate) fn spec(argv: &Words) -> Option<&'static CommandSpec<Statement>> {
+    pub(crate) fn spec(argv: &Argv) -> Option<&'static CommandSpec<Statement>> {
         static BY_NAME: LazyLock<BTreeMap<&[u8], CommandSpec<Statement>>> =
             LazyLock::new(|| specs().map(|spec| (spec.name.as_bytes(), spec)).collect());
         BY_NAME.get(argv.get(0)?.to_ascii_uppercase().as_slice())
@@ -145,7 +145,12 @@ mod tests {
     use crate::kv::{LogEntry, Reply, Store, Write};
 
     fn parse(line: &str) -> Option<Result<Statement, Error>> {
-        Statement::parse(&line.split(' ').map(|argument| Bytes::from(argument.to_owned())).collect())
+        Statement::parse(
+            &line
+                .split(' ')
+                .map(|argument| Bytes::from(argument.to_owned()))
+                .collect(),
+        )
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::kv::*;
 
 mod arguments;
 
-use arguments::{number, read, argument, write};
+use arguments::{argument, number, read, write};
 
 #[derive(Default)]
 struct Runner {

@@ -1,7 +1,7 @@
 //! Serves `redis.call`: parses a command, checks the caller's permissions, and runs it on the draft.
 
 use super::timer::Timer;
-use crate::kv::{Args, CommandSpec, Draft, Error, Grants, Reply, Scope, Statement, Words, err};
+use crate::kv::{Args, Argv, CommandSpec, Draft, Error, Grants, Reply, Scope, Statement, err};
 use crate::node::feeds::Broker;
 use crate::script;
 
@@ -15,7 +15,7 @@ pub struct Calls<'a, 'd> {
 }
 
 impl Calls<'_, '_> {
-    fn parse(&self, spec: &CommandSpec<Statement>, words: &Words) -> Result<Statement, Error> {
+    fn parse(&self, spec: &CommandSpec<Statement>, words: &Argv) -> Result<Statement, Error> {
         let not_allowed = || err("This Redis command is not allowed from script");
         if !spec.takes(words.len()) {
             return Err(wrong_arity());
@@ -54,7 +54,7 @@ impl Calls<'_, '_> {
     }
 
     /// Runs a command that needs neither keys nor permissions.
-    fn stateless(&self, words: &Words) -> Option<Reply> {
+    fn stateless(&self, words: &Argv) -> Option<Reply> {
         Some(
             match (words.get(0)?.to_ascii_uppercase().as_slice(), words.len()) {
                 (b"TIME", 1) => {
@@ -64,7 +64,7 @@ impl Calls<'_, '_> {
                     Reply::List(parts.map(|part| Reply::Value(part.to_string().into())).into())
                 }
                 (b"PING", 1) => Reply::Text("PONG".into()),
-                (b"PING" | b"ECHO", 2) => Reply::Value(words.word(1)?),
+                (b"PING" | b"ECHO", 2) => Reply::Value(words.owned(1)?),
                 (b"SELECT", 2) if words.get(1)? == b"0" => Reply::Ok,
                 (b"SELECT", 2) => Reply::Error(err("DB index is out of range")),
                 (b"TIME" | b"PING" | b"ECHO" | b"SELECT", _) => Reply::Error(wrong_arity()),
@@ -75,7 +75,7 @@ impl Calls<'_, '_> {
 }
 
 impl script::Host for Calls<'_, '_> {
-    fn call(&mut self, words: Words) -> Result<Reply, Error> {
+    fn call(&mut self, words: Argv) -> Result<Reply, Error> {
         let Some(spec) = Statement::spec(&words) else {
             let unknown = || Reply::Error(err("Unknown Redis command called from script"));
             return Ok(self.stateless(&words).unwrap_or_else(unknown));
@@ -86,7 +86,7 @@ impl script::Host for Calls<'_, '_> {
         }
     }
 
-    fn is_permitted(&mut self, words: Words) -> Option<bool> {
+    fn is_permitted(&mut self, words: Argv) -> Option<bool> {
         let Some(spec) = Statement::spec(&words) else {
             return self.stateless(&words).map(|_| true);
         };

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use mlua::{Table, Value};
 
 use crate::base::escape::excerpt;
-use crate::kv::{Error, Reply, Sha, Words, format_double};
+use crate::kv::{Argv, Error, Reply, Sha, format_double};
 use crate::script::runtime::{Call, Fallible, Fault, Module, c_text, from_reply, number_of};
 
 /// The cost of a typical command.
@@ -84,14 +84,14 @@ fn execute(call: &Call<'_>, session: &Session, raises: bool) -> Fallible<Value> 
     }
 }
 
-fn command(call: &Call<'_>) -> Fallible<Words> {
+fn command(call: &Call<'_>) -> Fallible<Argv> {
     if call.args.is_empty() {
         return Err(Fault::Reply(
             "ERR Please specify at least one argument for this redis lib call",
         ));
     }
     let mut text = Vec::with_capacity(COMMAND_BYTES);
-    let mut places = Vec::with_capacity(call.args.len());
+    let mut ranges = Vec::with_capacity(call.args.len());
     for value in &call.args {
         let start = text.len();
         match (value, number_of(value)) {
@@ -105,11 +105,11 @@ fn command(call: &Call<'_>) -> Fallible<Words> {
         }
         call.context.ensure_fits(text.len())?;
         call.context.charge_bytes(text.len() - start)?;
-        places.push(start..text.len());
+        ranges.push(start..text.len());
     }
-    Ok(Words {
+    Ok(Argv {
         text: text.into(),
-        places,
+        ranges,
     })
 }
 

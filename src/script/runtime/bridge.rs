@@ -8,15 +8,15 @@ use std::cell::{Cell, RefCell};
 use mlua::{Function, Lua};
 
 use super::fault::{Fallible, Fault};
-use crate::kv::{Error, Reply, Words};
+use crate::kv::{Argv, Error, Reply};
 use crate::script::api::Host;
 
 #[derive(Default)]
 enum Request {
     #[default]
     Poll,
-    Call(Words),
-    IsPermitted(Words),
+    Call(Argv),
+    IsPermitted(Argv),
 }
 
 #[derive(Default)]
@@ -58,12 +58,12 @@ impl Bridge {
         self.send(Request::Poll)
     }
 
-    pub fn call(&self, args: Words) -> Fallible<Reply> {
+    pub fn call(&self, args: Argv) -> Fallible<Reply> {
         self.send(Request::Call(args))?;
         Ok(self.reply.take().unwrap_or(Reply::Nil))
     }
 
-    pub fn is_permitted(&self, args: Words) -> Fallible<Option<bool>> {
+    pub fn is_permitted(&self, args: Argv) -> Fallible<Option<bool>> {
         self.send(Request::IsPermitted(args))?;
         Ok(self.is_permitted.take())
     }

@@ -6,7 +6,7 @@ mod limits;
 use bytes::Bytes;
 
 use super::*;
-use crate::kv::{Reply, Words};
+use crate::kv::{Argv, Reply};
 
 const SMALL: Budget = Budget {
     steps: 1_000_000,
@@ -24,7 +24,7 @@ struct Echo {
 }
 
 impl Host for Echo {
-    fn call(&mut self, args: Words) -> Result<Reply, Error> {
+    fn call(&mut self, args: Argv) -> Result<Reply, Error> {
         self.calls += 1;
         match args.get(0).unwrap() {
             b"fail" => Ok(Reply::Error(Error::custom("WRONGTYPE no"))),
@@ -33,7 +33,7 @@ impl Host for Echo {
         }
     }
 
-    fn is_permitted(&mut self, args: Words) -> Option<bool> {
+    fn is_permitted(&mut self, args: Argv) -> Option<bool> {
         Some(args.get(0)? == b"get")
     }
 
