@@ -47,12 +47,7 @@ pub fn sentence(text: &str, out: &mut impl BufMut) {
 
 /// The value of a hexadecimal digit.
 pub fn hex_digit(byte: u8) -> Option<u8> {
-    match byte {
-        b'0'..=b'9' => Some(byte - b'0'),
-        b'a'..=b'f' => Some(byte - b'a' + 10),
-        b'A'..=b'F' => Some(byte - b'A' + 10),
-        _ => None,
-    }
+    char::from(byte).to_digit(16).map(|value| value as u8)
 }
 
 fn escape_with(bytes: &[u8], out: &mut impl BufMut, quotes: bool) {

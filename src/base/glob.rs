@@ -37,24 +37,13 @@ impl Glob {
     pub fn new(pattern: &[u8]) -> Glob {
         let mut tokens = Vec::with_capacity(pattern.len().min(64));
         let mut rest = pattern;
-        while let Some((&first, after)) = rest.split_first() {
-            rest = after;
+        while let Some(&first) = rest.split_off_first() {
             let token = match first {
                 b'*' if matches!(tokens.last(), Some(Token::Star)) => continue,
                 b'*' => Token::Star,
                 b'?' => Token::Any,
-                b'[' => {
-                    let (class, after) = Class::parse(rest);
-                    rest = after;
-                    Token::Class(Box::new(class))
-                }
-                b'\\' => match rest.split_first() {
-                    Some((&escaped, after)) => {
-                        rest = after;
-                        Token::Byte(escaped)
-                    }
-                    None => Token::Byte(b'\\'),
-                },
+                b'[' => Token::Class(Box::new(Class::parse(&mut rest))),
+                b'\\' => Token::Byte(*rest.split_off_first().unwrap_or(&b'\\')),
                 byte => Token::Byte(byte),
             };
             tokens.push(token);
@@ -127,38 +116,31 @@ impl Token {
 }
 
 impl Class {
-    /// Reads what follows a `[`; also gives what comes after the class.
-    fn parse(pattern: &[u8]) -> (Class, &[u8]) {
-        let (negated, mut rest) = match pattern.split_first() {
-            Some((b'^', after)) => (true, after),
-            _ => (false, pattern),
-        };
+    /// Consumes a class from `rest`, which starts after the `[`.
+    fn parse(rest: &mut &[u8]) -> Class {
+        let negated = rest.starts_with(b"^");
+        if negated {
+            rest.split_off_first();
+        }
         let mut class = Class::default();
         loop {
-            rest = match rest {
+            let (from, to, after) = match *rest {
                 [] => break,
-                [b'\\', escaped, after @ ..] => {
-                    class.insert(*escaped, *escaped);
-                    after
-                }
+                [b'\\', escaped, after @ ..] => (escaped, escaped, after),
                 [b']', after @ ..] => {
-                    rest = after;
+                    *rest = after;
                     break;
                 }
-                [from, b'-', to, after @ ..] => {
-                    class.insert(*from.min(to), *from.max(to));
-                    after
-                }
-                [byte, after @ ..] => {
-                    class.insert(*byte, *byte);
-                    after
-                }
+                [from, b'-', to, after @ ..] => (from.min(to), from.max(to), after),
+                [byte, after @ ..] => (byte, byte, after),
             };
+            class.insert(*from, *to);
+            *rest = after;
         }
         if negated {
             class.0 = class.0.map(|word| !word);
         }
-        (class, rest)
+        class
     }
 
     fn insert(&mut self, from: u8, to: u8) {

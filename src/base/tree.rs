@@ -210,13 +210,7 @@ impl<K: Headed, V: Clone> Tree<K, V> {
 
     /// The entry with the least key.
     pub fn first(&self) -> Option<(&K, &V)> {
-        let mut node = &self.root;
-        loop {
-            match node {
-                Node::Branch(branch) => node = branch.items.first()?,
-                Node::Leaf(leaf) => return leaf.keys.first().zip(leaf.items.first()),
-            }
-        }
+        self.root.first()
     }
 
     /// The entry with the greatest key.
@@ -242,6 +236,17 @@ impl<K: Headed, V: Clone> Node<K, V> {
         match self {
             Node::Leaf(leaf) => leaf.keys.len(),
             Node::Branch(branch) => branch.keys.len(),
+        }
+    }
+
+    /// Returns the entry with the smallest key in this subtree.
+    fn first(&self) -> Option<(&K, &V)> {
+        let mut node = self;
+        loop {
+            match node {
+                Node::Branch(branch) => node = branch.items.first()?,
+                Node::Leaf(leaf) => return leaf.keys.first().zip(leaf.items.first()),
+            }
         }
     }
 

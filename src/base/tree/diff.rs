@@ -14,7 +14,7 @@ impl<K: Headed, V: Clone> Tree<K, V> {
     ) -> usize {
         let (mut bytes, mut pending) = (0, vec![&self.root]);
         while let Some(node) = pending.pop() {
-            let Some(first) = node.first_key().filter(|first| !other.has_node(node, first)) else {
+            let Some((first, _)) = node.first().filter(|(first, _)| !other.has_node(node, first)) else {
                 continue;
             };
             match node {
@@ -47,15 +47,6 @@ impl<K: Headed, V: Clone> Tree<K, V> {
             (Node::Leaf(a), Node::Leaf(b)) => Arc::ptr_eq(a, b),
             _ => false,
         })
-    }
-}
-
-impl<K, V> Node<K, V> {
-    fn first_key(&self) -> Option<&K> {
-        match self {
-            Node::Branch(branch) => branch.items.first()?.first_key(),
-            Node::Leaf(leaf) => leaf.keys.first(),
-        }
     }
 }
 
