@@ -13,12 +13,14 @@ mod tls;
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::base::lock;
 
 pub use tls::{Stream, Tls, TlsClient, TlsError, TlsFiles};
 
@@ -203,7 +205,7 @@ impl LogLimit {
 
     /// `Some` if the line may be logged, with the number of lines left out since the last one.
     pub fn allow(&self) -> Option<u64> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = lock(&self.state);
         let now = Instant::now();
         if state
             .began

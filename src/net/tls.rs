@@ -9,7 +9,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -21,6 +21,7 @@ use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{self, ClientConfig, ClientConnection, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
+use crate::base::{address::split_address, lock};
 use certificate::{Certificates, explain};
 
 const KEY_TYPES: &str = "ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
@@ -49,11 +50,10 @@ pub struct TlsError {
 }
 
 impl TlsError {
-    fn of(which: &'static str, path: &Path) -> impl Fn(&dyn fmt::Display) -> TlsError {
-        let path = path.to_path_buf();
-        move |problem| TlsError {
+    fn new(which: &'static str, path: &Path, problem: impl fmt::Display) -> TlsError {
+        TlsError {
             which,
-            path: path.clone(),
+            path: path.to_path_buf(),
             problem: problem.to_string(),
         }
     }
@@ -83,7 +83,7 @@ impl Tls {
     /// Goes by what another one goes by, for connections that are still to come.
     pub fn replace(&self, other: &Tls) {
         let keys = other.keys();
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = keys;
+        *lock(&self.0) = keys;
     }
 
     /// The certificates that new connections use.
@@ -92,7 +92,7 @@ impl Tls {
     }
 
     fn keys(&self) -> Keys {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.0).clone()
     }
 
     /// The handshake of a connection that was accepted.
@@ -126,7 +126,7 @@ fn of_tls(error: io::Error) -> io::Error {
 /// Attributes the failure to use a certificate with its key to one of the two files.
 fn of_pair(cert: &Path, key: &Path, error: &rustls::Error) -> TlsError {
     let problem = match error {
-        rustls::Error::InvalidCertificate(_) => return TlsError::of("cert", cert)(&explain(error)),
+        rustls::Error::InvalidCertificate(_) => return TlsError::new("cert", cert, explain(error)),
         rustls::Error::InconsistentKeys(_) => {
             format!(
                 "the key does not match the first certificate in {}",
@@ -135,13 +135,12 @@ fn of_pair(cert: &Path, key: &Path, error: &rustls::Error) -> TlsError {
         }
         _ => format!("the key is malformed or of an unsupported type; use {KEY_TYPES}"),
     };
-    TlsError::of("key", key)(&problem)
+    TlsError::new("key", key, problem)
 }
 
 /// The name that a certificate needs for `HOST:PORT`.
 fn server_name(address: &str) -> io::Result<ServerName<'static>> {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
+    let name = ServerName::try_from(split_address(address).0.to_owned());
     name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))
 }
 
@@ -163,7 +162,7 @@ impl TlsClient {
     pub fn load(ca: &Path, identity: Option<(&Path, &Path)>) -> Result<TlsClient, TlsError> {
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
-            .map_err(|error| TlsError::of("ca", ca)(&error))?
+            .map_err(|error| TlsError::new("ca", ca, error))?
             .with_root_certificates(roots(ca)?);
         let config = match identity {
             Some((cert, key)) => builder
@@ -211,14 +210,13 @@ impl fmt::Debug for TlsClient {
 impl Keys {
     fn load(files: &TlsFiles) -> Result<Keys, TlsError> {
         let TlsFiles { cert, key, ca } = files;
-        let wrong_key = TlsError::of("key", key);
         let builder = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
-            .map_err(|error| wrong_key(&error))?;
+            .map_err(|error| TlsError::new("key", key, error))?;
         let builder = match ca {
             Some(ca) => {
                 let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(ca)?), provider());
-                let verifier = verifier.build().map_err(|error| TlsError::of("ca", ca)(&error))?;
+                let verifier = verifier.build().map_err(|error| TlsError::new("ca", ca, error))?;
                 builder.with_client_cert_verifier(verifier)
             }
             None => builder.with_no_client_auth(),
@@ -243,26 +241,26 @@ fn provider() -> Arc<CryptoProvider> {
 }
 
 fn certificates(which: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let wrong = TlsError::of(which, path);
-    let text = read_pem(path).map_err(|error| wrong(&error))?;
+    let wrong = |problem: &str| TlsError::new(which, path, problem);
+    let text = read_pem(path).map_err(|error| wrong(&error.to_string()))?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let found = found.map_err(|error| wrong(&describe(&error)))?;
     if found.is_empty() {
         return Err(wrong(
-            &"no certificate found; a line must start with -----BEGIN CERTIFICATE-----",
+            "no certificate found; a line must start with -----BEGIN CERTIFICATE-----",
         ));
     }
     Ok(found)
 }
 
 fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let wrong = TlsError::of("key", path);
-    let text = read_pem(path).map_err(|error| wrong(&error))?;
+    let wrong = |problem: &str| TlsError::new("key", path, problem);
+    let text = read_pem(path).map_err(|error| wrong(&error.to_string()))?;
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
         _ if text.contains("ENCRYPTED") => {
-            wrong(&"the key is encrypted; remove its passphrase with `openssl pkey -in FILE -out NEW-FILE`")
+            wrong("the key is encrypted; remove its passphrase with `openssl pkey -in FILE -out NEW-FILE`")
         }
-        pem::Error::NoItemsFound => wrong(&"no private key found; it must be in PEM format and unencrypted"),
+        pem::Error::NoItemsFound => wrong("no private key found; it must be in PEM format and unencrypted"),
         error => wrong(&describe(&error)),
     })
 }
@@ -285,8 +283,8 @@ fn describe(error: &pem::Error) -> String {
 fn roots(path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates("ca", path)? {
-        let added: Result<(), rustls::Error> = roots.add(certificate);
-        added.map_err(|error| TlsError::of("ca", path)(&error))?;
+        let added = roots.add(certificate);
+        added.map_err(|error| TlsError::new("ca", path, error))?;
     }
     Ok(roots)
 }
