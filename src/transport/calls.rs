@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Instant;
 
 /// The table.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Calls {
     waiters: HashMap<u64, Waiter>,
     by_token: HashMap<u64, u64>,
@@ -38,10 +38,8 @@ impl Calls {
     /// An empty table.
     pub(super) fn new(max: usize) -> Calls {
         Calls {
-            waiters: HashMap::new(),
-            by_token: HashMap::new(),
-            by_deadline: BTreeSet::new(),
             max,
+            ..Calls::default()
         }
     }
 

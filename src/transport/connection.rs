@@ -97,7 +97,7 @@ impl Link {
     /// This connection takes the place of an older one of the same peer, which still stands.
     pub(super) fn replaces(&self, older: &Link) {
         const SOON: Duration = Duration::from_secs(5);
-        if older.began.elapsed() < SOON {
+        if older.age() < SOON {
             let rivals = older.rivals.load(Ordering::Relaxed).saturating_add(1);
             self.rivals.store(rivals, Ordering::Relaxed);
         }

@@ -108,6 +108,14 @@ impl PeerInfo {
     }
 }
 
+/// A connection that has completed its handshake.
+pub(super) struct Established {
+    pub(super) stream: Stream,
+    /// The bytes that the handshake read beyond the peer's first frame.
+    pub(super) unread: Bytes,
+    pub(super) info: PeerInfo,
+}
+
 /// Why we refuse a server.
 #[derive(Debug)]
 struct Objection {
@@ -312,15 +320,14 @@ impl Identity {
     }
 
     fn check_member(&self, claim: &Claim) -> Result<(), Objection> {
-        let Some(reason) = self.members.objection(claim) else {
-            return Ok(());
-        };
-        let is_wiped = self.members.refuses_wiped(claim);
-        Err(Objection {
-            reason,
-            is_stranger: true,
-            is_wiped,
-        })
+        match self.members.objection(claim) {
+            Some(reason) => Err(Objection {
+                reason,
+                is_stranger: true,
+                is_wiped: self.members.refuses_wiped(claim),
+            }),
+            None => Ok(()),
+        }
     }
 
     fn check_cluster_id(&self, theirs: Option<ClusterId>, peer: NodeId) -> Result<(), String> {
@@ -375,14 +382,14 @@ fn agreed_version(offered: u32, release: Option<&Release>) -> u32 {
     })
 }
 
-/// Runs the dialing side of the handshake. Returns the peer and any bytes read beyond its first frame.
+/// Runs the dialing side of the handshake.
 pub(super) async fn dial(
     us: &Identity,
     peer: NodeId,
-    stream: &mut Stream,
-) -> Result<(PeerInfo, Bytes), HandshakeError> {
-    write_frame(stream, us.greeting(Frame::Hello(us.hello(peer)))).await?;
-    let (frame, introduction, unread) = read_frame(stream).await?;
+    mut stream: Stream,
+) -> Result<Established, HandshakeError> {
+    write_frame(&mut stream, us.greeting(Frame::Hello(us.hello(peer)))).await?;
+    let (frame, introduction, unread) = read_frame(&mut stream).await?;
     let (release, origin) = introduction.map_or((None, None), |it| (Some(it.release), it.origin));
     let welcome = match frame {
         Frame::Welcome(welcome) => welcome,
@@ -404,12 +411,12 @@ pub(super) async fn dial(
     };
     us.check_peer(&info, info.cluster_id)
         .map_err(|reason| HandshakeError::Refused { peer, reason })?;
-    Ok((info, unread))
+    Ok(Established { stream, unread, info })
 }
 
 /// Runs the accepting side of the handshake. A rejected peer is told the reason.
-pub(super) async fn accept(us: &Identity, stream: &mut Stream) -> Result<(PeerInfo, Bytes), HandshakeError> {
-    let (frame, introduction, unread) = read_frame(stream).await?;
+pub(super) async fn accept(us: &Identity, mut stream: Stream) -> Result<Established, HandshakeError> {
+    let (frame, introduction, unread) = read_frame(&mut stream).await?;
     let (release, origin) = introduction.map_or((None, None), |it| (Some(it.release), it.origin));
     let Frame::Hello(hello) = frame else {
         return Err(unexpected(frame.name(), "Hello"));
@@ -426,11 +433,11 @@ pub(super) async fn accept(us: &Identity, stream: &mut Stream) -> Result<(PeerIn
     };
     let welcome = us.welcome(&hello).and_then(|welcome| {
         us.check_peer(&info, info.cluster_id)?;
-        us.check_certificate(stream, &info.claim)?;
+        us.check_certificate(&stream, &info.claim)?;
         Ok(Welcome { version, ..welcome })
     });
     match welcome {
-        Ok(welcome) => write_frame(stream, us.greeting(Frame::Welcome(welcome))).await?,
+        Ok(welcome) => write_frame(&mut stream, us.greeting(Frame::Welcome(welcome))).await?,
         Err(mut objection) => {
             if objection.is_wiped && origin.is_some() {
                 objection.reason = format!(
@@ -443,12 +450,12 @@ pub(super) async fn accept(us: &Identity, stream: &mut Stream) -> Result<(PeerIn
                 reason: objection.reason.clone(),
                 is_stranger: objection.is_stranger,
             };
-            write_frame(stream, refused.into()).await?;
+            write_frame(&mut stream, refused.into()).await?;
             stream.shutdown().await?;
             return Err(objection.into_error(hello.node_id));
         }
     }
-    Ok((info, unread))
+    Ok(Established { stream, unread, info })
 }
 
 fn unexpected(found: &str, expected: &str) -> HandshakeError {

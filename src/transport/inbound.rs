@@ -10,7 +10,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -19,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::Shared;
 use super::connection::{Connection, Link, Side};
 use super::event::Room;
-use super::handshake::{self, HandshakeError, PeerInfo};
+use super::handshake::{self, Established, HandshakeError};
 use super::members::Refusal;
 use crate::net::{Accepted, Acceptor, Stream};
 
@@ -49,11 +48,7 @@ const RIVALS_MIN: u32 = 3;
 
 /// One connection, from its first byte to its last. `hurry` ends its handshake.
 async fn serve(shared: Arc<Shared>, accepted: Accepted, hurry: CancellationToken) {
-    let Accepted {
-        stream,
-        from,
-        slot: _slot,
-    } = accepted;
+    let (stream, from, _slot) = (accepted.stream, accepted.from, accepted.slot);
     let greeted = tokio::select! {
         biased;
         () = shared.drain.cancelled() => return,
@@ -62,7 +57,7 @@ async fn serve(shared: Arc<Shared>, accepted: Accepted, hurry: CancellationToken
     };
     hurry.cancel();
     match greeted {
-        Ok(Some(greeted)) => keep(&shared, from, greeted).await,
+        Ok(Some((established, room))) => keep(&shared, from, established, room).await,
         Ok(None) => {}
         Err(HandshakeError::Malformed(reason)) => shared.on_malformed(&from.to_string(), &reason),
         Err(HandshakeError::Corrupt) => shared.on_corrupt(&from.to_string()),
@@ -79,40 +74,27 @@ async fn serve(shared: Arc<Shared>, accepted: Accepted, hurry: CancellationToken
     }
 }
 
-struct Greeted {
-    stream: Stream,
-    unread: Bytes,
-    info: PeerInfo,
-    room: Room,
-}
-
 /// `None`: nobody listens to events any more.
-async fn greet(shared: &Shared, stream: TcpStream) -> Result<Option<Greeted>, HandshakeError> {
+async fn greet(shared: &Shared, stream: TcpStream) -> Result<Option<(Established, Room)>, HandshakeError> {
     shared.options.socket().apply(&stream)?;
     let Some(room) = shared.events.room_for_news().await else {
         return Ok(None);
     };
     let handshake = async {
-        let mut stream = match &shared.options.tls {
+        let stream = match &shared.options.tls {
             Some(tls) => tls.accept(stream).await?,
             None => Stream::Plain(stream),
         };
-        let (info, unread) = handshake::accept(&shared.identity(), &mut stream).await?;
-        Ok::<_, HandshakeError>((stream, info, unread))
+        handshake::accept(&shared.identity(), stream).await
     };
     let handshake = timeout(shared.options.handshake_timeout, handshake).await;
-    let (stream, info, unread) = handshake.map_err(|_| HandshakeError::TimedOut)??;
+    let established = handshake.map_err(|_| HandshakeError::TimedOut)??;
     // Peers keep redialing while this process is paused. An attempt that they abandoned must neither replace their
     // current connection nor look like a duplicate process.
-    if has_hung_up(stream.socket()) {
+    if has_hung_up(established.stream.socket()) {
         return Err(HandshakeError::GivenUp);
     }
-    Ok(Some(Greeted {
-        stream,
-        unread,
-        info,
-        room,
-    }))
+    Ok(Some((established, room)))
 }
 
 /// Whether the other side has closed the connection.
@@ -121,9 +103,10 @@ fn has_hung_up(stream: &TcpStream) -> bool {
     poll(&mut socket, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
 }
 
-async fn keep(shared: &Arc<Shared>, from: SocketAddr, greeted: Greeted) {
-    let peer = greeted.info.claim.node_id;
-    let link = Link::new(shared, Side::Accepted, greeted.info, shared.kill.child_token());
+async fn keep(shared: &Arc<Shared>, from: SocketAddr, established: Established, room: Room) {
+    let Established { stream, unread, info } = established;
+    let peer = info.claim.node_id;
+    let link = Link::new(shared, Side::Accepted, info, shared.kill.child_token());
     if !shared.state().keep_inbound(&link) {
         shared.on_refused(from, "too many connections from nodes that are not members");
         return;
@@ -142,9 +125,7 @@ async fn keep(shared: &Arc<Shared>, from: SocketAddr, greeted: Greeted) {
     shared.close_if_unfit(&link);
     shared.counters.connections_opened.add(1);
     tracing::debug!(%peer, %from, "accepted a connection from the peer");
-    let end = Connection::new(shared, &link)
-        .run(greeted.stream, greeted.unread, greeted.room)
-        .await;
+    let end = Connection::new(shared, &link).run(stream, unread, room).await;
     shared.state().drop_inbound(&link);
     shared.on_end(&format!("node {peer} at {from}"), &end);
     tracing::debug!(%peer, %from, reason = %end, "the peer's connection has ended");

@@ -48,7 +48,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::net::TcpListener;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -324,14 +324,10 @@ impl Transport {
         });
         for (id, address) in peers {
             state.members.entry(id).or_insert_with(|| {
-                let (link, is_there) = (Mutex::new(None), Notify::new());
-                let gone = self.shared.kill.child_token();
                 let member = Arc::new(Member {
                     address,
-                    refusal: Mutex::default(),
-                    link,
-                    is_there,
-                    gone,
+                    gone: self.shared.kill.child_token(),
+                    ..Member::default()
                 });
                 self.shared
                     .tasks

@@ -11,7 +11,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -20,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::Shared;
 use super::connection::{Connection, Link, Side};
 use super::event::{Event, Notice, Room};
-use super::handshake::{self, HandshakeError, PeerInfo};
+use super::handshake::{self, Established, HandshakeError};
 use super::members::Refusal;
 use crate::base::{lock, rng::Rng};
 use crate::net::{LogLimit, Stream};
@@ -33,7 +32,7 @@ const SAY_AGAIN_AFTER: Duration = Duration::from_secs(60);
 const REFUSED_PAUSES: u32 = 5;
 
 /// A member, as [`super::Transport`] and its dialer share it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Member {
     pub(super) address: String,
     /// Why there is none, where one of the two refuses the other, as the driver was told.
@@ -90,7 +89,7 @@ impl Dialer {
                 connected = self.connect() => connected,
             };
             match connected {
-                Ok(Some(connected)) => self.serve(connected).await,
+                Ok(Some((established, rooms))) => self.serve(established, rooms).await,
                 Ok(None) => return,
                 Err(error) => self.on_error(&error).await,
             }
@@ -104,7 +103,7 @@ impl Dialer {
     }
 
     /// `None`: nobody listens to events any more.
-    async fn connect(&self) -> Result<Option<Connected>, HandshakeError> {
+    async fn connect(&self) -> Result<Option<(Established, [Room; 2])>, HandshakeError> {
         let (Some(come), Some(go)) = (
             self.shared.events.room_for_news().await,
             self.shared.events.room_for_news().await,
@@ -112,26 +111,18 @@ impl Dialer {
             return Ok(None);
         };
         let attempt = timeout(self.shared.options.handshake_timeout, self.dial());
-        let (stream, unread, info) = attempt.await.map_err(|_| HandshakeError::TimedOut)??;
-        Ok(Some(Connected {
-            stream,
-            unread,
-            info,
-            come,
-            go,
-        }))
+        let established = attempt.await.map_err(|_| HandshakeError::TimedOut)??;
+        Ok(Some((established, [come, go])))
     }
 
-    async fn dial(&self) -> Result<(Stream, Bytes, PeerInfo), HandshakeError> {
+    async fn dial(&self) -> Result<Established, HandshakeError> {
         let stream = self.reach().await?;
         self.shared.options.socket().apply(&stream)?;
-        let mut stream = match &self.shared.options.tls {
+        let stream = match &self.shared.options.tls {
             Some(tls) => tls.connect(stream, &self.member.address).await?,
             None => Stream::Plain(stream),
         };
-        let us = self.shared.identity();
-        let (info, unread) = handshake::dial(&us, self.peer, &mut stream).await?;
-        Ok((stream, unread, info))
+        handshake::dial(&self.shared.identity(), self.peer, stream).await
     }
 
     /// Connects to the first address of the name that answers. Each has its part of the time: one may be a hole.
@@ -155,8 +146,8 @@ impl Dialer {
         reached
     }
 
-    async fn serve(&mut self, connected: Connected) {
-        let (info, started) = (connected.info, Instant::now());
+    async fn serve(&mut self, established: Established, [come, go]: [Room; 2]) {
+        let Established { stream, unread, info } = established;
         let (peer, incarnation) = (self.peer, info.claim.incarnation);
         let link = Link::new(&self.shared, Side::Dialed, info, self.member.gone.child_token());
         *lock(&self.member.link) = Some(Arc::clone(&link));
@@ -170,15 +161,13 @@ impl Dialer {
         self.shared.events.push(Notice::Release { peer, release }, None);
         self.shared
             .events
-            .push(Event::Connected { peer, incarnation }, Some(connected.come));
-        let end = Connection::new(&self.shared, &link)
-            .run(connected.stream, connected.unread, connected.go)
-            .await;
+            .push(Event::Connected { peer, incarnation }, Some(come));
+        let end = Connection::new(&self.shared, &link).run(stream, unread, go).await;
         *lock(&self.member.link) = None;
         self.shared.on_end(&format!("node {peer}"), &end);
         self.report(&format!("disconnected: {end}"));
         // A connection that never lasts is dialed less and less often, though each handshake is good.
-        self.flaps = started.elapsed() < self.shared.options.backoff_max;
+        self.flaps = link.age() < self.shared.options.backoff_max;
         if !self.flaps {
             self.backoff.reset();
         }
@@ -248,15 +237,6 @@ impl Dialer {
 
 fn outlives_silence(refusal: &Refusal) -> bool {
     *refusal == Refusal::Wiped || refusal.is_of_stranger()
-}
-
-/// A connection through its handshake, with the room for the news that it has come and gone.
-struct Connected {
-    stream: Stream,
-    unread: Bytes,
-    info: PeerInfo,
-    come: Room,
-    go: Room,
 }
 
 /// How long to wait before dialing again: a random time between `min` and a ceiling that doubles from

@@ -84,12 +84,8 @@ impl Packet {
             Packet::Frame(frame) => peer::encode_frame(request_id, frame, framing, out),
             Packet::Founded(id) => {
                 let cluster_id = Bytes::copy_from_slice(id);
-                peer::encode_kind(
-                    request_id,
-                    Kind::Founded(proto::Founded { cluster_id }),
-                    framing,
-                    out,
-                )
+                let kind = Kind::Founded(proto::Founded { cluster_id });
+                peer::encode_kind(request_id, kind, framing, out)
             }
             Packet::Greeting(frame, introduction) => {
                 let mut kind = peer::kind_to_proto(frame);
