@@ -9,10 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::{File, Fs};
-use crate::base::rng::Rng;
+use crate::base::{lock, rng::Rng};
 
 /// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
@@ -49,14 +49,14 @@ struct Disk {
     free_space_bytes: Option<u64>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Content {
     seen: Vec<u8>,
     durable: Vec<u8>,
     unsynced: Vec<(usize, Vec<u8>)>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum NameChange {
     Create(PathBuf, u64),
     Rename(PathBuf, PathBuf),
@@ -171,26 +171,19 @@ impl SimFs {
     /// An independent copy of the disk as it is now.
     pub fn copy(&self) -> SimFs {
         let disk = self.disk();
-        let copied = |content: &Content| Content {
-            seen: content.seen.clone(),
-            durable: content.durable.clone(),
-            unsynced: content.unsynced.clone(),
-        };
-        let mut copy = Disk {
-            files: disk.files.iter().map(|(&id, c)| (id, copied(c))).collect(),
+        let copy = Disk {
+            files: disk.files.clone(),
             names: disk.names.clone(),
             durable_names: disk.durable_names.clone(),
+            unsynced_names: disk.unsynced_names.clone(),
             dirs: disk.dirs.clone(),
             ..Disk::default()
         };
-        for change in &disk.unsynced_names {
-            copy.unsynced_names.push(change.copied());
-        }
         SimFs(Arc::new(Mutex::new(copy)))
     }
 
     fn disk(&self) -> MutexGuard<'_, Disk> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     fn handle(&self, disk: &Disk, id: u64) -> SimFile {
@@ -295,14 +288,6 @@ impl NameChange {
             NameChange::Remove(path) => {
                 names.remove(path);
             }
-        }
-    }
-
-    fn copied(&self) -> NameChange {
-        match self {
-            NameChange::Create(path, id) => NameChange::Create(path.clone(), *id),
-            NameChange::Rename(from, to) => NameChange::Rename(from.clone(), to.clone()),
-            NameChange::Remove(path) => NameChange::Remove(path.clone()),
         }
     }
 }
@@ -413,11 +398,10 @@ impl Fs for SimFs {
         if !disk.dirs.contains(dir) {
             return Err(not_found(dir));
         }
-        let in_dir = disk.names.keys().filter(|path| path.parent() == Some(dir));
+        let paths = disk.names.keys().chain(&disk.dirs);
+        let in_dir = paths.filter(|path| path.parent() == Some(dir));
         let names = in_dir.filter_map(|path| path.file_name()?.to_str());
-        let folders = disk.dirs.iter().filter(|path| path.parent() == Some(dir));
-        let folders = folders.filter_map(|path| path.file_name()?.to_str());
-        let mut all: Vec<String> = names.chain(folders).map(str::to_owned).collect();
+        let mut all: Vec<String> = names.map(str::to_owned).collect();
         all.sort();
         Ok(all)
     }
@@ -448,7 +432,7 @@ impl Fs for SimFs {
 
 impl SimFile {
     fn with<T>(&self, act: impl FnOnce(&mut Disk) -> io::Result<T>) -> io::Result<T> {
-        let mut disk = self.disk.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut disk = lock(&self.disk);
         if disk.boot != self.boot {
             return Err(io::Error::other("simulated: opened by a process that is no more"));
         }
