@@ -5,10 +5,9 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use super::datadir::identity::has_node_data;
-use super::datadir::{LOCK_NAME, LOG_DIR_NAME, SNAPSHOTS_DIR_NAME, list};
+use super::datadir::{self, LOG_DIR_NAME, SNAPSHOTS_DIR_NAME, create_dir, list};
 use super::error::{DiskError, OpenError};
 use super::fs::{FrozenFs, Fs, RealFs, parent_of};
 use super::recovery::must_be_new;
@@ -88,18 +87,15 @@ pub fn open_backup(path: &Path) -> Result<SnapshotReader<FrozenFs>, OpenError> {
 /// [`OpenError::NotEmpty`], [`OpenError::Locked`], or the operating system's.
 pub fn seed(dir: &Path) -> Result<Snapshots, OpenError> {
     let fs = RealFs;
-    fs.create_dir_all(dir).map_err(DiskError::with("create", dir))?;
+    create_dir(&fs, dir)?;
     let snapshots = dir.join(SNAPSHOTS_DIR_NAME);
     let has_log = !list(&fs, &dir.join(LOG_DIR_NAME))?.is_empty();
     if has_node_data(dir) || has_log || any_snapshot(&snapshots)?.is_some() {
         return Err(OpenError::NotEmpty { dir: dir.into() });
     }
-    let lock_path = dir.join(LOCK_NAME);
-    let lock = fs.lock(&lock_path).map_err(DiskError::with("lock", &lock_path))?;
-    let lock = lock.ok_or_else(|| OpenError::Locked { dir: dir.into() })?;
-    fs.create_dir_all(&snapshots)
-        .map_err(DiskError::with("create", &snapshots))?;
-    Ok(Snapshots::new(fs, snapshots, true, Some(Arc::new(lock))))
+    let lock = datadir::lock(&fs, dir)?;
+    create_dir(&fs, &snapshots)?;
+    Ok(Snapshots::new(fs, snapshots, true, Some(lock)))
 }
 
 /// Returns the snapshot that [`seed`] put into a data directory, unless a node has already started from it. A directory

@@ -153,15 +153,12 @@ impl<F: Fs> Storage<F> {
         self.check_not_poisoned()?;
         if let Some(last) = batch.install {
             let file = self.snapshots.open(last).map_err(|error| match error {
-                OpenError::Disk(error) if error.error.kind() != io::ErrorKind::NotFound => error.into(),
+                OpenError::Disk(error) if !error.is_missing() => PersistError::Disk(error),
                 other => {
                     PersistError::Refused(format!("cannot install the snapshot up to entry {last}: {other}"))
                 }
             });
-            let size_bytes = match file {
-                Ok(file) => file.size_bytes(),
-                Err(error) => return Err(self.failed(error)),
-            };
+            let size_bytes = self.remember_failure(file)?.size_bytes();
             self.install_snapshot(Committed { last, size_bytes })?;
         }
         if batch.hard_state.is_none() && batch.entries.is_empty() {
@@ -293,8 +290,8 @@ impl<F: Fs> Storage<F> {
             let text = format!("dropping the log up to entry {upto}, which no snapshot covers");
             return Err(PersistError::Refused(text));
         }
-        let dropped = self.wal.drop_first(upto.index).map_err(PersistError::from);
-        dropped.map_err(|error| self.failed(error))
+        let dropped = self.wal.drop_first(upto.index);
+        self.remember_failure(dropped.map_err(PersistError::from))
     }
 
     /// Drops all segments up to `upto`. Snapshots become obsolete if the log no longer reaches them or two newer ones
@@ -318,19 +315,13 @@ impl<F: Fs> Storage<F> {
         });
         let damaged = self.damaged.drain(..);
         files.extend(damaged.map(|last| snapshot::path(dir, last)));
-        Ok(ObsoleteFiles {
-            fs: self.fs.clone(),
-            files,
-        })
+        Ok(self.obsolete(files))
     }
 
     /// Releases all spares but one. On a full disk ([`DiskError::is_full`]), this makes space for a snapshot, which in
     /// turn lets the log be compacted.
     pub fn release_spares(&mut self) -> ObsoleteFiles<F> {
-        ObsoleteFiles {
-            fs: self.fs.clone(),
-            files: self.wal.release_spares(),
-        }
+        self.obsolete(self.wal.release_spares())
     }
 
     /// The last entry of the newest snapshot.
@@ -381,17 +372,19 @@ impl<F: Fs> Storage<F> {
         }
     }
 
-    fn remember_failure(&mut self, done: Result<(), PersistError>) -> Result<(), PersistError> {
-        done.map_err(|error| self.failed(error))
-    }
-
-    fn failed(&mut self, error: PersistError) -> PersistError {
-        if let PersistError::Disk(error) = &error
+    /// Poisons the storage if `result` is a disk error that cannot be retried.
+    fn remember_failure<T>(&mut self, result: Result<T, PersistError>) -> Result<T, PersistError> {
+        if let Err(PersistError::Disk(error)) = &result
             && !error.is_retryable()
         {
             self.poisoned = Some(error.to_string());
         }
-        error
+        result
+    }
+
+    fn obsolete(&self, files: Vec<PathBuf>) -> ObsoleteFiles<F> {
+        let fs = self.fs.clone();
+        ObsoleteFiles { fs, files }
     }
 }
 

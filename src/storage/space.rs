@@ -73,10 +73,7 @@ impl<F: Fs> Storage<F> {
         }
         files.extend(self.wal.take_obsolete());
         files.extend(self.wal.release_spares());
-        Ok(ObsoleteFiles {
-            fs: self.fs.clone(),
-            files,
-        })
+        Ok(self.obsolete(files))
     }
 
     /// Starts a new segment if the active one is large and the newest snapshot covers it, so that it can be released
@@ -85,7 +82,7 @@ impl<F: Fs> Storage<F> {
         self.check_not_poisoned()?;
         match self.wal.retire_active(self.newest.unwrap_or_default().index) {
             Err(error) if error.is_retryable() => Ok(false),
-            retired => retired.map_err(|error| self.failed(error.into())),
+            retired => self.remember_failure(retired.map_err(PersistError::from)),
         }
     }
 }

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use super::{has_size, has_space};
 use crate::storage::error::DiskError;
 use crate::storage::fs::{File, Fs};
 
@@ -14,11 +15,7 @@ const SIZE_BYTES: u64 = 320 * 1024;
 /// Creates the ballast in a data directory, unless it exists or would take space that it has just released.
 pub(crate) fn ensure<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError> {
     let path = dir.join(NAME);
-    let exists = fs
-        .open(&path)
-        .and_then(|file| file.size_bytes())
-        .is_ok_and(|size| size == SIZE_BYTES);
-    if exists || !fs.free_space_bytes(dir).is_ok_and(|free| free >= 4 * SIZE_BYTES) {
+    if has_size(fs, &path, SIZE_BYTES) || !has_space(fs, dir, 4 * SIZE_BYTES) {
         return Ok(());
     }
     let file = fs.open(&path).or_else(|_| fs.create(&path));

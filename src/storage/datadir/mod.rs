@@ -5,8 +5,9 @@ pub(super) mod identity;
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
-use super::error::DiskError;
+use super::error::{DiskError, OpenError};
 use super::fs::{File, Fs};
 
 pub(super) const LOCK_NAME: &str = "lock";
@@ -40,4 +41,38 @@ pub(super) fn list<F: Fs>(fs: &F, dir: &Path) -> Result<Vec<String>, DiskError> 
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         other => other.map_err(DiskError::with("list", dir)),
     }
+}
+
+/// Creates a directory and its parents, durably.
+pub(super) fn create_dir<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError> {
+    fs.create_dir_all(dir).map_err(DiskError::with("create", dir))
+}
+
+/// Takes the lock of a data directory.
+pub(super) fn lock<F: Fs>(fs: &F, dir: &Path) -> Result<Arc<F::Lock>, OpenError> {
+    let path = dir.join(LOCK_NAME);
+    let lock = fs.lock(&path).map_err(DiskError::with("lock", &path))?;
+    Ok(Arc::new(
+        lock.ok_or_else(|| OpenError::Locked { dir: dir.into() })?,
+    ))
+}
+
+/// Removes the files whose names match. Does not sync the directory.
+pub(super) fn remove_files<F: Fs>(fs: &F, dir: &Path, which: impl Fn(&str) -> bool) -> Result<(), DiskError> {
+    for name in list(fs, dir)?.iter().filter(|name| which(name)) {
+        let path = dir.join(name);
+        fs.remove(&path).map_err(DiskError::with("remove", &path))?;
+    }
+    Ok(())
+}
+
+/// Whether the file can be opened and has this length.
+pub(super) fn has_size<F: Fs>(fs: &F, path: &Path, size_bytes: u64) -> bool {
+    let size = fs.open(path).and_then(|file| file.size_bytes());
+    size.is_ok_and(|size| size == size_bytes)
+}
+
+/// Whether `bytes` are free. Trying to write without them would needlessly fill a shared disk.
+pub(super) fn has_space<F: Fs>(fs: &F, dir: &Path, bytes: u64) -> bool {
+    fs.free_space_bytes(dir).is_ok_and(|free| free >= bytes)
 }

@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use self::salvage::Salvaged;
 use super::datadir::identity::{self, Identity, LogState};
-use super::datadir::{LOCK_NAME, LOG_DIR_NAME, SNAPSHOTS_DIR_NAME, VERSION, list, sync_dir};
+use super::datadir::{
+    self, LOCK_NAME, LOG_DIR_NAME, SNAPSHOTS_DIR_NAME, VERSION, create_dir, list, sync_dir,
+};
 use super::error::{Damage, DiskError, OpenError, PersistError};
 use super::fs::{File, FrozenFs, Fs};
 use super::snapshot::{self, SnapshotReader, Snapshots};
@@ -35,10 +37,8 @@ type Opened<F> = (Storage<F>, Recovered<F>);
 impl<'a, F: Fs> DataDir<'a, F> {
     pub(super) fn lock(fs: F, options: &'a Options) -> Result<DataDir<'a, F>, OpenError> {
         let dir = &options.dir;
-        fs.create_dir_all(dir).map_err(DiskError::with("create", dir))?;
-        let lock_path = dir.join(LOCK_NAME);
-        let lock = fs.lock(&lock_path).map_err(DiskError::with("lock", &lock_path))?;
-        let lock = lock.ok_or_else(|| OpenError::Locked { dir: dir.clone() })?;
+        create_dir(&fs, dir)?;
+        let lock = datadir::lock(&fs, dir)?;
         let wal_options = WalOptions {
             dir: dir.join(LOG_DIR_NAME),
             segment_size_bytes: segment_size(options.segment_size_bytes),
@@ -48,7 +48,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
             fs,
             options,
             wal_options,
-            lock: Arc::new(lock),
+            lock,
         })
     }
 
@@ -151,9 +151,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
     fn begin_log(&self, identity: &Identity) -> Result<(), OpenError> {
         let dir = &self.wal_options.dir;
         if segment_ids(&list(&self.fs, dir)?).is_empty() {
-            self.fs
-                .create_dir_all(dir)
-                .map_err(DiskError::with("create", dir))?;
+            create_dir(&self.fs, dir)?;
             quarantine::remove_obsolete(&self.fs, dir)?;
             wal::create(&self.fs, &self.wal_options, identity)?;
         }
@@ -181,8 +179,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
         let recovery = replay::recover(fs, &wal_options.dir, &ids, &identity, covered, options.fsync)?;
         let newest = covered.snapshot;
         let pool = spares::find(fs, &wal_options.dir, wal_options.segment_size_bytes, &names)?;
-        fs.create_dir_all(&snapshots_dir)
-            .map_err(DiskError::with("create", &snapshots_dir))?;
+        create_dir(fs, &snapshots_dir)?;
         for path in &found.leftovers {
             fs.remove(path).map_err(DiskError::with("remove", path))?;
         }
@@ -263,12 +260,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
     /// Creates the log before the identity. An identity without a log is then corruption, while an unused log without
     /// an identity is an interrupted first start.
     fn initialise(&self, new_incarnation: u64) -> Result<Identity, OpenError> {
-        let DataDir {
-            fs,
-            options,
-            wal_options,
-            ..
-        } = self;
+        let (fs, options, wal_options) = (&self.fs, self.options, &self.wal_options);
         must_be_new(fs, &options.dir)?;
         let identity = Identity {
             cluster_id: None,
@@ -278,13 +270,8 @@ impl<'a, F: Fs> DataDir<'a, F> {
             log: LogState::Whole,
             known: HardState::default(),
         };
-        fs.create_dir_all(&wal_options.dir)
-            .map_err(DiskError::with("create", &wal_options.dir))?;
-        let names = list(fs, &wal_options.dir)?;
-        for name in names.iter().filter(|name| Name::parse(name).is_some()) {
-            let path = wal_options.dir.join(name);
-            fs.remove(&path).map_err(DiskError::with("remove", &path))?;
-        }
+        create_dir(fs, &wal_options.dir)?;
+        datadir::remove_files(fs, &wal_options.dir, |name| Name::parse(name).is_some())?;
         wal::create(fs, wal_options, &identity)?;
         identity::write(fs, &options.dir, &identity)?;
         Ok(identity)

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::DataDir;
 use crate::raft::HardState;
 use crate::storage::datadir::identity::{self, Identity, LogState};
-use crate::storage::datadir::{ballast, list};
+use crate::storage::datadir::{ballast, create_dir, list, remove_files};
 use crate::storage::error::DiskError;
 use crate::storage::fs::Fs;
 use crate::storage::snapshot;
@@ -28,10 +28,7 @@ pub(crate) fn begin<F: Fs>(
     known: HardState,
 ) -> Result<(), DiskError> {
     let (fs, quarantine_dir) = (&data_dir.fs, dir(data_dir));
-    ballast::spend_on(fs, &data_dir.options.dir, || {
-        fs.create_dir_all(&quarantine_dir)
-            .map_err(DiskError::with("create", &quarantine_dir))
-    })?;
+    ballast::spend_on(fs, &data_dir.options.dir, || create_dir(fs, &quarantine_dir))?;
     remove(fs, &quarantine_dir, is_data)?;
     identity.log = LogState::Leaving;
     identity.known = known;
@@ -41,8 +38,7 @@ pub(crate) fn begin<F: Fs>(
 /// Moves the remaining log and snapshot files, and records that in the identity.
 pub(crate) fn finish<F: Fs>(data_dir: &DataDir<'_, F>, identity: &mut Identity) -> Result<(), DiskError> {
     let (fs, quarantine_dir) = (&data_dir.fs, dir(data_dir));
-    fs.create_dir_all(&quarantine_dir)
-        .map_err(DiskError::with("create", &quarantine_dir))?;
+    create_dir(fs, &quarantine_dir)?;
     for from in [&data_dir.wal_options.dir, &data_dir.snapshots_dir()] {
         remove_obsolete(fs, from)?;
         for name in list(fs, from)?.iter().filter(|name| is_data(name)) {
@@ -105,10 +101,7 @@ fn is_data(name: &str) -> bool {
 
 /// Removes the files with such names, durably.
 fn remove<F: Fs>(fs: &F, dir: &Path, which: impl Fn(&str) -> bool) -> Result<(), DiskError> {
-    for name in list(fs, dir)?.iter().filter(|name| which(name)) {
-        let path = dir.join(name);
-        fs.remove(&path).map_err(DiskError::with("remove", &path))?;
-    }
+    remove_files(fs, dir, which)?;
     sync(fs, dir)
 }
 

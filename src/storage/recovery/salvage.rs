@@ -14,9 +14,9 @@ use crate::storage::datadir::list;
 use crate::storage::error::{DiskError, OpenError};
 use crate::storage::fs::{File, Fs};
 use crate::storage::snapshot::{self, SnapshotReader};
-use crate::storage::wal::format::{self, Header, Record, SECTOR_BYTES, Sector};
+use crate::storage::wal::format::{self, Record, Sector};
 use crate::storage::wal::replay::{Reader, read_batch};
-use crate::storage::wal::segment::{Name, Segment, sectors_in};
+use crate::storage::wal::segment::Segment;
 
 /// The state salvaged from a log.
 #[derive(Debug, Default)]
@@ -41,7 +41,8 @@ pub(crate) fn read<F: Fs>(
 ) -> Result<Salvaged, DiskError> {
     let mut salvaged = Salvaged::default();
     for id in segment_ids(&list(fs, log)?) {
-        salvaged.read_segment(&open(fs, log, id)?, identity)?;
+        let (segment, _) = Segment::open_unchecked(fs, log, id)?;
+        salvaged.read_segment(&segment, identity)?;
     }
     // Read snapshots last, because each log entry invalidates the memberships after it.
     for last in list(fs, snapshots)?
@@ -67,32 +68,6 @@ pub(crate) fn read<F: Fs>(
     Ok(salvaged)
 }
 
-/// Opens a segment without validating it.
-fn open<F: Fs>(fs: &F, dir: &Path, id: u32) -> Result<Segment<F::File>, DiskError> {
-    let path = Name::segment(dir, id);
-    let file = fs.open(&path).map_err(DiskError::with("open", &path))?;
-    let size_bytes = file.size_bytes().map_err(DiskError::with("read", &path))?;
-    Ok(Segment {
-        file,
-        path,
-        id,
-        sectors: sectors_in(size_bytes),
-        next: 1,
-    })
-}
-
-fn read_header<F: File>(segment: &Segment<F>) -> Result<Option<Header>, DiskError> {
-    let mut sector = [0; SECTOR_BYTES];
-    if segment.sectors == 0 {
-        return Ok(None);
-    }
-    segment
-        .file
-        .read_at(&mut sector, 0)
-        .map_err(DiskError::with("read", &segment.path))?;
-    Ok(Header::read(&sector, segment.id).ok())
-}
-
 impl Salvaged {
     /// Merges a term and vote into the known state.
     pub(crate) fn know(&mut self, found: HardState) {
@@ -109,14 +84,16 @@ impl Salvaged {
 
     fn read_segment<F: File>(&mut self, segment: &Segment<F>, identity: &Identity) -> Result<(), DiskError> {
         let sectors = segment.sectors;
-        let mut begins = Begins::default();
-        if let Some(header) = read_header(segment)? {
+        let mut next_start = None;
+        if sectors > 0
+            && let Ok(header) = segment.read_header()?
+        {
             if (header.node_id, header.incarnation) != (identity.node_id, identity.incarnation) {
                 return Ok(());
             }
             self.know(header.hard_state);
             self.know_term(header.last.term);
-            begins.next = Some((1, header.first_batch));
+            next_start = Some((1, header.first_batch));
         }
         let mut reader = Reader::new(segment);
         let mut at = 1;
@@ -131,11 +108,11 @@ impl Salvaged {
                 continue;
             };
             let first = format::first_hard_state(data);
-            let begun = begins.at(at, batch);
+            let begun = is_batch_start(next_start, at, batch);
             if let Some(found) = first.filter(|_| begun) {
                 self.know(found);
             }
-            begins.next = Some((
+            next_start = Some((
                 at.saturating_add(remaining).saturating_add(1),
                 batch.saturating_add(1),
             ));
@@ -173,21 +150,12 @@ impl Salvaged {
     }
 }
 
-/// Where the batches of a segment begin.
-#[derive(Default)]
-struct Begins {
-    /// A sector and the batch that begins there.
-    next: Option<(u32, u64)>,
-}
-
-impl Begins {
-    /// Whether it is certain that this sector is the first of its batch. Where as many batches are missing before it
-    /// as sectors are, each of them took one.
-    fn at(&self, sector: u32, batch: u64) -> bool {
-        let Some((next_sector, next_batch)) = self.next else {
-            return sector == 1;
-        };
-        let missing = sector.checked_sub(next_sector).map(u64::from);
-        missing.is_some() && missing == batch.checked_sub(next_batch)
-    }
+/// Whether `sector` is certainly the first of its batch. `next_start` is the latest sector known to start a batch, with
+/// that batch's number. If as many batches as sectors are missing since then, each of them took one sector.
+fn is_batch_start(next_start: Option<(u32, u64)>, sector: u32, batch: u64) -> bool {
+    let Some((next_sector, next_batch)) = next_start else {
+        return sector == 1;
+    };
+    let missing = sector.checked_sub(next_sector).map(u64::from);
+    missing.is_some() && missing == batch.checked_sub(next_batch)
 }

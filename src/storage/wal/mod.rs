@@ -21,7 +21,7 @@ use self::terms::Terms;
 use super::datadir::identity::Identity;
 use super::datadir::{ballast, sync_dir};
 use super::error::{DiskError, PersistError};
-use super::fs::{File, Fs, parent_of};
+use super::fs::{Fs, parent_of};
 use crate::raft::{Batch, EntryId, HardState, Index};
 
 /// The first segment is short, because startup waits for its allocation.
@@ -105,15 +105,12 @@ pub(super) fn is_unused<F: Fs>(fs: &F, dir: &Path, segments: &[u32]) -> Result<b
     if segments != [1] {
         return Ok(false);
     }
-    let path = Name::segment(dir, 1);
-    let file = fs.open(&path).map_err(DiskError::with("open", &path))?;
-    let size = file.size_bytes().map_err(DiskError::with("read", &path))?;
+    let (segment, size) = Segment::open_unchecked(fs, dir, 1)?;
     if size > FIRST_SEGMENT_MAX_BYTES {
         return Ok(false);
     }
     let mut bytes = vec![0; usize::try_from(size).unwrap_or_default()];
-    file.read_at(&mut bytes, 0)
-        .map_err(DiskError::with("read", &path))?;
+    segment.read(&mut bytes, 0)?;
     Ok(bytes.iter().skip(SECTOR_BYTES).all(|byte| *byte == 0))
 }
 

@@ -628,11 +628,7 @@ impl<'a, F: File> Reader<'a, F> {
             None => {
                 let count = self.segment.sectors.saturating_sub(number).min(WINDOW_SECTORS);
                 self.window.resize(count as usize * SECTOR_BYTES, 0);
-                let read = self
-                    .segment
-                    .file
-                    .read_at(&mut self.window, segment::offset(number));
-                read.map_err(DiskError::with("read", &self.segment.path))?;
+                self.segment.read(&mut self.window, number)?;
                 self.start = number;
                 0
             }

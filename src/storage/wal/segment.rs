@@ -101,40 +101,15 @@ impl<F: File> Segment<F> {
         })
     }
 
-    /// Opens a segment and reads its header.
-    pub(crate) fn open<S: Fs<File = F>>(
+    /// Opens a segment without validating it. Also returns the length of its file.
+    pub(crate) fn open_unchecked<S: Fs<File = F>>(
         fs: &S,
         dir: &Path,
         id: u32,
-    ) -> Result<(Segment<F>, Header), OpenError> {
+    ) -> Result<(Segment<F>, u64), DiskError> {
         let path = Name::segment(dir, id);
         let file = fs.open(&path).map_err(DiskError::with("open", &path))?;
         let size_bytes = file.size_bytes().map_err(DiskError::with("read", &path))?;
-        let mut sector = [0; SECTOR_BYTES];
-        if size_bytes < SECTOR_BYTES as u64 {
-            let found = format!("the file ends after {size_bytes} bytes, before the end of its header");
-            return Err(Damage::new(&path, size_bytes, found).into());
-        }
-        file.read_at(&mut sector, 0)
-            .map_err(DiskError::with("read", &path))?;
-        let header = match Header::read(&sector, id) {
-            Ok(header) => header,
-            Err(HeaderError::Malformed(found)) => return Err(Damage::new(&path, 0, found).into()),
-            Err(HeaderError::Version(version)) => {
-                return Err(OpenError::Format {
-                    path,
-                    found: version.to_string(),
-                    supported: VERSION,
-                });
-            }
-        };
-        if header.size_bytes != size_bytes {
-            let found = format!(
-                "the file is {size_bytes} bytes long, but was created with a fixed length of {}",
-                header.size_bytes
-            );
-            return Err(Damage::new(&path, size_bytes.min(header.size_bytes), found).into());
-        }
         let segment = Segment {
             file,
             path,
@@ -142,7 +117,50 @@ impl<F: File> Segment<F> {
             sectors: sectors_in(size_bytes),
             next: 1,
         };
+        Ok((segment, size_bytes))
+    }
+
+    /// Opens a segment and reads its header.
+    pub(crate) fn open<S: Fs<File = F>>(
+        fs: &S,
+        dir: &Path,
+        id: u32,
+    ) -> Result<(Segment<F>, Header), OpenError> {
+        let (segment, size_bytes) = Segment::open_unchecked(fs, dir, id)?;
+        let path = &segment.path;
+        if size_bytes < SECTOR_BYTES as u64 {
+            let found = format!("the file ends after {size_bytes} bytes, before the end of its header");
+            return Err(Damage::new(path, size_bytes, found).into());
+        }
+        let header = segment.read_header()?.map_err(|error| match error {
+            HeaderError::Malformed(found) => OpenError::Damage(Damage::new(path, 0, found)),
+            HeaderError::Version(version) => OpenError::Format {
+                path: path.clone(),
+                found: version.to_string(),
+                supported: VERSION,
+            },
+        })?;
+        if header.size_bytes != size_bytes {
+            let found = format!(
+                "the file is {size_bytes} bytes long, but was created with a fixed length of {}",
+                header.size_bytes
+            );
+            return Err(Damage::new(path, size_bytes.min(header.size_bytes), found).into());
+        }
         Ok((segment, header))
+    }
+
+    /// Reads and parses the first sector, which must exist.
+    pub(crate) fn read_header(&self) -> Result<Result<Header, HeaderError>, DiskError> {
+        let mut sector = [0; SECTOR_BYTES];
+        self.read(&mut sector, 0)?;
+        Ok(Header::read(&sector, self.id))
+    }
+
+    /// Fills `buf`, starting at this sector.
+    pub(crate) fn read(&self, buf: &mut [u8], sector: u32) -> Result<(), DiskError> {
+        let read = self.file.read_at(buf, offset(sector));
+        read.map_err(DiskError::with("read", &self.path))
     }
 
     /// How much of it is not written yet.

@@ -14,9 +14,10 @@ use std::time::Duration;
 
 use super::WalOptions;
 use super::segment::{Name, write};
-use crate::storage::datadir::sync_dir;
+use crate::base::lock;
+use crate::storage::datadir::{has_size, has_space, sync_dir};
 use crate::storage::error::DiskError;
-use crate::storage::fs::{File, Fs};
+use crate::storage::fs::Fs;
 
 /// The minimum and maximum zeroed per sync. An append may have to wait behind one step.
 const STEP_BYTES: u64 = 256 * 1024;
@@ -69,7 +70,7 @@ impl Pool {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Takes a spare, if one is ready.
@@ -229,11 +230,6 @@ fn step_beside(logged_bytes: u64) -> u64 {
     (LEAD * logged_bytes / STEP_BYTES * STEP_BYTES).clamp(STEP_BYTES, STEP_MAX_BYTES)
 }
 
-/// Whether `bytes` are free. Trying without them would needlessly fill a shared disk.
-fn has_space<F: Fs>(fs: &F, dir: &Path, bytes: u64) -> bool {
-    fs.free_space_bytes(dir).is_ok_and(|free| free >= bytes)
-}
-
 /// Creates a spare synchronously, without adding it to the pool.
 pub(crate) fn make_now<F: Fs>(
     fs: &F,
@@ -310,7 +306,7 @@ pub(crate) fn find<F: Fs>(
             Some(Name::Spare(number)) => {
                 next = next.max(number.saturating_add(1));
                 // Discard it if it is unreadable or segment_size has changed.
-                has_size(fs, &path, size_bytes).unwrap_or(false)
+                has_size(fs, &path, size_bytes)
             }
             Some(Name::Temporary) => false,
             _ => continue,
@@ -324,17 +320,13 @@ pub(crate) fn find<F: Fs>(
     Ok(Pool::new(ready, next))
 }
 
-fn has_size<F: Fs>(fs: &F, path: &Path, size_bytes: u64) -> io::Result<bool> {
-    Ok(fs.open(path)?.size_bytes()? == size_bytes)
-}
-
 #[cfg(test)]
 mod tests {
     use std::thread::{self, JoinHandle};
     use std::time::Instant;
 
     use super::*;
-    use crate::storage::fs::SimFs;
+    use crate::storage::fs::{File, SimFs};
 
     fn preparer(fs: &SimFs) -> SparePreparer<SimFs> {
         let dir = Path::new("log");
