@@ -41,7 +41,7 @@ impl<T> Blocks<T> {
     }
 
     /// The block of an element and its place there.
-    fn place(&self, position: usize) -> (usize, usize) {
+    fn locate(&self, position: usize) -> (usize, usize) {
         let from_start = position.saturating_add(self.dropped);
         let (block, slot) = (from_start / BLOCK, from_start % BLOCK);
         (block, if block == 0 { position } else { slot })
@@ -49,7 +49,7 @@ impl<T> Blocks<T> {
 
     /// The element at a position, where there is one.
     pub fn get(&self, position: usize) -> Option<&T> {
-        let (block, slot) = self.place(position);
+        let (block, slot) = self.locate(position);
         self.blocks.get(block)?.get(slot)
     }
 
@@ -60,7 +60,7 @@ impl<T> Blocks<T> {
 
     /// Appends an element.
     pub fn push_back(&mut self, element: T) {
-        let (block, _) = self.place(self.len);
+        let (block, _) = self.locate(self.len);
         if block == self.blocks.len() {
             self.blocks.push_back(VecDeque::with_capacity(BLOCK));
         }
@@ -75,7 +75,7 @@ impl<T> Blocks<T> {
         if len >= self.len {
             return;
         }
-        let (block, slot) = self.place(len);
+        let (block, slot) = self.locate(len);
         self.blocks.truncate(block + 1);
         if let Some(last) = self.blocks.back_mut() {
             last.truncate(slot);
@@ -87,7 +87,7 @@ impl<T> Blocks<T> {
     /// Drops so many elements from the front, or all that there are.
     pub fn drop_front(&mut self, count: usize) {
         let count = count.min(self.len);
-        let (block, slot) = self.place(count);
+        let (block, slot) = self.locate(count);
         self.blocks.drain(..block.min(self.blocks.len()));
         if let Some(first) = self.blocks.front_mut() {
             first.drain(..slot.min(first.len()));
@@ -108,7 +108,7 @@ impl<T> Blocks<T> {
 
     /// The elements from this position on.
     pub fn iter_from(&self, position: usize) -> impl Iterator<Item = &T> {
-        let (block, slot) = self.place(position);
+        let (block, slot) = self.locate(position);
         self.blocks
             .range(block.min(self.blocks.len())..)
             .flatten()

@@ -9,7 +9,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// them. Each copy keeps its whole buffer alive.
 #[derive(Clone, Debug, Default)]
 pub struct Copies {
-    room: BytesMut,
+    buffer: BytesMut,
 }
 
 impl Copies {
@@ -18,11 +18,11 @@ impl Copies {
         if bytes.len() > BUFFER_BYTES / 8 {
             return Bytes::copy_from_slice(bytes);
         }
-        if self.room.capacity() < bytes.len() {
-            self.room = BytesMut::with_capacity(BUFFER_BYTES);
+        if self.buffer.capacity() < bytes.len() {
+            self.buffer = BytesMut::with_capacity(BUFFER_BYTES);
         }
-        self.room.extend_from_slice(bytes);
-        self.room.split().freeze()
+        self.buffer.extend_from_slice(bytes);
+        self.buffer.split().freeze()
     }
 
     /// The same bytes, for somebody who keeps them: they may be a small part of what arrived in one buffer, and would

@@ -74,8 +74,8 @@ fn escape_with(bytes: &[u8], out: &mut impl BufMut, quotes: bool) {
 }
 
 /// Whether it is so of all bytes. It looks at them to the end, so that the processor takes many at once.
-fn every(bytes: &[u8], is_so: impl Fn(u8) -> bool) -> bool {
-    bytes.iter().fold(true, |all, &byte| all & is_so(byte))
+fn every(bytes: &[u8], predicate: impl Fn(u8) -> bool) -> bool {
+    bytes.iter().fold(true, |all, &byte| all & predicate(byte))
 }
 
 fn is_plain(byte: u8, quotes: bool) -> bool {

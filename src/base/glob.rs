@@ -13,7 +13,7 @@
 pub struct Glob {
     tokens: Vec<Token>,
     /// How many bytes a text must have: one for each token that is not a star.
-    least: usize,
+    min_len: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -48,25 +48,25 @@ impl Glob {
             };
             tokens.push(token);
         }
-        let least = tokens.iter().filter(|t| !matches!(t, Token::Star)).count();
-        Glob { tokens, least }
+        let min_len = tokens.iter().filter(|t| !matches!(t, Token::Star)).count();
+        Glob { tokens, min_len }
     }
 
     /// Whether the whole text matches.
     pub fn matches(&self, text: &[u8]) -> bool {
-        if text.len() < self.least {
+        if text.len() < self.min_len {
             return false;
         }
         let (mut token, mut at) = (0, 0);
         // After the last star seen: the token behind it, and where in the text to try that one next.
         let mut retry: Option<(usize, usize)> = None;
         // What the tokens behind the last star need at least; fewer bytes than that left is the end.
-        let mut needed = self.least;
+        let mut needed = self.min_len;
         loop {
             match (self.tokens.get(token), text.get(at)) {
                 (None, None) => return true,
                 (Some(Token::Star), _) => {
-                    let since_last_star = token - retry.map_or(0, |(behind, _)| behind);
+                    let since_last_star = token - retry.map_or(0, |(after_star, _)| after_star);
                     needed = needed.saturating_sub(since_last_star);
                     token += 1;
                     retry = Some((token, at));
@@ -74,20 +74,20 @@ impl Glob {
                         return true;
                     }
                 }
-                (Some(one), Some(&byte)) if one.takes(byte) => {
+                (Some(one), Some(&byte)) if one.matches_byte(byte) => {
                     token += 1;
                     at += 1;
                 }
                 _ => {
-                    let Some((behind, from)) = retry else {
+                    let Some((after_star, from)) = retry else {
                         return false;
                     };
                     let from = from + 1;
                     if text.len().saturating_sub(from) < needed {
                         return false;
                     }
-                    (token, at) = (behind, from);
-                    retry = Some((behind, from));
+                    (token, at) = (after_star, from);
+                    retry = Some((after_star, from));
                 }
             }
         }
@@ -105,7 +105,7 @@ impl Glob {
 
 impl Token {
     /// Whether this is a token for one byte, and for this one.
-    fn takes(&self, byte: u8) -> bool {
+    fn matches_byte(&self, byte: u8) -> bool {
         match self {
             Token::Star => false,
             Token::Any => true,

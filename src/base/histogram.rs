@@ -58,16 +58,16 @@ fn bucket_of(value: u64) -> usize {
     }
     let power = u64::BITS - 1 - value.leading_zeros();
     let shift = power - DIVISIONS_BITS;
-    let (block, place) = (u64::from(shift) + 1, (value >> shift) - DIVISIONS);
-    (block * DIVISIONS + place) as usize
+    let (block, offset) = (u64::from(shift) + 1, (value >> shift) - DIVISIONS);
+    (block * DIVISIONS + offset) as usize
 }
 
 /// The greatest value that is counted in this bucket.
 fn greatest_in(bucket: usize) -> u64 {
-    let (block, place) = (bucket as u64 / DIVISIONS, bucket as u64 % DIVISIONS);
+    let (block, offset) = (bucket as u64 / DIVISIONS, bucket as u64 % DIVISIONS);
     match block.checked_sub(1) {
-        None => place,
-        Some(shift) => ((DIVISIONS + place) << shift) + ((1 << shift) - 1),
+        None => offset,
+        Some(shift) => ((DIVISIONS + offset) << shift) + ((1 << shift) - 1),
     }
 }
 

@@ -18,7 +18,7 @@ use triomphe::Arc;
 
 /// So many entries has a node at most. With this number one of the state machine's map takes 2.5 KiB, for which the
 /// allocator has a size.
-const ROOM: usize = 26;
+const CAPACITY: usize = 26;
 
 /// Where all keys of a node have more bytes in common than this, the others are compared as a whole.
 const SKIP_MAX: usize = 64;
@@ -75,9 +75,9 @@ struct Entries<K, T> {
     /// With so many bytes all keys begin, or more.
     skip: usize,
     /// What follows them in each key.
-    heads: ArrayVec<u64, ROOM>,
-    keys: ArrayVec<K, ROOM>,
-    items: ArrayVec<T, ROOM>,
+    heads: ArrayVec<u64, CAPACITY>,
+    keys: ArrayVec<K, CAPACITY>,
+    items: ArrayVec<T, CAPACITY>,
 }
 
 impl<K: Headed, V: Clone> Tree<K, V> {
@@ -119,17 +119,17 @@ impl<K: Headed, V: Clone> Tree<K, V> {
                 Node::Branch(branch) => branch.sample(),
             });
         }
-        let mut places: ArrayVec<_, N> = ArrayVec::new();
+        let mut guesses: ArrayVec<_, N> = ArrayVec::new();
         for (node, key) in nodes.iter().zip(keys) {
             if let Node::Leaf(leaf) = node {
-                places.push((&**leaf, leaf.guess(key)));
+                guesses.push((&**leaf, leaf.guess(key)));
             }
         }
-        fetch(&places, |(leaf, at)| {
+        fetch(&guesses, |(leaf, at)| {
             leaf.keys.get(*at).map_or(0, |key| key.head(0))
         });
-        let places = places.iter().zip(keys);
-        places
+        let guesses = guesses.iter().zip(keys);
+        guesses
             .map(|((leaf, at), key)| leaf.items.get(leaf.find_from(*at, key)?))
             .collect()
     }
@@ -201,7 +201,7 @@ impl<K: Headed, V: Clone> Tree<K, V> {
                     node = child;
                 }
                 Node::Leaf(leaf) => {
-                    iter.leaf = leaf.iter_from(leaf.place(key));
+                    iter.leaf = leaf.iter_from(leaf.lower_bound(key));
                     return iter;
                 }
             }
@@ -255,7 +255,7 @@ impl<K: Headed, V: Clone> Node<K, V> {
     fn insert(&mut self, key: K, value: V, is_last: bool) -> Option<(K, Node<K, V>)> {
         match self {
             Node::Leaf(leaf) => {
-                let at = leaf.place(&key);
+                let at = leaf.lower_bound(&key);
                 let (bound, right) = Arc::make_mut(leaf).insert(at, key, value, is_last)?;
                 Some((bound, Node::Leaf(Arc::new(right))))
             }
@@ -280,7 +280,7 @@ impl<K: Headed, V: Clone> Node<K, V> {
                 let at = branch.child(key);
                 let branch = Arc::make_mut(branch);
                 let value = branch.items.get_mut(at)?.remove(key)?;
-                branch.tidy(at);
+                branch.rebalance(at);
                 Some(value)
             }
         }
@@ -305,7 +305,7 @@ impl<K: Headed, V: Clone> Node<K, V> {
 }
 
 impl<K: Headed, T> Entries<K, T> {
-    fn new(keys: ArrayVec<K, ROOM>, items: ArrayVec<T, ROOM>) -> Entries<K, T> {
+    fn new(keys: ArrayVec<K, CAPACITY>, items: ArrayVec<T, CAPACITY>) -> Entries<K, T> {
         let first = keys.first();
         let shared = keys.iter().filter_map(|key| Some(first?.common(key, SKIP_MAX)));
         let skip = shared.min().unwrap_or(SKIP_MAX);
@@ -342,7 +342,7 @@ impl<K: Headed, T> Entries<K, T> {
     }
 
     /// How many keys are less than this one.
-    fn place(&self, key: &K) -> usize {
+    fn lower_bound(&self, key: &K) -> usize {
         self.count(0, key, |own| own < key)
     }
 
@@ -395,9 +395,9 @@ impl<K: Headed, T> Entries<K, T> {
             return None;
         }
         let kept = match at {
-            ROOM if is_last => ROOM,
-            ROOM => ROOM * 3 / 4,
-            _ => ROOM / 2,
+            CAPACITY if is_last => CAPACITY,
+            CAPACITY => CAPACITY * 3 / 4,
+            _ => CAPACITY / 2,
         };
         self.heads.truncate(kept);
         let mut right = Entries::new(
@@ -432,16 +432,16 @@ impl<K: Headed, T> Entries<K, T> {
 impl<K: Headed, V: Clone> Entries<K, Node<K, V>> {
     /// After something was removed below this child: it goes if it is empty, and becomes one with a neighbour if both
     /// together fill no more than three quarters of a node.
-    fn tidy(&mut self, at: usize) {
-        let len = |at: usize| self.items.get(at).map_or(ROOM, Node::len);
+    fn rebalance(&mut self, at: usize) {
+        let len = |at: usize| self.items.get(at).map_or(CAPACITY, Node::len);
         if len(at) == 0 {
             self.remove(at);
             return;
         }
-        if len(at) > ROOM / 2 {
+        if len(at) > CAPACITY / 2 {
             return;
         }
-        let fit = |left: &usize| len(*left) + len(left + 1) <= ROOM * 3 / 4;
+        let fit = |left: &usize| len(*left) + len(left + 1) <= CAPACITY * 3 / 4;
         if let Some(left) = at.checked_sub(1).into_iter().chain([at]).find(fit) {
             let (bound, next) = self.remove(left + 1);
             if let Some(node) = self.items.get_mut(left) {
@@ -698,7 +698,7 @@ mod tests {
         let Node::Branch(first) = &root.items[0] else {
             panic!()
         };
-        assert!(first.items.is_full() && first.items.iter().all(|leaf| leaf.len() == ROOM));
+        assert!(first.items.is_full() && first.items.iter().all(|leaf| leaf.len() == CAPACITY));
     }
 
     fn leaves<V: Clone>(tree: &Tree<u64, V>) -> usize {
@@ -718,7 +718,7 @@ mod tests {
         for order in [[up.clone(), down.clone()], [down, up], [inward, outward]] {
             let tree: Tree<u64, ()> = order.concat().into_iter().map(|key| (key, ())).collect();
             tree.check();
-            let most = 4 * tree.len() / ROOM;
+            let most = 4 * tree.len() / CAPACITY;
             assert!(leaves(&tree) < most, "{} for {}", leaves(&tree), tree.len());
         }
     }
@@ -734,7 +734,7 @@ mod tests {
                 }
             }
             tree.check();
-            let most = 4 * tree.len() / ROOM;
+            let most = 4 * tree.len() / CAPACITY;
             assert!(leaves(&tree) < most, "{} for {}", leaves(&tree), tree.len());
         }
     }

@@ -188,12 +188,12 @@ impl Acceptor {
 /// Lets a few lines in five seconds into the log and counts the others.
 #[derive(Debug, Default)]
 pub struct LogLimit {
-    state: Mutex<Said>,
+    state: Mutex<LogCounts>,
 }
 
 /// Since the interval began.
 #[derive(Debug, Default)]
-struct Said {
+struct LogCounts {
     began: Option<Instant>,
     lines: u32,
     unsaid: u64,

@@ -100,7 +100,12 @@ impl Tls {
     /// # Errors
     /// The other side speaks no TLS, or is not believed.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<Stream> {
-        let stream = self.keys().acceptor.accept(stream).await.map_err(of_tls)?;
+        let stream = self
+            .keys()
+            .acceptor
+            .accept(stream)
+            .await
+            .map_err(handshake_error)?;
         Ok(Stream::Tls(Box::new(stream.into())))
     }
 
@@ -117,14 +122,14 @@ impl Tls {
 }
 
 /// Explains a failed handshake.
-fn of_tls(error: io::Error) -> io::Error {
+fn handshake_error(error: io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     let text = cause.map_or_else(|| error.to_string(), explain);
     io::Error::new(error.kind(), format!("TLS: {text}"))
 }
 
 /// Attributes the failure to use a certificate with its key to one of the two files.
-fn of_pair(cert: &Path, key: &Path, error: &rustls::Error) -> TlsError {
+fn key_pair_error(cert: &Path, key: &Path, error: &rustls::Error) -> TlsError {
     let problem = match error {
         rustls::Error::InvalidCertificate(_) => return TlsError::new("cert", cert, explain(error)),
         rustls::Error::InconsistentKeys(_) => {
@@ -167,7 +172,7 @@ impl TlsClient {
         let config = match identity {
             Some((cert, key)) => builder
                 .with_client_auth_cert(certificates("cert", cert)?, private_key(key)?)
-                .map_err(|error| of_pair(cert, key, &error))?,
+                .map_err(|error| key_pair_error(cert, key, &error))?,
             None => builder.with_no_client_auth(),
         };
         Ok(TlsClient(Arc::new(config).into()))
@@ -182,7 +187,7 @@ impl TlsClient {
             .0
             .connect(server_name(address)?, stream)
             .await
-            .map_err(of_tls)?;
+            .map_err(handshake_error)?;
         Ok(Stream::Tls(Box::new(stream.into())))
     }
 
@@ -195,7 +200,7 @@ impl TlsClient {
         let session = ClientConnection::new(Arc::clone(self.0.config()), server_name(address)?);
         let mut session = session.map_err(io::Error::other)?;
         while session.is_handshaking() {
-            session.complete_io(socket).map_err(of_tls)?;
+            session.complete_io(socket).map_err(handshake_error)?;
         }
         Ok(session)
     }
@@ -224,7 +229,7 @@ impl Keys {
         let chain = certificates("cert", cert)?;
         let trusted = ca.as_deref().map(|ca| certificates("ca", ca)).transpose()?;
         let config = builder.with_single_cert(chain.clone(), private_key(key)?);
-        let config = config.map_err(|error| of_pair(cert, key, &error))?;
+        let config = config.map_err(|error| key_pair_error(cert, key, &error))?;
         let client = ca.as_deref().map(|ca| TlsClient::load(ca, Some((cert, key))));
         Ok(Keys {
             acceptor: Arc::new(config).into(),

@@ -11,7 +11,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::codec::{Decoder, Encoder};
 
-use super::parts::{TooMuch, Whole};
+use super::parts::{Reassembly, ReassemblyTooLong};
 use crate::wire::checksum::{self, Mismatch};
 use crate::wire::packet::{Framing, Packet, VERSION_3};
 use crate::wire::peer::{BadFrame, Frame, FrameTooLarge, HANDSHAKE_MAX_BYTES, LENGTH_BYTES};
@@ -39,7 +39,7 @@ pub(super) enum CodecError {
     #[error("too many nodes that are not members are sending frames longer than {SHORT_FRAME_BYTES} bytes")]
     NoPermit,
     #[error(transparent)]
-    PartsTooLong(#[from] TooMuch),
+    PartsTooLong(#[from] ReassemblyTooLong),
     #[error(transparent)]
     Malformed(#[from] BadFrame),
     #[error(transparent)]
@@ -95,7 +95,7 @@ pub(super) struct FrameDecoder {
     max_bytes: usize,
     /// If not, a checksum is still verified where a frame has one.
     requires_checksum: bool,
-    parts: Whole,
+    parts: Reassembly,
     /// Set while this connection needs a permit for long frames and has none.
     permits: Option<Arc<Semaphore>>,
     /// Held until the connection ends, because the read buffer keeps its capacity.
@@ -114,7 +114,7 @@ impl FrameDecoder {
         FrameDecoder {
             max_bytes,
             requires_checksum: version >= VERSION_3,
-            parts: Whole::default(),
+            parts: Reassembly::default(),
             permits: None,
             permit: None,
             consumed_bytes: 0,
@@ -210,7 +210,7 @@ impl Decoder for FrameDecoder {
 
 #[cfg(test)]
 mod tests {
-    use super::super::parts::Pieces;
+    use super::super::parts::Fragments;
     use super::*;
     use crate::raft::{Index, NodeId, Term};
     use crate::wire::member::{Release, Report};
@@ -345,7 +345,7 @@ mod tests {
     #[test]
     fn a_missing_part_is_detected() {
         let packet = forward(600_000);
-        let mut pieces = Pieces::new(encoded(3, &packet).freeze(), 3);
+        let mut pieces = Fragments::new(encoded(3, &packet).freeze(), 3);
         let mut out = BytesMut::new();
         let mut parts: Vec<_> =
             std::iter::from_fn(|| pieces.put_next(&mut out).then(|| out.split())).collect();

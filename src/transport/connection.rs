@@ -25,10 +25,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::calls::Failed;
 use super::codec::{CodecError, FrameDecoder, FrameEncoder, Outgoing};
-use super::event::{CallError, CallId, EVENT_BYTES, Event, Notice, Room};
+use super::event::{CallError, CallId, EVENT_BYTES, Event, Notice, Permit};
 use super::handshake::PeerInfo;
-use super::outbox::{GATHER_BYTES, Outbox};
-use super::parts::{Pieces, is_long};
+use super::outbox::{BATCH_BYTES, Outbox};
+use super::parts::{Fragments, is_long};
 use super::shortcut::BUFFER_KEPT_BYTES;
 use super::{Counters, Shared};
 use crate::base::lock;
@@ -39,7 +39,7 @@ use crate::wire::packet::{Packet, VERSION_3};
 use crate::wire::peer::{ClusterId, Frame};
 
 /// How long to keep reading the peer's last frames after a write has failed.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Who dialed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +63,7 @@ pub(super) struct Link {
     first_request_id: u64,
     began: Instant,
     /// How many connections of this peer, one after the other, were replaced soon after they began.
-    pub(super) rivals: AtomicU32,
+    pub(super) replacements: AtomicU32,
     outbox: Mutex<Outbox>,
     /// There is something to write.
     ready: Notify,
@@ -82,7 +82,7 @@ impl Link {
             peer,
             first_request_id: shared.next_request_id.load(Ordering::Relaxed),
             began: Instant::now(),
-            rivals: AtomicU32::new(0),
+            replacements: AtomicU32::new(0),
             outbox: Mutex::new(Outbox::new(&shared.options)),
             ready: Notify::new(),
             deadline: Notify::new(),
@@ -98,8 +98,8 @@ impl Link {
     pub(super) fn replaces(&self, older: &Link) {
         const SOON: Duration = Duration::from_secs(5);
         if older.age() < SOON {
-            let rivals = older.rivals.load(Ordering::Relaxed).saturating_add(1);
-            self.rivals.store(rivals, Ordering::Relaxed);
+            let replacements = older.replacements.load(Ordering::Relaxed).saturating_add(1);
+            self.replacements.store(replacements, Ordering::Relaxed);
         }
         older.close.cancel();
     }
@@ -117,10 +117,10 @@ impl Link {
     pub(super) fn send(&self, request_id: u64, frame: Frame, counters: &Counters) -> bool {
         let mut outbox = self.outbox();
         let outgoing = Outgoing::new(request_id, frame);
-        let may_go = !is_long(&outgoing.packet, self.peer.version) && !self.close.is_cancelled();
-        let room = outbox.shortcut().filter(|_| may_go);
+        let may_bypass = !is_long(&outgoing.packet, self.peer.version) && !self.close.is_cancelled();
+        let buffer = outbox.shortcut().filter(|_| may_bypass);
         // An oversized frame goes through the queue, where the error is logged.
-        if room.is_none_or(|room| self.encoder().encode(&outgoing, room).is_err()) {
+        if buffer.is_none_or(|buffer| self.encoder().encode(&outgoing, buffer).is_err()) {
             drop(outbox);
             return self.push(request_id, outgoing.packet);
         }
@@ -222,7 +222,7 @@ pub(super) struct Connection {
     /// Milliseconds after `started` at which something came last.
     heard_ms: AtomicU64,
     /// Set while the reader waits for the driver, so silence does not mean that the peer is down.
-    held_up: AtomicBool,
+    is_backpressured: AtomicBool,
     /// Bytes decoded since the last event. The next event may keep their buffer alive, so it counts for them.
     uncounted_bytes: AtomicUsize,
 }
@@ -234,14 +234,14 @@ impl Connection {
             link: Arc::clone(link),
             started: Instant::now(),
             heard_ms: AtomicU64::new(0),
-            held_up: AtomicBool::new(false),
+            is_backpressured: AtomicBool::new(false),
             uncounted_bytes: AtomicUsize::new(0),
         }
     }
 
     /// Serves the connection until it ends, then ends its calls and reports with the `room` kept for that.
     /// `unread` is what the handshake read beyond its own frame.
-    pub(super) async fn run(self, stream: Stream, unread: Bytes, room: Room) -> End {
+    pub(super) async fn run(self, stream: Stream, unread: Bytes, permit: Permit) -> End {
         if let Some(id) = self.shared.cluster_id() {
             self.link.announce(id);
         }
@@ -250,11 +250,11 @@ impl Connection {
                 // Without a second descriptor the long way is the only one.
                 let _held = self.link.outbox().shortcut.open(&stream);
                 let (mut read, mut write) = stream.split();
-                self.talk(&mut read, &mut write, &unread).await
+                self.exchange(&mut read, &mut write, &unread).await
             }
             Stream::Tls(stream) => {
                 let (mut read, mut write) = tokio::io::split(stream);
-                self.talk(&mut read, &mut write, &unread).await
+                self.exchange(&mut read, &mut write, &unread).await
             }
         };
         for failed in self.link.outbox().end() {
@@ -267,11 +267,11 @@ impl Connection {
         }
         let (peer, by_peer) = (self.link.peer.claim.node_id, matches!(end, End::ByPeer));
         let event = Event::Disconnected { peer, by_peer };
-        self.shared.events.push(event, Some(room));
+        self.shared.events.push(event, Some(permit));
         end
     }
 
-    async fn talk(
+    async fn exchange(
         &self,
         read: &mut (impl AsyncRead + Unpin),
         write: &mut (impl AsyncWrite + Unpin),
@@ -285,20 +285,20 @@ impl Connection {
             end = self.write(write) => end,
             end = self.expire_calls() => end,
             end = self.read(AsyncReadExt::chain(unread, read)) => end,
-            end = self.ask_after_silence(), if self.link.side == Side::Dialed => end,
+            end = self.ping_when_idle(), if self.link.side == Side::Dialed => end,
         }
     }
 
     // ---- Writing
 
     async fn write(&self, stream: &mut (impl AsyncWrite + Unpin)) -> End {
-        let Err(error) = self.write_what_comes(stream).await;
+        let Err(error) = self.write_loop(stream).await;
         // What the peer said before it went away still waits to be read, and so does its end.
-        sleep(LAST_WORDS).await;
+        sleep(FINAL_READ_TIMEOUT).await;
         error.into()
     }
 
-    async fn write_what_comes(&self, stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<Infallible> {
+    async fn write_loop(&self, stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<Infallible> {
         let (mut batch, mut buffer) = (Vec::new(), BytesMut::new());
         loop {
             if !self.link.outbox().next_write(&mut batch, &mut buffer)? {
@@ -314,7 +314,7 @@ impl Connection {
             self.write_whole(stream, &buffer).await?;
             buffer.clear();
             if let Some(long) = long {
-                self.write_in_pieces(stream, long).await?;
+                self.write_fragmented(stream, long).await?;
             }
         }
     }
@@ -336,18 +336,18 @@ impl Connection {
     }
 
     /// What is urgent goes before each piece.
-    async fn write_in_pieces(
+    async fn write_fragmented(
         &self,
         stream: &mut (impl AsyncWrite + Unpin),
         long: Outgoing,
     ) -> io::Result<()> {
         let (mut batch, mut buffer) = (vec![long], BytesMut::new());
         self.encode(&mut batch, &mut buffer);
-        let mut pieces = Pieces::new(buffer.split().freeze(), self.link.peer.version);
-        while pieces.put_next(&mut buffer) {
+        let mut fragments = Fragments::new(buffer.split().freeze(), self.link.peer.version);
+        while fragments.put_next(&mut buffer) {
             self.write_whole(stream, &buffer).await?;
             buffer.clear();
-            self.link.outbox().gather_urgent(&mut batch);
+            self.link.outbox().take_urgent_share(&mut batch);
             self.encode(&mut batch, &mut buffer);
         }
         self.write_whole(stream, &buffer).await
@@ -369,7 +369,7 @@ impl Connection {
     }
 
     fn encode(&self, batch: &mut Vec<Outgoing>, buffer: &mut BytesMut) {
-        buffer.reserve(GATHER_BYTES.min(batch.iter().map(|outgoing| outgoing.packet.size_bytes()).sum()));
+        buffer.reserve(BATCH_BYTES.min(batch.iter().map(|outgoing| outgoing.packet.size_bytes()).sum()));
         let mut encoder = self.link.encoder();
         for outgoing in batch.drain(..) {
             match encoder.encode(&outgoing, buffer) {
@@ -436,9 +436,9 @@ impl Connection {
     async fn on_packet(&self, request_id: u64, packet: Packet) -> Result<(), End> {
         self.shared.counters.frames_in.add(1);
         match (packet, self.link.side) {
-            (Packet::Frame(frame), Side::Dialed) => self.on_answer(request_id, frame).await,
+            (Packet::Frame(frame), Side::Dialed) => self.on_response(request_id, frame).await,
             (Packet::Frame(frame), Side::Accepted) => self.on_request(request_id, frame).await,
-            (Packet::Greeting(frame, _), _) => Err(self.out_of_place(&frame)),
+            (Packet::Greeting(frame, _), _) => Err(self.unexpected_frame(&frame)),
             (Packet::Founded(id), _) => {
                 self.link.announced_id.get_or_init(|| id);
                 self.shared.close_if_unfit(&self.link);
@@ -451,10 +451,10 @@ impl Connection {
             }
             (Packet::Report(report), _) => {
                 let from = self.link.peer.claim.node_id;
-                let room = self.room(EVENT_BYTES).await?;
+                let permit = self.reserve(EVENT_BYTES).await?;
                 self.shared
                     .events
-                    .push(Notice::Report { from, report }, Some(room));
+                    .push(Notice::Report { from, report }, Some(permit));
                 Ok(())
             }
         }
@@ -479,12 +479,12 @@ impl Connection {
                 consume_budget().await;
                 return Ok(());
             }
-            frame => return Err(self.out_of_place(&frame)),
+            frame => return Err(self.unexpected_frame(&frame)),
         };
         self.deliver(event).await
     }
 
-    async fn on_answer(&self, request_id: u64, frame: Frame) -> Result<(), End> {
+    async fn on_response(&self, request_id: u64, frame: Frame) -> Result<(), End> {
         match frame {
             Frame::Raft { term, message } if !message.is_request() => {
                 if !self.is_ours(request_id) {
@@ -497,7 +497,7 @@ impl Connection {
                 consume_budget().await;
                 Ok(())
             }
-            frame => Err(self.out_of_place(&frame)),
+            frame => Err(self.unexpected_frame(&frame)),
         }
     }
 
@@ -512,10 +512,10 @@ impl Connection {
             token,
             result: Ok(reply.clone()),
         };
-        let room = self.room(event(0).size_bytes()).await?;
+        let permit = self.reserve(event(0).size_bytes()).await?;
         // Only now: while there was no room, the call may have ended.
         match self.link.outbox().calls.take(request_id) {
-            Some(token) => self.shared.events.push(event(token), Some(room)),
+            Some(token) => self.shared.events.push(event(token), Some(permit)),
             None => {
                 self.shared.counters.answers_unmatched.add(1);
             }
@@ -534,7 +534,7 @@ impl Connection {
         })
     }
 
-    fn out_of_place(&self, frame: &Frame) -> End {
+    fn unexpected_frame(&self, frame: &Frame) -> End {
         let whose = if self.link.side == Side::Dialed {
             "this node"
         } else {
@@ -544,17 +544,17 @@ impl Connection {
     }
 
     async fn deliver(&self, event: Event) -> Result<(), End> {
-        let room = self.room(event.size_bytes()).await?;
-        self.shared.events.push(event, Some(room));
+        let permit = self.reserve(event.size_bytes()).await?;
+        self.shared.events.push(event, Some(permit));
         Ok(())
     }
 
-    async fn room(&self, size_bytes: usize) -> Result<Room, End> {
+    async fn reserve(&self, size_bytes: usize) -> Result<Permit, End> {
         let size_bytes = size_bytes.max(self.uncounted_bytes.swap(0, Ordering::Relaxed));
-        self.held_up.store(true, Ordering::Relaxed);
-        let room = self.shared.events.room(size_bytes).await;
-        self.held_up.store(false, Ordering::Relaxed);
-        room.ok_or(End::ByUs)
+        self.is_backpressured.store(true, Ordering::Relaxed);
+        let permit = self.shared.events.reserve(size_bytes).await;
+        self.is_backpressured.store(false, Ordering::Relaxed);
+        permit.ok_or(End::ByUs)
     }
 
     // ---- Time
@@ -579,7 +579,7 @@ impl Connection {
 
     /// Pings the peer after `ping_interval` without input, and waits `ping_timeout` for a response. The timer is reset
     /// only when it fires, so a busy connection pays nothing.
-    async fn ask_after_silence(&self) -> End {
+    async fn ping_when_idle(&self) -> End {
         let options = &self.shared.options;
         loop {
             let heard = self.last_heard();
@@ -587,12 +587,12 @@ impl Connection {
             if self.last_heard() > heard {
                 continue;
             }
-            let asked = Instant::now();
+            let pinged = Instant::now();
             self.link.push(0, Frame::Ping);
             sleep(options.ping_timeout).await;
-            if self.held_up.load(Ordering::Relaxed) {
+            if self.is_backpressured.load(Ordering::Relaxed) {
                 self.heard(0);
-            } else if self.last_heard() + Duration::from_millis(1) < asked {
+            } else if self.last_heard() + Duration::from_millis(1) < pinged {
                 return End::Silent;
             }
         }

@@ -185,40 +185,40 @@ fn membership_bytes(membership: &Membership) -> usize {
 }
 
 /// Reserved queue capacity, released when the event leaves the queue.
-pub(super) type Room = OwnedSemaphorePermit;
+pub(super) type Permit = OwnedSemaphorePermit;
 
 /// The end of the queue that the connections have.
 #[derive(Clone, Debug)]
 pub(super) struct EventSender {
-    queue: mpsc::UnboundedSender<(Notice, Option<Room>)>,
-    room: Arc<Semaphore>,
+    queue: mpsc::UnboundedSender<(Notice, Option<Permit>)>,
+    capacity: Arc<Semaphore>,
     max_bytes: u32,
 }
 
 /// The end of the queue that the driver has. Dropping it ends all connections.
 #[derive(Debug)]
 pub struct EventReceiver {
-    queue: mpsc::UnboundedReceiver<(Notice, Option<Room>)>,
-    taken: Vec<(Notice, Option<Room>)>,
-    room: Arc<Semaphore>,
+    queue: mpsc::UnboundedReceiver<(Notice, Option<Permit>)>,
+    taken: Vec<(Notice, Option<Permit>)>,
+    capacity: Arc<Semaphore>,
 }
 
 /// A queue with room for about `max_bytes`.
 pub(super) fn queue(max_bytes: usize) -> (EventSender, EventReceiver) {
     let max_bytes = u32::try_from(max_bytes.clamp(EVENT_BYTES, Semaphore::MAX_PERMITS)).unwrap_or(u32::MAX);
-    let room = Arc::new(Semaphore::new(max_bytes as usize));
+    let capacity = Arc::new(Semaphore::new(max_bytes as usize));
     // Bounded by the room that every event from outside needs, and by the calls that the driver itself has
     // made and not yet heard of: a call ends in one event.
     let (sender, receiver) = mpsc::unbounded_channel();
     let receiver = EventReceiver {
         queue: receiver,
         taken: Vec::new(),
-        room: Arc::clone(&room),
+        capacity: Arc::clone(&capacity),
     };
     (
         EventSender {
             queue: sender,
-            room,
+            capacity,
             max_bytes,
         },
         receiver,
@@ -228,26 +228,26 @@ pub(super) fn queue(max_bytes: usize) -> (EventSender, EventReceiver) {
 impl EventSender {
     /// Reserves capacity for an event, but at most half of the queue: it is never entirely free, because each
     /// connection holds a reservation. Returns `None` if the receiver was dropped.
-    pub(super) async fn room(&self, size_bytes: usize) -> Option<Room> {
+    pub(super) async fn reserve(&self, size_bytes: usize) -> Option<Permit> {
         let most = (self.max_bytes / 2).max(1);
         let permits = u32::try_from(size_bytes).unwrap_or(u32::MAX).min(most);
-        Arc::clone(&self.room).acquire_many_owned(permits).await.ok()
+        Arc::clone(&self.capacity).acquire_many_owned(permits).await.ok()
     }
 
     /// Room for the news that a connection has come or gone.
-    pub(super) async fn room_for_news(&self) -> Option<Room> {
-        self.room(EVENT_BYTES).await
+    pub(super) async fn reserve_event(&self) -> Option<Permit> {
+        self.reserve(EVENT_BYTES).await
     }
 
     /// How much room there is.
     #[cfg(test)]
     pub(super) fn free_bytes(&self) -> usize {
-        self.room.available_permits()
+        self.capacity.available_permits()
     }
 
     /// Puts the event at the end. Without anybody to listen it is dropped.
-    pub(super) fn push(&self, event: impl Into<Notice>, room: Option<Room>) {
-        let _ = self.queue.send((event.into(), room));
+    pub(super) fn push(&self, event: impl Into<Notice>, permit: Option<Permit>) {
+        let _ = self.queue.send((event.into(), permit));
     }
 }
 
@@ -256,7 +256,7 @@ impl EventReceiver {
     /// dropped.
     pub async fn recv(&mut self) -> Option<Event> {
         loop {
-            let (notice, _room) = self.queue.recv().await?;
+            let (notice, _permit) = self.queue.recv().await?;
             if let Notice::Event(event) = notice {
                 return Some(event);
             }
@@ -272,7 +272,7 @@ impl EventReceiver {
             events.extend(
                 self.taken
                     .drain(..)
-                    .filter_map(|(notice, _room)| notice.into_event()),
+                    .filter_map(|(notice, _permit)| notice.into_event()),
             );
         }
         events.len() - before
@@ -286,20 +286,20 @@ impl EventReceiver {
     /// Like [`EventReceiver::recv_many`], but includes releases and reports.
     pub async fn recv_notices(&mut self, notices: &mut Vec<Notice>, limit: usize) -> usize {
         let count = self.queue.recv_many(&mut self.taken, limit).await;
-        notices.extend(self.taken.drain(..).map(|(notice, _room)| notice));
+        notices.extend(self.taken.drain(..).map(|(notice, _permit)| notice));
         count
     }
 
     /// Like [`EventReceiver::try_recv`], but includes releases and reports.
     pub fn try_recv_notice(&mut self) -> Option<Notice> {
-        self.queue.try_recv().ok().map(|(notice, _room)| notice)
+        self.queue.try_recv().ok().map(|(notice, _permit)| notice)
     }
 }
 
 impl Drop for EventReceiver {
     fn drop(&mut self) {
         // Readers that wait for room learn that there will be none.
-        self.room.close();
+        self.capacity.close();
     }
 }
 
@@ -310,7 +310,7 @@ mod tests {
     #[tokio::test]
     async fn an_event_larger_than_the_queue_finds_room_beside_connections() {
         let (sender, _receiver) = queue(10_000);
-        let _connection = sender.room_for_news().await;
-        assert!(sender.room(1 << 30).await.is_some());
+        let _connection = sender.reserve_event().await;
+        assert!(sender.reserve(1 << 30).await.is_some());
     }
 }

@@ -38,7 +38,7 @@ pub(super) enum HandshakeError {
     TimedOut,
     /// The other side has closed the connection before it was answered.
     #[error("the peer disconnected before the handshake response was sent")]
-    GivenUp,
+    Abandoned,
     /// The other side does not speak as it should.
     #[error("it does not speak the peer protocol: {0}")]
     Malformed(String),
@@ -47,7 +47,7 @@ pub(super) enum HandshakeError {
     Corrupt,
     /// The other side refuses us.
     #[error("rejected by the peer: {reason}")]
-    RefusedByPeer {
+    RejectedByPeer {
         /// Why, in words.
         reason: String,
         /// See [`Frame::Refused`].
@@ -55,7 +55,7 @@ pub(super) enum HandshakeError {
     },
     /// We refuse the other side.
     #[error("rejected: {reason}")]
-    Refused { peer: NodeId, reason: String },
+    Rejected { peer: NodeId, reason: String },
     /// We refuse the other side, for it is not the data folder that its node had.
     #[error("rejected: {reason}")]
     Wiped {
@@ -118,7 +118,7 @@ pub(super) struct Established {
 
 /// Why we refuse a server.
 #[derive(Debug)]
-struct Objection {
+struct Rejection {
     reason: String,
     /// The membership does not have it, at least not as it is.
     is_stranger: bool,
@@ -126,9 +126,9 @@ struct Objection {
     is_wiped: bool,
 }
 
-impl From<String> for Objection {
-    fn from(reason: String) -> Objection {
-        Objection {
+impl From<String> for Rejection {
+    fn from(reason: String) -> Rejection {
+        Rejection {
             reason,
             is_stranger: false,
             is_wiped: false,
@@ -136,14 +136,14 @@ impl From<String> for Objection {
     }
 }
 
-impl Objection {
+impl Rejection {
     /// The error, for this server.
     fn into_error(self, peer: NodeId) -> HandshakeError {
-        let Objection { reason, is_wiped, .. } = self;
+        let Rejection { reason, is_wiped, .. } = self;
         if is_wiped {
             HandshakeError::Wiped { peer, reason }
         } else {
-            HandshakeError::Refused { peer, reason }
+            HandshakeError::Rejected { peer, reason }
         }
     }
 }
@@ -191,7 +191,7 @@ impl Identity {
     }
 
     /// The answer to `hello`, or why there is none but a refusal.
-    fn welcome(&self, hello: &Hello) -> Result<Welcome, Objection> {
+    fn welcome(&self, hello: &Hello) -> Result<Welcome, Rejection> {
         let (own, theirs) = (self.node_id, hello.node_id);
         if hello.version_min > VERSION_MAX || hello.version_max < VERSION_MIN {
             return Err(format!(
@@ -241,7 +241,7 @@ impl Identity {
     }
 
     /// Whether `welcome` comes from `peer`, whom we dialed.
-    fn check_welcome(&self, welcome: &Welcome, peer: NodeId) -> Result<(), Objection> {
+    fn check_welcome(&self, welcome: &Welcome, peer: NodeId) -> Result<(), Rejection> {
         if welcome.node_id != peer {
             return Err(format!(
                 "reached node {} instead of node {peer}: check the addresses of both in cluster.members",
@@ -319,9 +319,9 @@ impl Identity {
         checked.map_err(|reason| format!("the certificate does not identify node {peer}: {reason}"))
     }
 
-    fn check_member(&self, claim: &Claim) -> Result<(), Objection> {
-        match self.members.objection(claim) {
-            Some(reason) => Err(Objection {
+    fn check_member(&self, claim: &Claim) -> Result<(), Rejection> {
+        match self.members.rejection(claim) {
+            Some(reason) => Err(Rejection {
                 reason,
                 is_stranger: true,
                 is_wiped: self.members.refuses_wiped(claim),
@@ -394,12 +394,12 @@ pub(super) async fn dial(
     let welcome = match frame {
         Frame::Welcome(welcome) => welcome,
         Frame::Refused { reason, is_stranger } => {
-            return Err(HandshakeError::RefusedByPeer { reason, is_stranger });
+            return Err(HandshakeError::RejectedByPeer { reason, is_stranger });
         }
         other => return Err(unexpected(other.name(), "Welcome")),
     };
     us.check_welcome(&welcome, peer)
-        .map_err(|objection| objection.into_error(peer))?;
+        .map_err(|rejection| rejection.into_error(peer))?;
     let info = PeerInfo {
         claim: welcome.claim(),
         version: agreed_version(welcome.version, release.as_ref()),
@@ -410,7 +410,7 @@ pub(super) async fn dial(
         has_our_id: us.cluster_id.is_some(),
     };
     us.check_peer(&info, info.cluster_id)
-        .map_err(|reason| HandshakeError::Refused { peer, reason })?;
+        .map_err(|reason| HandshakeError::Rejected { peer, reason })?;
     Ok(Established { stream, unread, info })
 }
 
@@ -438,21 +438,21 @@ pub(super) async fn accept(us: &Identity, mut stream: Stream) -> Result<Establis
     });
     match welcome {
         Ok(welcome) => write_frame(&mut stream, us.greeting(Frame::Welcome(welcome))).await?,
-        Err(mut objection) => {
-            if objection.is_wiped && origin.is_some() {
-                objection.reason = format!(
+        Err(mut rejection) => {
+            if rejection.is_wiped && origin.is_some() {
+                rejection.reason = format!(
                     "node {} was restored separately from the cluster of node {}, so they belong to two clusters. Stop \
                      the node whose data you do not want and move its data directory aside",
                     hello.node_id, us.node_id
                 );
             }
             let refused = Frame::Refused {
-                reason: objection.reason.clone(),
-                is_stranger: objection.is_stranger,
+                reason: rejection.reason.clone(),
+                is_stranger: rejection.is_stranger,
             };
             write_frame(&mut stream, refused.into()).await?;
             stream.shutdown().await?;
-            return Err(objection.into_error(hello.node_id));
+            return Err(rejection.into_error(hello.node_id));
         }
     }
     Ok(Established { stream, unread, info })

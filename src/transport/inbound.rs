@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Shared;
 use super::connection::{Connection, Link, Side};
-use super::event::Room;
+use super::event::Permit;
 use super::handshake::{self, Established, HandshakeError};
 use super::members::Refusal;
 use crate::net::{Accepted, Acceptor, Stream};
@@ -35,35 +35,35 @@ pub(super) async fn accept(shared: Arc<Shared>, listener: TcpListener) {
         };
         let limits = shared.state().inbound_limits();
         if acceptor.open() > limits.connections {
-            shared.on_refused(accepted.from, "too many connections");
+            shared.on_rejected(accepted.from, "too many connections");
             continue;
         }
-        let hurry = shared.state().begin_handshake(limits.handshakes);
-        shared.tasks.spawn(serve(Arc::clone(&shared), accepted, hurry));
+        let abort = shared.state().begin_handshake(limits.handshakes);
+        shared.tasks.spawn(serve(Arc::clone(&shared), accepted, abort));
     }
 }
 
 /// A peer that has lost its connection redials once. This many replacements in a row indicate two processes.
-const RIVALS_MIN: u32 = 3;
+const DUPLICATE_REPLACEMENTS_MIN: u32 = 3;
 
 /// One connection, from its first byte to its last. `hurry` ends its handshake.
-async fn serve(shared: Arc<Shared>, accepted: Accepted, hurry: CancellationToken) {
+async fn serve(shared: Arc<Shared>, accepted: Accepted, abort: CancellationToken) {
     let (stream, from, _slot) = (accepted.stream, accepted.from, accepted.slot);
     let greeted = tokio::select! {
         biased;
         () = shared.drain.cancelled() => return,
-        () = hurry.cancelled() => Err(HandshakeError::TimedOut),
+        () = abort.cancelled() => Err(HandshakeError::TimedOut),
         greeted = greet(&shared, stream) => greeted,
     };
-    hurry.cancel();
+    abort.cancel();
     match greeted {
-        Ok(Some((established, room))) => keep(&shared, from, established, room).await,
+        Ok(Some((established, permit))) => keep(&shared, from, established, permit).await,
         Ok(None) => {}
         Err(HandshakeError::Malformed(reason)) => shared.on_malformed(&from.to_string(), &reason),
         Err(HandshakeError::Corrupt) => shared.on_corrupt(&from.to_string()),
         Err(error) => {
-            shared.on_refused(from, &error.to_string());
-            if let HandshakeError::Refused { peer, reason } | HandshakeError::Wiped { peer, reason } = &error
+            shared.on_rejected(from, &error.to_string());
+            if let HandshakeError::Rejected { peer, reason } | HandshakeError::Wiped { peer, reason } = &error
             {
                 shared.state().incidents.on_rejected(*peer, from.ip(), reason);
             }
@@ -75,9 +75,9 @@ async fn serve(shared: Arc<Shared>, accepted: Accepted, hurry: CancellationToken
 }
 
 /// `None`: nobody listens to events any more.
-async fn greet(shared: &Shared, stream: TcpStream) -> Result<Option<(Established, Room)>, HandshakeError> {
+async fn greet(shared: &Shared, stream: TcpStream) -> Result<Option<(Established, Permit)>, HandshakeError> {
     shared.options.socket().apply(&stream)?;
-    let Some(room) = shared.events.room_for_news().await else {
+    let Some(permit) = shared.events.reserve_event().await else {
         return Ok(None);
     };
     let handshake = async {
@@ -92,9 +92,9 @@ async fn greet(shared: &Shared, stream: TcpStream) -> Result<Option<(Established
     // Peers keep redialing while this process is paused. An attempt that they abandoned must neither replace their
     // current connection nor look like a duplicate process.
     if has_hung_up(established.stream.socket()) {
-        return Err(HandshakeError::GivenUp);
+        return Err(HandshakeError::Abandoned);
     }
-    Ok(Some((established, room)))
+    Ok(Some((established, permit)))
 }
 
 /// Whether the other side has closed the connection.
@@ -103,21 +103,21 @@ fn has_hung_up(stream: &TcpStream) -> bool {
     poll(&mut socket, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
 }
 
-async fn keep(shared: &Arc<Shared>, from: SocketAddr, established: Established, room: Room) {
+async fn keep(shared: &Arc<Shared>, from: SocketAddr, established: Established, permit: Permit) {
     let Established { stream, unread, info } = established;
     let peer = info.claim.node_id;
     let link = Link::new(shared, Side::Accepted, info, shared.kill.child_token());
     if !shared.state().keep_inbound(&link) {
-        shared.on_refused(from, "too many connections from nodes that are not members");
+        shared.on_rejected(from, "too many connections from nodes that are not members");
         return;
     }
-    if link.rivals.load(Ordering::Relaxed) >= RIVALS_MIN {
+    if link.replacements.load(Ordering::Relaxed) >= DUPLICATE_REPLACEMENTS_MIN {
         let text = format!(
             "node {peer} keeps connecting while already connected: two processes are running with the data \
              directory of node {peer}, or with copies of it. Stop one of them immediately, or acknowledged \
              writes may be lost"
         );
-        if let Some(unsaid) = shared.log_rivals.allow() {
+        if let Some(unsaid) = shared.log_duplicate.allow() {
             tracing::error!(%from, unsaid, "{text}");
         }
         shared.state().incidents.on_duplicate(peer, text);
@@ -125,7 +125,7 @@ async fn keep(shared: &Arc<Shared>, from: SocketAddr, established: Established, 
     shared.close_if_unfit(&link);
     shared.counters.connections_opened.add(1);
     tracing::debug!(%peer, %from, "accepted a connection from the peer");
-    let end = Connection::new(shared, &link).run(stream, unread, room).await;
+    let end = Connection::new(shared, &link).run(stream, unread, permit).await;
     shared.state().drop_inbound(&link);
     shared.on_end(&format!("node {peer} at {from}"), &end);
     tracing::debug!(%peer, %from, reason = %end, "the peer's connection has ended");
@@ -133,9 +133,9 @@ async fn keep(shared: &Arc<Shared>, from: SocketAddr, established: Established, 
 
 impl Shared {
     /// Counts and logs a connection that was not kept.
-    fn on_refused(&self, from: SocketAddr, reason: &str) {
+    fn on_rejected(&self, from: SocketAddr, reason: &str) {
         self.counters.handshakes_refused.add(1);
-        if let Some(unsaid) = self.log_refused.allow() {
+        if let Some(unsaid) = self.log_rejected.allow() {
             tracing::warn!(%from, reason, unsaid, "connection refused");
         }
     }

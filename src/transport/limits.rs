@@ -2,7 +2,7 @@
 
 const CONNECTIONS_MAX: usize = 256;
 const HANDSHAKES_MAX: usize = 64;
-pub(super) const STRANGERS_MAX: usize = 64;
+pub(super) const NON_MEMBERS_MAX: usize = 64;
 
 /// A connection's socket is duplicated for direct writes.
 const PER_CONNECTION: usize = 2;
@@ -15,7 +15,7 @@ pub(super) struct InboundLimits {
     /// Of those, in their handshake.
     pub(super) handshakes: usize,
     /// Of those, from nodes that are not members.
-    pub(super) strangers: usize,
+    pub(super) non_members: usize,
 }
 
 impl InboundLimits {
@@ -26,7 +26,7 @@ impl InboundLimits {
         InboundLimits {
             connections: affordable.min(CONNECTIONS_MAX),
             handshakes: (spare / 2).clamp(1, HANDSHAKES_MAX),
-            strangers: (spare / 3).clamp(1, STRANGERS_MAX),
+            non_members: (spare / 3).clamp(1, NON_MEMBERS_MAX),
         }
     }
 }
@@ -41,7 +41,7 @@ mod tests {
             for descriptors in 5 * members + 16..1000 {
                 let limits = InboundLimits::new(descriptors, members);
                 assert!(PER_CONNECTION * limits.connections + PER_MEMBER * members <= descriptors);
-                assert!(members + limits.handshakes + limits.strangers < limits.connections);
+                assert!(members + limits.handshakes + limits.non_members < limits.connections);
             }
         }
     }

@@ -135,33 +135,33 @@ impl Members {
 
     /// Whether the server must be turned away.
     pub fn refuses(&self, claim: &Claim) -> bool {
-        self.refuses_stranger(claim) || self.refuses_wiped(claim)
+        self.rejects_non_member(claim) || self.refuses_wiped(claim)
     }
 
     /// Whether the entry with this membership is missing there. A log that ends in the entry's term holds what its
     /// leader had appended up to some index. One that ends in a later term holds the entry, if it is committed.
-    fn is_news_to(&self, claim: &Claim) -> bool {
+    fn is_unknown_to(&self, claim: &Claim) -> bool {
         (claim.last_log_term, claim.membership_index) < (self.entry.term, self.entry.index)
     }
 
     /// Whether the server has a membership that this node has not seen.
     pub(super) fn is_behind(&self, claim: &Claim) -> bool {
-        claim.membership_index != self.entry.index && !self.is_news_to(claim)
+        claim.membership_index != self.entry.index && !self.is_unknown_to(claim)
     }
 
     /// It is no member, and knows less than this node.
-    fn refuses_stranger(&self, claim: &Claim) -> bool {
-        self.is_news_to(claim) && !self.contains(claim.node_id)
+    fn rejects_non_member(&self, claim: &Claim) -> bool {
+        self.is_unknown_to(claim) && !self.contains(claim.node_id)
     }
 
     /// It is a member with another data folder, and knows less than this node.
     pub(super) fn refuses_wiped(&self, claim: &Claim) -> bool {
         let bound = self.membership.incarnations.get(&claim.node_id);
-        self.is_news_to(claim) && bound.is_some_and(|bound| *bound != claim.incarnation)
+        self.is_unknown_to(claim) && bound.is_some_and(|bound| *bound != claim.incarnation)
     }
 
     /// Why the server is turned away, for whoever runs it; `None`: it is not.
-    pub(super) fn objection(&self, claim: &Claim) -> Option<String> {
+    pub(super) fn rejection(&self, claim: &Claim) -> Option<String> {
         let id = claim.node_id;
         if self.refuses_wiped(claim) {
             return Some(format!(
@@ -171,7 +171,7 @@ impl Members {
                 self.add_command(id)
             ));
         }
-        if !self.refuses_stranger(claim) {
+        if !self.rejects_non_member(claim) {
             return None;
         }
         Some(if claim.membership_index == Index(0) {
@@ -242,15 +242,15 @@ mod tests {
 
     #[test]
     fn trap_3_37_a_wiped_member_is_refused_and_told_what_to_do() {
-        let reason = members(9).objection(&claim(2, 23, 0)).unwrap();
+        let reason = members(9).rejection(&claim(2, 23, 0)).unwrap();
         assert!(reason.contains("'RAFT ADD 2 h2:7239 h2:7238'"), "{reason}");
         assert_eq!(
-            members(9).objection(&claim(2, 22, 0)),
+            members(9).rejection(&claim(2, 22, 0)),
             None,
             "its own folder, lagging"
         );
         assert_eq!(
-            members(9).objection(&claim(3, 99, 0)),
+            members(9).rejection(&claim(3, 99, 0)),
             None,
             "no folder is bound yet"
         );
@@ -258,13 +258,13 @@ mod tests {
 
     #[test]
     fn trap_3_5_a_removed_node_is_refused_and_told_so() {
-        let reason = members(9).objection(&claim(4, 44, 8)).unwrap();
+        let reason = members(9).rejection(&claim(4, 44, 8)).unwrap();
         assert!(reason.contains("was removed: stop it"), "{reason}");
         assert!(
             reason.contains("a node.id that the cluster has never had"),
             "{reason}"
         );
-        let reason = members(9).objection(&claim(4, 44, 0)).unwrap();
+        let reason = members(9).rejection(&claim(4, 44, 0)).unwrap();
         assert!(
             reason.contains("not a member") && reason.contains("'RAFT ADD 4 "),
             "{reason}"
@@ -275,7 +275,7 @@ mod tests {
     fn who_knows_no_more_than_the_other_refuses_nobody() {
         for index in [9, 10] {
             for stranger in [claim(2, 23, index), claim(4, 44, index)] {
-                assert!(!members(9).refuses(&stranger) && members(9).objection(&stranger).is_none());
+                assert!(!members(9).refuses(&stranger) && members(9).rejection(&stranger).is_none());
             }
         }
         assert!(!Members::default().refuses(&claim(2, 23, 0)), "waits to be added");

@@ -72,7 +72,7 @@ use crate::wire::peer::{Frame, HANDSHAKE_MAX_BYTES};
 
 /// How large a frame of many entries should be at most: as much as one write gathers. Whoever makes
 /// AppendEntries stops before it, and puts in at least one entry.
-pub const FRAME_TARGET_BYTES: usize = outbox::GATHER_BYTES;
+pub const FRAME_TARGET_BYTES: usize = outbox::BATCH_BYTES;
 
 /// How much of a frame is not the entry in it, generously.
 const FRAME_OVERHEAD_BYTES: usize = 4096;
@@ -223,8 +223,8 @@ struct Shared {
     /// Permits for non-members to send long frames.
     long_frames: Arc<Semaphore>,
     events: EventSender,
-    log_refused: LogLimit,
-    log_rivals: LogLimit,
+    log_rejected: LogLimit,
+    log_duplicate: LogLimit,
     log_malformed: LogLimit,
     log_too_large: LogLimit,
     next_request_id: AtomicU64,
@@ -280,8 +280,8 @@ impl Transport {
             corrupt_frames: Counter::default(),
             long_frames: Arc::new(Semaphore::new(codec::LONG_FRAME_PERMITS)),
             events,
-            log_refused: LogLimit::default(),
-            log_rivals: LogLimit::default(),
+            log_rejected: LogLimit::default(),
+            log_duplicate: LogLimit::default(),
             log_malformed: LogLimit::default(),
             log_too_large: LogLimit::default(),
             next_request_id: AtomicU64::new(1),
@@ -318,7 +318,7 @@ impl Transport {
         state.members.retain(|id, member| {
             let stays = peers.get(id) == Some(&member.address);
             if !stays {
-                member.gone.cancel();
+                member.removed.cancel();
             }
             stays
         });
@@ -326,7 +326,7 @@ impl Transport {
             state.members.entry(id).or_insert_with(|| {
                 let member = Arc::new(Member {
                     address,
-                    gone: self.shared.kill.child_token(),
+                    removed: self.shared.kill.child_token(),
                     ..Member::default()
                 });
                 self.shared
@@ -484,7 +484,7 @@ impl Shared {
             // A driver that has ended reads nothing, and its process must end too.
             tokio::select! {
                 () = self.kill.cancelled() => {}
-                room = self.events.room_for_news() => self.events.push(Event::Refused { peer, refusal }, room),
+                permit = self.events.reserve_event() => self.events.push(Event::Refused { peer, refusal }, permit),
             }
         }
     }
@@ -579,9 +579,9 @@ impl State {
         {
             oldest.cancel();
         }
-        let hurry = CancellationToken::new();
-        self.handshakes.push_back(hurry.clone());
-        hurry
+        let abort = CancellationToken::new();
+        self.handshakes.push_back(abort.clone());
+        abort
     }
 
     /// The connection is now the one on which its node is answered; the one before it is closed. `false`: not
@@ -589,19 +589,19 @@ impl State {
     fn keep_inbound(&mut self, link: &Arc<Link>) -> bool {
         let peer = link.peer.claim.node_id;
         let member = self.members.get(&peer);
-        let strangers = self
+        let non_members = self
             .inbound
             .keys()
             .filter(|id| !self.members.contains_key(id))
             .count();
         if member.is_none()
-            && strangers >= self.inbound_limits().strangers
+            && non_members >= self.inbound_limits().non_members
             && !self.inbound.contains_key(&peer)
         {
             return false;
         }
         if let Some(member) = member {
-            member.is_there.notify_one();
+            member.is_up.notify_one();
         }
         self.incidents.on_accepted(peer);
         if let Some(older) = self.inbound.insert(peer, Arc::clone(link)) {

@@ -24,10 +24,10 @@ use crate::wire::packet::Packet;
 use crate::wire::peer::Frame;
 
 /// About how many bytes one write gathers.
-pub(super) const GATHER_BYTES: usize = 256 * 1024;
+pub(super) const BATCH_BYTES: usize = 256 * 1024;
 
 /// How much of a write the urgent lane may take while the bulk lane has something.
-const GATHER_URGENT_BYTES: usize = GATHER_BYTES / 2;
+const BATCH_URGENT_BYTES: usize = BATCH_BYTES / 2;
 
 /// The longest reply of a forwarded command that counts as small.
 const SMALL_REPLY_BYTES: usize = 4096;
@@ -66,7 +66,7 @@ impl Lane {
         // Replies are never resent, and the peer's pending calls bound them. A small write must not overtake a large
         // one that was rejected, so the last write in the lane may have any size.
         let max_bytes = match outgoing.packet {
-            Packet::Frame(Frame::ForwardResponse { .. }) => self.max_bytes.saturating_mul(REPLIES_TIMES),
+            Packet::Frame(Frame::ForwardResponse { .. }) => self.max_bytes.saturating_mul(REPLY_LIMIT_FACTOR),
             Packet::Frame(Frame::Forward { .. }) if self.bytes < self.max_bytes => usize::MAX,
             _ => self.max_bytes,
         };
@@ -87,7 +87,7 @@ impl Lane {
 }
 
 /// The factor by which replies may exceed a lane's size limit.
-const REPLIES_TIMES: usize = 4;
+const REPLY_LIMIT_FACTOR: usize = 4;
 
 impl Outbox {
     /// Empty and open.
@@ -133,7 +133,7 @@ impl Outbox {
         buffer: &mut BytesMut,
     ) -> io::Result<bool> {
         self.shortcut.take_unsent(buffer)?;
-        self.gather(batch);
+        self.take_batch(batch);
         let is_idle = batch.is_empty() && buffer.is_empty();
         self.shortcut.set_free(is_idle);
         Ok(!is_idle)
@@ -142,18 +142,18 @@ impl Outbox {
     /// Where to put a frame that is to be written before this returns to anybody else; `None` if others come first.
     pub(super) fn shortcut(&mut self) -> Option<&mut BytesMut> {
         let is_empty = self.urgent.frames.is_empty() && self.bulk.frames.is_empty();
-        self.shortcut.room().filter(|_| self.open && is_empty)
+        self.shortcut.buffer().filter(|_| self.open && is_empty)
     }
 
     /// Takes the frames of the next write. Calls among them count as written from here on; those that
     /// nobody waits for any more are left out.
-    pub(super) fn gather(&mut self, batch: &mut Vec<Outgoing>) {
+    pub(super) fn take_batch(&mut self, batch: &mut Vec<Outgoing>) {
         let mut bytes = if self.bulk.frames.is_empty() {
-            self.take_urgent(GATHER_BYTES, batch)
+            self.take_urgent(BATCH_BYTES, batch)
         } else {
-            self.gather_urgent(batch)
+            self.take_urgent_share(batch)
         };
-        while bytes < GATHER_BYTES
+        while bytes < BATCH_BYTES
             && let Some(outgoing) = self.bulk.pop()
         {
             if outgoing.packet.is_call() && !self.calls.begin_write(outgoing.request_id) {
@@ -165,8 +165,8 @@ impl Outbox {
     }
 
     /// Takes what is to go before the next piece of a long frame. How many bytes that is.
-    pub(super) fn gather_urgent(&mut self, batch: &mut Vec<Outgoing>) -> usize {
-        self.take_urgent(GATHER_URGENT_BYTES, batch)
+    pub(super) fn take_urgent_share(&mut self, batch: &mut Vec<Outgoing>) -> usize {
+        self.take_urgent(BATCH_URGENT_BYTES, batch)
     }
 
     fn take_urgent(&mut self, enough_bytes: usize, batch: &mut Vec<Outgoing>) -> usize {
@@ -247,7 +247,7 @@ mod tests {
 
     fn gathered(outbox: &mut Outbox) -> Vec<u64> {
         let mut batch = Vec::new();
-        outbox.gather(&mut batch);
+        outbox.take_batch(&mut batch);
         batch.iter().map(|outgoing| outgoing.request_id).collect()
     }
 
@@ -270,7 +270,7 @@ mod tests {
             assert!(outbox.push(ping()));
         }
         assert!(gathered(&mut outbox).contains(&3), "one large frame at least");
-        outbox.gather(&mut Vec::new());
+        outbox.take_batch(&mut Vec::new());
         while !gathered(&mut outbox).is_empty() {}
         assert_eq!((outbox.urgent.bytes, outbox.bulk.bytes), (0, 0));
     }
@@ -282,7 +282,7 @@ mod tests {
         assert!(!outbox.push(forward(4, 1)), "nothing passes it");
         assert!(outbox.push(reply(3, 200_000)), "there is more room for replies");
         assert_eq!((0..200).filter(|_| outbox.push(ping())).count(), 100);
-        outbox.gather(&mut Vec::new());
+        outbox.take_batch(&mut Vec::new());
         assert!(
             outbox.push(reply(3, 999_999)),
             "larger than the lane, and alone in it"

@@ -8,12 +8,12 @@ use bytes::{Bytes, BytesMut};
 use tokio_util::codec::Encoder;
 
 use super::codec::{FrameEncoder, Outgoing};
-use super::outbox::GATHER_BYTES;
+use super::outbox::BATCH_BYTES;
 use crate::wire::packet::Packet;
 use crate::wire::peer::{Frame, LENGTH_BYTES};
 
 /// The size of a fragment.
-const PART_BYTES: usize = GATHER_BYTES;
+const PART_BYTES: usize = BATCH_BYTES;
 
 /// The version of the protocol that knows pieces.
 const SINCE_VERSION: u32 = 2;
@@ -28,14 +28,14 @@ pub(super) fn is_long(packet: &Packet, version: u32) -> bool {
 
 /// The pieces of an encoded frame.
 #[derive(Debug)]
-pub(super) struct Pieces {
+pub(super) struct Fragments {
     rest: Bytes,
     encoder: FrameEncoder,
 }
 
-impl Pieces {
-    pub(super) fn new(encoded: Bytes, version: u32) -> Pieces {
-        Pieces {
+impl Fragments {
+    pub(super) fn new(encoded: Bytes, version: u32) -> Fragments {
+        Fragments {
             rest: encoded.slice(LENGTH_BYTES.min(encoded.len())..),
             // A peer that accepts the whole frame accepts a part of it.
             encoder: FrameEncoder::new(version, usize::MAX),
@@ -58,18 +58,18 @@ impl Pieces {
 
 /// A frame that comes in pieces. Bounded by the limit for frames.
 #[derive(Debug, Default)]
-pub(super) struct Whole {
+pub(super) struct Reassembly {
     bytes: BytesMut,
 }
 
 /// The pieces are more than a frame may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a fragmented frame exceeds the limit of {max_bytes} bytes")]
-pub(super) struct TooMuch {
+pub(super) struct ReassemblyTooLong {
     max_bytes: usize,
 }
 
-impl Whole {
+impl Reassembly {
     /// The number of bytes received so far.
     pub(super) fn len(&self) -> usize {
         self.bytes.len()
@@ -81,9 +81,9 @@ impl Whole {
         data: &[u8],
         is_last: bool,
         max_bytes: usize,
-    ) -> Result<Option<Bytes>, TooMuch> {
+    ) -> Result<Option<Bytes>, ReassemblyTooLong> {
         if self.bytes.len() + data.len() > max_bytes {
-            return Err(TooMuch { max_bytes });
+            return Err(ReassemblyTooLong { max_bytes });
         }
         self.bytes.extend_from_slice(data);
         Ok(is_last.then(|| std::mem::take(&mut self.bytes).freeze()))
@@ -105,7 +105,7 @@ mod tests {
             };
             let mut encoded = BytesMut::new();
             encode(7, &frame, usize::MAX, &mut encoded).unwrap();
-            let (mut pieces, mut whole) = (Pieces::new(encoded.freeze(), 2), Whole::default());
+            let (mut pieces, mut whole) = (Fragments::new(encoded.freeze(), 2), Reassembly::default());
             let (mut out, mut made, mut count) = (BytesMut::new(), None, 0);
             while pieces.put_next(&mut out) {
                 assert_eq!(made, None, "nothing follows the last piece");
@@ -124,9 +124,12 @@ mod tests {
 
     #[test]
     fn pieces_without_end_are_refused_at_the_limit() {
-        let mut whole = Whole::default();
+        let mut whole = Reassembly::default();
         assert_eq!(whole.add(&[0; 60], false, 100), Ok(None));
-        assert_eq!(whole.add(&[0; 41], true, 100), Err(TooMuch { max_bytes: 100 }));
+        assert_eq!(
+            whole.add(&[0; 41], true, 100),
+            Err(ReassemblyTooLong { max_bytes: 100 })
+        );
     }
 
     #[test]

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Shared;
 use super::connection::{Connection, Link, Side};
-use super::event::{Event, Notice, Room};
+use super::event::{Event, Notice, Permit};
 use super::handshake::{self, Established, HandshakeError};
 use super::members::Refusal;
 use crate::base::{lock, rng::Rng};
@@ -26,10 +26,10 @@ use crate::net::{LogLimit, Stream};
 use crate::raft::NodeId;
 
 /// How long the same complaint about a member is not repeated.
-const SAY_AGAIN_AFTER: Duration = Duration::from_secs(60);
+const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// After a rejection, a node waits this multiple of the maximum backoff. The member dials back once it admits the node.
-const REFUSED_PAUSES: u32 = 5;
+const REJECTED_BACKOFF_FACTOR: u32 = 5;
 
 /// A member, as [`super::Transport`] and its dialer share it.
 #[derive(Debug, Default)]
@@ -40,9 +40,9 @@ pub(super) struct Member {
     /// The connection that we dialed, while it is through its handshake.
     pub(super) link: Mutex<Option<Arc<Link>>>,
     /// The member has just dialed us, so it is there: no need to wait any longer.
-    pub(super) is_there: Notify,
+    pub(super) is_up: Notify,
     /// No longer a member, or at another address: stop dialing and close.
-    pub(super) gone: CancellationToken,
+    pub(super) removed: CancellationToken,
 }
 
 /// The task that dials one member.
@@ -51,13 +51,13 @@ pub(super) struct Dialer {
     peer: NodeId,
     member: Arc<Member>,
     backoff: Backoff,
-    said: Option<(String, Instant)>,
+    last_logged: Option<(String, Instant)>,
     /// For what the log says of a connection that comes and goes.
     log_limit: LogLimit,
     /// The last connection did not last: the log says little of the next ones.
     flaps: bool,
     /// One of the two refuses the other: that takes a human to change.
-    refused: bool,
+    is_rejected: bool,
 }
 
 impl Dialer {
@@ -71,48 +71,48 @@ impl Dialer {
             peer,
             member: Arc::clone(member),
             backoff,
-            said: None,
+            last_logged: None,
             log_limit: LogLimit::default(),
             flaps: false,
-            refused: false,
+            is_rejected: false,
         }
     }
 
     /// Dials until shutdown, or until the member is gone.
     pub(super) async fn run(mut self) {
-        let (drain, gone) = (self.shared.drain.clone(), self.member.gone.clone());
+        let (drain, removed) = (self.shared.drain.clone(), self.member.removed.clone());
         loop {
             let connected = tokio::select! {
                 biased;
                 () = drain.cancelled() => return,
-                () = gone.cancelled() => return,
+                () = removed.cancelled() => return,
                 connected = self.connect() => connected,
             };
             match connected {
-                Ok(Some((established, rooms))) => self.serve(established, rooms).await,
+                Ok(Some((established, permits))) => self.serve(established, permits).await,
                 Ok(None) => return,
                 Err(error) => self.on_error(&error).await,
             }
             tokio::select! {
                 biased;
                 () = drain.cancelled() => return,
-                () = gone.cancelled() => return,
+                () = removed.cancelled() => return,
                 () = self.pause() => {}
             }
         }
     }
 
     /// `None`: nobody listens to events any more.
-    async fn connect(&self) -> Result<Option<(Established, [Room; 2])>, HandshakeError> {
-        let (Some(come), Some(go)) = (
-            self.shared.events.room_for_news().await,
-            self.shared.events.room_for_news().await,
+    async fn connect(&self) -> Result<Option<(Established, [Permit; 2])>, HandshakeError> {
+        let (Some(connect_permit), Some(disconnect_permit)) = (
+            self.shared.events.reserve_event().await,
+            self.shared.events.reserve_event().await,
         ) else {
             return Ok(None);
         };
         let attempt = timeout(self.shared.options.handshake_timeout, self.dial());
         let established = attempt.await.map_err(|_| HandshakeError::TimedOut)??;
-        Ok(Some((established, [come, go])))
+        Ok(Some((established, [connect_permit, disconnect_permit])))
     }
 
     async fn dial(&self) -> Result<Established, HandshakeError> {
@@ -146,26 +146,33 @@ impl Dialer {
         reached
     }
 
-    async fn serve(&mut self, established: Established, [come, go]: [Room; 2]) {
+    async fn serve(&mut self, established: Established, [connect_permit, disconnect_permit]: [Permit; 2]) {
         let Established { stream, unread, info } = established;
         let (peer, incarnation) = (self.peer, info.claim.incarnation);
-        let link = Link::new(&self.shared, Side::Dialed, info, self.member.gone.child_token());
+        let link = Link::new(
+            &self.shared,
+            Side::Dialed,
+            info,
+            self.member.removed.child_token(),
+        );
         *lock(&self.member.link) = Some(Arc::clone(&link));
         *lock(&self.member.refusal) = None;
-        self.refused = false;
+        self.is_rejected = false;
         self.shared.close_if_unfit(&link);
         self.shared.counters.connections_opened.add(1);
-        self.said = None;
-        self.report("connected");
+        self.last_logged = None;
+        self.log_change("connected");
         let release = link.peer.release.clone();
         self.shared.events.push(Notice::Release { peer, release }, None);
         self.shared
             .events
-            .push(Event::Connected { peer, incarnation }, Some(come));
-        let end = Connection::new(&self.shared, &link).run(stream, unread, go).await;
+            .push(Event::Connected { peer, incarnation }, Some(connect_permit));
+        let end = Connection::new(&self.shared, &link)
+            .run(stream, unread, disconnect_permit)
+            .await;
         *lock(&self.member.link) = None;
         self.shared.on_end(&format!("node {peer}"), &end);
-        self.report(&format!("disconnected: {end}"));
+        self.log_change(&format!("disconnected: {end}"));
         // A connection that never lasts is dialed less and less often, though each handshake is good.
         self.flaps = link.age() < self.shared.options.backoff_max;
         if !self.flaps {
@@ -173,7 +180,7 @@ impl Dialer {
         }
     }
 
-    fn report(&self, news: &str) {
+    fn log_change(&self, news: &str) {
         let unsaid = if self.flaps {
             self.log_limit.allow()
         } else {
@@ -185,8 +192,8 @@ impl Dialer {
     }
 
     async fn pause(&mut self) {
-        let delay = if self.refused {
-            self.shared.options.backoff_max * REFUSED_PAUSES
+        let delay = if self.is_rejected {
+            self.shared.options.backoff_max * REJECTED_BACKOFF_FACTOR
         } else {
             self.backoff.next()
         };
@@ -194,7 +201,7 @@ impl Dialer {
         sleep(least).await;
         tokio::select! {
             () = sleep(delay - least) => {}
-            () = self.member.is_there.notified() => {}
+            () = self.member.is_up.notified() => {}
         }
     }
 
@@ -202,40 +209,46 @@ impl Dialer {
         if matches!(error, HandshakeError::Corrupt) {
             self.shared.on_corrupt(&format!("node {}", self.peer));
         }
-        self.complain(&error.to_string());
+        self.log_failure(&error.to_string());
         let refusal = match error {
-            HandshakeError::RefusedByPeer { reason, is_stranger } => Some(Refusal::ByPeer {
+            HandshakeError::RejectedByPeer { reason, is_stranger } => Some(Refusal::ByPeer {
                 reason: reason.clone(),
                 is_stranger: *is_stranger,
             }),
             HandshakeError::Wiped { .. } => Some(Refusal::Wiped),
-            HandshakeError::Refused { reason, .. } => Some(Refusal::ByUs(reason.clone())),
+            HandshakeError::Rejected { reason, .. } => Some(Refusal::ByUs(reason.clone())),
             // What was said before still holds: a wiped member must be let in again, and a cluster that does not know
             // this node is only away.
-            _ if lock(&self.member.refusal).as_ref().is_some_and(outlives_silence) => None,
+            _ if lock(&self.member.refusal)
+                .as_ref()
+                .is_some_and(holds_while_unreachable) =>
+            {
+                None
+            }
             error => Some(Refusal::Unreachable(error.to_string())),
         };
-        let is_there = |refusal: &Refusal| !matches!(refusal, Refusal::Unreachable(_));
-        self.refused = refusal.as_ref().is_some_and(is_there);
+        let is_rejection = |refusal: &Refusal| !matches!(refusal, Refusal::Unreachable(_));
+        self.is_rejected = refusal.as_ref().is_some_and(is_rejection);
         if let Some(refusal) = refusal {
             self.shared.report_refusal(self.peer, refusal).await;
         }
     }
 
     /// Logs why there is no connection: once, then again when the reason changes or a minute has passed.
-    fn complain(&mut self, reason: &str) {
+    fn log_failure(&mut self, reason: &str) {
         let now = Instant::now();
-        let repeated =
-            |(said, at): &(String, Instant)| said == reason && now.duration_since(*at) < SAY_AGAIN_AFTER;
-        if self.said.as_ref().is_some_and(repeated) {
+        let repeated = |(last_logged, at): &(String, Instant)| {
+            last_logged == reason && now.duration_since(*at) < LOG_REPEAT_INTERVAL
+        };
+        if self.last_logged.as_ref().is_some_and(repeated) {
             return;
         }
         tracing::warn!(peer = %self.peer, address = self.member.address, reason, "failed to connect; retrying");
-        self.said = Some((reason.to_owned(), now));
+        self.last_logged = Some((reason.to_owned(), now));
     }
 }
 
-fn outlives_silence(refusal: &Refusal) -> bool {
+fn holds_while_unreachable(refusal: &Refusal) -> bool {
     *refusal == Refusal::Wiped || refusal.is_of_stranger()
 }
 
@@ -308,8 +321,8 @@ mod tests {
                 address: String::new(),
                 refusal: Mutex::default(),
                 link: Mutex::new(None),
-                is_there: Notify::new(),
-                gone: CancellationToken::new(),
+                is_up: Notify::new(),
+                removed: CancellationToken::new(),
             });
             let mut dialer = Dialer::new(&transport.shared, NodeId(2), &member);
             let hours = Duration::from_secs(36_000);
@@ -319,7 +332,7 @@ mod tests {
                 dialer.backoff.rng.clone().below(36_000) > 60,
                 "it would take minutes"
             );
-            member.is_there.notify_one();
+            member.is_up.notify_one();
             timeout(Duration::from_secs(20), dialer.pause())
                 .await
                 .expect("still waiting");

@@ -36,7 +36,7 @@ impl Shortcut {
     }
 
     /// Where to put a frame that is to be written now; `None` if others come first.
-    pub(super) fn room(&mut self) -> Option<&mut BytesMut> {
+    pub(super) fn buffer(&mut self) -> Option<&mut BytesMut> {
         let is_free = self.is_free && self.socket.strong_count() > 0 && self.unsent.is_empty();
         is_free.then_some(&mut self.unsent)
     }

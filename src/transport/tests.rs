@@ -1239,7 +1239,7 @@ fn strangers_are_bounded_and_members_are_not_kept_out() {
     run(async {
         let mut node = Node::start(options(1), &[(2, "127.0.0.1:1")]).await;
         let mut strangers = Vec::new();
-        for id in 100..100 + limits::STRANGERS_MAX as u64 {
+        for id in 100..100 + limits::NON_MEMBERS_MAX as u64 {
             strangers.push(Fake::welcome_at(&node.address, id).await);
         }
         let mut one_more = Fake::welcome_at(&node.address, 99).await;

@@ -415,8 +415,8 @@ impl Fs for SimFs {
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let mut disk = self.disk();
-        for data_dir in dir.ancestors().filter(|path| !path.as_os_str().is_empty()) {
-            disk.dirs.insert(data_dir.to_path_buf());
+        for ancestor in dir.ancestors().filter(|path| !path.as_os_str().is_empty()) {
+            disk.dirs.insert(ancestor.to_path_buf());
         }
         Ok(())
     }

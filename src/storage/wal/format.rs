@@ -177,8 +177,8 @@ fn put_record(kind: u8, out: &mut BytesMut, payload: impl FnOnce(&mut BytesMut))
 /// Fills the length at `at` with the number of bytes that follow it. `BATCH_MAX_BYTES` keeps it in 32 bits.
 fn put_length_at(at: usize, out: &mut BytesMut) {
     let length = u32::try_from(out.len() - at - 4).unwrap_or(u32::MAX);
-    if let Some(mut options) = out.get_mut(at..at + 4) {
-        options.put_u32_le(length);
+    if let Some(mut field) = out.get_mut(at..at + 4) {
+        field.put_u32_le(length);
     }
 }
 
