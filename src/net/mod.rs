@@ -1,13 +1,12 @@
-//! Sockets, for peers and clients alike: listen, accept, connect, and the options that every one gets.
+//! Listeners, socket options and TLS, for both peers and clients.
 //!
-//! [`listen`] binds an address and names it when that fails. [`Acceptor`] hands out connections and never
-//! fails: where the system is out of descriptors it waits a little and tries again, and it counts what is
-//! open, so that its owner can refuse the one too many with words of its own dialect. [`SocketOptions`]
-//! makes a connection answer at once (TCP_NODELAY) and notice a peer that is gone (SO_KEEPALIVE,
-//! TCP_USER_TIMEOUT). [`LogLimit`] keeps one bad peer from filling the log.
+//! [`listen`] binds an address, and names it in the error. [`Acceptor`] accepts connections and never fails: if file
+//! descriptors run out, it waits briefly and retries. It counts open connections, so that its owner can reject excess
+//! ones with an error in its own protocol. [`SocketOptions`] disables send delays (TCP_NODELAY) and detects dead peers
+//! (SO_KEEPALIVE, TCP_USER_TIMEOUT). [`LogLimit`] keeps one bad peer from filling the log. [`Stream`] is a connection
+//! with or without TLS.
 //!
-//! Memory: an [`Acceptor`] holds nothing but a semaphore; what waits in the backlog is the kernel's.
-//! [`Stream`] is a connection with TLS or without.
+//! Memory: an [`Acceptor`] holds only a semaphore. The kernel holds the backlog.
 
 mod tls;
 
@@ -30,18 +29,18 @@ const BACKLOG: u32 = 1024;
 /// How long to wait after a failed accept, which mostly means that file descriptors are used up.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// An address that could not be listened on, and why.
+/// A failure to listen on an address.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address}: {error}")]
 pub struct ListenError {
     /// The address as it was given.
     pub address: String,
-    /// What the system says.
+    /// The operating system's error.
     pub error: io::Error,
 }
 
-/// Listens on `host:port`; port 0 takes a free one. Of a name with several addresses it is the first of IPv4, if there
-/// is one. The port may be taken again while connections of an earlier process still linger (SO_REUSEADDR).
+/// Listens on `host:port`, where port 0 picks a free port. If the name has several addresses, the first IPv4 address is
+/// preferred. The port can be reused while connections of an earlier process linger (SO_REUSEADDR).
 pub async fn listen(address: &str) -> Result<TcpListener, ListenError> {
     let failed = |error| ListenError {
         address: address.to_owned(),
@@ -55,8 +54,8 @@ pub async fn listen(address: &str) -> Result<TcpListener, ListenError> {
         .map_err(failed)
 }
 
-/// `localhost` is often ::1 before it is 127.0.0.1, and who connects to the latter would be refused. Only one is tried:
-/// where a node listens must not depend on which ports others have taken.
+/// Prefers IPv4: `localhost` often resolves to ::1 first, and clients of 127.0.0.1 could then not connect. Only one
+/// address is tried, so that a node's address does not depend on which ports are in use.
 fn preferred(found: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
     found.min_by_key(SocketAddr::is_ipv6)
 }
@@ -72,18 +71,17 @@ fn listen_on(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// What every connection is set to.
+/// The TCP options of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SocketOptions {
-    /// After how much silence the kernel asks whether the other host is still there (SO_KEEPALIVE), and how
-    /// long it waits between questions; three without an answer end the connection. At least 1 s.
+    /// The idle time before the first keepalive probe (SO_KEEPALIVE), and the interval between probes. Three failed
+    /// probes close the connection. At least 1 s.
     pub keepalive: Duration,
     /// How long written bytes may stay unacknowledged before the connection ends (TCP_USER_TIMEOUT); also
     /// how long the other side may keep its window closed.
     pub user_timeout: Option<Duration>,
-    /// How many bytes the kernel takes beyond those it is sending (TCP_NOTSENT_LOWAT). What is in the
-    /// kernel can no longer be overtaken, so little of it may be there. `None`: as much as it
-    /// likes.
+    /// How many unsent bytes the kernel may buffer (TCP_NOTSENT_LOWAT). Urgent data cannot overtake bytes in the
+    /// kernel, so this should be small. `None` keeps the kernel's default.
     pub unsent_max_bytes: Option<u32>,
 }
 
@@ -105,8 +103,8 @@ impl SocketOptions {
     }
 }
 
-/// Whether the error says that the other side's kernel has closed the connection, as it does when the
-/// process there ends; a timeout, by contrast, says nothing about the other process.
+/// Whether the error means that the peer's kernel closed the connection, as it does when the peer's process exits. A
+/// timeout, by contrast, says nothing about that process.
 pub fn is_closed_by_peer(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
     matches!(
@@ -115,7 +113,7 @@ pub fn is_closed_by_peer(error: &io::Error) -> bool {
     )
 }
 
-/// A listener that hands out connections and counts those that are open.
+/// A listener that counts its open connections.
 #[derive(Debug)]
 pub struct Acceptor {
     listener: TcpListener,
@@ -124,19 +122,19 @@ pub struct Acceptor {
     limit: LogLimit,
 }
 
-/// A connection that has arrived.
+/// An accepted connection.
 #[derive(Debug)]
 pub struct Accepted {
     /// The connection.
     pub stream: TcpStream,
-    /// Where it comes from.
+    /// The remote address.
     pub from: SocketAddr,
-    /// To be kept as long as the connection. `None`: as many connections as may be are open, and this one
-    /// is to be refused.
+    /// Must be held while the connection is open. `None` if the connection limit is reached, in which case the caller
+    /// should reject the connection.
     pub slot: Option<Slot>,
 }
 
-/// One of the places that an [`Acceptor`] has; free again when dropped.
+/// Counts one connection against an [`Acceptor`]'s limit until it is dropped.
 #[derive(Debug)]
 pub struct Slot {
     _permit: OwnedSemaphorePermit,
@@ -160,7 +158,7 @@ impl Acceptor {
         self.connections_max - self.slots.available_permits()
     }
 
-    /// The next connection. Errors are waited out and logged. Nothing is lost if the future is dropped.
+    /// Waits for the next connection. Logs errors and retries after a pause. Cancel safe.
     pub async fn accept(&self) -> Accepted {
         loop {
             match self.listener.accept().await {
@@ -172,7 +170,7 @@ impl Acceptor {
                         slot: slot.map(|_permit| Slot { _permit }),
                     };
                 }
-                // The caller went away before we came: the listener is as good as before.
+                // The client disconnected before it was accepted. The listener is unaffected.
                 Err(error) if is_closed_by_peer(&error) => {}
                 Err(error) => {
                     if let Some(unsaid) = self.limit.allow() {
@@ -185,13 +183,13 @@ impl Acceptor {
     }
 }
 
-/// Lets a few lines in five seconds into the log and counts the others.
+/// A rate limit that allows ten log lines per five seconds and counts the suppressed ones.
 #[derive(Debug, Default)]
 pub struct LogLimit {
     state: Mutex<LogCounts>,
 }
 
-/// Since the interval began.
+/// The lines logged in the current interval, and those suppressed since the last logged line.
 #[derive(Debug, Default)]
 struct LogCounts {
     began: Option<Instant>,
@@ -203,7 +201,7 @@ impl LogLimit {
     const INTERVAL: Duration = Duration::from_secs(5);
     const LINES: u32 = 10;
 
-    /// `Some` if the line may be logged, with the number of lines left out since the last one.
+    /// Returns `Some` if the line may be logged, with the number of lines suppressed since the last one.
     pub fn allow(&self) -> Option<u64> {
         let mut state = lock(&self.state);
         let now = Instant::now();

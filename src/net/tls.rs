@@ -1,7 +1,7 @@
-//! TLS, for clients and between nodes, and the stream that is one or the other.
+//! TLS for clients and peers, and a stream type that works with or without it.
 //!
-//! A [`Tls`] is what one port shows of itself and whom it believes, read from PEM files. It can be read again while
-//! connections are open: they go on as they began, and the next ones go by the new files.
+//! A [`Tls`] holds one port's certificate and trusted CAs, read from PEM files. It can be reloaded at run time: open
+//! connections keep their configuration, and new ones use the new files.
 
 mod certificate;
 
@@ -26,24 +26,24 @@ use certificate::{Certificates, explain};
 
 const KEY_TYPES: &str = "ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
 
-/// Where the certificate, its key and the authority that others are believed by are found.
+/// The paths of a certificate, its key and the trusted CAs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The certificate that is shown, and those between it and its authority: PEM.
+    /// The certificate to present, followed by any intermediates, in PEM format.
     pub cert: PathBuf,
-    /// Its private key: PEM.
+    /// Its private key, in PEM format.
     pub key: PathBuf,
-    /// The authorities whose certificates are believed: PEM. A listener without them asks for no certificate.
+    /// The trusted CAs, in PEM format. Without them, a listener does not request client certificates.
     pub ca: Option<PathBuf>,
 }
 
-/// A file that can't be used.
+/// A TLS file that cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {problem}", path.display())]
 pub struct TlsError {
-    /// Which one: "cert", "key", "ca".
+    /// The file's role: "cert", "key" or "ca".
     pub which: &'static str,
-    /// Where it is.
+    /// The file's path.
     pub path: PathBuf,
     /// What is wrong with it.
     pub problem: String,
@@ -59,7 +59,7 @@ impl TlsError {
     }
 }
 
-/// What a port goes by. Clones are handles to the same.
+/// The TLS configuration of one port. Clones share it.
 #[derive(Clone)]
 pub struct Tls(Arc<Mutex<Keys>>);
 
@@ -67,7 +67,7 @@ pub struct Tls(Arc<Mutex<Keys>>);
 struct Keys {
     acceptor: TlsAcceptor,
     certificates: Certificates,
-    /// Without an authority nobody is dialed.
+    /// `None` without a CA, in which case this configuration cannot be used to dial.
     client: Option<TlsClient>,
 }
 
@@ -75,12 +75,12 @@ impl Tls {
     /// Reads the files.
     ///
     /// # Errors
-    /// One of them can't be used.
+    /// A file cannot be used.
     pub fn load(files: &TlsFiles) -> Result<Tls, TlsError> {
         Keys::load(files).map(|keys| Tls(Arc::new(Mutex::new(keys))))
     }
 
-    /// Goes by what another one goes by, for connections that are still to come.
+    /// Uses the configuration of `other` for all future connections.
     pub fn replace(&self, other: &Tls) {
         let keys = other.keys();
         *lock(&self.0) = keys;
@@ -95,10 +95,10 @@ impl Tls {
         lock(&self.0).clone()
     }
 
-    /// The handshake of a connection that was accepted.
+    /// Performs the server side of the handshake.
     ///
     /// # Errors
-    /// The other side speaks no TLS, or is not believed.
+    /// The peer does not speak TLS, or is not trusted.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<Stream> {
         let stream = self
             .keys()
@@ -109,10 +109,10 @@ impl Tls {
         Ok(Stream::Tls(Box::new(stream.into())))
     }
 
-    /// The handshake of a connection to `host:port`, whose certificate must have that host's name or address.
+    /// Performs the client side of the handshake with `host:port`, whose certificate must be valid for that host.
     ///
     /// # Errors
-    /// As of [`Tls::accept`].
+    /// See [`Tls::accept`].
     pub async fn connect(&self, stream: TcpStream, address: &str) -> io::Result<Stream> {
         let client = self.keys().client;
         let client = client
@@ -155,15 +155,15 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// What a tool goes by that talks to nodes.
+/// The TLS configuration of a tool that connects to nodes.
 #[derive(Clone)]
 pub struct TlsClient(TlsConnector);
 
 impl TlsClient {
-    /// Believes these authorities, and shows this certificate, with its key, if it is asked for one.
+    /// Trusts the CAs in `ca`. `identity` is the certificate and key to present if the server requests one.
     ///
     /// # Errors
-    /// A file can't be used.
+    /// A file cannot be used.
     pub fn load(ca: &Path, identity: Option<(&Path, &Path)>) -> Result<TlsClient, TlsError> {
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
@@ -178,10 +178,10 @@ impl TlsClient {
         Ok(TlsClient(Arc::new(config).into()))
     }
 
-    /// As [`Tls::connect`].
+    /// Like [`Tls::connect`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Tls::accept`].
     pub async fn connect(&self, stream: TcpStream, address: &str) -> io::Result<Stream> {
         let stream = self
             .0
@@ -239,7 +239,7 @@ impl Keys {
     }
 }
 
-/// It builds with a C compiler alone. What is deprecated is that it has nothing against quantum computers yet.
+/// Uses ring, which needs only a C compiler to build. It is deprecated because it has no post-quantum algorithms yet.
 #[allow(deprecated)]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
@@ -294,12 +294,12 @@ fn roots(path: &Path) -> Result<RootCertStore, TlsError> {
     Ok(roots)
 }
 
-/// A connection, with TLS or without.
+/// A connection with or without TLS.
 #[derive(Debug)]
 pub enum Stream {
-    /// Without.
+    /// A plain TCP connection.
     Plain(TcpStream),
-    /// With.
+    /// A TLS connection.
     Tls(Box<TlsStream<TcpStream>>),
 }
 
@@ -313,7 +313,7 @@ impl Stream {
         Some(Certificates::new(chain.to_vec(), Vec::new()))
     }
 
-    /// The socket underneath.
+    /// The underlying socket.
     pub fn socket(&self) -> &TcpStream {
         match self {
             Stream::Plain(stream) => stream,
@@ -327,7 +327,8 @@ impl AsyncRead for Stream {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
             Stream::Tls(stream) => match Pin::new(stream).poll_read(cx, buf) {
-                // Many close the socket without a word of TLS. What is spoken here says by itself whether it is whole.
+                // Many clients close the socket without a TLS close_notify. The protocols above detect truncation
+                // themselves.
                 Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
                     Poll::Ready(Ok(()))
                 }

@@ -9,7 +9,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Instant;
 
-/// The table.
+/// The pending calls of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     waiters: HashMap<u64, Waiter>,
@@ -25,12 +25,12 @@ struct Waiter {
     written: bool,
 }
 
-/// A call that will get no answer.
+/// A call that will get no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Failed {
-    /// The caller's name for it.
+    /// The caller's token for the call.
     pub(super) token: u64,
-    /// Whether bytes of it may have left.
+    /// Whether any of its bytes may have been sent.
     pub(super) written: bool,
 }
 
@@ -43,12 +43,12 @@ impl Calls {
         }
     }
 
-    /// Whether no more calls may be entered.
+    /// Whether the table has reached its maximum number of calls.
     pub(super) fn is_full(&self) -> bool {
         self.waiters.len() >= self.max
     }
 
-    /// Enters a call; `true` if its deadline is now the earliest.
+    /// Adds a call. Returns whether its deadline is now the earliest.
     pub(super) fn insert(&mut self, request_id: u64, token: u64, deadline: Instant) -> bool {
         let earliest = self.next_deadline().is_none_or(|first| deadline < first);
         self.waiters.insert(
@@ -64,8 +64,8 @@ impl Calls {
         earliest
     }
 
-    /// The call's bytes are about to be handed to the socket; `false` if it no longer waits, and then they
-    /// must not be.
+    /// Marks a call as written, just before its bytes go to the socket. Returns `false` if the call is no longer
+    /// pending, in which case it must not be written.
     pub(super) fn begin_write(&mut self, request_id: u64) -> bool {
         match self.waiters.get_mut(&request_id) {
             Some(waiter) => {
@@ -76,29 +76,30 @@ impl Calls {
         }
     }
 
-    /// Takes the call out: its answer is here, or it cannot be written. `None` if it no longer waits.
+    /// Removes a call because its response has arrived or it cannot be written. Returns its token, or `None` if it is
+    /// no longer pending.
     pub(super) fn take(&mut self, request_id: u64) -> Option<u64> {
         let waiter = self.waiters.remove(&request_id)?;
         self.by_deadline.remove(&(waiter.deadline, request_id));
-        // A token that its owner has used again belongs to the later call.
+        // If the caller has reused the token, it belongs to the later call.
         if self.by_token.get(&waiter.token) == Some(&request_id) {
             self.by_token.remove(&waiter.token);
         }
         Some(waiter.token)
     }
 
-    /// Takes the call out that its caller no longer waits for; `false` if there is none.
+    /// Removes the call with this token. Returns `false` if there is none.
     pub(super) fn cancel(&mut self, token: u64) -> bool {
         let request_id = self.by_token.get(&token).copied();
         request_id.and_then(|id| self.take(id)).is_some()
     }
 
-    /// When the next call's time is up.
+    /// The earliest deadline.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.by_deadline.first().map(|first| first.0)
     }
 
-    /// Takes out the calls whose time is up.
+    /// Removes and returns the calls whose deadline has passed.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<Failed> {
         let mut failed = Vec::new();
         while let Some(&(deadline, request_id)) = self.by_deadline.first()
@@ -111,7 +112,7 @@ impl Calls {
         failed
     }
 
-    /// Takes all out, in the order in which they were made.
+    /// Removes and returns all calls, in the order in which they were made.
     pub(super) fn fail_all(&mut self) -> Vec<Failed> {
         let mut waiters: Vec<_> = self.waiters.drain().collect();
         self.by_token.clear();

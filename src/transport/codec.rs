@@ -93,7 +93,7 @@ impl Encoder<&Outgoing> for FrameEncoder {
 #[derive(Debug)]
 pub(super) struct FrameDecoder {
     max_bytes: usize,
-    /// If not, a checksum is still verified where a frame has one.
+    /// If `false`, a checksum is still verified when a frame has one.
     requires_checksum: bool,
     parts: Reassembly,
     /// Set while this connection needs a permit for long frames and has none.

@@ -4,8 +4,8 @@
 //! Other tasks hold a [`Link`], through which they queue frames and close the connection. Requests flow from the
 //! dialing side and responses flow back. Anything else is a protocol violation and closes the connection.
 //!
-//! Memory: the outbox's bounds, one write of about 256 KiB and one frame, the reader's buffer, and one frame that comes
-//! in pieces.
+//! Memory: the outbox's bounds, one write of about 256 KiB and one frame, the reader's buffer, and one frame in
+//! reassembly.
 
 use std::convert::Infallible;
 use std::io;
@@ -41,19 +41,19 @@ use crate::wire::peer::{ClusterId, Frame};
 /// How long to keep reading the peer's last frames after a write has failed.
 const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Who dialed.
+/// Which side of a connection this node is on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Side {
-    /// We did: our requests go out, answers come in.
+    /// This node dialed: it sends requests and receives responses.
     Dialed,
-    /// The peer did: its requests come in, our answers go out.
+    /// The peer dialed: this node receives requests and sends responses.
     Accepted,
 }
 
-/// A connection as others see it.
+/// The handle through which other tasks use a connection.
 #[derive(Debug)]
 pub(super) struct Link {
-    /// Never used twice in this process.
+    /// Unique within this process.
     pub(super) number: u64,
     pub(super) side: Side,
     pub(super) peer: PeerInfo,
@@ -62,14 +62,14 @@ pub(super) struct Link {
     /// Request ids below it belong to earlier connections.
     first_request_id: u64,
     began: Instant,
-    /// How many connections of this peer, one after the other, were replaced soon after they began.
+    /// How many consecutive connections of this peer were replaced soon after they started.
     pub(super) replacements: AtomicU32,
     outbox: Mutex<Outbox>,
-    /// There is something to write.
+    /// Wakes the writer when there is something to write.
     ready: Notify,
-    /// The earliest deadline is earlier than it was.
+    /// Signals that the earliest deadline has moved earlier.
     deadline: Notify,
-    /// Ends the connection, whatever is queued.
+    /// Closes the connection without writing what is queued.
     pub(super) close: CancellationToken,
 }
 
@@ -94,7 +94,7 @@ impl Link {
         self.began.elapsed()
     }
 
-    /// This connection takes the place of an older one of the same peer, which still stands.
+    /// Closes an older connection of the same peer that is still open, and counts it if it started recently.
     pub(super) fn replaces(&self, older: &Link) {
         const SOON: Duration = Duration::from_secs(5);
         if older.age() < SOON {
@@ -104,7 +104,7 @@ impl Link {
         older.close.cancel();
     }
 
-    /// Queues a frame; `false` if there is no place for it.
+    /// Queues a frame. Returns `false` if its lane is full or the connection has ended.
     pub(super) fn push(&self, request_id: u64, packet: impl Into<Packet>) -> bool {
         let taken = self.outbox().push(Outgoing::new(request_id, packet));
         if taken {
@@ -113,7 +113,7 @@ impl Link {
         taken
     }
 
-    /// As [`Link::push`]; where nothing waits before the frame it is written at once.
+    /// Like [`Link::push`], but writes the frame immediately if nothing is queued before it.
     pub(super) fn send(&self, request_id: u64, frame: Frame, counters: &Counters) -> bool {
         let mut outbox = self.outbox();
         let outgoing = Outgoing::new(request_id, frame);
@@ -133,7 +133,7 @@ impl Link {
         true
     }
 
-    /// Queues a call; `false` if there is no place for it.
+    /// Queues a call. Returns `false` if its lane or the call table is full, or the connection has ended.
     pub(super) fn push_call(&self, request_id: u64, frame: Frame, token: u64, deadline: Instant) -> bool {
         let outgoing = Outgoing::new(request_id, frame);
         let Some(earliest) = self.outbox().push_call(outgoing, token, deadline) else {
@@ -146,7 +146,7 @@ impl Link {
         true
     }
 
-    /// Forgets a call; `false` if it is not here.
+    /// Cancels a call. Returns `false` if it is not pending on this connection.
     pub(super) fn cancel(&self, token: u64) -> bool {
         self.outbox().calls.cancel(token)
     }
@@ -177,13 +177,13 @@ pub(super) enum End {
     /// The peer's kernel closed it.
     #[error("closed by the peer")]
     ByPeer,
-    /// We closed it: shutdown, a newer connection, the peer is no longer a member.
+    /// This node closed it: on shutdown, for a newer connection, or because the peer is no longer a member.
     #[error("closed by this node")]
     ByUs,
-    /// Nothing came for too long.
+    /// The peer did not respond to a ping in time.
     #[error("no response to a ping; check that the host is reachable and the process is running")]
     Silent,
-    /// The peer sent what no peer sends.
+    /// The peer violated the protocol.
     #[error("{0}")]
     Malformed(String),
     /// A frame was altered in transit.
@@ -214,12 +214,12 @@ impl From<CodecError> for End {
     }
 }
 
-/// A connection as its own task sees it.
+/// The state of a connection's own task.
 pub(super) struct Connection {
     shared: Arc<Shared>,
     link: Arc<Link>,
     started: Instant,
-    /// Milliseconds after `started` at which something came last.
+    /// The time of the last sign of life, in milliseconds after `started`.
     heard_ms: AtomicU64,
     /// Set while the reader waits for the driver, so silence does not mean that the peer is down.
     is_backpressured: AtomicBool,
@@ -239,15 +239,15 @@ impl Connection {
         }
     }
 
-    /// Serves the connection until it ends, then ends its calls and reports with the `room` kept for that.
-    /// `unread` is what the handshake read beyond its own frame.
+    /// Serves the connection until it ends, then fails its pending calls and reports the disconnect, for which `permit`
+    /// reserves queue capacity. `unread` holds the bytes that the handshake read beyond its own frame.
     pub(super) async fn run(self, stream: Stream, unread: Bytes, permit: Permit) -> End {
         if let Some(id) = self.shared.cluster_id() {
             self.link.announce(id);
         }
         let end = match stream {
             Stream::Plain(mut stream) => {
-                // Without a second descriptor the long way is the only one.
+                // If the descriptor cannot be duplicated, all frames go through the queue.
                 let _held = self.link.outbox().shortcut.open(&stream);
                 let (mut read, mut write) = stream.split();
                 self.exchange(&mut read, &mut write, &unread).await
@@ -277,8 +277,8 @@ impl Connection {
         write: &mut (impl AsyncWrite + Unpin),
         unread: &[u8],
     ) -> End {
-        // The reader comes last: it uses up the task's budget when it is flooded, and the others would
-        // never be polled behind it.
+        // The reader is polled after the writer and the deadlines: under a flood it exhausts the task's budget, which
+        // would starve them.
         tokio::select! {
             biased;
             () = self.link.close.cancelled() => End::ByUs,
@@ -293,7 +293,7 @@ impl Connection {
 
     async fn write(&self, stream: &mut (impl AsyncWrite + Unpin)) -> End {
         let Err(error) = self.write_loop(stream).await;
-        // What the peer said before it went away still waits to be read, and so does its end.
+        // The reader may not yet have seen the peer's last frames, or the end of the stream.
         sleep(FINAL_READ_TIMEOUT).await;
         error.into()
     }
@@ -335,7 +335,7 @@ impl Connection {
         stream.flush().await
     }
 
-    /// What is urgent goes before each piece.
+    /// Writes a long frame in fragments, with any urgent frames between them.
     async fn write_fragmented(
         &self,
         stream: &mut (impl AsyncWrite + Unpin),
@@ -353,8 +353,8 @@ impl Connection {
         self.write_whole(stream, &buffer).await
     }
 
-    /// Waits for something to write. At shutdown there will be nothing: then says so to the peer, which
-    /// closes its side, which ends the reader.
+    /// Waits for something to write. During shutdown, closes the write half instead. The peer then closes its side,
+    /// which ends the reader.
     async fn wait_for_work(&self, stream: &mut (impl AsyncWrite + Unpin)) {
         if !self.shared.drain.is_cancelled() {
             tokio::select! {
@@ -501,7 +501,7 @@ impl Connection {
         }
     }
 
-    /// Whether a request of this number has been made since the connection began.
+    /// Whether this request id was issued since the connection started.
     fn is_ours(&self, request_id: u64) -> bool {
         (self.link.first_request_id..self.shared.next_request_id.load(Ordering::Relaxed))
             .contains(&request_id)
@@ -513,7 +513,7 @@ impl Connection {
             result: Ok(reply.clone()),
         };
         let permit = self.reserve(event(0).size_bytes()).await?;
-        // Only now: while there was no room, the call may have ended.
+        // Look up the call only now, because it may have ended during the wait for queue capacity.
         match self.link.outbox().calls.take(request_id) {
             Some(token) => self.shared.events.push(event(token), Some(permit)),
             None => {

@@ -17,66 +17,67 @@ use super::members::Refusal;
 use crate::raft::{Entry, Envelope, Index, Membership, Message, NodeId, Payload, Term};
 use crate::wire::member::{Release, Report};
 
-/// What an event counts for beside the bytes it carries.
+/// The size that an event counts for in addition to its payload.
 pub(super) const EVENT_BYTES: usize = 256;
 
 /// Something that happened on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The connection that we dialed to `peer` is through its handshake: requests can be sent.
+    /// The connection that this node dialed to `peer` has completed its handshake, so requests can be sent.
     Connected {
         /// The node at the other end.
         peer: NodeId,
-        /// Its data folder's random number.
+        /// The random number that identifies the peer's data directory.
         incarnation: u64,
     },
-    /// There is no connection with a member: one of the two refuses the other, or it can't be reached. Told when the
-    /// reason is another than before; the next `Connected` ends it.
+    /// There is no connection to a member: one side rejects the other, or the member is unreachable. Sent only when the
+    /// reason changes, and valid until the next `Connected`.
     Refused {
         /// The member.
         peer: NodeId,
-        /// Why.
+        /// The reason.
         refusal: Refusal,
     },
-    /// One of the two connections with `peer` has ended. Answers that were waited for on it have ended
-    /// before, as [`Event::Answer`].
+    /// One of the two connections with `peer` has ended. Its pending calls have already failed, each with an
+    /// [`Event::Answer`].
     Disconnected {
         /// The node at the other end.
         peer: NodeId,
-        /// The peer's own kernel closed it (end of stream, or a reset), as it does when the process there
-        /// ends; `false` for a timeout, and where we closed it.
+        /// Whether the peer's kernel closed it (end of stream, or a reset), as it does when the peer's process exits.
+        /// `false` after a timeout, or if this node closed it.
         by_peer: bool,
     },
-    /// A message for the core. In a request, `request_id` is the number to copy into the answer.
+    /// A message for the Raft core. The response to a request must carry the same `request_id`.
     Raft(Envelope),
-    /// A peer forwards a client's write; [`super::Transport::answer`] answers it.
+    /// A peer forwarded a client's write. Respond with [`super::Transport::answer`].
     Call {
-        /// The call's name.
+        /// Identifies the call.
         id: CallId,
-        /// The term in which this node leads, as far as the peer knows.
+        /// The term in which the peer believes that this node leads.
         term: Term,
-        /// The command, encoded.
+        /// The encoded command.
         command: Bytes,
     },
-    /// A call of ours has ended; exactly one for each [`super::Transport::call`] that was not cancelled.
+    /// A call made by this node has ended. Sent exactly once for each [`super::Transport::call`] that was not
+    /// cancelled.
     Answer {
-        /// The number given to `call`.
+        /// The token passed to `call`.
         token: u64,
-        /// The reply, encoded, or why there is none.
+        /// The encoded reply, or the reason why there is none.
         result: Result<Bytes, CallError>,
     },
-    /// What a peer's state hashes to.
+    /// A peer reported the hash of its state.
     StateHash {
-        /// The node that says so.
+        /// The sender.
         from: NodeId,
-        /// The entry after which it does.
+        /// The last entry applied to that state.
         index: Index,
         /// The hash.
         hash: u64,
     },
 }
 
-/// An [`Event`], or what a peer says about itself.
+/// An [`Event`], or a peer's information about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Notice {
@@ -113,7 +114,7 @@ impl Notice {
     }
 }
 
-/// A peer's call. It belongs to one connection, and its answer goes nowhere else.
+/// Identifies a call from a peer. The response is sent only on the connection that the call arrived on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CallId {
     pub(crate) peer: NodeId,
@@ -124,17 +125,17 @@ pub struct CallId {
 /// Why a call has no reply, and whether the peer may have seen it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// Certainly no byte of the command left this process.
+    /// No byte of the command left this process.
     #[error("the command was not sent")]
     NotSent,
-    /// The command was handed to the connection, which then broke: the peer may or may not have it.
+    /// The connection broke after the command was written to it, so the peer may or may not have received it.
     #[error("the connection was lost before the response arrived")]
     Lost,
     /// The deadline passed.
     #[error("no response in time")]
     DeadlineExceeded {
-        /// Whether the peer may have the command; `false`: certainly no byte of it left this process, and
-        /// none will.
+        /// Whether the peer may have received the command. If `false`, no byte of it has left this process, and none
+        /// will.
         written: bool,
     },
 }
@@ -187,7 +188,7 @@ fn membership_bytes(membership: &Membership) -> usize {
 /// Reserved queue capacity, released when the event leaves the queue.
 pub(super) type Permit = OwnedSemaphorePermit;
 
-/// The end of the queue that the connections have.
+/// The connections' end of the queue.
 #[derive(Clone, Debug)]
 pub(super) struct EventSender {
     queue: mpsc::UnboundedSender<(Notice, Option<Permit>)>,
@@ -195,7 +196,7 @@ pub(super) struct EventSender {
     max_bytes: u32,
 }
 
-/// The end of the queue that the driver has. Dropping it ends all connections.
+/// The driver's end of the queue. Dropping it closes all connections.
 #[derive(Debug)]
 pub struct EventReceiver {
     queue: mpsc::UnboundedReceiver<(Notice, Option<Permit>)>,
@@ -203,12 +204,12 @@ pub struct EventReceiver {
     capacity: Arc<Semaphore>,
 }
 
-/// A queue with room for about `max_bytes`.
+/// Creates a queue with a capacity of about `max_bytes`.
 pub(super) fn queue(max_bytes: usize) -> (EventSender, EventReceiver) {
     let max_bytes = u32::try_from(max_bytes.clamp(EVENT_BYTES, Semaphore::MAX_PERMITS)).unwrap_or(u32::MAX);
     let capacity = Arc::new(Semaphore::new(max_bytes as usize));
-    // Bounded by the room that every event from outside needs, and by the calls that the driver itself has
-    // made and not yet heard of: a call ends in one event.
+    // The channel is bounded indirectly: each event from a peer needs a permit, and each of the driver's own pending
+    // calls ends in one event.
     let (sender, receiver) = mpsc::unbounded_channel();
     let receiver = EventReceiver {
         queue: receiver,
@@ -234,26 +235,25 @@ impl EventSender {
         Arc::clone(&self.capacity).acquire_many_owned(permits).await.ok()
     }
 
-    /// Room for the news that a connection has come or gone.
+    /// Reserves capacity for an event without a payload, such as a connect or a disconnect.
     pub(super) async fn reserve_event(&self) -> Option<Permit> {
         self.reserve(EVENT_BYTES).await
     }
 
-    /// How much room there is.
+    /// The unreserved capacity.
     #[cfg(test)]
     pub(super) fn free_bytes(&self) -> usize {
         self.capacity.available_permits()
     }
 
-    /// Puts the event at the end. Without anybody to listen it is dropped.
+    /// Appends an event, or drops it if the receiver is gone.
     pub(super) fn push(&self, event: impl Into<Notice>, permit: Option<Permit>) {
         let _ = self.queue.send((event.into(), permit));
     }
 }
 
 impl EventReceiver {
-    /// The next event; `None` after shutdown, when all have been taken. Nothing is lost if the future is
-    /// dropped.
+    /// Waits for the next event. Returns `None` after shutdown, once the queue is empty. Cancel safe.
     pub async fn recv(&mut self) -> Option<Event> {
         loop {
             let (notice, _permit) = self.queue.recv().await?;
@@ -263,9 +263,8 @@ impl EventReceiver {
         }
     }
 
-    /// Waits until there is at least one event and appends all that are there to `events`, at most `limit`.
-    /// Returns how many; 0 after shutdown, when all have been taken. Nothing is lost if the future is
-    /// dropped.
+    /// Waits for at least one event, and appends up to `limit` queued events to `events`. Returns their number, which
+    /// is 0 after shutdown, once the queue is empty. Cancel safe.
     pub async fn recv_many(&mut self, events: &mut Vec<Event>, limit: usize) -> usize {
         let before = events.len();
         while events.len() == before && self.queue.recv_many(&mut self.taken, limit).await > 0 {
@@ -278,7 +277,7 @@ impl EventReceiver {
         events.len() - before
     }
 
-    /// The next event if there is one.
+    /// Returns the next event, if one is queued.
     pub fn try_recv(&mut self) -> Option<Event> {
         std::iter::from_fn(|| self.try_recv_notice()).find_map(Notice::into_event)
     }
@@ -298,7 +297,7 @@ impl EventReceiver {
 
 impl Drop for EventReceiver {
     fn drop(&mut self) {
-        // Readers that wait for room learn that there will be none.
+        // Wakes the readers that are waiting for capacity, so that they exit.
         self.capacity.close();
     }
 }

@@ -1,4 +1,4 @@
-//! Fuzz target: what comes from other nodes.
+//! Fuzz target for the decoding of peer frames.
 
 use bytes::{Bytes, BytesMut};
 use tokio_util::codec::{Decoder, Encoder};
@@ -10,10 +10,10 @@ use crate::wire::peer::LENGTH_BYTES;
 
 use super::codec::{FrameDecoder, FrameEncoder, Outgoing};
 
-/// Small, so that short inputs reach it.
+/// Small, so that short inputs reach the limit.
 const FRAME_MAX_BYTES: usize = 64 << 10;
 
-/// Any bytes as one frame; and, in pieces, as a stream of frames.
+/// Decodes the input as one frame, and as a stream of frames that arrives in chunks.
 pub fn frames(data: &[u8]) {
     let (pieces, whole) = pieces(data);
     if let Ok(frame) = Packet::decode(Bytes::copy_from_slice(whole)) {

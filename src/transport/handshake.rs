@@ -27,7 +27,7 @@ use crate::wire::member::Release;
 use crate::wire::packet::{Introduction, Packet, VERSION_3};
 use crate::wire::peer::{ClusterId, Frame, Hello, VERSION_MAX, VERSION_MIN, Welcome};
 
-/// Why there is no connection.
+/// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HandshakeError {
     /// The socket failed or the other side hung up.
@@ -36,32 +36,32 @@ pub(super) enum HandshakeError {
     /// The handshake took too long.
     #[error("the handshake timed out")]
     TimedOut,
-    /// The other side has closed the connection before it was answered.
+    /// The peer closed the connection before this node responded.
     #[error("the peer disconnected before the handshake response was sent")]
     Abandoned,
-    /// The other side does not speak as it should.
+    /// The peer violated the protocol.
     #[error("it does not speak the peer protocol: {0}")]
     Malformed(String),
     /// The other side's frame was altered in transit, so nothing in it is used.
     #[error("{Mismatch}")]
     Corrupt,
-    /// The other side refuses us.
+    /// The peer rejects this node.
     #[error("rejected by the peer: {reason}")]
     RejectedByPeer {
-        /// Why, in words.
+        /// The reason, for the operator.
         reason: String,
         /// See [`Frame::Refused`].
         is_stranger: bool,
     },
-    /// We refuse the other side.
+    /// This node rejects the peer.
     #[error("rejected: {reason}")]
     Rejected { peer: NodeId, reason: String },
-    /// We refuse the other side, for it is not the data folder that its node had.
+    /// This node rejects the peer because its data directory is not the one that the member had.
     #[error("rejected: {reason}")]
     Wiped {
-        /// The node that it says it is.
+        /// The node id that the peer claims.
         peer: NodeId,
-        /// Why, in words.
+        /// The reason, for the operator.
         reason: String,
     },
 }
@@ -83,10 +83,10 @@ impl From<CodecError> for HandshakeError {
     }
 }
 
-/// What the handshake said about the other side.
+/// What the handshake established about the peer.
 #[derive(Clone, Debug)]
 pub(super) struct PeerInfo {
-    /// Who it is, and what it knew at the handshake.
+    /// Its identity and log position at the time of the handshake.
     pub(super) claim: Claim,
     /// The negotiated protocol version.
     pub(super) version: u32,
@@ -116,13 +116,13 @@ pub(super) struct Established {
     pub(super) info: PeerInfo,
 }
 
-/// Why we refuse a server.
+/// Why this node rejects a peer.
 #[derive(Debug)]
 struct Rejection {
     reason: String,
-    /// The membership does not have it, at least not as it is.
+    /// The peer is not a member, or has a different incarnation.
     is_stranger: bool,
-    /// It is a member, and has not the data folder that it had.
+    /// The peer is a member, but has a different data directory than before.
     is_wiped: bool,
 }
 
@@ -137,7 +137,7 @@ impl From<String> for Rejection {
 }
 
 impl Rejection {
-    /// The error, for this server.
+    /// Converts this into the error for `peer`.
     fn into_error(self, peer: NodeId) -> HandshakeError {
         let Rejection { reason, is_wiped, .. } = self;
         if is_wiped {
@@ -148,7 +148,7 @@ impl Rejection {
     }
 }
 
-/// What a node says of itself.
+/// What this node presents in a handshake and checks the peer against.
 #[derive(Clone, Debug)]
 pub(super) struct Identity {
     pub(super) cluster_name: String,
@@ -162,7 +162,7 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// What `options` say, with the cluster's id and members as they are known now.
+    /// Combines `options` with the currently known cluster id and members.
     pub(super) fn new(options: &Options, cluster_id: Option<ClusterId>, members: Arc<Members>) -> Identity {
         Identity {
             cluster_name: options.cluster_name.clone(),
@@ -190,7 +190,7 @@ impl Identity {
         }
     }
 
-    /// The answer to `hello`, or why there is none but a refusal.
+    /// Returns the response to `hello`, or the reason to reject it.
     fn welcome(&self, hello: &Hello) -> Result<Welcome, Rejection> {
         let (own, theirs) = (self.node_id, hello.node_id);
         if hello.version_min > VERSION_MAX || hello.version_max < VERSION_MIN {
@@ -240,7 +240,7 @@ impl Identity {
         })
     }
 
-    /// Whether `welcome` comes from `peer`, whom we dialed.
+    /// Checks that `welcome` is acceptable and comes from `peer`, the node that was dialed.
     fn check_welcome(&self, welcome: &Welcome, peer: NodeId) -> Result<(), Rejection> {
         if welcome.node_id != peer {
             return Err(format!(
@@ -543,7 +543,7 @@ mod tests {
         assert!(reason.contains("both sides are node 2"), "{reason}");
     }
 
-    /// A node of another cluster that has come here by mistake says nothing of the member with its number.
+    /// A misdirected node of another cluster must not be mistaken for the member with the same id.
     #[test]
     fn only_a_node_of_this_cluster_is_a_wiped_member() {
         let entry = EntryId {

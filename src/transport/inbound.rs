@@ -22,7 +22,7 @@ use super::handshake::{self, Established, HandshakeError};
 use super::members::Refusal;
 use crate::net::{Accepted, Acceptor, Stream};
 
-/// Accepts until shutdown.
+/// Accepts connections until shutdown.
 pub(super) async fn accept(shared: Arc<Shared>, listener: TcpListener) {
     // The acceptor only counts: the limit changes with the membership.
     let acceptor = Acceptor::new(listener, usize::MAX);
@@ -46,7 +46,7 @@ pub(super) async fn accept(shared: Arc<Shared>, listener: TcpListener) {
 /// A peer that has lost its connection redials once. This many replacements in a row indicate two processes.
 const DUPLICATE_REPLACEMENTS_MIN: u32 = 3;
 
-/// One connection, from its first byte to its last. `hurry` ends its handshake.
+/// Performs the handshake and serves the connection until it ends. Cancelling `abort` ends the handshake.
 async fn serve(shared: Arc<Shared>, accepted: Accepted, abort: CancellationToken) {
     let (stream, from, _slot) = (accepted.stream, accepted.from, accepted.slot);
     let greeted = tokio::select! {
@@ -74,7 +74,8 @@ async fn serve(shared: Arc<Shared>, accepted: Accepted, abort: CancellationToken
     }
 }
 
-/// `None`: nobody listens to events any more.
+/// Performs the handshake, and reserves capacity for the disconnect event. Returns `None` if the event receiver was
+/// dropped.
 async fn greet(shared: &Shared, stream: TcpStream) -> Result<Option<(Established, Permit)>, HandshakeError> {
     shared.options.socket().apply(&stream)?;
     let Some(permit) = shared.events.reserve_event().await else {
@@ -132,7 +133,7 @@ async fn keep(shared: &Arc<Shared>, from: SocketAddr, established: Established, 
 }
 
 impl Shared {
-    /// Counts and logs a connection that was not kept.
+    /// Counts and logs a rejected connection.
     fn on_rejected(&self, from: SocketAddr, reason: &str) {
         self.counters.handshakes_refused.add(1);
         if let Some(unsaid) = self.log_rejected.allow() {

@@ -12,14 +12,14 @@ const PER_MEMBER: usize = PER_CONNECTION + 1;
 /// How many inbound connections may be open.
 pub(super) struct InboundLimits {
     pub(super) connections: usize,
-    /// Of those, in their handshake.
+    /// How many of them may be in their handshake.
     pub(super) handshakes: usize,
-    /// Of those, from nodes that are not members.
+    /// How many of them may come from non-members.
     pub(super) non_members: usize,
 }
 
 impl InboundLimits {
-    /// The members are provided for first, so that handshakes and non-members cannot crowd them out.
+    /// Reserves descriptors for the members first, so that handshakes and non-members cannot crowd them out.
     pub(super) fn new(descriptors: usize, members: usize) -> InboundLimits {
         let affordable = descriptors.saturating_sub(PER_MEMBER * members) / PER_CONNECTION;
         let spare = affordable.saturating_sub(members);

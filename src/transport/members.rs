@@ -12,10 +12,10 @@
 use super::restored::Restored;
 use crate::raft::{Addresses, EntryId, Index, Membership, NodeId, Raft, Term};
 
-/// A membership, and where in the log it stands.
+/// A membership and its position in the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// The entry that brought it.
+    /// The entry that introduced the membership.
     entry: EntryId,
     /// The term of the log's last entry.
     last_log_term: Term,
@@ -24,14 +24,14 @@ pub struct Members {
     restored: Option<Restored>,
 }
 
-/// What a node says of itself when it connects.
+/// What a node states about itself in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// Its number.
+    /// Its node id.
     pub node_id: NodeId,
-    /// Its data folder's random number.
+    /// The random number that identifies its data directory.
     pub incarnation: u64,
-    /// The index of the latest membership in its log; 0 where there is none.
+    /// The index of the latest membership in its log, or 0 if there is none.
     pub membership_index: Index,
     /// The term of the last entry in its log.
     pub last_log_term: Term,
@@ -40,24 +40,24 @@ pub struct Claim {
 /// Why there is no connection with a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The member does not take this node.
+    /// The member rejects this node.
     ByPeer {
-        /// Why, in its words.
+        /// The reason that the member gave.
         reason: String,
-        /// It is in a cluster of which this node is no member, or was one with another data folder.
+        /// The member belongs to a cluster in which this node is not a member, or was one with another data directory.
         is_stranger: bool,
     },
-    /// The member can't be reached, or does not speak as a node does; and what the system says. Whether it would refuse
-    /// this node now is not known.
+    /// The member is unreachable or does not speak the peer protocol; contains the error. Whether it would reject this
+    /// node is unknown.
     Unreachable(String),
-    /// This node does not take the member: its data folder is not the one that it had.
+    /// This node rejects the member because it has a different data directory than before.
     Wiped,
-    /// This node does not take the member, and why.
+    /// This node rejects the member for the given reason.
     ByUs(String),
 }
 
 impl Refusal {
-    /// Whether the member is in a cluster that does not take this node (yet).
+    /// Whether the member belongs to a cluster that does not admit this node, or not yet.
     pub fn is_of_stranger(&self) -> bool {
         matches!(
             self,
@@ -70,9 +70,9 @@ impl Refusal {
 }
 
 impl Members {
-    /// The membership of an entry in a log whose last entry has this term; 0@0 for none, and for that of the
-    /// configuration. Every server in its `addresses` counts as a member: one that is on its way out may be kept there
-    /// until it knows.
+    /// Wraps the membership that `entry` introduced, in a log whose last entry has `last_log_term`. `entry` is 0@0 if
+    /// there is no membership or it comes from the configuration. Every server in `addresses` counts as a member, so a
+    /// server that is being removed can stay listed until it learns of that.
     pub fn new(entry: EntryId, last_log_term: Term, membership: Membership) -> Members {
         Members {
             entry,
@@ -82,7 +82,8 @@ impl Members {
         }
     }
 
-    /// The membership in force of this server, or the same with others in it that are still spoken with.
+    /// Uses the log position of this server's current membership. `membership` is that membership, possibly extended by
+    /// servers that must stay reachable.
     pub fn of(raft: &Raft, membership: Membership) -> Members {
         Members::new(raft.membership_entry(), raft.log().last().term, membership)
     }
@@ -96,7 +97,7 @@ impl Members {
         self.restored
     }
 
-    /// Where in the log this membership stands.
+    /// The log index of this membership.
     pub fn index(&self) -> Index {
         self.entry.index
     }
@@ -106,7 +107,7 @@ impl Members {
         self.last_log_term
     }
 
-    /// Where each member is reached by other nodes.
+    /// Iterates over the members and their peer addresses.
     pub fn peers(&self) -> impl Iterator<Item = (NodeId, &str)> {
         let addresses = self.membership.addresses.iter();
         addresses.map(|(id, addresses)| (*id, addresses.peer.as_str()))
@@ -123,7 +124,7 @@ impl Members {
         self.membership.is_voter(id)
     }
 
-    /// Every member.
+    /// Iterates over the members' ids.
     pub fn ids(&self) -> impl Iterator<Item = NodeId> {
         self.membership.addresses.keys().copied()
     }
@@ -133,13 +134,13 @@ impl Members {
         self.membership.addresses.contains_key(&id)
     }
 
-    /// Whether the server must be turned away.
+    /// Whether the server must be rejected.
     pub fn refuses(&self, claim: &Claim) -> bool {
         self.rejects_non_member(claim) || self.refuses_wiped(claim)
     }
 
-    /// Whether the entry with this membership is missing there. A log that ends in the entry's term holds what its
-    /// leader had appended up to some index. One that ends in a later term holds the entry, if it is committed.
+    /// Whether the server lacks the entry with this membership. A log that ends in the entry's term holds what that
+    /// term's leader had appended up to some index. A log that ends in a later term holds the entry if it is committed.
     fn is_unknown_to(&self, claim: &Claim) -> bool {
         (claim.last_log_term, claim.membership_index) < (self.entry.term, self.entry.index)
     }
@@ -149,18 +150,18 @@ impl Members {
         claim.membership_index != self.entry.index && !self.is_unknown_to(claim)
     }
 
-    /// It is no member, and knows less than this node.
+    /// Whether the server is not a member and lacks this node's membership.
     fn rejects_non_member(&self, claim: &Claim) -> bool {
         self.is_unknown_to(claim) && !self.contains(claim.node_id)
     }
 
-    /// It is a member with another data folder, and knows less than this node.
+    /// Whether the server is a member with a different data directory, and lacks this node's membership.
     pub(super) fn refuses_wiped(&self, claim: &Claim) -> bool {
         let bound = self.membership.incarnations.get(&claim.node_id);
         self.is_unknown_to(claim) && bound.is_some_and(|bound| *bound != claim.incarnation)
     }
 
-    /// Why the server is turned away, for whoever runs it; `None`: it is not.
+    /// Explains to the operator why the server is rejected. Returns `None` if it is admitted.
     pub(super) fn rejection(&self, claim: &Claim) -> Option<String> {
         let id = claim.node_id;
         if self.refuses_wiped(claim) {
@@ -190,7 +191,7 @@ impl Members {
         })
     }
 
-    /// The command that lets the server in (again).
+    /// The command that adds or readmits the server.
     fn add_command(&self, id: NodeId) -> String {
         match self.membership.addresses.get(&id) {
             Some(Addresses { peer, client }) => format!("'RAFT ADD {id} {peer} {client}'"),
@@ -205,7 +206,7 @@ impl Members {
 mod tests {
     use super::*;
 
-    /// Nodes 1 to 3, of which 3 has no data folder bound yet.
+    /// Nodes 1 to 3, of which 3 has no incarnation bound yet.
     fn members(index: u64) -> Members {
         let addresses = |id: u64| Addresses {
             peer: format!("h{id}:7239"),
@@ -297,7 +298,7 @@ mod tests {
         }
     }
 
-    /// Node 1 led in term 2 and appended a lot that nobody else has, a membership at the end.
+    /// Node 1 led in term 2 and appended many entries that no other node has, ending with a membership.
     #[test]
     fn entries_of_a_former_leader_say_nothing_of_those_who_go_on() {
         let (added, disk_of_before) = (claim_of_term(3, 4, 44, 5), claim_of_term(2, 2, 23, 400));

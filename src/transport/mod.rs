@@ -19,10 +19,10 @@
 //! Reading order: `event`, `connection`, `outbox`, `shortcut`, `parts`, `calls`, `members`, `handshake`, `peer`,
 //! `inbound`.
 //!
-//! Memory: `events_max_bytes` for what the driver has not taken; for each connection two lanes of
-//! `queue_max_bytes` (replies: four times as much), `calls_max` calls, and buffers of about four frames of the
-//! limit and 320 KiB; as many connections as `inbound` and the membership allow. Only two connections of
-//! non-members may receive frames longer than 512 KiB. `wire::limits` bounds what decoding a frame allocates.
+//! Memory: `events_max_bytes` for queued events. Each connection has two lanes of `queue_max_bytes` (four times that
+//! for replies), `calls_max` calls, and buffers for about four frames of the maximum size plus 320 KiB. `inbound` and
+//! the membership limit the number of connections. Only two connections of non-members may receive frames longer than
+//! 512 KiB. `wire::limits` bounds what decoding a frame allocates.
 
 mod calls;
 mod codec;
@@ -70,55 +70,55 @@ use crate::wire::packet::{Packet, VERSION_3};
 pub use crate::wire::peer::ClusterId;
 use crate::wire::peer::{Frame, HANDSHAKE_MAX_BYTES};
 
-/// How large a frame of many entries should be at most: as much as one write gathers. Whoever makes
-/// AppendEntries stops before it, and puts in at least one entry.
+/// The target size of a frame with many entries, which is the size of one socket write. An AppendEntries should stay
+/// below it, but always carries at least one entry.
 pub const FRAME_TARGET_BYTES: usize = outbox::BATCH_BYTES;
 
-/// How much of a frame is not the entry in it, generously.
+/// A generous bound on the bytes that a frame needs in addition to its entry.
 const FRAME_OVERHEAD_BYTES: usize = 4096;
 
-/// How long [`Transport::shutdown`] waits for what is queued.
+/// How long [`Transport::shutdown`] waits for queued frames to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How many bytes may wait in the kernel before they are on their way; see [`SocketOptions`].
+/// How many unsent bytes the kernel may buffer; see [`SocketOptions`].
 const UNSENT_MAX_BYTES: u32 = 128 * 1024;
 
 /// The settings of a [`Transport`].
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The cluster's name; a node of another one is refused.
+    /// The cluster's name. Nodes with a different one are rejected.
     pub cluster_name: String,
     /// The cluster's id, once this node knows it.
     pub cluster_id: Option<ClusterId>,
     /// This node.
     pub node_id: NodeId,
-    /// Random, made with the data folder.
+    /// A random number generated when the data directory was created.
     pub incarnation: u64,
-    /// The longest frame that is accepted; at least 4096. [`frame_max_bytes`] says how long it must be.
+    /// The longest frame that this node accepts; at least 4096. [`frame_max_bytes`] computes the required value.
     pub frame_max_bytes: u32,
     /// How many bytes may wait in each of the two lanes of a connection.
     pub queue_max_bytes: usize,
     /// How many frames may wait in each of the two lanes of a connection.
     pub queue_max_frames: usize,
-    /// How many calls may wait for their answers on a connection.
+    /// The maximum number of pending calls per connection.
     pub calls_max: usize,
     /// How many bytes of events may wait for the driver.
     pub events_max_bytes: usize,
     /// How long connecting and the handshake may take together.
     pub handshake_timeout: Duration,
-    /// After how much silence on a connection that we dialed the peer is asked whether it is there; not 0.
+    /// How long a dialed connection may be silent before this node pings the peer. Must not be 0.
     pub ping_interval: Duration,
-    /// How long it then may take to say anything before the connection is closed.
+    /// How long the peer may stay silent after a ping before the connection is closed.
     pub ping_timeout: Duration,
-    /// After how much silence the kernel asks the peer's kernel, on both sides; at least 1 s.
+    /// The idle time before the kernel sends keepalive probes, on both sides; at least 1 s.
     pub keepalive: Duration,
     /// How long bytes that were sent may stay unacknowledged by the peer's kernel.
     pub user_timeout: Duration,
-    /// What this node shows other nodes of itself, and whom it believes; `None` without TLS.
+    /// This node's certificate and the CAs that it trusts; `None` without TLS.
     pub tls: Option<Tls>,
-    /// The first wait before dialing again.
+    /// The initial delay before redialing.
     pub backoff_min: Duration,
-    /// The longest wait before dialing again.
+    /// The maximum delay before redialing.
     pub backoff_max: Duration,
 }
 
@@ -172,7 +172,7 @@ impl Options {
     }
 }
 
-/// The limit of a frame where an entry may carry up to `entry_max_bytes`: 256 KiB and the largest entry.
+/// The frame limit needed for entries of up to `entry_max_bytes`: 256 KiB, the largest entry, and some overhead.
 pub const fn frame_max_bytes(entry_max_bytes: usize) -> u32 {
     let bytes = FRAME_TARGET_BYTES + FRAME_OVERHEAD_BYTES + entry_max_bytes;
     if bytes > u32::MAX as usize {
@@ -182,11 +182,10 @@ pub const fn frame_max_bytes(entry_max_bytes: usize) -> u32 {
     }
 }
 
-/// What has happened since the start; each only grows.
+/// Monotonic counters since the transport started.
 #[derive(Debug, Default)]
 pub struct Counters {
-    /// Connections with other nodes that have come through their handshake: 2 for each of them, one in each direction,
-    /// for as long as nothing breaks.
+    /// Connections that completed their handshake. Without failures, there are two per peer: one in each direction.
     pub connections_opened: Counter,
     /// Frames received after handshakes.
     pub frames_in: Counter,
@@ -196,17 +195,18 @@ pub struct Counters {
     pub bytes_in: Counter,
     /// Bytes written after handshakes.
     pub bytes_out: Counter,
-    /// Messages and answers that found no connection or a full queue, or were too large for the peer.
+    /// Messages and responses dropped because there was no connection, the queue was full, or they were too large for
+    /// the peer.
     pub sends_dropped: Counter,
-    /// Connections of others that were not kept: wrong cluster, wrong node, no handshake in time, too many.
+    /// Inbound connections that were rejected: wrong cluster, wrong node, handshake timeout, or too many connections.
     pub handshakes_refused: Counter,
-    /// Connections that ended because of what came on them.
+    /// Connections closed because of invalid input.
     pub malformed_frames: Counter,
-    /// Answers that nobody waits for on their connection: late, or of an earlier connection.
+    /// Responses that match no request on their connection, because they are late or belong to an earlier connection.
     pub answers_unmatched: Counter,
 }
 
-/// The connections of this node with all others. Dropping it closes them at once.
+/// This node's connections to all other nodes. Dropping it closes them immediately.
 #[derive(Debug)]
 pub struct Transport {
     shared: Arc<Shared>,
@@ -231,9 +231,9 @@ struct Shared {
     next_connection: AtomicU64,
     state: Mutex<State>,
     tasks: TaskTracker,
-    /// Begin nothing, write what is queued, and close.
+    /// Starts a graceful shutdown: open no new connections, write what is queued, and close.
     drain: CancellationToken,
-    /// Close.
+    /// Closes all connections immediately.
     kill: CancellationToken,
 }
 
@@ -242,13 +242,13 @@ struct State {
     cluster_id: Option<ClusterId>,
     /// The feature level that a peer must support.
     required_level: u32,
-    /// Who is let in.
+    /// Decides which peers are admitted.
     membership: Arc<Members>,
-    /// Who is dialed.
+    /// The members that this node dials.
     members: BTreeMap<NodeId, Arc<Member>>,
     /// The newest connection that each node has dialed.
     inbound: BTreeMap<NodeId, Arc<Link>>,
-    /// Those being shaken hands with, oldest first; cancelled when they are through, or must make place.
+    /// One token per inbound handshake, oldest first. It is cancelled when the handshake ends or is evicted.
     handshakes: VecDeque<CancellationToken>,
     /// The file descriptor budget, if there is one.
     descriptors_max: Option<usize>,
@@ -256,9 +256,9 @@ struct State {
 }
 
 impl Transport {
-    /// Accepts from `listener` and dials the members (this node itself is left out). `seed`
-    /// decides the jitter of the back-off. To be called within a tokio runtime. Panics where the options are
-    /// outside the ranges that they name, which is a mistake of the caller.
+    /// Accepts connections from `listener` and dials all other members. `seed` determines the backoff jitter. Must be
+    /// called within a Tokio runtime. Panics if an option is outside its documented range, which is a bug in the
+    /// caller.
     pub fn start(
         options: Options,
         listener: TcpListener,
@@ -305,9 +305,9 @@ impl Transport {
         self.shared.state().descriptors_max = Some(max);
     }
 
-    /// Dials these from now on, and no others; and handshakes are held against them. A connection to a node that is
-    /// not among them, or is at another address now, is closed, and so is one with a member that came with another
-    /// data folder than is bound to it; what a node dials that is no longer a member is left to it.
+    /// Replaces the members that are dialed and that handshakes are checked against. Closes the connections dialed to
+    /// nodes that were removed or have moved, and all connections with a member whose data directory is not the one
+    /// bound to it. A connection that a removed node has dialed stays open.
     pub fn set_members(&self, members: Members) {
         let own = self.shared.options.node_id;
         let members = Arc::new(members);
@@ -339,8 +339,8 @@ impl Transport {
         self.shared.close_unfit();
     }
 
-    /// This node has learned its cluster's id: from now on handshakes carry it, and connections with nodes
-    /// of another cluster are closed.
+    /// Sets the cluster's id once this node has learned it. Later handshakes include it, and connections with nodes of
+    /// another cluster are closed.
     pub fn set_cluster_id(&self, id: ClusterId) {
         self.shared.state().cluster_id = Some(id);
         self.shared.close_unfit();
@@ -364,9 +364,9 @@ impl Transport {
         link.is_some_and(|link| link.peer.version >= VERSION_3 && link.push(0, Packet::Report(report)))
     }
 
-    /// Sends a message of the core, without waiting. A request goes out on the connection that we dialed,
-    /// with a new `request_id` in place of the envelope's; an answer goes back on the newest connection that
-    /// the receiver dialed. `false`: dropped, for there is no connection or its queue is full.
+    /// Sends a Raft message without blocking. A request uses the connection that this node dialed, and gets a new
+    /// `request_id` in place of the envelope's. A response uses the newest connection that the recipient dialed.
+    /// Returns `false` if the message was dropped because there is no connection or its queue is full.
     pub fn send(&self, envelope: Envelope) -> bool {
         let Envelope {
             to,
@@ -387,10 +387,10 @@ impl Transport {
         )
     }
 
-    /// Forwards a command to a node, which is believed to lead in this term. `false`: it was not taken, for there is no
-    /// connection or its queue is full, and nothing follows. Else exactly one [`Event::Answer`] with `token` does,
-    /// unless the call is cancelled before. Commands to one node arrive in the order of the calls. No two calls in
-    /// flight may have the same token.
+    /// Forwards a command to the node that is believed to lead in `term`. Returns `false`, and produces no event, if
+    /// there is no connection or its queue is full. Otherwise exactly one [`Event::Answer`] with `token` follows,
+    /// unless the call is cancelled first. Commands to one node arrive in call order. Pending calls must have distinct
+    /// tokens.
     pub fn call(&self, to: NodeId, term: Term, token: u64, command: Bytes, deadline: Instant) -> bool {
         let frame = Frame::Forward { term, command };
         let request_id = self.shared.new_request_id();
@@ -398,16 +398,16 @@ impl Transport {
         link.is_some_and(|link| link.push_call(request_id, frame, token, deadline))
     }
 
-    /// Forgets a call: no event follows, but for one that waits in the queue already. A command that is
-    /// not yet written will not be. Does nothing if the call has ended.
+    /// Cancels a call. No event follows unless one is already queued, and a command that has not been written is
+    /// dropped. Does nothing if the call has ended.
     pub fn cancel(&self, token: u64) {
         let links = self.shared.state().links();
-        // The first that knows it; the others are not asked.
+        // Stops at the first connection that has the call.
         let _ = links.iter().any(|link| link.cancel(token));
     }
 
-    /// Answers a peer's call. `false`: dropped, for its connection has ended or its queue is full; the
-    /// caller learns of that by its own end of the connection, or by its deadline.
+    /// Responds to a peer's call. Returns `false` if the reply was dropped because the call's connection has ended or
+    /// its queue is full. The peer then sees a lost connection or a timeout.
     pub fn answer(&self, id: CallId, reply: Bytes) -> bool {
         let link = self.shared.state().inbound.get(&id.peer).cloned();
         let link = link.filter(|link| link.number == id.connection);
@@ -415,7 +415,7 @@ impl Transport {
             .count_drop(link.is_some_and(|link| link.push(id.request_id, Frame::ForwardResponse { reply })))
     }
 
-    /// Tells all others what our state hashes to after the entry at `index`. Who can't be reached misses it.
+    /// Sends all connected members the hash of this node's state after the entry at `index`. It is not resent.
     pub fn tell_state_hash(&self, index: Index, hash: u64) {
         let links = self.shared.state().all_dialed();
         for link in links {
@@ -424,12 +424,12 @@ impl Transport {
         }
     }
 
-    /// Whether the connection that we dialed to this node is there.
+    /// Whether the connection that this node dials to `peer` is established.
     pub fn is_connected(&self, peer: NodeId) -> bool {
         self.shared.state().dialed(peer).is_some()
     }
 
-    /// What has happened since the start.
+    /// Returns the counters.
     pub fn counters(&self) -> &Counters {
         &self.shared.counters
     }
@@ -439,8 +439,8 @@ impl Transport {
         self.shared.corrupt_frames.load()
     }
 
-    /// Stops dialing and accepting, writes what is queued for at most half a second, and closes all. Calls
-    /// end as when a connection breaks. Returns when the last task has ended.
+    /// Stops dialing and accepting, writes queued frames for at most half a second, and closes all connections. Pending
+    /// calls fail as if their connection had broken. Returns when the last task has ended.
     pub async fn shutdown(&self) {
         self.shared.drain.cancel();
         self.shared.tasks.close();
@@ -481,7 +481,7 @@ impl Shared {
         };
         let known = lock(&member.refusal).replace(refusal.clone());
         if known.as_ref() != Some(&refusal) {
-            // A driver that has ended reads nothing, and its process must end too.
+            // A driver that has stopped never frees capacity, and waiting for it must not block shutdown.
             tokio::select! {
                 () = self.kill.cancelled() => {}
                 permit = self.events.reserve_event() => self.events.push(Event::Refused { peer, refusal }, permit),
@@ -510,7 +510,7 @@ impl Shared {
         );
     }
 
-    /// For a connection whose handshake one side made before it knew what it knows now.
+    /// Closes a connection whose peer is no longer acceptable, given what either side has learned since the handshake.
     fn close_if_unfit(&self, link: &Link) {
         let us = self.identity();
         if let Err(reason) = us.check_peer(&link.peer, link.peer_cluster_id()) {
@@ -540,7 +540,7 @@ impl Shared {
         self.on_malformed(from, &Mismatch.to_string());
     }
 
-    /// Counts and logs what no peer sends.
+    /// Counts and logs a protocol violation.
     fn on_malformed(&self, from: &str, reason: &str) {
         self.counters.malformed_frames.add(1);
         if let Some(unsaid) = self.log_malformed.allow() {
@@ -554,7 +554,7 @@ impl State {
         InboundLimits::new(self.descriptors_max.unwrap_or(usize::MAX), self.members.len())
     }
 
-    /// Every connection that is through its handshake, in both directions.
+    /// Returns all established connections, in both directions.
     fn links(&self) -> Vec<Arc<Link>> {
         let inbound = self.inbound.values().cloned();
         self.all_dialed().into_iter().chain(inbound).collect()
@@ -571,7 +571,7 @@ impl State {
             .and_then(|member| lock(&member.link).clone())
     }
 
-    /// Makes place for one more handshake; the token ends it.
+    /// Registers a handshake, and evicts the oldest if `max` are in progress. Returns the token that aborts it.
     fn begin_handshake(&mut self, max: usize) -> CancellationToken {
         self.handshakes.retain(|handshake| !handshake.is_cancelled());
         if self.handshakes.len() >= max
@@ -584,8 +584,8 @@ impl State {
         abort
     }
 
-    /// The connection is now the one on which its node is answered; the one before it is closed. `false`: not
-    /// kept, for too many that are not members are connected.
+    /// Makes this the connection on which its node gets responses, and closes the previous one. Returns `false`, and
+    /// does not register it, if too many non-members are connected.
     fn keep_inbound(&mut self, link: &Arc<Link>) -> bool {
         let peer = link.peer.claim.node_id;
         let member = self.members.get(&peer);

@@ -1,13 +1,13 @@
 //! The two send queues (lanes) of one connection, and its pending calls.
 //!
-//! The urgent lane holds what is small and keeps the cluster together: votes, heartbeats, answers. The bulk
-//! lane holds entries, chunks of snapshots and forwarded commands, first in, first out. Each write takes
-//! everything urgent and then as much of the bulk lane as fits into [`GATHER_BYTES`], and at least one frame of
-//! it: a small frame waits for one such write at most, and a large one is never starved.
+//! The urgent lane holds small frames that keep the cluster stable: votes, heartbeats and responses. The bulk lane
+//! holds entries, snapshot chunks and forwarded commands, in FIFO order. Each write takes the urgent frames first, then
+//! fills up to [`BATCH_BYTES`] from the bulk lane, with at least one of its frames. A small frame therefore waits for
+//! at most one write, and a large one is never starved.
 //!
-//! Memory: each lane is bounded by `queue_max_bytes` and one frame more, replies by four times as much, all by
-//! `queue_max_frames`, the calls by `calls_max`; and what `shortcut` holds. What does not fit is not taken; nobody
-//! waits here.
+//! Memory: each lane holds at most `queue_max_frames` frames and `queue_max_bytes` plus one frame, or four times that
+//! size for replies. There are at most `calls_max` calls, and `shortcut` may hold one frame. A frame that does not fit
+//! is rejected, so senders never block.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,16 +23,16 @@ use crate::raft::Message;
 use crate::wire::packet::Packet;
 use crate::wire::peer::Frame;
 
-/// About how many bytes one write gathers.
+/// The approximate size of one write.
 pub(super) const BATCH_BYTES: usize = 256 * 1024;
 
-/// How much of a write the urgent lane may take while the bulk lane has something.
+/// The urgent lane's share of a write while the bulk lane is not empty.
 const BATCH_URGENT_BYTES: usize = BATCH_BYTES / 2;
 
 /// The longest reply of a forwarded command that counts as small.
 const SMALL_REPLY_BYTES: usize = 4096;
 
-/// The lanes and the calls.
+/// The send queues and pending calls of one connection.
 #[derive(Debug)]
 pub(super) struct Outbox {
     urgent: Lane,
@@ -70,7 +70,7 @@ impl Lane {
             Packet::Frame(Frame::Forward { .. }) if self.bytes < self.max_bytes => usize::MAX,
             _ => self.max_bytes,
         };
-        // A frame larger than the whole lane still goes when nothing else is there.
+        // An empty lane accepts a frame of any size.
         if self.frames.len() >= self.max_frames || (bytes > max_bytes && !self.frames.is_empty()) {
             return false;
         }
@@ -90,7 +90,7 @@ impl Lane {
 const REPLY_LIMIT_FACTOR: usize = 4;
 
 impl Outbox {
-    /// Empty and open.
+    /// Creates an empty, open outbox.
     pub(super) fn new(options: &Options) -> Outbox {
         let calls = Calls::new(options.calls_max);
         Outbox {
@@ -112,8 +112,8 @@ impl Outbox {
         self.open && lane.push(outgoing)
     }
 
-    /// Queues a call. `None`: refused, as in [`Outbox::push`]; otherwise whether its deadline is now the
-    /// earliest.
+    /// Queues a call. Returns whether its deadline is now the earliest, or `None` if the call table is full or
+    /// [`Outbox::push`] rejects it.
     pub(super) fn push_call(&mut self, outgoing: Outgoing, token: u64, deadline: Instant) -> Option<bool> {
         let request_id = outgoing.request_id;
         if self.calls.is_full() || !self.push(outgoing) {
@@ -122,11 +122,11 @@ impl Outbox {
         Some(self.calls.insert(request_id, token, deadline))
     }
 
-    /// For the connection's task: what is left of a frame that was written without it, into its empty buffer, and the
-    /// frames of the next write. Whether there is anything.
+    /// Prepares the connection task's next write: moves the unsent rest of a direct write into the empty `buffer`, and
+    /// queued frames into `batch`. Returns whether there is anything to write.
     ///
     /// # Errors
-    /// What the socket said when that frame was written.
+    /// The socket error of that direct write.
     pub(super) fn next_write(
         &mut self,
         batch: &mut Vec<Outgoing>,
@@ -139,14 +139,14 @@ impl Outbox {
         Ok(!is_idle)
     }
 
-    /// Where to put a frame that is to be written before this returns to anybody else; `None` if others come first.
+    /// Returns the buffer for a direct write, or `None` if the frame must be queued.
     pub(super) fn shortcut(&mut self) -> Option<&mut BytesMut> {
         let is_empty = self.urgent.frames.is_empty() && self.bulk.frames.is_empty();
         self.shortcut.buffer().filter(|_| self.open && is_empty)
     }
 
-    /// Takes the frames of the next write. Calls among them count as written from here on; those that
-    /// nobody waits for any more are left out.
+    /// Takes the frames of the next write. Calls among them now count as written. Calls that are no longer pending are
+    /// dropped.
     pub(super) fn take_batch(&mut self, batch: &mut Vec<Outgoing>) {
         let mut bytes = if self.bulk.frames.is_empty() {
             self.take_urgent(BATCH_BYTES, batch)
@@ -164,7 +164,7 @@ impl Outbox {
         }
     }
 
-    /// Takes what is to go before the next piece of a long frame. How many bytes that is.
+    /// Takes the urgent frames that precede bulk frames or the next fragment. Returns their size in bytes.
     pub(super) fn take_urgent_share(&mut self, batch: &mut Vec<Outgoing>) -> usize {
         self.take_urgent(BATCH_URGENT_BYTES, batch)
     }
@@ -180,12 +180,12 @@ impl Outbox {
         bytes
     }
 
-    /// Takes nothing any more; what is queued can still be gathered.
+    /// Rejects new frames. Queued frames can still be taken.
     pub(super) fn close(&mut self) {
         self.open = false;
     }
 
-    /// Drops what is queued and takes nothing any more; the calls that now get no answer.
+    /// Drops the queued frames and rejects new ones. Returns the calls that will get no response.
     pub(super) fn end(&mut self) -> Vec<Failed> {
         self.open = false;
         while self.urgent.pop().is_some() || self.bulk.pop().is_some() {}

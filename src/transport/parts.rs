@@ -15,18 +15,18 @@ use crate::wire::peer::{Frame, LENGTH_BYTES};
 /// The size of a fragment.
 const PART_BYTES: usize = BATCH_BYTES;
 
-/// The version of the protocol that knows pieces.
+/// The protocol version that added fragmentation.
 const SINCE_VERSION: u32 = 2;
 
-/// A frame of many entries is about as long as a piece, and is not cut.
+/// Frames above this size are fragmented. A full batch of entries is about the size of a fragment, and stays whole.
 const LONG_BYTES: usize = PART_BYTES + PART_BYTES / 8;
 
-/// Whether the frame is to be cut for a peer that speaks this version.
+/// Whether the frame must be fragmented for a peer of this protocol version.
 pub(super) fn is_long(packet: &Packet, version: u32) -> bool {
     packet.size_bytes() > LONG_BYTES && version >= SINCE_VERSION
 }
 
-/// The pieces of an encoded frame.
+/// The remaining fragments of an encoded frame.
 #[derive(Debug)]
 pub(super) struct Fragments {
     rest: Bytes,
@@ -42,7 +42,7 @@ impl Fragments {
         }
     }
 
-    /// Appends the next piece to `out`; `false` if there is none.
+    /// Appends the next fragment to `out`. Returns `false` if there is none.
     pub(super) fn put_next(&mut self, out: &mut BytesMut) -> bool {
         if self.rest.is_empty() {
             return false;
@@ -56,13 +56,13 @@ impl Fragments {
     }
 }
 
-/// A frame that comes in pieces. Bounded by the limit for frames.
+/// Reassembles a fragmented frame, up to the frame limit.
 #[derive(Debug, Default)]
 pub(super) struct Reassembly {
     bytes: BytesMut,
 }
 
-/// The pieces are more than a frame may be.
+/// The fragments add up to more than the frame limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a fragmented frame exceeds the limit of {max_bytes} bytes")]
 pub(super) struct ReassemblyTooLong {
@@ -75,7 +75,7 @@ impl Reassembly {
         self.bytes.len()
     }
 
-    /// Another piece; the frame, where that was the last one.
+    /// Adds a fragment. Returns the whole frame if it was the last one.
     pub(super) fn add(
         &mut self,
         data: &[u8],

@@ -25,23 +25,23 @@ use crate::base::{lock, rng::Rng};
 use crate::net::{LogLimit, Stream};
 use crate::raft::NodeId;
 
-/// How long the same complaint about a member is not repeated.
+/// How long to wait before logging the same failure of a member again.
 const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// After a rejection, a node waits this multiple of the maximum backoff. The member dials back once it admits the node.
 const REJECTED_BACKOFF_FACTOR: u32 = 5;
 
-/// A member, as [`super::Transport`] and its dialer share it.
+/// The state of a member that [`super::Transport`] and its dialer share.
 #[derive(Debug, Default)]
 pub(super) struct Member {
     pub(super) address: String,
-    /// Why there is none, where one of the two refuses the other, as the driver was told.
+    /// Why there is no connection, as last reported to the driver.
     pub(super) refusal: Mutex<Option<Refusal>>,
-    /// The connection that we dialed, while it is through its handshake.
+    /// The connection that this node dialed, while it is established.
     pub(super) link: Mutex<Option<Arc<Link>>>,
-    /// The member has just dialed us, so it is there: no need to wait any longer.
+    /// Ends the backoff early when the member dials this node, which shows that it is up.
     pub(super) is_up: Notify,
-    /// No longer a member, or at another address: stop dialing and close.
+    /// Cancelled when the member is removed or changes its address. Stops the dialer and closes its connection.
     pub(super) removed: CancellationToken,
 }
 
@@ -52,18 +52,18 @@ pub(super) struct Dialer {
     member: Arc<Member>,
     backoff: Backoff,
     last_logged: Option<(String, Instant)>,
-    /// For what the log says of a connection that comes and goes.
+    /// Limits the log lines about a flapping connection.
     log_limit: LogLimit,
-    /// The last connection did not last: the log says little of the next ones.
+    /// The last connection was short-lived, so log lines about the next one are rate-limited.
     flaps: bool,
-    /// One of the two refuses the other: that takes a human to change.
+    /// One side rejects the other, which only an operator can fix.
     is_rejected: bool,
 }
 
 impl Dialer {
     pub(super) fn new(shared: &Arc<Shared>, peer: NodeId, member: &Arc<Member>) -> Dialer {
         let options = &shared.options;
-        // The two ids make the waits of every pair differ, also where all nodes have one seed.
+        // Mixing in both ids gives each pair of nodes different delays, even if all nodes have the same seed.
         let seed = shared.seed ^ peer.0.rotate_left(32) ^ options.node_id.0;
         let backoff = Backoff::new(options.backoff_min, options.backoff_max, seed);
         Dialer {
@@ -102,7 +102,8 @@ impl Dialer {
         }
     }
 
-    /// `None`: nobody listens to events any more.
+    /// Dials the member, and reserves capacity for the connect and disconnect events. Returns `None` if the event
+    /// receiver was dropped.
     async fn connect(&self) -> Result<Option<(Established, [Permit; 2])>, HandshakeError> {
         let (Some(connect_permit), Some(disconnect_permit)) = (
             self.shared.events.reserve_event().await,
@@ -125,7 +126,8 @@ impl Dialer {
         handshake::dial(&self.shared.identity(), self.peer, stream).await
     }
 
-    /// Connects to the first address of the name that answers. Each has its part of the time: one may be a hole.
+    /// Connects to the first of the host's addresses that accepts. Each gets a share of the timeout, because one may
+    /// silently drop packets.
     async fn reach(&self) -> io::Result<TcpStream> {
         let addresses: Vec<SocketAddr> = lookup_host(&self.member.address).await?.collect();
         let part = self.shared.options.handshake_timeout * 3
@@ -173,7 +175,7 @@ impl Dialer {
         *lock(&self.member.link) = None;
         self.shared.on_end(&format!("node {peer}"), &end);
         self.log_change(&format!("disconnected: {end}"));
-        // A connection that never lasts is dialed less and less often, though each handshake is good.
+        // The backoff keeps growing while connections are short-lived, even if their handshakes succeed.
         self.flaps = link.age() < self.shared.options.backoff_max;
         if !self.flaps {
             self.backoff.reset();
@@ -217,8 +219,8 @@ impl Dialer {
             }),
             HandshakeError::Wiped { .. } => Some(Refusal::Wiped),
             HandshakeError::Rejected { reason, .. } => Some(Refusal::ByUs(reason.clone())),
-            // What was said before still holds: a wiped member must be let in again, and a cluster that does not know
-            // this node is only away.
+            // The earlier reason still holds: a wiped member must be readmitted, and a cluster that does not know this
+            // node is only temporarily unreachable.
             _ if lock(&self.member.refusal)
                 .as_ref()
                 .is_some_and(holds_while_unreachable) =>

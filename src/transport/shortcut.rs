@@ -1,7 +1,7 @@
 //! The fast path to a socket: if nothing is queued, the sender writes its frame directly. Waking the connection's task
 //! would delay the frame behind all runnable client tasks.
 //!
-//! Memory: one frame, as far as the socket did not take it.
+//! Memory: the part of one frame that the socket did not accept.
 
 use std::io::{self, Write};
 use std::net;
@@ -11,37 +11,38 @@ use std::sync::{Arc, Weak};
 use bytes::{Buf, BytesMut};
 use tokio::net::TcpStream;
 
-/// Above this a buffer is given back when it has been written.
+/// A buffer with more capacity than this is freed after it has been written.
 pub(super) const BUFFER_KEPT_BYTES: usize = 64 * 1024;
 
-/// Who may write to the socket beside its task, and when.
+/// Lets senders write directly to the socket while the connection's task is idle.
 #[derive(Debug, Default)]
 pub(super) struct Shortcut {
-    /// The same socket, which the task holds; none with TLS.
+    /// A duplicate of the socket, kept alive by the task. Never set with TLS.
     socket: Weak<net::TcpStream>,
-    /// The task has nothing to write.
+    /// Whether the task has nothing to write.
     is_free: bool,
-    /// What is left of the last frame: the task's, before all else.
+    /// The unsent rest of the last frame, which the task must write first.
     unsent: BytesMut,
-    /// Why it is left. The system says so once.
+    /// The error that stopped the last write. It is kept for the task, because the kernel reports it only once.
     error: Option<io::Error>,
 }
 
 impl Shortcut {
-    /// Opens it with a second descriptor of the socket, for as long as that is held.
+    /// Duplicates the socket's descriptor. Direct writes are possible while the caller holds the result.
     pub(super) fn open(&mut self, stream: &TcpStream) -> io::Result<Arc<net::TcpStream>> {
         let socket = Arc::new(stream.as_fd().try_clone_to_owned()?.into());
         self.socket = Arc::downgrade(&socket);
         Ok(socket)
     }
 
-    /// Where to put a frame that is to be written now; `None` if others come first.
+    /// Returns the buffer for a direct write, or `None` if the frame must be queued.
     pub(super) fn buffer(&mut self) -> Option<&mut BytesMut> {
         let is_free = self.is_free && self.socket.strong_count() > 0 && self.unsent.is_empty();
         is_free.then_some(&mut self.unsent)
     }
 
-    /// Writes what was put there. How many bytes the socket took; if that is not all, the task has to be woken.
+    /// Writes the buffered frame, and returns how many bytes the socket accepted. If any remain, the caller must wake
+    /// the task.
     pub(super) fn write(&mut self) -> usize {
         let written = match self.socket.upgrade().map(|socket| (&*socket).write(&self.unsent)) {
             Some(Ok(written)) => written,
@@ -61,15 +62,15 @@ impl Shortcut {
         written
     }
 
-    /// Whether all was written.
+    /// Whether the whole frame was written.
     pub(super) fn is_done(&self) -> bool {
         self.unsent.is_empty()
     }
 
-    /// For the task: moves what is unsent into its empty buffer.
+    /// Moves the unsent bytes into the task's empty buffer.
     ///
     /// # Errors
-    /// What the socket has said.
+    /// The socket error of the last direct write.
     pub(super) fn take_unsent(&mut self, buffer: &mut BytesMut) -> io::Result<()> {
         if !self.unsent.is_empty() {
             std::mem::swap(&mut self.unsent, buffer);
@@ -77,7 +78,7 @@ impl Shortcut {
         self.error.take().map_or(Ok(()), Err)
     }
 
-    /// The task has something to write, or has not.
+    /// Records whether the task has nothing to write.
     pub(super) fn set_free(&mut self, is_free: bool) {
         self.is_free = is_free;
     }

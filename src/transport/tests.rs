@@ -1,4 +1,4 @@
-//! Transports over real sockets, with each other and with peers that do not behave. Every wait is for a
+//! Transports over real sockets, with each other and with misbehaving peers. Every wait is for a
 //! state and has a deadline.
 
 mod versions;
@@ -42,12 +42,12 @@ async fn listener() -> (TcpListener, String) {
     (listener, address)
 }
 
-/// These are the members, as the configuration says; at index 0 of the log nobody is refused.
+/// Members from the configuration. At log index 0, no node is rejected.
 fn members(peers: &[(u64, &str)]) -> Members {
     members_at(0, peers, &[])
 }
 
-/// Members that the log names, with the data folders that are bound to them.
+/// Members from the log, with their incarnations.
 fn members_at(index: u64, peers: &[(u64, &str)], incarnations: &[(u64, u64)]) -> Members {
     let addresses = |peer: &str| Addresses {
         peer: peer.to_owned(),
@@ -168,7 +168,7 @@ async fn pair(one: Options, two: Options) -> (Node, Node) {
     (a, b)
 }
 
-/// A peer made by hand, that does what the test wants.
+/// A scripted peer.
 struct Fake {
     stream: TcpStream,
 }
@@ -200,14 +200,14 @@ impl Fake {
         fake
     }
 
-    /// Dials node 1 as node `from` and is welcome.
+    /// Dials node 1 as node `from` and expects a `Welcome`.
     async fn welcome_at(address: &str, from: u64) -> Fake {
         let mut fake = Fake::dial(address, hello(from, 1)).await;
         assert!(matches!(fake.recv().await, Some((0, Frame::Welcome(_)))));
         fake
     }
 
-    /// Waits to be dialed and welcomes as node 2, with this limit for frames.
+    /// Accepts a connection as node 2, with this frame limit.
     async fn accept(listener: &TcpListener, frame_max_bytes: u32) -> Fake {
         Fake::accept_speaking(1, listener, frame_max_bytes).await
     }
@@ -249,7 +249,7 @@ impl Fake {
         timeout(LONG, read).await.expect("no frame")
     }
 
-    /// A frame that is no ping.
+    /// The next frame that is not a ping.
     async fn forwarded(&mut self) -> u64 {
         match self.recv().await {
             Some((id, Frame::Forward { .. })) => id,
@@ -430,7 +430,7 @@ fn the_wrong_cluster_or_node_is_refused_with_a_reason() {
     });
 }
 
-/// What node 1 says to one that comes with this.
+/// Sends `hello` to the node. Returns the reason if the node rejects it.
 async fn refused_by(node: &Node, hello: Hello) -> Option<String> {
     match Fake::dial(&node.address, hello).await.recv().await {
         Some((_, Frame::Refused { reason, .. })) => Some(reason),
@@ -490,7 +490,7 @@ fn a_dialer_hears_why_it_is_refused_and_is_taken_when_that_has_changed() {
             panic!("the other side refuses")
         };
         assert!(reason.contains("RAFT ADD 2"), "{reason}");
-        // Added, it is dialed by the others, and so need not wait until it is its turn to dial.
+        // Once added, it is dialed by the others, which ends its backoff early.
         old.transport
             .set_members(members_at(10, &[(2, &node.address)], &[]));
         node.connected().await;
@@ -523,7 +523,7 @@ fn a_dialer_refuses_a_wiped_member_and_closes_what_it_had_with_it() {
     });
 }
 
-/// Somebody has started another process with the number of a healthy member.
+/// A second process starts with the id of a healthy member.
 #[test]
 fn a_stray_says_nothing_of_the_member_that_is_connected() {
     run(async {
@@ -599,7 +599,7 @@ fn a_cut_connection_is_dialed_again() {
             assert!(matches!(fake.recv().await, Some((_, Frame::Raft { .. }))));
             assert_eq!(node.transport.counters().connections_opened.load(), round);
             if round % 2 == 0 {
-                // A reset instead of an end.
+                // A reset instead of an orderly close.
                 fake.stream.set_zero_linger().unwrap();
             }
             drop(fake);
@@ -700,7 +700,7 @@ fn calls_end_by_deadline_and_by_cancel() {
             (3, Err(CallError::DeadlineExceeded { written }))
         );
         assert!(Instant::now() >= soon);
-        // Answers that come too late find nobody.
+        // Late responses match no call.
         for id in [cancelled, slow] {
             fake.send(id, Frame::ForwardResponse { reply: "late".into() })
                 .await;
@@ -714,7 +714,7 @@ fn calls_end_by_deadline_and_by_cancel() {
     });
 }
 
-/// Node 1, which dials node 2 at `address` and has room for many large frames.
+/// Node 1, which dials node 2 at `address` and can queue many large frames.
 async fn with_deep_queues(address: &str) -> Node {
     let options = Options {
         queue_max_bytes: 64_000_000,
@@ -754,7 +754,7 @@ fn a_call_that_expires_unwritten_is_never_written() {
     });
 }
 
-/// Between two sends here no task runs.
+/// No task runs between two sends in this test.
 #[test]
 fn what_nothing_waits_for_is_written_at_once_and_the_rest_follows_in_order() {
     const FRAMES: u64 = 500;
@@ -764,7 +764,7 @@ fn what_nothing_waits_for_is_written_at_once_and_the_rest_follows_in_order() {
         let mut fake = Fake::accept(&listener, 10_000_000).await;
         node.connected().await;
         let sent = |node: &Node| node.counter(|counters| &counters.bytes_out);
-        // When the answer to a first one is here, the connection's task has nothing to do.
+        // Once the first response has arrived, the connection's task is idle.
         assert!(node.transport.send(envelope(1, 2, 0, heartbeat(0))));
         let (id, _) = fake.recv().await.unwrap();
         let message = Message::HeartbeatResponse(HeartbeatResponse {
@@ -784,7 +784,7 @@ fn what_nothing_waits_for_is_written_at_once_and_the_rest_follows_in_order() {
         raft(&mut node).await;
         let before = sent(&node);
         for sequence in 1..=FRAMES {
-            // Together more than the kernel takes, as long as nobody reads.
+            // Together they exceed the kernel's buffers while the peer does not read.
             assert!(node.transport.send(envelope(1, 2, 0, append(sequence, 30_000))));
         }
         assert!(sent(&node) > before, "the first one does not wait");
@@ -826,7 +826,7 @@ fn trap_3_27_a_small_frame_overtakes_large_ones() {
             before += 1;
             assert_eq!(append.sequence, before, "large ones stay in order");
         }
-        // What the two kernels hold cannot be overtaken, nor the write under way; the other megabytes can.
+        // What the two kernels hold cannot be overtaken, nor the write in flight; the other megabytes can.
         assert!((1..50).contains(&before), "{before} of 200");
     });
 }
@@ -952,14 +952,14 @@ fn a_newer_connection_replaces_the_older_and_answers_do_not_cross() {
     });
 }
 
-/// Those of a process that stood still, for its peers had dialed one after the other.
+/// While a process is paused, its peers leave a series of abandoned connections.
 #[test]
 fn connections_that_were_given_up_take_nobody_s_place() {
     run(async {
         let mut node = Node::start(options(1), &[]).await;
         let mut bytes = BytesMut::new();
         encode(0, &Frame::Hello(hello(2, 1)), usize::MAX, &mut bytes).unwrap();
-        // The node has no turn before all are closed.
+        // The node does not run until all are closed.
         for _ in 0..5 {
             let mut stream = std::net::TcpStream::connect(&node.address).unwrap();
             std::io::Write::write_all(&mut stream, &bytes).unwrap();
@@ -1066,7 +1066,7 @@ async fn exchange(a: &mut Node, b: &mut Node, rounds: u64) {
 fn diary_dead_peer_harms_nobody() {
     run(async {
         let (mut a, mut b) = pair(options(1), options(2)).await;
-        // One that welcomes and then neither reads nor answers.
+        // A peer that completes the handshake and then neither reads nor responds.
         let (listener, stalled) = listener().await;
         a.transport
             .set_members(members(&[(2, &b.address), (3, &stalled)]));
@@ -1090,7 +1090,7 @@ fn diary_dead_peer_harms_nobody() {
             .count();
         assert!(sent < 1000, "its queue is full, and that is all");
         exchange(&mut a, &mut b, 100).await;
-        // One that answers what nobody asked, and one that answers rubbish.
+        // A peer that sends unsolicited responses, and one that sends garbage.
         let mut odd = Fake::welcome_at(&a.address, 7).await;
         odd.send(
             3,
@@ -1152,7 +1152,7 @@ fn strange_tcp_peers_harm_nobody() {
                 .expect("still open");
             assert!(matches!(end, Ok(0) | Err(_)), "nothing is said to it");
         }
-        // Many that say nothing: the oldest make place, and all are gone in time.
+        // Many silent connections: the oldest are evicted, and the rest time out.
         let mut silent = Vec::new();
         for _ in 0..300 {
             silent.push(TcpStream::connect(&a.address).await.unwrap());
@@ -1279,7 +1279,7 @@ fn events_come_many_at_a_time_and_in_order() {
 }
 
 impl Node {
-    /// Waits until so many frames have come, while no event is taken.
+    /// Waits for this number of frames to arrive, without taking any events.
     async fn counts_frames(&self, least: u64) {
         let deadline = Instant::now() + LONG;
         while self.counter(|c| &c.frames_in) < least {
