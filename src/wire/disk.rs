@@ -1,8 +1,8 @@
-//! Log records: bytes ⇄ entries and hard state; and the headers of snapshots.
+//! Encodes and decodes the contents of log records (entries and hard state) and snapshot headers.
 //!
-//! What a record looks like around these bytes (lengths, types, checksums) is `storage::format`'s affair.
-//! Entries and memberships travel between nodes in the same encoding, so `wire::peer` uses the
-//! conversions from here. Everything that arrives is checked here, before any other code sees it.
+//! The log format in `storage` adds the lengths, types and checksums around these bytes. Entries and memberships have
+//! the same encoding on the network, so `wire::peer` uses these conversions too. All input is validated here, before
+//! any other code sees it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,16 +15,16 @@ use crate::raft::{
     Addresses, Entry, EntryId, HardState, Index, Membership, NodeId, Payload, SnapshotHeader, Term,
 };
 
-/// Bytes that are not what they should be, and why.
+/// Bytes that could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed: {reason}")]
 pub struct Malformed {
-    /// What is wrong, in words for the log.
+    /// What is wrong, for the log.
     pub reason: String,
 }
 
 impl Malformed {
-    /// Malformed, for this reason.
+    /// Creates an error with this reason.
     pub fn new(reason: impl Into<String>) -> Malformed {
         Malformed {
             reason: reason.into(),
@@ -40,7 +40,7 @@ pub fn encode_entry(entry: &Entry, out: &mut BytesMut) {
 /// Reads what [`encode_entry`] wrote. A command shares the buffer of `bytes`.
 ///
 /// # Errors
-/// The bytes are no entry, or one that no leader makes.
+/// The bytes are not an entry, or not one that a leader could have created.
 pub fn decode_entry(bytes: Bytes) -> Result<Entry, Malformed> {
     let entry = proto::Entry::decode(bytes).map_err(|e| Malformed::new(format!("entry: {e}")))?;
     entry_from_proto(entry)
@@ -58,7 +58,7 @@ pub fn encode_hard_state(hard_state: &HardState, out: &mut BytesMut) {
 /// Reads what [`encode_hard_state`] wrote.
 ///
 /// # Errors
-/// The bytes are no hard state.
+/// The bytes are not a hard state.
 pub fn decode_hard_state(bytes: Bytes) -> Result<HardState, Malformed> {
     let message = proto::HardState::decode(bytes).map_err(|e| Malformed::new(format!("hard state: {e}")))?;
     Ok(HardState {
@@ -75,7 +75,7 @@ pub fn encode_snapshot_header(header: &SnapshotHeader, out: &mut BytesMut) {
 /// Reads what [`encode_snapshot_header`] wrote.
 ///
 /// # Errors
-/// The bytes are no header, or one that no snapshot has.
+/// The bytes are not a header, or not one that a snapshot could have.
 pub fn decode_snapshot_header(bytes: Bytes) -> Result<SnapshotHeader, Malformed> {
     let message =
         proto::SnapshotHeader::decode(bytes).map_err(|e| Malformed::new(format!("snapshot header: {e}")))?;
@@ -138,7 +138,7 @@ pub(in crate::wire) fn entry_from_proto(entry: proto::Entry) -> Result<Entry, Ma
         index: Index(entry.index),
     };
     let payload = match entry.payload {
-        // Also what an older version sees of a kind of entry that a newer one invented: it must not guess.
+        // A kind of entry from a newer version also ends up here, and its meaning must not be guessed.
         None => {
             return Err(Malformed::new(format!(
                 "entry {id} has a payload unknown to this version"

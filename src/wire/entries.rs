@@ -1,5 +1,5 @@
-//! Entries written in protobuf without the generated types: nearly all that nodes say to each other, and all that the
-//! log holds. Those types want a copy of each entry first, and count its length once for each message around it.
+//! Encodes entries as protobuf without the generated types. Entries make up nearly all peer traffic and log data, and
+//! those types would copy each entry and compute its length once per enclosing message.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -8,24 +8,25 @@ use prost::encoding::{encode_varint, encoded_len_varint};
 use super::disk::entry_to_proto;
 use crate::raft::{Entry, Payload};
 
-// Numbers of fields, as in `proto/disk.proto`.
+// Field numbers, as in `proto/disk.proto`.
 const TERM: u8 = 1;
 const INDEX: u8 = 2;
 const COMMAND: u8 = 4;
 
-/// The length of a field that holds so many bytes. All numbers of fields here are below 16, and so take one byte.
+/// The encoded length of a field with `len_bytes` of content. All field numbers here are below 16, so a key takes one
+/// byte.
 pub(super) fn field_len(len_bytes: usize) -> usize {
     1 + encoded_len_varint(len_bytes as u64) + len_bytes
 }
 
-/// Begins a field that holds so many bytes, which are to follow.
+/// Appends the key and length of a field. The caller appends its `len_bytes` of content.
 pub(super) fn put_field(number: u8, len_bytes: usize, out: &mut BytesMut) {
     const LENGTH_DELIMITED: u8 = 2;
     out.put_u8(number << 3 | LENGTH_DELIMITED);
     encode_varint(len_bytes as u64, out);
 }
 
-/// The length of a field that holds a number; 0 is left out.
+/// The encoded length of an integer field, which is omitted if its value is 0.
 pub(super) fn number_len(value: u64) -> usize {
     if value == 0 {
         0
@@ -34,7 +35,7 @@ pub(super) fn number_len(value: u64) -> usize {
     }
 }
 
-/// Appends a field that holds a number.
+/// Appends an integer field, unless its value is 0.
 pub(super) fn put_number(number: u8, value: u64, out: &mut BytesMut) {
     if value != 0 {
         out.put_u8(number << 3);

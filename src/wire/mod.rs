@@ -1,4 +1,4 @@
-//! The one place that knows the generated protobuf types; above it there are only our own.
+//! Protobuf encoding. Only this module uses the generated types; the layers above use raftline's own.
 
 pub(crate) mod checksum;
 pub mod disk;

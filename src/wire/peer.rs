@@ -1,18 +1,18 @@
-//! Frames between nodes: bytes ⇄ our own types; malformed values are refused here, with a reason.
+//! Encodes and decodes peer frames. Malformed values are rejected here, with a reason.
 //!
-//! A frame on the wire is a 4-byte big-endian length and that many bytes of a protobuf `Frame`
-//! (`proto/peer.proto`). [`encode`] writes both at the end of a buffer, [`decode`] takes the bytes after
-//! the length; cutting the stream into frames and bounding the length is the transport's. Both functions
-//! cover versions 1 and 2, and a node speaks at most version 2 to a peer whose handshake [`encode`] wrote. The
-//! additions of version 3 are in `packet` and `checksum`.
+//! A frame on the wire is a 4-byte big-endian length followed by a protobuf `Frame` of that length
+//! (`proto/peer.proto`). [`encode`] appends both to a buffer, and [`decode`] takes the bytes after the length. The
+//! transport splits the stream into frames and limits their length. Both functions cover versions 1 and 2, and a node
+//! speaks at most version 2 to a peer whose handshake [`encode`] wrote. The additions of version 3 are in `packet` and
+//! `checksum`.
 //!
-//! What [`decode`] lets through has been checked as far as one frame can be checked by itself: every
-//! oneof is set, no node has id 0, an entry's name is whole (index 0 goes with term 0), entries follow one
-//! another from `prev_log.index + 1` on, their terms never fall and never exceed the message's. What needs
-//! a second look at the receiver's state (is this my leader? do I hold `prev_log`?) is the core's.
+//! [`decode`] checks everything that can be checked within one frame: every oneof is set, no node id is 0, an entry id
+//! has index 0 exactly if it has term 0, entries are consecutive from `prev_log.index + 1`, and their terms never
+//! decrease or exceed the message's. The Raft core checks what depends on the receiver's state, such as whether the
+//! sender is its leader and whether its log has `prev_log`.
 //!
-//! Memory: a decoded frame shares the buffer it came in, and keeps all of it. `limits` bounds what decoding
-//! allocates in addition.
+//! Memory: a decoded frame shares its input buffer and keeps all of it alive. `limits` bounds what decoding allocates
+//! in addition.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
@@ -36,7 +36,7 @@ pub const VERSION_MIN: u32 = 1;
 /// The newest version of the protocol that this program speaks.
 pub const VERSION_MAX: u32 = 3;
 
-/// The bytes of the length in front of every frame.
+/// The size of the length prefix of every frame.
 pub const LENGTH_BYTES: usize = 4;
 
 /// The longest frame, in bytes, before a handshake is complete; no node may announce a smaller limit.
@@ -45,44 +45,43 @@ pub const HANDSHAKE_MAX_BYTES: usize = 4096;
 /// The longest name of a cluster, in bytes.
 pub const CLUSTER_NAME_MAX_BYTES: usize = 255;
 
-/// The longest reason of a refusal, in bytes; longer ones are cut.
+/// The maximum length of a rejection's reason, in bytes. Longer reasons are truncated.
 const REASON_MAX_BYTES: usize = 1024;
 
-/// 128 bits that tell a cluster from every other one, however it is named.
+/// 128 bits that distinguish a cluster from all others, even those with the same name.
 pub type ClusterId = [u8; 16];
 
-/// What one node says to another.
+/// A message from one node to another.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Frame {
     /// The first frame of the side that dialed.
     Hello(Hello),
-    /// The first frame back: the connection is good.
+    /// The response to `Hello` that accepts the connection.
     Welcome(Welcome),
-    /// The first and only frame back: the connection is refused, and why.
+    /// The response to `Hello` that rejects the connection. No frames follow.
     Refused {
-        /// Why, in words for the log of the node that dialed.
+        /// The reason, for the dialing node's log.
         reason: String,
-        /// There is a cluster, and the node that dialed is no member of it, or came with another data folder than it
-        /// had.
+        /// The sender belongs to a cluster in which the dialing node is not a member, or had another data directory.
         is_stranger: bool,
     },
-    /// A message of the core, without the two ends, which the connection knows.
+    /// A Raft message. The connection identifies its sender and recipient.
     Raft {
         /// The sender's term.
         term: Term,
-        /// What is said.
+        /// The message.
         message: Message,
     },
-    /// A client's write, passed on to the leader.
+    /// A client's write, forwarded to the leader.
     Forward {
-        /// The term in which the receiver leads, as far as the sender knows.
+        /// The term in which the sender believes that the receiver leads.
         term: Term,
-        /// A command of the state machine, encoded.
+        /// An encoded command of the state machine.
         command: Bytes,
     },
-    /// The answer to `Forward`.
+    /// The response to `Forward`.
     ForwardResponse {
-        /// A reply of the state machine, encoded.
+        /// An encoded reply of the state machine.
         reply: Bytes,
     },
     /// The state's hash after an entry was applied, for the receiver to compare with its own.
@@ -92,20 +91,20 @@ pub enum Frame {
         /// The hash.
         hash: u64,
     },
-    /// "Are you there?"
+    /// A liveness probe.
     Ping,
-    /// "I am."
+    /// The response to `Ping`.
     Pong,
-    /// A piece of a longer frame; since version 2.
+    /// A fragment of a longer frame; since version 2.
     Part {
-        /// The bytes of that frame that come next.
+        /// The next bytes of that frame.
         data: Bytes,
-        /// Whether it ends with them.
+        /// Whether this is the last fragment.
         is_last: bool,
     },
 }
 
-/// Who dials, whom it means to reach, and what it speaks.
+/// The dialing node's identity, the node that it expects to reach, and its protocol versions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     /// The oldest version that the sender speaks; at least 1.
@@ -118,38 +117,38 @@ pub struct Hello {
     pub cluster_id: Option<ClusterId>,
     /// The sender.
     pub node_id: NodeId,
-    /// Random, made with the sender's data folder.
+    /// A random number generated when the sender's data directory was created.
     pub incarnation: u64,
     /// The node that the sender means to reach.
     pub to_node_id: NodeId,
-    /// The largest frame, in bytes without the length in front, that the sender accepts; at least 4096.
+    /// The largest frame that the sender accepts, in bytes without the length prefix; at least 4096.
     pub frame_max_bytes: u32,
-    /// The index of the latest membership in the sender's log; 0 where there is none.
+    /// The index of the latest membership in the sender's log, or 0 if there is none.
     pub membership_index: Index,
     /// The term of the last entry in the sender's log.
     pub last_log_term: Term,
 }
 
-/// Who was reached.
+/// The accepting node's identity, and the negotiated version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Welcome {
-    /// The version to be spoken on this connection.
+    /// The protocol version of this connection.
     pub version: u32,
     /// `None` while the sender does not know it yet.
     pub cluster_id: Option<ClusterId>,
     /// The sender.
     pub node_id: NodeId,
-    /// Random, made with the sender's data folder.
+    /// A random number generated when the sender's data directory was created.
     pub incarnation: u64,
-    /// The largest frame, in bytes without the length in front, that the sender accepts; at least 4096.
+    /// The largest frame that the sender accepts, in bytes without the length prefix; at least 4096.
     pub frame_max_bytes: u32,
-    /// The index of the latest membership in the sender's log; 0 where there is none.
+    /// The index of the latest membership in the sender's log, or 0 if there is none.
     pub membership_index: Index,
     /// The term of the last entry in the sender's log.
     pub last_log_term: Term,
 }
 
-/// Why bytes are not a frame, in words that go into the log.
+/// Why bytes could not be decoded as a frame, for the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct BadFrame(String);
@@ -158,7 +157,7 @@ pub struct BadFrame(String);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a frame of {len_bytes} bytes exceeds the receiver's limit of {max_bytes}")]
 pub struct FrameTooLarge {
-    /// The frame's length without the 4 bytes in front.
+    /// The frame's length, without the 4-byte prefix.
     pub len_bytes: usize,
     /// The receiver's limit.
     pub max_bytes: usize,
@@ -181,7 +180,7 @@ impl Frame {
         }
     }
 
-    /// How many bytes the frame counts for in every bound: what it carries and a fixed share for the rest.
+    /// The size that counts against all limits: the payload plus a fixed overhead.
     pub fn size_bytes(&self) -> usize {
         const OVERHEAD_BYTES: usize = 128;
         OVERHEAD_BYTES
@@ -202,8 +201,8 @@ impl Frame {
     }
 }
 
-/// Appends the frame, its length in front, to `out`. Refuses, and leaves `out` as it was, if the frame is
-/// longer than `max_bytes`.
+/// Appends the frame with its length prefix to `out`. Fails, and leaves `out` unchanged, if the frame is longer than
+/// `max_bytes`.
 pub fn encode(
     request_id: u64,
     frame: &Frame,
@@ -250,7 +249,7 @@ pub(super) fn encode_kind(
     Ok(())
 }
 
-/// The same, by way of `entries`.
+/// Like [`encode_kind`] for an AppendEntries, but encodes the entries directly with `entries`.
 fn encode_append_entries(
     request_id: u64,
     term: Term,
@@ -258,7 +257,7 @@ fn encode_append_entries(
     framing: Framing,
     out: &mut BytesMut,
 ) -> Result<(), FrameTooLarge> {
-    // Numbers of fields, as in `proto/peer.proto`.
+    // Field numbers, as in `proto/peer.proto`.
     const REQUEST_ID: u8 = 1;
     const RAFT: u8 = 5;
     const TERM: u8 = 1;
@@ -302,7 +301,7 @@ fn begin_frame(fields_bytes: usize, framing: Framing, out: &mut BytesMut) -> Res
     Ok(())
 }
 
-/// The request id and the frame of these bytes, the length in front already taken off.
+/// Decodes the bytes after the length prefix into a request id and a frame.
 pub fn decode(bytes: Bytes) -> Result<(u64, Frame), BadFrame> {
     let (request_id, kind) = decode_kind(bytes)?;
     Ok((request_id, frame_from_proto(request_id, kind)?))
@@ -423,7 +422,7 @@ fn message_to_proto(message: &Message) -> Raft {
         Message::PreVoteResponse(vote) => Raft::PreVoteResponse(vote_response_to_proto(vote)),
         Message::RequestVote(vote) => Raft::RequestVote(request_vote_to_proto(vote)),
         Message::RequestVoteResponse(vote) => Raft::RequestVoteResponse(vote_response_to_proto(vote)),
-        // What is sent is written by `encode_append_entries`, and held against this by a test.
+        // Frames that are sent use `encode_append_entries` instead. A test checks that both agree.
         Message::AppendEntries(append) => Raft::AppendEntries(proto::AppendEntries {
             entries: append.entries.iter().map(entry_to_proto).collect(),
             ..append_entries_head(append)
@@ -492,7 +491,7 @@ fn vote_response_to_proto(vote: &VoteResponse) -> proto::VoteResponse {
     }
 }
 
-/// All but the entries.
+/// Converts all fields except the entries.
 fn append_entries_head(append: &AppendEntries) -> proto::AppendEntries {
     proto::AppendEntries {
         session: append.session,
@@ -587,7 +586,7 @@ fn frame_max_from_proto(bytes: u32) -> Result<u32, BadFrame> {
     Ok(bytes)
 }
 
-/// A text from the other side as it may stand in our log: one line, of bounded length.
+/// Makes a peer's text safe to log: one line of bounded length.
 fn printable(text: &str) -> String {
     let mut out = String::new();
     for c in text.chars().map(|c| if c.is_control() { ' ' } else { c }) {
@@ -651,7 +650,7 @@ fn raft_from_proto(raft: proto::Raft) -> Result<Frame, BadFrame> {
             read_index: (read.read_index != 0).then_some(Index(read.read_index)),
         }),
     };
-    // Only an elected leader, or a candidate past its first election, says these (Raft 5.1).
+    // Only an elected leader, or a candidate that has started an election, sends these (Raft 5.1).
     let needs_term = matches!(
         message,
         Message::RequestVote(_)
@@ -666,7 +665,7 @@ fn raft_from_proto(raft: proto::Raft) -> Result<Frame, BadFrame> {
     Ok(Frame::Raft { term, message })
 }
 
-/// An entry's name in a message of term `max`: index 0 goes with term 0, and no log is ahead of its owner.
+/// Validates an entry id in a message of term `max`: index 0 goes with term 0, and no entry is newer than the message.
 fn entry_id_from_proto(term: u64, index: u64, max: Term) -> Result<EntryId, BadFrame> {
     let id = entry_up_to_term(term, index, max)?;
     if (term == 0) != (index == 0) {
@@ -675,7 +674,7 @@ fn entry_id_from_proto(term: u64, index: u64, max: Term) -> Result<EntryId, BadF
     Ok(id)
 }
 
-/// The same where the term may be unknown, and is 0 then.
+/// Like [`entry_id_from_proto`], but allows term 0 for an entry whose term is unknown.
 fn entry_up_to_term(term: u64, index: u64, max: Term) -> Result<EntryId, BadFrame> {
     let id = EntryId {
         term: Term(term),
@@ -733,7 +732,7 @@ fn heartbeat_from_proto(beat: &proto::Heartbeat, term: Term) -> Result<Heartbeat
     Ok(Heartbeat {
         session: beat.session,
         read_round: beat.read_round,
-        // A sender whose log begins behind the entry does not know its term, nor does an earlier version say it.
+        // The term is 0 if the sender has compacted that entry, or runs an earlier version that omits it.
         leader_commit: entry_up_to_term(beat.leader_commit_term, beat.leader_commit, term)?,
     })
 }
@@ -805,7 +804,7 @@ mod tests {
         (1_u64..1 << 40).prop_map(Term)
     }
 
-    /// An entry's name that a message of term `max` may carry.
+    /// An entry id that a message of term `max` may carry.
     fn entry_id(max: Term) -> impl Strategy<Value = EntryId> {
         prop_oneof![
             Just(EntryId::default()),
@@ -1047,7 +1046,7 @@ mod tests {
             prop_assert_eq!(decode(encoded(id, &frame)).unwrap(), (id, frame));
         }
 
-        /// Entries are written without them.
+        /// Entries are encoded without the generated types.
         #[test]
         fn the_generated_types_say_the_same(request_id in any::<u64>(), frame in frame()) {
             let generated = proto::Frame { request_id, kind: Some(kind_to_proto(&frame)), ..Default::default() };
