@@ -1,4 +1,4 @@
-//! Addresses as people write them: `host:port`.
+//! Validates and compares addresses of the form `host:port`.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -12,7 +12,7 @@ pub fn is_address(text: &str, port_min: u16) -> bool {
         Some(rest) => rest
             .strip_suffix(']')
             .is_some_and(|host| host.parse::<Ipv6Addr>().is_ok()),
-        // As numbers it is an address or nothing.
+        // A host of only digits and dots must be a valid IPv4 address.
         None if host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') => {
             host.parse::<Ipv4Addr>().is_ok()
         }
@@ -39,8 +39,8 @@ pub fn is_unspecified(text: &str) -> bool {
         .is_ok_and(|address| address.ip().is_unspecified())
 }
 
-/// Whether one can't listen on both: the port is the same, and so is the host, or one of them stands for all addresses.
-/// `0.0.0.0` does so for those of IPv4, `[::]` for all. Port 0 is always another one.
+/// Whether listeners on both addresses would conflict: they have the same port, and the hosts are equal or one is a
+/// wildcard that covers the other. `0.0.0.0` covers IPv4, and `[::]` covers all addresses. Port 0 never conflicts.
 pub fn collide(one: &str, other: &str) -> bool {
     let port = |text: &str| text.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     let is_ipv6 = |text: &str| text.starts_with('[');

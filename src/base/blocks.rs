@@ -1,16 +1,16 @@
-//! A queue in blocks of a fixed size. A `VecDeque` that grows moves all that it holds, which takes a tenth of a second
-//! where that is a million entries, and one that shrinks again moves it once more. Here nothing ever moves, and what is
-//! dropped from the front gives its memory back block by block.
+//! A queue stored in fixed-size blocks. A `VecDeque` moves all its elements when it grows or shrinks, which takes about
+//! 100 ms for a million entries. This queue never moves elements, and frees memory block by block as they are dropped
+//! from the front.
 
 use std::collections::VecDeque;
 
-/// So many elements make a block.
+/// The number of elements in a full block.
 const BLOCK: usize = 256;
 
-/// A queue. Memory: what it holds, and less than two blocks.
+/// A queue that uses less than two blocks of memory beyond its elements.
 ///
-/// No block is empty, and only the first and the last have less than `BLOCK` elements: the first where some were
-/// dropped, and then it ends where a whole one would.
+/// No block is empty. Only the first and the last may have fewer than `BLOCK` elements. Dropping elements from the
+/// first block does not move its end.
 #[derive(Clone, Debug)]
 pub struct Blocks<T> {
     blocks: VecDeque<VecDeque<T>>,
@@ -30,24 +30,24 @@ impl<T> Default for Blocks<T> {
 }
 
 impl<T> Blocks<T> {
-    /// How many elements there are.
+    /// The number of elements.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
+    /// Whether the queue is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The block of an element and its place there.
+    /// Returns the block that holds a position, and the index within that block.
     fn locate(&self, position: usize) -> (usize, usize) {
         let from_start = position.saturating_add(self.dropped);
         let (block, slot) = (from_start / BLOCK, from_start % BLOCK);
         (block, if block == 0 { position } else { slot })
     }
 
-    /// The element at a position, where there is one.
+    /// Returns the element at a position, if there is one.
     pub fn get(&self, position: usize) -> Option<&T> {
         let (block, slot) = self.locate(position);
         self.blocks.get(block)?.get(slot)
@@ -84,7 +84,7 @@ impl<T> Blocks<T> {
         self.drop_empty_end();
     }
 
-    /// Drops so many elements from the front, or all that there are.
+    /// Drops up to `count` elements from the front.
     pub fn drop_front(&mut self, count: usize) {
         let count = count.min(self.len);
         let (block, slot) = self.locate(count);
@@ -106,7 +106,7 @@ impl<T> Blocks<T> {
         }
     }
 
-    /// The elements from this position on.
+    /// Iterates over the elements from this position on.
     pub fn iter_from(&self, position: usize) -> impl Iterator<Item = &T> {
         let (block, slot) = self.locate(position);
         self.blocks
@@ -115,7 +115,8 @@ impl<T> Blocks<T> {
             .skip(slot)
     }
 
-    /// The position of the first element for which `is_before` is false, if those for which it is true come first.
+    /// Returns the position of the first element for which `is_before` is false. All elements for which it is true must
+    /// come first.
     pub fn partition_point(&self, is_before: impl Fn(&T) -> bool) -> usize {
         let whole = |block: &VecDeque<T>| block.back().is_some_and(&is_before);
         let block = self.blocks.partition_point(whole);

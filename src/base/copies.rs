@@ -1,19 +1,19 @@
-//! Copies of small byte strings that are dropped in about the order in which they were made.
+//! An arena for copies of small byte strings that are dropped in roughly the order of their creation.
 
 use bytes::{Bytes, BytesMut};
 
-/// So many copied bytes share a buffer.
+/// The size of a shared buffer.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Copies one behind the other into large buffers: one allocation serves hundreds of them, and nothing is lost between
-/// them. Each copy keeps its whole buffer alive.
+/// Packs copies into large buffers without gaps, so that one allocation serves hundreds of them. Each copy keeps its
+/// whole buffer alive.
 #[derive(Clone, Debug, Default)]
 pub struct Copies {
     buffer: BytesMut,
 }
 
 impl Copies {
-    /// The same bytes. Those that would fill a large part of a buffer get one of their own.
+    /// Copies `bytes`. A string that would fill a large part of a buffer gets its own allocation.
     pub fn copy(&mut self, bytes: &[u8]) -> Bytes {
         if bytes.len() > BUFFER_BYTES / 8 {
             return Bytes::copy_from_slice(bytes);
@@ -25,8 +25,8 @@ impl Copies {
         self.buffer.split().freeze()
     }
 
-    /// The same bytes, for somebody who keeps them: they may be a small part of what arrived in one buffer, and would
-    /// keep all of it alive. Long ones are not copied, as they are most of theirs.
+    /// Prepares `bytes` for long-term storage. A short string is copied, because it may be a small part of a receive
+    /// buffer and would keep all of it alive. A long one is most of its buffer, and is returned unchanged.
     pub fn keep(&mut self, bytes: Bytes) -> Bytes {
         if bytes.len() < BUFFER_BYTES / 2 {
             self.copy(&bytes)

@@ -1,23 +1,23 @@
-//! Counting what happens, from any thread.
+//! A thread-safe event counter.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A number that only grows, but for [`Counter::reset`]. Says nothing of the order of what it counts.
+/// A count that only grows, except on [`Counter::reset`]. It does not order other memory accesses.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// So many more.
+    /// Adds `n`.
     pub fn add(&self, n: u64) {
         self.0.fetch_add(n, Ordering::Relaxed);
     }
 
-    /// How many so far.
+    /// Returns the current count.
     pub fn load(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Begins anew.
+    /// Resets the count to 0.
     pub fn reset(&self) {
         self.0.store(0, Ordering::Relaxed);
     }

@@ -1,9 +1,8 @@
-//! Text escapes of the line dialect: any bytes as one printable line, and back.
+//! Text escapes of the line protocol, which represent any bytes as one printable line.
 //!
-//! Escaped are control characters, the backslash and bytes that are no UTF-8, as `\n \r \t \\ \xHH` (lower-case
-//! digits). Everything else is itself, so that text in any language stays readable. What [`escape`] writes, a
-//! pair of double quotes around it makes a word of the dialect again, provided that a quote in it gets its
-//! backslash too: [`quote`] does both.
+//! Control characters, backslashes and invalid UTF-8 are escaped as `\n \r \t \\ \xHH` (lower-case digits). Everything
+//! else is unchanged, so that text in any language stays readable. [`quote`] also escapes double quotes and encloses
+//! the result in them, which makes it a valid argument in the line protocol.
 
 use bytes::BufMut;
 
@@ -12,14 +11,14 @@ pub fn escape(bytes: &[u8], out: &mut impl BufMut) {
     escape_with(bytes, out, false);
 }
 
-/// Appends `bytes` as one double-quoted word to `out`.
+/// Appends `bytes` to `out` as one double-quoted argument.
 pub fn quote(bytes: &[u8], out: &mut impl BufMut) {
     out.put_u8(b'"');
     escape_with(bytes, out, true);
     out.put_u8(b'"');
 }
 
-/// `bytes`, escaped and cut after about `max` of them, for messages.
+/// Escapes `bytes` for use in a message, truncating them after `max` bytes.
 pub fn excerpt(bytes: &[u8], max: usize) -> String {
     let (shown, more) = match bytes.get(..max) {
         Some(start) if start.len() < bytes.len() => (start, "…"),
@@ -28,11 +27,11 @@ pub fn excerpt(bytes: &[u8], max: usize) -> String {
     let mut out = Vec::with_capacity(shown.len() + more.len());
     escape(shown, &mut out);
     out.extend_from_slice(more.as_bytes());
-    // The escapes leave valid UTF-8 only.
+    // Escaping leaves only valid UTF-8.
     String::from_utf8_lossy(&out).into_owned()
 }
 
-/// Appends a sentence as one line: only its control characters are escaped, for it is read and not decoded.
+/// Appends a message as one line. Only control characters are escaped, because people read it and nothing decodes it.
 pub fn sentence(text: &str, out: &mut impl BufMut) {
     if every(text.as_bytes(), |b| is_plain(b, false) || b == b'\\') {
         out.put_slice(text.as_bytes());
@@ -73,7 +72,7 @@ fn escape_with(bytes: &[u8], out: &mut impl BufMut, quotes: bool) {
     }
 }
 
-/// Whether it is so of all bytes. It looks at them to the end, so that the processor takes many at once.
+/// Whether `predicate` holds for all bytes. It does not stop early, so that the loop can be vectorized.
 fn every(bytes: &[u8], predicate: impl Fn(u8) -> bool) -> bool {
     bytes.iter().fold(true, |all, &byte| all & predicate(byte))
 }

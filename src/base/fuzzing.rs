@@ -1,11 +1,12 @@
-//! What the fuzz targets have in common, and the tests that play what fuzzing has found.
+//! Helpers for the fuzz targets, and for the tests that replay their corpus.
 //!
-//! A target is a function in the `fuzzing` module of the layer whose decoder it tries: it takes any bytes, and it
-//! panics where the decoder breaks a promise. `fuzz/` runs the targets with coverage guidance; `fuzz/cases/` keeps the
-//! cases that reached something new, one a line in hexadecimal digits, and the tests play those, and what becomes of
-//! them by small changes from a fixed seed.
+//! A target is a function in the `fuzzing` module of the layer whose decoder it tests. It takes arbitrary bytes and
+//! panics if the decoder violates an invariant. `fuzz/` runs the targets with coverage guidance. `fuzz/cases/` keeps
+//! the inputs that reached new code, one per line in hexadecimal. The tests replay them, along with small mutations
+//! from a fixed seed.
 
-/// The input cut into pieces: the first byte says how long they are, 0 for one piece.
+/// Splits the input into chunks whose length is given by the first byte, where 0 means one chunk. Also returns the
+/// input without that byte.
 pub fn pieces(data: &[u8]) -> (impl Iterator<Item = &[u8]> + Clone, &[u8]) {
     let (piece, input) = data
         .split_first()
@@ -17,7 +18,7 @@ pub fn pieces(data: &[u8]) -> (impl Iterator<Item = &[u8]> + Clone, &[u8]) {
     (input.chunks(len), input)
 }
 
-/// The parts of the input, each of which has its length in two bytes, big-endian, in front. The last one may be short.
+/// Splits the input into parts, each with a two-byte big-endian length prefix. The last part may be truncated.
 pub fn parts(mut data: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (len, rest) = data.split_first_chunk::<2>()?;
@@ -28,7 +29,7 @@ pub fn parts(mut data: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Plays the cases of a file of `fuzz/cases/`, and so many more that are made of them.
+/// Replays the cases in a file of `fuzz/cases/`, followed by `changed` mutations of them.
 #[cfg(test)]
 pub(crate) fn play(cases: &str, changed: usize, target: fn(&[u8])) {
     use crate::base::{escape::hex_digit, rng::Rng};
@@ -53,7 +54,7 @@ fn pick<'a>(cases: &'a [Vec<u8>], rng: &mut super::rng::Rng) -> &'a Vec<u8> {
     &cases[rng.below(cases.len() as u64) as usize]
 }
 
-/// One small change: a bit, a byte, an end that is missing, a part that is there twice, the end of another case.
+/// Applies one mutation: flips a bit, sets or inserts a byte, truncates, repeats the tail, or splices in another case.
 #[cfg(test)]
 fn change(case: &mut Vec<u8>, cases: &[Vec<u8>], rng: &mut super::rng::Rng) {
     let len = case.len() as u64;

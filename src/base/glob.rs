@@ -1,24 +1,24 @@
 //! Redis glob patterns: `*`, `?`, `[abc]`, `[a-z]`, `[^a]`, and `\` before a byte that stands for itself.
 //!
-//! On bytes, and with the corners of Redis 7's `stringmatchlen`: a `]` right after `[` ends an empty class,
-//! which matches nothing; a class that is never closed ends with the pattern; the ends of a range may be
-//! given in either order; a `\` that is the last byte stands for itself.
+//! Matches bytes, with the edge cases of Redis 7's `stringmatchlen`: a `]` right after `[` ends an empty class, which
+//! matches nothing; an unclosed class ends with the pattern; the ends of a range may be in either order; a trailing `\`
+//! stands for itself.
 //!
-//! Redis once took exponential time for patterns of many stars (CVE-2022-36021). Here only the last star
-//! seen is ever tried again, which is enough, because the shortest match of everything before it leaves
-//! the most for what follows. The time is at most (length of the text)² / 4 steps, whatever the pattern.
+//! Redis once took exponential time for patterns with many stars (CVE-2022-36021). This matcher backtracks only to the
+//! most recent star. That suffices, because the shortest match of everything before it leaves the most text for the
+//! rest. Matching takes at most (length of the text)² / 4 steps, whatever the pattern.
 
-/// A pattern, made ready once to be matched against many texts.
+/// A compiled pattern.
 #[derive(Clone, Debug)]
 pub struct Glob {
     tokens: Vec<Token>,
-    /// How many bytes a text must have: one for each token that is not a star.
+    /// The minimum length of a matching text: one byte for each token that is not a star.
     min_len: usize,
 }
 
 #[derive(Clone, Debug)]
 enum Token {
-    /// `*`: any bytes, also none. Never two in a row.
+    /// `*`: zero or more bytes. Consecutive stars are merged.
     Star,
     /// `?`: any one byte.
     Any,
@@ -33,7 +33,7 @@ enum Token {
 struct Class([u64; 4]);
 
 impl Glob {
-    /// Reads a pattern; every byte string is one.
+    /// Compiles a pattern. Every byte string is valid.
     pub fn new(pattern: &[u8]) -> Glob {
         let mut tokens = Vec::with_capacity(pattern.len().min(64));
         let mut rest = pattern;
@@ -58,9 +58,9 @@ impl Glob {
             return false;
         }
         let (mut token, mut at) = (0, 0);
-        // After the last star seen: the token behind it, and where in the text to try that one next.
+        // For backtracking: the token after the most recent star, and the text position where it was last tried.
         let mut retry: Option<(usize, usize)> = None;
-        // What the tokens behind the last star need at least; fewer bytes than that left is the end.
+        // The minimum number of bytes that the tokens after that star need. The match fails if fewer remain.
         let mut needed = self.min_len;
         loop {
             match (self.tokens.get(token), text.get(at)) {
@@ -104,7 +104,7 @@ impl Glob {
 }
 
 impl Token {
-    /// Whether this is a token for one byte, and for this one.
+    /// Whether this is a single-byte token that matches `byte`.
     fn matches_byte(&self, byte: u8) -> bool {
         match self {
             Token::Star => false,

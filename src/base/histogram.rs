@@ -1,18 +1,18 @@
-//! How often which values occurred, to about an eighth of each: counted by many at once, read by anybody.
+//! A lock-free histogram with a relative error of at most one eighth.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Each power of two is divided into so many buckets: a value is known to an eighth of itself.
+/// Each power of two is divided into 2³ buckets, so a value is known to within an eighth.
 const DIVISIONS_BITS: u32 = 3;
 const DIVISIONS: u64 = 1 << DIVISIONS_BITS;
 
-/// Enough for all values of 64 bits.
+/// Enough for all 64-bit values.
 const BUCKETS: usize = ((u64::BITS - DIVISIONS_BITS + 1) as usize) << DIVISIONS_BITS;
 
-/// Counts of values in buckets that are the wider, the greater the values; 4 KiB, whatever is counted. All at 0 first.
+/// Counts values in buckets whose width grows with the value. It always takes 4 KiB, and starts empty.
 #[derive(Debug)]
 pub struct Histogram {
     buckets: Box<[AtomicU64]>,
@@ -29,7 +29,7 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// Counts a value so many times.
+    /// Records `n` occurrences of a value.
     pub fn record_n(&self, value: u64, n: u64) {
         if let Some(bucket) = self.buckets.get(bucket_of(value))
             && n > 0
@@ -39,7 +39,7 @@ impl Histogram {
         }
     }
 
-    /// What was counted so far. What is counted meanwhile may be in it in part.
+    /// Returns the current counts. Concurrent updates may be partly included.
     pub fn read(&self) -> Distribution {
         let counts = self.buckets.iter().enumerate().filter_map(|(bucket, count)| {
             let count = count.load(Ordering::Relaxed);
@@ -71,33 +71,33 @@ fn greatest_in(bucket: usize) -> u64 {
     }
 }
 
-/// What a [`Histogram`] held at one moment. As text, and back: `count=3,sum=41,le_7=1,le_17=2`, where `le_17=2` says
-/// that two values were at most 17 and greater than any of the bucket before.
+/// A snapshot of a [`Histogram`]. It is printed and parsed as `count=3,sum=41,le_7=1,le_17=2`, where `le_17=2` means
+/// that two values were at most 17 and above the previous bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Distribution {
-    /// How many values, by the greatest one that their bucket takes.
+    /// The number of values in each bucket, by the bucket's upper bound.
     counts: BTreeMap<u64, u64>,
-    /// All values together.
+    /// The sum of all values.
     sum: u64,
 }
 
 impl Distribution {
-    /// How many values there are.
+    /// The number of values.
     pub fn count(&self) -> u64 {
         self.counts.values().sum()
     }
 
-    /// All values together.
+    /// The sum of all values.
     pub fn sum(&self) -> u64 {
         self.sum
     }
 
-    /// Their mean, 0 without any.
+    /// The mean, or 0 if there are no values.
     pub fn mean(&self) -> f64 {
         self.sum as f64 / self.count().max(1) as f64
     }
 
-    /// A value that so many percent do not exceed, and hardly greater than need be; 0 without any.
+    /// Returns the upper bound of the bucket that contains this percentile, or 0 if there are no values.
     pub fn percentile(&self, percent: f64) -> u64 {
         let wanted = (self.count() as f64 * percent / 100.0).ceil() as u64;
         let mut seen = 0;
@@ -108,12 +108,12 @@ impl Distribution {
         reached.map_or(0, |(greatest, _)| *greatest)
     }
 
-    /// How many values are at most so great; exact where `bound` + 1 is a power of two.
+    /// The number of values up to `bound`. Exact if `bound + 1` is a power of two.
     pub fn at_most(&self, bound: u64) -> u64 {
         self.counts.range(..=bound).map(|(_, count)| count).sum()
     }
 
-    /// What has been added since `earlier`; nothing where this one began anew in between.
+    /// Returns the values added since `earlier`. Counts saturate at 0 if the histogram was reset in between.
     pub fn since(&self, earlier: &Distribution) -> Distribution {
         let count = |(greatest, count): (&u64, &u64)| {
             let before = earlier.counts.get(greatest).copied().unwrap_or_default();
@@ -125,7 +125,7 @@ impl Distribution {
         }
     }
 
-    /// Adds the values of another one.
+    /// Merges another distribution into this one.
     pub fn add(&mut self, other: &Distribution) {
         for (greatest, count) in &other.counts {
             *self.counts.entry(*greatest).or_default() += count;
@@ -158,7 +158,7 @@ impl FromStr for Distribution {
                     distribution.counts.insert(greatest, number);
                 }
                 ("sum", None) => distribution.sum = number,
-                // The sum of the others.
+                // Redundant: it is the sum of the buckets.
                 ("count", None) => {}
                 _ => return Err(bad()),
             }

@@ -1,4 +1,4 @@
-//! Small and pure: what every layer may use and what knows of no other layer.
+//! Small utilities without I/O. Every layer may use them, and they depend on no other layer.
 
 pub mod address;
 pub mod blocks;

@@ -1,4 +1,4 @@
-//! Randomness from a seed: same seed, same numbers. Not for secrets.
+//! Deterministic random numbers from a seed. Not suitable for secrets.
 
 /// A SplitMix64 generator.
 #[derive(Clone, Debug)]
@@ -7,7 +7,7 @@ pub struct Rng {
 }
 
 impl Rng {
-    /// A generator that gives the numbers of this seed.
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Rng {
         Rng { state: seed }
     }

@@ -1,10 +1,8 @@
-//! An ordered map of which a copy takes no time: a B+ tree whose nodes are shared by all copies until one of them
-//! writes there.
+//! An ordered map with O(1) clones: a copy-on-write B+ tree, whose nodes are shared until a clone changes them.
 //!
-//! It is made for a processor that waits for memory. In a large map nearly nothing is in the caches, and to search a
-//! node by halves is to wait for one key of it after the other. So each node has the heads of its keys beside them:
-//! eight bytes of each, behind those with which all of them begin. A search goes through the heads, which lie together,
-//! and looks at one key in the end.
+//! The layout minimizes cache misses. In a large map almost nothing is cached, so a binary search of a node would miss
+//! on one key after another. Each node therefore also stores the head of each key: the eight bytes after the prefix
+//! that all its keys share. A search compares the heads, which are contiguous, and usually reads only one key.
 
 mod diff;
 
@@ -16,20 +14,21 @@ use std::slice;
 use arrayvec::ArrayVec;
 use triomphe::Arc;
 
-/// So many entries has a node at most. With this number one of the state machine's map takes 2.5 KiB, for which the
-/// allocator has a size.
+/// The maximum number of entries in a node. A node of the state machine's map then takes 2.5 KiB, which is one of the
+/// allocator's size classes.
 const CAPACITY: usize = 26;
 
-/// Where all keys of a node have more bytes in common than this, the others are compared as a whole.
+/// The longest common prefix that a node skips. Keys that share more may have equal heads, and are then compared in
+/// full.
 const SKIP_MAX: usize = 64;
 
-/// What a tree can be ordered by: something like a text, or a number.
+/// A key of a tree, such as a byte string or a number.
 pub trait Headed: Ord + Clone {
-    /// Eight bytes of it from there on, as a number; zeroes follow its last. Of two keys with the same bytes before
-    /// them, the one with the lesser head is the lesser.
+    /// Returns the eight bytes starting at `from` as a number, padded with zeroes. If two keys are equal before `from`,
+    /// the one with the smaller head must be the smaller key.
     fn head(&self, from: usize) -> u64;
 
-    /// With how many bytes both begin, up to `most`. A search asks it of each node on its way.
+    /// Returns the length of the common prefix, up to `most`. A search calls this for each node on its path.
     fn common(&self, other: &Self, most: usize) -> usize;
 }
 
@@ -53,8 +52,8 @@ impl Headed for NonZeroU64 {
     }
 }
 
-/// The map. Memory: nodes that were filled in the order of their keys are full, others are two thirds full or so, and
-/// where much was removed, more than a quarter.
+/// The map. Memory: nodes filled in key order are full, and others about two thirds full. After many removals, they are
+/// still more than a quarter full.
 #[derive(Clone)]
 pub struct Tree<K, V> {
     root: Node<K, V>,
@@ -67,31 +66,31 @@ enum Node<K, V> {
     Branch(Arc<Entries<K, Node<K, V>>>),
 }
 
-/// What a node holds: as many items as keys, in the order of the keys. The keys of a branch are bounds: all keys below
-/// a child are at or behind its own, and before the next one's. The first bound may be any key: nobody looks at it.
+/// A node's keys in order, each with one item. In a branch, the keys are lower bounds: all keys under a child are at
+/// least its bound, and less than the next child's. The first bound is never compared, so it may be any key.
 #[derive(Clone)]
 #[repr(C)] // what each search reads lies together, behind the count of references
 struct Entries<K, T> {
-    /// With so many bytes all keys begin, or more.
+    /// All keys share a prefix of at least this length.
     skip: usize,
-    /// What follows them in each key.
+    /// The eight bytes after that prefix, for each key.
     heads: ArrayVec<u64, CAPACITY>,
     keys: ArrayVec<K, CAPACITY>,
     items: ArrayVec<T, CAPACITY>,
 }
 
 impl<K: Headed, V: Clone> Tree<K, V> {
-    /// How many keys there are.
+    /// The number of keys.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
+    /// Whether the map is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The value of a key.
+    /// Returns the value of a key.
     pub fn get(&self, key: &K) -> Option<&V> {
         let mut node = &self.root;
         loop {
@@ -102,8 +101,8 @@ impl<K: Headed, V: Clone> Tree<K, V> {
         }
     }
 
-    /// The values of several keys. They are looked for together, level by level: memory gives many pieces in not much
-    /// more time than one, if they are [fetched](fetch) before anything is made of them.
+    /// Returns the values of several keys. The lookups advance together, level by level, and [prefetch](fetch) their
+    /// nodes, because overlapping cache misses take little longer than a single one.
     pub fn get_many<'a, const N: usize>(&'a self, keys: &ArrayVec<K, N>) -> ArrayVec<Option<&'a V>, N> {
         let mut nodes: ArrayVec<&Node<K, V>, N> = keys.iter().map(|_| &self.root).collect();
         while let Some(Node::Branch(_)) = nodes.first() {
@@ -134,7 +133,7 @@ impl<K: Headed, V: Clone> Tree<K, V> {
             .collect()
     }
 
-    /// The value of a key, to be changed. What copies share is copied first.
+    /// Returns the value of a key for modification. Shared nodes on its path are copied first.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let mut node = &mut self.root;
         loop {
@@ -151,7 +150,7 @@ impl<K: Headed, V: Clone> Tree<K, V> {
         }
     }
 
-    /// Gives a key a value; the one before, if it had one.
+    /// Sets the value of a key, and returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         if let Some(old) = self.get_mut(&key) {
             return Some(std::mem::replace(old, value));
@@ -166,9 +165,9 @@ impl<K: Headed, V: Clone> Tree<K, V> {
         None
     }
 
-    /// Takes a key away; its value, if it was there.
+    /// Removes a key, and returns its value.
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        // Or what copies share would be copied for nothing.
+        // Avoids copying shared nodes if the key is absent.
         self.get(key)?;
         let value = self.root.remove(key)?;
         self.len -= 1;
@@ -180,14 +179,14 @@ impl<K: Headed, V: Clone> Tree<K, V> {
         Some(value)
     }
 
-    /// All entries in the order of their keys.
+    /// Iterates over all entries in key order.
     pub fn iter(&self) -> Iter<'_, K, V> {
         let mut iter = Iter::default();
         iter.descend(&self.root);
         iter
     }
 
-    /// The entries from this key on, in the order of their keys.
+    /// Iterates in key order, starting at the first key that is not less than `key`.
     pub fn iter_from(&self, key: &K) -> Iter<'_, K, V> {
         let (mut iter, mut node) = (Iter::default(), &self.root);
         loop {
@@ -208,12 +207,12 @@ impl<K: Headed, V: Clone> Tree<K, V> {
         }
     }
 
-    /// The entry with the least key.
+    /// Returns the entry with the smallest key.
     pub fn first(&self) -> Option<(&K, &V)> {
         self.root.first()
     }
 
-    /// The entry with the greatest key.
+    /// Returns the entry with the largest key.
     pub fn last(&self) -> Option<(&K, &V)> {
         let mut node = &self.root;
         loop {
@@ -225,8 +224,8 @@ impl<K: Headed, V: Clone> Tree<K, V> {
     }
 }
 
-/// Brings into the processor's caches what `read` reads of each item. A processor looks some two hundred instructions
-/// ahead, so it waits for many places in memory at once only in a loop that does nothing else.
+/// Prefetches the memory that `read` accesses for each item. A processor looks about 200 instructions ahead, so it
+/// overlaps many cache misses only in a loop that does nothing else.
 pub fn fetch<T>(items: &[T], read: impl Fn(&T) -> u64) {
     black_box(items.iter().fold(0, |all, item| all ^ read(item)));
 }
@@ -250,8 +249,8 @@ impl<K: Headed, V: Clone> Node<K, V> {
         }
     }
 
-    /// Puts a new key in. If this node was full, a part of it is now in another one, which begins with the key that is
-    /// given back. `is_last`: no node of the same depth comes behind this one.
+    /// Inserts a new key. If this node was full, it is split, and the new right sibling is returned with its first key.
+    /// `is_last` says whether this is the rightmost node at its depth.
     fn insert(&mut self, key: K, value: V, is_last: bool) -> Option<(K, Node<K, V>)> {
         match self {
             Node::Leaf(leaf) => {
@@ -286,19 +285,19 @@ impl<K: Headed, V: Clone> Node<K, V> {
         }
     }
 
-    /// Takes in the entries of the next node of the same depth, which begin at `bound`.
+    /// Appends the entries of the right sibling, whose lower bound is `bound`.
     fn append(&mut self, bound: K, next: Node<K, V>) {
         match (self, next) {
             (Node::Leaf(leaf), Node::Leaf(next)) => Arc::make_mut(leaf).append(Arc::unwrap_or_clone(next)),
             (Node::Branch(branch), Node::Branch(next)) => {
                 let mut next = Arc::unwrap_or_clone(next);
                 if let Some(first) = next.keys.first_mut() {
-                    // Now it will be looked at.
+                    // This bound is no longer the first, so searches will compare it.
                     *first = bound;
                 }
                 Arc::make_mut(branch).append(next);
             }
-            // Neighbours are of one kind.
+            // Siblings are always of the same kind.
             _ => {}
         }
     }
@@ -317,7 +316,8 @@ impl<K: Headed, T> Entries<K, T> {
         }
     }
 
-    /// For how many keys from the one at `from` on `is_before` is true, which are those before this key or up to it.
+    /// Counts the keys from index `from` on that satisfy `is_before`, which must mean "less than `key`" or "at most
+    /// `key`".
     fn count(&self, from: usize, key: &K, is_before: impl Fn(&K) -> bool) -> usize {
         match self.keys.get(from) {
             None => 0,
@@ -327,7 +327,7 @@ impl<K: Headed, T> Entries<K, T> {
         }
     }
 
-    /// The same for a key that begins with the bytes that those of this node have in common.
+    /// Like [`count`](Self::count), for a key that has this node's common prefix.
     fn search(&self, from: usize, key: &K, is_before: impl Fn(&K) -> bool) -> usize {
         let head = key.head(self.skip);
         let heads = self.heads.get(from..).unwrap_or_default();
@@ -335,29 +335,29 @@ impl<K: Headed, T> Entries<K, T> {
         if heads.get(less) != Some(&head) {
             return less;
         }
-        // Mostly one.
+        // Usually only one key has this head.
         let upto = heads.partition_point(|own| *own <= head);
         let alike = self.keys.get(from + less..from + upto).unwrap_or_default();
         less + alike.partition_point(is_before)
     }
 
-    /// How many keys are less than this one.
+    /// The number of keys less than `key`.
     fn lower_bound(&self, key: &K) -> usize {
         self.count(0, key, |own| own < key)
     }
 
-    /// Where this key is, if it is here; one that begins otherwise than these is seen not to be.
+    /// Returns the index of a key, if it is present. A key without this node's prefix fails the final comparison.
     fn find(&self, key: &K) -> Option<usize> {
         self.find_from(self.guess(key), key)
     }
 
-    /// Where this key is, if it is here and no other one has its head.
+    /// Returns the index of a key, provided that it is present and its head is unique.
     fn guess(&self, key: &K) -> usize {
         let head = key.head(self.skip);
         self.heads.partition_point(|own| *own < head)
     }
 
-    /// As [`find`](Self::find), where the guess is made.
+    /// Like [`find`](Self::find), given the result of [`guess`](Self::guess).
     fn find_from(&self, guess: usize, key: &K) -> Option<usize> {
         if self.keys.get(guess)? == key {
             return Some(guess);
@@ -366,22 +366,22 @@ impl<K: Headed, T> Entries<K, T> {
         (self.keys.get(at)? == key).then_some(at)
     }
 
-    /// Something of each cache line that a search reads before it knows its place.
+    /// Reads from each cache line that a search needs before it knows the key's index.
     fn sample(&self) -> u64 {
-        // No branch goes by how many there are: that is not known before memory has answered.
+        // Avoids branching on the length, which is unknown until the cache miss is resolved.
         let last = self.heads.len().wrapping_sub(1);
         let head = |at: usize| self.heads.get(at.min(last)).copied().unwrap_or(0);
         head(8) ^ head(16) ^ (self.keys.len() ^ self.items.len()) as u64
     }
 
-    /// Of a branch: where the child is to which this key belongs.
+    /// Returns the index of the child that covers `key`. For branches only.
     fn child(&self, key: &K) -> usize {
         self.count(1, key, |bound| bound <= key)
     }
 
-    /// Puts an entry in. Where there is no room the second half moves out, and is given back with its first key. Keys
-    /// that come in their order leave nodes behind that are full, or three quarters full where greater keys are: there
-    /// the next ones may come in the opposite order, each to the same full node.
+    /// Inserts an entry. A full node is split, and its right part is returned with that part's first key. The split is
+    /// in the middle unless the key is appended. Ascending inserts then leave the rightmost node full, and any other
+    /// node three quarters full, because descending inserts could follow there and would each hit the same full node.
     fn insert(&mut self, at: usize, key: K, item: T, is_last: bool) -> Option<(K, Entries<K, T>)> {
         if !self.keys.is_full() {
             let shared = self.keys.first().unwrap_or(&key).common(&key, self.skip);
@@ -430,8 +430,8 @@ impl<K: Headed, T> Entries<K, T> {
 }
 
 impl<K: Headed, V: Clone> Entries<K, Node<K, V>> {
-    /// After something was removed below this child: it goes if it is empty, and becomes one with a neighbour if both
-    /// together fill no more than three quarters of a node.
+    /// Rebalances after a removal under the child at `at`. Removes the child if it is empty, and merges it with a
+    /// sibling if together they fill at most three quarters of a node.
     fn rebalance(&mut self, at: usize) {
         let len = |at: usize| self.items.get(at).map_or(CAPACITY, Node::len);
         if len(at) == 0 {
@@ -507,9 +507,9 @@ impl<'a, K: Headed, V: Clone> IntoIterator for &'a Tree<K, V> {
 
 type LeafIter<'a, K, V> = std::iter::Zip<slice::Iter<'a, K>, slice::Iter<'a, V>>;
 
-/// Entries of a [`Tree`] in the order of their keys.
+/// An iterator over the entries of a [`Tree`], in key order.
 pub struct Iter<'a, K, V> {
-    /// What is left of the branches above the leaf, the root's first.
+    /// The unvisited children of each branch above the current leaf, starting at the root.
     branches: Vec<slice::Iter<'a, Node<K, V>>>,
     leaf: LeafIter<'a, K, V>,
 }
@@ -524,7 +524,7 @@ impl<K, V> Default for Iter<'_, K, V> {
 }
 
 impl<'a, K, V> Iter<'a, K, V> {
-    /// Goes to the first leaf below this node.
+    /// Moves to the first leaf under this node.
     fn descend(&mut self, mut node: &'a Node<K, V>) {
         loop {
             match node {
@@ -561,7 +561,7 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
 
 #[cfg(test)]
 impl<K: Headed + fmt::Debug, V: Clone> Tree<K, V> {
-    /// Looks at every node.
+    /// Checks the invariants of every node.
     pub fn check(&self) {
         assert_eq!(self.root.check(None, None), (self.len, self.depth()));
     }
@@ -577,7 +577,7 @@ impl<K: Headed + fmt::Debug, V: Clone> Tree<K, V> {
 
 #[cfg(test)]
 impl<K: Headed + fmt::Debug, V: Clone> Node<K, V> {
-    /// How many entries are below, all of them from `low` on and before `high`; and how deep it goes.
+    /// Checks that all keys are in `low..high`. Returns the number of entries and the depth.
     fn check(&self, low: Option<&K>, high: Option<&K>) -> (usize, usize) {
         match self {
             Node::Leaf(leaf) => {

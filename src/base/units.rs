@@ -1,4 +1,4 @@
-//! Durations ("150ms", "1h30m") and sizes ("64MiB") as people write them.
+//! Parses and prints durations ("150ms", "1h30m") and sizes ("64MiB").
 //!
 //! Printing and parsing are inverse: what [`duration`] or [`size`] prints, [`parse_duration`] or
 //! [`parse_size`] reads as the same value.
