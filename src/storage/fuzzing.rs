@@ -12,7 +12,7 @@ use super::wal::format::{
     read_sector, write_sectors,
 };
 
-/// Any bytes as a batch, a header, and each of the messages in them.
+/// Decodes the input as a batch, a segment header, and each message that they can contain.
 pub fn records(data: &[u8]) {
     batch(data);
     header(data);
@@ -34,7 +34,7 @@ pub fn records(data: &[u8]) {
     }
 }
 
-/// The records that are read are those that are read again once they are written.
+/// Decoded records are unchanged after encoding and decoding them again.
 fn batch(data: &[u8]) {
     let Ok(records) = read_batch(Bytes::copy_from_slice(data)) else {
         return;
@@ -53,7 +53,7 @@ fn batch(data: &[u8]) {
     assert_eq!(read_batch(out.freeze()), Ok(records));
 }
 
-/// The bytes as the sectors of a batch, the first of which may be a header.
+/// Wraps the input in sectors and decodes them, the first one also as a header.
 fn header(data: &[u8]) {
     let mut sectors = Vec::new();
     write_sectors(data, 1, 0, 1, &mut sectors);

@@ -42,13 +42,13 @@ pub fn has_node_data(dir: &Path) -> bool {
     path(dir).exists()
 }
 
-/// The node whose state is in this directory, as far as can be seen.
+/// Returns the id of the node that owns this directory, if its identity can be read.
 pub fn owner(dir: &Path) -> Option<NodeId> {
     let (identity, _) = read(&FrozenFs, dir).ok()??;
     Some(identity.node_id)
 }
 
-/// Whether a node runs with this directory.
+/// Whether a running node has locked this directory.
 pub fn is_in_use(dir: &Path) -> bool {
     FrozenFs
         .lock(&dir.join(LOCK_NAME))
@@ -64,9 +64,9 @@ pub enum LogState {
     Whole,
     /// They are to be quarantined at the next start.
     Rejected,
-    /// They are being quarantined: a part of them may be elsewhere already.
+    /// The quarantine is in progress, so some files may already have been moved.
     Leaving,
-    /// They were quarantined. What is here now came after that, from the other nodes.
+    /// They were quarantined. The current files were received from other nodes since then.
     Refetching,
 }
 
@@ -96,7 +96,7 @@ pub struct Identity {
     pub cluster_id: Option<[u8; 16]>,
     /// The node. Never changes.
     pub node_id: NodeId,
-    /// A random number made with the directory: tells it from another directory of the same node.
+    /// A random number generated with the directory, which distinguishes it from other directories of the same node.
     pub incarnation: u64,
     /// Whether this directory was ever written without fsync.
     pub fsync_was_off: bool,
@@ -148,8 +148,8 @@ pub(crate) fn read<F: Fs>(fs: &F, dir: &Path) -> Result<Option<(Identity, u32)>,
     Ok(Some((identity, version)))
 }
 
-/// Writes the identity so that a crash leaves the old one or the new one. `tmp` of an earlier crash is
-/// replaced.
+/// Writes the identity so that a crash leaves the old one or the new one. Replaces any temporary file that an earlier
+/// crash left.
 pub(crate) fn write<F: Fs>(fs: &F, dir: &Path, identity: &Identity) -> Result<(), DiskError> {
     let path = path(dir);
     let tmp = path.with_extension("tmp");

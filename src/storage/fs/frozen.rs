@@ -11,13 +11,13 @@ use super::{File, Fs, RealFs};
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FrozenFs;
 
-/// A file of [`FrozenFs`]; `None` is one that was made, and holds nothing.
+/// A file of [`FrozenFs`]. `None` stands for a newly created file, which stays empty.
 #[derive(Debug)]
 pub struct FrozenFile(Option<fs::File>);
 
 impl Fs for FrozenFs {
     type File = FrozenFile;
-    /// `None` where the directory was never locked: a copy may lack that file.
+    /// `None` if there is no lock file, as may happen in a copy of a directory.
     type Lock = Option<RealLock>;
 
     fn open(&self, path: &Path) -> io::Result<FrozenFile> {

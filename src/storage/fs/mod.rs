@@ -30,13 +30,13 @@ pub trait Fs: Clone + Send + 'static {
     /// Any I/O error; `NotFound` when there is none.
     fn open(&self, path: &Path) -> io::Result<Self::File>;
 
-    /// Makes a file that is not there yet. Its name is durable after [`Fs::sync_dir`].
+    /// Creates a new file. Its name is durable after [`Fs::sync_dir`].
     ///
     /// # Errors
     /// `AlreadyExists`, or any I/O error.
     fn create(&self, path: &Path) -> io::Result<Self::File>;
 
-    /// Gives a file another name, replacing what had it. Durable after [`Fs::sync_dir`].
+    /// Renames a file, replacing any file at `to`. Durable after [`Fs::sync_dir`].
     ///
     /// # Errors
     /// Any I/O error.
@@ -48,7 +48,7 @@ pub trait Fs: Clone + Send + 'static {
     /// Any I/O error.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// The names in a directory, sorted. Names that are not Unicode are left out: none of ours is like that.
+    /// Lists the names in a directory, sorted. Skips names that are not Unicode, which raftline never creates.
     ///
     /// # Errors
     /// Any I/O error; `NotFound` when there is no such directory.
@@ -60,19 +60,19 @@ pub trait Fs: Clone + Send + 'static {
     /// Any I/O error.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Makes a directory and those above it, durably. One that is there already is left alone.
+    /// Creates a directory and its parents, durably. Existing directories are left unchanged.
     ///
     /// # Errors
     /// Any I/O error.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
 
-    /// How much may still be written on the disk that holds `path`.
+    /// Returns the free space on the disk that holds `path`.
     ///
     /// # Errors
     /// Any I/O error.
     fn free_space_bytes(&self, path: &Path) -> io::Result<u64>;
 
-    /// Takes the lock file of that name, made where it is missing; `None` when another process holds it.
+    /// Locks a file, creating it if necessary. Returns `None` if another process holds the lock.
     ///
     /// # Errors
     /// Any I/O error.
@@ -84,7 +84,7 @@ pub trait File: Send {
     /// Fills `buf` from `offset` on.
     ///
     /// # Errors
-    /// `UnexpectedEof` when the file ends before; else any I/O error.
+    /// `UnexpectedEof` if the file is too short, or any I/O error.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
 
     /// Writes all of `bytes`. Durable after [`File::sync_data`].
@@ -103,7 +103,7 @@ pub trait File: Send {
     /// Like [`File::write_at`] followed by [`File::sync_data`], but often faster if the blocks are already allocated.
     ///
     /// # Errors
-    /// As those two.
+    /// See those two methods.
     fn write_durably_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.write_at(bytes, offset)?;
         self.sync_data()

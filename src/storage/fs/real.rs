@@ -35,12 +35,12 @@ enum Direct {
 /// The alignment of a direct write's offset, length and memory.
 const SECTOR_BYTES: usize = 512;
 const MEMORY_ALIGN_BYTES: usize = 4096;
-/// The kernel reads no less at once.
+/// The smallest unit that the kernel reads.
 const PAGE_BYTES: usize = 4096;
 /// A larger write is not copied.
 const DIRECT_MAX_BYTES: usize = 4 * 1024 * 1024;
 
-/// A locked file; the lock goes with it, and with the process however it ends.
+/// A locked file. The lock is released on drop, or when the process exits for any reason.
 #[derive(Debug)]
 pub struct RealLock(#[allow(dead_code)] fs::File);
 
@@ -111,7 +111,7 @@ impl Fs for RealFs {
     }
 }
 
-/// Locks this file; `None` when another process has.
+/// Locks this file. Returns `None` if another process holds the lock.
 pub(super) fn lock_if_free(file: fs::File) -> io::Result<Option<RealLock>> {
     match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(Some(RealLock(file))),

@@ -1,10 +1,9 @@
-//! A file system in memory that behaves as badly as a real one may.
+//! An in-memory file system that simulates the worst behaviour of a real one.
 //!
-//! What was written and not synced can be read back, and a crash loses any part of it: each sector of 512
-//! bytes on its own, so that a write may arrive with holes. Names not made durable by `sync_dir` go
-//! likewise, the last ones first. A failed sync loses what it should have saved although it can still be
-//! read, and the next sync says all is well: that is what Linux does. Not simulated: directories
-//! themselves, which are durable at once, and locks, which are always free.
+//! Unsynced writes can be read back, but a crash may lose any of their 512-byte sectors independently, so a write can
+//! survive with holes. Directory entries not made durable by `sync_dir` may be lost too, newest first. As on Linux, a
+//! failed sync loses its data although it stays readable, and the next sync succeeds. Directories themselves are
+//! durable at once, and locks are always free.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,7 +20,7 @@ const SECTOR_BYTES: usize = 512;
 #[derive(Clone, Debug, Default)]
 pub struct SimFs(Arc<Mutex<Disk>>);
 
-/// An open simulated file. It fails after the crash or the death of the process that held it.
+/// An open simulated file. Its operations fail after a simulated crash or process kill.
 #[derive(Debug)]
 pub struct SimFile {
     disk: Arc<Mutex<Disk>>,
@@ -36,9 +35,9 @@ struct Disk {
     durable_names: BTreeMap<PathBuf, u64>,
     unsynced_names: Vec<NameChange>,
     dirs: BTreeSet<PathBuf>,
-    /// Grows when handles become invalid.
+    /// Incremented to invalidate all open files.
     boot: u64,
-    /// Changes so far: writes, syncs, names.
+    /// The number of writes, syncs and directory changes so far.
     operations: u64,
     syncs: u64,
     power_fails_at: Option<u64>,
@@ -64,13 +63,13 @@ enum NameChange {
 }
 
 impl SimFs {
-    /// An empty disk without bounds.
+    /// Creates an empty disk of unlimited size.
     pub fn new() -> SimFs {
         SimFs::default()
     }
 
-    /// The power fails and comes back: all that was not synced is lost or not, as the seed decides.
-    /// Every open file is dead. Injected failures are over.
+    /// Simulates a power failure and restart. The seed decides which unsynced data is lost. Invalidates all open files
+    /// and clears injected failures.
     pub fn crash(&self, seed: u64) {
         let mut rng = Rng::new(seed);
         let mut disk = self.disk();
@@ -81,47 +80,47 @@ impl SimFs {
         disk.reboot();
     }
 
-    /// The process dies and the system lives: nothing is lost, every open file is dead.
+    /// Simulates killing the process. No data is lost, but all open files become invalid.
     pub fn kill_process(&self) {
         self.disk().reboot();
     }
 
-    /// The power fails during the `n`-th change from now on (1 is the next): that one and all after it are
-    /// errors, until [`SimFs::crash`].
+    /// Cuts the power during the `n`-th change from now (1 is the next). That change and all later ones fail until
+    /// [`SimFs::crash`].
     pub fn power_fails_at(&self, n: u64) {
         let mut disk = self.disk();
         disk.power_fails_at = Some(disk.operations + n);
     }
 
-    /// The `n`-th write from now on (1 is the next) is an error, and half of its sectors are done.
+    /// Makes the `n`-th write from now (1 is the next) fail after writing half of its sectors.
     pub fn write_fails_at(&self, n: u64) {
         let mut disk = self.disk();
         disk.write_fails_at = Some(disk.writes + n);
     }
 
-    /// The `n`-th sync of a file from now on (1 is the next) is an error and loses what it should have saved.
+    /// Makes the `n`-th file sync from now (1 is the next) fail and lose the data that it should have saved.
     pub fn sync_fails_at(&self, n: u64) {
         let mut disk = self.disk();
         disk.sync_fails_at = Some(disk.syncs + n);
     }
 
-    /// How much files may still grow; `None` is no bound.
+    /// Sets the free space. `None` means unlimited.
     pub fn set_free_space_bytes(&self, bytes: Option<u64>) {
         self.disk().free_space_bytes = bytes;
     }
 
-    /// How many changes there were: writes, syncs of files and directories, and changes of names.
+    /// The number of changes so far: writes, syncs of files and directories, and changes to directory entries.
     pub fn operations(&self) -> u64 {
         self.disk().operations
     }
 
-    /// How many syncs of files there were.
+    /// The number of file syncs so far.
     pub fn syncs(&self) -> u64 {
         self.disk().syncs
     }
 
-    /// Inverts bits of one byte, on the disk and in memory: what a failing disk does. `false` when there is
-    /// no such byte.
+    /// Inverts bits of one byte, on disk and in memory, as a failing disk might. Returns `false` if there is no such
+    /// byte.
     pub fn flip(&self, path: &Path, offset: usize, bits: u8) -> bool {
         let mut disk = self.disk();
         let Some(content) = disk.content_at(path) else {
@@ -137,8 +136,8 @@ impl SimFs {
         true
     }
 
-    /// Inverts one bit, as [`SimFs::flip`] does, of one of the files that `which` picks; the same for the same state of
-    /// `rng`. Says where it was; `None` when there is no byte in any of them.
+    /// Inverts one random bit, like [`SimFs::flip`], in a file that `which` selects. The choice depends only on the
+    /// state of `rng`. Returns the file and offset, or `None` if all selected files are empty.
     pub fn flip_bit(&self, rng: &mut Rng, which: impl Fn(&Path) -> bool) -> Option<(PathBuf, usize)> {
         let files: Vec<(PathBuf, usize)> = {
             let disk = self.disk();
@@ -196,8 +195,7 @@ impl SimFs {
 }
 
 impl Disk {
-    /// Counts a change. `Err` when the power fails during it: it is recorded as in flight, and may or may
-    /// not survive.
+    /// Counts a change. Fails if the power is cut during it, in which case the change may or may not survive.
     fn operation(&mut self) -> io::Result<()> {
         if self.powerless {
             return Err(io::Error::other("simulated: no power"));
@@ -235,7 +233,7 @@ impl Disk {
         }
     }
 
-    /// In each directory the first few changes survive: a journal keeps their order.
+    /// Keeps a random prefix of each directory's unsynced changes, because a journal preserves their order.
     fn lose_names(&mut self, rng: &mut Rng) {
         let changes = std::mem::take(&mut self.unsynced_names);
         let mut lost: BTreeSet<PathBuf> = BTreeSet::new();
@@ -304,7 +302,7 @@ impl Content {
         }
     }
 
-    /// Of the unsynced writes, all, none, or any sectors survive.
+    /// Keeps all, none or a random subset of the unsynced sectors.
     fn lose(&mut self, rng: &mut Rng) {
         let (keep, of) = match rng.below(6) {
             0 => (0, 1),
@@ -337,7 +335,7 @@ impl Content {
     }
 }
 
-/// Writes into a vector as into a file: it grows, with zeroes where nothing was written.
+/// Writes into a vector as into a file, extending it with zeroes if necessary.
 fn put(content: &mut Vec<u8>, bytes: &[u8], offset: usize) {
     let end = offset.saturating_add(bytes.len());
     if content.len() < end {
@@ -470,7 +468,7 @@ impl File for SimFile {
             disk.writes += 1;
             let fails = disk.write_fails_at == Some(disk.writes);
             let bytes = if fails {
-                // Whole sectors, here too.
+                // A failed write also stops at a sector boundary.
                 let end = (offset + bytes.len() / 2) / SECTOR_BYTES * SECTOR_BYTES;
                 bytes.get(..end.saturating_sub(offset)).unwrap_or_default()
             } else {

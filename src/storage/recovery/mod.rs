@@ -132,7 +132,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
         storage.settle(recovered)
     }
 
-    /// What can be known of a corrupt log's term and vote.
+    /// Recovers what it can of a corrupt log's term and vote.
     fn salvage(&self, identity: &Identity) -> Result<Salvaged, DiskError> {
         let mut salvaged = salvage::read(&self.fs, &self.wal_options.dir, &self.snapshots_dir(), identity)?;
         salvaged.know(identity.known);
@@ -147,7 +147,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
         Ok(salvaged)
     }
 
-    /// Makes a log if there is none, because it was quarantined.
+    /// Creates a new log if the old one was quarantined.
     fn begin_log(&self, identity: &Identity) -> Result<(), OpenError> {
         let dir = &self.wal_options.dir;
         if segment_ids(&list(&self.fs, dir)?).is_empty() {
@@ -158,7 +158,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
         Ok(())
     }
 
-    /// Reads everything, and makes the log's end ready to be written.
+    /// Reads the snapshots and the log, and prepares the log for appending.
     fn recover(&self, identity: Identity) -> Result<Opened<F>, OpenError> {
         let DataDir {
             fs,
@@ -229,7 +229,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
         }
         if identity.fsync_was_off {
             snapshot::sync_all(fs, snapshots_dir, names, fsync)?;
-            // A power failure may have left in spares what was written to the segments that they had become.
+            // After a power failure, a spare may contain data from the segment that it had become.
             quarantine::remove_spares(fs, &self.wal_options.dir)?;
         }
         Ok(())
@@ -344,7 +344,7 @@ pub struct Examined {
 /// See [`Storage::open`]; no node was ever started there.
 pub fn examine(dir: &Path) -> Result<Option<Examined>, OpenError> {
     let Some((identity, _)) = identity::read(&FrozenFs, dir)? else {
-        // A start makes the lock before anything else.
+        // Startup creates the lock file before anything else.
         if !dir.join(LOCK_NAME).exists() {
             let error = io::Error::new(io::ErrorKind::NotFound, "not a raftline data directory");
             return Err(DiskError::with("open", &identity::path(dir))(error).into());
@@ -394,7 +394,7 @@ pub(super) fn segment_ids(names: &[String]) -> Vec<u32> {
     ids
 }
 
-/// Whole pages, and at least what a header, a batch and a seal take.
+/// Rounds a segment size up to whole pages, and to at least a header, a batch and a seal.
 fn segment_size(bytes: u64) -> u64 {
     bytes
         .max(format::SEGMENT_MIN_BYTES)

@@ -99,7 +99,7 @@ fn is_data(name: &str) -> bool {
     matches!(Name::parse(name), Some(Name::Segment(_))) || snapshot::parse(name).is_some()
 }
 
-/// Removes the files with such names, durably.
+/// Durably removes the files whose names match.
 fn remove<F: Fs>(fs: &F, dir: &Path, which: impl Fn(&str) -> bool) -> Result<(), DiskError> {
     remove_files(fs, dir, which)?;
     sync(fs, dir)

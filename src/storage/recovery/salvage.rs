@@ -25,7 +25,7 @@ pub(crate) struct Salvaged {
     pub(crate) known: HardState,
     /// The latest membership that was found.
     pub(crate) membership: Option<Membership>,
-    /// All that were found, by the indexes of their entries.
+    /// All memberships found, by entry index.
     memberships: BTreeMap<Index, Membership>,
 }
 

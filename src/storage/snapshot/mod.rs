@@ -156,7 +156,7 @@ impl<F: Fs> Snapshots<F> {
     /// Opens the snapshot that ends with this entry.
     ///
     /// # Errors
-    /// It is not there, or its header is corrupt.
+    /// The snapshot is missing, or its header is corrupt.
     pub fn open(&self, last: EntryId) -> Result<SnapshotReader<F>, OpenError> {
         SnapshotReader::open(&self.fs, &self.dir, last)
     }
@@ -201,7 +201,7 @@ pub struct SnapshotWriter<F: Fs = RealFs> {
 }
 
 impl<F: Fs> SnapshotWriter<F> {
-    /// Appends a chunk of 1 to [`CHUNK_MAX_BYTES`] bytes. After an error the writer is of no use.
+    /// Appends a chunk of 1 to [`CHUNK_MAX_BYTES`] bytes. After an error, the writer must be discarded.
     ///
     /// # Errors
     /// An I/O error, or a chunk of another length.
@@ -384,7 +384,7 @@ impl<F: Fs> SnapshotReader<F> {
         self.chunks
     }
 
-    /// The next chunk, checked; `None` at the end, which is checked too.
+    /// Reads and verifies the next chunk. At the end, verifies the end marker and returns `None`.
     ///
     /// # Errors
     /// An I/O error, or corruption.
@@ -419,7 +419,7 @@ impl<F: Fs> SnapshotReader<F> {
         Ok(true)
     }
 
-    /// Goes back to the first chunk. Works also when the file was removed meanwhile.
+    /// Returns to the first chunk, even if the file has been removed.
     ///
     /// # Errors
     /// See [`SnapshotReader::next_chunk`].
@@ -571,9 +571,9 @@ pub(super) struct Found<F: Fs> {
     pub(super) newest: Option<SnapshotReader<F>>,
     /// That one and the older ones, which were not read, by index.
     pub(super) known: Vec<EntryId>,
-    /// Newer ones.
+    /// The newer snapshots, which are corrupt.
     pub(super) damaged: Vec<EntryId>,
-    /// What is wrong with them.
+    /// The corruption found in each of them.
     pub(super) damage: Vec<Damage>,
     /// Files that a crash left.
     pub(super) leftovers: Vec<PathBuf>,

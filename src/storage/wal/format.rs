@@ -67,7 +67,7 @@ pub(crate) enum Sector<'a> {
     Earlier,
     /// A sector of a later segment, which indicates corruption.
     Later(u32),
-    /// Nothing that raftline writes.
+    /// Neither all zeroes nor a valid sector.
     Unreadable,
 }
 
@@ -124,9 +124,9 @@ pub(crate) enum Record {
     HardState(HardState),
     /// An entry; it replaces the one of its index and all after that.
     Entry(Entry),
-    /// Nothing more in this segment; the log goes on in that one.
+    /// Ends this segment. The log continues in the segment with this number.
     Seal(u32),
-    /// The log is empty here and goes on after this entry, which a snapshot covers.
+    /// Discards the log and restarts it after this entry, which a snapshot covers.
     Base(EntryId),
 }
 
@@ -153,7 +153,7 @@ pub(crate) fn put_seal(next_segment: u32, out: &mut BytesMut) {
     put_record(TYPE_SEAL, out, |out| out.put_u32_le(next_segment));
 }
 
-/// Appends to the batch that the log starts over after this entry.
+/// Appends a record that restarts the log after this entry.
 pub(crate) fn put_base(base: EntryId, out: &mut BytesMut) {
     put_record(TYPE_BASE, out, |out| {
         out.put_u64_le(base.index.0);
@@ -161,7 +161,7 @@ pub(crate) fn put_base(base: EntryId, out: &mut BytesMut) {
     });
 }
 
-/// Ends the batch: its length is known now.
+/// Ends the batch by filling in its length.
 pub(crate) fn finish_batch(out: &mut BytesMut) {
     put_length_at(0, out);
 }
@@ -217,7 +217,7 @@ pub(crate) fn read_batch(mut bytes: Bytes) -> Result<Vec<Record>, Malformed> {
     Ok(records)
 }
 
-/// Term and vote that a batch begins with, from the data of its first sector alone: the others may be corrupt.
+/// Decodes the term and vote at the start of a batch from its first sector alone, since the others may be corrupt.
 pub(crate) fn first_hard_state(mut data: &[u8]) -> Option<HardState> {
     data.try_get_u32_le().ok()?;
     let kind = data.try_get_u8().ok()?;

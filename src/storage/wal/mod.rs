@@ -69,11 +69,11 @@ pub(super) struct Wal<F: Fs> {
     obsolete: Vec<PathBuf>,
     /// A reusable buffer for the batch being encoded.
     records: BytesMut,
-    /// The same in sectors.
+    /// A reusable buffer for that batch's sectors.
     sectors: Vec<u8>,
 }
 
-/// Makes the first segment of a new log. A crash leaves none, or an empty one.
+/// Creates the first segment of a new log. A crash leaves either none or an empty one.
 pub(super) fn create<F: Fs>(fs: &F, options: &WalOptions, identity: &Identity) -> Result<(), DiskError> {
     let pool = Pool::new(Vec::new(), 1);
     let sizes =
@@ -86,7 +86,8 @@ pub(super) fn create<F: Fs>(fs: &F, options: &WalOptions, identity: &Identity) -
     Ok(())
 }
 
-/// Makes a file for a segment, of the preferred length or on a full disk of the minimal one. Returns it and its length.
+/// Allocates a file for a segment, with the preferred length or, on a full disk, the minimal one. Returns its path and
+/// length.
 fn allocate<F: Fs>(
     fs: &F,
     options: &WalOptions,
@@ -225,7 +226,7 @@ impl<F: Fs> Wal<F> {
         std::mem::take(&mut self.obsolete)
     }
 
-    /// Takes the spares that are not needed next out of use.
+    /// Removes the surplus spares from the pool and returns them.
     pub(super) fn release_spares(&self) -> Vec<PathBuf> {
         self.pool.release()
     }

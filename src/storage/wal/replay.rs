@@ -256,9 +256,9 @@ pub(crate) struct Recovery<F: File> {
 
 /// How a segment ends.
 enum Tail {
-    /// With a seal: the log goes on in the next one.
+    /// Sealed: the log continues in the next segment.
     Sealed,
-    /// Open; perhaps with a torn batch that takes the sectors up to `until`.
+    /// Not sealed. A torn batch, if there is one, occupies the sectors up to `until`.
     Open { torn: Option<Torn>, until: u32 },
 }
 
@@ -377,7 +377,7 @@ fn check_covered(dir: &Path, replay: &Replay, covered: Covered<'_>) -> Result<()
     Err(not_covered(covered, gap))
 }
 
-/// Names the corrupt snapshot that would have covered it, where there is one.
+/// Attributes a gap in the log to the corrupt snapshot that would have covered it, if there is one.
 fn not_covered(covered: Covered<'_>, gap: Damage) -> Damage {
     match covered.damaged.first() {
         Some(newest) => {

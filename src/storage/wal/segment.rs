@@ -19,7 +19,7 @@ pub(crate) enum Name {
     Spare(u32),
     /// The record of how far the log is durable.
     EndMark,
-    /// Unfinished; of no use after a crash.
+    /// An unfinished file, which recovery removes.
     Temporary,
 }
 
@@ -49,11 +49,12 @@ impl Name {
 pub(crate) struct Segment<F: File> {
     pub(crate) file: F,
     pub(crate) path: PathBuf,
-    /// Its number: 1, 2, 3, ... without gaps. What an earlier use of the file left has a smaller one.
+    /// The segment's number; numbers are consecutive from 1. Sectors left by an earlier use of the file have a smaller
+    /// one.
     pub(crate) id: u32,
     /// The file's length.
     pub(crate) sectors: u32,
-    /// Where the next batch goes. Starts at 1, behind the header.
+    /// The sector where the next batch goes. Starts at 1, after the header.
     pub(crate) next: u32,
 }
 
@@ -163,7 +164,7 @@ impl<F: File> Segment<F> {
         read.map_err(DiskError::with("read", &self.path))
     }
 
-    /// How much of it is not written yet.
+    /// The size of the unwritten part.
     pub(crate) fn free_bytes(&self) -> u64 {
         offset(self.sectors.saturating_sub(self.next))
     }
@@ -173,7 +174,7 @@ impl<F: File> Segment<F> {
         u64::from(self.next) + u64::from(sectors) < u64::from(self.sectors)
     }
 
-    /// Writes a batch's sectors behind the last batch, in one write, and makes them durable.
+    /// Appends a batch's sectors in one write, and makes them durable.
     pub(crate) fn append(&mut self, bytes: &mut Vec<u8>, fsync: bool) -> Result<(), DiskError> {
         let sectors = u32::try_from(bytes.len() / SECTOR_BYTES).unwrap_or(u32::MAX);
         let end = self.next.saturating_add(sectors);

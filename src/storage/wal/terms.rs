@@ -42,7 +42,7 @@ impl Terms {
         }
     }
 
-    /// Whether the log holds this entry, or held it when its head was dropped: that was committed.
+    /// Whether the log holds this entry. An entry that compaction dropped counts as held, because it was committed.
     pub(crate) fn holds(&self, id: EntryId) -> bool {
         id.index <= self.last && self.term(id.index).is_none_or(|term| term == id.term)
     }
