@@ -2,17 +2,19 @@
 
 use bytes::{Bytes, BytesMut};
 
+pub use self::ByteArena as Copies;
+
 /// The size of a shared buffer.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Packs copies into large buffers without gaps, so that one allocation serves hundreds of them. Each copy keeps its
-/// whole buffer alive.
+/// whole buffer alive. Also exported as `Copies`.
 #[derive(Clone, Debug, Default)]
-pub struct Copies {
+pub struct ByteArena {
     buffer: BytesMut,
 }
 
-impl Copies {
+impl ByteArena {
     /// Copies `bytes`. A string that would fill a large part of a buffer gets its own allocation.
     pub fn copy(&mut self, bytes: &[u8]) -> Bytes {
         if bytes.len() > BUFFER_BYTES / 8 {
@@ -42,7 +44,7 @@ mod tests {
 
     #[test]
     fn what_is_kept_keeps_no_large_buffer_alive() {
-        let (mut copies, buffer) = (Copies::default(), Bytes::from(vec![7; BUFFER_BYTES]));
+        let (mut copies, buffer) = (ByteArena::default(), Bytes::from(vec![7; BUFFER_BYTES]));
         let kept = copies.keep(buffer.slice(5..BUFFER_BYTES / 4));
         assert_eq!(kept, buffer[5..BUFFER_BYTES / 4]);
         assert!(buffer.is_unique());
@@ -52,7 +54,7 @@ mod tests {
 
     #[test]
     fn copies_are_equal_and_lie_side_by_side() {
-        let mut copies = Copies::default();
+        let mut copies = ByteArena::default();
         let lengths = [
             0,
             1,

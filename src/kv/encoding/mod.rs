@@ -23,7 +23,7 @@ use crate::kv::ops::{Decoder, Operation};
 use crate::kv::scripts::effects::Effects;
 use crate::kv::{Command, Mutation, ScriptRequest};
 
-use crate::base::copies::Copies;
+use crate::base::copies::ByteArena;
 
 pub(super) mod entry;
 mod field;
@@ -67,7 +67,7 @@ pub(super) const RESERVED_TAGS: &[(u8, Decoder<Mutation>)] = &[
 /// Encodes log entries. Small ones share buffers, since the log drops them in order.
 #[derive(Debug, Default)]
 pub struct EntryEncoder {
-    copies: Copies,
+    copies: ByteArena,
     /// The entry being encoded; reused for its capacity.
     out: Vec<u8>,
 }

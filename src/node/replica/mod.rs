@@ -15,7 +15,7 @@ mod writes;
 
 use std::sync::Arc;
 
-use crate::base::copies::Copies;
+use crate::base::copies::ByteArena;
 use crate::kv::{History, Reply, Store};
 use crate::node::api::{Stages, WriteTimings};
 use crate::node::cluster::{ClockSync, Expiry, FailoverAnnouncer, HealthMonitor, Space};
@@ -73,7 +73,7 @@ pub struct Replica<C> {
     stages: Arc<Stages>,
     timings: WriteTimings,
     /// Holds the commands from other nodes that the log keeps.
-    arrived: Copies,
+    arrived: ByteArena,
     /// A TimeoutNow is handled after the other messages of its iteration. It may have waited in a socket for long, and
     /// later messages then show that it is stale.
     timeout_now: Option<Envelope>,
@@ -114,7 +114,7 @@ impl<C> Replica<C> {
             diagnostics: Diagnostics::new(&cx),
             stages: Arc::default(),
             timings: WriteTimings::default(),
-            arrived: Copies::default(),
+            arrived: ByteArena::default(),
             timeout_now: None,
             done: Vec::new(),
             cx,
