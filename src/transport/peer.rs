@@ -221,12 +221,7 @@ impl Dialer {
             HandshakeError::Rejected { reason, .. } => Some(Refusal::ByUs(reason.clone())),
             // The earlier reason still holds: a wiped member must be readmitted, and a cluster that does not know this
             // node is only temporarily unreachable.
-            _ if lock(&self.member.refusal)
-                .as_ref()
-                .is_some_and(holds_while_unreachable) =>
-            {
-                None
-            }
+            _ if lock(&self.member.refusal).as_ref().is_some_and(is_sticky) => None,
             error => Some(Refusal::Unreachable(error.to_string())),
         };
         let is_rejection = |refusal: &Refusal| !matches!(refusal, Refusal::Unreachable(_));
@@ -239,9 +234,8 @@ impl Dialer {
     /// Logs why there is no connection: once, then again when the reason changes or a minute has passed.
     fn log_failure(&mut self, reason: &str) {
         let now = Instant::now();
-        let repeated = |(last_logged, at): &(String, Instant)| {
-            last_logged == reason && now.duration_since(*at) < LOG_REPEAT_INTERVAL
-        };
+        let repeated =
+            |(text, at): &(String, Instant)| text == reason && now.duration_since(*at) < LOG_REPEAT_INTERVAL;
         if self.last_logged.as_ref().is_some_and(repeated) {
             return;
         }
@@ -250,7 +244,8 @@ impl Dialer {
     }
 }
 
-fn holds_while_unreachable(refusal: &Refusal) -> bool {
+/// Whether the reason stays valid while the member is unreachable.
+fn is_sticky(refusal: &Refusal) -> bool {
     *refusal == Refusal::Wiped || refusal.is_of_stranger()
 }
 
