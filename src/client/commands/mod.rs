@@ -85,11 +85,13 @@ pub(crate) fn sorted() -> &'static [&'static CommandSpec] {
     &SORTED
 }
 
+const BUCKET_COUNT: usize = 1024;
+
 /// Looks up a command's index by name, ignoring case.
 pub(crate) fn lookup(name: &[u8]) -> Option<CommandId> {
     /// Indexed by [`bucket`], which leaves one or two names to compare.
     static BUCKETS: LazyLock<Vec<Vec<CommandId>>> = LazyLock::new(|| {
-        let mut buckets = vec![Vec::new(); 256];
+        let mut buckets = vec![Vec::new(); BUCKET_COUNT];
         for (id, spec) in (0..).map(CommandId).zip(sorted()) {
             if let Some(ids) = buckets.get_mut(bucket(spec.name.as_bytes())) {
                 ids.push(id);
@@ -102,10 +104,10 @@ pub(crate) fn lookup(name: &[u8]) -> Option<CommandId> {
     buckets.find(|id| at(*id).is_some_and(is_named))
 }
 
-/// Hashes the length and the low five bits of the first letter, which are the same in either case.
+/// Hashes the length and the low five bits of the first and last letters, which are the same in either case.
 fn bucket(name: &[u8]) -> usize {
-    let first = name.first().copied().unwrap_or_default();
-    (name.len() << 5 | usize::from(first & 31)) & 255
+    let bits = |letter: Option<&u8>| letter.map_or(0, |letter| usize::from(letter & 31));
+    (name.len() << 7 ^ bits(name.first()) << 5 ^ bits(name.last())) % BUCKET_COUNT
 }
 
 /// The spec at this index.
