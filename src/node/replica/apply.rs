@@ -1,14 +1,13 @@
 //! Applies committed entries and the leader's snapshots to the state.
 
 use arrayvec::ArrayVec;
-use bytes::Bytes;
 
 use super::{Replica, UnreadableEntry};
-use crate::kv::{self, Command, LOOKUP_BATCH_SIZE, LogEntry, OriginTag};
+use crate::kv::{self, Command, LOOKUP_BATCH_SIZE, LogEntry, Mutation, OriginTag, Write};
 use crate::node::api::Stage;
 use crate::node::context::{Founding, Host, Origin, Received};
-use crate::node::requests::{StreamResponse, lookup_batches};
-use crate::raft::{Entry, EntryId, Index, Payload, Term};
+use crate::node::requests::StreamResponse;
+use crate::raft::{Entry, EntryId, Index, Payload};
 
 /// A committed entry.
 struct Decoded {
@@ -19,24 +18,24 @@ struct Decoded {
 }
 
 impl From<Entry> for Decoded {
+    #[inline]
     fn from(entry: Entry) -> Decoded {
-        let (tag, command) = match entry.payload {
-            Payload::Command(bytes) => (OriginTag::of(&bytes), Some(LogEntry::decode(bytes))),
-            Payload::Noop | Payload::Membership(_) => (None, None),
+        let bytes = match entry.payload {
+            Payload::Command(bytes) => Some(bytes),
+            Payload::Noop | Payload::Membership(_) => None,
         };
         Decoded {
             id: entry.id,
-            tag,
-            command,
+            tag: bytes.as_ref().and_then(OriginTag::of),
+            command: bytes.map(LogEntry::decode),
         }
     }
 }
 
 impl Decoded {
-    fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        let command = self.command.as_ref().and_then(|decoded| decoded.as_ref().ok());
-        let command = command.and_then(|(_, entry)| entry.write()?.mutation().base());
-        command.into_iter().flat_map(Command::keys)
+    fn mutation(&self) -> Option<&Mutation> {
+        let (_, entry) = self.command.as_ref()?.as_ref().ok()?;
+        entry.write().map(Write::mutation)
     }
 }
 
@@ -54,11 +53,13 @@ impl<C> Replica<C> {
         let began = host.stamp();
         let limit_bytes = self.cx.store.written_bytes() + self.cx.options.apply_written_bytes;
         let mut result = Ok(());
-        for batch in lookup_batches(committed.into_iter().map(Decoded::from)) {
-            result = self.apply_batch(batch, limit_bytes, host);
-            if result.is_err() || self.cx.store.written_bytes() >= limit_bytes {
-                break;
-            }
+        let mut entries = committed.into_iter();
+        // Reused and never moved, because it takes several kilobytes even if it holds one entry.
+        let mut batch = ArrayVec::<Decoded, LOOKUP_BATCH_SIZE>::new();
+        while entries.len() > 0 && result.is_ok() && self.cx.store.written_bytes() < limit_bytes {
+            batch.clear();
+            batch.extend(entries.by_ref().take(LOOKUP_BATCH_SIZE).map(Decoded::from));
+            result = self.apply_batch(&batch, limit_bytes, host);
         }
         let ended = host.stamp();
         let applied = Index(self.cx.store.applied());
@@ -74,11 +75,14 @@ impl<C> Replica<C> {
     /// Prefetches the keys of all entries, then applies them within the budget.
     fn apply_batch(
         &mut self,
-        entries: ArrayVec<Decoded, LOOKUP_BATCH_SIZE>,
+        entries: &[Decoded],
         limit_bytes: u64,
         host: &mut impl Host<CallId = C>,
     ) -> Result<(), UnreadableEntry> {
-        self.cx.store.prefetch(entries.iter().flat_map(Decoded::keys));
+        let mutations = entries.iter().filter_map(Decoded::mutation);
+        self.cx
+            .store
+            .prefetch(mutations.flat_map(|mutation| mutation.scope().keys()));
         for entry in entries {
             if self.cx.store.written_bytes() >= limit_bytes {
                 break;
@@ -88,7 +92,7 @@ impl<C> Replica<C> {
         Ok(())
     }
 
-    fn apply(&mut self, entry: Decoded, host: &mut impl Host<CallId = C>) -> Result<(), UnreadableEntry> {
+    fn apply(&mut self, entry: &Decoded, host: &mut impl Host<CallId = C>) -> Result<(), UnreadableEntry> {
         let index = entry.id.index;
         if self.cx.enter_applied_term(entry.id.term) {
             self.expiry.served_at(self.cx.store.time_ms());
@@ -98,14 +102,14 @@ impl<C> Replica<C> {
             self.reads.serve_before(&self.cx, self.is_diverged(), position);
         }
         let keys = self.cx.store.len();
-        let reply = match entry.command {
+        let reply = match &entry.command {
             Some(decoded) => {
-                let (time_ms, content) = decoded.map_err(|error| UnreadableEntry {
+                let (time_ms, content) = decoded.as_ref().map_err(|error| UnreadableEntry {
                     index,
                     reason: error.to_string(),
                 })?;
-                let reply = self.cx.store.apply_entry(index.0, time_ms, &content);
-                self.on_internal_command(&content, entry.id.term, index, host);
+                let reply = self.cx.store.apply_entry(index.0, *time_ms, content);
+                self.on_internal_command(entry, host);
                 self.reads.feeds().record(&mut self.cx.store);
                 if let Some(garbage) = self.cx.store.take_garbage() {
                     host.discard(garbage);
@@ -135,14 +139,8 @@ impl<C> Replica<C> {
         Ok(())
     }
 
-    fn on_internal_command(
-        &mut self,
-        entry: &LogEntry,
-        term: Term,
-        index: Index,
-        host: &mut impl Host<CallId = C>,
-    ) {
-        match entry.write().and_then(|write| write.mutation().base()) {
+    fn on_internal_command(&mut self, entry: &Decoded, host: &mut impl Host<CallId = C>) {
+        match entry.mutation().and_then(Mutation::base) {
             Some(Command::Bootstrap { .. }) => {
                 if let Some(cluster_id) = self.cx.store.cluster_id() {
                     host.adopt_cluster_id(cluster_id);
@@ -150,9 +148,7 @@ impl<C> Replica<C> {
                     self.router.retry_at(self.cx.now.ticks);
                 }
             }
-            Some(Command::ExpireDue { .. }) => {
-                self.expiry.applied(EntryId { term, index });
-            }
+            Some(Command::ExpireDue { .. }) => self.expiry.applied(entry.id),
             _ => {}
         }
     }

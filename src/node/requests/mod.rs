@@ -15,7 +15,7 @@ pub use admission::{ReservedMemory, unavailable};
 pub use blocked::Blocked;
 pub use errors::{not_leader, too_many_parked, undecodable};
 pub use read_queue::{Read, ReadKind};
-pub use reads::{Reads, lookup_batches};
+pub use reads::Reads;
 pub use router::Router;
 pub use transfers::Transfers;
 pub use writes::{

@@ -59,6 +59,8 @@ pub struct ReadQueue {
     /// The last ticket that was given out. New reads share the next one.
     tickets: u64,
     needs_ticket: bool,
+    /// The length of the newest batch, which predicts the next.
+    batch_len: usize,
     len: usize,
 }
 
@@ -113,11 +115,13 @@ impl ReadQueue {
         };
         match self.batches.back_mut() {
             Some(last) if last.conditions == conditions => last.reads.push_back(read),
-            _ => self.batches.push_back(Batch {
-                conditions,
-                reads: [read].into(),
-            }),
+            _ => {
+                let mut reads = VecDeque::with_capacity(std::mem::take(&mut self.batch_len));
+                reads.push_back(read);
+                self.batches.push_back(Batch { conditions, reads });
+            }
         }
+        self.batch_len += 1;
     }
 
     /// Returns the ticket to confirm for the reads that arrived since the last call.

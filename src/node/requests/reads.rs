@@ -1,6 +1,5 @@
 //! Serves reads, views and new feeds from the local state, once it is as current as their read mode requires.
 
-use arrayvec::ArrayVec;
 use bytes::Bytes;
 
 use super::admission::unavailable;
@@ -92,10 +91,12 @@ impl Reads {
             self.freshness.confirmed(ready);
             self.queue.confirmed(ready);
         }
-        for batch in lookup_batches(self.queue.take_ready(Index(cx.store.applied()), writes)) {
-            let keys = batch.iter().filter_map(Read::key);
-            let mut values = cx.store.get_many(keys).into_iter();
-            for read in batch {
+        let mut reads = self.queue.take_ready(Index(cx.store.applied()), writes);
+        while !reads.is_empty() {
+            let batch = ..reads.len().min(LOOKUP_BATCH_SIZE);
+            let mut values = cx.store.get_many(reads.range(batch).filter_map(Read::key));
+            let mut values = values.drain(..);
+            for read in reads.drain(batch) {
                 match read.key().and_then(|_| values.next()) {
                     Some(value) => read.local.reply(value),
                     None => self.serve(cx, is_diverged, read),
@@ -202,15 +203,4 @@ impl Reads {
         }
         self.feeds.redirect(Code::ReadOnly, "the node is shutting down");
     }
-}
-
-/// Splits items into batches of the size that the store looks up together.
-pub fn lookup_batches<T>(
-    items: impl IntoIterator<Item = T>,
-) -> impl Iterator<Item = ArrayVec<T, LOOKUP_BATCH_SIZE>> {
-    let mut items = items.into_iter();
-    std::iter::from_fn(move || {
-        let batch: ArrayVec<T, LOOKUP_BATCH_SIZE> = items.by_ref().take(LOOKUP_BATCH_SIZE).collect();
-        (!batch.is_empty()).then_some(batch)
-    })
 }
