@@ -248,6 +248,8 @@ impl Store {
             });
             garbage.keys.retired().append(self.keys.retired());
         }
+        // The usual case returns early, because `take` copies the whole value even if it is `None`.
+        self.garbage.as_ref()?;
         self.garbage.take()
     }
 

@@ -182,8 +182,8 @@ impl Raft {
             Role::Candidate(_) | Role::Leader(_) => true,
         };
         let id = self.options.id;
-        let is_member = self.committed_membership().contains(id) || self.memberships.latest().contains(id);
-        self.was_member && !is_member && !has_live_leader
+        let is_member = || self.committed_membership().contains(id) || self.memberships.latest().contains(id);
+        self.was_member && !has_live_leader && !is_member()
     }
 
     /// See [`Status::is_struck_out`](super::node::Status::is_struck_out).
