@@ -9,7 +9,7 @@ use crate::client::protocol::reply::Response;
 use crate::kv::{BlockingPop, Describe, KeyListing, Mutation, RangeRead, Read, ScanStep};
 use crate::node::{Operation, ReadMode, Task, TopicKind};
 
-/// A parsed request.
+/// A parsed request. No variant is larger than a write, because every request is moved several times.
 #[derive(Debug)]
 pub(crate) enum Action {
     Write(Mutation),
@@ -20,7 +20,7 @@ pub(crate) enum Action {
     /// A read of a few keys.
     Read(Read),
     /// RANGE, PREFIX, KEYS.
-    Range(RangeRead),
+    Range(Box<RangeRead>),
     Scan(ScanStep),
     RandomKey,
     /// RAFT BACKUP.
@@ -240,7 +240,7 @@ impl From<Read> for Action {
 impl From<KeyListing> for Action {
     fn from(listing: KeyListing) -> Action {
         match listing {
-            KeyListing::Matching(pattern) => Action::Range(RangeRead::matching(pattern)),
+            KeyListing::Matching(pattern) => RangeRead::matching(pattern).into(),
             KeyListing::Scan(step) => Action::Scan(step),
             KeyListing::Random => Action::RandomKey,
         }
@@ -249,7 +249,7 @@ impl From<KeyListing> for Action {
 
 impl From<RangeRead> for Action {
     fn from(range: RangeRead) -> Action {
-        Action::Range(range)
+        Action::Range(Box::new(range))
     }
 }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Administration {
-    ListClients(Filter),
+    ListClients(Box<Filter>),
     /// CLIENT KILL with filters, which returns the number of clients.
     KillClients {
-        filter: Filter,
+        filter: Box<Filter>,
         /// SKIPME: spare the caller.
         skip_me: bool,
     },

@@ -125,7 +125,7 @@ fn set_info(args: &Args<'_>) -> Result<Action, Error> {
 }
 
 fn list(args: &Args<'_>) -> Result<Action, Error> {
-    let mut filter = Filter::default();
+    let mut filter = Box::<Filter>::default();
     let mut at = 2;
     while at < args.len() {
         if args.is_option(at, "TYPE", 1) {
@@ -147,7 +147,7 @@ fn kill(args: &Args<'_>) -> Result<Action, Error> {
     if args.len() == 3 {
         return administer(Administration::KillClient(args.text(2)));
     }
-    let mut filter = Filter::default();
+    let mut filter = Box::<Filter>::default();
     let mut skip_me = true;
     for at in (2..args.len()).step_by(2) {
         if at + 1 == args.len() {

@@ -338,7 +338,7 @@ impl<'a> Dispatcher<'a> {
                 let task = self.read(describe.to_read(), mode);
                 (Continuation::Describe(Box::new(describe)), task)
             }
-            Action::Range(range) => (Continuation::Range(Box::new(range)), view(mode)),
+            Action::Range(range) => (Continuation::Range(range), view(mode)),
             Action::Scan(step) => {
                 let cursor = Cursor::parse(step.cursor)?;
                 (Continuation::Scan(Box::new((cursor, step))), view(mode))
@@ -444,7 +444,9 @@ impl<'a> Dispatcher<'a> {
             Some(stopping())
         } else if !task.waits() {
             None
-        } else if self.now.duration_since(self.last_progress) >= self.service.options.request_timeout {
+        } else if self.now > self.last_progress
+            && self.now - self.last_progress >= self.service.options.request_timeout
+        {
             Some(too_late())
         } else {
             self.service.node.refuses().then(busy)
@@ -464,7 +466,9 @@ impl<'a> Dispatcher<'a> {
             }),
             RetryId::Seq { session, n } => Some(Dedup::Seq { session, n }),
         };
-        Task::Write(Write::new(mutation, dedup).by(self.session.access().store_user()))
+        Write::new(mutation, dedup)
+            .by(self.session.access().store_user())
+            .into()
     }
 
     #[inline]

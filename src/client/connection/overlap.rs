@@ -97,7 +97,7 @@ mod tests {
         for pair in 0..count {
             overlap.on_task(
                 2 * pair,
-                &Task::Write(Command::FlushAll.into()),
+                &Write::from(Command::FlushAll).into(),
                 &Continuation::Write,
             );
             overlap.on_task(

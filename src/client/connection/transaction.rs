@@ -25,9 +25,7 @@ use crate::node::Broker;
 
 use super::session;
 use crate::client::commands::administration::Administration;
-use crate::client::commands::{
-    Action, ConnectionAction, Page, RangeRead, RetryId, TopicQuery, TransactionAction, err,
-};
+use crate::client::commands::{Action, ConnectionAction, Page, RetryId, TopicQuery, TransactionAction, err};
 use crate::client::protocol::reply::Response;
 use crate::client::service::registry::Details;
 
@@ -141,10 +139,9 @@ impl Queue {
             {
                 self.steps.push(event_config::set_step(pairs)?)
             }
-            Action::Range(RangeRead {
-                pattern: Some(pattern),
-                ..
-            }) => self.steps.push(KeyListing::Matching(pattern).into()),
+            Action::Range(range) if range.pattern.is_some() => self
+                .steps
+                .extend(range.pattern.map(|pattern| KeyListing::Matching(pattern).into())),
             Action::Scan(step) => self.steps.push(KeyListing::Scan(step).into()),
             Action::RandomKey => self.steps.push(KeyListing::Random.into()),
             Action::Page(page) => self.defer(position, Local::Page(page))?,

@@ -45,10 +45,7 @@ impl EventConfig {
         };
         let write = parse(text)?;
         config::check(service, &local)?;
-        Ok((
-            EventConfig::Set(local),
-            Task::Write(Write::new(write.into(), None)),
-        ))
+        Ok((EventConfig::Set(local), Write::new(write.into(), None).into()))
     }
 
     /// Combines the node's reply with the local settings.

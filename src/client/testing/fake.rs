@@ -100,7 +100,7 @@ async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Dura
                 Task::Inspect(_) | Task::Replication(_) | Task::SyncTime => Outcome::Reply(Reply::Ok),
                 Task::Block { pop, .. } => apply(&mut store, &feeds, &Write::new((*pop).into(), None)),
                 Task::Unblock { .. } => Outcome::Reply(Reply::Integer(0)),
-                Task::Base(operation) => outcome(&mut store, &feeds, operation),
+                Task::Base(operation) => outcome(&mut store, &feeds, *operation),
             },
         });
         let answers: Vec<Answer> = answers.collect();

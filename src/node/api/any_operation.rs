@@ -15,7 +15,7 @@ impl AnyOperation {
     /// Parses a command of the state machine. `mode` applies if it is a read.
     pub fn parse(args: &[&str], mode: ReadMode) -> Result<AnyOperation, Error> {
         Ok(AnyOperation(match statement(args)? {
-            Statement::Write(mutation) => Task::Write(Write::new(mutation, None)),
+            Statement::Write(mutation) => Write::new(mutation, None).into(),
             Statement::Read(read) => Task::Read(read, User::ANONYMOUS, mode),
         }))
     }
@@ -27,10 +27,8 @@ impl AnyOperation {
             .map(|args| statement(args))
             .collect::<Result<_, _>>()?;
         let watched = Vec::new();
-        Ok(AnyOperation(Task::Write(Write::new(
-            Mutation::Transaction { watched, steps },
-            None,
-        ))))
+        let write = Write::new(Mutation::Transaction { watched, steps }, None);
+        Ok(AnyOperation(write.into()))
     }
 
     /// Makes a blocking command wait, as it does when this client sends it outside a transaction.
@@ -58,9 +56,7 @@ impl AnyOperation {
 
     fn with_dedup(self, dedup: Dedup) -> AnyOperation {
         match &self.0 {
-            Task::Write(write) => {
-                AnyOperation(Task::Write(Write::new(write.mutation().clone(), Some(dedup))))
-            }
+            Task::Write(write) => AnyOperation(Write::new(write.mutation().clone(), Some(dedup)).into()),
             _ => self,
         }
     }

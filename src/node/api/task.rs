@@ -1,15 +1,18 @@
 //! Requests as a node handles them: the extensible counterparts of [`Operation`] and [`Submission`].
 
+use std::sync::Arc;
+
 use super::inspection::Inspection;
 use super::request::{Answer, Answers, Operation, Outcome, ReadMode, Request, Submission};
 use super::stages::Stamp;
 use crate::kv::{BlockingPop, Code, Error, Read, Reply, User, Write};
 use crate::raft::Index;
 
-/// What a node is asked to do.
+/// What a node is asked to do. Large variants are behind a pointer, because every request is moved several times.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Task {
-    Write(Write),
+    /// Shared, because the node keeps it for a retry while it is proposed.
+    Write(Arc<Write>),
     Read(Read, User, ReadMode),
     /// A blocking command. `client` identifies the connection.
     Block {
@@ -27,7 +30,7 @@ pub(crate) enum Task {
     Replication(Index),
     Inspect(Inspection),
     /// An operation of release 0.1.0.
-    Base(Operation),
+    Base(Box<Operation>),
 }
 
 /// Tasks that arrived together from one caller, in order.
@@ -62,18 +65,21 @@ impl Task {
     }
 
     pub(crate) fn is_write(&self) -> bool {
-        matches!(self, Task::Write(_) | Task::Base(Operation::Write(_)))
+        match self {
+            Task::Base(operation) => operation.is_write(),
+            other => matches!(other, Task::Write(_)),
+        }
     }
 
     /// The equivalent operation under the rules of the base feature level, or the error reply.
     fn into_operation(self) -> Result<Operation, Reply> {
         let operation = match self {
-            Task::Base(operation) => Some(operation),
+            Task::Base(operation) => Some(*operation),
             Task::Block { .. } => None,
             Task::Unblock { .. } => return Err(Reply::Integer(0)),
             Task::Write(write) => {
                 write.check_ownerless().map_err(Reply::Error)?;
-                write.into_command().map(Operation::Write)
+                Arc::unwrap_or_clone(write).into_command().map(Operation::Write)
             }
             Task::Read(read, user, mode) => {
                 read.check_ownerless(&user).map_err(Reply::Error)?;
@@ -92,7 +98,14 @@ impl Task {
 
 impl From<Operation> for Task {
     fn from(operation: Operation) -> Task {
-        Task::Base(operation)
+        Task::Base(Box::new(operation))
+    }
+}
+
+impl From<Write> for Task {
+    #[inline]
+    fn from(write: Write) -> Task {
+        Task::Write(Arc::new(write))
     }
 }
 
@@ -112,9 +125,9 @@ impl Tasks {
     }
 
     pub(crate) fn asks_for_status(&self) -> bool {
-        self.requests
-            .iter()
-            .any(|(_, task)| matches!(task, Task::Base(Operation::Status)))
+        self.requests.iter().any(
+            |(_, task)| matches!(task, Task::Base(operation) if matches!(**operation, Operation::Status)),
+        )
     }
 
     /// Converts for a program that reads the queue itself. Replies with an error to what no [`Operation`] expresses.
@@ -153,8 +166,8 @@ mod tests {
     fn a_custom_queue_reader_gets_only_what_the_first_release_allowed() {
         let app = User::new("app", false);
         let tasks = [
-            Task::Write(Write::from(Command::RenewLease { id: 1 }).by(&app)),
-            Task::Write(Write::from(Command::RevokeLease { id: 1 }).by(&app)),
+            Task::from(Write::from(Command::RenewLease { id: 1 }).by(&app)),
+            Task::from(Write::from(Command::RevokeLease { id: 1 }).by(&app)),
             Task::Read(Read::Base(Query::Lease(1)), app, ReadMode::Quorum),
             Task::SyncTime,
         ];

@@ -27,9 +27,11 @@ impl Views {
     pub fn take(&self, store: &Store, feeds: &Feeds) -> HeldView {
         HeldView {
             view: Box::new(store.view()),
-            feeds: feeds.clone(),
-            age: Arc::clone(&self.age),
-            taken_at: self.age.load(Ordering::Relaxed),
+            source: Arc::new(Source {
+                feeds: feeds.clone(),
+                age: Arc::clone(&self.age),
+                taken_at: self.age.load(Ordering::Relaxed),
+            }),
         }
     }
 
@@ -47,6 +49,11 @@ impl Views {
 /// A view that may be held indefinitely and dropped on any thread.
 pub struct HeldView {
     view: Box<View>,
+    /// Behind a pointer, so that it does not enlarge every reply.
+    source: Arc<Source>,
+}
+
+struct Source {
     feeds: Feeds,
     /// See [`Views`].
     age: Arc<AtomicUsize>,
@@ -58,20 +65,18 @@ impl HeldView {
     pub(crate) fn share(&self) -> HeldView {
         HeldView {
             view: self.view.clone(),
-            feeds: self.feeds.clone(),
-            age: Arc::clone(&self.age),
-            taken_at: self.taken_at,
+            source: Arc::clone(&self.source),
         }
     }
 
     /// Reads the node's feed history, which may be ahead of the view. See [`Feeds::with_history`].
     pub(crate) fn with_history<T>(&self, read: impl FnOnce(&History) -> T) -> T {
-        self.feeds.with_history(read)
+        self.source.feeds.with_history(read)
     }
 
     /// Whether it may be the last reference to many keys.
     pub(in crate::node) fn is_old(&self) -> bool {
-        self.age.load(Ordering::Relaxed) - self.taken_at >= OLD_CHANGES
+        self.source.age.load(Ordering::Relaxed) - self.source.taken_at >= OLD_CHANGES
     }
 }
 

@@ -1,5 +1,7 @@
 //! Dispatches the requests of clients and peers to the parts that serve them.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::Replica;
@@ -11,7 +13,9 @@ use crate::node::cluster::Replication;
 use crate::node::context::{Host, Local, Origin, PeerRequest, is_for_any_member, is_write};
 use crate::node::diagnostics::Probe;
 use crate::node::membership::deadline_for;
-use crate::node::requests::{Proposer, Read, ReadKind, StreamRequest, not_leader, unavailable, undecodable};
+use crate::node::requests::{
+    Proposal, Proposer, Read, ReadKind, StreamRequest, not_leader, unavailable, undecodable,
+};
 use crate::raft::{Term, Ticks};
 use crate::transport::CallError;
 
@@ -91,7 +95,7 @@ impl<C> Replica<C> {
                 Task::Unblock { client, error } => {
                     local.reply(Reply::Integer(self.blocked.unblock(client, error).into()))
                 }
-                Task::Base(operation) => self.operate(operation, local, &mut in_flight, host),
+                Task::Base(operation) => self.operate(*operation, local, &mut in_flight, host),
             }
         }
     }
@@ -104,7 +108,7 @@ impl<C> Replica<C> {
         host: &mut impl Host<CallId = C>,
     ) {
         match operation {
-            Operation::Write(command) => self.write(command.into(), local, host),
+            Operation::Write(command) => self.write(Arc::new(command.into()), local, host),
             Operation::Query(query, mode) => self.query(
                 ReadKind::Read(kv::Read::Base(query), User::ANONYMOUS),
                 mode,
@@ -275,7 +279,9 @@ impl<C> Replica<C> {
         host: &mut impl Host<CallId = C>,
     ) {
         match request {
-            PeerRequest::Write(write) => self.propose(write, deadline, Proposer::Direct(origin), host),
+            PeerRequest::Write(write) => {
+                self.propose(Proposal::new(write, deadline, Proposer::Direct(origin)), host)
+            }
             PeerRequest::Transfer(target) => {
                 let (health, cx) = (self.own_report(), &mut self.cx);
                 self.transfers.start(cx, &health, target, deadline, origin, host);

@@ -23,26 +23,15 @@ impl<C> Replica<C> {
             return self.stop_scripts(host);
         }
         while let Some((proposal, verdict)) = self.scripts.next(&self.cx, self.reads.feeds().broker(), host) {
-            let Proposal {
-                write,
-                deadline,
-                proposer,
-            } = proposal;
-            let appended = match verdict {
-                Verdict::Append => self.append(&write, self.cx.time_ms(), deadline, proposer, host),
+            match verdict {
+                Verdict::Append => self.append(proposal, None, self.cx.time_ms(), host),
                 Verdict::Replace(effects, time_ms) => {
                     if let Some(user) = effects.script_flushed_by() {
                         tracing::info!(target: "raftline::audit", user, "a script called FLUSHALL or FLUSHDB");
                     }
-                    self.append(&effects, time_ms, deadline, proposer, host)
+                    self.append(proposal, Some(&effects), time_ms, host);
                 }
-                Verdict::Reject(error) => {
-                    self.reject(proposer, Reply::Error(error), host);
-                    continue;
-                }
-            };
-            if let Err(proposer) = appended {
-                self.turn_back(write, deadline, proposer, host);
+                Verdict::Reject(error) => self.reject(proposal.proposer, Reply::Error(error), host),
             }
         }
     }
@@ -50,7 +39,7 @@ impl<C> Replica<C> {
     /// Returns the waiting writes to their senders, which retry them with the next leader.
     pub(super) fn stop_scripts(&mut self, host: &mut impl Host<CallId = C>) {
         while let Some(proposal) = self.scripts.pop() {
-            self.turn_back(proposal.write, proposal.deadline, proposal.proposer, host);
+            self.turn_back(proposal, host);
         }
     }
 }

@@ -1,5 +1,7 @@
 //! The write path: from a client or a peer's stream, through admission, into the leader's log.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::Replica;
@@ -9,11 +11,11 @@ use crate::node::context::{Host, Local, Origin, PeerRequest};
 use crate::node::requests::{
     Header, Proposal, Proposer, StreamRequest, StreamResponse, too_many_parked, undecodable,
 };
-use crate::raft::{EntryId, ProposeError, Term, Ticks};
+use crate::raft::{EntryId, ProposeError, Term};
 
 impl<C> Replica<C> {
     /// Accepts a write from a client of this node.
-    pub(super) fn write(&mut self, write: Write, local: Local, host: &mut impl Host<CallId = C>) {
+    pub(super) fn write(&mut self, write: Arc<Write>, local: Local, host: &mut impl Host<CallId = C>) {
         let error = self.space.write_error(&self.cx, &write);
         if let Some(error) = error.or_else(|| self.overload_error()) {
             return local.reply(error);
@@ -27,9 +29,10 @@ impl<C> Replica<C> {
         let (deadline, origin) = (self.cx.request_deadline(), Origin::Local(local));
         let may_lead = self.cx.raft.is_leader() && !self.cx.holds_requests();
         if may_lead && !self.router.has_backlog(&self.cx) {
-            self.propose(write, deadline, Proposer::Direct(origin), host);
+            self.propose(Proposal::new(write, deadline, Proposer::Direct(origin)), host);
         } else {
-            self.route(PeerRequest::Write(write).encode(), deadline, origin, host);
+            let request = PeerRequest::Write(Arc::unwrap_or_clone(write));
+            self.route(request.encode(), deadline, origin, host);
         }
     }
 
@@ -38,7 +41,7 @@ impl<C> Replica<C> {
         while !self.cx.pauses_writes()
             && let Some(paused) = self.paused.pop_front()
         {
-            self.propose(paused.write, paused.deadline, paused.proposer, host);
+            self.propose(paused, host);
         }
         self.own_writes.advance(&mut self.cx, self.router.waiters(), host);
         while let Some(proposal) = self.own_writes.send_parked(&mut self.cx, host) {
@@ -50,7 +53,7 @@ impl<C> Replica<C> {
     #[inline]
     fn pace(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
         if self.paused.is_empty() && !self.cx.pauses_writes() {
-            self.propose(proposal.write, proposal.deadline, proposal.proposer, host);
+            self.propose(proposal, host);
         } else if self.paused.has_capacity() {
             self.paused.push_back(proposal);
         } else {
@@ -61,7 +64,7 @@ impl<C> Replica<C> {
     pub(super) fn stop_writes(&mut self, host: &mut impl Host<CallId = C>) {
         self.stop_scripts(host);
         while let Some(paused) = self.paused.pop_front() {
-            self.turn_back(paused.write, paused.deadline, paused.proposer, host);
+            self.turn_back(paused, host);
         }
         self.own_writes.stop(&self.cx, host);
     }
@@ -113,14 +116,7 @@ impl<C> Replica<C> {
         }
         let deadline = self.cx.request_deadline();
         match Write::decode(write) {
-            Ok(write) => self.pace(
-                Proposal {
-                    write,
-                    deadline,
-                    proposer,
-                },
-                host,
-            ),
+            Ok(write) => self.pace(Proposal::new(write, deadline, proposer), host),
             Err(reason) => self.reject(proposer, undecodable(&reason), host),
         }
     }
@@ -134,55 +130,39 @@ impl<C> Replica<C> {
     }
 
     /// Every client write passes through here on the leader, in the order in which it must take effect.
-    pub(super) fn propose(
-        &mut self,
-        write: Write,
-        deadline: Ticks,
-        proposer: Proposer<C>,
-        host: &mut impl Host<CallId = C>,
-    ) {
-        if write.mutation().has_script() || self.scripts.has_backlog() {
-            return self.schedule(
-                Proposal {
-                    write,
-                    deadline,
-                    proposer,
-                },
-                host,
-            );
+    pub(super) fn propose(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
+        if proposal.write.mutation().has_script() || self.scripts.has_backlog() {
+            return self.schedule(proposal, host);
         }
-        if let Err(proposer) = self.append(&write, self.cx.time_ms(), deadline, proposer, host) {
-            self.turn_back(write, deadline, proposer, host);
-        }
+        self.append(proposal, None, self.cx.time_ms(), host);
     }
 
-    /// Appends a write to the log, or rejects it. `Err` means that it must go to [`turn_back`](Self::turn_back).
+    /// Appends a write to the log, rejects it, or turns it back. A script's `effects` are logged in its place.
     pub(super) fn append(
         &mut self,
-        write: &Write,
+        proposal: Proposal<C>,
+        effects: Option<&Write>,
         time_ms: u64,
-        deadline: Ticks,
-        proposer: Proposer<C>,
         host: &mut impl Host<CallId = C>,
-    ) -> Result<(), Proposer<C>> {
-        let is_current = match &proposer {
+    ) {
+        let (write, deadline) = (effects.unwrap_or(&proposal.write), proposal.deadline);
+        let is_current = match &proposal.proposer {
             Proposer::Own(attempt) => self.own_writes.is_current(&self.cx, *attempt),
             Proposer::Peer(_, term, header) => self.is_stream_open(*term, *header),
             Proposer::Direct(_) => true,
         };
         if !is_current {
-            return Err(proposer);
+            return self.turn_back(proposal, host);
         }
-        match self.admit(write, time_ms, &proposer) {
-            Ok(Some(id)) => match proposer {
+        match self.admit(write, time_ms, &proposal.proposer) {
+            Ok(Some(id)) => match proposal.proposer {
                 Proposer::Own(attempt) => self.own_writes.on_appended(attempt, id.index),
                 Proposer::Peer(call, ..) => self.router.on_proposed(id, deadline, Origin::Remote(call)),
                 Proposer::Direct(origin) => self.router.on_proposed(id, deadline, origin),
             },
-            Ok(None) => return Err(proposer),
-            Err(error) => self.reject(proposer, error, host),
+            Ok(None) => self.turn_back(proposal, host),
+            Err(error) => self.reject(proposal.proposer, error, host),
         }
-        Ok(())
     }
 
     /// Checks the limits and returns the new entry, or `None` if this node has stopped leading.
@@ -228,14 +208,8 @@ impl<C> Replica<C> {
     }
 
     /// Returns a write that was not appended to its sender, for a retry.
-    pub(super) fn turn_back(
-        &mut self,
-        write: Write,
-        deadline: Ticks,
-        proposer: Proposer<C>,
-        host: &mut impl Host<CallId = C>,
-    ) {
-        match proposer {
+    pub(super) fn turn_back(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
+        match proposal.proposer {
             Proposer::Own(attempt) => self.own_writes.on_returned(attempt),
             Proposer::Peer(call, _, header) => self.return_to_peer(call, header, host),
             // It has waited behind a script, and parking it now could put it after a later write of its connection.
@@ -245,8 +219,9 @@ impl<C> Replica<C> {
                 origin.reply(Reply::error(Code::TryAgain, text), host);
             }
             Proposer::Direct(origin) => {
-                let request = PeerRequest::Write(write);
-                self.router.park_new(&mut self.cx, &request, deadline, origin);
+                let request = PeerRequest::Write(Arc::unwrap_or_clone(proposal.write));
+                self.router
+                    .park_new(&mut self.cx, &request, proposal.deadline, origin);
             }
         }
     }

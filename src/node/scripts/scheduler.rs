@@ -156,7 +156,7 @@ impl<C> Scripts<C> {
             self.phase = Phase::Running(Job::start(
                 cx,
                 store.clone(),
-                first.write.clone(),
+                Arc::clone(&first.write),
                 broker.clone(),
                 timer,
                 host,
@@ -209,7 +209,7 @@ impl Job {
     fn start(
         cx: &Context,
         mut store: Store,
-        write: Write,
+        write: Arc<Write>,
         broker: Broker,
         timer: Timer,
         host: &mut impl Host,

@@ -269,8 +269,7 @@ impl Blocked {
             waiter.pop.clone()
         };
         self.queues.claim(store, id, &waiter.pop, key);
-        self.outgoing
-            .push((id, Task::Write(Write::new(pop.into(), None))));
+        self.outgoing.push((id, Write::new(pop.into(), None).into()));
     }
 
     /// Ends a wait as soon as that is safe. Returns `false` if the client is gone or is already being served.

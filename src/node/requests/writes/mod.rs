@@ -19,6 +19,8 @@ pub use message::{Header, StreamRequest, StreamResponse};
 pub use own::OwnWrites;
 pub use parked::ParkedWrites;
 
+use std::sync::Arc;
+
 use crate::kv::{OriginTag, Write};
 use crate::node::context::Origin;
 use crate::raft::{Term, Ticks};
@@ -26,9 +28,19 @@ use crate::raft::{Term, Ticks};
 /// A write that has reached the leader.
 #[derive(Debug)]
 pub struct Proposal<C> {
-    pub write: Write,
+    pub write: Arc<Write>,
     pub deadline: Ticks,
     pub proposer: Proposer<C>,
+}
+
+impl<C> Proposal<C> {
+    pub fn new(write: impl Into<Arc<Write>>, deadline: Ticks, proposer: Proposer<C>) -> Self {
+        Proposal {
+            write: write.into(),
+            deadline,
+            proposer,
+        }
+    }
 }
 
 impl<C> AsRef<Write> for Proposal<C> {

@@ -1,6 +1,7 @@
 //! The sender's end of one write stream: what is known about each write in flight, and where the stream ends.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use super::message::{Header, StreamId, StreamResponse};
 use crate::kv::{Code, Reply, Write};
@@ -15,7 +16,7 @@ use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
 pub struct Pending {
     pub position: u64,
     pub deadline: Ticks,
-    pub write: Write,
+    pub write: Arc<Write>,
     pub local: Local,
 }
 

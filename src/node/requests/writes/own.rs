@@ -1,5 +1,7 @@
 //! The writes of this node's clients, from their arrival to their reply.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -101,7 +103,7 @@ impl OwnWrites {
     pub fn submit<C>(
         &mut self,
         cx: &mut Context,
-        write: Write,
+        write: Arc<Write>,
         local: Local,
         host: &mut impl Host,
     ) -> Option<Proposal<C>> {
@@ -158,13 +160,13 @@ impl OwnWrites {
         let attempt = cx.next_sequence();
         match &mut self.stream {
             Some(stream) if cx.raft.is_leader() => {
-                let (write, deadline) = (pending.write.clone(), pending.deadline);
+                let proposal = Proposal::new(
+                    Arc::clone(&pending.write),
+                    pending.deadline,
+                    Proposer::Own(attempt),
+                );
                 stream.push(cx, attempt, pending);
-                return Some(Proposal {
-                    proposer: Proposer::Own(attempt),
-                    write,
-                    deadline,
-                });
+                return Some(proposal);
             }
             Some(stream) if stream.forward(attempt, &pending, host) => stream.push(cx, attempt, pending),
             _ => {
