@@ -46,8 +46,11 @@ impl DiskError {
 
     /// For `map_err`: adds the action and the path to an error.
     pub(super) fn with(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskError {
-        let path = path.to_path_buf();
-        move |error| DiskError { action, path, error }
+        move |error| DiskError {
+            action,
+            path: path.to_path_buf(),
+            error,
+        }
     }
 }
 
