@@ -91,7 +91,7 @@ fn the_arity_is_checked_as_in_redis() {
 #[test]
 fn raft_takes_changes_of_the_membership() {
     let operation = |line: &str| match request(line).unwrap() {
-        Action::Operate(Task::Base(operation)) => operation,
+        Action::Operate(Task::Base(operation)) => *operation,
         other => panic!("{other:?}"),
     };
     let add = |voter| {
@@ -167,12 +167,12 @@ fn keys_have_1_to_4096_bytes() {
 
 #[test]
 fn set_takes_its_options_in_any_order() {
-    let set = |condition, expiry, reply_with| Command::Set {
+    let set = |condition, expiry, answer| Command::Set {
         key: "k".into(),
         value: "v".into(),
         condition,
         expiry,
-        reply_with,
+        answer,
     };
     assert_eq!(
         command("SET k v"),

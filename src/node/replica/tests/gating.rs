@@ -30,7 +30,7 @@ fn reply(world: &mut World, id: u64, task: Task) -> Reply {
 }
 
 fn by(user: &str, command: Command) -> Task {
-    Task::Write(Write::from(command).by(&User::new(user, false)))
+    Task::from(Write::from(command).by(&User::new(user, false)))
 }
 
 const GRANT: Command = Command::GrantLease { ttl_ms: 60_000 };
@@ -47,7 +47,7 @@ fn an_old_member_receives_only_what_it_can_read_whoever_leads() {
             prefix: "p".into(),
             limit: None,
         });
-        for task in [Task::Write(Write::new(delete, None)), Task::SyncTime] {
+        for task in [Task::from(Write::new(delete, None)), Task::SyncTime] {
             assert_refused(&reply(&mut world, 2, task), "upgrade node 3");
         }
         let revoked = reply(&mut world, 2, by("app", Command::RevokeLease { id: 1 }));
