@@ -218,19 +218,19 @@ impl Access {
     }
 
     /// Parses a request and checks that the user may send it.
-    pub(crate) fn parse(&self, id: Option<CommandId>, words: &Argv) -> Result<Action, Error> {
+    pub(crate) fn parse(&self, id: Option<CommandId>, argv: &Argv) -> Result<Action, Error> {
         match &self.identity {
-            Identity::Open => commands::parse_at(id, words),
+            Identity::Open => commands::parse_at(id, argv),
             Identity::Anonymous => {
                 let spec = id.and_then(commands::at);
                 if spec.is_some_and(|spec| spec.flags.contains(&Flag::NoAuth)) {
-                    return commands::parse_at(id, words);
+                    return commands::parse_at(id, argv);
                 }
                 Err(no_auth("Authentication required."))
             }
             Identity::Known(account) => {
-                let action = commands::parse_at(id, words)?;
-                account.permissions.check(id, words, &action)?;
+                let action = commands::parse_at(id, argv)?;
+                account.permissions.check(id, argv, &action)?;
                 Ok(action)
             }
         }

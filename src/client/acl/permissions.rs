@@ -160,10 +160,10 @@ impl Permissions {
     ///
     /// # Errors
     /// NOPERM: it names the user, and the command or the key.
-    pub(crate) fn check(&self, id: Option<CommandId>, words: &Argv, action: &Action) -> Result<(), Error> {
+    pub(crate) fn check(&self, id: Option<CommandId>, argv: &Argv, action: &Action) -> Result<(), Error> {
         let id = match action {
-            Action::Retryable(RetryId::Once(_), _) => words.get(2).and_then(commands::lookup),
-            Action::Retryable(RetryId::Seq { .. }, _) => words.get(3).and_then(commands::lookup),
+            Action::Retryable(RetryId::Once(_), _) => argv.get(2).and_then(commands::lookup),
+            Action::Retryable(RetryId::Seq { .. }, _) => argv.get(3).and_then(commands::lookup),
             _ => id,
         };
         let spec = id.and_then(commands::at);
@@ -175,7 +175,7 @@ impl Permissions {
             return self.check_keys(action);
         }
         let name = spec.map_or("", |spec| spec.name);
-        let sub = words.get(1).filter(|_| is_for_admins);
+        let sub = argv.get(1).filter(|_| is_for_admins);
         let sub = sub.map_or(String::new(), |sub| format!("|{}", escape::excerpt(sub, 32)));
         let command = format!("{name}{sub}").to_ascii_lowercase();
         Err(self.user().denied(&format!("run the '{command}' command")))
@@ -272,12 +272,12 @@ mod tests {
 
     /// What is said against a request, empty if nothing is.
     fn check(permissions: &Permissions, line: &str) -> String {
-        let words: Argv = line
+        let argv: Argv = line
             .split(' ')
-            .map(|word| Bytes::copy_from_slice(word.as_bytes()))
+            .map(|argument| Bytes::copy_from_slice(argument.as_bytes()))
             .collect();
-        let action = commands::parse(&words).unwrap();
-        let checked = permissions.check(commands::lookup_request(&words), &words, &action);
+        let action = commands::parse(&argv).unwrap();
+        let checked = permissions.check(commands::lookup_request(&argv), &argv, &action);
         checked.map_or_else(|error| error.to_string(), |()| String::new())
     }
 

@@ -56,13 +56,13 @@ pub(crate) fn categories(spec: &CommandSpec) -> impl Iterator<Item = &'static st
 /// `ACL CAT`: all categories, or the commands of one.
 pub(super) fn list(name: Option<&str>) -> Result<Response, Error> {
     let Some(name) = name else {
-        return Ok(Response::words(names()));
+        return Ok(Response::strings(names()));
     };
     let Some((_, includes)) = CATEGORIES.iter().find(|(known, _)| *known == name) else {
         return Err(err(format!("Unknown category '{name}'")));
     };
     let members = specs().filter(|spec| includes(spec));
-    Ok(Response::words(
+    Ok(Response::strings(
         members.map(|spec| spec.name.to_ascii_lowercase()),
     ))
 }

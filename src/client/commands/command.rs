@@ -68,7 +68,7 @@ fn command(args: &Args<'_>) -> Result<Action, Error> {
 fn list(args: &Args<'_>) -> Result<Response, Error> {
     let names = |is_listed: &dyn Fn(&CommandSpec) -> bool| {
         let listed = specs().filter(|spec| is_listed(spec));
-        Response::words(listed.map(|spec| spec.name.to_ascii_lowercase()))
+        Response::strings(listed.map(|spec| spec.name.to_ascii_lowercase()))
     };
     if args.len() == 2 {
         return Ok(names(&|_| true));

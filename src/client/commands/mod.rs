@@ -157,7 +157,7 @@ pub(crate) fn parse_at(id: Option<CommandId>, argv: &Argv) -> Result<Action, Err
     if !spec.subcommands.is_empty() && args.is(1, "HELP") {
         args.expect_len(2)?;
         let lines = subcommand_help(spec.name, spec.subcommands);
-        return Ok(Action::Respond(Response::words(lines)));
+        return Ok(Action::Respond(Response::strings(lines)));
     }
     (spec.parse)(&args)
 }

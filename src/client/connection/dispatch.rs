@@ -137,16 +137,16 @@ impl<'a> Dispatcher<'a> {
 
     /// Inspects the arguments of a valid request. Reads and writes come here only while there is a monitor.
     #[cold]
-    fn observe(&mut self, words: &Argv) {
+    fn observe(&mut self, argv: &Argv) {
         let (service, client) = (self.service, self.session.client());
         if service.monitors.is_active() {
             service
                 .monitors
-                .show(words, &client.address, service.node.unix_time());
+                .show(argv, &client.address, service.node.unix_time());
         }
-        self.last_subcommand = commands::subcommand_of(words);
+        self.last_subcommand = commands::subcommand_of(argv);
         let previous = self.last_command.and_then(commands::at);
-        if words.text == READY_CHECK
+        if argv.text == READY_CHECK
             && previous.is_none_or(|spec| spec.flags.contains(&commands::Flag::Connection))
             && client.details().commands + self.unpublished < HANDSHAKE_MAX
         {
@@ -163,22 +163,22 @@ impl<'a> Dispatcher<'a> {
         let (before, mut arguments, mut command) = (input.buffered_bytes(), 0, None);
         let (protocol, action, text) = loop {
             break match input.decode().transpose()? {
-                Ok(Frame::Request(protocol, mut words)) => {
+                Ok(Frame::Request(protocol, mut argv)) => {
                     if self.transaction.is_open() {
                         // A queued command lives long, and a slice would keep the whole buffer alive.
-                        words.text = Bytes::copy_from_slice(&words.text);
+                        argv.text = Bytes::copy_from_slice(&argv.text);
                     }
-                    (arguments, command) = (words.len(), commands::lookup_request(&words));
-                    let action = self.session.access().parse(command, &words);
+                    (arguments, command) = (argv.len(), commands::lookup_request(&argv));
+                    let action = self.session.access().parse(command, &argv);
                     match action {
                         Ok(Action::Write(_) | Action::Read(_)) if !self.service.monitors.is_active() => {}
-                        Ok(_) => self.observe(&words),
+                        Ok(_) => self.observe(&argv),
                         Err(_) => {}
                     }
                     if action.as_ref().is_ok_and(audit::applies_to) {
-                        audit::log_command(self.session.client(), &words);
+                        audit::log_command(self.session.client(), &argv);
                     }
-                    (protocol, action, input.codec().recycle(words))
+                    (protocol, action, input.codec().recycle(argv))
                 }
                 Ok(Frame::Invalid(message)) => (Protocol::Line, Err(err(message)), Bytes::new()),
                 Ok(Frame::Negotiation(decline)) => {

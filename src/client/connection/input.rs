@@ -215,6 +215,6 @@ fn limits(options: &Options, access: &Access) -> Limits {
     Limits {
         request_max_bytes: options.max_request_bytes.min(max_bytes),
         set_by,
-        words_max: ARGUMENTS_MAX,
+        arguments_max: ARGUMENTS_MAX,
     }
 }

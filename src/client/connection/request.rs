@@ -84,8 +84,8 @@ impl Trace {
             service.commands.on_ended(command, ending, micros);
         }
         if micros >= service.settings.slow_micros() {
-            let words = || slowlog::loggable_arguments(decode_arguments(&self.text));
-            service.slowlog().keep(words, micros, client);
+            let argv = || slowlog::loggable_arguments(decode_arguments(&self.text));
+            service.slowlog().keep(argv, micros, client);
         }
         self.text = Bytes::new();
     }

@@ -220,9 +220,9 @@ impl Transaction {
     }
 
     /// Queues an action, given its request's size and number of arguments.
-    pub(crate) fn queue(&mut self, action: Action, bytes: usize, words: usize) -> Response {
-        let memory_bytes = bytes + words * size_of::<Bytes>() + size_of::<Statement>();
-        let bytes = self.bytes.saturating_add(bytes + words * STEP_BYTES);
+    pub(crate) fn queue(&mut self, action: Action, bytes: usize, arguments: usize) -> Response {
+        let memory_bytes = bytes + arguments * size_of::<Bytes>() + size_of::<Statement>();
+        let bytes = self.bytes.saturating_add(bytes + arguments * STEP_BYTES);
         let Some(queue) = &mut self.queue else {
             return err("internal error: cannot queue a command without MULTI").into();
         };
@@ -432,10 +432,13 @@ mod tests {
     use crate::kv::{LogEntry, Write};
 
     fn request(transaction: &mut Transaction, line: &str) -> Result<NodeRequest, Response> {
-        let words: Argv = line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
-        match commands::parse(&words).unwrap() {
+        let arguments: Argv = line
+            .split(' ')
+            .map(|argument| Bytes::from(argument.to_owned()))
+            .collect();
+        match commands::parse(&arguments).unwrap() {
             action if transaction.queues(&action) => {
-                Err(transaction.queue(action, line.len() + 1, words.len()))
+                Err(transaction.queue(action, line.len() + 1, arguments.len()))
             }
             Action::Transaction(action) => transaction.perform(action),
             other => panic!("{other:?}"),

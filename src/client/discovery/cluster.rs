@@ -56,7 +56,7 @@ pub(super) fn replicas(topology: &Topology<'_>, name: &str) -> Result<Response, 
     match topology.members().find(|member| member.name == name) {
         None => Err(err(format!("Unknown node {name}"))),
         Some(member) if !member.is_master => Err(err("The specified node is not a master")),
-        Some(master) => Ok(Response::words(
+        Some(master) => Ok(Response::strings(
             topology
                 .replicas()
                 .map(|member| line(member, master, topology.epoch())),

@@ -15,7 +15,7 @@ pub(super) fn service(topology: &Topology<'_>, query: ServiceQuery, name: &str) 
     let is_known = name == topology.service_name();
     match query {
         ServiceQuery::Address => Ok(match topology.master().filter(|_| is_known) {
-            Some(master) => Response::words([master.host.clone(), master.port.to_string()]),
+            Some(master) => Response::strings([master.host.clone(), master.port.to_string()]),
             None => Response::NoList,
         }),
         _ if !is_known => Err(err("No such master with that name")),

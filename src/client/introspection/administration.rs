@@ -35,8 +35,8 @@ pub(crate) fn execute(
             }
             Reply::Ok.into()
         }
-        Administration::ListUsers => Response::words(service.users.lines()),
-        Administration::UserNames => Response::words(service.users.names()),
+        Administration::ListUsers => Response::strings(service.users.lines()),
+        Administration::UserNames => Response::strings(service.users.names()),
         Administration::ConfigGet(patterns) => Response::Map(config::matching(service, &patterns)),
         Administration::ConfigSet(pairs) => config::set(service, &pairs)?.into(),
         Administration::ResetStat => {

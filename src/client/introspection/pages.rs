@@ -17,7 +17,7 @@ use crate::client::service::{Service, registry::Client};
 pub(crate) fn render(page: &Page, status: &Status, service: &Service, client: &Client) -> Response {
     match page {
         Page::Info(sections) => Response::Page(info(sections, status, service)),
-        Page::Status => Response::words(overview(status, service)),
+        Page::Status => Response::strings(overview(status, service)),
         Page::Json => value(status.to_json_with(Some(&service.node.versions()))).into(),
         Page::Members => {
             let members = status.members.iter().map(|member| entry(status, member));

@@ -35,7 +35,7 @@ pub(crate) struct Limits {
     /// The source of that limit, for error messages.
     pub(crate) set_by: &'static str,
     /// The maximum number of arguments.
-    pub(crate) words_max: usize,
+    pub(crate) arguments_max: usize,
 }
 
 /// How a request was written, and so how its reply is written.
@@ -93,7 +93,7 @@ pub(crate) struct Codec {
     /// The RESP request that is arriving.
     partial: resp::Partial,
     /// The positions of its arguments so far. Empty between requests.
-    places: Vec<Range<usize>>,
+    ranges: Vec<Range<usize>>,
 }
 
 impl Codec {
@@ -103,7 +103,7 @@ impl Codec {
             limits,
             editor: LineEditor::default(),
             partial: resp::Partial::default(),
-            places: Vec::new(),
+            ranges: Vec::new(),
         }
     }
 
@@ -114,12 +114,12 @@ impl Codec {
 
     /// Takes back a request's allocation, so that decoding the next one needs none. Returns the request's text.
     #[inline]
-    pub(crate) fn recycle(&mut self, mut words: Argv) -> Bytes {
-        if self.places.capacity() == 0 && words.ranges.capacity() <= RECYCLED_ARGUMENTS_MAX {
-            words.ranges.clear();
-            self.places = words.ranges;
+    pub(crate) fn recycle(&mut self, mut argv: Argv) -> Bytes {
+        if self.ranges.capacity() == 0 && argv.ranges.capacity() <= RECYCLED_ARGUMENTS_MAX {
+            argv.ranges.clear();
+            self.ranges = argv.ranges;
         }
-        words.text
+        argv.text
     }
 }
 
@@ -130,7 +130,7 @@ impl Decoder for Codec {
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, ProtocolError> {
         while let Some(&first) = buffer.first() {
             let (protocol, text) = match first {
-                b'*' => match self.partial.decode(buffer, &self.limits, &mut self.places) {
+                b'*' => match self.partial.decode(buffer, &self.limits, &mut self.ranges) {
                     Ok(len) => (Protocol::Resp, buffer.split_to(len).freeze()),
                     Err(resp::Halt::Incomplete) => break,
                     Err(resp::Halt::Invalid(error)) => {
@@ -157,16 +157,16 @@ impl Decoder for Codec {
                         Event::Empty => continue,
                         Event::Incomplete => break,
                     };
-                    if let Err(error) = line::split(&mut text, self.limits.words_max, &mut self.places) {
-                        self.places = Vec::new();
+                    if let Err(error) = line::split(&mut text, self.limits.arguments_max, &mut self.ranges) {
+                        self.ranges = Vec::new();
                         return Ok(Some(Frame::Invalid(error.explain(&text))));
                     }
                     (Protocol::Line, text)
                 }
             };
             // Empty lines and empty arrays are skipped.
-            if !self.places.is_empty() {
-                let ranges = std::mem::take(&mut self.places);
+            if !self.ranges.is_empty() {
+                let ranges = std::mem::take(&mut self.ranges);
                 return Ok(Some(Frame::Request(protocol, Argv { text, ranges })));
             }
         }
@@ -201,15 +201,15 @@ pub(crate) fn decode_arguments(text: &[u8]) -> Vec<Bytes> {
     if !text.starts_with(b"*") {
         // The line must not pass through the editor twice. Its unescaped arguments follow an LF.
         let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
-        return line::words(&Bytes::copy_from_slice(line), line.len()).unwrap_or_default();
+        return line::to_arguments(&Bytes::copy_from_slice(line), line.len()).unwrap_or_default();
     }
     let limits = Limits {
         request_max_bytes: text.len(),
         set_by: "",
-        words_max: text.len(),
+        arguments_max: text.len(),
     };
     match Codec::new(limits).decode(&mut BytesMut::from(text)) {
-        Ok(Some(Frame::Request(_, words))) => words.iter().collect(),
+        Ok(Some(Frame::Request(_, argv))) => argv.iter().collect(),
         _ => Vec::new(),
     }
 }

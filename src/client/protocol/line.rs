@@ -29,7 +29,7 @@ pub(crate) enum LineError {
     TextAfterQuote(usize),
     /// An escape that does not exist starts at this column.
     BadEscape(usize),
-    TooManyWords(usize),
+    TooManyArguments(usize),
 }
 
 impl LineError {
@@ -39,7 +39,7 @@ impl LineError {
             LineError::Unbalanced(column) | LineError::TextAfterQuote(column) => {
                 hint::for_quote_at(line, column - 1)
             }
-            LineError::BadEscape(_) | LineError::TooManyWords(_) => None,
+            LineError::BadEscape(_) | LineError::TooManyArguments(_) => None,
         };
         hint.map_or_else(|| self.to_string(), |hint| format!("{self}; {hint}"))
     }
@@ -64,7 +64,7 @@ impl fmt::Display for LineError {
                 "unknown escape in request at column {column}: inside \"…\" the valid escapes are \\n \\r \\t \
                  \\\" \\\\ \\xHH"
             ),
-            LineError::TooManyWords(max) => write!(f, "a request can have at most {max} arguments"),
+            LineError::TooManyArguments(max) => write!(f, "a request can have at most {max} arguments"),
         }
     }
 }
@@ -73,8 +73,8 @@ impl fmt::Display for LineError {
 /// after an LF.
 pub(crate) fn split(
     line: &mut Bytes,
-    words_max: usize,
-    places: &mut Vec<Range<usize>>,
+    arguments_max: usize,
+    ranges: &mut Vec<Range<usize>>,
 ) -> Result<(), LineError> {
     let mut behind = Vec::new();
     let mut at = 0;
@@ -83,11 +83,11 @@ pub(crate) fn split(
         if at >= line.len() {
             break;
         }
-        if places.len() == words_max {
-            return Err(LineError::TooManyWords(words_max));
+        if ranges.len() == arguments_max {
+            return Err(LineError::TooManyArguments(arguments_max));
         }
-        let (place, end) = word(line, at, &mut behind)?;
-        places.push(place);
+        let (place, end) = argument(line, at, &mut behind)?;
+        ranges.push(place);
         at = end;
     }
     if !behind.is_empty() {
@@ -97,11 +97,11 @@ pub(crate) fn split(
 }
 
 /// The arguments of a line without its terminator.
-pub(crate) fn words(line: &Bytes, words_max: usize) -> Result<Vec<Bytes>, LineError> {
-    let mut places = Vec::new();
+pub(crate) fn to_arguments(line: &Bytes, arguments_max: usize) -> Result<Vec<Bytes>, LineError> {
+    let mut ranges = Vec::new();
     let mut text = line.clone();
-    split(&mut text, words_max, &mut places)?;
-    Ok(places.into_iter().map(|place| text.slice(place)).collect())
+    split(&mut text, arguments_max, &mut ranges)?;
+    Ok(ranges.into_iter().map(|place| text.slice(place)).collect())
 }
 
 /// Whether the line is the start of an HTTP request, or what a browser can be made to send to any port.
@@ -109,20 +109,20 @@ pub(crate) fn is_http(line: &[u8]) -> bool {
     const METHODS: [&[u8]; 9] = [
         b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"OPTIONS", b"PATCH", b"TRACE", b"CONNECT",
     ];
-    let mut words = line.split(|b| is_blank(*b)).filter(|w| !w.is_empty());
-    let Some(first) = words.next() else { return false };
+    let mut argv = line.split(|b| is_blank(*b)).filter(|w| !w.is_empty());
+    let Some(first) = argv.next() else { return false };
     // PRI is how HTTP/2 begins.
     if [&b"post"[..], b"host:", b"pri"]
         .iter()
-        .any(|word| first.eq_ignore_ascii_case(word))
+        .any(|argument| first.eq_ignore_ascii_case(argument))
     {
         return true;
     }
     // `GET key` is a command; `GET path HTTP/1.1` is not.
     METHODS.contains(&first)
-        && words.next().is_some()
-        && words.next().is_some_and(|w| w.starts_with(b"HTTP/"))
-        && words.next().is_none()
+        && argv.next().is_some()
+        && argv.next().is_some_and(|w| w.starts_with(b"HTTP/"))
+        && argv.next().is_none()
 }
 
 /// Appends the reply, each line ended by CR LF.
@@ -166,7 +166,7 @@ fn blanks(bytes: &[u8]) -> usize {
 }
 
 /// The argument that starts at `start`, and its end in the line.
-fn word(line: &[u8], start: usize, behind: &mut Vec<u8>) -> Result<(Range<usize>, usize), LineError> {
+fn argument(line: &[u8], start: usize, behind: &mut Vec<u8>) -> Result<(Range<usize>, usize), LineError> {
     let plain = plain(line.get(start..).unwrap_or_default());
     let end = start + plain;
     match line.get(end) {
@@ -271,8 +271,8 @@ mod tests {
     use crate::kv::Code;
 
     fn split(line: &str) -> Result<Vec<String>, LineError> {
-        let words = words(&Bytes::copy_from_slice(line.as_bytes()), 100)?;
-        Ok(words
+        let argv = to_arguments(&Bytes::copy_from_slice(line.as_bytes()), 100)?;
+        Ok(argv
             .iter()
             .map(|w| String::from_utf8_lossy(w).into_owned())
             .collect())
@@ -299,8 +299,8 @@ mod tests {
         assert_eq!(split(r#"set a "b\x4g""#), Err(LineError::BadEscape(9)));
         assert_eq!(split(r#"set a "b\"#), Err(LineError::Unbalanced(7)));
         assert_eq!(
-            words(&Bytes::from_static(b"a b c"), 2),
-            Err(LineError::TooManyWords(2))
+            to_arguments(&Bytes::from_static(b"a b c"), 2),
+            Err(LineError::TooManyArguments(2))
         );
     }
 
@@ -344,18 +344,18 @@ mod tests {
                 line.push(b' ');
             }
             prop_assert!(!line.contains(&b'\n'));
-            prop_assert_eq!(words(&Bytes::from(line), 1000).unwrap(), parts);
+            prop_assert_eq!(to_arguments(&Bytes::from(line), 1000).unwrap(), parts);
         }
 
         #[test]
         fn any_line_is_words_or_an_error(line: Vec<u8>) {
-            let _ = words(&Bytes::from(line.clone()), 1000);
+            let _ = to_arguments(&Bytes::from(line.clone()), 1000);
             let _ = is_http(&line);
         }
 
         #[test]
         fn any_quoting_is_words_or_an_error(line in "[ab\"'\\\\xn4 ]{0,40}") {
-            let _ = words(&Bytes::from(line), 1000);
+            let _ = to_arguments(&Bytes::from(line), 1000);
         }
     }
 }

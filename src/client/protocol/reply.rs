@@ -188,8 +188,8 @@ impl Response {
     }
 
     /// A list of strings.
-    pub(crate) fn words(words: impl IntoIterator<Item = impl Into<String>>) -> Response {
-        Response::List(words.into_iter().map(|word| value(word).into()).collect())
+    pub(crate) fn strings(strings: impl IntoIterator<Item = impl Into<String>>) -> Response {
+        Response::List(strings.into_iter().map(|word| value(word).into()).collect())
     }
 
     pub(crate) fn error(&self) -> Option<&Error> {

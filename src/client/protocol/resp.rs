@@ -44,7 +44,7 @@ impl Partial {
         &mut self,
         buffer: &[u8],
         limits: &Limits,
-        words: &mut Vec<Range<usize>>,
+        argv: &mut Vec<Range<usize>>,
     ) -> Result<usize, Halt> {
         let count = match self.count {
             Some(count) => count,
@@ -53,7 +53,7 @@ impl Partial {
                 *self.count.insert(checked_count(count, limits)?)
             }
         };
-        while words.len() < count {
+        while argv.len() < count {
             let len = match self.word_len.take() {
                 Some(len) => len,
                 None => {
@@ -61,7 +61,7 @@ impl Partial {
                     self.checked_word_len(len, limits)?
                 }
             };
-            words.push(self.word(buffer, len)?);
+            argv.push(self.argument(buffer, len)?);
         }
         Ok(std::mem::take(self).at)
     }
@@ -91,7 +91,7 @@ impl Partial {
     }
 
     /// The position of the next argument, once it has arrived with its CR LF.
-    fn word(&mut self, buffer: &[u8], len: usize) -> Result<Range<usize>, Halt> {
+    fn argument(&mut self, buffer: &[u8], len: usize) -> Result<Range<usize>, Halt> {
         let (start, end) = (self.at, self.at + len);
         match buffer.get(end..end + 2) {
             Some(b"\r\n") => {
@@ -111,10 +111,10 @@ impl Partial {
 
 fn checked_count(count: i64, limits: &Limits) -> Result<usize, Halt> {
     let count = usize::try_from(count.max(0)).unwrap_or(usize::MAX);
-    if count > limits.words_max {
+    if count > limits.arguments_max {
         return Err(Halt::Invalid(format!(
             "invalid multibulk length: {count} arguments, at most {} are allowed",
-            limits.words_max
+            limits.arguments_max
         )));
     }
     Ok(count)
@@ -309,14 +309,14 @@ mod tests {
     const LIMITS: Limits = Limits {
         request_max_bytes: 100,
         set_by: "",
-        words_max: 10,
+        arguments_max: 10,
     };
 
     fn decode(bytes: &[u8]) -> Result<Option<Vec<Bytes>>, String> {
-        let mut places = Vec::new();
-        let word = |place| Bytes::copy_from_slice(&bytes[place]);
-        match Partial::default().decode(bytes, &LIMITS, &mut places) {
-            Ok(_) => Ok(Some(places.into_iter().map(word).collect())),
+        let mut ranges = Vec::new();
+        let argument = |place| Bytes::copy_from_slice(&bytes[place]);
+        match Partial::default().decode(bytes, &LIMITS, &mut ranges) {
+            Ok(_) => Ok(Some(ranges.into_iter().map(argument).collect())),
             Err(Halt::Incomplete) => Ok(None),
             Err(Halt::Invalid(error)) => Err(error),
         }
@@ -324,8 +324,8 @@ mod tests {
 
     #[test]
     fn requests_are_arrays_of_bulk_strings() {
-        let words = decode(b"*2\r\n$3\r\nGET\r\n$2\r\na\n\r\nrest").unwrap().unwrap();
-        assert_eq!(words, ["GET", "a\n"]);
+        let argv = decode(b"*2\r\n$3\r\nGET\r\n$2\r\na\n\r\nrest").unwrap().unwrap();
+        assert_eq!(argv, ["GET", "a\n"]);
         assert_eq!(decode(b"*0\r\n").unwrap(), Some(vec![]));
         assert_eq!(decode(b"*-1\r\n").unwrap(), Some(vec![]));
         assert_eq!(decode(b"*1\r\n$0\r\n\r\n").unwrap(), Some(vec![Bytes::new()]));

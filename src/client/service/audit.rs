@@ -73,16 +73,16 @@ pub(in crate::client) fn applies_to(action: &Action) -> bool {
 
 /// Logs a permitted command before it runs.
 #[cold]
-pub(in crate::client) fn log_command(client: &Client, words: &Argv) {
-    let mut words: Vec<Bytes> = words.iter().take(ARGUMENTS_MAX).collect();
-    if has_secret(&words) {
-        words.truncate(2);
-        words.push("(redacted)".into());
+pub(in crate::client) fn log_command(client: &Client, argv: &Argv) {
+    let mut argv: Vec<Bytes> = argv.iter().take(ARGUMENTS_MAX).collect();
+    if has_secret(&argv) {
+        argv.truncate(2);
+        argv.push("(redacted)".into());
     }
-    let words: Vec<String> = words
+    let argv: Vec<String> = argv
         .iter()
-        .map(|word| excerpt(word, ARGUMENT_MAX_BYTES))
+        .map(|argument| excerpt(argument, ARGUMENT_MAX_BYTES))
         .collect();
-    let (user, command) = (client.details().user.clone(), words.join(" "));
+    let (user, command) = (client.details().user.clone(), argv.join(" "));
     tracing::info!(target: TARGET, user, address = client.address, command, "administrative command");
 }

@@ -41,8 +41,8 @@ impl Monitors {
 
     /// Shows a request that was accepted. A rejected one could be a mistyped AUTH.
     #[cold]
-    pub(crate) fn show(&self, words: &Argv, address: &str, now: Duration) {
-        let Some(line) = line(words, address, now) else {
+    pub(crate) fn show(&self, argv: &Argv, address: &str, now: Duration) {
+        let Some(line) = line(argv, address, now) else {
             return;
         };
         let mut ring = lock(&self.ring);
@@ -53,27 +53,20 @@ impl Monitors {
 }
 
 /// Formats a request like Redis, which also omits administrative commands.
-fn line(words: &Argv, address: &str, now: Duration) -> Option<Bytes> {
-    let spec = commands::find(words.get(0)?).filter(|spec| !spec.flags.contains(&Flag::Admin))?;
+fn line(argv: &Argv, address: &str, now: Duration) -> Option<Bytes> {
+    let spec = commands::find(argv.get(0)?).filter(|spec| !spec.flags.contains(&Flag::Admin))?;
     let public = match spec.name {
         "AUTH" => 1,
         "HELLO" => 2,
-        _ => words.len(),
+        _ => argv.len(),
     };
     let mut line = format!("+{}.{:06} [0 {address}]", now.as_secs(), now.subsec_micros());
-    for at in 0..words.len() {
+    for at in 0..argv.len() {
         if line.len() >= LINE_MAX_BYTES {
-            let _ = write!(line, " \"... ({} more arguments)\"", words.len() - at);
+            let _ = write!(line, " \"... ({} more arguments)\"", argv.len() - at);
             break;
         }
-        quote(
-            if at < public {
-                words.get(at)?
-            } else {
-                b"(redacted)"
-            },
-            &mut line,
-        );
+        quote(if at < public { argv.get(at)? } else { b"(redacted)" }, &mut line);
     }
     Some([&line, "\r\n"].concat().into())
 }
@@ -97,15 +90,15 @@ fn quote(argument: &[u8], line: &mut String) {
 mod tests {
     use super::*;
 
-    fn words(request: &str) -> Argv {
+    fn argv(request: &str) -> Argv {
         request
             .split(' ')
-            .map(|word| Bytes::from(word.to_owned()))
+            .map(|argument| Bytes::from(argument.to_owned()))
             .collect()
     }
 
     fn shown(request: &str) -> Option<String> {
-        let line = line(&words(request), "h:1", Duration::from_millis(1002))?;
+        let line = line(&argv(request), "h:1", Duration::from_millis(1002))?;
         Some(
             String::from_utf8_lossy(&line)
                 .strip_prefix("+1.002000 [0 h:1] ")
@@ -135,7 +128,7 @@ mod tests {
     fn the_ring_is_freed_after_the_last_monitor() {
         let monitors = Monitors::default();
         drop(monitors.subscribe());
-        monitors.show(&words("PING"), "", Duration::ZERO);
+        monitors.show(&argv("PING"), "", Duration::ZERO);
         assert!(!monitors.is_active() && lock(&monitors.ring).is_none());
     }
 }

@@ -11,8 +11,8 @@ use crate::client::protocol::reply::{Response, value};
 use crate::kv::Reply;
 
 /// The number of arguments kept per command, and of bytes per argument, as in Redis.
-const WORDS_MAX: usize = 32;
-const WORD_MAX_BYTES: usize = 128;
+const ARGUMENTS_MAX: usize = 32;
+const ARGUMENT_MAX_BYTES: usize = 128;
 
 /// The maximum of `slowlog-max-len`, which bounds the log to about 20 MiB.
 pub(crate) const LEN_MAX: usize = 4096;
@@ -36,7 +36,7 @@ struct Entry {
     id: u64,
     time_s: u64,
     micros: u64,
-    words: Vec<Bytes>,
+    argv: Vec<Bytes>,
     address: String,
     name: String,
 }
@@ -52,8 +52,8 @@ impl Slowlog {
         }
     }
 
-    /// Adds an entry, unless `words` returns no arguments.
-    pub(crate) fn keep(&mut self, words: impl FnOnce() -> Vec<Bytes>, micros: u64, client: &Client) {
+    /// Adds an entry, unless `argv` returns no arguments.
+    pub(crate) fn keep(&mut self, argv: impl FnOnce() -> Vec<Bytes>, micros: u64, client: &Client) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let time_s = now.as_secs();
         if self.second.0 != time_s {
@@ -62,8 +62,8 @@ impl Slowlog {
         if self.second.1 == SECOND_MAX {
             return;
         }
-        let words = words();
-        if words.is_empty() {
+        let argv = argv();
+        if argv.is_empty() {
             return;
         }
         self.second.1 += 1;
@@ -71,7 +71,7 @@ impl Slowlog {
             id: self.next_id,
             time_s,
             micros,
-            words: words.iter().map(excerpt).collect(),
+            argv: argv.iter().map(excerpt).collect(),
             address: client.address.clone(),
             name: client.details().name.clone(),
         });
@@ -103,7 +103,7 @@ impl Slowlog {
                 Reply::Integer(entry.id as i64),
                 Reply::Integer(entry.time_s as i64),
                 Reply::Integer(i64::try_from(entry.micros).unwrap_or(i64::MAX)),
-                Reply::List(entry.words.iter().cloned().map(Reply::Value).collect()),
+                Reply::List(entry.argv.iter().cloned().map(Reply::Value).collect()),
                 value(entry.address.clone()),
                 value(entry.name.clone()),
             ])
@@ -113,27 +113,27 @@ impl Slowlog {
 }
 
 /// Truncates a command's arguments for the log. Commands that contain a password are omitted.
-pub(crate) fn loggable_arguments(mut words: Vec<Bytes>) -> Vec<Bytes> {
-    if has_secret(&words) {
+pub(crate) fn loggable_arguments(mut argv: Vec<Bytes>) -> Vec<Bytes> {
+    if has_secret(&argv) {
         return Vec::new();
     }
-    if words.len() <= WORDS_MAX {
-        return words;
+    if argv.len() <= ARGUMENTS_MAX {
+        return argv;
     }
-    let more = words.len() - (WORDS_MAX - 1);
-    words.truncate(WORDS_MAX - 1);
-    words.push(Bytes::from(format!("... ({more} more arguments)")));
-    words
+    let more = argv.len() - (ARGUMENTS_MAX - 1);
+    argv.truncate(ARGUMENTS_MAX - 1);
+    argv.push(Bytes::from(format!("... ({more} more arguments)")));
+    argv
 }
 
 /// Copies, so that the log does not keep a read buffer alive.
-fn excerpt(word: &Bytes) -> Bytes {
-    match word.get(..WORD_MAX_BYTES) {
-        Some(start) if word.len() > WORD_MAX_BYTES => {
-            let more = format!("... ({} more bytes)", word.len() - WORD_MAX_BYTES);
+fn excerpt(argument: &Bytes) -> Bytes {
+    match argument.get(..ARGUMENT_MAX_BYTES) {
+        Some(start) if argument.len() > ARGUMENT_MAX_BYTES => {
+            let more = format!("... ({} more bytes)", argument.len() - ARGUMENT_MAX_BYTES);
             Bytes::from([start, more.as_bytes()].concat())
         }
-        _ => Bytes::copy_from_slice(word),
+        _ => Bytes::copy_from_slice(argument),
     }
 }
 
@@ -158,9 +158,9 @@ mod tests {
         );
         let mut log = Slowlog::new();
         log.set_len_max(2);
-        let words = [Bytes::from_static(b"SET"), Bytes::from(vec![b'x'; 200])];
+        let argv = [Bytes::from_static(b"SET"), Bytes::from(vec![b'x'; 200])];
         for micros in [10_000, 20_000, 30_000] {
-            log.keep(|| words.to_vec(), micros, client.client());
+            log.keep(|| argv.to_vec(), micros, client.client());
         }
         assert_eq!(log.len(), 2);
         let Response::Reply(Reply::List(entries)) = log.newest(1) else {
@@ -191,11 +191,11 @@ mod tests {
         let (mut log, mut read) = (Slowlog::new(), 0);
         let began = SystemTime::now();
         for _ in 0..10 * SECOND_MAX {
-            let words = || {
+            let argv = || {
                 read += 1;
                 vec![Bytes::from_static(b"PING")]
             };
-            log.keep(words, 1, client.client());
+            log.keep(argv, 1, client.client());
         }
         let seconds = 2 + began.elapsed().unwrap().as_secs() as usize;
         assert!((SECOND_MAX..=seconds * SECOND_MAX).contains(&read), "{read}");
@@ -203,10 +203,14 @@ mod tests {
 
     #[test]
     fn passwords_are_not_kept_and_long_commands_are_cut() {
-        let words = |line: &str| line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
-        assert!(loggable_arguments(words("auth secret")).is_empty());
-        assert!(loggable_arguments(words("HELLO 3 AUTH me secret")).is_empty());
-        let kept = loggable_arguments(words(&["DEL"; 40].join(" ")));
+        let argv = |line: &str| {
+            line.split(' ')
+                .map(|argument| Bytes::from(argument.to_owned()))
+                .collect()
+        };
+        assert!(loggable_arguments(argv("auth secret")).is_empty());
+        assert!(loggable_arguments(argv("HELLO 3 AUTH me secret")).is_empty());
+        let kept = loggable_arguments(argv(&["DEL"; 40].join(" ")));
         assert_eq!((kept.len(), &kept[31][..]), (32, &b"... (9 more arguments)"[..]));
     }
 }

@@ -14,7 +14,7 @@ use crate::client::protocol::reply::{Encoding, Response};
 const LIMITS: Limits = Limits {
     request_max_bytes: 4096,
     set_by: "",
-    words_max: 64,
+    arguments_max: 64,
 };
 
 const ENCODINGS: [Encoding; 3] = [Encoding::Line, Encoding::Resp2, Encoding::Resp3];
@@ -30,7 +30,7 @@ pub fn requests(data: &[u8]) {
     );
     for one in all {
         match one {
-            Ok(Frame::Request(_, words)) => request(&words),
+            Ok(Frame::Request(_, argv)) => request(&argv),
             Ok(Frame::Invalid(message)) | Err(ProtocolError { message, .. }) => {
                 refusal(&commands::err(message))
             }
@@ -60,9 +60,9 @@ pub(crate) fn decode_chunks<'a>(
     all
 }
 
-fn request(words: &Argv) {
-    assert!((1..=LIMITS.words_max).contains(&words.len()));
-    match commands::parse(words) {
+fn request(argv: &Argv) {
+    assert!((1..=LIMITS.arguments_max).contains(&argv.len()));
+    match commands::parse(argv) {
         Ok(action) => {
             action.kind();
             let write = match action {

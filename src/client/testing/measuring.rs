@@ -22,7 +22,7 @@ impl Default for Requests {
         let limits = Limits {
             request_max_bytes: 1 << 20,
             set_by: "",
-            words_max: 1 << 20,
+            arguments_max: 1 << 20,
         };
         Requests {
             codec: Codec::new(limits),
@@ -37,9 +37,9 @@ impl Requests {
         self.input.extend_from_slice(bytes);
         let mut understood = 0;
         while let Ok(Some(frame)) = self.codec.decode(&mut self.input) {
-            if let Frame::Request(_, words) = frame {
-                understood += usize::from(commands::parse(&words).is_ok());
-                self.codec.recycle(words);
+            if let Frame::Request(_, argv) = frame {
+                understood += usize::from(commands::parse(&argv).is_ok());
+                self.codec.recycle(argv);
             }
         }
         understood

@@ -58,7 +58,7 @@ pub(super) fn parse(mut line: &[u8]) -> Result<Request, String> {
         }
         return Ok(Request::new());
     }
-    line::words(&Bytes::copy_from_slice(line), ARGUMENTS_MAX)
+    line::to_arguments(&Bytes::copy_from_slice(line), ARGUMENTS_MAX)
         .map_err(|error| format!("ERR {}; not sent", error.explain(line)))
 }
 

@@ -69,6 +69,6 @@ impl From<Operation> for AnyOperation {
 }
 
 fn statement(args: &[&str]) -> Result<Statement, Error> {
-    let words = args.iter().map(|arg| Bytes::copy_from_slice(arg.as_bytes()));
-    Statement::parse(&words.collect()).unwrap_or_else(|| Err(err("the state machine has no such command")))
+    let argv = args.iter().map(|arg| Bytes::copy_from_slice(arg.as_bytes()));
+    Statement::parse(&argv.collect()).unwrap_or_else(|| Err(err("the state machine has no such command")))
 }

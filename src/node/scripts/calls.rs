@@ -15,15 +15,15 @@ pub struct Calls<'a, 'd> {
 }
 
 impl Calls<'_, '_> {
-    fn parse(&self, spec: &CommandSpec<Statement>, words: &Argv) -> Result<Statement, Error> {
+    fn parse(&self, spec: &CommandSpec<Statement>, argv: &Argv) -> Result<Statement, Error> {
         let not_allowed = || err("This Redis command is not allowed from script");
-        if !spec.takes(words.len()) {
+        if !spec.takes(argv.len()) {
             return Err(wrong_arity());
         }
         if spec.group == "scripting" {
             return Err(not_allowed());
         }
-        let statement = (spec.parse)(&Args::new(spec, words)?)?;
+        let statement = (spec.parse)(&Args::new(spec, argv)?)?;
         self.authorize(spec, Some(&statement))?;
         match &statement {
             Statement::Write(write) if !write.may_be_step() => Err(not_allowed()),
@@ -54,44 +54,42 @@ impl Calls<'_, '_> {
     }
 
     /// Runs a command that needs neither keys nor permissions.
-    fn stateless(&self, words: &Argv) -> Option<Reply> {
-        Some(
-            match (words.get(0)?.to_ascii_uppercase().as_slice(), words.len()) {
-                (b"TIME", 1) => {
-                    let offset_micros = self.draft.store().clock_offset_ms().saturating_mul(1000);
-                    let now = self.timer.now_micros().saturating_add_signed(offset_micros);
-                    let parts = [now / 1_000_000, now % 1_000_000];
-                    Reply::List(parts.map(|part| Reply::Value(part.to_string().into())).into())
-                }
-                (b"PING", 1) => Reply::Text("PONG".into()),
-                (b"PING" | b"ECHO", 2) => Reply::Value(words.owned(1)?),
-                (b"SELECT", 2) if words.get(1)? == b"0" => Reply::Ok,
-                (b"SELECT", 2) => Reply::Error(err("DB index is out of range")),
-                (b"TIME" | b"PING" | b"ECHO" | b"SELECT", _) => Reply::Error(wrong_arity()),
-                _ => return None,
-            },
-        )
+    fn stateless(&self, argv: &Argv) -> Option<Reply> {
+        Some(match (argv.get(0)?.to_ascii_uppercase().as_slice(), argv.len()) {
+            (b"TIME", 1) => {
+                let offset_micros = self.draft.store().clock_offset_ms().saturating_mul(1000);
+                let now = self.timer.now_micros().saturating_add_signed(offset_micros);
+                let parts = [now / 1_000_000, now % 1_000_000];
+                Reply::List(parts.map(|part| Reply::Value(part.to_string().into())).into())
+            }
+            (b"PING", 1) => Reply::Text("PONG".into()),
+            (b"PING" | b"ECHO", 2) => Reply::Value(argv.owned(1)?),
+            (b"SELECT", 2) if argv.get(1)? == b"0" => Reply::Ok,
+            (b"SELECT", 2) => Reply::Error(err("DB index is out of range")),
+            (b"TIME" | b"PING" | b"ECHO" | b"SELECT", _) => Reply::Error(wrong_arity()),
+            _ => return None,
+        })
     }
 }
 
 impl script::Host for Calls<'_, '_> {
-    fn call(&mut self, words: Argv) -> Result<Reply, Error> {
-        let Some(spec) = Statement::spec(&words) else {
+    fn call(&mut self, argv: Argv) -> Result<Reply, Error> {
+        let Some(spec) = Statement::spec(&argv) else {
             let unknown = || Reply::Error(err("Unknown Redis command called from script"));
-            return Ok(self.stateless(&words).unwrap_or_else(unknown));
+            return Ok(self.stateless(&argv).unwrap_or_else(unknown));
         };
-        match self.parse(spec, &words) {
+        match self.parse(spec, &argv) {
             Ok(statement) => self.execute(statement),
             Err(error) => Ok(Reply::Error(error)),
         }
     }
 
-    fn is_permitted(&mut self, words: Argv) -> Option<bool> {
-        let Some(spec) = Statement::spec(&words) else {
-            return self.stateless(&words).map(|_| true);
+    fn is_permitted(&mut self, argv: Argv) -> Option<bool> {
+        let Some(spec) = Statement::spec(&argv) else {
+            return self.stateless(&argv).map(|_| true);
         };
         Some(
-            self.authorize(spec, Statement::parse(&words)?.ok().as_ref())
+            self.authorize(spec, Statement::parse(&argv)?.ok().as_ref())
                 .is_ok(),
         )
     }

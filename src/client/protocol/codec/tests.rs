@@ -12,7 +12,7 @@ use crate::kv::Reply;
 const LIMITS: Limits = Limits {
     request_max_bytes: 64,
     set_by: "",
-    words_max: 8,
+    arguments_max: 8,
 };
 
 /// Decodes `input`, checks that splitting it across reads makes no difference, and describes each frame.
@@ -27,13 +27,16 @@ fn decode(input: &[u8]) -> Vec<String> {
         );
     }
     let describe = |frame: Result<Frame, ProtocolError>| match frame {
-        Ok(Frame::Request(protocol, words)) => {
-            assert_eq!(decode_arguments(&words.text), words.iter().collect::<Vec<_>>());
-            let words: Vec<_> = words.iter().map(|word| word.escape_ascii().to_string()).collect();
+        Ok(Frame::Request(protocol, argv)) => {
+            assert_eq!(decode_arguments(&argv.text), argv.iter().collect::<Vec<_>>());
+            let argv: Vec<_> = argv
+                .iter()
+                .map(|argument| argument.escape_ascii().to_string())
+                .collect();
             format!(
                 "{}{}",
                 if protocol == Protocol::Resp { "*" } else { "" },
-                words.join("|")
+                argv.join("|")
             )
         }
         Ok(Frame::Invalid(text)) => format!("invalid: {text}"),

@@ -17,7 +17,7 @@ pub(super) fn for_quote_at(line: &[u8], offset: usize) -> Option<String> {
     };
     let has_password = line
         .split(|byte| is_blank(*byte))
-        .any(|word| word.eq_ignore_ascii_case(b"AUTH"));
+        .any(|argument| argument.eq_ignore_ascii_case(b"AUTH"));
     if has_password || value.len() > SHOWN_MAX_BYTES {
         return Some(GENERAL.into());
     }
@@ -81,11 +81,11 @@ mod tests {
     use bytes::Bytes;
 
     use super::GENERAL;
-    use crate::client::protocol::line::words;
+    use crate::client::protocol::line::to_arguments;
 
     fn message(line: &str) -> String {
         let line = Bytes::from(line.to_string());
-        words(&line, 100).unwrap_err().explain(&line)
+        to_arguments(&line, 100).unwrap_err().explain(&line)
     }
 
     #[test]
@@ -107,7 +107,7 @@ mod tests {
                 "{}",
                 message(line)
             );
-            assert_eq!(words(&suggestion.into(), 1).unwrap(), [value]);
+            assert_eq!(to_arguments(&suggestion.into(), 1).unwrap(), [value]);
         }
     }
 
