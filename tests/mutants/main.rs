@@ -1,19 +1,19 @@
 //! Checks that the mutants still fit the source. `examples/mutants.rs` checks that the simulation catches them.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-mod patch;
-
 use std::collections::BTreeSet;
+
+use support::mutants;
 
 #[test]
 fn every_mutant_applies() {
-    let sources: Vec<u8> = patch::patched_tree().into_values().flatten().collect();
+    let sources: Vec<u8> = mutants::patched_tree().into_values().flatten().collect();
     let sources = String::from_utf8_lossy(&sources);
-    for patch::Bug {
+    for mutants::Bug {
         name,
         area,
         description,
-    } in patch::bugs()
+    } in mutants::bugs()
     {
         assert!(
             sources.contains(&format!("is_named({name:?})")),
@@ -24,8 +24,8 @@ fn every_mutant_applies() {
 
 #[test]
 fn every_replacement_is_switched_by_a_known_mutant() {
-    let known: BTreeSet<&str> = patch::bugs().iter().map(|bug| bug.name).collect();
-    for patch::Replacement { mutant, template, .. } in patch::replacements() {
+    let known: BTreeSet<&str> = mutants::bugs().iter().map(|bug| bug.name).collect();
+    for mutants::Replacement { mutant, template, .. } in mutants::replacements() {
         assert!(known.contains(mutant), "{mutant} is unknown");
         assert!(template.contains("$ON"), "{mutant} is always active");
     }
@@ -34,7 +34,7 @@ fn every_replacement_is_switched_by_a_known_mutant() {
 #[test]
 fn anchors_ignore_formatting() {
     assert_eq!(
-        patch::find(b"f(a, b); f(\n a,\n b,\n); f(a)", "f(a, b)"),
+        mutants::find(b"f(a, b); f(\n a,\n b,\n); f(a)", "f(a, b)"),
         [0..7, 9..21]
     );
 }
@@ -42,5 +42,5 @@ fn anchors_ignore_formatting() {
 #[test]
 #[ignore = "runs the compiler; .ci/run includes it"]
 fn the_patched_copy_compiles() {
-    assert!(patch::cargo("check").status().unwrap().success());
+    assert!(mutants::cargo("check").status().unwrap().success());
 }

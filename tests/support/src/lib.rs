@@ -7,6 +7,7 @@
 //! | Generate load | [`workload`], [`mod@bench`] |
 //! | Check what clients saw | [`history`], [`linearizable`] |
 //! | Run a deterministic cluster from a seed | [`simulation`] |
+//! | Inject bugs into a copy of the source | [`mutants`] |
 //! | Wait for a state | [`wait`] |
 //! | Find a program, or skip a test without it | [`tools`] |
 #![allow(
@@ -22,6 +23,7 @@ pub mod cluster;
 pub mod collection_commands;
 pub mod history;
 pub mod linearizable;
+pub mod mutants;
 pub mod process;
 pub mod proxy;
 pub mod resp;

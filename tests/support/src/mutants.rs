@@ -1,6 +1,6 @@
 //! Injects deliberate bugs into a copy of the source tree.
 //!
-//! The `.txt` files beside this one describe each bug as one or more replacements, which are applied in order:
+//! The `.txt` files in `tests/mutants` describe each bug as one or more replacements, which are applied in order:
 //!
 //! ```text
 //! VoteTwice src/raft/election.rs
@@ -21,11 +21,10 @@ use std::{env, fs};
 
 use raftline::base::mutant::Mutant;
 
-pub const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const DEFINITIONS: &[&str] = &[
-    include_str!("raft.txt"),
-    include_str!("node.txt"),
-    include_str!("requests.txt"),
+    include_str!("../../mutants/raft.txt"),
+    include_str!("../../mutants/node.txt"),
+    include_str!("../../mutants/requests.txt"),
 ];
 const COPIED: [&str; 11] = [
     "Cargo.toml",
@@ -41,16 +40,26 @@ const COPIED: [&str; 11] = [
     "tests",
 ];
 
+/// Cargo runs tests and examples of the root package with this variable set.
+fn root() -> PathBuf {
+    env::var_os("CARGO_MANIFEST_DIR").map_or_else(|| ".".into(), PathBuf::from)
+}
+
 /// File contents by relative path.
 type Tree = BTreeMap<PathBuf, Vec<u8>>;
 
+/// A mutant, as the mutation table lists it.
 #[derive(Clone, Copy)]
 pub struct Bug {
+    /// The name that selects it.
     pub name: &'static str,
+    /// The module that it changes.
     pub area: &'static str,
+    /// What it does wrong.
     pub description: &'static str,
 }
 
+/// All mutants.
 pub fn bugs() -> Vec<Bug> {
     let listed = Mutant::ALL.iter().map(|mutant| {
         let (area, description) = mutant.describe();
@@ -72,13 +81,17 @@ pub fn bugs() -> Vec<Bug> {
     listed.chain(described).collect()
 }
 
+/// One edit of the source.
 pub struct Replacement {
+    /// The name of the mutant that it belongs to.
     pub mutant: &'static str,
     scope: &'static str,
     anchor: &'static str,
+    /// The new text, with `$0` and `$ON` unexpanded.
     pub template: String,
 }
 
+/// The edits of all mutants, in order.
 pub fn replacements() -> Vec<Replacement> {
     let mut all: Vec<Replacement> = Vec::new();
     let mut heading = None;
@@ -162,7 +175,7 @@ fn read_tree(root: &Path) -> Tree {
 
 /// Returns the sources with all mutants injected. Panics with a list of the anchors that no longer match.
 pub fn patched_tree() -> Tree {
-    let mut tree = read_tree(Path::new(ROOT));
+    let mut tree = read_tree(&root());
     let errors: Vec<String> = replacements()
         .iter()
         .filter_map(|one| one.apply(&mut tree).err())
@@ -211,7 +224,7 @@ pub fn cargo(subcommand: &str) -> Command {
     cargo.args((!cfg!(debug_assertions)).then_some("--release"));
     cargo.arg("--manifest-path").arg(copy.join("Cargo.toml"));
     cargo.arg("--target-dir").arg(target);
-    cargo.current_dir(ROOT).env("RAFTLINE_PATCHED", "1");
+    cargo.current_dir(root()).env("RAFTLINE_PATCHED", "1");
     // The outer Cargo sets these, and build scripts that watch them would run again.
     for (name, _) in env::vars_os() {
         let has_prefix = |prefix| name.to_string_lossy().starts_with(prefix);
