@@ -150,6 +150,9 @@ impl ReadQueue {
                 ready = std::mem::take(&mut batch.reads);
             } else if is_ready {
                 ready.append(&mut batch.reads);
+            } else {
+                // The predicted length may have been far too high, and the batch may wait long.
+                batch.reads.shrink_to(4 * batch.reads.len());
             }
             !is_ready
         });
@@ -239,6 +242,15 @@ mod tests {
         );
         queue.confirmed(ready(first));
         assert!(queue.take_ready(Index(9), writes).is_empty());
+    }
+
+    #[test]
+    fn a_waiting_read_does_not_keep_the_capacity_of_a_large_batch() {
+        let mut queue = ReadQueue::default();
+        (0..1000).for_each(|_| queue.push(read(0, false), Some(Index(0)), Ticks(10)));
+        queue.push(read(0, false), None, Ticks(10));
+        assert_eq!(queue.take_ready(Index(0), WriteProgress::default()).len(), 1000);
+        assert!(queue.batches[0].reads.capacity() <= 4);
     }
 
     #[test]
