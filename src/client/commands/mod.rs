@@ -85,11 +85,12 @@ pub(crate) fn sorted() -> &'static [&'static CommandSpec] {
     &SORTED
 }
 
-const BUCKET_COUNT: usize = 1024;
+/// A prime, so that the length affects the bucket.
+const BUCKET_COUNT: usize = 1021;
 
 /// Looks up a command's index by name, ignoring case.
 pub(crate) fn lookup(name: &[u8]) -> Option<CommandId> {
-    /// Indexed by [`bucket`], which leaves one or two names to compare.
+    /// Indexed by [`bucket`], which leaves few names to compare.
     static BUCKETS: LazyLock<Vec<Vec<CommandId>>> = LazyLock::new(|| {
         let mut buckets = vec![Vec::new(); BUCKET_COUNT];
         for (id, spec) in (0..).map(CommandId).zip(sorted()) {
@@ -107,7 +108,7 @@ pub(crate) fn lookup(name: &[u8]) -> Option<CommandId> {
 /// Hashes the length and the low five bits of the first and last letters, which are the same in either case.
 fn bucket(name: &[u8]) -> usize {
     let bits = |letter: Option<&u8>| letter.map_or(0, |letter| usize::from(letter & 31));
-    (name.len() << 7 ^ bits(name.first()) << 5 ^ bits(name.last())) % BUCKET_COUNT
+    ((name.len() * 32 + bits(name.first())) * 32 + bits(name.last())) % BUCKET_COUNT
 }
 
 /// The spec at this index.
