@@ -26,8 +26,8 @@ pub struct Options {
     pub connections_max: usize,
     /// How long the node may take to reply. Default 1 s.
     pub patience: Duration,
-    /// How long a client may take to send a request head, including the next one on a keep-alive connection. Default 10
-    /// s.
+    /// How long a client may take to send a request head, including the next one on a keep-alive connection.
+    /// Default 10 s.
     pub head_timeout: Duration,
     /// The maximum lifetime of a connection; it is closed between requests. A client that does not read occupies a
     /// connection for this long. Default 30 s.

@@ -440,13 +440,14 @@ impl<'a> Dispatcher<'a> {
 
     #[inline]
     fn admission_error(&self, task: &Task, phase: Phase) -> Option<Error> {
+        // Comparing is cheaper than subtracting, and the two are equal after every read.
+        let is_late = self.now > self.last_progress
+            && self.now - self.last_progress >= self.service.options.request_timeout;
         if phase == Phase::Draining {
             Some(stopping())
         } else if !task.waits() {
             None
-        } else if self.now > self.last_progress
-            && self.now - self.last_progress >= self.service.options.request_timeout
-        {
+        } else if is_late {
             Some(too_late())
         } else {
             self.service.node.refuses().then(busy)

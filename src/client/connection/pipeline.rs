@@ -250,3 +250,15 @@ impl Pipeline {
         self.slots.pop_front()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Every request is moved several times in these types, and a move of over 128 bytes calls `memcpy`.
+    #[test]
+    fn requests_stay_small() {
+        let sizes = [size_of::<Action>(), size_of::<Slot>(), size_of::<(u64, Task)>()];
+        assert!(sizes.iter().all(|size| *size <= 128), "{sizes:?}");
+    }
+}

@@ -96,10 +96,12 @@ impl Commands {
         let name = name(args);
         let effect = self.effects.get(&name).copied();
         let plan = |safety, writes, is_slow| Plan {
+            request: args.to_vec(),
             safety,
             writes,
             is_slow,
-            ..Plan::read_only(args)
+            has_token: false,
+            before: Vec::new(),
         };
         let has_once = self.effects.contains_key(b"ONCE".as_slice());
         match (name.as_slice(), effect) {
