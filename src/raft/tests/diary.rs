@@ -1,4 +1,4 @@
-//! What the first system's diary records as having gone wrong, where the core is concerned.
+//! Regression tests for the Raft core bugs recorded in the first system's diary.
 
 use super::super::{AppendEntries, EntryId, Envelope, Index, Message, NodeId, RequestVote, Term};
 use super::world::{ELECTION_TIMEOUT_MS, HEARTBEAT_INTERVAL_MS, World, entries};
@@ -11,7 +11,8 @@ fn id(index: u64, term: u64) -> EntryId {
     }
 }
 
-/// An AppendEntries of server 1, with the part of a log, given by terms, that follows `prev`; and the response.
+/// Sends server 2 an AppendEntries from server 1 with the entries of `log` (given as terms) after `prev`. Returns the
+/// response.
 fn append(world: &mut World, term: u64, prev: u64, log: &[u64], leader_commit: u64) -> Option<Envelope> {
     let message = Message::AppendEntries(AppendEntries {
         session: 1,
@@ -36,7 +37,7 @@ fn is_success(answer: &Option<Envelope>, holds: u64) -> bool {
         if answer.conflict.is_none() && answer.last_index == Index(holds))
 }
 
-/// Raft 5.4.1: the last entry's term decides, and the index only where the terms are the same.
+/// Raft 5.4.1: logs are compared by the last entry's term, then by its index.
 #[test]
 fn diary_up_to_date_compares_term_then_index() {
     let cases: &[(&[u64], EntryId, bool)] = &[
@@ -73,8 +74,8 @@ fn diary_up_to_date_compares_term_then_index() {
     }
 }
 
-/// Raft 5.3: a leader's shorter log may win, and replaces what others have beyond it, from the first conflict on;
-/// never what is committed.
+/// Raft 5.3: a leader with a shorter log replaces a follower's entries from the first conflict on, but never committed
+/// ones.
 #[test]
 fn diary_uncommitted_tail_is_replaced() {
     let mut world = World::new(3, 0);
@@ -83,12 +84,12 @@ fn diary_uncommitted_tail_is_replaced() {
     assert!(is_success(&answer, 3));
     assert_eq!((world.terms(2), world.commit_index(2)), (vec![1, 1, 3], 2));
     assert_eq!(world.server(2).disk.entries, entries(&[1, 1, 3]));
-    // A leader that contradicts what is committed can't be one; nothing of it is believed.
+    // A request that contradicts committed entries cannot come from a valid leader, so it is ignored.
     assert_eq!(append(&mut world, 4, 1, &[1, 4], 2), None);
     assert_eq!(world.terms(2), [1, 1, 3]);
 }
 
-/// Raft 5.3, receiver's step 3: entries are removed where they conflict, and not because a request ends earlier.
+/// Raft 5.3, receiver step 3: only a conflict removes entries. A request that ends before the log does removes none.
 #[test]
 fn diary_matching_old_append_changes_nothing() {
     let mut world = World::new(3, 0);
@@ -104,7 +105,7 @@ fn diary_matching_old_append_changes_nothing() {
     }
 }
 
-/// Raft 5.1: who leads an earlier term is rejected with the current one, and steps down.
+/// Raft 5.1: a leader of an earlier term is rejected with the current term, and steps down.
 #[test]
 fn diary_lower_term_append_is_refused() {
     let mut world = World::with_leader(3);
@@ -129,8 +130,8 @@ fn diary_lower_term_append_is_refused() {
     assert_eq!(world.terms(1), world.terms(2));
 }
 
-/// Answers in any order, late, twice, from earlier sessions and terms. That `match_index` never falls and
-/// `next_index` stays above it is checked by the world after every step; here, that the commit index goes on.
+/// Responses arrive reordered, late, duplicated, and from earlier sessions and terms. This test checks that the commit
+/// index advances. `World` checks after every step that `match_index` never falls and `next_index` stays above it.
 #[test]
 fn diary_heartbeat_and_append_out_of_order() {
     for seed in 0..100 {

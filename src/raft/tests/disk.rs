@@ -1,5 +1,5 @@
-//! The disk of a server in `world`: a log, and snapshots as files that are durable from one moment to the next. Also
-//! what the driver does with the chunks of a snapshot; here a chunk holds the names of a few applied entries.
+//! The disk of a server in `world`: a log, and snapshot files that become durable atomically. Also models the driver's
+//! handling of snapshot chunks. Here a chunk holds the IDs of a few applied entries.
 
 use std::collections::BTreeMap;
 
@@ -7,30 +7,30 @@ use bytes::Bytes;
 
 use super::super::{Batch, Entry, EntryId, HardState, Index, InstallSnapshot, SnapshotHeader, Term};
 
-/// What is durable, and the write in flight.
+/// The durable state and the write in flight.
 #[derive(Clone, Default)]
 pub struct Disk {
     pub hard_state: HardState,
-    /// What was acknowledged before may be lost.
+    /// Whether previously acknowledged entries may have been lost.
     pub recovering: bool,
     /// The log begins after this entry.
     pub base: EntryId,
     pub entries: Vec<Entry>,
-    /// The snapshots, the newest two at most.
+    /// At most the two newest snapshots.
     pub snapshots: BTreeMap<Index, Snapshot>,
     pub in_flight: Option<Batch>,
-    /// Writes wait until they are told to end.
+    /// Whether writes stay in flight until the test completes them.
     pub is_held: bool,
 }
 
-/// A snapshot: the state is the list of what was applied.
+/// A snapshot whose state is the list of applied entry IDs.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Snapshot {
     pub header: SnapshotHeader,
     pub applied: Vec<EntryId>,
 }
 
-/// Names in one chunk.
+/// Entry IDs per chunk.
 const CHUNK_NAMES: usize = 4;
 
 impl Snapshot {
@@ -59,7 +59,7 @@ impl Snapshot {
     }
 }
 
-/// A snapshot that arrives.
+/// A snapshot being received.
 #[derive(Default)]
 pub struct Receiving {
     header: SnapshotHeader,
@@ -68,8 +68,8 @@ pub struct Receiving {
 }
 
 impl Receiving {
-    /// Takes a chunk, if it is the next one. Says which one is wanted next and whether that was all; `None`, for no
-    /// answer, while another snapshot that is complete is being read.
+    /// Stores the chunk if it is the next one. Returns the next expected chunk number and whether the snapshot is
+    /// complete, or `None` (no response) while a different, complete snapshot is being read.
     pub fn take(&mut self, request: &InstallSnapshot) -> Option<(u64, bool)> {
         if self.header.last != request.header.last {
             if self.is_complete {
@@ -87,7 +87,7 @@ impl Receiving {
         Some((self.chunks.len() as u64, self.is_complete))
     }
 
-    /// The whole, once it is here; and then nothing is.
+    /// Returns the snapshot if it is complete, and resets the receiver.
     pub fn take_complete(&mut self) -> Option<Snapshot> {
         if !self.is_complete {
             return None;
@@ -98,7 +98,7 @@ impl Receiving {
 }
 
 impl Disk {
-    /// A write ends: all of it is durable.
+    /// Makes the whole batch durable.
     pub fn write(&mut self, batch: Batch) {
         if let Some(last) = batch.install {
             assert_eq!(
@@ -125,7 +125,7 @@ impl Disk {
         );
     }
 
-    /// The log stays if it holds this entry, and starts over after it if not.
+    /// Keeps the log if it holds `last`; otherwise resets it to begin after `last`.
     fn restart_after(&mut self, last: EntryId) {
         if self.holds(last) {
             return;
@@ -140,7 +140,7 @@ impl Disk {
         }
     }
 
-    /// What a server starts from: the newest snapshot, and the log after it.
+    /// Returns the startup state: the newest snapshot and the log after it.
     pub fn recover(&mut self) -> (Snapshot, Vec<Entry>) {
         let newest = self
             .snapshots
@@ -153,7 +153,7 @@ impl Disk {
         (newest, after.cloned().collect())
     }
 
-    /// A snapshot is durable.
+    /// Stores a snapshot durably.
     pub fn keep(&mut self, snapshot: Snapshot) {
         self.snapshots.insert(snapshot.header.last.index, snapshot);
         while self.snapshots.len() > 2 {
@@ -161,8 +161,8 @@ impl Disk {
         }
     }
 
-    /// Drops the log up to `upto`, as far as the newest snapshot covers it. What was applied may not be written yet,
-    /// and a former leader's entries be in its place.
+    /// Drops the log up to `upto`, as far as the newest snapshot covers it. Applied entries may not be written yet, so
+    /// the disk may still hold a former leader's entries at their indexes.
     pub fn drop_head(&mut self, upto: Index) {
         let Some((_, newest)) = self.snapshots.last_key_value() else {
             return;
@@ -174,7 +174,7 @@ impl Disk {
         }
     }
 
-    /// Whether this entry is durable, in the log or in what was dropped of it.
+    /// Whether this entry is durable, in the log or in its compacted prefix.
     pub fn holds(&self, id: EntryId) -> bool {
         match id.index.0.checked_sub(self.base.index.0) {
             None => true,

@@ -1,12 +1,12 @@
-//! Lease reads and the disk that stalls: what rests on clocks.
+//! Behaviour that depends on clocks: lease reads and disk stall detection.
 
 use super::super::{Change, Index, Message, NodeId, Term};
 use super::world::{ELECTION_TIMEOUT_MS, HEARTBEAT_INTERVAL_MS, World};
 
-/// How long a lease of these servers lasts: a fifth less than the promise, and 2 ms.
+/// The lease duration: the voters' promise minus 20% and 2 ms.
 const LEASE_MS: u64 = ELECTION_TIMEOUT_MS * 8 / 10 - 2;
 
-/// A cluster whose servers promise, and whose server 1 leads.
+/// A cluster with lease promises enabled, led by server 1.
 fn with_leases(n: u64) -> World {
     let mut world = World::new(n, 0);
     world.promises_lease = true;
@@ -40,7 +40,7 @@ fn a_leader_reads_by_its_lease_and_nobody_else_does() {
 #[test]
 fn trap_3_12_a_lease_ends_before_the_promise_and_runs_from_the_sending() {
     let mut world = with_leases(3);
-    // Heartbeats go out and are answered late: what counts is when they were sent.
+    // Heartbeat responses arrive late. The lease runs from when the heartbeats were sent.
     world.tick_one(1, HEARTBEAT_INTERVAL_MS);
     while world.network.iter().any(|envelope| envelope.from == NodeId(1)) {
         world.deliver(0);
@@ -58,7 +58,7 @@ fn trap_3_12_a_lease_ends_before_the_promise_and_runs_from_the_sending() {
     assert_eq!(world.with(1, |raft| raft.lease_read()), None);
 }
 
-/// The leader's clock is the slowest that is allowed for, and it hears nothing of the others.
+/// The leader is isolated, and its clock runs as slowly as the drift limit allows.
 #[test]
 fn trap_3_12_no_other_leads_while_a_slow_leader_holds_its_lease() {
     for seed in 0..20 {
@@ -85,7 +85,7 @@ fn trap_3_12_no_other_leads_while_a_slow_leader_holds_its_lease() {
     }
 }
 
-/// A greater term does not free a voter from its word, nor does the end of a connection.
+/// Neither a higher term nor a closed connection releases a voter from its promise.
 #[test]
 fn a_promise_outlives_the_term_it_was_made_in() {
     let mut world = with_leases(3);
@@ -95,7 +95,7 @@ fn a_promise_outlives_the_term_it_was_made_in() {
     world.heal();
     world.cut(3, 1);
     world.cut(1, 3);
-    // Server 3 asks for votes of a later term without a pre-vote, and server 2 learns of the term first.
+    // Server 3 requests votes in a later term without a pre-vote. Server 2 learns of the term first.
     let vote = super::super::RequestVote {
         round: 77,
         last_log: world.raft(3).log().last(),
@@ -135,7 +135,7 @@ fn trap_3_4_a_voter_that_starts_again_withholds_its_vote() {
     world.isolate(1);
     world.crash(2);
     world.restart(2);
-    // Server 3 campaigns as soon as it may; server 2 still owes server 1 what it promised before it started.
+    // Server 3 campaigns as early as it can. Server 2 must still keep its promise from before the restart.
     world.tick_one(3, 2 * ELECTION_TIMEOUT_MS);
     world.settle();
     assert!(world.raft(1).lease_read().is_some() && !world.raft(3).is_leader());
@@ -151,7 +151,7 @@ fn trap_3_4_a_voter_that_starts_again_withholds_its_vote() {
     assert!(world.raft(2).is_leader() || world.raft(3).is_leader());
 }
 
-/// The voters' election timeout may be another one than the leader's.
+/// The voters' election timeout may differ from the leader's.
 #[test]
 fn a_promise_that_is_shorter_than_the_lease_extends_none() {
     for missing_ms in [0, 1] {
@@ -173,7 +173,8 @@ fn a_promise_that_is_shorter_than_the_lease_extends_none() {
     }
 }
 
-/// Two changes later those who granted it are no voters, and the voters that are left have promised nothing.
+/// After two removals, the servers that granted the lease are no longer voters, and the remaining ones have not
+/// promised.
 #[test]
 fn a_lease_does_not_outlive_the_voters_that_granted_it() {
     let mut world = with_leases(5);
@@ -196,7 +197,7 @@ fn a_lease_does_not_outlive_the_voters_that_granted_it() {
     assert!(world.raft(1).lease_read().is_some(), "they have promised now");
 }
 
-/// The voter's next process may be configured otherwise: no response from it counts before one has promised.
+/// A restarted voter may be configured differently, so its responses extend no lease until it promises again.
 #[test]
 fn a_promise_of_the_process_before_extends_no_lease() {
     let mut world = with_leases(3);
@@ -221,7 +222,7 @@ fn trap_3_9_a_transfer_ends_the_lease_for_the_term() {
     let mut world = with_leases(3);
     world.with(1, |raft| raft.transfer(Some(NodeId(2)))).unwrap();
     assert_eq!(world.raft(1).lease_read(), None);
-    // TimeoutNow is lost, or comes very late: the leader goes on, and has no lease that it could break.
+    // TimeoutNow is lost or delayed. The leader continues without a lease, which a late TimeoutNow could violate.
     world.network.clear();
     world.pass(2 * ELECTION_TIMEOUT_MS);
     assert!(world.raft(1).is_leader() && !world.raft(1).is_transferring());

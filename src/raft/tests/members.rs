@@ -25,7 +25,7 @@ fn bound(n: u64) -> World {
     world
 }
 
-/// The same, and its last server has come back with an empty disk, and is silent for the leader.
+/// Like [`bound`], but the last server has restarted with an empty disk and the leader no longer hears from it.
 fn wiped(n: u64) -> World {
     let mut world = bound(n);
     world.damaged = Some(n);
@@ -42,7 +42,7 @@ fn why(result: Result<(), ChangeError>) -> String {
     }
 }
 
-/// Names of servers to which this message is in flight.
+/// The servers to which a message of this type is in flight.
 fn receivers(world: &World, name: &str) -> BTreeSet<NodeId> {
     let sent = world
         .network
@@ -51,7 +51,7 @@ fn receivers(world: &World, name: &str) -> BTreeSet<NodeId> {
     sent.map(|envelope| envelope.to).collect()
 }
 
-/// A leader changes nothing before an entry of its own term is committed, and one change at a time.
+/// A leader accepts a change only after committing an entry of its own term, and only one change at a time.
 #[test]
 fn trap_3_1_no_change_before_the_term_has_committed_and_one_at_a_time() {
     let mut world = bound(3);
@@ -82,8 +82,8 @@ fn trap_3_1_no_change_before_the_term_has_committed_and_one_at_a_time() {
     assert_eq!(world.change(1, add(5)), Err(ChangeError::NotLeader));
 }
 
-/// A membership is in effect when it is appended and out of force when it is replaced, also at the leader that appended
-/// it: its votes are then counted without it.
+/// A membership takes effect when appended and reverts when overwritten. This also holds on the leader that appended
+/// it, which then counts votes by the previous membership.
 #[test]
 fn trap_3_2_a_change_that_is_replaced_leaves_nothing() {
     let mut world = bound(3);
@@ -105,8 +105,8 @@ fn trap_3_2_a_change_that_is_replaced_leaves_nothing() {
     assert!(!world.raft(leader).is_changing());
 }
 
-/// The leader tells a server that it was removed, which then knows, asks nobody for votes and is sent nothing more. One
-/// that does not answer is given up.
+/// The leader notifies a removed server, which then stops campaigning and receives no more messages. The leader gives
+/// up on a server that does not respond.
 #[test]
 fn trap_3_5_a_removed_server_is_told_and_then_left_alone() {
     for answers in [true, false] {
@@ -158,7 +158,7 @@ fn trap_3_5_the_entry_that_removes_a_server_reaches_it_when_it_is_committed() {
     assert!(!members(&world, 4).is_joint());
 }
 
-/// In a joint configuration a candidate needs both majorities (Diss. 4.3), whichever the voters believe in.
+/// In a joint configuration a candidate needs both majorities (Diss. 4.3), whichever membership its voters have.
 #[test]
 fn trap_3_8_votes_are_counted_by_both_configurations() {
     let mut world = bound(3);
@@ -189,7 +189,7 @@ fn trap_3_8_votes_are_counted_by_both_configurations() {
     assert!(!members(&world, leader).is_joint());
 }
 
-/// Which server of three has lost its log while the entry 'x' is on it and the leader only.
+/// Three servers. Entry 'x' is stored only on the leader and server 3, which then loses its log.
 fn with_lost_log() -> World {
     let mut world = bound(3);
     world.isolate(2);
@@ -200,7 +200,7 @@ fn with_lost_log() -> World {
     world
 }
 
-/// As [`with_lost_log`], and server 3 is back and hears its leader, which hears nobody else.
+/// Like [`with_lost_log`], but server 3 has restarted and is the only follower that the leader can reach.
 fn recovering() -> World {
     let mut world = with_lost_log();
     world.heal();
@@ -211,8 +211,8 @@ fn recovering() -> World {
     world
 }
 
-/// What was committed on the word of a server that has lost it must not be lost: it votes for nobody, is counted for
-/// nothing, and is as good as any when it has fetched everything again.
+/// An entry committed with a server's acknowledgement must survive the loss of that server's log. The server neither
+/// votes nor counts towards quorums until it has fetched the log again.
 #[test]
 fn trap_3_31_a_recovering_server_votes_for_nobody_and_then_recovers() {
     let mut world = with_lost_log();
@@ -220,7 +220,7 @@ fn trap_3_31_a_recovering_server_votes_for_nobody_and_then_recovers() {
     assert_eq!(world.commit_index(1), last.0);
     world.restart(3);
     assert!(world.raft(3).status().is_recovering);
-    // With its vote server 2, which lacks 'x', would lead.
+    // With the vote of server 3, server 2 would be elected without 'x'.
     world.isolate(1);
     world.cut.retain(|(a, b)| *a == 1 || *b == 1);
     world.pass(8 * ELECTION_TIMEOUT_MS);
@@ -230,7 +230,7 @@ fn trap_3_31_a_recovering_server_votes_for_nobody_and_then_recovers() {
     assert_eq!(world.leader(), Some(1));
     assert!(!world.raft(3).status().is_recovering && !world.servers[&3].disk.recovering);
     assert!(world.raft(1).status().followers.iter().all(|f| !f.is_recovering));
-    // From now on it counts, and votes.
+    // Server 3 now counts towards quorums and votes again.
     world.isolate(2);
     let entry = world.propose(1, "y").unwrap();
     world.settle();
@@ -241,8 +241,8 @@ fn trap_3_31_a_recovering_server_votes_for_nobody_and_then_recovers() {
     assert_eq!(world.leader(), Some(3), "2 lacks 'y'");
 }
 
-/// A recovering server is no part of a quorum: nothing is committed with it, no read confirmed, and its leader steps
-/// down, however fast it answers.
+/// A recovering server is excluded from quorums, however promptly it responds: no entry commits, no read is confirmed,
+/// and the leader steps down.
 #[test]
 fn trap_3_31_a_recovering_server_counts_for_nothing() {
     let mut world = recovering();
@@ -265,8 +265,8 @@ fn trap_3_31_a_recovering_server_counts_for_nothing() {
     assert!(!world.raft(1).is_leader(), "no quorum answers");
 }
 
-/// A server may lose its log again while it recovers. What it has acknowledged meanwhile is forgotten too: the same
-/// leader sends it everything once more, and does not take it for a holder of what is gone.
+/// A server may lose its log again while recovering. The same leader must discard the acknowledgements it received
+/// meanwhile and resend the whole log.
 #[test]
 fn trap_3_31_a_log_that_is_lost_twice_is_fetched_twice() {
     let mut world = recovering();
@@ -296,8 +296,8 @@ fn trap_3_31_a_log_that_is_lost_twice_is_fetched_twice() {
     assert_eq!(world.terms(3), world.terms(1));
 }
 
-/// An acknowledgement of the previous process, still in flight, is not believed once the server has asked what it has
-/// to fetch: or it would be told too little.
+/// Once a server has requested its recovery index, in-flight acknowledgements from its previous process are ignored.
+/// Otherwise the index it receives could be too low.
 #[test]
 fn trap_3_31_late_acknowledgements_of_the_process_before_do_not_count() {
     let mut world = bound(3);
@@ -333,8 +333,8 @@ fn trap_3_31_late_acknowledgements_of_the_process_before_do_not_count() {
     assert!(world.commit_index(1) < entry.index.0, "'x' is on server 1 only");
 }
 
-/// A wiped member is another server with the same number: one command makes it a learner, what was known of its log is
-/// forgotten, and it is a voter again when it has caught up.
+/// A wiped member is a new server with the same ID. One command makes it a learner and resets its progress. It becomes
+/// a voter again after catching up.
 #[test]
 fn trap_3_37_a_wiped_member_begins_anew() {
     let mut world = bound(3);
@@ -370,7 +370,7 @@ fn trap_3_37_a_wiped_member_begins_anew() {
             .match_index
     };
     assert_eq!(match_index(&world), Index(0), "that was another data folder's");
-    // As long as its data directory is not bound it stays a learner, though it has caught up.
+    // The server stays a learner until its data directory is bound, even though it has caught up.
     world.pass(4 * ELECTION_TIMEOUT_MS);
     assert_eq!(match_index(&world), world.raft(1).status().last_log.index);
     assert_eq!(members(&world, 1).learners, ids(&[3]));
@@ -386,9 +386,9 @@ fn trap_3_37_a_wiped_member_begins_anew() {
     assert!(!world.raft(1).is_changing(), "it is so already");
 }
 
-/// A leader that has just begun takes a member that it has not heard yet for one that answers. Where leaders follow
-/// each other quickly a wiped one would never be let in, so that the server was turned away counts; but not against
-/// its word.
+/// A new leader assumes that a member it has not heard from yet is responsive, so frequent elections could keep a wiped
+/// member out forever. The leader therefore accepts `is_wiped` (the server's connection was rejected) as evidence,
+/// unless the member is responding.
 #[test]
 fn trap_3_37_a_new_leader_lets_a_wiped_member_in_at_once() {
     let mut world = wiped(3);
@@ -408,8 +408,8 @@ fn trap_3_37_a_new_leader_lets_a_wiped_member_in_at_once() {
     assert_eq!(members(&world, 2).learners, ids(&[3]));
 }
 
-/// A leader lets the wiped member in by an entry that another leader then replaces: it is connected, and the membership
-/// names the directory of before. What it says is excluded from quorums, and it starts over without a command.
+/// The entry that readmits a wiped member is overwritten by another leader. The member stays connected while the
+/// membership names its old incarnation. It is excluded from quorums and readmitted automatically.
 #[test]
 fn trap_3_37_a_member_with_another_folder_counts_for_nothing_and_begins_anew() {
     let mut world = wiped(5);
@@ -453,7 +453,7 @@ fn trap_3_37_a_member_with_another_folder_counts_for_nothing_and_begins_anew() {
     assert_eq!(world.raft(2).unbound(), None);
 }
 
-/// An acknowledgement of server 3 in the leader's present session.
+/// An acknowledgement from server 3 in the leader's current session.
 fn ack_of_everything(world: &World) -> Envelope {
     let mut twin = World::with_leader(3);
     twin.propose(1, "x").unwrap();
@@ -472,7 +472,7 @@ fn ack_of_everything(world: &World) -> Envelope {
     }
 }
 
-/// A voter learns that it is one from the log, which may come late: a server answers whoever asks for its vote.
+/// A server learns of its promotion from the log, possibly late, so a learner must respond to vote requests.
 #[test]
 fn trap_3_43_learners_vote_and_do_not_campaign() {
     let mut world = bound(3);
@@ -508,7 +508,7 @@ fn grants(envelope: &Envelope) -> bool {
     }
 }
 
-/// A server that finds itself in no membership may have been a member and have forgotten everything.
+/// A server without a membership may be a member that lost all its state.
 #[test]
 fn trap_3_37_a_server_that_knows_no_membership_grants_no_vote() {
     let mut world = bound(3);
@@ -536,8 +536,8 @@ fn trap_3_37_a_server_that_knows_no_membership_grants_no_vote() {
     assert!(!world.network.iter().any(grants));
 }
 
-/// A wiped member that is let in again is still one of the voters that are being left. It may have voted before, so it
-/// does not vote for them: nobody counts on its vote before its new data directory is bound.
+/// A readmitted wiped member is still an outgoing voter. It may have voted before the wipe, so it grants no vote. No
+/// quorum relies on its vote until its new data directory is bound.
 #[test]
 fn trap_3_37_a_wiped_member_votes_for_no_configuration_that_it_leaves() {
     let mut world = wiped(3);
@@ -570,8 +570,8 @@ fn trap_3_37_a_wiped_member_votes_for_no_configuration_that_it_leaves() {
     assert!(!world.network.iter().any(grants));
 }
 
-/// Servers 3 and 4 do not hear how 5 is removed, wiped and added again. While 5 fetches the log it passes through the
-/// membership in which it, with its old data directory, was a voter: what it says there would be the third vote.
+/// Servers 3 and 4 miss that 5 is removed, wiped and added again. While fetching the log, 5 passes through the
+/// membership in which its old incarnation was a voter. A vote granted then would complete a majority.
 #[test]
 fn trap_3_37_a_server_that_passes_through_its_own_past_grants_no_vote() {
     let mut world = bound(5);
@@ -608,8 +608,8 @@ fn trap_3_37_a_server_that_passes_through_its_own_past_grants_no_vote() {
     assert!(world.network.is_empty(), "nor does it ask for votes");
 }
 
-/// A learner is made a voter when it has caught up, by itself; before, it is rejected with the reason, and what is
-/// committed does not wait for it.
+/// A learner is promoted automatically once it has caught up. An earlier promotion is rejected with the reason, and
+/// commits do not wait for the learner.
 #[test]
 fn trap_3_43_a_learner_is_promoted_when_it_has_caught_up() {
     let mut world = bound(3);
@@ -646,7 +646,7 @@ fn trap_3_43_a_learner_is_promoted_when_it_has_caught_up() {
     assert_eq!(world.raft(1).log().last(), last, "it is a voter already");
 }
 
-/// A change that leaves no quorum, or that the present voters can't commit, is rejected, with the arithmetic.
+/// A change that would leave no quorum, or that the current voters cannot commit, is rejected with the voter counts.
 #[test]
 fn trap_3_44_changes_without_a_quorum_are_refused() {
     let mut world = bound(2);
@@ -677,7 +677,7 @@ fn trap_3_44_changes_without_a_quorum_are_refused() {
     assert!(why(world.change(1, Change::Remove(NodeId(2)))).contains("not a member"));
 }
 
-/// Two members behind one address would be one server with two voices.
+/// Two members with the same address would give one server two votes.
 #[test]
 fn trap_3_45_an_address_belongs_to_one_member() {
     let mut world = bound(3);
@@ -694,7 +694,7 @@ fn trap_3_45_an_address_belongs_to_one_member() {
     assert!(why(world.change(1, again)).contains("node 4 already has"));
 }
 
-/// A leader finishes the joint configuration that it finds: committed or not, its own or not.
+/// A leader completes any joint configuration in its log, whether or not it is committed or the leader's own.
 #[test]
 fn trap_3_46_every_leader_finishes_the_change_it_finds() {
     for reached in [2..=2, 2..=4] {
@@ -720,8 +720,8 @@ fn trap_3_46_every_leader_finishes_the_change_it_finds() {
     }
 }
 
-/// A leader that is removed leads the change to its end, without counting itself, transfers leadership, and goes; also
-/// when nobody takes over in time.
+/// A removed leader completes the change without counting itself, transfers leadership and steps down, even if the
+/// transfer times out.
 #[test]
 fn trap_3_47_a_removed_leader_hands_over_and_goes() {
     for takes_over in [true, false] {
@@ -757,8 +757,8 @@ fn trap_3_47_a_removed_leader_hands_over_and_goes() {
     }
 }
 
-/// Two servers, and the leader that is removed holds the end of the change alone when it loses its leadership: the
-/// other one can't win, for the longer log refuses it, so the server that leaves has to lead once more (Diss. 4.2.2).
+/// Of two servers, only the removed leader holds the final membership entry when it loses leadership. It denies its
+/// vote to the other server, whose log is shorter, so it has to lead once more (Diss. 4.2.2).
 #[test]
 fn trap_3_47_a_removed_leader_leads_again_if_only_it_has_the_whole_log() {
     for restarts in [false, true] {
@@ -789,8 +789,8 @@ fn trap_3_47_a_removed_leader_leads_again_if_only_it_has_the_whole_log() {
     }
 }
 
-/// A member is wiped, removed, and connects before the leader has given up telling it so: what the old data directory
-/// acknowledged says nothing about this one.
+/// A member is wiped and removed, and reconnects while the leader is still notifying it. Acknowledgements from the old
+/// incarnation must not be attributed to the new one.
 #[test]
 fn trap_3_37_a_wiped_server_that_is_being_removed_has_lost_nothing() {
     let mut world = bound(3);
@@ -806,8 +806,8 @@ fn trap_3_37_a_wiped_server_that_is_being_removed_has_lost_nothing() {
     assert!(!world.raft(3).status().is_recovering);
 }
 
-/// Diss. 4.3: a leader of the joint configuration commits by both majorities, and one that leaves does not count itself
-/// in the new one.
+/// Diss. 4.3: a joint configuration commits with both majorities. A departing leader does not count towards the new
+/// one.
 #[test]
 fn a_joint_configuration_commits_by_both_majorities() {
     let mut world = bound(3);
@@ -823,8 +823,7 @@ fn a_joint_configuration_commits_by_both_majorities() {
     assert_eq!(members(&world, world.leader().unwrap()).voters, ids(&[2, 3]));
 }
 
-/// Diss. 4.2.1: servers join one after the other, in any number, while commands are committed; the log of each ends as
-/// the leader's.
+/// Diss. 4.2.1: any number of servers join one at a time while commands commit, and each ends up with the leader's log.
 #[test]
 fn a_cluster_grows_from_one_and_shrinks_again() {
     let mut world = bound(1);
@@ -858,7 +857,7 @@ fn a_cluster_grows_from_one_and_shrinks_again() {
     assert_eq!((world.leader(), members(&world, 7).voters), (Some(7), ids(&[7])));
 }
 
-/// Diss. 4.1: the membership is in the log, so a restart finds it there, and not in the configuration.
+/// Diss. 4.1: a restarted server takes the membership from its log, not from its configuration.
 #[test]
 fn a_restart_finds_the_membership_in_the_log() {
     let mut world = bound(3);

@@ -1,9 +1,8 @@
-//! Tests of the core.
+//! Tests of the Raft core.
 //!
-//! `world` is a cluster in memory: servers, disks that may lose what they were not told to keep, a network that a
-//! script or a seed directs, and a clock for each server. `scripts` runs the scenarios of `testscripts/` in it, `disk`
-//! is what a crash leaves. `random` runs seeds, and `operator` changes the membership in them; the rest are tests in
-//! Rust.
+//! `world` is an in-memory cluster: servers with their own clocks, disks that may lose unsynced writes, and a network
+//! driven by a script or a seed. `disk` models what survives a crash. `scripts` runs the scenarios in `testscripts/`.
+//! `random` runs seeded scenarios, in which `operator` changes the membership. The rest are ordinary Rust tests.
 
 mod diary;
 mod disk;

@@ -1,12 +1,12 @@
-//! Changes of the membership in `world`: what an operator does, what the node does by itself (data directories are
-//! bound), and what the transport refuses.
+//! Membership changes in `world`: operator commands, the node's automatic binding of data directories, and the
+//! transport's rejection of connections.
 
 use super::super::{Addresses, Change, ChangeError, Membership, NodeId};
 use super::disk::Disk;
 use super::world::World;
 use crate::base::rng::Rng;
 
-/// Servers in a random world, members or not.
+/// The maximum number of servers in a random run, including non-members.
 const SERVERS_MAX: u64 = 7;
 
 pub fn add(id: u64) -> Change {
@@ -25,13 +25,13 @@ impl World {
         self.with(leader, |raft| raft.change_membership(change))
     }
 
-    /// A server with an empty disk, and the leader is told to add it.
+    /// Starts a server with an empty disk and asks the leader to add it.
     pub fn join(&mut self, leader: u64, id: u64) {
         self.new_server(id, Membership::default());
         self.change(leader, add(id)).expect("the leader adds a learner");
     }
 
-    /// The leader binds the data directory of one member, if there is one that is not bound.
+    /// Has the leader bind the data directory of one unbound member, if there is one.
     pub fn bind(&mut self, leader: u64) {
         let members = self.raft(leader).status().membership.clone();
         let unbound = self.ids().into_iter().find(|id| {
@@ -44,7 +44,7 @@ impl World {
         }
     }
 
-    /// Binds whatever there is to bind, and waits until no change is in flight.
+    /// Binds all members and waits until no change is pending.
     pub fn finish_changes(&mut self) {
         for _ in 0..500 {
             self.pass(10);
@@ -60,7 +60,7 @@ impl World {
         panic!("the change does not come to its end");
     }
 
-    /// As `settle`, and messages of this name are lost.
+    /// Like `settle`, but drops messages of this type.
     pub fn settle_but(&mut self, name: &str) {
         while !self.network.is_empty() {
             self.network.retain(|envelope| envelope.message.name() != name);
@@ -70,7 +70,7 @@ impl World {
         }
     }
 
-    /// The process ends, and its data directory is emptied.
+    /// Crashes the server and empties its data directory.
     pub fn wipe(&mut self, id: u64) {
         self.crash(id);
         let server = self.server(id);
@@ -82,7 +82,7 @@ impl World {
             .retain(|envelope| !is_dead(&envelope.to, &envelope.from));
     }
 
-    /// The process ends, its log is corrupt, and what remains is that it knows.
+    /// Crashes the server and discards its log as corrupt. Only the hard state and the recovering flag remain.
     pub fn lose_log(&mut self, id: u64) {
         self.crash(id);
         let disk = &mut self.server(id).disk;
@@ -93,8 +93,8 @@ impl World {
         };
     }
 
-    /// Whether one side of a connection refuses the other: its data directory is not the one of the member. A server
-    /// whose membership is older refuses nobody.
+    /// Whether either end rejects the connection because the other's incarnation is not the bound one. Only the end
+    /// with the newer membership rejects.
     pub fn is_refused(&self, from: u64, to: u64) -> bool {
         let refuses = |one: u64, other: u64| {
             let Some(raft) = self.servers[&one].raft.as_ref() else {
@@ -112,7 +112,7 @@ impl World {
         refuses(from, to) || refuses(to, from)
     }
 
-    /// The leader of the highest term of all, if it knows what is committed and no change is in flight.
+    /// The leader of the highest term on any disk, if it has committed in that term and no change is pending.
     fn settled_leader(&self) -> Option<u64> {
         let id = self.leader()?;
         let status = self.raft(id).status();
@@ -121,7 +121,7 @@ impl World {
         (is_newest && status.has_committed_in_term && !status.is_changing).then_some(id)
     }
 
-    /// A server that had lost its disk has it again, or is not counted on any more.
+    /// Clears `damaged` once that server has recovered or is no longer a member.
     fn forget_damage(&mut self) {
         let (Some(id), Some(leader)) = (self.damaged, self.settled_leader()) else {
             return;
@@ -140,7 +140,7 @@ impl World {
         }
     }
 
-    /// Somebody changes the membership, or damages a disk.
+    /// Makes a random membership change, or destroys a server's data.
     pub fn operate(&mut self, rng: &mut Rng) {
         self.forget_damage();
         let Some(leader) = self.leader() else {
@@ -171,14 +171,14 @@ impl World {
         }
     }
 
-    /// A server loses its disk, if the others can do without it.
+    /// Destroys a server's data, if the cluster can tolerate that.
     fn damage(&mut self, id: u64, rng: &mut Rng) {
         let Some(leader) = self.settled_leader() else {
             return;
         };
         let membership = self.raft(leader).status().membership.clone();
         let is_bound = membership.incarnations.get(&NodeId(id)) == Some(&self.servers[&id].incarnation);
-        // A member that does not know yet which data directory belongs to a number can be deceived.
+        // A member that does not know the server's bound incarnation yet could not detect the wipe.
         let knows = |other: &u64| {
             self.is_up(*other)
                 && self
@@ -203,7 +203,8 @@ impl World {
         }
     }
 
-    /// The faults have stopped: one more step of an operator who wants every member to be well. Whether it is done.
+    /// Takes one operator step towards repairing all members after the faults have stopped. Returns whether all are
+    /// healthy.
     pub fn mend(&mut self) -> bool {
         self.forget_damage();
         let Some(leader) = self.settled_leader() else {

@@ -1,11 +1,11 @@
-//! What the paper says in a sentence, and what follows from it; each with its section.
+//! Statements from the Raft paper and their consequences, each with its section.
 
 use super::super::types::{Index, NodeId};
 use super::world::{HEARTBEAT_INTERVAL_MS, World};
 
 /// Raft 5.3: "the leader keeps track of the highest index it knows to be committed, and it includes that index in
-/// future AppendEntries RPCs (including heartbeats) so that the other servers eventually find out". Also those
-/// that have restarted, or asked for votes in vain, while nothing new is written.
+/// future AppendEntries RPCs (including heartbeats) so that the other servers eventually find out". This includes
+/// servers that restart or campaign unsuccessfully while the cluster is idle.
 #[test]
 fn an_idle_leader_s_heartbeats_tell_what_is_committed() {
     let mut world = World::with_leader(3);
@@ -32,8 +32,8 @@ fn an_idle_leader_s_heartbeats_tell_what_is_committed() {
 }
 
 /// Raft 5.3: "after a rejection, the leader decrements nextIndex and retries [...] Eventually nextIndex will reach a
-/// point where the leader and follower logs match". Also where a response takes longer than a heartbeat interval, so
-/// that the same request is in flight several times.
+/// point where the leader and follower logs match". This must hold when responses take longer than a heartbeat
+/// interval, so that the same request is in flight several times.
 #[test]
 fn logs_come_to_agree_also_where_answers_are_slow() {
     let mut world = World::new(3, 0);
@@ -55,8 +55,8 @@ fn logs_come_to_agree_also_where_answers_are_slow() {
     assert_eq!(world.terms(3), [1, 1, 4, 4, 5, 6]);
 }
 
-/// Diss. 6.4: "the follower waits for its state machine to advance at least as far as the readIndex". The entries may
-/// come after it, and then nothing else is waited for.
+/// Diss. 6.4: "the follower waits for its state machine to advance at least as far as the readIndex". Entries that
+/// arrive after the read index commit without waiting for a heartbeat.
 #[test]
 fn a_read_index_counts_also_for_entries_that_come_after_it() {
     let mut world = World::with_leader(3);

@@ -1,8 +1,8 @@
-//! Whole clusters under a seed: loss, duplication, reordering, crashes that lose what was not durable, slow disks,
-//! partitions of one or both ways, closed connections, leadership transfers and reads. The world checks safety after
-//! every step; when the faults stop, the cluster must come back to life.
+//! Seeded cluster runs with message loss, duplication and reordering, crashes that lose unsynced writes, slow disks,
+//! one-way and two-way partitions, closed connections, leadership transfers and reads. `World` checks safety after
+//! every step. When the faults stop, the cluster must recover.
 //!
-//! A seed that fails prints itself; `SEED=…` runs it alone.
+//! A failing run prints its seed; `SEED=…` runs only that seed.
 
 use std::collections::BTreeMap;
 
@@ -71,15 +71,15 @@ struct Chaos {
     world: World,
     rng: Rng,
     n: u64,
-    /// How bad the network of this seed is: a message in so many is lost, or comes twice.
+    /// One message in this many is lost or duplicated.
     loss: u64,
-    /// The server, if any, for which time stands still: it still believes what the others have given up.
+    /// The server, if any, whose clock is stopped, so that its view of the cluster goes stale.
     slow: Option<u64>,
-    /// Copies that come when nobody expects them any more, also after restarts.
+    /// Delayed messages, which may arrive much later and after restarts.
     late: Vec<Envelope>,
     tickets: u64,
     proposals: u64,
-    /// Somebody changes the membership, and disks are lost.
+    /// Whether the run includes membership changes and disk losses.
     has_operator: bool,
 }
 
@@ -111,7 +111,7 @@ impl Chaos {
         }
     }
 
-    /// Says in which ways snapshots were installed.
+    /// Runs the scenario and returns the number of snapshot installations of each kind.
     fn run(mut self) -> BTreeMap<(bool, bool), u64> {
         for _ in 0..STEPS {
             self.step();
@@ -149,8 +149,8 @@ impl Chaos {
         }
     }
 
-    /// Everything in flight is lost, and time goes on until a server asks for votes; some of those who had lost
-    /// their leader before lead now, with logs that end differently.
+    /// Drops or delays messages in flight and advances time until a server campaigns. This produces successive leaders
+    /// whose logs end differently.
     fn silence(&mut self) {
         let slow = self.world.leader().filter(|_| self.rng.one_in(2));
         self.slow = slow.or(self.slow).filter(|_| !self.rng.one_in(3));
@@ -174,7 +174,7 @@ impl Chaos {
         }
     }
 
-    /// One of the first few messages arrives, or is lost, or comes again later.
+    /// Delivers, drops or duplicates a message, usually one of the first few in flight.
     fn network(&mut self) {
         if self.rng.one_in(20) && !self.late.is_empty() {
             let pick = self.rng.below(self.late.len() as u64) as usize;
@@ -238,8 +238,8 @@ impl Chaos {
         }
     }
 
-    /// Somebody takes a snapshot, or its process ends between the file and the log; what has arrived is installed or
-    /// has to wait.
+    /// Performs a random snapshot action, such as taking one, crashing between writing the file and compacting the log,
+    /// or delaying or releasing an installation.
     fn snapshot(&mut self) {
         let Some(id) = self.any_up() else { return };
         let kept = if self.rng.one_in(2) { 0 } else { self.rng.below(12) };
@@ -260,8 +260,8 @@ impl Chaos {
         }
     }
 
-    /// What is in flight to this server is lost, the others go on, and its leader drops what it would need; its disk
-    /// may be slow and what arrives may have to wait, while another leader, with another log, comes.
+    /// Drops messages to this server while the others continue and the leader compacts the entries it needs. Its disk
+    /// and its snapshot installation may be delayed while a leader with a different log takes over.
     fn lag(&mut self, id: u64) {
         self.end_faults();
         let leads = |world: &World| {
@@ -323,7 +323,7 @@ impl Chaos {
         }
     }
 
-    /// Much is delivered in a short time.
+    /// Delivers many messages in a short time.
     fn burst(&mut self) {
         for _ in 0..self.rng.below(150) {
             if self.rng.one_in(30) {
@@ -333,8 +333,8 @@ impl Chaos {
         }
     }
 
-    /// The faults stop. Within ten election timeouts there is a leader, what it is given is committed
-    /// everywhere, and every read is answered.
+    /// Stops the faults. Within ten election timeouts there must be a leader, its proposals must commit everywhere, and
+    /// every read must complete.
     fn recover(&mut self) {
         self.end_faults();
         self.idle(6 * ELECTION_TIMEOUT_MS);
@@ -375,7 +375,7 @@ impl Chaos {
         assert_eq!(self.world.invariants.commit_index(), entry.index);
     }
 
-    /// All changes come to their end, and all members are well.
+    /// Waits until all membership changes are complete and all members are healthy.
     fn mend(&mut self) {
         for _ in 0..1000 {
             if !self.has_operator || self.world.mend() {

@@ -1,5 +1,5 @@
-//! The scenarios of `testscripts/`: commands after `>`, each with the recorded output below it, `#` comments between.
-//! The output tells what changed. `UPDATE=1 cargo test scripts` records again; then read the difference.
+//! Runs the scenarios in `testscripts/`. A command follows `>`, its recorded output (the state changes) is below it,
+//! and `#` starts a comment. `UPDATE=1 cargo test scripts` records the output again; review the diff afterwards.
 
 use std::fmt::Write;
 use std::{env, fs, path::Path};
@@ -59,7 +59,7 @@ fn run(script: &str) -> String {
     played
 }
 
-/// Runs one command, and says what is to be said beside the changes of state.
+/// Runs one command and returns its output, excluding the state changes.
 fn execute(world: &mut World, words: &[&str]) -> String {
     let number = |i: usize| words[i].parse::<u64>().unwrap_or_else(|_| panic!("{words:?}"));
     let rest = |from: usize| (from..words.len()).map(number).collect::<Vec<u64>>();

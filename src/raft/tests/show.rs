@@ -1,4 +1,4 @@
-//! Servers and messages in a line each, for scripts and for whoever debugs a seed.
+//! One-line descriptions of servers and messages, for scripts and for debugging a seed.
 
 use super::super::{Envelope, Message, RoleName};
 use super::world::World;

@@ -1,4 +1,4 @@
-//! Snapshots (Raft 7): what is dropped, sent, stored and installed, and what is lost on the way.
+//! Snapshots (Raft 7): log compaction, transfer, storage and installation, including under message loss.
 
 use super::super::{
     AppendEntriesResponse, Entry, EntryId, Envelope, HardState, Index, InstallSnapshot, Membership, Message,
@@ -22,7 +22,7 @@ fn header(last: EntryId, membership_index: u64, n: u64) -> SnapshotHeader {
     }
 }
 
-/// Server 1 of three leads, and a log may have so many bytes.
+/// Three servers led by server 1, with the given log size limit.
 fn leading_with(max_log_bytes: usize) -> World {
     let mut world = World::new(3, 0);
     world.max_log_bytes = max_log_bytes;
@@ -32,7 +32,7 @@ fn leading_with(max_log_bytes: usize) -> World {
     world
 }
 
-/// Server 1 leads; server 3 has nothing of the `commands` that follow, and its leader's log begins after them.
+/// Server 1 leads and has compacted `commands` entries that server 3 never received.
 fn lagging(commands: u64) -> World {
     lagging_with(usize::MAX, commands)
 }
@@ -65,7 +65,7 @@ fn is_there(world: &World) -> bool {
     leader.applied == follower.applied
 }
 
-/// Delivers until `done`, with time going on when nothing is in flight.
+/// Delivers messages until `done`, advancing time whenever none is in flight.
 fn deliver_until(world: &mut World, done: impl Fn(&World) -> bool) {
     for _ in 0..10_000 {
         if done(world) {
@@ -115,7 +115,7 @@ fn several_chunks_are_under_way() {
     );
 }
 
-/// A new connection, and the chunks that are stored are not sent again.
+/// After a reconnect, chunks that are already stored are not sent again.
 #[test]
 fn a_transfer_goes_on_after_a_broken_connection() {
     let mut world = lagging(39);
@@ -152,7 +152,7 @@ fn an_outdated_transfer_can_be_restarted_with_the_newest_snapshot() {
     deliver_until(&mut world, is_there);
 }
 
-/// A process that is new has stored nothing, and says so.
+/// A restarted follower has lost the partial snapshot and reports that to the leader.
 #[test]
 fn a_transfer_begins_anew_with_a_new_process() {
     let mut world = lagging(39);
@@ -164,7 +164,7 @@ fn a_transfer_begins_anew_with_a_new_process() {
     deliver_until(&mut world, is_there);
 }
 
-/// Chunks and responses in any order, twice or not at all; also over several connections.
+/// Chunks and responses are reordered, duplicated and lost, also across reconnects.
 #[test]
 fn lost_repeated_and_reordered_chunks_do_no_harm() {
     for seed in 0..100 {
@@ -192,7 +192,7 @@ fn lost_repeated_and_reordered_chunks_do_no_harm() {
     }
 }
 
-/// While a batch is with the disk, the snapshot waits for the next one; the leader hears of it when that is durable.
+/// While a batch is being written, the snapshot waits for the next batch. The leader is notified once that is durable.
 #[test]
 fn a_snapshot_is_installed_behind_the_batch_under_way() {
     let mut world = World::with_leader(3);
@@ -238,7 +238,7 @@ fn a_snapshot_is_installed_behind_the_batch_under_way() {
     assert_eq!(matched(&world), Some(Index(5)));
 }
 
-/// A crash before the batch: the file is there, and the next start finishes what was begun.
+/// After a crash between the snapshot file and the batch, the next start completes the installation.
 #[test]
 fn a_crash_between_file_and_log_is_finished_at_the_start() {
     let mut world = lagging(5);
@@ -318,8 +318,8 @@ fn a_snapshot_of_what_the_log_holds_is_not_sent() {
     assert_eq!(raft.status().commit_index, Index(2));
 }
 
-/// The membership of a snapshot is the committed one at its index; and when one is installed, nothing that was known up
-/// to there counts, nor what came later in a log that goes.
+/// A snapshot holds the committed membership at its index. Installing it supersedes all earlier memberships, and later
+/// ones in a log that is discarded.
 #[test]
 fn trap_3_41_the_membership_of_a_snapshot_is_the_committed_one() {
     let single = Recovered {
@@ -372,7 +372,7 @@ fn trap_3_41_the_membership_of_a_snapshot_is_the_committed_one() {
     }
 }
 
-/// A snapshot that contradicts what is committed is rejected; one of what is committed already is ignored.
+/// A snapshot that contradicts committed entries is rejected. One that covers only committed entries is ignored.
 #[test]
 fn trap_3_42_a_snapshot_never_replaces_what_is_committed() {
     let mut raft = follower(&[1, 2, 2], 2);
@@ -400,7 +400,7 @@ fn trap_3_42_a_snapshot_never_replaces_what_is_committed() {
     assert_eq!(raft.status().membership, &membership(3));
 }
 
-/// The leader can't read its snapshot any more: it sends nothing until there is another one, be it of the same state.
+/// A leader that cannot read its snapshot sends nothing until it has taken another, even of the same state.
 #[test]
 fn a_lost_snapshot_is_waited_for() {
     let mut world = lagging(5);
@@ -412,7 +412,7 @@ fn a_lost_snapshot_is_waited_for() {
     deliver_until(&mut world, is_there);
 }
 
-/// A follower that is being sent a snapshot gets what comes after it from the log, also if there is a newer one.
+/// The leader keeps the log after a snapshot in transfer, even when it has taken a newer snapshot.
 #[test]
 fn the_log_after_a_snapshot_under_way_is_kept() {
     let mut world = lagging(20);
@@ -427,7 +427,7 @@ fn the_log_after_a_snapshot_under_way_is_kept() {
     assert_eq!(world.raft(3).log().base(), sent, "one snapshot was enough");
 }
 
-/// With little capacity the log after the newest snapshot is still kept, or that would be of no use to anybody.
+/// Even near the size limit, the log after the newest snapshot is kept. Otherwise that snapshot would be useless.
 #[test]
 fn the_log_after_a_snapshot_under_way_is_kept_when_there_is_little_room() {
     let mut world = lagging_with(1000, 10);
@@ -440,8 +440,8 @@ fn the_log_after_a_snapshot_under_way_is_kept_when_there_is_little_room() {
     assert_eq!(world.raft(1).log().base(), world.raft(1).snapshot().last);
 }
 
-/// The newest snapshot ends before the log in memory begins, and the memory lets go of all but a few entries again and
-/// again, while others write: much during the transfer. With little capacity it takes more than one snapshot.
+/// The newest snapshot ends before the in-memory log begins, and that log is repeatedly trimmed to a few entries while
+/// many writes arrive during the transfer. With a small log limit, catching up may take several snapshots.
 #[test]
 fn a_follower_arrives_though_the_log_leaves_the_memory() {
     for (max_log_bytes, writes, snapshots) in [(usize::MAX, 9, 1..2), (4000, 1, 1..9)] {
@@ -510,7 +510,7 @@ fn a_follower_that_lacks_much_rests_while_others_write() {
     assert!(rests(true) > 0);
 }
 
-/// Without a quorum a leader takes no more than it may hold, for no snapshot can free it; with one it goes on.
+/// Without a quorum no snapshot can free the log, so the leader limits uncommitted entries. With a quorum it resumes.
 #[test]
 fn trap_3_26_what_is_not_committed_is_bounded() {
     let mut world = World::with_leader(3);
@@ -535,7 +535,7 @@ fn trap_3_26_what_is_not_committed_is_bounded() {
     assert_eq!(world.commit_index(1), world.raft(1).status().last_log.index.0);
 }
 
-/// A full log takes nothing more, at the leader and at a follower, until a snapshot frees it.
+/// A full log, on the leader or a follower, accepts no entries until a snapshot frees space.
 #[test]
 fn trap_3_26_a_full_log_waits_for_a_snapshot() {
     let mut world = leading_with(300);
@@ -557,7 +557,7 @@ fn trap_3_26_a_full_log_waits_for_a_snapshot() {
         "the followers' logs are full"
     );
     world.take_snapshot(2, 0);
-    // Reads go on all the time. They send heartbeats, and must not keep what was lost from being sent again.
+    // Continuous reads trigger heartbeats, which must not prevent lost entries from being resent.
     for ticket in 0..4 * ELECTION_TIMEOUT_MS / HEARTBEAT_INTERVAL_MS {
         world.read(1, ticket);
         world.pass(HEARTBEAT_INTERVAL_MS / 2);
@@ -566,7 +566,7 @@ fn trap_3_26_a_full_log_waits_for_a_snapshot() {
     assert_eq!(world.raft(3).status().last_log.index, full);
 }
 
-/// Only of what is committed and still known.
+/// A snapshot header is available only for a committed entry that has not been compacted.
 #[test]
 fn a_header_is_of_a_committed_entry_that_is_known() {
     let mut world = World::with_leader(3);
@@ -585,7 +585,7 @@ fn a_header_is_of_a_committed_entry_that_is_known() {
     );
 }
 
-/// A leader may apply what only the others' disks hold yet: the log keeps what its own disk has still to write.
+/// A leader may apply entries that only its followers have persisted. Compaction must keep those it has yet to write.
 #[test]
 fn what_is_still_to_be_written_is_not_dropped() {
     let mut world = World::with_leader(3);
@@ -604,7 +604,8 @@ fn what_is_still_to_be_written_is_not_dropped() {
     assert_eq!(world.raft(1).status().log_durable, Index(4));
 }
 
-/// A snapshot may end in the midst of a change: both majorities elect and commit, and the next leader ends the change.
+/// A snapshot may end in a joint configuration. Elections and commits need both majorities, and the next leader
+/// completes the change.
 #[test]
 fn trap_3_41_a_joint_configuration_in_a_snapshot_is_finished() {
     let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
@@ -665,7 +666,7 @@ fn trap_3_41_a_joint_configuration_in_a_snapshot_is_finished() {
     assert!(!status.membership.is_joint());
 }
 
-/// Does what there is to do, and gives back the last message to server 1.
+/// Processes all ready work and returns the last message to server 1, ignoring heartbeats.
 fn work(raft: &mut Raft) -> Envelope {
     let mut last = None;
     loop {

@@ -12,7 +12,7 @@ use super::super::{
 use super::world::{ELECTION_TIMEOUT_MS, HEARTBEAT_INTERVAL_MS, World, entries, membership, options};
 use crate::base::rng::Rng;
 
-/// Takes the first message of this name to this server off the network.
+/// Removes and returns the first message of this type in flight to this server.
 fn take(world: &mut World, name: &str, to: u64) -> Envelope {
     let is_it = |envelope: &Envelope| envelope.message.name() == name && envelope.to == NodeId(to);
     let at = world
@@ -23,7 +23,7 @@ fn take(world: &mut World, name: &str, to: u64) -> Envelope {
     world.network.remove(at)
 }
 
-/// Delivers until a message of this name to this server is sent, and takes it.
+/// Delivers messages until one of this type is sent to this server, then removes and returns it.
 fn wait_for(world: &mut World, name: &str, to: u64) -> Envelope {
     let is_it = |envelope: &Envelope| envelope.message.name() == name && envelope.to == NodeId(to);
     for _ in 0..1000 {
@@ -51,7 +51,7 @@ fn id(index: u64, term: u64) -> EntryId {
     }
 }
 
-/// An AppendEntries with the entries of a log by terms that follow `prev`.
+/// An AppendEntries with the entries of `log` (given as terms) after `prev`.
 fn append(prev: u64, log: &[u64], leader_commit: u64) -> Message {
     let terms = &log[..prev as usize];
     Message::AppendEntries(AppendEntries {
@@ -64,7 +64,8 @@ fn append(prev: u64, log: &[u64], leader_commit: u64) -> Message {
     })
 }
 
-/// A server of three that starts with this log, in the term of its last entry, and hears server 1 lead `term`.
+/// Three servers. Server 2 starts with this log, in its last entry's term, and gets a heartbeat from server 1 in
+/// `term`.
 fn follower(log: &[u64], term: u64) -> World {
     let mut world = World::new(3, 0);
     world.preset(2, log);
@@ -78,8 +79,8 @@ fn follower(log: &[u64], term: u64) -> World {
     world
 }
 
-/// A pre-vote changes nothing where it is rejected or granted; the candidate learns a higher term from a rejection; and
-/// those who still name a restarted leader grant it its own pre-vote.
+/// A pre-vote never changes the voter's state, a rejection tells the candidate of a higher term, and followers grant
+/// the pre-vote of their own restarted leader.
 #[test]
 fn trap_3_3_pre_votes_end_in_an_election() {
     let mut world = World::new(3, 0);
@@ -101,8 +102,8 @@ fn trap_3_3_pre_votes_end_in_an_election() {
     assert!(world.raft(1).is_leader() && world.raft(1).term() == Term(2));
 }
 
-/// Within the shortest election timeout of hearing a leader a vote request does nothing, however high its term,
-/// unless the leader has asked for it. (The rule's second half, after a restart, is about lease reads.)
+/// Within the minimum election timeout of hearing from a leader, a voter ignores vote requests of any term, except for
+/// a leadership transfer. (The lease tests cover the same rule after a restart.)
 #[test]
 fn trap_3_4_a_voter_sticks_to_the_leader_it_hears() {
     let mut world = World::with_leader(3);
@@ -129,7 +130,7 @@ fn trap_3_4_a_voter_sticks_to_the_leader_it_hears() {
     assert_eq!(world.raft(2).status().hard_state.vote, Some(NodeId(3)));
 }
 
-/// A server that is not in the membership does not campaign. (Tombstones come with changes of the membership.)
+/// A server outside the membership does not campaign. (Tombstones belong to membership changes.)
 #[test]
 fn trap_3_5_a_removed_server_disturbs_nobody() {
     let recovered = Recovered {
@@ -144,7 +145,8 @@ fn trap_3_5_a_removed_server_disturbs_nobody() {
     }
 }
 
-/// Partial partitions: a leader that sends but does not receive goes, and the one server that reaches a quorum wins.
+/// Partial partitions: a leader that sends but cannot receive steps down, and the only server that reaches a quorum
+/// wins.
 #[test]
 fn trap_3_6_the_server_that_reaches_a_quorum_wins() {
     for one_way in [false, true] {
@@ -155,7 +157,7 @@ fn trap_3_6_the_server_that_reaches_a_quorum_wins() {
                 world.cut(1, other);
             }
         }
-        // The other three reach nobody but server 3.
+        // The other three can reach only server 3.
         for (a, b) in [(2, 4), (2, 5), (4, 5)] {
             world.cut(a, b);
             world.cut(b, a);
@@ -168,7 +170,7 @@ fn trap_3_6_the_server_that_reaches_a_quorum_wins() {
     }
 }
 
-/// The time that a follower's disk takes is not its leader's silence, and each wait is drawn again.
+/// A follower does not count its own disk latency as leader silence, and each timeout is randomized again.
 #[test]
 fn trap_3_7_the_timer_restarts_when_the_write_ends() {
     let mut world = World::with_leader(3);
@@ -191,7 +193,7 @@ fn trap_3_7_the_timer_restarts_when_the_write_ends() {
     assert!(waits.len() > 15, "{waits:?}");
 }
 
-/// Each write takes longer than an election timeout, and is no stall: a living leader could serve.
+/// Each write takes longer than an election timeout but does not count as a stall, so a leader could serve.
 #[test]
 fn trap_3_7_a_leader_is_elected_while_all_disks_are_slow() {
     const WRITE_MS: u64 = ELECTION_TIMEOUT_MS * 6 / 5;
@@ -218,9 +220,9 @@ fn trap_3_7_a_leader_is_elected_while_all_disks_are_slow() {
     }
 }
 
-/// Just enough are left, and one of them writes its vote for longer than others wait at first: a vote that comes after
-/// that is no use, and the next election makes it write another one. What its disk held back reaches all who asked at
-/// the same moment, and they must not all campaign then.
+/// A bare majority is up, and one server takes longer to persist its vote than the others initially wait. The late vote
+/// is useless, and the next election needs another write. The delayed responses reach all candidates at once, and they
+/// must not all campaign at that moment.
 #[test]
 fn trap_3_7_a_leader_is_elected_while_one_disk_is_slow() {
     const WRITE_MS: u64 = 2 * ELECTION_TIMEOUT_MS - 1;
@@ -249,7 +251,7 @@ fn trap_3_7_a_leader_is_elected_while_one_disk_is_slow() {
     }
 }
 
-/// Pre-votes that come after the pre-vote was won are not votes.
+/// Pre-vote responses that arrive after the pre-vote was won do not count as votes.
 #[test]
 fn trap_3_8_late_pre_votes_do_not_count() {
     let mut world = World::new(5, 0);
@@ -266,8 +268,7 @@ fn trap_3_8_late_pre_votes_do_not_count() {
     assert!(!world.raft(1).is_leader());
 }
 
-/// A vote counts in the term in which it was given, also where a restarted candidate happens to use the number of
-/// its election again.
+/// A vote counts only in the term in which it was granted, even if a restarted candidate reuses the election number.
 #[test]
 fn trap_3_8_a_vote_of_an_earlier_term_does_not_count() {
     let mut world = World::new(3, 0);
@@ -292,7 +293,7 @@ fn trap_3_8_a_vote_of_an_earlier_term_does_not_count() {
     assert!(!world.raft(1).is_leader());
 }
 
-/// A request for a read index is not confused with one of the previous process.
+/// A ReadIndex response meant for the previous process does not match a request of the current one.
 #[test]
 fn trap_3_11_an_answer_to_the_process_before_confirms_nothing() {
     let mut world = World::with_leader(3);
@@ -312,8 +313,7 @@ fn trap_3_11_an_answer_to_the_process_before_confirms_nothing() {
     assert_eq!(world.reads, [(2, 2, Index(2))]);
 }
 
-/// A rejection tells the term and confirms no session: the same server may lead again, after a restart, with the same
-/// numbers.
+/// A rejection carries the term but confirms no session: a restarted server may lead again and reuse session numbers.
 #[test]
 fn trap_3_15_a_refusal_of_an_earlier_term_confirms_nothing() {
     let mut world = World::with_leader(3);
@@ -339,7 +339,7 @@ fn trap_3_15_a_refusal_of_an_earlier_term_confirms_nothing() {
     assert_eq!(answer.read_round, 0);
 }
 
-/// In an idle cluster a dead voter's log is as long as anybody's: leadership goes to one that answers.
+/// In an idle cluster a dead voter's log is up to date, so the transfer must choose a voter that responds.
 #[test]
 fn trap_3_9_leadership_is_not_handed_to_the_dead() {
     for dead in [2, 3] {
@@ -352,8 +352,8 @@ fn trap_3_9_leadership_is_not_handed_to_the_dead() {
     }
 }
 
-/// During a leadership transfer nothing is proposed and no read begun; the target campaigns only with everything
-/// durable; and when it does not, the leader goes on after an election timeout.
+/// A leadership transfer blocks proposals and new reads. The target campaigns only once its whole log is durable. If it
+/// does not campaign, the leader resumes after an election timeout.
 #[test]
 fn trap_3_9_a_transfer_waits_for_the_target_and_not_for_ever() {
     let mut world = World::with_leader(3);
@@ -381,7 +381,7 @@ fn trap_3_9_a_transfer_waits_for_the_target_and_not_for_ever() {
     assert_eq!(world.commit_index(1), 3);
 }
 
-/// The way to the leader and back may take longer than it takes to ask again.
+/// The round trip to the leader may take longer than the retry interval.
 #[test]
 fn a_late_answer_to_a_question_that_was_asked_again_counts() {
     let mut world = World::with_leader(3);
@@ -394,7 +394,7 @@ fn a_late_answer_to_a_question_that_was_asked_again_counts() {
     assert_eq!(world.reads.len(), 1);
 }
 
-/// A new leader answers no read before the first entry of its term is committed, though a quorum confirms it.
+/// A new leader serves no read until the first entry of its term commits, even if a quorum confirms its leadership.
 #[test]
 fn trap_3_10_reads_wait_for_the_first_commit_of_the_term() {
     let mut world = World::new(3, 0);
@@ -422,7 +422,7 @@ fn trap_3_10_reads_wait_for_the_first_commit_of_the_term() {
     assert_eq!(world.reads, [(1, 1, Index(3)), (2, 2, Index(3))]);
 }
 
-/// Nothing is committed, and no read answered with it, before it is durable: not even where the leader is alone.
+/// An entry is neither committed nor visible to reads before it is durable, even in a single-node cluster.
 #[test]
 fn trap_3_13_a_single_voter_counts_itself_when_durable() {
     let mut world = World::new(1, 0);
@@ -437,7 +437,7 @@ fn trap_3_13_a_single_voter_counts_itself_when_durable() {
     assert_eq!((world.commit_index(1), world.server(1).applied.len()), (2, 2));
 }
 
-/// After a reconnect responses from the old session are not believed, and the follower is probed with one request.
+/// After a reconnect, responses from the old session are ignored and the follower is probed with one request.
 #[test]
 fn trap_3_15_a_new_connection_is_a_new_session() {
     let mut world = World::with_leader(3);
@@ -460,7 +460,7 @@ fn trap_3_15_a_new_connection_is_a_new_session() {
     assert_eq!(world.commit_index(1), 3);
 }
 
-/// A commit index commits what was compared with the leader's log, and nothing that lies beyond.
+/// A follower commits only entries that are known to match the leader's log, whatever the leader's commit index.
 #[test]
 fn trap_3_16_a_divergent_entry_is_not_committed() {
     let mut world = follower(&[1, 2, 2], 3);
@@ -483,7 +483,7 @@ fn trap_3_16_a_divergent_entry_is_not_committed() {
     );
 }
 
-/// The leader's side of it: a heartbeat names no index that its receiver has not acknowledged.
+/// The leader's side: a heartbeat's commit index never exceeds what its receiver has acknowledged.
 #[test]
 fn trap_3_16_a_heartbeat_names_what_its_receiver_has() {
     let mut world = World::with_leader(3);
@@ -501,7 +501,7 @@ fn trap_3_16_a_heartbeat_names_what_its_receiver_has() {
     }
 }
 
-/// An older request, arriving late, cuts nothing that a newer one brought.
+/// A delayed request does not truncate entries that a newer one appended.
 #[test]
 fn trap_3_17_nothing_is_cut_without_a_conflict() {
     let mut world = follower(&[1], 3);
@@ -518,7 +518,7 @@ fn trap_3_17_nothing_is_cut_without_a_conflict() {
     }
 }
 
-/// A conflict removes everything from there on, on the disk too, before it is acknowledged.
+/// A conflict removes the whole suffix, also on disk, before the follower acknowledges.
 #[test]
 fn trap_3_18_a_conflict_removes_the_whole_tail() {
     let mut world = follower(&[1, 2, 2, 2], 3);
@@ -533,7 +533,7 @@ fn trap_3_18_a_conflict_removes_the_whole_tail() {
     assert_eq!(world.network.len(), 1);
 }
 
-/// What a snapshot covers matches by definition: a request from before it is no conflict, and nothing is cut.
+/// Entries covered by a snapshot match by definition, so a request that starts before it truncates nothing.
 #[test]
 fn trap_3_19_a_request_from_before_the_snapshot_is_no_conflict() {
     let mut world = World::with_leader(3);
@@ -559,8 +559,8 @@ fn trap_3_19_a_request_from_before_the_snapshot_is_no_conflict() {
     assert_eq!(world.terms(2), [1]);
 }
 
-/// A leader that has dropped its whole log, and a follower that it knows nothing of: there is no probe that could find
-/// where they agree, so the snapshot goes out at once.
+/// The leader has compacted its whole log and does not know the follower's progress. No probe could find a match, so it
+/// sends the snapshot immediately.
 #[test]
 fn trap_3_20_a_purged_log_and_an_unknown_follower() {
     let mut world = World::with_leader(3);
@@ -599,7 +599,7 @@ fn trap_3_22_a_heartbeat_is_not_a_probe() {
     }
 }
 
-/// For each split of an old tail over five servers: a leader commits it only with an entry of its own term.
+/// However an old-term suffix is spread over five servers, the leader commits it only with an entry of its own term.
 #[test]
 fn trap_3_23_an_earlier_term_is_not_committed_by_counting() {
     for holders in 0..8u64 {
@@ -623,7 +623,8 @@ fn trap_3_23_an_earlier_term_is_not_committed_by_counting() {
         let mut kept = Vec::new();
         for _ in 0..100 {
             for envelope in std::mem::take(&mut world.network) {
-                // The leader's own entry reaches nobody; whoever lacks the one before it may say so.
+                // No follower gets the leader's own entry, but one that lacks the previous entry may reject the
+                // request.
                 let would_take = world.raft(envelope.to.0).log().last().index >= Index(3);
                 match carries_own(&envelope) && would_take {
                     true => kept.push(envelope),
@@ -641,7 +642,7 @@ fn trap_3_23_an_earlier_term_is_not_committed_by_counting() {
     }
 }
 
-/// What goes into one message or one write is bounded by size, is always at least one entry, and has no gaps.
+/// Each message and each write is limited in size, holds at least one entry, and has no gaps.
 #[test]
 fn trap_3_25_batches_are_bounded_and_contiguous() {
     let sizes = |entries: &[Entry]| entries.iter().map(Entry::size_bytes).sum::<usize>();
@@ -684,9 +685,9 @@ fn trap_3_25_batches_are_bounded_and_contiguous() {
     }
 }
 
-/// A data directory that was put back to an earlier state, or whose disk has lost writes, has forgotten what it
-/// acknowledged: it ends too early, is of an earlier term than the leader's acknowledgement, or holds what a dead
-/// leader never committed. Nothing of it is committed, and it is excluded from quorums until it has everything again.
+/// A data directory that was rolled back, or whose disk lost writes, lacks entries it acknowledged: its log ends too
+/// early, its term is older than the acknowledgement, or it holds a dead leader's uncommitted entries. The server
+/// commits none of these and is excluded from quorums until it has caught up.
 #[test]
 fn trap_3_38_a_data_folder_that_was_put_back_is_noticed() {
     for (copy, term) in [
@@ -719,8 +720,8 @@ fn trap_3_38_a_data_folder_that_was_put_back_is_noticed() {
     }
 }
 
-/// A write that never ends, as one that has failed before the process is gone: what is said waits for it, and nobody
-/// leads on the word of such a disk.
+/// A write never completes, like one that has failed while the process is still running. Messages that depend on it are
+/// held back, so a vote that is not durable elects no leader.
 #[test]
 fn trap_3_30_nobody_is_elected_on_the_word_of_a_disk_that_does_not_write() {
     let mut world = World::with_leader(3);
@@ -748,7 +749,8 @@ fn trap_3_30_nobody_is_elected_on_the_word_of_a_disk_that_does_not_write() {
     assert!(world.leader().is_some());
 }
 
-/// Heartbeats overtake it and are answered, so its receiver is not silent; and what is sent again waits behind it.
+/// Heartbeats overtake the large entry and get responses, so the follower is not silent. A resend would queue behind
+/// it.
 #[test]
 fn trap_3_27_a_long_entry_that_is_on_its_way_is_not_sent_again() {
     let mut world = World::with_leader(3);

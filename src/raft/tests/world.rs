@@ -1,4 +1,4 @@
-//! A cluster in memory, checked after everything that happens to it.
+//! An in-memory cluster whose invariants are checked after every event.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,52 +14,52 @@ use super::disk::{Disk, Receiving, Snapshot};
 pub const ELECTION_TIMEOUT_MS: u64 = 1000;
 pub const HEARTBEAT_INTERVAL_MS: u64 = 100;
 
-/// The cluster, its network and what was seen of it.
+/// The servers, the network and the observations used for checking.
 pub struct World {
     pub servers: BTreeMap<u64, Server>,
-    /// What was sent and is neither delivered nor lost, in the order of sending.
+    /// Messages in flight, in the order sent.
     pub network: Vec<Envelope>,
-    /// Links, from and to, on which everything sent is lost.
+    /// Links, as (from, to), that drop all messages.
     pub cut: BTreeSet<(u64, u64)>,
     pub invariants: Invariants,
-    /// Reads that were confirmed: server, ticket, index; taken by whoever looks at them.
+    /// Confirmed reads as (server, ticket, index), for the test to consume.
     pub reads: Vec<(u64, u64, Index)>,
-    /// For each read in flight, what was committed anywhere when it was asked.
+    /// For each read in flight, the cluster's commit index when it was requested.
     asked: BTreeMap<u64, Index>,
-    /// Whom a server told that it has its vote, ever.
+    /// Every vote ever granted, by incarnation and term.
     votes: BTreeMap<(u64, Term), NodeId>,
     /// Every entry that was ever applied.
     said: BTreeMap<EntryId, Entry>,
-    /// What the leader of a term has sent as its log.
+    /// The entries that each term's leader has sent, by term and index.
     sent: BTreeMap<(Term, Index), EntryId>,
-    /// The server, if any, that has lost its disk and is counted on nevertheless.
+    /// The server, if any, that has lost its data while the cluster still relies on it.
     pub damaged: Option<u64>,
-    /// For servers that start from now on.
+    /// Options for servers that start from now on.
     pub max_append_bytes: usize,
     pub promises_lease: bool,
     pub max_log_bytes: usize,
-    /// Snapshots were installed where the log stayed or not, and while a batch was with the disk or not.
+    /// Snapshot installations, counted by whether the log was kept and whether a batch was being written.
     pub installs: BTreeMap<(bool, bool), u64>,
     starts: u64,
     seed: u64,
 }
 
 pub struct Server {
-    /// What its configuration says about the members; empty for one that joins.
+    /// The membership in the server's configuration; empty for a joining server.
     pub bootstrap: Membership,
-    /// The number of its data directory.
+    /// The ID of the server's data directory.
     pub incarnation: u64,
     /// `None` while the process is down.
     pub raft: Option<Raft>,
     pub disk: Disk,
     pub clock: Ticks,
-    /// What was applied, from index 1 on: as given out since the start, or from a snapshot.
+    /// The applied entries from index 1 on, restored from a snapshot or committed since the start.
     pub applied: Vec<Entry>,
-    /// The snapshot that arrives.
+    /// The snapshot being received.
     pub receiving: Receiving,
-    /// A snapshot that has arrived, durable as a file.
+    /// A fully received snapshot, durable as a file.
     pub arrived: Option<Snapshot>,
-    /// Snapshots that have arrived are not installed yet.
+    /// Whether installing received snapshots is delayed.
     pub holds_install: bool,
 }
 
@@ -92,7 +92,7 @@ pub fn membership(n: u64) -> Membership {
     }
 }
 
-/// Entries from index 1 on with these terms; the same term and index always say the same.
+/// Entries from index 1 on with these terms. Entries with the same term and index are identical.
 pub fn entries(terms: &[u64]) -> Vec<Entry> {
     let entry = |(i, term): (usize, &u64)| Entry {
         id: EntryId {
@@ -104,7 +104,7 @@ pub fn entries(terms: &[u64]) -> Vec<Entry> {
     terms.iter().enumerate().map(entry).collect()
 }
 
-/// The state in a snapshot: what its names stand for.
+/// Resolves a snapshot's entry IDs to the applied entries.
 fn applied(said: &BTreeMap<EntryId, Entry>, snapshot: &Snapshot) -> Vec<Entry> {
     let entries: Vec<Entry> = snapshot.applied.iter().map(|name| said[name].clone()).collect();
     assert_eq!(
@@ -140,7 +140,7 @@ impl World {
         world
     }
 
-    /// A server with an empty disk starts.
+    /// Starts a server with an empty disk.
     pub fn new_server(&mut self, id: u64, bootstrap: Membership) {
         let server = Server {
             bootstrap,
@@ -183,7 +183,7 @@ impl World {
         self.servers.keys().copied().collect()
     }
 
-    /// A server's log, by terms.
+    /// The terms of a server's log entries.
     pub fn terms(&self, id: u64) -> Vec<u64> {
         let log = self.raft(id).log();
         (log.first_index().0..=log.last().index.0)
@@ -196,7 +196,7 @@ impl World {
         self.raft(id).status().commit_index.0
     }
 
-    /// Something happens to a server; then all is done that it wants done.
+    /// Calls `what` on a server's core, then processes the resulting work.
     pub fn with<T>(&mut self, id: u64, what: impl FnOnce(&mut Raft) -> T) -> T {
         let server = self.server(id);
         let raft = server.raft.as_mut().expect("the server is down");
@@ -206,7 +206,7 @@ impl World {
         result
     }
 
-    /// Does what the server wants done, until there is nothing.
+    /// Processes the server's ready work until none is left.
     fn work(&mut self, id: u64) {
         loop {
             let server = self.servers.get_mut(&id).expect("a server");
@@ -286,7 +286,7 @@ impl World {
         }
     }
 
-    /// Stores a chunk, and says which one comes next.
+    /// Stores a chunk and responds with the next expected chunk number.
     fn store_chunk(&mut self, id: u64, envelope: Envelope) {
         let Message::InstallSnapshot(request) = &envelope.message else {
             panic!("not a chunk: {envelope:?}");
@@ -314,7 +314,7 @@ impl World {
         }
     }
 
-    /// A snapshot that has arrived takes the place of log and state, if it is newer.
+    /// Replaces the log and state with the received snapshot, if that is newer.
     fn install(&mut self, id: u64) {
         let server = self.servers.get_mut(&id).expect("a server");
         if server.holds_install {
@@ -334,7 +334,7 @@ impl World {
         }
     }
 
-    /// Installs what has arrived.
+    /// Stops delaying installation, and installs any received snapshot.
     pub fn release_install(&mut self, id: u64) {
         self.server(id).holds_install = false;
         if self.is_up(id) {
@@ -343,7 +343,7 @@ impl World {
         }
     }
 
-    /// A file with a snapshot of the present state is made; `None` if there is nothing new.
+    /// Writes a snapshot file of the current state. Returns `None` if no new snapshot is needed.
     pub fn write_snapshot(&mut self, id: u64) -> Option<Snapshot> {
         let server = self.server(id);
         let raft = server.raft.as_ref().expect("the server is down");
@@ -357,7 +357,7 @@ impl World {
         Some(snapshot)
     }
 
-    /// Takes a snapshot of the state, and drops the log behind it but for `kept` entries.
+    /// Takes a snapshot and drops the entries it covers, except the last `kept`.
     pub fn take_snapshot(&mut self, id: u64, kept: u64) {
         if let Some(snapshot) = self.write_snapshot(id) {
             let last = snapshot.header.last.index;
@@ -370,13 +370,13 @@ impl World {
         }
     }
 
-    /// Drops the log in memory but for `kept` entries, as far as it is applied, whatever the newest snapshot covers.
+    /// Drops applied entries from memory, except the last `kept`, regardless of what the newest snapshot covers.
     pub fn forget(&mut self, id: u64, kept: u64) {
         let applied = self.server(id).applied.len() as u64;
         self.with(id, |raft| raft.drop_log(Index(applied.saturating_sub(kept))));
     }
 
-    /// As the policy of a node has it.
+    /// Takes snapshots as a node's snapshot policy would.
     pub fn take_needed_snapshots(&mut self) {
         let half = self.max_log_bytes / 2;
         for id in self
@@ -393,7 +393,7 @@ impl World {
                 self.take_snapshot(id, 0);
             }
             if !self.raft(id).wants_snapshot() && self.raft(id).log_bytes() > self.max_log_bytes {
-                // It could not be dropped behind the last one: a follower needed it, or it was not written.
+                // The last snapshot could not drop these entries: a follower needed them, or they were not written.
                 self.with(id, |raft| raft.drop_log(Index(u64::MAX)));
             }
         }
@@ -419,7 +419,7 @@ impl World {
                     .chain([append.prev_log]);
                 self.sent.extend(ids.map(|id| ((envelope.term, id.index), id)));
             }
-            // The promise on which commitment rests: what the leader of this term sent is durable.
+            // Commitment relies on this: acknowledged entries from this term's leader are durable.
             Message::AppendEntriesResponse(answer) if answer.conflict.is_none() => {
                 if let Some(id) = self.sent.get(&(envelope.term, answer.last_index)) {
                     assert!(
@@ -442,9 +442,9 @@ impl World {
         }
     }
 
-    /// What a leader counts must be on the disks: each follower's up to its match index, and a majority's up to
-    /// the commit index. Only looked at while the leader's is the highest term, for later ones may replace
-    /// what an earlier one still counts (and can't commit).
+    /// Checks that each follower's log is durable up to its match index, and a majority's up to the commit index.
+    /// Applies only while the leader has the highest term: a later leader may replace entries that an earlier one still
+    /// counts (but cannot commit).
     fn check_disks(&self, id: u64) {
         let raft = self.raft(id);
         let status = raft.status();
@@ -481,7 +481,7 @@ impl World {
         );
     }
 
-    /// The write in flight ends well.
+    /// Completes the write in flight.
     pub fn persist(&mut self, id: u64) {
         if self.servers[&id].disk.in_flight.is_some() && self.is_up(id) {
             let server = self.server(id);
@@ -491,13 +491,13 @@ impl World {
         }
     }
 
-    /// The disk is fast again.
+    /// Stops holding writes, and completes the one in flight.
     pub fn release_disk(&mut self, id: u64) {
         self.server(id).disk.is_held = false;
         self.persist(id);
     }
 
-    /// The process ends; what was with the disk is lost.
+    /// Crashes the server, losing the write in flight.
     pub fn crash(&mut self, id: u64) {
         let server = self.server(id);
         server.raft = None;
@@ -508,7 +508,7 @@ impl World {
         self.invariants.stopped(NodeId(id));
     }
 
-    /// The process ends while the disk has just finished the write.
+    /// Crashes the server just after the write in flight has become durable.
     pub fn crash_after_write(&mut self, id: u64) {
         let disk = &mut self.server(id).disk;
         if let Some(batch) = disk.in_flight.take() {
@@ -517,7 +517,7 @@ impl World {
         self.crash(id);
     }
 
-    /// The process starts from what the disk holds.
+    /// Starts the server from its disk.
     pub fn restart(&mut self, id: u64) {
         self.starts += 1;
         let seed = self.seed.wrapping_mul(1000).wrapping_add(self.starts);
@@ -547,7 +547,7 @@ impl World {
         self.work(id);
     }
 
-    /// A server's disk as of an earlier life: its log by terms, and its term.
+    /// Restarts a server with this log (given as terms), raising its term to that of the last entry if needed.
     pub fn preset(&mut self, id: u64, terms: &[u64]) {
         self.crash(id);
         let disk = &mut self.server(id).disk;
@@ -558,7 +558,7 @@ impl World {
         self.restart(id);
     }
 
-    /// A server that has seen this term, and voted for nobody in it.
+    /// Restarts a server in this term, with no vote cast.
     pub fn preset_term(&mut self, id: u64, term: u64) {
         self.crash(id);
         self.server(id).disk.hard_state = HardState {
@@ -568,7 +568,7 @@ impl World {
         self.restart(id);
     }
 
-    /// The server's timer runs out: its clock alone goes on until then.
+    /// Advances only this server's clock until its timer fires.
     pub fn campaign(&mut self, id: u64) {
         let deadline = self.raft(id).deadline();
         let server = self.server(id);
@@ -586,13 +586,13 @@ impl World {
         self.with(id, |raft| raft.read(ticket));
     }
 
-    /// The `i`-th message in flight arrives.
+    /// Delivers the `i`-th message in flight.
     pub fn deliver(&mut self, i: usize) {
         let envelope = self.network.remove(i);
         self.arrive(envelope);
     }
 
-    /// A message arrives, if the process is up and the link is not cut meanwhile.
+    /// Delivers a message, unless the receiver is down or the link is partitioned or rejected.
     pub fn arrive(&mut self, envelope: Envelope) {
         let (from, to) = (envelope.from.0, envelope.to.0);
         if self.is_up(to) && !self.cut.contains(&(from, to)) && !self.is_refused(from, to) {
@@ -600,7 +600,7 @@ impl World {
         }
     }
 
-    /// Delivers everything, and what is sent meanwhile, until nothing is in flight.
+    /// Delivers messages, including newly sent ones, until none is in flight.
     pub fn settle(&mut self) {
         for _ in 0..100_000 {
             if self.network.is_empty() {
@@ -611,7 +611,7 @@ impl World {
         panic!("the servers never stop talking: {:?}", self.network.first());
     }
 
-    /// Delivers everything but what is for this server.
+    /// Like `settle`, but leaves messages to this server in flight.
     pub fn settle_without(&mut self, id: u64) {
         for _ in 0..100_000 {
             match self.network.iter().position(|envelope| envelope.to.0 != id) {
@@ -622,7 +622,7 @@ impl World {
         panic!("the servers never stop talking: {:?}", self.network.first());
     }
 
-    /// Time passes for all, a millisecond at a time, and everything sent is delivered at once.
+    /// Advances all clocks a millisecond at a time, delivering messages immediately.
     pub fn pass(&mut self, ms: u64) {
         for _ in 0..ms {
             self.tick(1);
@@ -630,14 +630,14 @@ impl World {
         }
     }
 
-    /// Time passes for all, and nothing is delivered.
+    /// Advances all clocks without delivering messages.
     pub fn tick(&mut self, ms: u64) {
         for id in self.ids() {
             self.tick_one(id, ms);
         }
     }
 
-    /// Time passes for one.
+    /// Advances one server's clock.
     pub fn tick_one(&mut self, id: u64, ms: u64) {
         let server = self.server(id);
         server.clock = server.clock.after(ms);
@@ -646,7 +646,7 @@ impl World {
         }
     }
 
-    /// Nothing gets from `a` to `b` any more, what is in flight included.
+    /// Drops all messages from `a` to `b`, including those in flight.
     pub fn cut(&mut self, a: u64, b: u64) {
         self.cut.insert((a, b));
         self.network
@@ -660,12 +660,12 @@ impl World {
         }
     }
 
-    /// The links work again.
+    /// Restores all links.
     pub fn heal(&mut self) {
         self.cut.clear();
     }
 
-    /// Both ends learn that a new connection is open.
+    /// Notifies both ends of a new connection.
     pub fn connect(&mut self, a: u64, b: u64) {
         for (one, other) in [(a, b), (b, a)] {
             if self.is_up(one) {
@@ -675,7 +675,7 @@ impl World {
         }
     }
 
-    /// `id` learns that the connection to `peer` was closed by its kernel.
+    /// Notifies `id` that the kernel of `peer` closed their connection.
     pub fn closed(&mut self, id: u64, peer: u64) {
         self.with(id, |raft| raft.peer_closed(NodeId(peer)));
     }
