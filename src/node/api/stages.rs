@@ -261,7 +261,7 @@ mod tests {
 
     use super::*;
 
-    /// So many nanoseconds after a moment that is the same for all.
+    /// The time `ns` nanoseconds after a fixed start.
     fn at(ns: u64) -> Stamp {
         static START: LazyLock<Instant> = LazyLock::new(Instant::now);
         Stamp(Some(*START + Duration::from_nanos(ns)))
@@ -274,7 +274,7 @@ mod tests {
         }
     }
 
-    /// Name, count and sum of the stages that were seen.
+    /// The name, count and sum of each stage that has samples.
     fn seen(stages: &Stages) -> Vec<(&'static str, u64, u64)> {
         let read = stages.read().filter(|(_, distribution)| distribution.count() > 0);
         read.map(|(stage, distribution)| (stage.name(), distribution.count(), distribution.sum()))
@@ -284,7 +284,7 @@ mod tests {
     #[test]
     fn each_write_is_in_each_stage_once() {
         let (stages, mut in_flight) = (Stages::default(), WriteTimings::default());
-        // 5 and 6 in one turn, 8 in the next one; 7 is not a client write.
+        // Entries 5 and 6 are proposed in one iteration and 8 in the next; 7 is not a client write.
         for (index, ns) in [(5, 100), (6, 100), (8, 120)] {
             in_flight.proposed(id(2, index), at(ns));
         }

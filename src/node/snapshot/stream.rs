@@ -403,7 +403,7 @@ mod tests {
         }
     }
 
-    /// A leader's disk with a snapshot of so many keys, and what it sends of it.
+    /// A leader's disk with a snapshot of a given number of keys, and the sender of its chunks.
     struct Leader {
         fs: SimFs,
         outgoing: Outgoing<SimFs>,
@@ -505,7 +505,7 @@ mod tests {
             ahead.chunk += 1;
             let wants = if n == 0 { (0, false) } else { (n, false) };
             assert_eq!(wanted(&incoming.store(Term(3), ahead).unwrap()), Some(wants));
-            // A chunk of an earlier leader, and of an earlier snapshot.
+            // Chunks from an earlier leader or of an earlier snapshot get no response.
             if n > 0 {
                 assert_eq!(wanted(&incoming.store(Term(2), install.clone()).unwrap()), None);
                 assert_eq!(wanted(&incoming.store(Term(3), request(9, 0)).unwrap()), None);
@@ -547,7 +547,7 @@ mod tests {
             wanted(&incoming.store(Term(5), newer[0].clone()).unwrap()),
             Some((1, false))
         );
-        // A leader with an older snapshot, which is its newest.
+        // A new leader whose newest snapshot is older.
         for (n, install) in all.iter().enumerate() {
             let stored = incoming.store(Term(6), install.clone()).unwrap();
             assert_eq!(wanted(&stored).map(|(next, _)| next), Some(n as u64 + 1));
@@ -626,7 +626,7 @@ mod tests {
         assert!(storage.snapshots().open(header(10).last).is_err());
     }
 
-    /// A chunk with its header is far from the limit of a frame, whatever the members' addresses are.
+    /// A chunk and its header stay well below the frame size limit, whatever the members' addresses are.
     #[test]
     fn the_largest_chunk_fits_into_a_frame() {
         const ROOM_FOR_THE_HEADER: usize = 64 * 1024;

@@ -1,4 +1,4 @@
-//! Wrong wall clocks must not expire anything early, or move cluster time for good.
+//! Wrong wall clocks must not expire anything early or shift cluster time permanently.
 
 use super::*;
 use crate::node::context::{Local, Origin, PeerRequest};
@@ -50,7 +50,7 @@ impl World {
         }
     }
 
-    /// Asserts that absolute times are read by a clock that is `skew_ms` ahead of true time.
+    /// Asserts that absolute times are interpreted with a clock that is `skew_ms` ahead of true time.
     #[track_caller]
     fn assert_cluster_time(&mut self, skew_ms: i64) {
         let at_ms = self.now.wall_ms as i64 + HOUR_MS;

@@ -43,7 +43,7 @@ fn keys_go_with_their_lease_unless_it_is_kept_alive() {
     }
 }
 
-/// The lease comes due on a leader that is partitioned and does not know it yet.
+/// The lease expires on a leader that does not know yet that it is partitioned.
 #[test]
 fn trap_3_48_a_new_leader_starts_leases_anew_and_the_old_one_ends_none() {
     let (mut world, old) = World::with_leader(3, |_| {});
@@ -134,7 +134,7 @@ fn a_clock_that_jumps_ends_no_lease_that_is_kept_alive() {
     assert_eq!(world.reply(leader, get("k")), Reply::Nil);
 }
 
-/// It is set forward while the first lease is on its way.
+/// The clock is set forward while the first lease grant is in flight.
 #[test]
 fn a_clock_that_jumps_ends_no_lease_that_is_being_granted() {
     let (mut world, leader) = World::with_leader(3, |_| {});
@@ -148,7 +148,7 @@ fn a_clock_that_jumps_ends_no_lease_that_is_being_granted() {
     assert_eq!(keep_alive(&mut world, leader, id as u64), Reply::Integer(800));
 }
 
-/// The lease is not applied yet where the next leader is elected.
+/// The next leader is elected before it has applied the lease grant.
 #[test]
 fn a_lease_that_the_next_leader_learns_of_when_it_leads_starts_anew_too() {
     let (mut world, old) = World::with_leader(3, |_| {});

@@ -1,4 +1,4 @@
-//! Machines on a network that works when a test says so, with disks that write at once.
+//! Tests of replicas on a test-driven network, with disks that write immediately.
 
 mod clocks;
 mod diagnostics;
@@ -35,7 +35,7 @@ use crate::storage::fs::SimFs;
 use crate::storage::{self, Committed, Recovered, Storage};
 use crate::transport::{CallError, Claim, Members, Refusal, Release, Report};
 
-/// A node's disk, and what the threads beside it would do.
+/// A node's storage, and the snapshot transfer state of its worker threads.
 struct Disk {
     fs: SimFs,
     storage: Storage<SimFs>,
@@ -62,7 +62,7 @@ impl Disk {
     }
 }
 
-/// What one machine had done for it.
+/// The test `Host`: records one replica's effects.
 struct Effects {
     id: u64,
     disk: Disk,
@@ -70,36 +70,36 @@ struct Effects {
     persisting: bool,
     /// Slow scripts, which run when the test decides.
     scripts: Vec<Box<dyn FnOnce() + Send>>,
-    /// What has become of snapshots.
+    /// Snapshot events not yet delivered to the replica.
     snapshots: Vec<SnapshotEvent>,
     /// The log on the disk begins after this entry, or a little earlier.
     dropped_upto: EntryId,
-    /// Snapshots are written, but their end is not told.
+    /// Whether snapshot events are withheld. The snapshots are still written.
     holds_snapshots: bool,
     /// How many chunks were stored.
     chunks: usize,
-    /// Calls to other nodes: to whom, under which number, in which term, and what.
+    /// Calls to other nodes: receiver, sequence number, term and request.
     calls: Vec<(NodeId, u64, Term, Bytes)>,
-    /// Answers to others' calls: whose, under which number, and what.
+    /// Responses to other nodes' calls: caller, sequence number and response.
     answers: Vec<((u64, u64), Bytes)>,
     hashes: Vec<(Index, u64)>,
-    /// How many there were.
+    /// How many state hashes were announced.
     told: usize,
     reports: Vec<(NodeId, Report)>,
     required_level: u32,
-    /// Of the last heartbeat to each.
+    /// The session of the last heartbeat to each peer.
     sessions: BTreeMap<NodeId, u64>,
     cluster_id: Option<[u8; 16]>,
     /// The latest membership.
     members: Members,
-    /// The connections are not as that says yet.
+    /// Whether the connections need updating to match `members`.
     news: bool,
     incarnation: u64,
-    /// To whom there is a connection.
+    /// The connected peers.
     connected: BTreeSet<u64>,
     measured: usize,
     rebuilding: bool,
-    /// There is no way to any other node for what this one passes on.
+    /// Whether forwarding a request to another node fails.
     refuses_calls: bool,
 }
 
@@ -133,7 +133,7 @@ impl Effects {
         }
     }
 
-    /// Whether anything is to be carried on.
+    /// Whether any effect is waiting to be delivered.
     fn has_any(&self) -> bool {
         self.persisting
             || !self.sent.is_empty()
@@ -244,9 +244,9 @@ struct World {
     membership: Membership,
     change: Box<dyn Fn(&mut Options)>,
     nodes: BTreeMap<u64, (Replica<(u64, u64)>, Effects)>,
-    /// Nodes that nothing reaches and from which nothing comes.
+    /// Nodes that are partitioned from all others.
     cut: Vec<u64>,
-    /// For the next start of a node: how many bytes of entries may be under way to a follower.
+    /// The maximum bytes of entries in flight to a follower. Applies when a node next starts.
     window_bytes: usize,
     max_log_bytes: usize,
     fixed_snapshot_interval: bool,
@@ -254,7 +254,7 @@ struct World {
     skews: BTreeMap<u64, i64>,
     /// Nodes that start with `cluster.max_feature_level = 1`.
     pinned: Vec<u64>,
-    /// Nodes that name no release and exchange no reports, like 0.1.0.
+    /// Nodes that announce no release and exchange no reports, like 0.1.0.
     legacy: Vec<u64>,
 }
 
@@ -289,7 +289,7 @@ impl World {
         world
     }
 
-    /// A node starts on what its disk holds.
+    /// Starts a node from its disk.
     fn start(&mut self, id: u64, fs: &SimFs) {
         self.start_as(id, fs, id, self.membership.clone());
     }
@@ -349,7 +349,7 @@ impl World {
             .any(|problem| problem.contains(text))
     }
 
-    /// A node's process is killed, and starts again.
+    /// Kills a node's process and restarts it.
     fn restart(&mut self, id: u64) {
         let (_, effects) = self.nodes.remove(&id).unwrap();
         let fs = effects.disk.fs.clone();
@@ -359,13 +359,13 @@ impl World {
         self.start(id, &fs);
     }
 
-    /// Starts a node that waits to be added; also for one that was there, with an empty data directory of this id.
+    /// Starts a node, new or wiped, with an empty data directory of this incarnation. It waits to be added.
     fn join(&mut self, id: u64, incarnation: u64) {
         self.disconnect(id);
         self.start_as(id, &SimFs::new(), incarnation, Membership::default());
     }
 
-    /// The others lose their connections with a node, and look for it.
+    /// Closes all connections to a node. The other nodes then try to reconnect.
     fn disconnect(&mut self, id: u64) {
         for (machine, effects) in self.nodes.values_mut() {
             effects.connected.remove(&id);
@@ -374,7 +374,7 @@ impl World {
         }
     }
 
-    /// A world whose leader is known everywhere.
+    /// A cluster whose leader is known to all nodes.
     fn with_leader(n: u64, change: impl Fn(&mut Options) + 'static) -> (World, u64) {
         let mut world = World::new(n, change);
         let leader = world.wait_for_leader();
@@ -404,7 +404,7 @@ impl World {
         panic!("no leader in 10 s");
     }
 
-    /// So much time passes, and everything that travels arrives.
+    /// Advances time by `ms`, delivering all messages.
     fn pass(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(10) {
             self.now.ticks = self.now.ticks.after(10);
@@ -421,7 +421,7 @@ impl World {
         }
     }
 
-    /// Each node has one turn, and what it sends arrives at once. Whether there was anything.
+    /// Runs one event loop iteration on each node and delivers its messages. Returns whether anything happened.
     fn round(&mut self) -> bool {
         let ids: Vec<u64> = self.nodes.keys().copied().collect();
         let mut moved = false;
@@ -444,7 +444,7 @@ impl World {
         moved
     }
 
-    /// Connects a node with those that its transport is told of.
+    /// Connects a node to the members that its transport knows.
     fn connect(&mut self, id: u64) {
         let numbers: BTreeMap<u64, u64> = self
             .nodes
@@ -475,7 +475,7 @@ impl World {
         }
     }
 
-    /// Carries everything that a node has sent to where it goes; whether there was anything.
+    /// Delivers everything that a node has sent. Returns whether there was anything.
     fn carry(&mut self, id: u64) -> bool {
         let news = std::mem::take(&mut self.nodes.get_mut(&id).unwrap().1.news);
         if news {
@@ -560,7 +560,7 @@ impl World {
         inbox
     }
 
-    /// The state of a node is no longer what its log says: `k` has another value.
+    /// Makes a node's state diverge from its log by giving `k` a different value.
     fn falsify(&mut self, id: u64) {
         let machine = self.machine(id);
         let mut store = Store::new();
@@ -764,8 +764,8 @@ fn a_write_whose_entry_was_replaced_is_known_not_to_be_done() {
     assert_eq!(world.reply(leader, get("k")), value("kept"));
 }
 
-/// A leader that is stopped answers nothing and closes nothing: a waiting caller learns that it is no longer
-/// the leader soon after there is another, not when the whole request timeout has passed.
+/// A stopped leader neither responds nor closes connections. A waiting caller gets an error soon after a new leader is
+/// elected, without waiting for the request timeout.
 #[test]
 fn a_write_passed_to_a_leader_that_hangs_is_given_up_when_another_leads() {
     let (mut world, leader) = World::at_base_level();
@@ -779,7 +779,7 @@ fn a_write_passed_to_a_leader_that_hangs_is_given_up_when_another_leads() {
     assert_eq!(code(answer(&mut write)), Some(Code::UnknownResult));
 }
 
-/// A process that was held up hears first what has arrived meanwhile, and then looks at its timers.
+/// After a pause, a process handles the messages that arrived meanwhile before it checks its timers.
 #[test]
 fn answers_that_waited_are_heard_before_timers_run_out() {
     let (mut world, leader) = World::with_leader(3, |_| {});
@@ -788,7 +788,7 @@ fn answers_that_waited_are_heard_before_timers_run_out() {
         world.now.ticks = world.now.ticks.after(10_000);
         let now = world.now;
         let others: Vec<u64> = (1..=3).filter(|other| *other != id).collect();
-        // The others were not held up: what they had to say is there.
+        // The other nodes were not paused, so their messages are waiting.
         let term = world.machine(id).status().term;
         let message = |from| Envelope {
             from: NodeId(from),
@@ -823,7 +823,7 @@ fn answers_that_waited_are_heard_before_timers_run_out() {
     }
 }
 
-/// A log is kept for long, and what arrived together with its entries is of no use.
+/// The log is long-lived, so its entries must not keep whole receive buffers alive.
 #[test]
 fn a_follower_keeps_entries_and_not_the_buffers_they_arrived_in() {
     let (mut world, leader) = World::with_leader(3, |_| ());
@@ -871,7 +871,7 @@ fn trap_3_50_a_forwarded_write_of_unknown_fate_is_not_sent_again() {
     assert_eq!(answer(&mut unsent), Some(Reply::Ok));
 }
 
-/// The way to the leader may be full for a moment.
+/// The queue to the leader may be full briefly.
 #[test]
 fn what_could_not_be_passed_on_goes_before_what_comes_later() {
     let (mut world, leader) = World::with_leader(3, |_| {});
@@ -886,7 +886,7 @@ fn what_could_not_be_passed_on_goes_before_what_comes_later() {
     assert_eq!(world.reply(other, get("k")), Reply::Value("2".into()));
 }
 
-/// As when a node that hands over is told to end: the next leader must not hand over as well.
+/// This happens when a node is shut down during a transfer. The next leader must not transfer leadership again.
 #[test]
 fn two_who_want_leadership_handed_over_want_the_same() {
     let (mut world, leader) = World::with_leader(3, |_| {});
@@ -962,7 +962,7 @@ fn few_bytes_of_writes_wait_for_a_leader() {
     assert_eq!(reply, Reply::Ok, "there is room again");
 }
 
-/// A key that goes after half a second.
+/// Sets a key that expires after 500 ms.
 fn expiring(key: String) -> Operation {
     Operation::Write(Command::Set {
         key: key.into(),
@@ -984,7 +984,7 @@ fn expiry_is_an_entry_and_comes_by_itself() {
     }
 }
 
-/// All nodes remove them at the same moment, and writes would have to wait for it.
+/// All nodes remove expired keys at the same time, so one large batch would stall writes.
 #[test]
 fn many_keys_that_expire_at_once_go_little_by_little() {
     const KEYS: u64 = 10_000;
@@ -1019,7 +1019,7 @@ fn transfer_is_answered_when_another_leads() {
     );
 }
 
-/// Hand-overs that follow each other must not make the first one wait for the last.
+/// Consecutive transfers must not make the first caller wait for the last transfer.
 #[test]
 fn a_transfer_is_answered_in_the_time_of_a_request_however_long_it_takes() {
     let (mut world, leader) = World::with_leader(3, |options| options.request_timeout_ms = 100);
@@ -1033,7 +1033,7 @@ fn a_transfer_is_answered_in_the_time_of_a_request_however_long_it_takes() {
     assert!(world.machine(leader).raft().is_transferring());
 }
 
-/// Leader or not, a diverged node stops serving, and does not lead for long.
+/// A diverged node stops serving and, if it is the leader, soon gives up leadership.
 #[test]
 fn trap_3_35_the_state_that_most_nodes_have_is_the_right_one() {
     for leads in [false, true] {
@@ -1050,7 +1050,7 @@ fn trap_3_35_the_state_that_most_nodes_have_is_the_right_one() {
             problems[0].contains("has diverged from the other nodes"),
             "{problems:?}"
         );
-        // Though it is told to lead, it does not stay with it.
+        // Even if leadership is transferred to it, the diverged node gives it up.
         let leader = world.wait_for_leader();
         assert_ne!(leader, wrong);
         let to_wrong = Operation::Transfer(Some(NodeId(wrong)));
@@ -1091,7 +1091,8 @@ fn of_two_states_that_of_the_leader_counts_until_a_third_is_known() {
     assert_eq!(code(Some(world.reply(leader, get("k")))), Some(Code::ClusterDown));
 }
 
-/// One that two others have found to be wrong does not take its own word for it when it leads, and one of them is away.
+/// A node that two others found to be diverged does not trust its own state when it leads and one of them is
+/// unreachable.
 #[test]
 fn a_wrong_state_stays_wrong_while_it_leads() {
     let (mut world, leader) = World::with_leader(3, |_| {});
@@ -1117,7 +1118,7 @@ fn a_wrong_state_stays_wrong_while_it_leads() {
     assert_eq!(world.reply(leader, get("k")), value("v"));
 }
 
-/// A hash that comes late is no reason for others to repeat theirs, and so on.
+/// A late hash must not start a cycle of nodes resending their hashes.
 #[test]
 fn idle_nodes_compare_their_states_once_a_second() {
     let (mut world, leader) = World::with_leader(3, |_| {});
@@ -1160,7 +1161,7 @@ fn pipelined_writes_do_not_pass_the_bound_of_memory() {
     assert_eq!(world.reply(leader, Operation::Write(set("f", "xyz"))), Reply::Ok);
 }
 
-/// Each of these requests is short, and rewrites four MiB: heartbeats must go out between them.
+/// Each request is short but rewrites 4 MiB, so heartbeats must go out between them.
 #[test]
 fn a_turn_ends_though_there_is_much_more_to_apply() {
     let (mut world, leader) = World::with_leader(1, |_| {});
@@ -1170,7 +1171,7 @@ fn a_turn_ends_though_there_is_much_more_to_apply() {
         value: Bytes::from_static(b"x"),
     };
     let long = 4 << 20;
-    // What was written before a FLUSHALL counts as well.
+    // Bytes written before a FLUSHALL count as well.
     for _ in 0..10 {
         world.reply(leader, Operation::Write(write(long - 1)));
     }
@@ -1187,14 +1188,14 @@ fn a_turn_ends_though_there_is_much_more_to_apply() {
             machine.on_persisted();
         }
     }
-    // And the FLUSHALL itself.
+    // The count includes the FLUSHALL itself.
     assert_eq!(most, 3);
     for inbox in &mut answers {
         assert_eq!(answer(inbox), Some(Reply::Integer(long as i64)));
     }
 }
 
-/// To take keys away is work too, though nothing is written.
+/// Removing keys counts as work, even though it writes no bytes.
 #[test]
 fn leases_with_many_keys_are_revoked_in_several_turns() {
     const KEYS: u64 = 3000;
@@ -1216,7 +1217,7 @@ fn leases_with_many_keys_are_revoked_in_several_turns() {
                 answer: SetAnswer::Status,
             };
             drop(world.write(leader, command));
-            // No more than 100 may wait.
+            // At most 100 requests may be pending.
             if key % 100 == 99 {
                 world.settle();
             }
@@ -1271,7 +1272,7 @@ fn what_makes_nothing_larger_is_done_though_the_memory_is_full() {
         code(Some(world.reply(leader, Operation::Write(increment)))),
         Some(Code::Oom)
     );
-    // Also where others are under way.
+    // The limit also holds while other writes are in flight.
     let mut answers = ["1", "7654321", "12345678"].map(|value| world.write(leader, set("a", value)));
     world.pass(50);
     assert_eq!(answer(&mut answers[0]), Some(Reply::Ok));
@@ -1322,7 +1323,7 @@ fn a_repeat_has_its_answer_though_the_memory_is_full() {
     assert_eq!(world.reply(leader, once()), Reply::Ok);
 }
 
-/// Each request sees the effects of those before it, whichever node leads in the end.
+/// Each request sees the effects of earlier ones, whichever node ends up as leader.
 #[test]
 fn pipelined_writes_keep_their_order_while_leadership_is_handed_over() {
     for (from, to) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
@@ -1360,7 +1361,7 @@ fn pipelined_writes_keep_their_order_while_leadership_is_handed_over() {
     }
 }
 
-/// It may have lain in a socket, with all that the leader has written since it gave up.
+/// TimeoutNow may have waited in a socket, followed by entries that the leader wrote after abandoning the transfer.
 #[test]
 fn an_order_to_take_over_does_not_count_when_the_leader_has_gone_on() {
     for goes_on in [false, true] {
@@ -1392,7 +1393,7 @@ fn an_order_to_take_over_does_not_count_when_the_leader_has_gone_on() {
     }
 }
 
-/// It cannot know that a key is not there.
+/// A node without a state cannot know that a key is absent.
 #[test]
 fn a_node_without_a_state_answers_no_stale_read() {
     let mut world = World::new(3, |_| {});
@@ -1589,8 +1590,8 @@ fn a_wiped_member_is_named_and_one_command_brings_it_back() {
     assert_eq!(world.problems(leader), "");
 }
 
-/// A machine that crashed has closed no connection. The directory that is bound is the one that comes, not the
-/// one at the end of what is left of that connection.
+/// A crashed machine leaves its connections open. The leader must bind the incarnation that connects next, not the one
+/// from the stale connection.
 #[test]
 fn trap_3_37_a_connection_of_the_folder_before_binds_nothing() {
     let (mut world, leader) = World::with_leader(3, |_| {});
@@ -1619,7 +1620,7 @@ fn assert_refused(reply: &Reply, why: &str) {
     );
 }
 
-/// It is whole still, as far as the leader sees, and the two that would be left could decide nothing without it.
+/// The leader still sees the member as healthy, but the two remaining voters would have no quorum without it.
 #[test]
 fn the_membership_stays_while_a_member_is_about_to_be_rebuilt() {
     let (mut world, leader) = World::with_leader(3, |_| {});
@@ -1627,13 +1628,13 @@ fn the_membership_stays_while_a_member_is_about_to_be_rebuilt() {
     world.ask(rebuilt, Operation::Rebuild);
     world.passes_until("it may be rebuilt", |world| world.nodes[&rebuilt].1.rebuilding);
     assert_refused(&world.reply(leader, remove(other)), "is about to be rebuilt");
-    // However long its disk takes to mark the directory, it says nothing any more, and is not counted on.
+    // However long marking the directory takes, the member stays silent and the leader stops counting on it.
     world.pass(10_000);
     assert_refused(&world.reply(leader, remove(other)), "has not responded");
     assert_refused(&world.reply(other, Operation::Rebuild), "has not responded");
 }
 
-/// No write could succeed while it leads, and another node may have space.
+/// No write could succeed under this leader, and another node may have space.
 #[test]
 fn trap_3_34_a_leader_without_room_on_its_disk_lets_another_one_lead() {
     let (mut world, leader) = World::with_leader(3, |_| {});
@@ -1736,7 +1737,7 @@ fn a_node_is_marked_to_be_rebuilt_unless_it_leads() {
     );
 }
 
-/// By then the leader has forgotten it, and may have spared another one.
+/// By then the leader's permission has expired, and it may have allowed another node to rebuild.
 #[test]
 fn a_late_word_about_a_rebuild_does_not_count() {
     let (mut world, leader) = World::with_leader(3, |options| options.request_timeout_ms = 60_000);
@@ -1753,7 +1754,7 @@ fn a_late_word_about_a_rebuild_does_not_count() {
     assert!(!effects.rebuilding);
 }
 
-/// Two that are rebuilt at once, or one while another is away, would leave no node that can lead.
+/// Rebuilding two nodes at once, or one while another is unreachable, would leave no node that can be elected.
 #[test]
 fn a_node_that_the_others_need_is_not_rebuilt() {
     let (mut world, leader) = World::with_leader(3, |_| {});
@@ -1770,8 +1771,8 @@ fn a_node_that_the_others_need_is_not_rebuilt() {
     );
 }
 
-/// While it resyncs it does not count, and one of two voters alone neither leads nor answers: nothing
-/// could ever be fetched.
+/// A resyncing voter does not count towards quorums. The other voter alone could neither lead nor respond, so the
+/// resync would never finish.
 #[test]
 fn one_of_two_voters_is_not_rebuilt() {
     let (mut world, leader) = World::with_leader(2, |_| {});
@@ -1783,7 +1784,7 @@ fn one_of_two_voters_is_not_rebuilt() {
     assert!(!world.nodes[&other].1.rebuilding);
 }
 
-/// What a newer version may have written is not skipped: the states would differ from there on.
+/// An entry that a newer version may have written must not be skipped, or the states would diverge.
 #[test]
 fn trap_3_36_an_entry_that_cannot_be_read_stops_the_node() {
     let (mut world, leader) = World::with_leader(1, |_| {});

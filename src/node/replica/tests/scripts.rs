@@ -1,4 +1,4 @@
-//! Scripts: what they see, what is logged for them, and how slow ones are scheduled.
+//! Scripts: the state they see, the entries logged for them, and the scheduling of slow ones.
 
 use super::*;
 use crate::node::{AnyOperation, Task};

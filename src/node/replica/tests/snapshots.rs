@@ -1,4 +1,4 @@
-//! Snapshots of whole nodes: taken, started from, sent and installed.
+//! Taking, restarting from, sending and installing snapshots on whole nodes.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ const LOG_BYTES: u64 = 40_000;
 
 fn small_log(options: &mut Options) {
     options.snapshot_log_bytes = LOG_BYTES;
-    // A few writes in each turn.
+    // A few writes per event loop iteration.
     options.apply_written_bytes = 3000;
     options.request_timeout_ms = 100_000;
 }
@@ -23,7 +23,7 @@ fn put(n: usize, length: usize) -> Command {
 }
 
 impl World {
-    /// Three nodes that have just taken a snapshot; the leader, and where the snapshot ends.
+    /// Three nodes that have just taken a snapshot. Also returns the leader and the snapshot index.
     fn with_snapshot() -> (World, u64, u64) {
         let (mut world, leader) = World::with_leader(3, small_log);
         let pairs = vec![(Bytes::from("large"), vec![0; LOG_BYTES as usize].into())];
@@ -37,7 +37,7 @@ impl World {
         (world, leader, taken[0])
     }
 
-    /// So many writes of a kilobyte, by way of this node.
+    /// Performs `writes` writes of 1,000 bytes through this node.
     fn fill(&mut self, id: u64, writes: usize) {
         for n in 0..writes {
             let mut inbox = self.write(id, put(n, 1000));
@@ -50,7 +50,7 @@ impl World {
         self.machine(id).status().snapshot_index.0
     }
 
-    /// Everybody has applied the same, and has the same state.
+    /// Asserts that all nodes reach the same applied index and state hash.
     fn assert_agreement(&mut self) {
         self.pass(2000);
         let all: Vec<_> = self
@@ -80,7 +80,7 @@ fn a_snapshot_is_taken_when_asked_for() {
     assert_eq!(world.snapshot_index(1 + follower % 3), before, "only where asked");
 }
 
-/// The memory keeps a part of the log only. A snapshot is taken only for a follower that needs more.
+/// Only part of the log stays in memory. A snapshot is taken only when a follower needs older entries.
 #[test]
 fn the_log_leaves_the_memory_before_a_snapshot_is_due() {
     let (mut world, _) = World::with_leader(3, small_log);
@@ -104,7 +104,7 @@ fn the_log_leaves_the_memory_before_a_snapshot_is_due() {
     assert_eq!(world.snapshot_index(behind), world.snapshot_index(leader));
 }
 
-/// What it reads of its log is committed long before it is applied, and its state is as small as the snapshot then.
+/// At startup the log is committed long before it is applied, while the state is still as small as the snapshot.
 #[test]
 fn a_start_is_no_reason_for_a_snapshot() {
     let (mut world, leader, before) = World::with_snapshot();
@@ -115,7 +115,7 @@ fn a_start_is_no_reason_for_a_snapshot() {
     assert_eq!(world.snapshot_index(leader), before);
 }
 
-/// Writes are refused then, so the log would never come to its usual bound.
+/// Writes are rejected on a nearly full disk, so the log would never reach the usual snapshot threshold.
 #[test]
 fn trap_3_34_a_node_whose_disk_is_nearly_full_lets_go_of_its_log() {
     let (mut world, leader, before) = World::with_snapshot();
@@ -196,7 +196,7 @@ fn a_follower_far_behind_gets_the_snapshot_while_writes_go_on() {
     world.assert_agreement();
 }
 
-/// The log after a snapshot on its way is kept for its follower, but not for one that went away meanwhile, though
+/// The log after a snapshot in transfer is kept for its follower, but dropped once that follower is gone, even if
 /// writes have stopped.
 #[test]
 fn the_log_is_let_go_when_who_needs_it_is_gone() {
@@ -276,7 +276,7 @@ fn who_waits_for_a_snapshot_is_answered_in_time() {
     assert_eq!(code(answer(&mut third)), Some(Code::TryAgain));
 }
 
-/// The own snapshot is of an earlier state than the leader's that came meanwhile.
+/// The node's own snapshot is older than the one it received from the leader meanwhile.
 #[test]
 fn trap_3_42_an_own_snapshot_and_the_leader_s_do_not_fight() {
     let (mut world, leader) = World::with_leader(3, small_log);
@@ -326,7 +326,7 @@ fn a_snapshot_that_is_lost_is_followed_by_another() {
     world.assert_agreement();
 }
 
-/// What is wrong must not become what everybody starts from.
+/// A diverged state must not become a snapshot that other nodes start from.
 #[test]
 fn a_node_whose_state_differs_takes_no_snapshot() {
     let (mut world, leader) = World::with_leader(3, small_log);
@@ -344,7 +344,7 @@ fn a_node_whose_state_differs_takes_no_snapshot() {
     );
 }
 
-/// It has nothing to apply, and knows its state all the same.
+/// The node must know its state hash even though it has no entries to apply.
 #[test]
 fn a_node_that_starts_from_its_snapshot_alone_can_be_compared() {
     let (mut world, leader) = World::with_leader(3, |_| {});
