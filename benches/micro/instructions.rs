@@ -1,13 +1,12 @@
-//! How many instructions a request takes on each of the paths in `hot`, and whether that is within its bound, which is
-//! in `instructions.txt` beside this file:
+//! Counts the instructions per request on each path in `hot`, and checks them against the bounds in `instructions.txt`:
 //!
 //! ```sh
 //! cargo bench --features measuring --bench instructions
 //! ```
 //!
-//! valgrind (Debian's package) runs this program once for each path and counts. Other than a time, that number is the
-//! same to a percent from run to run, however busy the machine is; so a bound can be close. It says nothing of waiting,
-//! and little of memory. Instructions of the kernel are not in it.
+//! valgrind (Debian's package) runs this program once per path. Unlike a timing, the count is stable to 1% however busy
+//! the machine is, so the bounds can be tight. It excludes waiting and kernel instructions, and says little about
+//! memory.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -27,15 +26,15 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const BOUNDS: &str = include_str!("instructions.txt");
 
-/// Before the first counted one, so that buffers have grown and what is made once is there.
+/// Warm-up rounds, which let buffers grow and one-time initialization finish.
 const ROUNDS_UNCOUNTED: u64 = 100;
 const ROUNDS_COUNTED: u64 = 400;
 
-/// Bounds are by this part, a twelfth, above what was counted.
+/// A bound is the measured count plus `count / MARGIN`.
 const MARGIN: u64 = 12;
 
-/// The C library copies and compares with what the processor offers. Without that the numbers are those of every
-/// x86-64, or those of `conversation` would be apart by a tenth.
+/// glibc selects its copy and compare routines by CPU feature. Disabling these features gives the same counts on every
+/// x86-64; otherwise those of `conversation` would differ by 10%.
 const OLDEST_PROCESSOR: &str =
     "glibc.cpu.hwcaps=-AVX2,-AVX512F,-AVX512VL,-ERMS,-FSRM,-AVX_Fast_Unaligned_Load";
 
@@ -50,7 +49,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// What valgrind runs.
+/// Runs one path under valgrind.
 fn run(name: &str) {
     let (_, make) = PATHS.iter().find(|path| path.0 == name).expect("a path of hot");
     let mut round = make();
@@ -60,7 +59,7 @@ fn run(name: &str) {
     counted_rounds(&mut round);
 }
 
-/// valgrind counts while this function is being called, and knows it by its name.
+/// valgrind counts only inside this function, which it finds by name.
 #[inline(never)]
 fn counted_rounds(round: &mut Round) {
     for _ in 0..ROUNDS_COUNTED {
@@ -97,7 +96,7 @@ fn check() -> ExitCode {
     }
 }
 
-/// A line of `instructions.txt`.
+/// Parses a line of `instructions.txt`.
 fn bound(line: &str) -> Option<(&str, u64)> {
     if line.starts_with('#') {
         return None;

@@ -1,11 +1,11 @@
-//! How long the paths of a request take, each by itself:
+//! Times each hot path of a request in isolation:
 //!
 //! ```sh
 //! cargo bench --features measuring --bench paths              # all of them
 //! cargo bench --features measuring --bench paths -- apply     # one
 //! ```
 //!
-//! For changes of a few percent, `instructions` beside it is the better scale.
+//! The `instructions` benchmark is better at detecting changes of a few percent.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
 mod hot;

@@ -1,4 +1,4 @@
-//! Bytes to requests, replies to bytes, and a whole connection between a client and a node that answers at once.
+//! Benchmarks request decoding, reply encoding, and a whole connection to a node that replies immediately.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What passes between nodes: a frame of entries, written and read; and three cores, from proposals to commitment.
+//! Benchmarks encoding and decoding a frame of entries, and three Raft cores from proposal to commit.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,7 @@ use raftline::wire::peer::{Frame, LENGTH_BYTES, decode, encode};
 
 use super::{BATCH, Round, entries};
 
-/// The cluster begins anew after so many rounds, before its logs fill the memory.
+/// The cluster is recreated after this many rounds, before its logs exhaust memory.
 const ROUNDS_MAX: u64 = 4096;
 
 pub fn frame() -> Round {
@@ -56,12 +56,12 @@ pub fn commit() -> Round {
     })
 }
 
-/// Three cores whose messages arrive at once, in their order, and whose disks never keep them waiting.
+/// Three cores with immediate, ordered message delivery and no disk latency.
 struct Cluster {
     nodes: Vec<Raft>,
     now: Ticks,
     messages: VecDeque<Envelope>,
-    /// How many commands each has handed out as committed.
+    /// How many committed commands each core has delivered.
     committed: Vec<u64>,
 }
 
@@ -89,7 +89,7 @@ impl Cluster {
             cluster.now = cluster.nodes.iter().map(Raft::deadline).min().unwrap();
             cluster.settle();
         }
-        // The leader's own entry.
+        // Start counting after the leader's initial entry.
         cluster.committed.fill(0);
         cluster
     }
@@ -101,14 +101,14 @@ impl Cluster {
         }
         let before = self.committed.clone();
         self.settle();
-        // The followers hear of it with the next heartbeat.
+        // Followers learn the commit index from the next heartbeat.
         while (before.iter().zip(&self.committed)).any(|(before, now)| now - before < BATCH) {
             self.now = self.nodes.iter().map(Raft::deadline).min().unwrap();
             self.settle();
         }
     }
 
-    /// Until nobody has anything to do.
+    /// Runs until no core has work left.
     fn settle(&mut self) {
         self.nodes.iter_mut().for_each(|node| node.tick(self.now));
         loop {

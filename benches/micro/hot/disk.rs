@@ -1,4 +1,4 @@
-//! Entries to the log's file, which is never synced: the work of this program, not of the disk.
+//! Benchmarks log appends. The file is never synced, so this measures the program rather than the disk.
 
 use bytes::Bytes;
 use raftline::raft::{Batch, Entry, EntryId, HardState, Index, NodeId, Payload, Term};
@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use super::{BATCH, Round, entries};
 
-/// The folder begins anew after so many rounds, before it fills the disk.
+/// The directory is recreated after this many rounds, before it fills the disk.
 const ROUNDS_MAX: u64 = 4096;
 
 const TERM_1: HardState = HardState {
@@ -63,7 +63,7 @@ impl Log {
         let entries = (1..).zip(payloads).map(entry).collect();
         self.last = Index(self.last.0 + BATCH);
         let batch = Batch {
-            // Once, for it is the same from then on.
+            // Only in the first batch, because the hard state never changes.
             hard_state: (self.last == Index(BATCH)).then_some(TERM_1),
             entries,
             ..Batch::default()

@@ -1,5 +1,5 @@
-//! The paths that every request takes, each by itself, in memory or on files that are never synced: what `paths` times
-//! and `instructions` counts. A round of each is a batch of requests, as they come when there are many clients.
+//! The hot paths of a request, each in isolation, in memory or on unsynced files. `paths` times them and `instructions`
+//! counts their instructions. A round processes one batch of requests, as under load from many clients.
 
 mod client;
 mod core;
@@ -9,19 +9,19 @@ mod state;
 use bytes::Bytes;
 use raftline::kv::{Command, Condition, SetAnswer, SetExpiry, encode_entry};
 
-/// How many requests one round has.
+/// Requests per round.
 pub const BATCH: u64 = 16;
 
-/// What is written and read.
+/// The size of the values written and read.
 const VALUE_BYTES: usize = 128;
 
-/// What does one round.
+/// Runs one round.
 pub type Round = Box<dyn FnMut()>;
 
-/// The name of a path, and what makes its round.
+/// A path's name and the function that sets up its round.
 pub type Path = (&'static str, fn() -> Round);
 
-/// All of them.
+/// All benchmarked paths.
 pub const PATHS: [Path; 8] = [
     ("decode-resp", client::decode_resp),
     ("decode-line", client::decode_line),
@@ -41,7 +41,7 @@ fn key(number: u64) -> Bytes {
     Bytes::from(format!("key:{number:012}"))
 }
 
-/// SETs of so many keys, as entries of the log.
+/// Encoded log entries that SET `count` distinct keys.
 fn entries(count: u64) -> Vec<Bytes> {
     let set = |number| Command::Set {
         key: key(number),

@@ -1,4 +1,4 @@
-//! Committed entries to the state.
+//! Benchmarks applying committed entries to the store.
 
 use bytes::Bytes;
 use raftline::base::rng::Rng;
@@ -6,7 +6,7 @@ use raftline::kv::{LogEntry, Reply, Store};
 
 use super::{BATCH, Round, entries};
 
-/// How many keys there are; each is written over now and then.
+/// The number of keys. Each round overwrites random ones.
 const KEYS: u64 = 10_000;
 
 pub fn apply() -> Round {
