@@ -19,7 +19,7 @@ fn number(name: &str) -> Option<u64> {
         .map(|value| value.parse().expect("a number"))
 }
 
-/// Whether somebody wants to see certain worlds, and not those that always run.
+/// Whether `SEED` or `SEEDS` overrides the default seeds.
 fn is_asked_for_others() -> bool {
     number("SEED").or(number("SEEDS")).is_some()
 }
@@ -46,7 +46,7 @@ fn run_seeds(nodes: u64, seeds: Range<u64>) {
         all += report.done + report.failed + report.unknown;
         undecided += report.undecided;
     }
-    // Worlds in which nothing ever succeeds would prove nothing.
+    // Runs in which no request succeeds would prove nothing.
     assert!(
         count < 30 || jobs as u64 > count,
         "consumers received only {jobs} jobs"
@@ -66,7 +66,7 @@ fn worlds_of_three_nodes() {
     run_seeds(3, 0..175);
 }
 
-/// A test of their own, for another core.
+/// A separate test, so that these seeds run on another core.
 #[test]
 fn more_worlds_of_three_nodes() {
     if !is_asked_for_others() {
@@ -84,7 +84,7 @@ fn worlds_of_seven_nodes() {
     run_seeds(7, 0..30);
 }
 
-/// Worlds, by seed and nodes, that have found something; they need not find it any more since worlds have changed.
+/// Runs, as (seed, nodes), that once found a bug. The simulator has changed since, so they may no longer reach it.
 const KEPT: [(u64, u64); 37] = [
     (351, 3),
     (455, 3),

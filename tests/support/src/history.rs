@@ -82,7 +82,7 @@ impl History {
         result.map(|_| outcome)
     }
 
-    /// What was recorded.
+    /// Returns the recorded operations.
     pub fn into_operations(self) -> Vec<Operation> {
         self.operations.into_inner().unwrap()
     }

@@ -1,56 +1,55 @@
 //! A linearizability checker for histories of register operations.
 //!
-//! A history is linearizable when each operation can be given one moment between its start and its end such
-//! that the operations, in the order of those moments, are what a single register would have answered. Keys
-//! are independent of each other, so each is checked alone. The search is that of Wing and Gong with Lowe's
-//! memory of the configurations already refuted: small, exact, and quick as long as no more than some eight
-//! clients work on one key at a time.
+//! A history is linearizable if each operation can be assigned an instant between its start and end such that, in that
+//! order, the results match those of a single register. Keys are independent, so each is checked separately. The search
+//! is Wing and Gong's, with Lowe's memoization of refuted configurations. It is small, exact, and fast for up to about
+//! eight concurrent clients per key.
 
 use std::collections::{BTreeMap, HashSet};
 
-/// What a client asks of one key that holds a number or nothing.
+/// An operation on one key, which holds a number or is absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// `SET key value`: returns nothing.
     Set(u64),
     /// `GET key`: returns the value.
     Get,
-    /// `INCR key`: returns the value it made.
+    /// `INCR key`: returns the new value.
     Incr,
-    /// `SET key new IFEQ old`: returns 1 when it was done, nothing when the key held something else.
+    /// `SET key new IFEQ old`: returns 1 on success, or nothing if the key did not hold `old`.
     Swap {
-        /// What the key must hold.
+        /// The expected value.
         old: u64,
-        /// What it holds then.
+        /// The new value.
         new: u64,
     },
-    /// `SET key value NX`: returns 1 when it was done, nothing when the key was there.
+    /// `SET key value NX`: returns 1 on success, or nothing if the key existed.
     Create(u64),
-    /// `GETSET key value`: returns what the key held.
+    /// `GETSET key value`: returns the previous value.
     Exchange(u64),
-    /// `DEL key`: returns how many keys there were.
+    /// `DEL key`: returns the number of keys deleted.
     Delete,
-    /// `DELIFEQ key value`: returns 1 when it was done, else 0.
+    /// `DELIFEQ key value`: returns 1 if the key was deleted, otherwise 0.
     DeleteIf(u64),
 }
 
-/// How an operation ended, for the client.
+/// An operation's outcome, as the client sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was done, and this is what it returned.
+    /// It took effect and returned this value.
     Done(Option<u64>),
-    /// It was certainly not done.
+    /// It definitely had no effect.
     Failed,
-    /// It may be done: before now, later, or never.
+    /// It may have taken effect, may do so later, or may never.
     Unknown,
 }
 
-/// One operation of a history. Times are in any unit, since the history began.
+/// One operation of a history. Times count from the start of the history, in any unit.
 #[derive(Clone, Debug)]
 pub struct Operation {
     /// The key.
     pub key: String,
-    /// What was asked.
+    /// The requested action.
     pub action: Action,
     /// How it ended.
     pub outcome: Outcome,
@@ -61,7 +60,7 @@ pub struct Operation {
 }
 
 impl Action {
-    /// What a register in `state` answers, and its state afterwards.
+    /// Returns the result and the next state of a register in `state`.
     fn apply(self, state: Option<u64>) -> (Option<u64>, Option<u64>) {
         match self {
             Action::Set(value) => (None, Some(value)),
@@ -102,7 +101,7 @@ pub fn by_key(operations: Vec<Operation>) -> BTreeMap<String, Vec<Operation>> {
     keys
 }
 
-/// A history that is not linearizable, for people.
+/// Formats a history that is not linearizable for a failure message.
 pub fn describe(key: &str, operations: &[Operation]) -> String {
     let mut lines: Vec<String> = operations
         .iter()
@@ -120,8 +119,7 @@ pub fn linearizable(operations: Vec<Operation>) -> bool {
     linearizable_within(operations, u64::MAX).expect("no search takes so many steps")
 }
 
-/// Whether the history of one key, empty at first, is linearizable; `None` if that was not found out in so many
-/// steps.
+/// Whether the history of one initially empty key is linearizable, or `None` if undecided after `steps_max` steps.
 pub fn linearizable_within(operations: Vec<Operation>, steps_max: u64) -> Option<bool> {
     let mut search = Search::new(operations);
     for _ in 0..steps_max {
@@ -135,16 +133,16 @@ pub fn linearizable_within(operations: Vec<Operation>, steps_max: u64) -> Option
     None
 }
 
-/// A depth-first search for an order.
+/// A depth-first search for a linearization.
 struct Search {
-    /// Those of a known outcome by their start, then those of an unknown one by theirs. What failed, and
-    /// reads of unknown outcome, are left out.
+    /// Operations with a known outcome, then those with an unknown one, each sorted by start time. Failed operations
+    /// and reads with an unknown outcome are omitted.
     operations: Vec<Operation>,
     /// How many have a known outcome.
     known: usize,
-    /// Which ones have their place in the order.
+    /// Which operations are in `order`.
     placed: Vec<bool>,
-    /// The first operation of a known outcome without a place; `known` when all have one.
+    /// The first unplaced operation with a known outcome, or `known` if there is none.
     low: usize,
     /// The order so far: the operation, and the state before it.
     order: Vec<(usize, Option<u64>)>,
@@ -152,7 +150,7 @@ struct Search {
     state: Option<u64>,
     /// Where `forward` looks for the next operation to place.
     next: usize,
-    /// The configurations that were reached already: they are on the path being looked at, or lead nowhere.
+    /// Visited configurations, which are either on the current path or dead ends.
     seen: HashSet<Configuration>,
 }
 
@@ -209,7 +207,7 @@ impl Search {
         false
     }
 
-    /// Takes the last operation out again; the search goes on with those after it.
+    /// Backtracks by removing the last placed operation. The search continues with the candidates after it.
     fn back(&mut self) -> bool {
         let Some((chosen, state)) = self.order.pop() else {
             return false;
@@ -245,8 +243,8 @@ impl Search {
         true
     }
 
-    /// Nothing may be placed that started after an unplaced operation had ended. An operation of unknown
-    /// outcome never ends.
+    /// The earliest end of an unplaced operation. No operation that started later may be placed yet. Operations with an
+    /// unknown outcome never end.
     fn first_end(&self) -> u64 {
         let mut end = u64::MAX;
         for (operation, placed) in self
@@ -266,7 +264,7 @@ impl Search {
         end
     }
 
-    /// What is placed never started after `first_end`, so the scan may end there.
+    /// The current configuration. No placed operation started after `first_end`, so the scan stops there.
     fn configuration(&self, state: Option<u64>, first_end: u64) -> Configuration {
         let near = (self.low..self.known).take_while(|i| self.operations[*i].start <= first_end);
         let unknown = self.known..self.operations.len();
@@ -277,8 +275,8 @@ impl Search {
         )
     }
 
-    /// Of equal operations of unknown outcome any may stand for any other, so the earliest goes first.
-    /// Without this, twenty lost INCRs would mean a million sets to look at.
+    /// Identical operations with an unknown outcome are interchangeable, so the earliest is placed first. Otherwise
+    /// twenty lost INCRs would produce a million sets to search.
     fn has_earlier_twin(&self, chosen: usize) -> bool {
         let action = self.operations[chosen].action;
         chosen >= self.known
@@ -414,7 +412,7 @@ mod tests {
         assert!(!check(&[(0, 1, Delete, Done(Some(1)))]), "nothing was deleted");
     }
 
-    /// Eight clients at once, many operations, many of them lost: good, then bad by one answer.
+    /// A long history of eight concurrent clients with many unknown outcomes: first valid, then with one wrong reply.
     #[test]
     fn long_histories_are_quick() {
         let mut operations = vec![];

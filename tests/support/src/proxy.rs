@@ -1,9 +1,8 @@
 //! A TCP proxy between nodes that injects delays, partitions, duplicate connections and corruption.
 //!
-//! Every node is told the proxy's address of every other node. Who dials is learnt from the handshake, the
-//! first frame of a connection, so that all nodes can have the same list of members. Each connection has two
-//! pumps, one for each direction, and each pump obeys the [`Link`] of the direction that its bytes move in:
-//! a cut link holds bytes back (the cable), it never loses some of a stream, which TCP would not do either.
+//! Nodes reach each other through the proxy's addresses. The proxy identifies the dialer from the handshake (a
+//! connection's first frame), so all nodes can share one member list. Each connection has one pump per direction, which
+//! follows that direction's [`Link`]. A partitioned link holds bytes back; like TCP, it never drops part of a stream.
 
 use std::collections::HashMap;
 use std::io::{self, Read, Write};
@@ -16,31 +15,31 @@ use std::time::{Duration, Instant};
 
 use raftline::base::rng::Rng;
 
-/// How bytes move from one node to another.
+/// The behaviour of the link from one node to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Link {
-    /// The cable is cut: nothing arrives, nothing is reset.
+    /// Whether the link is partitioned: nothing arrives, and no connection is reset.
     pub cut: bool,
-    /// What every byte waits.
+    /// The delay of every byte.
     pub delay: Duration,
-    /// Each new connection draws a further delay below this, so that connections overtake one another.
+    /// Each new connection gets a random extra delay below this, so that connections overtake one another.
     pub spread: Duration,
-    /// How many bytes pass in a second; `None`: all.
+    /// The bandwidth limit, or `None` for no limit.
     pub bytes_per_second: Option<u32>,
 }
 
-/// A proxy in front of each node; ends with its value.
+/// A proxy in front of each node. It stops when dropped.
 pub struct Proxy {
     shared: Arc<Shared>,
     doors: Vec<SocketAddr>,
 }
 
-/// From which node to which.
+/// The source and destination node.
 type Direction = (u64, u64);
 
 struct Shared {
     state: Mutex<State>,
-    /// Told of every change of `state`.
+    /// Notified on every change of `state`.
     changed: Condvar,
     stopped: AtomicBool,
     reads_handshake: bool,
@@ -49,7 +48,7 @@ struct Shared {
 struct State {
     links: HashMap<Direction, Link>,
     connections: Vec<Arc<Connection>>,
-    /// How many connections each pair ever had, by dialer and dialed.
+    /// The total number of connections made, by dialer and dialed node.
     dialed: HashMap<Direction, u64>,
     rng: Rng,
     /// A bit is flipped in the next occurrence of these bytes.
@@ -60,11 +59,11 @@ struct Connection {
     direction: Direction,
     dialer: TcpStream,
     dialed: TcpStream,
-    /// The dialer's half is closed, and the dialed one is not to learn of it.
+    /// Whether the dialer's half was closed without the dialed node being notified.
     dangling: AtomicBool,
 }
 
-/// One of the two ways through a connection.
+/// A direction within a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Way {
     Out,
@@ -75,11 +74,11 @@ enum Way {
 type Chunk = (Instant, Vec<u8>);
 
 const CHUNK_BYTES: usize = 16 * 1024;
-/// Chunks on the way in one direction; beyond that the sender feels it, as with a full pipe.
+/// The maximum number of chunks in flight per direction. Beyond that, the sender sees backpressure.
 const CHUNKS: usize = 256;
 
 impl Proxy {
-    /// For each node its number, where its proxy listens, and where it listens itself.
+    /// Starts the proxy. Each tuple is a node's ID, its proxy's listen address, and its own listen address.
     pub fn start(nodes: &[(u64, SocketAddr, SocketAddr)]) -> Proxy {
         Proxy::start_with(nodes, true)
     }
@@ -129,7 +128,7 @@ impl Proxy {
         }
     }
 
-    /// Cuts or mends the cable between `a` and each of `others`, both ways.
+    /// Partitions or restores the links between `a` and each of `others`, in both directions.
     pub fn set_cut(&self, a: u64, others: impl IntoIterator<Item = u64>, cut: bool) {
         for b in others.into_iter().filter(|b| *b != a) {
             self.change(a, b, |link| link.cut = cut);
@@ -142,13 +141,13 @@ impl Proxy {
         self.shared.lock().to_corrupt = Some(text.into());
     }
 
-    /// Makes every link as good as new.
+    /// Resets every link to its default behaviour.
     pub fn mend_all(&self) {
         self.shared.lock().links.clear();
         self.shared.changed.notify_all();
     }
 
-    /// Closes the connections between two nodes, for both of them.
+    /// Closes both ends of the connections between two nodes.
     pub fn reset(&self, a: u64, b: u64) {
         let mut state = self.shared.lock();
         for connection in &state.connections {
@@ -161,8 +160,8 @@ impl Proxy {
             .retain(|c| c.direction != (a, b) && c.direction != (b, a));
     }
 
-    /// Closes the connections that `from` made to `to`, for `from` only: it connects again, while for `to`
-    /// the old connection is still there beside the new one and says nothing.
+    /// Closes only the dialer's end of the connections from `from` to `to`. `from` reconnects, while `to` keeps the
+    /// silent old connection alongside the new one.
     pub fn duplicate(&self, from: u64, to: u64) {
         for connection in self
             .shared
@@ -176,7 +175,7 @@ impl Proxy {
         }
     }
 
-    /// How many connections `from` ever made to `to` and shook hands on.
+    /// The total number of connections from `from` to `to` that sent a handshake.
     pub fn dialed(&self, from: u64, to: u64) -> u64 {
         self.shared.lock().dialed.get(&(from, to)).copied().unwrap_or(0)
     }
@@ -188,7 +187,7 @@ impl Drop for Proxy {
         self.shared.lock().connections.iter().for_each(|c| c.close());
         self.shared.changed.notify_all();
         for door in &self.doors {
-            let _ = TcpStream::connect(door); // `accept` returns once more, and sees `stopped`
+            let _ = TcpStream::connect(door); // wakes `accept` so that it sees `stopped`
         }
     }
 }
@@ -215,7 +214,7 @@ impl Connection {
         }
     }
 
-    /// From which node to which the bytes of one way move.
+    /// The source and destination node of this direction.
     fn link(&self, way: Way) -> Direction {
         let (dialer, dialed) = self.direction;
         if way == Way::Out {
@@ -242,7 +241,7 @@ impl Shared {
             }
             let Ok(dialer) = dialer else { continue };
             let shared = Arc::clone(&self);
-            // An error is a connection that ended before it began: the dialer sees it closed.
+            // On an error during setup, the dialer just sees the connection close.
             thread::spawn(move || shared.connect(dialer, to, target));
         }
     }
@@ -270,7 +269,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Counts a new connection, and draws how much more than its link's delay it waits.
+    /// Registers a new connection and returns its random extra delay.
     fn add(&self, connection: &Arc<Connection>) -> Duration {
         let mut state = self.lock();
         *state.dialed.entry(connection.direction).or_default() += 1;
@@ -284,7 +283,8 @@ impl Shared {
         Duration::from_micros(state.rng.below(most.as_micros() as u64))
     }
 
-    /// Two threads that carry bytes one way: one takes them and says when they are due, one waits for that.
+    /// Spawns two threads for one direction. One reads bytes and sets their due time, and the other writes them when
+    /// due.
     fn pump(self: &Arc<Self>, connection: &Arc<Connection>, way: Way, spread: Duration, first: Vec<u8>) {
         let (chunks, queue) = mpsc::sync_channel(CHUNKS);
         chunks.send((Instant::now(), first)).expect("the queue is new");
@@ -292,7 +292,7 @@ impl Shared {
         thread::spawn(move || shared.take(&taken, way, spread, &chunks));
         let (shared, given) = (Arc::clone(self), Arc::clone(connection));
         thread::spawn(move || {
-            // An error is an end like any other: of this connection, or of the proxy.
+            // An error only means that the connection or the proxy has ended.
             let _ = shared.give(&given, way, &queue);
             shared.end(&given);
         });
@@ -308,7 +308,7 @@ impl Shared {
         }
     }
 
-    /// Ends when the source has ended and everything was given, or when the sink takes nothing any more.
+    /// Writes queued chunks until the source has closed and the queue is empty, or until the sink fails.
     fn give(&self, connection: &Connection, way: Way, queue: &Receiver<Chunk>) -> io::Result<()> {
         let link = connection.link(way);
         for (due, mut bytes) in queue {
@@ -317,10 +317,10 @@ impl Shared {
             self.wait_for_cable(link)?;
             connection.sink(way).write_all(&bytes)?;
             if let Some(rate) = self.link(link).bytes_per_second {
-                thread::sleep(Duration::from_secs_f64(bytes.len() as f64 / f64::from(rate))); // the slow cable
+                thread::sleep(Duration::from_secs_f64(bytes.len() as f64 / f64::from(rate))); // bandwidth limit
             }
         }
-        // That the source has ended is news that travels over the cable too.
+        // A partition also holds back the end of the stream.
         self.wait_for_cable(link)
     }
 
@@ -336,7 +336,7 @@ impl Shared {
         }
     }
 
-    /// Closes both halves of a connection, unless it is left to dangle: then the list keeps it open.
+    /// Closes both halves of a connection, unless it is dangling. The connection list then keeps it open.
     fn end(&self, connection: &Arc<Connection>) {
         if !connection.dangling.load(Ordering::SeqCst) {
             connection.close();
@@ -348,7 +348,7 @@ impl Shared {
         self.lock().links.get(&direction).copied().unwrap_or_default()
     }
 
-    /// Returns when the link is not cut, or fails when the proxy ends.
+    /// Blocks while the link is partitioned. Fails if the proxy stops.
     fn wait_for_cable(&self, direction: Direction) -> io::Result<()> {
         let cut = |state: &mut State| !self.stopped() && state.links.get(&direction).is_some_and(|l| l.cut);
         drop(self.changed.wait_while(self.lock(), cut).unwrap());
@@ -360,7 +360,7 @@ impl Shared {
     }
 }
 
-/// The first frame of a connection, its length included; at most 64 KiB.
+/// Reads a connection's first frame, including its length prefix. The limit is 64 KiB.
 fn first_frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut frame = vec![0; 4];
     stream.read_exact(&mut frame)?;
@@ -382,8 +382,7 @@ fn node_id(frame: &[u8]) -> Option<u64> {
     }
 }
 
-/// The last field of this number in a protobuf message: the content of a length-delimited one, the bytes of
-/// a number.
+/// The last field with this number in a protobuf message: the content if it is length-delimited, or a varint's bytes.
 fn field(mut message: &[u8], number: u64) -> Option<&[u8]> {
     let mut found = None;
     while !message.is_empty() {
@@ -444,7 +443,7 @@ mod tests {
         (Proxy::start(&[(2, door, target)]), door, listener)
     }
 
-    /// A connection of node 1 through the proxy: both ends, the handshake read.
+    /// Connects as node 1 through the proxy, reads the handshake, and returns both ends.
     fn pair(door: SocketAddr, listener: &TcpListener) -> (TcpStream, TcpStream) {
         let mut near = TcpStream::connect(door).unwrap();
         near.set_read_timeout(Some(SOON)).unwrap();
@@ -512,7 +511,7 @@ mod tests {
         near.write_all(b"a").unwrap();
         near.write_all(b"b").unwrap();
         assert_eq!(read(&mut far, 2), b"ab");
-        // Not one after the other either, that would be six seconds.
+        // The delays must overlap: in sequence they would take six seconds.
         assert!(
             (3000..6000).contains(&start.elapsed().as_millis()),
             "{:?}",

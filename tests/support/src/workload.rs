@@ -60,7 +60,7 @@ pub fn meanwhile<R>(clients: usize, work: impl Fn(usize) + Sync, events: impl Fn
 pub struct Stop<'a>(pub &'a AtomicBool);
 
 impl Stop<'_> {
-    /// A method, so that the thread's closure takes the whole value with it and not only the reference in it.
+    /// A method, so that the thread's closure captures the whole guard rather than only its reference.
     fn is_asked_for(&self) -> bool {
         self.0.load(Ordering::SeqCst)
     }
@@ -72,7 +72,7 @@ impl Drop for Stop<'_> {
     }
 }
 
-/// A client that goes to the next node when its connection fails.
+/// A client that moves to the next node when its connection fails.
 pub struct Roaming {
     addresses: Vec<SocketAddr>,
     at: usize,
@@ -80,7 +80,7 @@ pub struct Roaming {
 }
 
 impl Roaming {
-    /// Begins with the address of number `start`, modulo their count.
+    /// Creates a client that first connects to the address after index `start`, wrapping around.
     pub fn new(addresses: &[SocketAddr], start: usize) -> Roaming {
         Roaming {
             addresses: addresses.to_vec(),
@@ -99,12 +99,13 @@ impl Roaming {
         self.client.as_mut()
     }
 
-    /// Gives up the connection: the next one goes to the next node.
+    /// Drops the connection, so that the next request goes to the next node.
     pub fn leave(&mut self) {
         self.client = None;
     }
 
-    /// One request; `None` when no reply came. After that, and after an error, the next node is asked.
+    /// Sends one request. Returns `None` if there is no reply. After that, or after an error reply, moves to the next
+    /// node.
     pub fn call(&mut self, line: &str) -> Option<Reply> {
         let reply = self.client()?.call(line).ok();
         if reply.as_ref().is_none_or(|reply| reply.code().is_some()) {
@@ -157,7 +158,7 @@ impl Writers {
         self.acknowledged.lock().unwrap().len()
     }
 
-    /// How many writes were refused or had no answer so far.
+    /// How many writes were rejected or got no reply so far.
     pub fn failed(&self) -> u64 {
         self.failed.load(Ordering::Relaxed)
     }
@@ -171,7 +172,7 @@ impl Writers {
         start.elapsed()
     }
 
-    /// Panics unless every acknowledged write is there, read through node `id`.
+    /// Asserts that every acknowledged write can be read through node `id`.
     pub fn assert_all_there(&self, cluster: &Cluster, id: u64) {
         let acknowledged = self.acknowledged.lock().unwrap();
         assert!(!acknowledged.is_empty(), "nothing was ever acknowledged");
@@ -256,7 +257,7 @@ impl Recorders {
         }
     }
 
-    /// Reads every key once more through node `id`, so that a lost write shows, and ends the recording.
+    /// Reads every key once more through node `id` to expose lost writes, and returns the history.
     pub fn finish(self, cluster: &Cluster, id: u64) -> Vec<Operation> {
         let most = self
             .clients

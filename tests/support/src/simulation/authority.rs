@@ -1,6 +1,6 @@
-//! Checks what nodes believe about leadership against the messages that were actually sent.
+//! Checks the nodes' view of leadership against the messages that were actually sent.
 //!
-//! A wrong belief rarely leads to a stale read, because that also takes an election at the right moment.
+//! A wrong view rarely leads to a stale read, because that also takes an election at the right moment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::simulation::node::Node;
 
 #[derive(Default)]
 pub struct Authority {
-    /// Who has sent a leader's messages in which term.
+    /// The nodes that have sent leader messages, by term.
     leaders: BTreeSet<(Term, NodeId)>,
     /// When a follower last responded, by follower and leader.
     responded_us: BTreeMap<(NodeId, NodeId), u64>,

@@ -1,9 +1,9 @@
-//! What must hold, looked at after everything that happens. What does not ends the world with a panic, whose text
-//! begins with the property's name.
+//! Invariants that are checked after every event. A violation panics with a message that starts with the property's
+//! name.
 //!
-//! Beside the properties of `raft::invariants`: what a node says is true of its disk when it leaves; what counts as
-//! committed is on a majority of the disks; whoever has applied the same index has the same state; and what the log
-//! holds in the end is what the clients were told.
+//! In addition to `raft::invariants`: a message agrees with its sender's disk when it is sent; committed entries are on
+//! a majority of disks; nodes with the same applied index have the same state; and the final log agrees with the
+//! replies that clients received.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -22,24 +22,24 @@ use crate::simulation::node::Node;
 #[derive(Default)]
 pub struct Checker {
     pub invariants: Invariants,
-    /// What the state hashes to after each index.
+    /// The state hash after each index.
     hashes: BTreeMap<Index, u64>,
     pub elections: Elections,
     pub authority: Authority,
-    /// How often each value of the clients was written by a committed entry.
+    /// How many committed entries wrote each client value.
     written: BTreeMap<u64, u64>,
-    /// And where it was written first, and when that was known to be committed.
+    /// The index of each value's first write, and when that was known to be committed.
     written_at: BTreeMap<u64, (Index, u64)>,
     /// How many writes were committed.
     pub writes: u64,
-    /// The memberships that were committed, that of the configuration first.
+    /// The committed memberships, starting with the configured one.
     pub memberships: Vec<Membership>,
     /// The cluster's identity.
     cluster_id: Option<[u8; 16]>,
 }
 
 impl Checker {
-    /// The cluster begins with this membership.
+    /// Creates a checker for a cluster whose initial membership is `first`.
     pub fn new(first: Membership, elections: Elections) -> Checker {
         Checker {
             elections,
@@ -48,7 +48,7 @@ impl Checker {
         }
     }
 
-    /// Something has happened to a node. Returns the range of indexes that are committed for the first time.
+    /// Checks a node after an event. Returns the range of newly committed indexes.
     #[must_use]
     pub fn observe(&mut self, node: &Node) -> RangeInclusive<Index> {
         let Some(process) = &node.process else {
@@ -72,7 +72,7 @@ impl Checker {
         before..=self.invariants.commit_index()
     }
 
-    /// These indexes are committed for the first time, and this node knows it: no crash may ever take them back.
+    /// Records indexes that this node is the first to see committed, and checks that no crash can lose them.
     pub fn on_committed(
         &mut self,
         indexes: RangeInclusive<Index>,
@@ -111,7 +111,7 @@ impl Checker {
         }
     }
 
-    /// A node adopts the identity of its cluster: there is but one.
+    /// Checks that all nodes adopt the same cluster ID.
     pub fn on_cluster_id(&mut self, node: u64, cluster_id: [u8; 16]) {
         let known = *self.cluster_id.get_or_insert(cluster_id);
         assert!(known == cluster_id, "one cluster: node {node} is of another one");
@@ -122,8 +122,8 @@ impl Checker {
         self.memberships.last().expect("that of the configuration")
     }
 
-    /// What a leader believes of a follower that counts is on the follower's disk: what that has said in this term, it
-    /// takes back for a later leader only.
+    /// Checks that each follower that is not recovering has its match index on disk. Only a later leader may replace
+    /// entries acknowledged in this term.
     pub fn check_followers(&self, node: &Node, nodes: &BTreeMap<u64, Node>) {
         let Some(process) = node.process.as_ref().filter(|_| node.is_leader()) else {
             return;
@@ -157,7 +157,7 @@ impl Checker {
         }
     }
 
-    /// A node counts again: it holds what was committed when it began to ask.
+    /// Checks that a recovered node holds everything that was committed when its recovery began.
     pub fn on_recovered(&self, node: &Node) {
         let committed = node
             .recovers_from
@@ -171,7 +171,7 @@ impl Checker {
         );
     }
 
-    /// A node's state after an index hashes to this.
+    /// Checks a node's state hash at `index` against those of the other nodes.
     pub fn on_hash(&mut self, node: u64, index: Index, hash: u64) {
         let first = *self.hashes.entry(index).or_insert(hash);
         assert!(
@@ -180,7 +180,7 @@ impl Checker {
         );
     }
 
-    /// A message leaves. `receiver`: the core that it is for, where it runs.
+    /// Checks an outgoing message against the sender's disk. `receiver` is the destination's core, if it is running.
     pub fn on_send(&mut self, envelope: &Envelope, disk: &Durable, receiver: Option<&Raft>) {
         let (from, term) = (envelope.from, envelope.term);
         assert!(
@@ -231,8 +231,8 @@ impl Checker {
         }
     }
 
-    /// A node's disk does not hold these entries any more. One of them may be committed, if a quorum holds it without
-    /// this node: a leader that could not know of it was elected meanwhile, and what it sent was long under way.
+    /// Checks entries that a node's disk has replaced. A committed entry may be among them if a quorum holds it without
+    /// this node: the request was long delayed, and came from a leader that could not know of the entry.
     pub fn on_replaced(&self, node: u64, replaced: &[EntryId], nodes: &BTreeMap<u64, Node>) {
         for id in replaced {
             let is_committed = self.invariants.committed_at(id.index) == Some(*id);
@@ -252,7 +252,7 @@ impl Checker {
         self.written_at.get(&value).map(|(index, _)| *index)
     }
 
-    /// The writes of one connection, in the order in which it asked for them, are in the log in that order.
+    /// Checks that one connection's writes are in the log in request order.
     pub fn check_order(&self, values: &[u64]) {
         let places: Vec<Index> = values.iter().map(|value| self.written_at[value].0).collect();
         assert!(
@@ -261,7 +261,7 @@ impl Checker {
         );
     }
 
-    /// A client has seen the end of an operation: a write that is done is committed.
+    /// Checks that a write acknowledged to a client is committed.
     pub fn on_outcome(&self, operation: &Operation) {
         if let Some(value) = certainly_written(operation.action, operation.outcome) {
             assert!(
@@ -284,7 +284,7 @@ fn is_on_quorum(id: EntryId, membership: &Membership, nodes: &BTreeMap<u64, Node
         })
 }
 
-/// The memberships in force when an entry was appended, and after it: its leader counted by one of them.
+/// The memberships in effect when an entry was appended and afterwards. Its leader committed it under one of them.
 fn may_decide(raft: &Raft, index: Index) -> impl Iterator<Item = &Membership> {
     let of = |at: u64| match &raft.log().entry(Index(at))?.payload {
         Payload::Membership(membership) => Some(&**membership),
@@ -315,7 +315,7 @@ pub fn check_admitted(node: &Node, claim: &Claim) {
     );
 }
 
-/// A leader that no quorum answers stops leading (check-quorum, Diss. 6.2).
+/// Checks that a leader steps down when no quorum responds (check-quorum, Diss. 6.2).
 pub fn check_leader_is_heard(node: &Node, election_timeout_ms: u64) {
     let Some(process) = node.process.as_ref().filter(|_| node.is_leader()) else {
         return;
@@ -343,24 +343,24 @@ pub fn check_leader_is_heard(node: &Node, election_timeout_ms: u64) {
     );
 }
 
-/// How far the search for an order goes, which may take for ever where many outcomes are unknown; and how far where the
-/// log did not help.
+/// Step limits for the linearizability search, which may not finish when many outcomes are unknown. The second applies
+/// to the last attempt, when narrowing by the log did not help.
 const SEARCH_STEPS_MAX: u64 = 100_000;
 const SEARCH_STEPS_LAST: u64 = 3_000_000;
 
 impl Checker {
-    /// At the end: what is committed is what the clients were told.
+    /// Checks at the end of a run that the committed log agrees with the clients' replies.
     pub fn check_log(&self, operations: &mut [Operation]) {
         check_log(&self.written, operations);
     }
 
-    /// The history of each key is what one copy of the data would have answered. How many could not be judged.
+    /// Checks that each key's history is linearizable. Returns the number of histories left undecided.
     pub fn check_history(&self, history: Vec<Operation>) -> usize {
         let mut undecided = 0;
         for (key, operations) in by_key(history) {
             let is_linearizable = linearizable_within(operations.clone(), SEARCH_STEPS_MAX).or_else(|| {
                 let narrowed = operations.iter().map(|operation| self.narrowed(operation));
-                // What has no order within narrower bounds may have one all the same.
+                // A history that fails with narrowed intervals may still be linearizable.
                 linearizable_within(narrowed.collect(), SEARCH_STEPS_MAX)
                     .filter(|is_linearizable| *is_linearizable)
                     .or_else(|| linearizable_within(operations.clone(), SEARCH_STEPS_LAST))
@@ -374,8 +374,8 @@ impl Checker {
         undecided
     }
 
-    /// The log is a witness: a write of a known value took effect when its entry was committed, also where its client
-    /// heard nothing. An order of the operations that agrees with this is one of those that are looked for.
+    /// Narrows an operation's interval using the log: a write of a known value took effect when its entry committed,
+    /// even if the client got no reply. A linearization of the narrowed history is also valid for the original.
     fn narrowed(&self, operation: &Operation) -> Operation {
         let mut narrowed = operation.clone();
         let place = written(operation.action).and_then(|value| self.written_at.get(&value));
@@ -395,7 +395,7 @@ impl Checker {
     }
 }
 
-/// The value that a request writes and, but for its repetitions, no other one.
+/// The value that a request writes. Only that request and its retries write it.
 fn written(action: Action) -> Option<u64> {
     match action {
         Action::Set(value)
@@ -406,7 +406,7 @@ fn written(action: Action) -> Option<u64> {
     }
 }
 
-/// The same, where the client was told that it is done.
+/// Like `written`, but only if the client was told that the write succeeded.
 pub fn certainly_written(action: Action, outcome: Outcome) -> Option<u64> {
     let is_done = match (action, outcome) {
         (Action::Set(_) | Action::Exchange(_), Outcome::Done(_)) => true,
@@ -416,7 +416,7 @@ pub fn certainly_written(action: Action, outcome: Outcome) -> Option<u64> {
     written(action).filter(|_| is_done)
 }
 
-/// The number that an entry sets a key to, where it does, and whether that is done once however often it comes.
+/// The number that an entry sets a key to, if any, and whether the write is deduplicated.
 fn value_of(entry: &Entry) -> Option<(u64, bool)> {
     let Payload::Command(bytes) = &entry.payload else {
         return None;
@@ -425,7 +425,7 @@ fn value_of(entry: &Entry) -> Option<(u64, bool)> {
     let command = entry.command().or_else(|| entry.script_command())?;
     let is_once = matches!(command, Command::Once { .. } | Command::Seq { .. });
     let command = match command.unwrapped() {
-        // It sets all its keys to the same.
+        // A transaction sets all its keys to the same value.
         Command::Transaction { steps, .. } => steps.iter().find_map(|step| match step {
             Step::Write(command) => Some(command),
             Step::Read(_) => None,
@@ -435,17 +435,17 @@ fn value_of(entry: &Entry) -> Option<(u64, bool)> {
     let Command::Set { value, expiry, .. } = command else {
         return None;
     };
-    // What hangs on a lease is no register.
+    // Keys attached to a lease are not registers.
     if matches!(expiry, SetExpiry::Lease(_)) {
         return None;
     }
     Some((std::str::from_utf8(value).ok()?.parse().ok()?, is_once))
 }
 
-/// Each write of a value that is written only once: it is in the log as often as the clients were told. A write of
-/// unknown outcome that is not there has certainly failed, which makes the history easier to judge.
+/// Checks that each unique value is in the log as often as the clients' replies allow. A write of unknown outcome that
+/// is not in the log is marked as failed, which simplifies the linearizability check.
 fn check_log(in_log: &BTreeMap<u64, u64>, operations: &mut [Operation]) {
-    // How often each value was certainly written, and perhaps.
+    // For each value, the number of certain and of possible writes.
     let mut told: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
     for operation in operations.iter_mut() {
         let Some(value) = written(operation.action) else {

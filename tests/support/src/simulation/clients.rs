@@ -1,9 +1,8 @@
-//! Clients: each asks one node, a few requests at a time, and notes what it is told; after an error it tries again
-//! elsewhere.
+//! Simulated clients. Each sends a few requests at a time to one node, records the replies, and retries on another node
+//! after an error.
 //!
-//! Every value that is written is written by one request only and its repetitions, so that the log can be compared
-//! with what the clients were told. Some writes have a token, or a number of a session: those are asked again until
-//! they are answered, and then count as one.
+//! Each value is written by only one request and its retries, so the log can be compared with the replies. Writes with
+//! a token or a session sequence number are retried until they get a reply, and count as one operation.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -21,36 +20,36 @@ use crate::simulation::pipeline::Pipeline;
 use crate::simulation::scripts::{self, Pace};
 use crate::simulation::world::Theme;
 
-/// What a client waits for.
+/// A client's pending requests.
 pub struct Waiting {
-    /// Which process was asked.
+    /// The node and the process that received the requests.
     pub node: u64,
     pub boot: u64,
     pub since: u64,
     /// When the last of the requests goes out.
     pub all_sent: u64,
-    /// How long its node had been paused by then.
+    /// How long the node had been paused when the requests were made.
     pub paused_us: u64,
-    /// What was committed by then.
+    /// The commit index when the requests were made.
     committed: Index,
     inbox: mpsc::UnboundedReceiver<Answer>,
-    /// What has come out of it and was not taken yet.
+    /// Replies read from `inbox` but not yet collected.
     heard: VecDeque<Answer>,
-    /// What was asked under the ticket, and has no answer yet.
+    /// Requests without a reply, by ticket.
     asked: BTreeMap<u64, Asked>,
-    /// The values that were written, of requests that were asked but once, by ticket.
+    /// The values written by requests that were never retried, by ticket.
     written: BTreeMap<u64, u64>,
     pipeline: Pipeline,
 }
 
 impl Waiting {
-    /// Whether answers have come that were not taken yet.
+    /// Whether any replies are waiting to be collected.
     pub fn has_answers(&self) -> bool {
         !self.inbox.is_empty() || !self.heard.is_empty()
     }
 
-    /// Looks at the answers that the node has just given, from a state that has applied this index. A read shows all
-    /// that was committed when it was asked: that is more than the history of its key may reveal.
+    /// Checks the replies that the node has just sent from its state at `applied`. A read must reflect everything
+    /// committed when it was requested, which is stricter than checking its key's history.
     pub fn hear(&mut self, applied: Index) {
         while let Ok(answer) = self.inbox.try_recv() {
             let asked = self.asked.get(&answer.ticket);
@@ -74,7 +73,7 @@ impl Waiting {
         }
     }
 
-    /// Whether the node says that the leader rejected a write, without having received the rejection.
+    /// Whether the node reports that the leader rejected a write, without having received the rejection.
     pub fn has_lost_rejection(&self) -> bool {
         self.heard.iter().any(|answer| match &answer.outcome {
             node::Outcome::Reply(Reply::Error(error)) => error.text.contains("its reply was lost"),
@@ -82,10 +81,10 @@ impl Waiting {
         })
     }
 
-    /// Remembers a value that was written by a request that was asked but once.
+    /// Records a value written by a request that was never retried.
     fn note_written(&mut self, ticket: u64, asked: &Asked, outcome: &node::Outcome) {
         let value = match asked {
-            // What is asked again may have been done before, and then counts where it was.
+            // A retry may have taken effect in an earlier attempt, at an earlier position in the log.
             Asked::Register(wish) if wish.once.is_none() && wish.since == self.since => {
                 certainly_written(wish.action, judge(wish, outcome))
             }
@@ -99,7 +98,7 @@ impl Waiting {
         self.written.extend(value.map(|value| (ticket, value)));
     }
 
-    /// What has no answer yet, for people.
+    /// Describes the pending requests, for diagnostics.
     pub fn describe(&self) -> String {
         let asked = self.asked.values().map(|asked| match asked {
             Asked::Register(wish) => {
@@ -117,20 +116,20 @@ impl Waiting {
 
 #[derive(Clone, Debug)]
 enum Asked {
-    /// For the history.
+    /// An operation that is recorded in the history.
     Register(Wish),
-    /// To have one from then on.
+    /// Acquires a lease or a session for later requests.
     Lease,
     Session,
-    /// One of many writes, of which only the order counts: the value.
+    /// A write of this value in a stream, of which only the order is checked.
     Stream(u64),
     /// A read that follows the write of this value.
     StreamRead(u64),
-    /// For the state's sake.
+    /// A request that only adds variety to the state.
     Other,
 }
 
-/// Something for the history.
+/// A register operation for the history.
 #[derive(Clone, Debug)]
 struct Wish {
     key: String,
@@ -138,11 +137,11 @@ struct Wish {
     once: Option<Once>,
     /// Set if it is sent as a script.
     script: Option<Pace>,
-    /// When it was asked first.
+    /// When it was first sent.
     since: u64,
 }
 
-/// By what its repetitions are known.
+/// How retries of a write are deduplicated.
 #[derive(Clone, Copy, Debug)]
 enum Once {
     Token(u64),
@@ -153,48 +152,48 @@ enum Once {
 pub struct Client {
     node: u64,
     pub waiting: Option<Waiting>,
-    /// What is asked again: certainly not done, or perhaps.
+    /// Operations to retry, which failed or have an unknown outcome.
     again: Vec<Wish>,
-    /// The last lease that it was granted, and the session that it has with the last number used.
+    /// The last lease granted, and the session with its last sequence number.
     lease: u64,
     session: Option<(u64, u64)>,
     /// The value last seen of each key.
     seen: BTreeMap<String, u64>,
 }
 
-/// How the clients of one world are.
+/// The clients of one run and their workload settings.
 pub struct Clients {
     pub list: Vec<Client>,
     pub history: Vec<Operation>,
     keys: u64,
     values: u64,
-    /// Requests that come together at most.
+    /// The maximum number of requests sent together.
     burst: u64,
-    /// One request in so many more is none for the history; 0 is none.
+    /// One request in this many is outside the history; 0 disables them.
     others_one_in: u64,
-    /// One time in so many a client sends many writes one after the other; 0 is never.
+    /// One batch in this many is a stream of writes; 0 disables streams.
     streams_one_in: u64,
-    /// One value in so many is longer than a page of the disk, of those that the history does not judge.
+    /// Of the values outside the history, one in this many may be longer than a disk page.
     long_one_in: u64,
-    /// They have a pair of keys beside the others: see [`PAIR`].
+    /// Whether clients also use a pair of keys: see [`PAIR`].
     pub have_pair: bool,
     /// Whether some node has reached feature level 2.
     pub has_level_2: bool,
     /// From then on, one register operation in this many is a script; 0 is none.
     scripts_one_in: u64,
-    /// They let the leader be.
+    /// Whether clients avoid requesting leadership transfers.
     pub spare_leader: bool,
     pub pause_us: u64,
-    /// Which nodes have done a read and a write that began after this time.
+    /// `served` records the nodes that completed a read or a write that began after this time.
     pub served_since: u64,
     pub served: BTreeSet<(u64, bool)>,
-    /// All ask this node: nobody has for long, by chance.
+    /// A node that by chance has had no requests for a long time. All clients then use it.
     pub neglected: Option<u64>,
-    /// What one connection has written, in the order in which it was asked.
+    /// The values that one connection has written, in request order.
     pub in_order: Vec<u64>,
     /// The results of the stream that has just ended.
     pub pipeline: Pipeline,
-    /// Whether the node that is asked next orders reads with writes.
+    /// Whether the next node to be used orders reads with writes.
     pub may_pipeline: bool,
 }
 
@@ -239,7 +238,7 @@ impl Clients {
         }
     }
 
-    /// Which node client `n` asks next: the last one, until it fails.
+    /// Chooses the node for client `n`'s next requests: usually the previous one, until it fails.
     pub fn choose(&mut self, n: usize, nodes: &[u64], rng: &mut Rng) -> u64 {
         let client = &mut self.list[n];
         if client.node == 0 || rng.one_in(10) || self.served_since < u64::MAX {
@@ -249,19 +248,19 @@ impl Clients {
         client.node
     }
 
-    /// Every second client goes to this node, and the others anywhere.
+    /// Points every second client at this node, and the others at random nodes.
     pub fn gather(&mut self, node: u64) {
         for (n, client) in self.list.iter_mut().enumerate() {
             client.node = if n % 2 == 0 { node } else { 0 };
         }
     }
 
-    /// Client `n` goes elsewhere.
+    /// Makes client `n` choose a node again.
     pub fn leave(&mut self, n: usize) {
         self.list[n].node = 0;
     }
 
-    /// What client `n` asks next of the node that it chose, while so much is committed. Its answers are waited for.
+    /// Generates client `n`'s next requests and marks them as pending. `committed` is the current commit index.
     pub fn ask(&mut self, n: usize, nodes: &[u64], now: u64, committed: Index, rng: &mut Rng) -> Requests {
         let (answers, inbox) = mpsc::unbounded_channel();
         let (mut requests, mut asked) = (Vec::new(), BTreeMap::new());
@@ -296,7 +295,7 @@ impl Clients {
             let (operation, what) = match draw {
                 0 | 1 => lease(self.list[n].lease, rng),
                 2 if self.list[n].session.is_none() => (
-                    // Longer than clocks jump.
+                    // Longer than any clock jump.
                     node::Operation::Write(Command::OpenSession { life_ms: WINDOW_MS }),
                     Asked::Session,
                 ),
@@ -377,7 +376,7 @@ impl Clients {
         }
     }
 
-    /// The end: what was asked with a token and has no answer may have been done.
+    /// At the end of a run, records deduplicated writes that still await a retry as having an unknown outcome.
     pub fn give_up(&mut self, now: u64) {
         for client in &mut self.list {
             let left = std::mem::take(&mut client.again);
@@ -394,7 +393,7 @@ impl Clients {
             format!("k{}", rng.below(self.keys))
         };
         self.values += 1;
-        // Far apart, so that no INCR makes what another request writes.
+        // Values are far apart, so that INCR never produces another request's value.
         let value = self.values * 1_000_000;
         let seen = self.list[n].seen.get(&key).copied().unwrap_or(0);
         let action = match rng.below(20) {
@@ -413,8 +412,8 @@ impl Clients {
         (key, action)
     }
 
-    /// Takes the answers that have come for client `n`; `true` if it waits for none any more. `alive`: the process
-    /// that was asked still runs.
+    /// Collects client `n`'s replies. Returns `true` if none is pending any more. `alive` is whether the process that
+    /// received the requests is still running.
     pub fn collect(&mut self, n: usize, now: u64, alive: bool, rng: &mut Rng) -> bool {
         let client = &mut self.list[n];
         let Some(waiting) = &mut client.waiting else {
@@ -492,7 +491,7 @@ impl Clients {
 }
 
 impl Client {
-    /// Whether its last requests were carried out.
+    /// Whether the client's last requests succeeded.
     pub fn is_well(&self) -> bool {
         self.node != 0
     }
@@ -548,16 +547,16 @@ impl Wish {
     }
 }
 
-/// Longer than a world lasts and clocks jump, so that no token is forgotten.
+/// Longer than a run, including clock jumps, so that no token expires.
 const WINDOW_MS: u64 = 30 * 24 * 3600 * 1000;
 
-/// Two keys that are one for the history: only transactions write them, the same to both.
+/// Two keys that the history treats as one register. Only transactions write them, with the same value for both.
 const PAIR: &str = "pair";
 
-/// So many writes are sent without waiting for answers.
+/// The number of writes that a stream sends without waiting for replies.
 const STREAM_LEN: usize = 20;
 
-/// A write that no history judges, by client `n`.
+/// A write by client `n` that is not recorded in the history.
 fn stream(n: usize, value: u64) -> Command {
     Command::Set {
         key: Bytes::from(format!("stream{n}")),
@@ -568,7 +567,7 @@ fn stream(n: usize, value: u64) -> Command {
     }
 }
 
-/// The number that was asked for, where it is known.
+/// The granted lease or session ID, if the reply has one.
 fn granted(outcome: node::Outcome) -> Option<u64> {
     match outcome {
         node::Outcome::Reply(Reply::Integer(number)) => u64::try_from(number).ok(),
@@ -576,7 +575,7 @@ fn granted(outcome: node::Outcome) -> Option<u64> {
     }
 }
 
-/// Something with a lease, which may have ended.
+/// A random lease operation. The lease `id` may have expired.
 fn lease(id: u64, rng: &mut Rng) -> (node::Operation, Asked) {
     let (command, asked) = match rng.below(8) {
         0..3 => {
@@ -628,7 +627,7 @@ fn plain_request(wish: &Wish, rng: &mut Rng) -> node::Operation {
     }
 }
 
-/// The same for both keys, at once.
+/// Applies the action to both keys of the pair atomically.
 fn pair_request(wish: &Wish, rng: &mut Rng) -> node::Operation {
     let keys = ["left", "right"];
     if wish.action == Action::Get && rng.one_in(2) {
@@ -673,7 +672,7 @@ fn step(action: Action, key: &str) -> Step {
     })
 }
 
-/// Something that the history can't judge: keys that expire, long values, all keys, snapshots, hand-overs.
+/// A random operation outside the history: expiring keys, long values, whole-keyspace commands, snapshots or transfers.
 fn other(nodes: &[u64], long_one_in: u64, rng: &mut Rng) -> node::Operation {
     let key = Bytes::from(format!("other{}", rng.below(5)));
     let longest = if rng.one_in(long_one_in) { 12_000 } else { 600 };

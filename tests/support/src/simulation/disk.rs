@@ -1,15 +1,13 @@
-//! One node's disk: the real storage on a simulated file system, and the jobs of the threads that write to it, each
-//! of which takes a while.
+//! One node's disk: the real storage on a simulated file system, and the timed jobs of the threads that write to it.
 //!
-//! There are three lanes, as there are three threads: the log's, the chunks' and that of the own snapshots. Each does
-//! one job at a time. A snapshot is written chunk by chunk while the log goes on, and a crash may fall between any
-//! two steps of it, or into one of each lane.
+//! Three lanes model the three threads: the log, snapshot chunks, and the node's own snapshots. Each runs one job at a
+//! time. A snapshot is written chunk by chunk while the log continues. A crash may occur between any two steps, or
+//! during one step of each lane.
 //!
-//! A [`Disk`] outlives the processes that use it. It remembers what it has said to be durable, so that every start
-//! can be compared with it: a recovered log is exactly that, with or without the batch that was being written, and
-//! with or without the snapshot that was just getting its name. Only a disk whose bits were flipped, or whose node
-//! was to be rebuilt, may have forgotten it, and must then say so. One that was put back to what it held before has
-//! forgotten it too, and nothing on it says so.
+//! A [`Disk`] outlives the processes that use it. It records what it reported as durable and checks every start against
+//! that. The recovered state must match exactly, with or without the batch being written and the snapshot being
+//! renamed. A disk may lose data only after bit flips or a rebuild request, and must then be marked as recovering. A
+//! disk that was rolled back also loses data, but carries no such mark.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
@@ -25,7 +23,7 @@ use raftline::storage::{Committed, Options, SnapshotWriter, Storage, Superfluous
 
 use crate::simulation::node::Setup;
 
-/// What a disk is asked for.
+/// A request to the disk.
 pub enum Job {
     Persist(Batch),
     Adopt(Committed, EntryId),
@@ -33,7 +31,7 @@ pub enum Job {
     MeasureFreeSpace,
     MarkRebuild,
     ClearRecovering,
-    /// Fills a chunk in.
+    /// Reads the data of an outgoing chunk.
     SendChunk(Envelope),
     StoreChunk(Envelope),
     Take(Box<Taking>),
@@ -44,7 +42,7 @@ pub enum Job {
 pub struct Taking {
     header: SnapshotHeader,
     view: View,
-    /// What there is of it, once it has begun.
+    /// The partial file, once writing has begun.
     writer: Option<SnapshotWriter<SimFs>>,
 }
 
@@ -58,7 +56,7 @@ impl Taking {
     }
 }
 
-/// Jobs that wait for each other.
+/// A queue of jobs that run one at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
     Log,
@@ -78,27 +76,27 @@ impl Job {
     }
 }
 
-/// What came of a job.
+/// The result of a job.
 #[allow(clippy::large_enum_variant, reason = "only a few exist at a time")]
 pub enum Done {
     Persisted,
     FreeSpace(u64),
     MarkedRebuild,
     Snapshot(SnapshotEvent),
-    /// The process has to end.
+    /// A fatal error: the process must exit.
     Failed(String),
 }
 
 /// How a process ended, as the disk sees it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// What was not synced is lost, any of it.
+    /// Any unsynced data may be lost.
     PowerFailed,
-    /// The kernel lives and keeps what was written.
+    /// The kernel keeps running, so unsynced writes survive.
     Killed,
 }
 
-/// What was said to be durable.
+/// The state that the disk has reported as durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Durable {
     pub hard_state: HardState,
@@ -106,7 +104,7 @@ pub struct Durable {
     pub snapshot: EntryId,
     /// The log begins after this entry, which a snapshot covers.
     pub base: EntryId,
-    /// The names of all its entries.
+    /// The IDs of the log's entries.
     pub log: Vec<EntryId>,
 }
 
@@ -120,7 +118,7 @@ impl Durable {
         }
     }
 
-    /// The entry at an index; `None` where there is none, or only in a snapshot.
+    /// The entry at an index, or `None` if it is beyond the log or compacted.
     pub fn at(&self, index: Index) -> Option<EntryId> {
         match index.0.checked_sub(self.base.index.0)? {
             0 => Some(self.base),
@@ -128,7 +126,7 @@ impl Durable {
         }
     }
 
-    /// Whether the entry is in the log, or before it: a snapshot covers nothing but what is committed.
+    /// Whether the entry is in the log or before it. A snapshot covers only committed entries.
     pub fn holds(&self, id: EntryId) -> bool {
         id.index < self.base.index || self.at(id.index) == Some(id)
     }
@@ -137,7 +135,8 @@ impl Durable {
         self.log.last().copied().unwrap_or(self.base)
     }
 
-    /// A leader's snapshot takes the place of the log, unless that holds its last entry. What goes.
+    /// Installs a leader's snapshot, which replaces the log unless that holds `last`. Returns the dropped entries after
+    /// `last`.
     fn install(&mut self, last: EntryId) -> Vec<EntryId> {
         if last.index > self.snapshot.index {
             self.snapshot = last;
@@ -156,7 +155,7 @@ impl Durable {
         gone.into_iter().filter(|id| id.index > last.index).collect()
     }
 
-    /// What the batch replaces.
+    /// Applies a batch and returns the entries it replaces.
     fn take(&mut self, batch: &Batch) -> Vec<EntryId> {
         let mut replaced = batch.install.map_or(Vec::new(), |last| self.install(last));
         self.hard_state = batch.hard_state.unwrap_or(self.hard_state);
@@ -171,7 +170,7 @@ impl Durable {
         replaced.into_iter().filter(|id| !self.holds(*id)).collect()
     }
 
-    /// What a start finds, if this is the newest snapshot: that one, and the log after it.
+    /// The state recovered if the newest snapshot ends at `last`: that snapshot and the log after it.
     fn starting_at(&self, last: EntryId) -> Durable {
         let mut after = self.clone();
         after.install(last);
@@ -188,7 +187,7 @@ enum Step {
     End(Committed),
 }
 
-/// Whether something that is written once is there.
+/// Whether a one-time write has reached the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Written {
     #[default]
@@ -197,9 +196,9 @@ enum Written {
     Yes,
 }
 
-/// What a disk held at some time, and what may have been there.
+/// A copy of the disk, with its durable state and the snapshots it may hold.
 struct Kept {
-    /// The end of the log was just about to be replaced.
+    /// Whether the copy was made just before the log's suffix was replaced.
     is_telling: bool,
     fs: SimFs,
     durable: Durable,
@@ -207,7 +206,7 @@ struct Kept {
     named: BTreeSet<EntryId>,
 }
 
-/// What a process does with its disk.
+/// The storage handles of the running process.
 struct Running {
     storage: Storage<SimFs>,
     outgoing: Outgoing<SimFs>,
@@ -219,58 +218,58 @@ pub struct Disk {
     options: Options,
     running: Option<Running>,
     jobs: BTreeMap<Lane, VecDeque<Job>>,
-    /// When the job at hand of each lane is done.
+    /// When each lane's current job finishes.
     due: BTreeMap<Lane, u64>,
     durable: Durable,
-    /// What the last write has replaced.
+    /// The entries that the last write replaced.
     pub replaced: Vec<EntryId>,
-    /// A failure was asked for, or there is little room.
+    /// Whether an I/O failure was injected, and whether the disk is nearly full.
     fails: bool,
     is_full: bool,
-    /// What may be there instead, because the last process was just writing it.
+    /// Other states that the disk may be in, because the last process was interrupted while writing them.
     interrupted: Vec<Durable>,
-    /// Snapshots that may have got their names, and all that ever had one.
+    /// Snapshots that may have been renamed to their final names, and all that ever had such a name.
     perhaps: BTreeSet<EntryId>,
     named: BTreeSet<EntryId>,
-    /// Bits were flipped since the last start; or in the log's folder, since the log was last set aside: no start reads
-    /// what is behind a seal, or in a spare, before it is in the last segment.
+    /// Whether bits were flipped since the last start, and whether in the log directory since the log was last
+    /// quarantined. Recovery reads data behind a seal or in a spare only once that is in the last segment.
     pub is_damaged: bool,
     is_log_damaged: bool,
-    /// The node was to be rebuilt; the disk says so.
+    /// Whether a rebuild was requested, and whether the disk is marked for it.
     pub was_asked_to_rebuild: bool,
     rejected: Written,
-    /// What was lost is not here again; and whether the disk says no more so.
+    /// Whether lost data has yet to be fetched again, and whether the recovering mark was cleared on disk.
     is_recovering: bool,
     cleared: Written,
-    /// What the node had acknowledged before it lost it, until it has it again; and whether it says that it lacks it,
-    /// so that nothing else counts of what it has.
+    /// What the node had acknowledged before losing it, kept until it has caught up; and whether the node reports the
+    /// loss, in which case its current log does not count.
     lost: Option<Durable>,
     lacks: bool,
-    /// A copy of it, or after how many batches one is made; and whether it was put back, and the node has neither
-    /// noticed that nor fetched again what it had.
+    /// A copy for a rollback; the number of batches until one is made; and whether the disk was rolled back and the
+    /// node has neither noticed nor fetched the lost entries again.
     copy: Option<Kept>,
     copy_after: Option<u64>,
     is_put_back: bool,
     pub recoveries: u64,
     pub installed: u64,
-    /// A job takes at least this long, and at most that long; those of snapshots so many times as long.
+    /// The minimum and maximum duration of a job, and the factor by which snapshot jobs are slower.
     pub latency_us: (u64, u64),
     snapshots_slower: u64,
-    /// Writes to the log take that long instead.
+    /// Overrides `latency_us` for the log lane.
     pub log_latency_us: Option<(u64, u64)>,
-    /// After so many jobs of a lane, the next one takes so much longer.
+    /// For each lane, the number of jobs before one hangs, and the length of the hang in microseconds.
     hangs: BTreeMap<Lane, (u64, u64)>,
     /// Storing the last chunk of the next received snapshot takes this much longer.
     last_chunk_hang_us: u64,
-    /// A chunk of a snapshot is full from here on.
+    /// The size at which a snapshot chunk is full.
     chunk_bytes: usize,
-    /// After every write it says how much room there is.
+    /// Whether free space is reported after every write.
     tells_space: bool,
 }
 
 const NEVER: u64 = 1 << 40;
 
-/// So many chunks may wait, as in production.
+/// The maximum number of queued chunks, as in production.
 const CHUNKS_MAX: usize = 192;
 
 impl Disk {
@@ -317,8 +316,8 @@ impl Disk {
         }
     }
 
-    /// A process opens the data folder. `Err`: the disk refused, which it may while a failure was asked for.
-    /// `may_crash`: the power may fail meanwhile.
+    /// Opens the data directory for a new process. May return an error while a failure is injected. With `may_crash`,
+    /// the power may fail during recovery.
     pub fn open(
         &mut self,
         membership: Membership,
@@ -346,7 +345,7 @@ impl Disk {
         Ok(loaded)
     }
 
-    /// The process works with what it has opened.
+    /// Starts using the opened storage.
     pub fn run(&mut self, storage: Storage<SimFs>) {
         let snapshots = storage.snapshots();
         self.running = Some(Running {
@@ -356,10 +355,10 @@ impl Disk {
         });
     }
 
-    /// What was recovered is what was durable; or it is nothing at all, for a reason, and the disk says so.
+    /// Checks that the recovered state is the durable one, or is empty for a valid reason and marked as recovering.
     fn check_start(&mut self, recovered: &raft::Recovered) {
         let found = Durable::of(recovered);
-        // Where the log may or may not hold the snapshot's last entry, it shows when that snapshot is damaged.
+        // Whether the log holds the snapshot's last entry only becomes visible if that snapshot is corrupt.
         let same = self
             .states()
             .filter(|(state, newest)| found == state.starting_at(*newest))
@@ -402,7 +401,7 @@ impl Disk {
             self.durable = state;
         } else {
             let lost = std::mem::replace(&mut self.durable, found);
-            // Before it was put back it held more than that.
+            // After a rollback, `lost` already holds the fuller state from before it.
             if !std::mem::replace(&mut self.lacks, true) && !std::mem::take(&mut self.is_put_back) {
                 self.lost = Some(lost);
             }
@@ -425,7 +424,7 @@ impl Disk {
         );
     }
 
-    /// What may be on the disk, each with a snapshot that may be the newest.
+    /// The possible states of the disk, each paired with a snapshot that may be the newest.
     fn states(&self) -> impl Iterator<Item = (Durable, EntryId)> {
         let states = std::iter::once(&self.durable).chain(&self.interrupted);
         let pairs = states.flat_map(|state| {
@@ -454,13 +453,13 @@ impl Disk {
         &self.durable
     }
 
-    /// Whether the node holds the entry and counts, or held it before it lost something.
+    /// Whether the node holds the entry and counts towards quorums, or held it before losing data.
     pub fn held(&self, id: EntryId) -> bool {
         let holds_again = self.durable.holds(id) && !self.lacks;
         holds_again || self.lost.as_ref().is_some_and(|lost| lost.holds(id))
     }
 
-    /// The node believes that it has again what it had lost.
+    /// Records that the node considers itself recovered.
     pub fn lacks_nothing(&mut self) {
         self.lacks = false;
     }
@@ -471,12 +470,12 @@ impl Disk {
         self.is_damaged || will_lack || self.is_recovering || self.is_put_back
     }
 
-    /// Whether the node has not fetched again what it has lost.
+    /// Whether the node has yet to fetch the data it lost.
     pub fn is_recovering(&self) -> bool {
         self.is_recovering || self.rejected != Written::No
     }
 
-    /// Takes a job. If it is the only one of its lane, it begins now; until when.
+    /// Queues a job. If its lane is idle, starts it and returns when it finishes.
     pub fn push(&mut self, job: Job, now: u64, rng: &mut Rng) -> Option<u64> {
         let lane = job.lane();
         let jobs = self.jobs.entry(lane).or_default();
@@ -491,7 +490,7 @@ impl Disk {
         self.due(lane)
     }
 
-    /// The job at the front begins, or its next step.
+    /// Starts the lane's first job, or that job's next step.
     fn begin(&mut self, lane: Lane, now: u64, rng: &mut Rng) {
         self.due.remove(&lane);
         if self.jobs.get(&lane).is_none_or(VecDeque::is_empty) {
@@ -523,12 +522,12 @@ impl Disk {
         self.due.insert(lane, now + duration + hangs_us);
     }
 
-    /// When the job at hand is done.
+    /// When the lane's current job finishes.
     pub fn due(&self, lane: Lane) -> Option<u64> {
         self.due.get(&lane).copied()
     }
 
-    /// One of the next jobs of this lane hangs, after so many others.
+    /// Makes a job in this lane hang for `us`, after `jobs` others have run.
     pub fn hang_after(&mut self, lane: Lane, jobs: u64, us: u64) {
         self.hangs.insert(lane, (jobs, us));
     }
@@ -537,7 +536,7 @@ impl Disk {
         self.last_chunk_hang_us = us;
     }
 
-    /// What is at hand in every lane, or the next job, hangs. When what is at hand is done now.
+    /// Makes each lane's current or next job hang. Returns the new finish times.
     pub fn hang(&mut self, us: u64) -> Vec<(Lane, u64)> {
         for lane in LANES {
             match self.due.get_mut(&lane) {
@@ -548,7 +547,7 @@ impl Disk {
         self.all_due()
     }
 
-    /// What hangs goes on. When what is at hand is done now.
+    /// Ends all hangs. Returns the new finish times.
     pub fn hurry(&mut self, now: u64) -> Vec<(Lane, u64)> {
         const SOON_US: u64 = 1000;
         self.last_chunk_hang_us = 0;
@@ -563,7 +562,7 @@ impl Disk {
         self.due.iter().map(|(lane, due)| (*lane, *due)).collect()
     }
 
-    /// The job at the front of the lane is done, or a step of it; and when the next is, where there is one.
+    /// Completes the lane's first job or one step of it. Returns the results, and when the next job finishes, if any.
     pub fn finish(&mut self, lane: Lane, now: u64, rng: &mut Rng) -> (Vec<Done>, Option<u64>) {
         let job = self.jobs.get_mut(&lane).and_then(VecDeque::pop_front);
         let mut done = Vec::new();
@@ -574,7 +573,7 @@ impl Disk {
         (done, self.due(lane))
     }
 
-    /// Does a job, or a step of it; gives back what is left of it.
+    /// Runs a job or one step of it. Returns the remaining work.
     fn work(&mut self, job: Job, now: u64, rng: &mut Rng, done: &mut Vec<Done>) -> Option<Job> {
         let result = match job {
             Job::Persist(batch) => self.persist(&batch).inspect(|_| {
@@ -652,7 +651,7 @@ impl Disk {
         }
     }
 
-    /// A folder that was put back may hold again what it had held.
+    /// Ends the rolled-back state once the disk holds the lost entries again.
     fn notice_what_is_back(&mut self) {
         let (durable, lost) = (&self.durable, self.lost.as_ref());
         if self.is_put_back && lost.is_some_and(|lost| durable.holds(lost.last())) {
@@ -660,7 +659,8 @@ impl Disk {
         }
     }
 
-    /// A part of the batch may be there, each part whole.
+    /// Records the states that an interrupted batch may leave. Its snapshot installation and its log write are each
+    /// atomic.
     fn may_have(&mut self, batch: &Batch) {
         let mut after = self.durable.clone();
         if let Some(last) = batch.install {
@@ -709,7 +709,7 @@ impl Disk {
         };
         let running = self.running.as_mut().expect("a process");
         if rng.one_in(50) {
-            // Nothing has come for a while.
+            // Simulate the idle timeout.
             running.incoming.forget();
             running.outgoing.close();
         }
@@ -739,7 +739,7 @@ impl Disk {
         }
     }
 
-    /// The snapshot is durable under its name, whatever became of the last write to the log.
+    /// Records that the snapshot is durable under its final name, whatever the outcome of the last log write.
     fn named_now(&mut self, last: EntryId) {
         self.named.insert(last);
         for state in std::iter::once(&mut self.durable).chain(&mut self.interrupted) {
@@ -749,7 +749,7 @@ impl Disk {
         }
     }
 
-    /// The next step of writing a snapshot: what `write_snapshot` does, with pauses between. What is left to do.
+    /// Runs the next step of `write_snapshot`, which is split up so that time can pass. Returns the remaining work.
     fn take(&mut self, mut taking: Taking, done: &mut Vec<Done>) -> Option<Taking> {
         let snapshots = self.running.as_ref().expect("a process").storage.snapshots();
         let last = taking.header.last;
@@ -784,7 +784,7 @@ impl Disk {
         None
     }
 
-    /// The process is gone, perhaps in the midst of some writes.
+    /// Ends the process, possibly in the middle of writes.
     pub fn abandon(&mut self, end: End, rng: &mut Rng) {
         if self.running.is_some() && rng.one_in(2) {
             self.fs.power_fails_at(1 + rng.below(6));
@@ -798,7 +798,7 @@ impl Disk {
             }
         }
         self.replaced.clear();
-        // What a dead process has begun it cannot remove.
+        // A dead process cannot clean up its partial files.
         self.fs.power_fails_at(1);
         let _ = self.fs.sync_dir(Path::new("nowhere"));
         self.jobs.clear();
@@ -811,7 +811,7 @@ impl Disk {
         }
     }
 
-    /// Whether there is a copy of it, or will be one.
+    /// Whether a copy exists or is scheduled.
     pub fn keeps_copy(&self) -> bool {
         self.copy.is_some() || self.copy_after.is_some()
     }
@@ -820,17 +820,17 @@ impl Disk {
         self.copy.is_some()
     }
 
-    /// Whether the log of the copy ends otherwise than that of the node has gone on since.
+    /// Whether the node's log has diverged from the copy's since the copy was made.
     pub fn has_telling_copy(&self) -> bool {
         self.copy.as_ref().is_some_and(|copy| copy.is_telling)
     }
 
-    /// A new copy is made, after so many batches at most.
+    /// Schedules a new copy after at most `batches` batches.
     pub fn keep_copy_after(&mut self, batches: u64) {
         self.copy_after = Some(batches);
     }
 
-    /// A copy of a log whose end is just about to be replaced takes the place of any other.
+    /// Makes a copy if one is due. A copy from just before the log's suffix is replaced supersedes any other.
     fn make_copy_before(&mut self, batch: &Batch) {
         let first = batch.entries.first();
         let replaces = first.is_some_and(|entry| entry.id.index <= self.durable.last().index);
@@ -854,7 +854,8 @@ impl Disk {
         }
     }
 
-    /// While no process runs the copy takes the place of what is here; the node had acknowledged this.
+    /// Rolls the disk back to the copy while no process runs. `acknowledged` is the state that the node had
+    /// acknowledged.
     pub fn put_back(&mut self, acknowledged: Durable, rng: &mut Rng) {
         assert!(self.running.is_none(), "a data folder changes under its process");
         let copy = self.copy.take().expect("there is a copy");
@@ -869,7 +870,7 @@ impl Disk {
         self.lost = Some(acknowledged).filter(|_| self.is_put_back);
     }
 
-    /// A bit of the log or of a snapshot flips while no process runs. Where.
+    /// Flips a bit in the log or a snapshot while no process runs. Returns its location.
     pub fn flip_bit(&mut self, rng: &mut Rng) -> Option<(PathBuf, usize)> {
         let folder = if rng.one_in(2) { "snapshots" } else { "log" };
         let is_wanted = |path: &Path| path.parent().is_some_and(|parent| parent.ends_with(folder));
@@ -882,7 +883,7 @@ impl Disk {
         flipped
     }
 
-    /// One of the next writes or syncs is an error.
+    /// Makes one of the next writes or syncs fail.
     pub fn fail_soon(&mut self, rng: &mut Rng) {
         let n = 1 + rng.below(5);
         self.fails = true;
@@ -893,24 +894,24 @@ impl Disk {
         }
     }
 
-    /// How much room there is, where somebody is told and it is little.
+    /// The free space, if the disk is nearly full and reporting is enabled.
     fn free_space_bytes(&self) -> Option<u64> {
         let bytes = self.fs.free_space_bytes(&self.options.dir).ok();
         bytes.filter(|_| self.is_full && self.tells_space)
     }
 
-    /// There is hardly any room left.
+    /// Leaves almost no free space.
     pub fn fill(&mut self, rng: &mut Rng) {
         self.is_full = true;
         self.fs.set_free_space_bytes(Some(rng.below(20 << 10)));
     }
 
-    /// Whether a failure since the process began was to be expected.
+    /// Whether the current process has had a reason to fail.
     pub fn may_fail(&self) -> bool {
         self.fails || self.is_full || self.rejected == Written::Yes
     }
 
-    /// Nothing that was asked for fails any more, and there is room again.
+    /// Cancels injected failures and restores free space.
     pub fn mend(&mut self) {
         self.fails |= self.is_full;
         self.is_full = false;
@@ -921,7 +922,7 @@ impl Disk {
 }
 
 impl Durable {
-    /// For people.
+    /// Describes the state, for diagnostics.
     pub fn describe(&self) -> String {
         let HardState { term, vote } = self.hard_state;
         format!(

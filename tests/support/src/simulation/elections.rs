@@ -1,6 +1,6 @@
-//! Elections and leases: each leader was voted for by a quorum in its own term, nobody breaks a promise that a lease
-//! may rest on, and nobody is elected while another leader holds a lease. What a stale read would show once in a long
-//! while is seen here whenever it could happen.
+//! Checks elections and leases: each leader was elected by a quorum in its own term, no voter breaks a promise that a
+//! lease may rely on, and no leader is elected while another holds a lease. This catches every chance of a stale read,
+//! which the history would reveal only rarely.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use raftline::raft::{Envelope, Message, NodeId, Raft, Term};
 
 use crate::simulation::node::Node;
 
-/// What was promised to a leader: no vote for anybody else before that time.
+/// A voter's promise to a leader not to vote for another node before `until_us`.
 struct Promise {
     to: NodeId,
     term: Term,
@@ -17,21 +17,21 @@ struct Promise {
 
 #[derive(Default)]
 pub struct Elections {
-    /// So many millionths a clock is too fast or too slow, at most.
+    /// The maximum clock drift, in parts per million.
     drift_max_ppm: u64,
     /// The terms that a candidate has begun.
     begun: BTreeSet<Term>,
-    /// Whom a node told that it has its vote, ever.
+    /// Every vote ever granted, by voter and term.
     votes: BTreeMap<(NodeId, Term), NodeId>,
-    /// Up to which term a node has forgotten whom it has voted for: its data folder was put back.
+    /// For each rolled-back node, the term up to which it has forgotten its votes.
     forgotten: BTreeMap<NodeId, Term>,
-    /// Elections that a leader asked for, by candidate and round.
+    /// Elections started by a leadership transfer, by candidate and round.
     handed_over: BTreeSet<(NodeId, u64)>,
-    /// The terms that somebody was seen to lead.
+    /// The terms in which a leader was observed.
     led: BTreeSet<Term>,
-    /// Which process has used each number of elections and of questions about reads.
+    /// The process that used each election number and ReadIndex request ID.
     numbers: BTreeMap<(NodeId, u64), u64>,
-    /// When each round of a leader's heartbeats was sent first.
+    /// When each round of a leader's heartbeats was first sent.
     asked_us: BTreeMap<(NodeId, Term, u64), u64>,
     /// The latest promise of each node.
     promises: BTreeMap<NodeId, Promise>,
@@ -45,12 +45,12 @@ impl Elections {
         }
     }
 
-    /// A node may give its votes of the terms up to this one again. That may make nobody a leader.
+    /// Allows a rolled-back node to vote again in terms up to `upto`. Such a vote must not elect a leader.
     pub fn forget_votes(&mut self, node: NodeId, upto: Term) {
         self.forgotten.insert(node, upto);
     }
 
-    /// Something has happened to a node.
+    /// Checks a node after an event.
     pub fn observe(&mut self, node: &Node, nodes: &BTreeMap<u64, Node>, now_us: u64) {
         let Some(process) = &node.process else {
             return;
@@ -70,7 +70,8 @@ impl Elections {
         self.check_lease(node, now_us);
     }
 
-    /// Who hears a leader of a later term owes the earlier one nothing: it holds no lease, or nobody could lead.
+    /// Releases a node's promise once it knows a leader of a later term, whose election implies that the old lease has
+    /// ended.
     fn release(&mut self, raft: &Raft) {
         let (id, term) = (raft.id(), raft.term());
         if raft.leader().is_some() && self.promises.get(&id).is_some_and(|promise| promise.term < term) {
@@ -78,7 +79,7 @@ impl Elections {
         }
     }
 
-    /// A term begins with a candidate that won a pre-vote: nothing else raises terms (Diss. 9.6).
+    /// Checks that only a candidate that won a pre-vote starts a new term (Diss. 9.6).
     fn check_term(&mut self, raft: &Raft) {
         if self.begun.contains(&raft.term()) {
             return;
@@ -95,7 +96,7 @@ impl Elections {
         );
     }
 
-    /// Who leads has the votes of a majority, of both sets in a joint configuration, given in this term (Raft 5.2).
+    /// Checks that the leader got a majority of votes in this term, from both sets in a joint configuration (Raft 5.2).
     fn check_votes(&self, raft: &Raft) {
         let (id, term, membership) = (raft.id(), raft.term(), raft.membership());
         let voted = |voter: &&NodeId| **voter == id || self.votes.get(&(**voter, term)) == Some(&id);
@@ -108,8 +109,8 @@ impl Elections {
         );
     }
 
-    /// A leader that may read without asking is the latest (Diss. 6.4.1). Its clock is asked, not what it was last
-    /// told: it looks at its clock before it reads.
+    /// Checks that a leader with a lease is the latest leader (Diss. 6.4.1). Uses the node's current clock rather than
+    /// its last tick, because a node checks its clock before serving a read.
     fn check_lease(&self, node: &Node, now_us: u64) {
         let Some(process) = &node.process else {
             return;
@@ -126,7 +127,7 @@ impl Elections {
         );
     }
 
-    /// A message of the node's `boot`-th process leaves.
+    /// Checks an outgoing message from the node's `boot`-th process.
     pub fn on_send(&mut self, envelope: &Envelope, boot: u64, now_us: u64) {
         let (from, to, term) = (envelope.from, envelope.to, envelope.term);
         match &envelope.message {
@@ -138,7 +139,7 @@ impl Elections {
             }
             Message::HeartbeatResponse(response) if response.promised_ms > 0 => {
                 if let Some(asked_us) = self.asked_us.get(&(to, term, response.read_round)) {
-                    // A clock shows whole milliseconds, and this may be the fastest one.
+                    // Allow for the millisecond resolution of clocks, and assume the fastest clock.
                     let shown_us = (response.promised_ms - 2) * 1000;
                     let until_us = asked_us + shown_us * 1_000_000 / (1_000_000 + self.drift_max_ppm);
                     self.promises.insert(from, Promise { to, term, until_us });
@@ -164,7 +165,8 @@ impl Elections {
         }
     }
 
-    /// No process uses a number of the ones before: or their answers, still under way, would be taken for its own.
+    /// Checks that a process never reuses a request number of an earlier process, whose responses may still be in
+    /// flight.
     fn check_number(&mut self, node: NodeId, number: u64, boot: u64) {
         let first = *self.numbers.entry((node, number)).or_insert(boot);
         assert!(
@@ -173,8 +175,8 @@ impl Elections {
         );
     }
 
-    /// Who has promised a leader to vote for nobody else keeps to it, over restarts and whatever term it learns of;
-    /// unless a leader has asked for the election itself.
+    /// Checks that a voter keeps its promise to a leader across restarts and term changes, unless the election is a
+    /// leadership transfer.
     fn check_promise(&self, voter: NodeId, candidate: NodeId, term: Term, round: u64, now_us: u64) {
         let Some(promise) = self.promises.get(&voter) else {
             return;

@@ -1,11 +1,11 @@
-//! The network between the nodes: connections that break and are made again, links that are cut one way or both,
-//! and packets that are late, lost, doubled or overtaken.
+//! The simulated network: broken and reestablished connections, one-way and two-way partitions, and delayed, lost,
+//! duplicated or reordered packets.
 //!
-//! Each pair of nodes has two connections, as in `raftline::transport`: requests travel on the one that their sender
-//! dialed, answers go back on it. In some worlds the network is no worse than TCP: messages of the core keep their
-//! order and are lost only with their connection or on a cut link. In the others they may be lost, doubled and
-//! overtaken at any time, and arrive after their connection has ended and its ends have been restarted: the core
-//! claims to bear all of that. Calls are promised more, so they always behave as on TCP.
+//! Each pair of nodes has two connections, as in `raftline::transport`. A request uses the connection that its sender
+//! dialed, and the response returns on it. In some runs the network behaves like TCP: Raft messages stay in order and
+//! are lost only with their connection or in a partition. In the others they may be lost, duplicated or reordered at
+//! any time, and may arrive after the connection has closed and both nodes have restarted. The core must tolerate all
+//! of that. Calls rely on stronger guarantees, so they always behave as on TCP.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,16 +14,16 @@ use raftline::base::rng::Rng;
 use raftline::raft::{Envelope, Index, Term};
 use raftline::transport::{Claim, Report};
 
-/// What travels.
+/// A packet in flight.
 #[derive(Clone)]
 pub struct Packet {
     pub from: u64,
     pub to: u64,
-    /// Which process it is for.
+    /// The boot number of the destination process.
     pub boot: u64,
-    /// Which data folders are at both ends.
+    /// The `life` of the sender's and the receiver's data directory.
     pub lives: (u64, u64),
-    /// The connection that carries it, or did when it left.
+    /// The connection on which it was sent.
     pub connection: u64,
     pub body: Body,
 }
@@ -42,42 +42,42 @@ pub enum Body {
     },
     StateHash(Index, u64),
     Report(Report),
-    /// Of [`Network::next_in_order`].
+    /// A placeholder for the body that [`Network::next_in_order`] returns on arrival.
     Next,
 }
 
-/// How the network of one world is.
+/// The network behaviour of one run.
 #[derive(Clone, Debug)]
 pub struct Style {
-    /// A packet takes at least this long, and at most that long.
+    /// The minimum and maximum packet delay.
     pub delay_us: (u64, u64),
-    /// One packet in so many takes up to 50 times as long.
+    /// One packet in this many takes up to 50 times as long.
     pub late_one_in: u64,
-    /// One message in so many is lost, and one comes twice; 0 is never.
+    /// One message in this many is lost or duplicated, respectively; 0 means never.
     pub lost_one_in: u64,
     pub twice_one_in: u64,
-    /// Messages keep their order.
+    /// Whether messages stay in order.
     pub is_tcp: bool,
 }
 
 #[derive(Clone, Copy)]
 struct Connection {
     number: u64,
-    /// Which processes are at its ends.
+    /// The boot numbers of the processes at both ends.
     boots: (u64, u64),
-    /// What they said of themselves.
+    /// The identities that both ends claimed in the handshake.
     claims: (Claim, Claim),
 }
 
 /// A connection that has ended.
 pub struct Closed {
-    /// Which processes were at its ends.
+    /// The boot numbers of the processes at both ends.
     pub boots: (u64, u64),
-    /// The dialer's calls that end with it, and whether they may have arrived.
+    /// The dialer's pending calls, each with whether it may have arrived.
     pub calls: Vec<(u64, bool)>,
 }
 
-/// A call that waits for its answer.
+/// A call that awaits its response.
 struct Call {
     connection: u64,
     written: bool,
@@ -85,26 +85,26 @@ struct Call {
 
 pub struct Network {
     pub style: Style,
-    /// Links, from and to, on which nothing arrives.
+    /// Links, as (from, to), that deliver nothing.
     cut: BTreeSet<(u64, u64)>,
-    /// By who dialed whom.
+    /// Keyed by dialer and dialed node.
     connections: BTreeMap<(u64, u64), Connection>,
     connections_made: u64,
     /// When the last message of an ordered link arrives.
     last_arrival: BTreeMap<(u64, u64), u64>,
     /// By caller and sequence.
     calls: BTreeMap<(u64, u64), Call>,
-    /// Connections on which no call gets out any more.
+    /// Connections that no longer send calls.
     stalled: BTreeSet<u64>,
-    /// What is under way and keeps its order, by connection and sender: whichever packet arrives brings the first.
+    /// Ordered bodies in flight, by connection and sender. Each arriving packet delivers the oldest.
     in_order: BTreeMap<(u64, u64), VecDeque<Body>>,
-    /// Some messages of the past, where they may be heard again.
+    /// A sample of past messages for replay, in runs that allow duplicates.
     said: VecDeque<Packet>,
 }
 
-/// The copy of a message comes at most so much later: after most worlds have come to rest. They wait for the last one.
+/// The maximum delay of a duplicate. Most runs have settled by then, but a run waits for its last packet.
 const COPY_LATE_MAX_US: u64 = 20_000_000;
-/// So many messages are remembered.
+/// The maximum number of messages kept for replay.
 const SAID_MAX: usize = 400;
 
 impl Network {
@@ -132,7 +132,7 @@ impl Network {
         }
     }
 
-    /// Something that keeps its order leaves on a connection.
+    /// Queues a body for ordered delivery on a connection.
     pub fn send_in_order(&mut self, connection: u64, from: u64, body: Body) {
         self.in_order
             .entry((connection, from))
@@ -140,7 +140,7 @@ impl Network {
             .push_back(body);
     }
 
-    /// The first of what is under way on a connection; there is one for each packet.
+    /// Removes the oldest body in flight on a connection. There is one per packet.
     pub fn next_in_order(&mut self, connection: u64, from: u64) -> Body {
         let queue = self
             .in_order
@@ -153,7 +153,7 @@ impl Network {
         body
     }
 
-    /// Remembers a message, if messages may be heard twice here.
+    /// Sometimes keeps a message for replay, if this run allows duplicates.
     pub fn remember(&mut self, packet: &Packet, rng: &mut Rng) {
         if self.style.twice_one_in == 0 || !rng.one_in(8) {
             return;
@@ -164,7 +164,7 @@ impl Network {
         }
     }
 
-    /// What was said to this node and may be heard again.
+    /// The replayable messages that were sent to this node.
     pub fn said_to(&self, node: u64) -> Vec<Packet> {
         self.said
             .iter()
@@ -183,7 +183,7 @@ impl Network {
         }
     }
 
-    /// When a message that is sent now arrives; none, one or two copies.
+    /// The arrival times of a message sent now: none if it is lost, two if it is duplicated.
     pub fn arrivals(&mut self, now: u64, from: u64, to: u64, rng: &mut Rng) -> Vec<u64> {
         let at = now + self.delay_us(rng);
         if self.style.is_tcp {
@@ -223,7 +223,7 @@ impl Network {
         !self.is_cut_either_way(from, to) && !self.connections.contains_key(&(from, to))
     }
 
-    /// A connection is made.
+    /// Opens a connection.
     pub fn connect(&mut self, from: u64, to: u64, boots: (u64, u64), claims: (Claim, Claim)) {
         self.connections_made += 1;
         let connection = Connection {
@@ -234,7 +234,7 @@ impl Network {
         self.connections.insert((from, to), connection);
     }
 
-    /// Each connection with a node, by who dialed whom, and what its other end has said of itself.
+    /// A node's connections as (dialer, dialed), each with the other end's claimed identity.
     pub fn partners(&self, id: u64) -> Vec<((u64, u64), Claim)> {
         let partner = |(pair, connection): (&(u64, u64), &Connection)| match *pair {
             (from, _) if from == id => Some((*pair, connection.claims.1)),
@@ -251,13 +251,12 @@ impl Network {
             .map(|connection| connection.number)
     }
 
-    /// The pairs that are connected, who dialed first.
+    /// The connected pairs, as (dialer, dialed).
     pub fn connected(&self) -> Vec<(u64, u64)> {
         self.connections.keys().copied().collect()
     }
 
-    /// The connections that do not notice by themselves that they lead nowhere: on a cut link, or with an end whose
-    /// process is no more.
+    /// The connections that are dead without having noticed: the link is partitioned, or a process at one end is gone.
     pub fn stale(&self, boot: impl Fn(u64) -> Option<u64>) -> Vec<(u64, u64)> {
         let is_stale = |((from, to), connection): (&(u64, u64), &Connection)| {
             let (a, b) = connection.boots;
@@ -270,7 +269,7 @@ impl Network {
         stale.map(|(pair, _)| *pair).collect()
     }
 
-    /// The connection ends; `None` if there is none.
+    /// Closes the connection. Returns `None` if there is none.
     pub fn close(&mut self, from: u64, to: u64) -> Option<Closed> {
         let closed = self.connections.remove(&(from, to))?;
         let ends = |(caller, call): (u64, &Call)| caller == from && call.connection == closed.number;
@@ -290,7 +289,7 @@ impl Network {
         })
     }
 
-    /// No call gets out on this connection any more; `false`: that was so before.
+    /// Stops the connection from sending calls. Returns `false` if it was already stalled.
     pub fn stall(&mut self, connection: u64) -> bool {
         self.stalled.insert(connection)
     }
@@ -303,7 +302,7 @@ impl Network {
         self.calls.insert((from, sequence), Call { connection, written });
     }
 
-    /// The call is over; whether it may have arrived. `None` if it was over already.
+    /// Ends a call and returns whether it may have arrived, or `None` if it had already ended.
     pub fn end_call(&mut self, from: u64, sequence: u64, connection: u64) -> Option<bool> {
         let call = self.calls.get(&(from, sequence))?;
         (call.connection == connection).then_some(())?;
@@ -314,7 +313,7 @@ impl Network {
         self.calls.remove(&(from, sequence));
     }
 
-    /// The process is gone, and with it what it waited for.
+    /// Drops the pending calls of a process that has ended.
     pub fn forget(&mut self, node: u64) {
         self.calls.retain(|(caller, _), _| *caller != node);
     }

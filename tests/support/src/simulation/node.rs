@@ -1,7 +1,7 @@
-//! One node: a disk and clocks that last, and the process that runs on them for a while.
+//! One simulated node: a disk and clocks that persist across the processes that run on them.
 //!
-//! A [`Process`] is what `raftline::node::run` is in production: it gathers what has happened, and in each turn tells
-//! the machine all of it and has its effects noted, for the world to carry out.
+//! A [`Process`] corresponds to `raftline::node::run` in production. It queues inputs, passes them to the replica in
+//! each event loop iteration, and records the effects for the simulator to execute.
 
 use std::collections::BTreeMap;
 
@@ -22,35 +22,35 @@ use raftline::transport::{CallError, Claim, Members, Refusal, Release, Report};
 use crate::simulation::disk::{Disk, Done, Job, Taking};
 use crate::simulation::world::Theme;
 
-/// How the nodes of one world are set up.
+/// The node configuration of one run.
 #[derive(Clone, Debug)]
 pub struct Setup {
     pub election_timeout_ms: u64,
     pub request_timeout_ms: u64,
     pub max_pending: usize,
-    /// Everything is cut into the smallest pieces; or the batches for the disk are.
+    /// Whether all size limits are minimal, and whether at least disk batches are small.
     pub is_tight: bool,
     pub has_small_batches: bool,
-    /// A chunk of a snapshot is full from here on.
+    /// The size at which a snapshot chunk is full.
     pub chunk_bytes: usize,
-    /// When snapshots are taken, and how much of the log is borne then.
+    /// The log size that triggers a snapshot, and the maximum log size.
     pub snapshot_log_bytes: u64,
     pub max_log_bytes: usize,
-    /// So many bytes of values are applied in one turn.
+    /// The maximum bytes of values applied per event loop iteration.
     pub apply_written_bytes: u64,
-    /// Nodes know how much room there is on their disks.
+    /// Whether disks report their free space.
     pub disks_tell_space: bool,
-    /// Some nodes keep much more of the log than that.
+    /// Whether some nodes use a much larger `snapshot_log_bytes`.
     pub is_uneven: bool,
-    /// Monotonic clocks run faster or slower by so many millionths at most. Only promises of leases depend on it.
+    /// The maximum drift of monotonic clocks, in parts per million. Only lease promises depend on it.
     pub drift_max_ppm: u64,
     pub leases: Leases,
 }
 
-/// What a node runs.
+/// The release that a node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
-    /// Stands for 0.1.0: it stays at level 1, names no release and exchanges no reports.
+    /// Models 0.1.0: it stays at level 1, announces no release and exchanges no reports.
     Old,
     /// With `cluster.max_feature_level = 1`.
     Pinned,
@@ -59,7 +59,7 @@ pub enum Version {
 
 pub const MIN_FREE_BYTES: u64 = 16 << 10;
 
-/// Who promises leases.
+/// Which nodes make lease promises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leases {
     Nobody,
@@ -101,36 +101,36 @@ impl Setup {
         setup
     }
 
-    /// A lease is a fifth shorter than the promise: clocks that differ by more than a fifth would break it.
+    /// A lease is 20% shorter than the promise, so with leases clock rates must not differ by more than that.
     fn choose_drift(&mut self, rng: &mut Rng) {
         let drifts = if self.leases == Leases::Nobody { 4 } else { 3 };
         self.drift_max_ppm = [0, 1000, FAR_APART_PPM, 400_000][rng.below(drifts) as usize];
     }
 
-    /// In most worlds snapshots are taken all the time, and in some the log must not grow without them.
+    /// Most runs take snapshots frequently. Some also limit the log, so that it cannot grow without them.
     fn choose_snapshots(&mut self, rng: &mut Rng) {
         self.snapshot_log_bytes = [u64::MAX, 1000, 4000, 30_000][rng.below(4) as usize];
         if self.snapshot_log_bytes < u64::MAX && rng.one_in(3) {
-            // A snapshot that failed is tried again after a long while.
+            // Leave headroom, because a failed snapshot is retried only after a long delay.
             self.max_log_bytes = 20 * self.snapshot_log_bytes as usize + 50_000;
         }
     }
 
-    /// Of one node.
+    /// Chooses one node's snapshot threshold.
     fn any_snapshot_log_bytes(&self, rng: &mut Rng) -> u64 {
         if !self.is_uneven || rng.one_in(2) {
             return self.snapshot_log_bytes;
         }
-        // The log must not be full before.
+        // The threshold must be reached before the log is full.
         let most = (self.max_log_bytes as u64 / 4).max(self.snapshot_log_bytes);
         self.snapshot_log_bytes.saturating_mul(30).min(most)
     }
 }
 
-/// The slowest and the fastest clock are almost as far apart as a lease bears.
+/// A drift that puts the slowest and fastest clocks almost as far apart as a lease tolerates.
 const FAR_APART_PPM: u64 = 100_000;
 
-/// Names a call of another node: who, on which connection, and its number there.
+/// Identifies another node's call by caller, connection and sequence number.
 #[derive(Clone, Copy, Debug)]
 pub struct CallId {
     pub caller: u64,
@@ -139,7 +139,7 @@ pub struct CallId {
     pub is_stream_write: bool,
 }
 
-/// What the machine wants done.
+/// An action that the replica requests.
 pub enum Effect {
     Send(Envelope),
     Disk(Job),
@@ -158,9 +158,9 @@ pub enum Effect {
     RequireLevel(u32),
 }
 
-/// What happens to a process.
+/// An event for a process.
 pub enum Input {
-    /// With whom, and the number of its data folder.
+    /// The peer and its incarnation.
     Connected(u64, u64),
     Release(u64, Option<Release>),
     Report(u64, Report),
@@ -168,7 +168,7 @@ pub enum Input {
         peer: u64,
         by_peer: bool,
     },
-    /// There is no connection any more that this node dialed.
+    /// The connection that this node dialed to the peer is gone.
     Unreachable(u64),
     Refused(u64, Refusal),
     Message(Envelope),
@@ -187,7 +187,7 @@ pub struct Requests {
     /// Each with its ticket.
     pub requests: Vec<(u64, AnyOperation)>,
     pub answers: Answers,
-    /// Whether reads must keep their place among the writes.
+    /// Whether reads must stay in order with the writes.
     pub is_pipelined: bool,
 }
 
@@ -209,7 +209,7 @@ impl From<Submission> for Requests {
     }
 }
 
-/// The effects of one turn, in their order.
+/// The effects of one event loop iteration, in order.
 #[derive(Default)]
 pub struct Effects {
     list: Vec<Effect>,
@@ -291,16 +291,16 @@ pub struct Process {
     pub done: Vec<Done>,
     pub inputs: Vec<Input>,
     pub submissions: Vec<Requests>,
-    /// When the next turn is.
+    /// When the next event loop iteration runs.
     pub turn_at: u64,
 }
 
 /// A monotonic clock that runs too fast or too slow.
 struct Clock {
-    /// What it showed, and when it was set to its present pace.
+    /// The clock's reading and the true time when its rate last changed.
     shown_us: u64,
     since_us: u64,
-    /// So many millionths too fast.
+    /// How much too fast it runs, in parts per million.
     drift_ppm: i64,
 }
 
@@ -311,7 +311,7 @@ impl Clock {
         self.shown_us + elapsed.saturating_add_signed(drift)
     }
 
-    /// When it shows that, or a little later.
+    /// The true time at which the clock reads `shown_us`, or slightly later.
     fn time_of(&self, shown_us: u64) -> u64 {
         let local_us = u128::from(shown_us.saturating_sub(self.shown_us));
         let us = local_us * 1_000_000 / (1_000_000 + i128::from(self.drift_ppm)) as u128;
@@ -324,46 +324,46 @@ pub struct Node {
     pub id: u64,
     pub disk: Disk,
     pub process: Option<Process>,
-    /// The membership in force for its last process, committed or not.
+    /// The membership in effect for its last process, committed or not.
     pub knew: Membership,
-    /// How many processes there were.
+    /// How many processes have started on it.
     pub boot: u64,
-    /// The membership of its configuration; empty where it waits to be added.
+    /// The configured membership; empty for a node that waits to be added.
     pub bootstrap: Membership,
-    /// How many data folders there were before this one; and what the last one held, and its number.
+    /// A counter that increases when the data directory is replaced; and the previous directory's incarnation and disk.
     pub life: u64,
     pub lost: Option<(u64, Disk)>,
-    /// The number of its data folder; 0 before there is one.
+    /// The ID of its data directory; 0 until one is created.
     pub incarnation: u64,
-    /// Whom it lets in, and whom it dials.
+    /// The members that it accepts connections from, and the peers that it dials.
     pub members: Members,
     pub peers: BTreeMap<u64, String>,
-    /// What was committed when its process began, which recovers.
+    /// For a recovering process, the commit index when it started.
     pub recovers_from: Option<Index>,
-    /// It was switched off for good.
+    /// Whether it was shut down permanently.
     pub is_retired: bool,
     election_timeout_ms: u64,
     promises_lease: bool,
     snapshot_log_bytes: u64,
     clock: Clock,
-    /// So much its wall clock is off.
+    /// The error of its wall clock.
     pub wall_offset_ms: i64,
-    /// No turn before this time, and for how long there was none in all.
+    /// When the current pause ends, and the total time paused.
     pub paused_until: u64,
     pub paused_us: u64,
     pub version: Version,
     /// The feature level that its process requires of peers.
     pub required_level: u32,
-    /// Measurements of free space show no more than this.
+    /// An upper limit on the reported free space.
     pub free_bytes_max: u64,
 }
 
-/// How long that may take on the slowest clock.
+/// The true duration of `us` measured on the slowest clock.
 pub fn slowest_us(us: u64, drift_max_ppm: u64) -> u64 {
     us * 1_000_000 / (1_000_000 - drift_max_ppm)
 }
 
-/// The wall clock's time when a world begins.
+/// The wall clock time at which a run begins.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;
 
 impl Node {
@@ -388,7 +388,7 @@ impl Node {
             recovers_from: None,
             is_retired: false,
             knew: Membership::default(),
-            // A promise is as long as the voter's own timeout, and may be too short for the leader.
+            // A promise lasts for the voter's own timeout, which may be too short for the leader's lease.
             election_timeout_ms: setup.election_timeout_ms * if rng.one_in(6) { 2 } else { 3 } / 3,
             promises_lease: match setup.leases {
                 Leases::Nobody => false,
@@ -406,7 +406,8 @@ impl Node {
         }
     }
 
-    /// A process starts. `Err`: the disk refused. `may_crash`: the power may fail meanwhile.
+    /// Starts a process. Returns an error if the disk fails to open. With `may_crash`, the power may fail during
+    /// recovery.
     pub fn start(
         &mut self,
         setup: &Setup,
@@ -423,7 +424,7 @@ impl Node {
         self.disk.run(storage);
         self.boot += 1;
         if self.life > 0 && self.incarnation == 0 {
-            // What was sent to the old folder after it was gone is not for this one.
+            // Messages sent to the old directory after it was wiped must not reach the new one.
             self.life += 1;
         }
         self.incarnation = identity.incarnation;
@@ -470,7 +471,7 @@ impl Node {
         Ok(())
     }
 
-    /// The latest membership, for the connections. Returns whom it does not dial any more, or elsewhere.
+    /// Adopts the latest membership for connections. Returns the peers that were removed or changed their address.
     pub fn adopt_members(&mut self, members: Members) -> Vec<u64> {
         let others = members.peers().filter(|(id, _)| id.0 != self.id);
         let peers: BTreeMap<u64, String> = others.map(|(id, peer)| (id.0, peer.to_owned())).collect();
@@ -487,7 +488,7 @@ impl Node {
         }
     }
 
-    /// What it says of itself when it connects.
+    /// The identity that the node claims in a handshake.
     pub fn claim(&self) -> Claim {
         Claim {
             node_id: NodeId(self.id),
@@ -497,7 +498,7 @@ impl Node {
         }
     }
 
-    /// The data folder is gone, and an empty one is in its place. No process may run.
+    /// Replaces the data directory with an empty one. No process may be running.
     pub fn wipe(&mut self, disk: Disk, bootstrap: Membership) {
         assert!(self.process.is_none(), "a data folder vanishes under its process");
         self.lost = Some((self.incarnation, std::mem::replace(&mut self.disk, disk)));
@@ -505,14 +506,14 @@ impl Node {
         self.life += 1;
     }
 
-    /// Whether its disk holds the entry, or did when it still was the one that this membership knows.
+    /// Whether its disk holds the entry, or its wiped disk did and `membership` still names that incarnation.
     pub fn holds(&self, id: EntryId, membership: &Membership) -> bool {
         let bound = membership.incarnations.get(&NodeId(self.id));
         let lost = self.lost.as_ref().filter(|(number, _)| Some(number) == bound);
         self.disk.held(id) || lost.is_some_and(|(_, disk)| disk.held(id))
     }
 
-    /// What the node's clocks show.
+    /// The node's current clock readings.
     pub fn now(&self, now_us: u64) -> Now {
         Now {
             ticks: Ticks(self.clock.show_us(now_us) / 1000),
@@ -521,12 +522,12 @@ impl Node {
         }
     }
 
-    /// When the node's monotonic clock shows that, or a little later.
+    /// The true time at which the node's monotonic clock reads `ticks`, or slightly later.
     pub fn time_of(&self, ticks: Ticks) -> u64 {
         self.clock.time_of(ticks.0.saturating_mul(1000))
     }
 
-    /// The monotonic clock runs at another pace from now on.
+    /// Changes the rate of the monotonic clock.
     pub fn set_drift(&mut self, now_us: u64, drift_ppm: i64) {
         self.clock = Clock {
             shown_us: self.clock.show_us(now_us),
@@ -535,8 +536,8 @@ impl Node {
         };
     }
 
-    /// Tells the machine all that has happened and lets it work once. Whether there is more to do.
-    /// `Err`: the disk has failed, and the process has to end.
+    /// Runs one event loop iteration with all queued inputs. Returns whether work remains, or an error if the process
+    /// must exit because of its disk.
     pub fn turn(&mut self, now_us: u64) -> Result<bool, String> {
         let now = self.now(now_us);
         let process = self.process.as_mut().expect("a process");
@@ -577,13 +578,13 @@ impl Node {
         Ok(machine.work(effects).expect("an entry that can be read"))
     }
 
-    /// What the machine wanted done since the last call.
+    /// Takes the effects recorded since the last call.
     pub fn take_effects(&mut self) -> Vec<Effect> {
         let process = self.process.as_mut();
         process.map_or(Vec::new(), |process| std::mem::take(&mut process.effects.list))
     }
 
-    /// The process stops in order: everything that waits gets its answer.
+    /// Shuts down gracefully, replying to all pending requests.
     pub fn stop(&mut self) {
         if let Some(process) = &mut self.process {
             process.machine.stop(&mut process.effects);
@@ -606,7 +607,7 @@ impl Node {
     }
 }
 
-/// Where a node is found; the `n`-th time that it is added, elsewhere.
+/// A node's addresses, which differ for each time `n` that it is added.
 pub fn addresses(id: u64, n: u64) -> Addresses {
     Addresses {
         peer: format!("n{id}-{n}:7239"),
@@ -614,7 +615,7 @@ pub fn addresses(id: u64, n: u64) -> Addresses {
     }
 }
 
-/// The membership of the configuration.
+/// The configured initial membership.
 pub fn first_membership(nodes: u64) -> Membership {
     Membership {
         voters: (1..=nodes).map(NodeId).collect(),

@@ -1,10 +1,10 @@
-//! A world: nodes, the network between them, clients and faults, all under one seed and one clock.
+//! One simulation run: nodes, network, clients and faults, driven by one seed and one clock.
 //!
-//! Nothing waits: what is to happen is a queue of events by their time, and time is whatever the next event says.
-//! First there are faults, of a few kinds chosen by the seed; then they stop, and the cluster has to come back to
-//! life and to account for everything that it has told its clients.
+//! Nothing blocks: events wait in a queue ordered by time, and the clock jumps to the next event. A run first injects a
+//! few kinds of faults, chosen by the seed. Then the faults stop, and the cluster must recover and be consistent with
+//! every reply that it has sent.
 //!
-//! `faults` has what goes wrong, `operator` who changes the membership meanwhile, and `twists` what is rare.
+//! `faults` injects the faults, `operator` changes the membership meanwhile, and `twists` adds rare scenarios.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;
@@ -40,16 +40,16 @@ use twists::Twists;
 use uneven::Uneven;
 
 const MS: u64 = 1000;
-/// How often is looked for what should have happened and did not.
+/// The interval between checks for overdue events.
 const SWEEP_US: u64 = 250 * MS;
-/// More never happens in a world, unless nodes keep each other busy for nothing.
+/// A run exceeds this many events only if the nodes are in a livelock.
 const EVENTS_MAX: u64 = 20_000_000;
 /// A process that ended starts again within this time.
 const RESTART_US: u64 = 3000 * MS;
 
-/// What is to happen.
+/// A scheduled event.
 enum Event {
-    /// The disk is done with the job at hand, or a step of it.
+    /// The disk finishes its current job, or a step of it.
     Disk {
         node: u64,
         boot: u64,
@@ -75,44 +75,44 @@ enum Event {
         sequence: u64,
         connection: u64,
     },
-    /// A client goes on.
+    /// A client sends its next requests.
     Client(usize),
     Submit {
         node: u64,
         boot: u64,
         submission: Requests,
     },
-    /// Answers reach a client, or the end of its connection.
+    /// A client receives replies, or sees its connection close.
     Collect(usize),
     /// A producer or a consumer sends a request.
     Job,
     Fault,
-    /// What follows from one that came before: with this node.
+    /// A follow-up to an earlier fault, on this node.
     Strike(Fault, u64),
-    /// The operator does something.
+    /// The operator acts.
     Operate,
-    /// Copies of data folders are kept or put back.
+    /// Data directories are copied or rolled back.
     Folders,
-    /// Somebody asks for what the cluster may not bear.
+    /// A careless operator requests a change that may be unsafe.
     Meddle,
     /// A member's clock, free space or release changes.
     Uneven,
-    /// The link between two nodes is cut both ways.
+    /// The link between two nodes is partitioned in both directions.
     Cut(u64, u64),
-    /// Links that were cut for a while carry again.
+    /// A temporary partition ends.
     Heal,
     Start(u64),
     Sweep,
 }
 
-/// What a line of the log is about.
+/// The category of a trace line.
 #[derive(Clone, Copy)]
 enum Mark {
     World,
     Fault,
-    /// Who leads and who follows.
+    /// Role changes.
     Role,
-    /// Processes that start and end, and their disks.
+    /// Process starts and exits, and disk events.
     Process,
     Client,
     /// Connections.
@@ -143,9 +143,9 @@ pub struct Report {
     pub recoveries: u64,
     /// Jobs that consumers received from blocking commands.
     pub jobs: usize,
-    /// Keys whose history is too tangled to be judged.
+    /// Keys for which the linearizability search reached its step limit.
     pub undecided: usize,
-    /// Of everything that happened, and when.
+    /// A hash of all events and their times.
     pub digest: u64,
 }
 
@@ -153,8 +153,8 @@ struct World {
     setup: Setup,
     now: u64,
     rng: Rng,
-    /// By time and number. Boxed: moving them about was the most expensive part of it. When each process has its next
-    /// turn it knows itself, for that changes with all that happens to it.
+    /// Events by time and sequence number, boxed because moving them dominated the queue's cost. Each process stores
+    /// the time of its next iteration itself, because every input changes it.
     queue: BTreeMap<(u64, u64), Box<Event>>,
     scheduled: u64,
     nodes: BTreeMap<u64, Node>,
@@ -167,31 +167,31 @@ struct World {
     readers: Readers,
     jobs: Jobs,
     forwarding: Forwarding,
-    /// What can go wrong here.
+    /// The faults enabled in this run.
     faults: Vec<Fault>,
     fault_pause_us: u64,
-    /// No client asks for anything before this time.
+    /// Clients send no requests before this time.
     lull_until: u64,
-    /// The faults have stopped.
+    /// Whether the faults have stopped.
     is_calm: bool,
-    /// Who stays away after that, for a while.
+    /// The node, if any, that stays partitioned for a while after the faults stop.
     away: Option<u64>,
-    /// The clients have stopped.
+    /// Whether the clients have stopped.
     is_over: bool,
     digest: u64,
     trace: bool,
-    /// What the log last said of each node.
+    /// Each node's last traced role and term.
     roles: BTreeMap<u64, (RoleName, Term)>,
 }
 
-/// Runs one world to its end. `Err`: something does not hold, as was printed; the command that tells all of it.
+/// Runs one simulation. If a check fails, prints the failure and returns the command that replays it with a trace.
 pub fn run_named(seed: u64, nodes: u64, trace: bool) -> Result<Report, String> {
     const REPLAY: &str = "cargo test --test simulation worlds_of -- --nocapture";
     std::panic::catch_unwind(|| run(seed, nodes, trace))
         .map_err(|_| format!("SEED={seed} NODES={nodes} TRACE=1 {REPLAY}"))
 }
 
-/// Runs one world to its end. Panics where something does not hold.
+/// Runs one simulation. Panics if a check fails.
 fn run(seed: u64, nodes: u64, trace: bool) -> Report {
     let mut world = World::new(seed, nodes, trace);
     let chaos_us = (4000 + world.rng.below(12_000)) * MS;
@@ -205,7 +205,7 @@ fn run(seed: u64, nodes: u64, trace: bool) -> Report {
 
 impl World {
     fn new(seed: u64, nodes: u64, trace: bool) -> World {
-        // Neighbouring seeds would begin alike.
+        // Mix the seed, because adjacent seeds would otherwise start similarly.
         let mut rng = Rng::new(Rng::new(seed).next_u64() ^ nodes);
         let theme = Theme::any(&mut rng);
         let twists = Twists::new(seed, nodes);
@@ -275,7 +275,7 @@ impl World {
         self.begin_uneven();
     }
 
-    /// A line of the log, if somebody reads it.
+    /// Prints a trace line if tracing is enabled.
     fn say(&self, mark: Mark, what: impl FnOnce(&World) -> String) {
         if self.trace {
             let mark = match mark {
@@ -302,7 +302,7 @@ impl World {
         self.at(time, event);
     }
 
-    /// All nodes there ever were.
+    /// All nodes that have ever existed.
     fn ids(&self) -> Vec<u64> {
         self.nodes.keys().copied().collect()
     }
@@ -316,7 +316,7 @@ impl World {
         self.nodes.get_mut(&id).expect("a node of this world")
     }
 
-    /// The number of the process that runs on the node.
+    /// The boot number of the node's process, if one is running.
     fn boot(&self, id: u64) -> Option<u64> {
         let node = &self.nodes[&id];
         node.process.is_some().then_some(node.boot)
@@ -353,7 +353,7 @@ impl World {
         self.now = end;
     }
 
-    /// When the next turn of a process is, and on which node.
+    /// The time and node of the next event loop iteration.
     fn next_turn(&self) -> (u64, u64) {
         let turns = self
             .nodes
@@ -412,7 +412,7 @@ impl World {
         }
     }
 
-    // --- a node's turns
+    // --- event loop iterations
 
     fn wake(&mut self, id: u64, time: u64) {
         let time = time.max(self.now);
@@ -433,7 +433,7 @@ impl World {
         }
     }
 
-    /// The process has something to do, or may have.
+    /// Runs one event loop iteration on a node, unless it is paused, and checks the invariants.
     fn on_turn(&mut self, id: u64) {
         let now = self.now;
         let node = self.node(id);
@@ -492,7 +492,7 @@ impl World {
         }
     }
 
-    /// Has the effects of a node's turn done.
+    /// Executes the effects of a node's event loop iteration.
     fn carry(&mut self, id: u64) {
         for effect in self.node(id).take_effects() {
             match effect {
@@ -565,7 +565,7 @@ impl World {
     }
 
     fn on_disk(&mut self, id: u64, boot: u64, lane: Lane) {
-        // A job that hangs is done later than was planned.
+        // Ignore outdated events: a hung job finishes later than first scheduled.
         if !self.is_running(id, boot) || self.nodes[&id].disk.due(lane) != Some(self.now) {
             return;
         }
@@ -573,7 +573,7 @@ impl World {
         let before = node.disk.due(Lane::Snapshots);
         let (done, next) = node.disk.finish(lane, now, rng);
         let replaced = std::mem::take(&mut node.disk.replaced);
-        // What a job of the log has made superfluous may be removed at once.
+        // A log job may have started the removal of obsolete files in the snapshot lane.
         let begun = node
             .disk
             .due(Lane::Snapshots)
@@ -610,7 +610,7 @@ impl World {
         }
     }
 
-    /// The disk is done with something at these times.
+    /// Schedules disk completions at these times.
     fn expect_disk(&mut self, id: u64, dues: impl IntoIterator<Item = (Lane, u64)>) {
         let boot = self.nodes[&id].boot;
         for (lane, due) in dues {
@@ -666,7 +666,7 @@ impl World {
         }
     }
 
-    /// Sends what is lost only with its connection.
+    /// Sends a body in order. It is lost only with its connection.
     fn dispatch(&mut self, from: u64, to: u64, connection: u64, body: Body) {
         let (boot, lives) = (self.nodes[&to].boot, self.lives(from, to));
         let time = self.now
@@ -686,7 +686,7 @@ impl World {
         );
     }
 
-    /// Which data folders are at both ends.
+    /// The `life` of the data directories at both ends.
     fn lives(&self, from: u64, to: u64) -> (u64, u64) {
         (self.nodes[&from].life, self.nodes[&to].life)
     }
@@ -697,7 +697,7 @@ impl World {
             return self.input(from, Input::Answer(sequence, Err(CallError::NotSent)));
         };
         self.disturb_call(from, to);
-        // Now and then the socket takes nothing any more until the connection ends.
+        // Occasionally the socket stalls until the connection closes.
         if self.rng.one_in(200) && self.network.stall(connection) {
             let (number, by) = (connection, None);
             self.after(MS, 1000 * MS, Event::Break { from, to, number, by });
@@ -742,7 +742,7 @@ impl World {
         let is_same = lives == self.lives(from, to);
         if is_same && self.network.is_cut(from, to) {
             if !is_message {
-                // TCP sends it again.
+                // TCP retransmits it.
                 self.after(100 * MS, 300 * MS, Event::Arrive(Box::new(packet)));
             }
             return;
@@ -827,7 +827,7 @@ impl World {
         self.input(from, Input::Connected(to, theirs.incarnation));
     }
 
-    /// Why the handshake fails, as the one who dials sees it.
+    /// Why the handshake fails, as the dialer sees it.
     fn refusal(&self, from: u64, to: u64) -> Option<Refusal> {
         let (dialer, dialed) = (&self.nodes[&from], &self.nodes[&to]);
         if dialed.members.refuses(&dialer.claim()) {
@@ -845,7 +845,7 @@ impl World {
         })
     }
 
-    /// A node keeps connections with other servers from now on; see `raftline::transport::Transport::set_members`.
+    /// Updates a node's connections to match `members`; see `raftline::transport::Transport::set_members`.
     fn adopt_members(&mut self, id: u64, members: Members) {
         let gone = self.node(id).adopt_members(members);
         for to in gone {
@@ -866,7 +866,7 @@ impl World {
         }
     }
 
-    /// The connection ends; `by` is the end that closed it, for the other one to see.
+    /// Closes a connection. `by` is the end that closed it, which the other end can observe.
     fn break_connection(&mut self, from: u64, to: u64, by: Option<u64>) {
         let Some(Closed { boots, calls }) = self.network.close(from, to) else {
             return;
@@ -951,7 +951,7 @@ impl World {
         self.wake_soon(id);
     }
 
-    /// The process on a node is no more.
+    /// Ends a node's process and schedules its restart.
     fn end(&mut self, id: u64, end: End) {
         let (node, rng) = (self.nodes.get_mut(&id).expect("a node"), &mut self.rng);
         if let Some(process) = node.process.take() {
@@ -997,7 +997,7 @@ impl World {
             .any(|process| process.machine.orders_pipelines());
         let submission = self.clients.ask(n, &nodes, now, committed, &mut self.rng);
         let node = &self.nodes[&id];
-        // What is left of a pause is still to come.
+        // Exclude the part of the current pause that has not elapsed yet.
         let paused_us = node
             .paused_us
             .saturating_sub(node.paused_until.saturating_sub(now));
@@ -1011,7 +1011,7 @@ impl World {
                 waiting.map(|w| w.describe()).unwrap_or_default()
             )
         });
-        // Together, or one after the other without waiting for answers.
+        // Send the requests together, or one at a time without waiting for replies.
         let Requests {
             requests,
             answers,
@@ -1046,7 +1046,7 @@ impl World {
         }
     }
 
-    /// The members, and now and then any node.
+    /// The nodes that clients may use: usually the members, occasionally all nodes.
     fn whom_to_ask(&mut self) -> Vec<u64> {
         let members = self.checker.membership().addresses.keys().map(|id| id.0);
         let members: Vec<u64> = members.filter(|id| Some(*id) != self.away).collect();
@@ -1059,7 +1059,7 @@ impl World {
         members
     }
 
-    /// After something has happened to a node: those who wait for it may have answers.
+    /// Checks for replies to a node's waiting clients after an event on that node.
     fn tell_clients(&mut self, id: u64) {
         let boot = self.boot(id);
         self.judge(id);
@@ -1101,15 +1101,14 @@ impl World {
             .check_order(&std::mem::take(&mut self.clients.in_order));
         std::mem::take(&mut self.clients.pipeline).check(&self.checker);
         if is_done {
-            // Who had no luck waits, or there would be more requests of unknown outcome than the search for an
-            // order can bear.
+            // Back off after a failure, or there would be too many unknown outcomes for the linearizability search.
             let is_well = self.clients.list[n].is_well();
             let pause = self.clients.pause_us.max(if is_well { 0 } else { 300 * MS });
             self.after(0, pause, Event::Client(n));
         }
     }
 
-    /// What nobody else would notice: connections that lead nowhere, and answers that do not come.
+    /// Periodically checks for problems that cause no event, such as dead connections and overdue replies.
     fn on_sweep(&mut self) {
         self.at(self.now + SWEEP_US, Event::Sweep);
         self.readers.read(&mut self.nodes);
@@ -1167,8 +1166,8 @@ impl World {
         }
     }
 
-    /// In some worlds one voter stays away when the faults have stopped, and the others do without it: what waits for
-    /// everybody would not be seen once all are back.
+    /// In some runs, keeps one voter partitioned after the faults stop and checks that the others serve without it.
+    /// This finds code that waits for all members, which would go unnoticed once all are back.
     fn limp(&mut self) {
         let away = self.any_node();
         let is_voter = self.checker.membership().voters.contains(&NodeId(away));
@@ -1194,7 +1193,7 @@ impl World {
         self.away = None;
     }
 
-    /// Within a bound, all voters that have lost nothing serve reads and writes, but for these.
+    /// Checks that all voters with intact data, except `excused`, serve reads and writes within `bound`.
     fn serve_without(&mut self, excused: &[u64], bound: u64) {
         self.clients.served_since = self.now;
         let end = self.now + bound;
@@ -1229,7 +1228,7 @@ impl World {
         self.clients.served.clear();
     }
 
-    /// How long it may take until everybody serves again.
+    /// The time allowed for all members to serve again.
     fn revival_us(&self) -> u64 {
         let timeout_us = self.setup.election_timeout_ms * MS;
         let each_us = 10 * timeout_us + 1000 * MS;
@@ -1237,7 +1236,7 @@ impl World {
         RESTART_US + 15 * timeout_us + request_us + each_us * self.nodes.len() as u64
     }
 
-    /// Within a bound, all members vote and serve reads and writes.
+    /// Checks that all members vote and serve reads and writes within the time allowed.
     fn revive(&mut self) {
         self.clients.served_since = self.now;
         let bound = self.revival_us();
@@ -1255,7 +1254,7 @@ impl World {
         }
     }
 
-    /// Every member votes, comes with its own data folder, and serves reads and writes.
+    /// Whether every member is a voter, has its bound data directory, and serves reads and writes.
     fn is_well(&self) -> bool {
         let membership = self.checker.membership();
         let is_itself = |(id, bound): (&NodeId, &u64)| self.nodes[&id.0].incarnation == *bound;
@@ -1274,24 +1273,25 @@ impl World {
                 .all(|id| served(id, true) && served(id, false))
     }
 
-    /// The members, as is committed.
+    /// The members of the committed membership.
     fn members(&self) -> Vec<u64> {
         let membership = self.checker.membership();
         membership.addresses.keys().map(|id| id.0).collect()
     }
 
-    /// Nobody asks for anything: soon all members have applied the same, and none waits. And nobody disturbs them.
+    /// Checks that the members of an idle cluster soon reach the same applied index, have nothing pending, and stay
+    /// undisturbed.
     fn agree(&mut self) {
         let timeout_us = self.setup.election_timeout_ms * MS;
-        // What is under way since the time of the faults may be orders whose askers have given up.
+        // Packets still in flight from the fault phase may be forwarded requests whose callers have given up.
         let mut packets = self
             .queue
             .iter()
             .filter(|(_, event)| matches!(***event, Event::Arrive(_) | Event::Break { .. }));
         let late = packets.next_back().map_or(self.now, |((time, _), _)| *time);
-        // A connection that ends may cost an election.
+        // A closed connection may cause an election.
         self.run_until(late + 4 * timeout_us);
-        // What was passed on for one who has gone meanwhile waits for its deadline; a voter may be long in coming.
+        // A request forwarded for a caller that is gone waits for its deadline, and a promotion may take a long time.
         let waits_us = 2 * self.setup.request_timeout_ms * MS + operator::PROMOTION_US;
         let end = self.now + 5 * timeout_us + waits_us;
         let (members, term) = (self.members(), self.newest_term());
@@ -1333,8 +1333,8 @@ impl World {
         process.is_some_and(|process| process.machine.applied().0 == committed && process.machine.is_idle())
     }
 
-    /// Every request gets its answer; all nodes end up with the same state; and the history is what one copy of the
-    /// data would have answered.
+    /// Ends the run. Checks that every request gets a reply, that all nodes reach the same state, and that the history
+    /// is linearizable.
     fn wind_up(mut self) -> Report {
         self.is_over = true;
         while self.clients.list.iter().any(|client| client.waiting.is_some()) || self.operator.waits() {

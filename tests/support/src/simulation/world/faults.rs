@@ -1,4 +1,4 @@
-//! What goes wrong in a world, by itself and by its operator: links, connections, processes, disks and clocks.
+//! Faults of links, connections, processes, disks and clocks, whether spontaneous or caused by the operator.
 
 use raftline::base::rng::Rng;
 use raftline::node::{Operation, Request, Stamp, Submission};
@@ -8,7 +8,7 @@ use super::{Event, MS, Mark, World};
 use crate::simulation::disk::{End, LANES, Lane};
 use crate::simulation::node::Node;
 
-/// What can go wrong.
+/// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     CutOneWay,
@@ -17,7 +17,7 @@ pub enum Fault {
     Halves,
     /// Two halves, and one node that reaches both.
     Bridge,
-    /// Any links at all, each way on its own.
+    /// Random links are partitioned, each direction independently.
     Patchy,
     Heal,
     Close,
@@ -26,38 +26,39 @@ pub enum Fault {
     Stop,
     Blackout,
     SlowDisk,
-    /// What is being written takes many seconds more.
+    /// The current writes take many seconds longer.
     HungDisk,
-    /// One of the threads that write hangs, and the others go on.
+    /// One disk thread hangs while the others continue.
     HungLane,
-    /// The disk is slow, the power fails, and again while the node has hardly begun.
+    /// The disk is slow, and the power fails repeatedly just after the node starts.
     Flicker,
     FailingDisk,
     FullDisk,
-    /// A node ends, and bits of its log or of a snapshot flip before it starts again.
+    /// A node stops, and bits of its log or of a snapshot flip before it restarts.
     Damage,
-    /// A node is to throw away what it has and to fetch it anew.
+    /// A node is told to discard its data and resync.
     Rebuild,
     Pause,
     Jump,
     /// A clock runs faster or slower.
     Drift,
-    /// The leader is cut off while its clock is slow and those of the others are fast: it leads for longer than they
-    /// wait. Half of the clients stay with it.
+    /// The leader is partitioned with a slow clock while the others' clocks are fast, so it still leads after their
+    /// timeouts expire. Half of the clients stay with it.
     SlowLeader,
-    /// The leader is cut off and stands still until another may lead.
+    /// The leader is partitioned and paused until another node may have been elected.
     PausedLeader,
-    /// All connections of the leader end as if its process had, and perhaps it is cut off: another may lead at once.
+    /// All the leader's connections close as if it had exited, and it may be partitioned. Another node may be elected
+    /// immediately.
     Reset,
-    /// The leader and one follower, whose disk hangs, are cut off from all others.
+    /// The leader and one follower, whose disk hangs, are partitioned from all others.
     Pair,
-    /// What was said long ago is heard again, perhaps by the next process.
+    /// Old messages are replayed, possibly to a restarted process.
     Echo,
-    /// A follower is cut off until its leader has let go of what it lacks; and while it is sent the snapshot, the
-    /// leader goes.
+    /// A follower is partitioned until the leader has compacted the entries it lacks. The leader then fails during the
+    /// snapshot transfer.
     Straggler,
-    /// Nobody asks for anything, a follower loses touch with its leader alone, and asks for votes; and the processes of
-    /// all others end and begin.
+    /// While clients are idle, a follower is partitioned from only the leader and campaigns, and all other followers
+    /// restart.
     Rival,
 }
 
@@ -94,17 +95,17 @@ const FAULTS: [Fault; 30] = [
     Fault::Rival,
 ];
 
-/// What a world is about.
+/// The focus of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Theme {
     Anything,
-    /// Leases, on clocks that are as far apart as they may be, and leaders that lose touch.
+    /// Leases with the maximum clock drift, and partitioned leaders.
     Clocks,
-    /// Disks that are slow, hang and fail, and processes that end in the midst of writing.
+    /// Slow, hanging and failing disks, and crashes during writes.
     Disks,
-    /// Snapshots all the time, and followers that need them.
+    /// Frequent snapshots, and followers that need them.
     Snapshots,
-    /// Leaders that are replaced before they know, and clients who stay with them.
+    /// Leaders that do not know yet that they are deposed, and clients that stay with them.
     Leaders,
     /// Long pipelines, and faults that are timed to hit forwarded writes.
     Forwarding,
@@ -122,7 +123,7 @@ impl Theme {
         }
     }
 
-    /// What is named twice happens twice as often.
+    /// The theme's faults. One that is listed twice occurs twice as often.
     fn faults(self) -> &'static [Fault] {
         match self {
             Theme::Anything => &FAULTS,
@@ -189,7 +190,7 @@ impl Theme {
         }
     }
 
-    /// How long nothing happens between two faults, about; long enough for what takes some time to come about.
+    /// The approximate pause between faults, long enough for the theme's slower scenarios to develop.
     pub fn pause_us(self, election_timeout_ms: u64, rng: &mut Rng) -> u64 {
         let timeout_us = election_timeout_ms * MS;
         match self {
@@ -200,7 +201,7 @@ impl Theme {
         }
     }
 
-    /// The kinds of faults of one world, and what ends some of them.
+    /// Chooses the faults of one run, always including `Heal`.
     pub fn some_faults(self, rng: &mut Rng) -> Vec<Fault> {
         let least = if self == Theme::Anything { 1 } else { 3 };
         let chance = least + rng.below(5 - least);
@@ -229,7 +230,7 @@ impl World {
         self.strike(fault, id, other);
     }
 
-    /// Something goes wrong with a node, and perhaps with another one.
+    /// Injects a fault on node `id`. Some faults also involve `other`.
     pub(super) fn strike(&mut self, fault: Fault, id: u64, other: u64) {
         if self.is_calm {
             return;
@@ -272,7 +273,7 @@ impl World {
         }
     }
 
-    /// Anything from minus a half of `range` to half of it.
+    /// A random value between `-range / 2` and `range / 2`.
     fn rng_between(&mut self, range: u64) -> i64 {
         self.rng.below(range + 1) as i64 - (range / 2) as i64
     }
@@ -312,7 +313,7 @@ impl World {
         }
     }
 
-    /// Nothing reaches the node, or nothing that it sends arrives, or both.
+    /// Drops the node's incoming traffic, its outgoing traffic, or both.
     fn cut_off(&mut self, id: u64) {
         let (hears, speaks) =
             [(false, false), (false, false), (true, false), (false, true)][self.rng.below(4) as usize];
@@ -333,7 +334,7 @@ impl World {
         node.paused_until = node.paused_until.max(until);
     }
 
-    /// It is cut off while it stands still; what has arrived by then it hears when it goes on.
+    /// Pauses and partitions the leader. On resuming, it handles the messages that arrived before the partition.
     fn pause_leader(&mut self, id: u64) {
         let timeout_us = self.setup.election_timeout_ms * MS;
         let pause = self.rng.below(3 * timeout_us);
@@ -408,7 +409,7 @@ impl World {
     fn set_drift(&mut self, id: u64, ppm: i64) {
         let now = self.now;
         self.node(id).set_drift(now, ppm);
-        // What it waits for may come sooner now.
+        // Its timers may now fire sooner.
         self.wake_soon(id);
     }
 
@@ -423,8 +424,7 @@ impl World {
         self.after(timeout_us, 5 * timeout_us, Event::Heal);
     }
 
-    /// What was cut off meets those that went on without it. Perhaps their leader goes just then, and who comes next
-    /// is decided between logs that differ.
+    /// Heals all partitions. The leader may fail at the same moment, forcing an election between diverged logs.
     pub(super) fn on_heal(&mut self) {
         self.network.heal();
         let leader = self.newest_leader();
@@ -460,7 +460,7 @@ impl World {
         }
     }
 
-    /// What the follower takes from this leader is not on its disk when it takes something else from the next one.
+    /// Makes the follower receive the next leader's entries before those of this leader are durable.
     fn pair(&mut self, leader: u64, follower: u64) {
         for other in self.ids() {
             for one in [leader, follower]
@@ -481,7 +481,7 @@ impl World {
         self.after(timeout_us, 3 * timeout_us, Event::Heal);
     }
 
-    /// Only where the network may do so.
+    /// Replays old messages to a node. Only runs that allow duplicates have any.
     fn echo(&mut self, to: u64) {
         if self.rng.one_in(2) {
             self.end_some(Fault::Kill, to);
@@ -516,13 +516,13 @@ impl World {
         }
     }
 
-    /// Whether a quorum of the voters, of every membership that may be in force, still has what it acknowledged when
-    /// this node has lost it too.
+    /// Whether, if this node loses its data, a quorum of every possibly effective membership still has all that it
+    /// acknowledged.
     pub(super) fn bears_loss_of(&self, id: u64) -> bool {
         self.is_quiet()
             && self.memberships_in_force().all(|membership| {
                 let lacks = |voter: &&NodeId| voter.0 == id || self.has_lost(**voter, membership);
-                // A learner may be made a voter in this moment.
+                // A learner may be promoted at any moment.
                 let becomes = usize::from(membership.learners.contains(&NodeId(id)));
                 let lacking = membership.voters.iter().filter(lacks).count() + becomes;
                 !membership.is_joint()
@@ -530,8 +530,8 @@ impl World {
             })
     }
 
-    /// Every membership that may be in force: the latest that is committed, and those that the processes know, or knew
-    /// when they ended.
+    /// Every membership that may be in effect: the latest committed one, and that of each node's current or last
+    /// process.
     pub(super) fn memberships_in_force(&self) -> impl Iterator<Item = &Membership> {
         let latest = self.nodes.values().map(|node| match &node.process {
             Some(process) => process.machine.raft().membership(),
@@ -550,8 +550,8 @@ impl World {
 
     fn damage(&mut self, id: u64) {
         let node = &self.nodes[&id];
-        // A damaged node looks into its configuration for others to fetch from, if it finds nobody in its log. Without
-        // an identity, before its first start has come to an end, it refuses, whoever there is.
+        // A corrupt node that finds no peers in its log uses its configuration. A node that has not completed its first
+        // start has no identity, and fails to start whatever peers it has.
         let may_be_repaired =
             node.bootstrap.voters.len() >= 2 && node.incarnation != 0 && !self.twists.is_careless;
         if !may_be_repaired || node.is_retired || !self.bears_loss_of(id) {
@@ -586,7 +586,7 @@ impl World {
         self.order(id, Operation::Rebuild, (50, 2 * MS));
     }
 
-    /// The node is told to do something, after a while, and nobody waits for the answer.
+    /// Submits an operation to a node after a delay, and discards the reply.
     pub(super) fn order(&mut self, node: u64, operation: Operation, wait_us: (u64, u64)) {
         let Some(boot) = self.boot(node) else {
             return;

@@ -1,5 +1,5 @@
-//! Readers of change feeds: each follows one node, and goes on at another one from the last revision that it knows to
-//! be complete. What they see is what the committed log says, in its order, nothing lost and nothing twice.
+//! Change feed readers. Each follows one node, and resumes on another from the last revision that it knows to be
+//! complete. They must see the committed log's events in order, without gaps or duplicates.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -16,7 +16,7 @@ use crate::simulation::node::{Effects, Node};
 pub struct Readers {
     rng: Rng,
     list: Vec<Reader>,
-    /// The state that the committed log makes, its history, and all events of it.
+    /// The reference state produced by the committed log, with its history and all its events.
     store: Store,
     history: History,
     cursor: Cursor,
@@ -25,11 +25,11 @@ pub struct Readers {
 
 struct Reader {
     prefix: &'static str,
-    /// Which process is read from.
+    /// The process that it reads from.
     source: Option<Source>,
-    /// What it has seen is complete from here on, without this revision.
+    /// `seen` is complete for revisions after this one.
     from: u64,
-    /// Up to here, as a client knows it: by the marks, and by what came later.
+    /// The last revision that a client would know to be complete, from marks and from later events.
     complete: u64,
     seen: Vec<Event>,
 }
@@ -65,7 +65,7 @@ impl Readers {
         &self.store
     }
 
-    /// These indexes are committed for the first time, and this node knows it.
+    /// Applies entries that this node is the first to see committed to the reference state.
     pub fn on_committed(&mut self, indexes: RangeInclusive<Index>, node: &Node) {
         let Some(process) = &node.process else { return };
         for index in indexes.start().0..=indexes.end().0 {
@@ -91,7 +91,7 @@ impl Readers {
         }
     }
 
-    /// Everybody reads what there is, or looks for a node to read from.
+    /// Has each reader read the available events, after choosing a node if necessary.
     pub fn read(&mut self, nodes: &mut BTreeMap<u64, Node>) {
         for reader in &mut self.list {
             reader.source.take_if(|source| {
@@ -108,7 +108,8 @@ impl Readers {
         }
     }
 
-    /// All members have applied the log, and each in turn serves all readers to the end of its own.
+    /// Has each member in turn serve all readers up to its applied index, and checks their events. All members must
+    /// have applied the log.
     pub fn check(&mut self, nodes: &mut BTreeMap<u64, Node>, members: &[u64]) {
         for member in members {
             for reader in &mut self.list {
@@ -124,16 +125,16 @@ impl Readers {
 }
 
 impl Reader {
-    /// Goes on at this node, if that serves feeds.
+    /// Resumes on this node, if it serves feeds.
     fn start(&mut self, node: &mut Node) {
         let (id, boot) = (node.id, node.boot);
         let Some(process) = &mut node.process else { return };
         self.source = None;
         if process.machine.applied().0.0 < self.complete {
-            // It would find out first whether there is such a revision; another node has it.
+            // This node would first have to confirm that the revision exists. Another node has it.
             return;
         }
-        // What was seen of a revision that is not complete comes again.
+        // The events of an incomplete revision will be delivered again.
         self.seen.retain(|event| event.revision() <= self.complete);
         let (answers, mut inbox) = mpsc::unbounded_channel();
         let operation = Operation::Feed {
@@ -160,7 +161,7 @@ impl Reader {
         }
     }
 
-    /// What it has missed is no longer there: it would read the keys, and goes on from there.
+    /// Restarts after the missed events were compacted. A real client would read the keys and continue from there.
     fn begin_anew(&mut self, applied: u64) {
         self.seen.clear();
         self.from = self.complete.max(applied);
@@ -174,11 +175,11 @@ impl Reader {
             match source.feed.read(&mut events) {
                 Ok(true) => {}
                 Ok(false) => {
-                    // What the bookmark would say.
+                    // Add the bookmark that a client would receive.
                     events.push(Event::mark(source.feed.complete()));
                     break;
                 }
-                // The next node will say what is to be done.
+                // The next node's reply determines how to continue.
                 Err(_) => break self.source = None,
             }
         }

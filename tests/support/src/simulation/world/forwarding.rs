@@ -17,11 +17,11 @@ pub(super) struct Forwarding {
     /// Calls and their responses are slow until then.
     slow_until: u64,
     held: Vec<HeldWrite>,
-    /// The nodes that have had a write of a stream rejected by a leader.
+    /// The nodes whose stream write a leader has rejected.
     rejected: BTreeSet<u64>,
 }
 
-/// A write that its receiver has yet to read from a connection that the sender has given up.
+/// A write that its receiver has yet to read from a connection that the sender has closed.
 struct HeldWrite {
     to: u64,
     boot: u64,
@@ -90,7 +90,7 @@ impl World {
         });
     }
 
-    /// Like the other faults, returns how long to wait before the next one.
+    /// Schedules a connection reset. Like the other faults, returns how long to wait before the next one.
     fn reset_soon(&mut self, follower: u64, leader: u64) -> u64 {
         let count = 1 + self.rng.below(2) as usize;
         for (from, to) in [(follower, leader), (leader, follower)].into_iter().take(count) {
@@ -114,7 +114,7 @@ impl World {
         200 * MS
     }
 
-    /// The follower's writes commit, but it hears nothing until a new leader has only a snapshot of them.
+    /// The follower's writes commit, but it receives nothing until a new leader has them only in a snapshot.
     fn compact_past(&mut self, follower: u64, leader: u64) -> u64 {
         for other in self.ids().into_iter().filter(|other| *other != follower) {
             self.network.cut(other, follower);

@@ -69,7 +69,7 @@ impl Jobs {
 }
 
 impl World {
-    /// Half of the runs have no jobs, because some faults need a quiet log.
+    /// Half of the runs have no jobs, because some faults need an idle log.
     pub(super) fn begin_jobs(&mut self) {
         if self.jobs.rng.one_in(2) {
             self.at(100 * MS, Event::Job);
@@ -82,7 +82,7 @@ impl World {
             return;
         }
         let Jobs { rng, queue, requests } = &mut self.jobs;
-        // More pops than pushes, so that consumers compete, and timeouts that can fall into a pop.
+        // Pops outnumber pushes so that consumers compete. Short timeouts can expire during a pop.
         let (node, is_push) = (ids[rng.below(ids.len() as u64) as usize], rng.below(5) < 2);
         let timeout = ["0", "0.001", "0.02", "0.1", "1"][rng.below(5) as usize];
         let command = if is_push {

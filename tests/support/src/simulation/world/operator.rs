@@ -1,6 +1,6 @@
-//! Who changes the membership of a world: adds new nodes, removes members, promotes, hands over, compares, wipes data
-//! folders and lets their nodes rejoin, all at any node and several at a time. And judges what it is told: what is done
-//! is in a committed membership, and of what is said not to be done there is no trace.
+//! The simulated operator. It adds, removes and promotes members, transfers leadership, verifies states, wipes data
+//! directories and lets their nodes rejoin, through any node and with several requests in flight. It also checks the
+//! replies: a successful change must appear in a committed membership, and a rejected one must leave no trace.
 
 use std::collections::BTreeMap;
 
@@ -14,29 +14,29 @@ use super::{Event, MS, Mark, World};
 use crate::simulation::disk::{Disk, End};
 use crate::simulation::node::{self, Node};
 
-/// Nodes in a world, members or not.
+/// The maximum number of nodes in a run, including non-members.
 const NODES_MAX: usize = 10;
-/// Voters at most.
+/// The maximum number of voters.
 const VOTERS_MAX: u64 = 7;
-/// Requests under way at most.
+/// The maximum number of requests in flight.
 const ASKS_MAX: usize = 4;
 /// How long RAFT ADD … VOTER may take.
 pub const PROMOTION_US: u64 = 60_000 * MS;
 
 pub struct Operator {
-    /// How long it pauses; `None`: it only lets nodes rejoin.
+    /// The pause between actions. With `None`, the operator only lets nodes rejoin.
     pause_us: Option<u64>,
     asks: Vec<Ask>,
-    /// How many voters it wants.
+    /// The target number of voters.
     size: u64,
-    /// Whether it takes voters out of a membership in which all is well.
+    /// Whether it removes voters from a healthy cluster.
     removes: bool,
-    /// When it last asked for that, and when a data folder was last lost.
+    /// When it last requested a removal, and when a data directory was last lost.
     removed_at: u64,
     lost_at: u64,
-    /// How often it asked for an addition, each with an address of its own.
+    /// The number of additions requested. Each uses a unique address.
     additions: u64,
-    /// What it was told, and of what it knows nothing, of additions by their address, of removals by the node.
+    /// Counts of successful and unknown outcomes, by address for additions and by node for removals.
     told: BTreeMap<String, Told>,
 }
 
@@ -46,16 +46,16 @@ struct Told {
     unknown: u64,
 }
 
-/// What it waits for.
+/// A pending operator request.
 struct Ask {
     node: u64,
     boot: u64,
     since: u64,
-    /// How long its node had been paused by then.
+    /// How long the node had been paused when the request was sent.
     paused_us: u64,
     inbox: mpsc::UnboundedReceiver<Answer>,
     wish: Wish,
-    /// How many memberships had been committed.
+    /// How many memberships had been committed when the request was sent.
     memberships: usize,
 }
 
@@ -64,11 +64,11 @@ enum Wish {
     Change(MembershipChange),
     Transfer(Option<NodeId>),
     Verify,
-    /// Of the node that is asked.
+    /// Rebuilds the node that receives the request.
     Rebuild,
 }
 
-/// What it is told.
+/// The outcome of a request, as the operator sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Done,
@@ -90,7 +90,7 @@ impl Operator {
         }
     }
 
-    /// From now on it leaves the membership as it is, but for nodes that have to rejoin.
+    /// Stops changing the membership, except to let nodes rejoin.
     pub fn keep_members(&mut self) {
         self.pause_us = None;
     }
@@ -107,7 +107,7 @@ impl Operator {
         self.asks.iter().any(concerns)
     }
 
-    /// At the end: each change that was committed had been asked for, and its asker was not told the contrary.
+    /// Checks at the end of a run that each committed change was requested and not reported as rejected.
     pub fn check_changes(&self, memberships: &[Membership]) {
         let mut removals: BTreeMap<String, u64> = BTreeMap::new();
         for pair in memberships.windows(2) {
@@ -148,7 +148,7 @@ fn subject(change: &MembershipChange) -> u64 {
     }
 }
 
-/// By what traces of the change are found.
+/// The key under which a change's outcomes are counted in `told`.
 fn trace(change: &MembershipChange) -> Option<String> {
     match change {
         MembershipChange::Add { addresses, .. } => Some(addresses.peer.clone()),
@@ -157,9 +157,9 @@ fn trace(change: &MembershipChange) -> Option<String> {
     }
 }
 
-/// Whether a committed membership is as wanted.
+/// Whether a committed membership reflects the change.
 fn is_as_wanted(change: &MembershipChange, membership: &Membership) -> bool {
-    // Of a change that is under way both sides count: who votes in them votes whatever comes of it.
+    // In a joint configuration a node must be in both sets, so that it votes whatever the outcome.
     let stays = |id: &NodeId| membership.outgoing.is_empty() || membership.outgoing.contains(id);
     let votes = |id: &NodeId| membership.voters.contains(id) && stays(id);
     match change {
@@ -218,8 +218,8 @@ impl World {
         }
     }
 
-    /// Not just after a data folder was lost: the leader does not know yet that this voter is not to be counted on. Nor
-    /// if half of the others had lost something: of damage at rest no leader knows.
+    /// Whether the node may be removed. Not just after a data directory was lost, because the leader still counts on
+    /// that voter. Nor if half of the other voters have lost data, because no leader knows of corruption at rest.
     fn may_remove(&mut self, id: u64) -> bool {
         let timeout_us = self.setup.election_timeout_ms * MS;
         let membership = self.checker.membership();
@@ -235,7 +235,7 @@ impl World {
         may
     }
 
-    /// A node that was never there, or one that was removed and begins anew; or that one is switched off.
+    /// Adds a new node, or takes a removed one and either wipes and re-adds it or retires it.
     fn add_node(&mut self) {
         let former = self.ids().into_iter().find(|id| self.is_forgotten(*id));
         if let Some(id) = former.filter(|_| self.rng.one_in(2)) {
@@ -258,7 +258,7 @@ impl World {
         self.ask_to_add(id);
     }
 
-    /// Whether nobody takes this node for a member, and nobody will.
+    /// Whether no other node considers this one a member, and no pending request could make it one.
     fn is_forgotten(&self, id: u64) -> bool {
         let forgets = |node: &&Node| {
             let process = node.process.as_ref();
@@ -273,7 +273,7 @@ impl World {
             && self.nodes.values().filter(is_other).all(|node| forgets(&node))
     }
 
-    /// A member loses its data folder, if the others can bear it: they know that it is another one that comes back.
+    /// Wipes a member's data directory, if the others can tolerate the loss and will detect the new incarnation.
     fn wipe_member(&mut self, id: u64) {
         let committed = self.checker.membership();
         let bound = committed.incarnations.get(&NodeId(id));
@@ -291,7 +291,7 @@ impl World {
         {
             return;
         }
-        // It comes back with the configuration that it had, or with one that lets it wait to be added.
+        // The node restarts with its old configuration, or with one that makes it wait to be added.
         let is_only = self.nodes.values().all(|node| node.life == 0);
         let bootstrap = if is_only && self.rng.one_in(2) {
             self.nodes[&id].bootstrap.clone()
@@ -303,14 +303,14 @@ impl World {
         self.replace_disk(id, bootstrap);
     }
 
-    /// Whether no change that takes voters out, of those asked for before, may still be begun.
+    /// Whether every removal requested so far is too old to still begin.
     pub(super) fn is_quiet(&self) -> bool {
         let timeout_us = (self.setup.request_timeout_ms + self.setup.election_timeout_ms) * MS;
         let quiet_at = self.operator.removed_at + node::slowest_us(timeout_us, self.setup.drift_max_ppm);
         self.operator.removed_at == 0 || quiet_at <= self.now
     }
 
-    /// What a voter had is lost now.
+    /// Records that a voter has just lost its data.
     pub(super) fn note_loss(&mut self) {
         self.operator.lost_at = self.now;
     }
@@ -329,8 +329,8 @@ impl World {
         self.set_disk_pace(id, (100, pace));
     }
 
-    /// Whether a node may refuse to start with a damaged log, though others have what it lost: the damage can have hit
-    /// the last word on who the members are, and those before could not do without this one.
+    /// Whether a node with a corrupt log may fail to start even though others have its data. The corruption may have
+    /// hit its latest membership entry, and an earlier membership may have no quorum without this node.
     pub(super) fn may_refuse_for_damage(&self, id: u64) -> bool {
         let memberships = &self.checker.memberships;
         self.nodes[&id].disk.is_damaged
@@ -339,13 +339,13 @@ impl World {
                 .any(|known| !known.has_quorum_without(NodeId(id)))
     }
 
-    /// What the refusal says is to be done: an empty folder; those who mend the members add the node again.
+    /// Follows the startup error's advice by emptying the data directory. `mend_members` then adds the node again.
     pub(super) fn begin_anew(&mut self, id: u64) {
         self.replace_disk(id, Membership::default());
         self.at(self.now, Event::Start(id));
     }
 
-    /// Members that come with another data folder are added again, and those that are switched off start.
+    /// Re-adds members whose data directory has changed, and starts retired members.
     fn mend_members(&mut self) {
         for id in self.members() {
             if std::mem::take(&mut self.node(id).is_retired) {
@@ -358,7 +358,7 @@ impl World {
             let incarnation = self.nodes[&id.0].incarnation;
             bound.is_some_and(|bound| *bound != incarnation)
         };
-        // Who asked a node that hears nobody is not answered soon, and asks another one.
+        // A partitioned node does not reply soon, so ignore old requests and try another node.
         let patience_us = (self.setup.election_timeout_ms + self.setup.request_timeout_ms) * MS;
         let waiting = self.operator.asks.iter();
         let waiting = waiting.filter(|ask| self.now - ask.since < patience_us).count();
@@ -375,7 +375,7 @@ impl World {
         self.ask(Wish::Change(MembershipChange::Add { id, addresses, voter }));
     }
 
-    /// The node is to be rebuilt, whatever that means for the others.
+    /// Requests a rebuild of the node without checking that it is safe.
     pub(super) fn ask_to_rebuild(&mut self, id: u64) {
         let is_asked = |ask: &Ask| ask.node == id && matches!(ask.wish, Wish::Rebuild);
         if self.boot(id).is_some() && !self.operator.asks.iter().any(is_asked) {
@@ -384,7 +384,7 @@ impl World {
         }
     }
 
-    /// The node is to go, whatever that means for the others.
+    /// Requests the node's removal without checking that it is safe.
     pub(super) fn ask_to_remove(&mut self, id: u64) {
         self.operator.removed_at = self.now;
         self.ask(Wish::Change(MembershipChange::Remove(NodeId(id))));
@@ -438,7 +438,7 @@ impl World {
         );
     }
 
-    /// After something has happened to a node: what the operator is told by it.
+    /// Checks a node's replies to the operator after an event on that node.
     pub(super) fn judge(&mut self, id: u64) {
         let boot = self.boot(id);
         for mut ask in std::mem::take(&mut self.operator.asks) {
@@ -473,7 +473,7 @@ impl World {
             return;
         };
         if verdict == Verdict::Done {
-            // What was in force when it was asked counts too.
+            // The membership in effect when the request was sent also counts.
             let since = self.checker.memberships.iter().skip(ask.memberships - 1);
             assert!(
                 since.clone().any(|membership| is_as_wanted(change, membership)),
@@ -492,9 +492,9 @@ impl World {
         }
     }
 
-    /// Each request is answered in time.
+    /// Checks that each request gets a reply in time.
     pub(super) fn check_operator(&self) {
-        // Who is to be rebuilt says so when its disk does, however long that hangs.
+        // A rebuild replies only once its mark is on disk, however long the disk hangs.
         let asks = self.operator.asks.iter();
         for ask in asks.filter(|ask| !matches!(ask.wish, Wish::Rebuild)) {
             let paused = self.nodes[&ask.node].paused_us.saturating_sub(ask.paused_us);
@@ -515,7 +515,8 @@ impl World {
     }
 }
 
-/// Whether a node that may vote knows this data folder as the one of its member, durably: then it takes no other one.
+/// Whether a node has durably bound member `id` to this incarnation, or does not have it as a member. It then accepts
+/// no other incarnation.
 fn knows_folder(node: &Node, id: u64, incarnation: u64) -> bool {
     let Some(process) = &node.process else {
         return false;

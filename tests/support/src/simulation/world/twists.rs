@@ -1,5 +1,5 @@
-//! What only a few worlds have beside their theme. It is drawn from a generator of its own, so that all other worlds
-//! stay as they are when something is added here, and seeds that have found something keep their meaning.
+//! Rare scenarios that a few runs add to their theme. They use a separate random generator, so that adding one leaves
+//! all other runs unchanged and seeds that found bugs stay valid.
 
 use raftline::base::rng::Rng;
 use raftline::node::APPLY_WRITTEN_BYTES;
@@ -9,33 +9,33 @@ use super::{Event, MS, Mark, World};
 use crate::simulation::disk::End;
 use crate::simulation::node::Version;
 
-/// How often is looked whether a data folder may be put back.
+/// The interval between checks for whether a data directory may be rolled back.
 const FOLDERS_US: u64 = 10 * MS;
 
-/// What stays wrong when all else is well.
+/// A fault that persists after all others have stopped.
 #[derive(Clone, Copy, Debug)]
 enum Lasting {
-    /// One node is away, and of the others so many have slow disks that nothing goes without one of them.
+    /// One node is partitioned, and enough others have slow disks that every quorum includes one.
     SlowDisks,
-    /// Two nodes do not hear each other, or one of them not the other.
+    /// The link between two nodes is partitioned in one or both directions.
     CutLink,
-    /// One disk has hardly any room.
+    /// One disk is nearly full.
     FullDisk,
 }
 
 pub struct Twists {
     rng: Rng,
-    /// Data folders are put back to what they were, one time in so many that one is looked at; 0 is never.
+    /// One check in this many rolls a data directory back; 0 means never.
     put_back_one_in: u64,
-    /// Somebody asks for rebuilds and removals and does not look whether the others suffice: the nodes have to. They
-    /// can't know of data that is lost while nobody looks, so that does not happen there.
+    /// Whether the operator requests rebuilds and removals without checking for a quorum, which the nodes must then do.
+    /// Such runs inject no silent data loss, because the nodes could not know of it.
     pub is_careless: bool,
-    /// Little else goes wrong meanwhile: so many times as long as elsewhere nothing does.
+    /// The factor by which pauses between other faults are longer in this run.
     pub quieter: u64,
-    /// Until when a disk hangs, so that no other one does.
+    /// When the current disk hang ends. Only one disk hangs at a time.
     hangs_until: u64,
     lasting: Option<Lasting>,
-    /// Clients have a pair of keys that they write in transactions.
+    /// Whether clients write a pair of keys in transactions.
     has_pair: bool,
     /// The node whose disk stays full.
     pub full: Option<u64>,
@@ -43,7 +43,7 @@ pub struct Twists {
 
 impl Twists {
     pub fn new(seed: u64, nodes: u64) -> Twists {
-        /// With this one, none of the worlds that had found something before there were twists has any.
+        /// Chosen so that no seed that found a bug before twists existed gets a twist.
         const SALT: u64 = 16_066 << 48;
         let mut rng = Rng::new(Rng::new(seed ^ SALT).next_u64() ^ nodes);
         let (puts_back, is_careless) = (rng.one_in(20), rng.one_in(20));
@@ -67,20 +67,21 @@ impl Twists {
         }
     }
 
-    /// Whether something stays wrong when all else is well.
+    /// Whether a fault persists after the others have stopped.
     pub fn has_lasting(&self) -> bool {
         self.lasting.is_some()
     }
 
-    /// What is applied in one turn. Worlds with a twist stop in the midst of what is committed: there is never as much
-    /// as elsewhere, and where everything is cut into small pieces entries come one by one anyway.
+    /// The apply budget per event loop iteration. Runs with a twist use a small one, so that applying stops partway
+    /// through the committed entries. Simulated backlogs never reach the default, and with minimal size limits entries
+    /// arrive one at a time anyway.
     pub fn apply_written_bytes(&self) -> u64 {
         let has_none =
             !self.is_careless && !self.has_pair && self.lasting.is_none() && self.put_back_one_in == 0;
         if has_none { APPLY_WRITTEN_BYTES } else { 1 << 10 }
     }
 
-    /// For how much longer than elsewhere something goes wrong: a leader remembers for 10 s whom it has spared.
+    /// The extra duration of the fault phase. A leader remembers a rebuild permission for 10 s.
     pub fn longer_us(&self) -> u64 {
         if self.is_careless { 10_000 * MS } else { 0 }
     }
@@ -103,8 +104,8 @@ impl World {
         }
     }
 
-    /// Now and then the disk hangs of the one that is to be rebuilt. The leader has spared it and its folder is not
-    /// marked yet when the next one asks.
+    /// Requests a rebuild or a removal. Sometimes the disk of the node to be rebuilt hangs, so that the next request
+    /// arrives after the leader has permitted the rebuild but before the directory is marked.
     pub(super) fn on_meddle(&mut self) {
         if self.is_calm {
             return;
@@ -113,7 +114,7 @@ impl World {
         let rng = &mut self.twists.rng;
         let id = ids[rng.below(ids.len() as u64) as usize];
         let (removes, hangs) = (rng.one_in(20), rng.one_in(2));
-        // For longer than a leader remembers whom it has spared.
+        // The hang outlasts the leader's memory of the permission.
         let (pause_us, hang_us) = (rng.below(1500 * MS), (10_000 + rng.below(10_000)) * MS);
         self.at(self.now + pause_us, Event::Meddle);
         if self.twists.quieter > 1 {
@@ -130,7 +131,7 @@ impl World {
         }
     }
 
-    /// The node keeps what it has, so its disk need not hang any longer.
+    /// Ends the disk hang of a node whose rebuild was rejected.
     pub(super) fn on_rebuild_refused(&mut self, id: u64) {
         let now = self.now;
         let disk = &mut self.node(id).disk;
@@ -140,15 +141,15 @@ impl World {
         self.twists.hangs_until = now;
     }
 
-    /// Each disk keeps a copy of what it holds, and now and then one gets it back, because it has lied about what was
-    /// synced, or because somebody has mended the node with a backup.
+    /// Keeps a copy of each disk and occasionally rolls one back. This models a disk that lied about syncing, or an
+    /// operator who restored the node from a backup.
     pub(super) fn on_folders(&mut self) {
         if self.is_calm {
             return;
         }
         self.at(self.now + FOLDERS_US, Event::Folders);
         for id in self.ids() {
-            // Soon after the end of a log was replaced there is another one of the same length.
+            // Roll back soon after a suffix was replaced, while the old and the new log have the same length.
             let disk = &self.nodes[&id].disk;
             let (is_telling, keeps_copy) = (disk.has_telling_copy(), disk.keeps_copy());
             let one_in = if is_telling {
@@ -166,9 +167,9 @@ impl World {
         }
     }
 
-    /// Whether nothing is really lost with what this voter forgets, before anybody can notice. The last entry that it
-    /// has acknowledged is of the latest term that it knows, and a majority has it without this one: so whoever is
-    /// elected has it too, and in that term nobody else is, whomever the node votes for again.
+    /// Whether rolling this voter back loses nothing before it is detected. Its last acknowledged entry must be of its
+    /// latest term and on a majority of the voters without it. Every future leader then has the entry, and a second
+    /// vote in that term cannot elect another node.
     fn may_put_back(&self, id: u64) -> bool {
         let disk = &self.nodes[&id].disk;
         let last = disk.durable().last();
@@ -210,13 +211,13 @@ impl World {
         });
     }
 
-    /// In a few worlds some trouble stays when the faults have stopped, and the rest has to serve. What is still wrong
-    /// is wrong with the leader more often than not.
+    /// In a few runs, keeps one fault after the others stop and checks that the cluster still serves. The fault hits
+    /// the leader more often than not.
     pub(super) fn suffer(&mut self) {
         let Some(lasting) = self.twists.lasting else {
             return;
         };
-        // Whoever lags far behind would need long with a slow disk.
+        // Let followers catch up first, which would take too long with a slow disk.
         self.settle();
         let voters: Vec<u64> = (self.checker.membership().voters.iter().map(|id| id.0)).collect();
         let rng = &mut self.twists.rng;
@@ -227,7 +228,7 @@ impl World {
             return;
         }
         self.say(Mark::Fault, |_| format!("this stays: {lasting:?}, of node {id}"));
-        // Who asks for another leader all the time gets one.
+        // Stop the clients' transfer requests, which would keep changing the leader.
         let spared_leader = std::mem::replace(&mut self.clients.spare_leader, true);
         match lasting {
             Lasting::SlowDisks => self.suffer_slow_disks(id, &voters),
@@ -247,21 +248,21 @@ impl World {
         self.clients.spare_leader = spared_leader;
     }
 
-    /// What lasts shows only when what was under way has been answered.
+    /// Waits for requests in flight to finish, so that they do not mask the lasting fault.
     fn settle(&mut self) {
         let timeout_us = self.setup.election_timeout_ms * MS;
         self.run_until(self.now + 2000 * MS + 2 * timeout_us);
     }
 
-    /// Writes that take longer than elections are no reason to elect nobody, nor to commit nothing.
+    /// Checks that the cluster elects a leader and commits even when writes take longer than an election timeout.
     fn suffer_slow_disks(&mut self, away: u64, voters: &[u64]) {
         let membership = self.checker.membership();
         let is_able = |id: &&u64| **id != away && !self.has_lost(NodeId(**id), membership);
         let able: Vec<u64> = voters.iter().filter(is_able).copied().collect();
-        // A majority but for one is quick.
+        // The fast nodes are one short of a majority.
         let slow = &able[voters.len() / 2..];
         let timeout_us = self.setup.election_timeout_ms * MS;
-        // Beyond two seconds a disk counts as one that hangs.
+        // A write that takes over two seconds counts as a disk stall.
         let pace = ((2 * timeout_us).min(1000 * MS), (4 * timeout_us).min(1800 * MS));
         for id in slow {
             self.node(*id).disk.log_latency_us = Some(pace);

@@ -15,7 +15,7 @@ const TIME_ERROR_MAX_MS: u64 = 30 * 60_000;
 
 pub struct Uneven {
     rng: Rng,
-    /// The only node whose wall clock makes large jumps. Where it is `None`, any clock may.
+    /// The only node whose wall clock makes large jumps. If `None`, any clock may.
     pub wrong_clock: Option<u64>,
     has_space_faults: bool,
     has_old_members: bool,
@@ -102,7 +102,7 @@ impl World {
             _ if self.uneven.stays_at_level_1 => {}
             _ if !self.uneven.rng.one_in(3) => self.install(id, Version::Current),
             Version::Old => self.install(id, Version::Pinned),
-            // Outside the membership a pin holds nothing back.
+            // A pinned non-member does not hold the feature level back.
             Version::Pinned if self.has_always_been_member(id) => {
                 self.install(id, Version::Old);
             }
@@ -131,7 +131,7 @@ impl World {
         }
     }
 
-    /// An old node is sent no entry that it cannot decode.
+    /// Checks that an old node is never sent an entry that it cannot decode.
     pub(super) fn check_readable(&self, envelope: &Envelope) {
         let Message::AppendEntries(append) = &envelope.message else {
             return;
