@@ -232,6 +232,7 @@ impl<C> Replica<C> {
     fn flush_ready(&mut self, host: &mut impl Host<CallId = C>) -> (Vec<Entry>, Vec<ReadReady>) {
         self.measure_replication();
         self.reads.start_batch(&mut self.cx);
+        self.own_writes.request_commit_index(&mut self.cx);
         let Ready {
             messages,
             batch,

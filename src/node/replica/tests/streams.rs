@@ -102,6 +102,22 @@ fn only_the_writes_that_a_hung_leader_did_not_commit_are_sent_again() {
 }
 
 #[test]
+fn a_lost_write_is_sent_to_the_new_leader_without_waiting_for_a_heartbeat() {
+    let (mut world, leader) = World::with_leader(3, |_| {});
+    let inboxes = [1 + leader % 3, 1 + (leader + 1) % 3].map(|follower| {
+        let inbox = world.pipeline(follower, vec![Operation::Write(set("k", "v"))]);
+        assert_eq!(world.take_calls(follower).len(), 1);
+        inbox
+    });
+    world.cut = vec![leader];
+    // No time passes between the election and the return.
+    world.wait_for_leader();
+    for mut inbox in inboxes {
+        assert_eq!(replies(&mut inbox), [Reply::Ok]);
+    }
+}
+
+#[test]
 fn writes_of_a_reset_connection_run_once_even_if_they_arrive_late() {
     for arrived in 0..=3 {
         let (mut world, leader) = World::with_leader(3, |_| {});

@@ -11,6 +11,9 @@ use crate::node::requests::errors::{covered_by_snapshot, never_sent, unknown};
 use crate::node::requests::router::RETRY_MS;
 use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
 
+/// A read ticket that no read waits for. Those of clients count up from 1.
+const UNUSED_TICKET: u64 = 0;
+
 /// A client's write that has no reply yet.
 #[derive(Debug)]
 pub struct Pending {
@@ -72,6 +75,8 @@ pub struct Outbound {
     attempts: VecDeque<Attempt>,
     /// The highest position of this stream that was applied here.
     applied_position: Option<u64>,
+    /// The last term in which [`Outbound::request_commit_index`] sent a request.
+    requested_in: Term,
 }
 
 impl Outbound {
@@ -84,6 +89,7 @@ impl Outbound {
             next_offset: 0,
             attempts: VecDeque::new(),
             applied_position: None,
+            requested_in: Term(0),
         }
     }
 
@@ -191,6 +197,18 @@ impl Outbound {
                 true => Phase::Closing(call),
                 false => Phase::CloseAt(cx.now.ticks.after(RETRY_MS)),
             };
+        }
+    }
+
+    /// Requests a read index if the stream's end is in the log, or about to be. The response advances this node's
+    /// commit index, which an otherwise idle leader would send only with its next heartbeat.
+    pub fn request_commit_index(&mut self, cx: &mut Context) {
+        if let Some((term, _)) = cx.leader_in_term()
+            && (term > self.term || matches!(self.phase, Phase::Closed(_)))
+            && term > self.requested_in
+        {
+            self.requested_in = term;
+            cx.raft.read(UNUSED_TICKET);
         }
     }
 

@@ -272,6 +272,13 @@ impl OwnWrites {
         }
     }
 
+    /// Call it before Raft's output is collected, so that the request leaves in the same iteration.
+    pub fn request_commit_index(&mut self, cx: &mut Context) {
+        if let Some(stream) = &mut self.stream {
+            stream.request_commit_index(cx);
+        }
+    }
+
     /// Parks the writes of a stream that has ended, and runs the timers.
     pub fn advance<C>(&mut self, cx: &mut Context, direct: &Waiters<C>, host: &mut impl Host) {
         let now = cx.now.ticks;
