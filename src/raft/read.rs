@@ -21,6 +21,12 @@ use super::types::{Index, NodeId, Ticks};
 /// The limit on a server's requests in flight, and on a leader's rounds.
 const IN_FLIGHT_MAX: usize = 64;
 
+/// A round trip below this is fast: overlapping requests would save little time, and halve the size of batches.
+const FAST_MS: u64 = 2;
+
+/// The interval between overlapping requests after a fast round trip. It is 1 ms otherwise.
+const FAST_INTERVAL_MS: u64 = 4;
+
 /// This server's own reads. Bounded by the caller's own bound on reads in flight.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
@@ -28,6 +34,8 @@ pub(super) struct Reads {
     waiting: Vec<u64>,
     /// Oldest first.
     in_flight: VecDeque<PendingRequest>,
+    /// Whether the last response took less than [`FAST_MS`].
+    is_fast: bool,
 }
 
 /// A ReadIndex request in flight.
@@ -50,14 +58,15 @@ impl Reads {
     /// When to send a request for the waiting reads, if there are any and the limit allows it.
     fn next_request_at(&self) -> Option<Ticks> {
         let last = self.in_flight.back().map(|request| request.sent_at);
-        next_start(self.in_flight.len(), last).filter(|_| !self.waiting.is_empty())
+        let interval_ms = if self.is_fast { FAST_INTERVAL_MS } else { 1 };
+        next_start(self.in_flight.len(), last, interval_ms).filter(|_| !self.waiting.is_empty())
     }
 }
 
 /// When another request or round may start, given the number in flight and the start of the last one. The interval
 /// grows with their number, so that [`IN_FLIGHT_MAX`] of them span a round trip of almost 300 ms.
-fn next_start(in_flight: usize, last: Option<Ticks>) -> Option<Ticks> {
-    let interval_ms = 1 + in_flight as u64 / 8;
+fn next_start(in_flight: usize, last: Option<Ticks>, base_ms: u64) -> Option<Ticks> {
+    let interval_ms = base_ms + in_flight as u64 / 8;
     (in_flight < IN_FLIGHT_MAX).then(|| last.map_or(Ticks(0), |last| last.after(interval_ms)))
 }
 
@@ -103,7 +112,7 @@ impl Rounds {
     /// When to start a round for the queued requests, if there are any and the limit allows it.
     fn next_round_at(&self) -> Option<Ticks> {
         let last = self.pending.back().map(|round| round.started_at);
-        next_start(self.pending.len(), last).filter(|_| !self.queued.is_empty())
+        next_start(self.pending.len(), last, 1).filter(|_| !self.queued.is_empty())
     }
 
     /// Starts a round without requests. Responses to it also confirm earlier rounds.
@@ -293,6 +302,8 @@ impl Raft {
 
     fn reads_confirmed(&mut self, id: u64, read_index: Index) {
         if let Some(last) = self.reads.in_flight.iter().position(|request| request.id == id) {
+            let sent_at = self.reads.in_flight.get(last).map(|request| request.sent_at);
+            self.reads.is_fast = sent_at.is_some_and(|at| self.now.since(at) < FAST_MS);
             let served = self.reads.in_flight.drain(..=last);
             let tickets = served.flat_map(|request| request.tickets).collect();
             let tickets = self.take_recovery_ticket(tickets, read_index);

@@ -112,11 +112,23 @@ fn concurrent_reads_do_not_wait_for_each_other() {
 }
 
 #[test]
-fn read_requests_are_batched_within_a_millisecond_and_bounded() {
-    for (pause_ms, expected) in [(0, 1), (1, 64)] {
+fn read_requests_are_paced_and_bounded() {
+    // Reads, the pause between them, whether a fast round trip came first, and the requests that are sent.
+    let cases = [
+        (400, 0, false, 1),
+        (400, 1, false, 64),
+        (8, 1, false, 8),
+        (8, 1, true, 2),
+    ];
+    for (reads, pause_ms, is_fast, expected) in cases {
         let (mut world, leader) = World::with_leader(3, |options| options.max_pending = 1000);
         let follower = 1 + leader % 3;
-        for _ in 0..400 {
+        if is_fast {
+            let mut inbox = world.ask(follower, get("n"));
+            world.settle();
+            assert_eq!(answer(&mut inbox), Some(Reply::Nil));
+        }
+        for _ in 0..reads {
             world.ask(follower, get("n"));
             world.now.ticks = world.now.ticks.after(pause_ms);
             let (machine, effects) = world.nodes.get_mut(&follower).unwrap();
