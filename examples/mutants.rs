@@ -1,8 +1,8 @@
 //! Checks that the simulation catches every bug in `tests/mutants/`.
 //!
 //! ```sh
-//! cargo run --release --features mutants --example mutants    # updates docs/internals/mutation-table.md
-//! cargo run --release --features mutants --example mutants -- --resume --seconds 60
+//! cargo run --features mutants --example mutants    # updates docs/internals/mutation-table.md
+//! cargo run --features mutants --example mutants -- --resume --seconds 60
 //! cargo run --features mutants --example mutants -- --only ReadWithoutQuorum --baseline 0
 //! ```
 //!
@@ -198,7 +198,7 @@ fn table(rows: &Rows) -> String {
          Each row is a deliberate bug from `tests/mutants/`, the check that caught it, and the seed of\n\
          the simulation run, which the next search tries first. Generated on {version} by:\n\n\
          ```sh\n\
-         cargo run --release --features mutants --example mutants\n\
+         cargo run --features mutants --example mutants\n\
          ```\n\n\
          `--resume --seconds 60` searches only for the missing bugs, for a minute each.\n\n\
          | Bug | Module | Description | Failed check | Seed |\n\

@@ -13,6 +13,10 @@ use std::ops::Range;
 
 use support::simulation::world::{self, Report};
 
+// The server's allocator, which is faster for the simulation's many small allocations.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn number(name: &str) -> Option<u64> {
     std::env::var(name)
         .ok()
