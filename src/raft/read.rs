@@ -21,7 +21,7 @@ use super::types::{Index, NodeId, Ticks};
 /// The limit on a server's requests in flight, and on a leader's rounds.
 const IN_FLIGHT_MAX: usize = 64;
 
-/// A round trip below this is fast: overlapping requests would save little time, and halve the size of batches.
+/// A round trip below this is fast: overlapping requests would save little time, and make batches smaller.
 const FAST_MS: u64 = 2;
 
 /// The interval between overlapping requests after a fast round trip. It is 1 ms otherwise.

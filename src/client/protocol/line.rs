@@ -86,8 +86,8 @@ pub(crate) fn split(
         if ranges.len() == arguments_max {
             return Err(LineError::TooManyArguments(arguments_max));
         }
-        let (place, end) = argument(line, at, &mut behind)?;
-        ranges.push(place);
+        let (range, end) = argument(line, at, &mut behind)?;
+        ranges.push(range);
         at = end;
     }
     if !behind.is_empty() {
@@ -101,7 +101,7 @@ pub(crate) fn to_arguments(line: &Bytes, arguments_max: usize) -> Result<Vec<Byt
     let mut ranges = Vec::new();
     let mut text = line.clone();
     split(&mut text, arguments_max, &mut ranges)?;
-    Ok(ranges.into_iter().map(|place| text.slice(place)).collect())
+    Ok(ranges.into_iter().map(|range| text.slice(range)).collect())
 }
 
 /// Whether the line is the start of an HTTP request, or what a browser can be made to send to any port.
@@ -109,20 +109,20 @@ pub(crate) fn is_http(line: &[u8]) -> bool {
     const METHODS: [&[u8]; 9] = [
         b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"OPTIONS", b"PATCH", b"TRACE", b"CONNECT",
     ];
-    let mut argv = line.split(|b| is_blank(*b)).filter(|w| !w.is_empty());
-    let Some(first) = argv.next() else { return false };
+    let mut tokens = line.split(|b| is_blank(*b)).filter(|w| !w.is_empty());
+    let Some(first) = tokens.next() else { return false };
     // PRI is how HTTP/2 begins.
     if [&b"post"[..], b"host:", b"pri"]
         .iter()
-        .any(|argument| first.eq_ignore_ascii_case(argument))
+        .any(|token| first.eq_ignore_ascii_case(token))
     {
         return true;
     }
     // `GET key` is a command; `GET path HTTP/1.1` is not.
     METHODS.contains(&first)
-        && argv.next().is_some()
-        && argv.next().is_some_and(|w| w.starts_with(b"HTTP/"))
-        && argv.next().is_none()
+        && tokens.next().is_some()
+        && tokens.next().is_some_and(|w| w.starts_with(b"HTTP/"))
+        && tokens.next().is_none()
 }
 
 /// Appends the reply, each line ended by CR LF.
@@ -212,7 +212,7 @@ fn quoted_word(
     if behind.is_empty() {
         behind.push(b'\n');
     }
-    let place = line.len() + behind.len();
+    let unescaped_at = line.len() + behind.len();
     behind.extend_from_slice(line.get(start..open).unwrap_or_default());
     let mut at = open + 1;
     loop {
@@ -236,7 +236,7 @@ fn quoted_word(
         }
     }
     after_quote(line, at + 1)?;
-    Ok((place..line.len() + behind.len(), at + 1))
+    Ok((unescaped_at..line.len() + behind.len(), at + 1))
 }
 
 fn after_quote(line: &[u8], end: usize) -> Result<(), LineError> {

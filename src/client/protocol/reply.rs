@@ -189,7 +189,7 @@ impl Response {
 
     /// A list of strings.
     pub(crate) fn strings(strings: impl IntoIterator<Item = impl Into<String>>) -> Response {
-        Response::List(strings.into_iter().map(|word| value(word).into()).collect())
+        Response::List(strings.into_iter().map(|string| value(string).into()).collect())
     }
 
     pub(crate) fn error(&self) -> Option<&Error> {

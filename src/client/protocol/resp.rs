@@ -35,7 +35,7 @@ pub(crate) struct Partial {
     /// The declared number of arguments.
     count: Option<usize>,
     /// The declared length of the incomplete argument.
-    word_len: Option<usize>,
+    argument_len: Option<usize>,
 }
 
 impl Partial {
@@ -44,7 +44,7 @@ impl Partial {
         &mut self,
         buffer: &[u8],
         limits: &Limits,
-        argv: &mut Vec<Range<usize>>,
+        ranges: &mut Vec<Range<usize>>,
     ) -> Result<usize, Halt> {
         let count = match self.count {
             Some(count) => count,
@@ -53,15 +53,15 @@ impl Partial {
                 *self.count.insert(checked_count(count, limits)?)
             }
         };
-        while argv.len() < count {
-            let len = match self.word_len.take() {
+        while ranges.len() < count {
+            let len = match self.argument_len.take() {
                 Some(len) => len,
                 None => {
                     let len = self.head(buffer, b'$', "bulk")?;
-                    self.checked_word_len(len, limits)?
+                    self.checked_argument_len(len, limits)?
                 }
             };
-            argv.push(self.argument(buffer, len)?);
+            ranges.push(self.argument(buffer, len)?);
         }
         Ok(std::mem::take(self).at)
     }
@@ -78,7 +78,7 @@ impl Partial {
         Ok(number)
     }
 
-    fn checked_word_len(&self, len: i64, limits: &Limits) -> Result<usize, Halt> {
+    fn checked_argument_len(&self, len: i64, limits: &Limits) -> Result<usize, Halt> {
         let len = usize::try_from(len).map_err(|_| "invalid bulk length".to_string())?;
         // Including CR LF.
         if self.at.saturating_add(len).saturating_add(2) > limits.request_max_bytes {
@@ -102,7 +102,7 @@ impl Partial {
                 "expected CRLF after a bulk string of {len} bytes"
             ))),
             None => {
-                self.word_len = Some(len);
+                self.argument_len = Some(len);
                 Err(Halt::Incomplete)
             }
         }

@@ -52,8 +52,8 @@ impl Slowlog {
         }
     }
 
-    /// Adds an entry, unless `argv` returns no arguments.
-    pub(crate) fn keep(&mut self, argv: impl FnOnce() -> Vec<Bytes>, micros: u64, client: &Client) {
+    /// Adds an entry, unless `decode` returns no arguments.
+    pub(crate) fn keep(&mut self, decode: impl FnOnce() -> Vec<Bytes>, micros: u64, client: &Client) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let time_s = now.as_secs();
         if self.second.0 != time_s {
@@ -62,7 +62,7 @@ impl Slowlog {
         if self.second.1 == SECOND_MAX {
             return;
         }
-        let argv = argv();
+        let argv = decode();
         if argv.is_empty() {
             return;
         }

@@ -125,9 +125,9 @@ impl Tasks {
     }
 
     pub(crate) fn asks_for_status(&self) -> bool {
-        self.requests.iter().any(
-            |(_, task)| matches!(task, Task::Base(operation) if matches!(**operation, Operation::Status)),
-        )
+        self.requests
+            .iter()
+            .any(|(_, task)| matches!(task, Task::Base(operation) if **operation == Operation::Status))
     }
 
     /// Converts for a program that reads the queue itself. Replies with an error to what no [`Operation`] expresses.

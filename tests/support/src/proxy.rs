@@ -317,7 +317,7 @@ impl Shared {
             self.wait_for_cable(link)?;
             connection.sink(way).write_all(&bytes)?;
             if let Some(rate) = self.link(link).bytes_per_second {
-                thread::sleep(Duration::from_secs_f64(bytes.len() as f64 / f64::from(rate))); // bandwidth limit
+                thread::sleep(Duration::from_secs_f64(bytes.len() as f64 / f64::from(rate))); // the tested slow link
             }
         }
         // A partition also holds back the end of the stream.
