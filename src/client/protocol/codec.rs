@@ -196,8 +196,8 @@ impl Encoder<(Encoding, &Response)> for Codec {
     }
 }
 
-/// Recovers the arguments of a decoded request from its text.
-pub(crate) fn decode_arguments(text: &[u8]) -> Vec<Bytes> {
+/// Recovers the arguments of a decoded request from its text. Those of a RESP request are slices of it.
+pub(crate) fn decode_arguments(text: &Bytes) -> Vec<Bytes> {
     if !text.starts_with(b"*") {
         // The line must not pass through the editor twice. Its unescaped arguments follow an LF.
         let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
@@ -208,9 +208,10 @@ pub(crate) fn decode_arguments(text: &[u8]) -> Vec<Bytes> {
         set_by: "",
         arguments_max: text.len(),
     };
-    match Codec::new(limits).decode(&mut BytesMut::from(text)) {
-        Ok(Some(Frame::Request(_, argv))) => argv.iter().collect(),
-        _ => Vec::new(),
+    let mut ranges = Vec::new();
+    match resp::Partial::default().decode(text, &limits, &mut ranges) {
+        Ok(_) => ranges.into_iter().map(|range| text.slice(range)).collect(),
+        Err(_) => Vec::new(),
     }
 }
 
