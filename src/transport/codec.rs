@@ -1,8 +1,9 @@
 //! The peer protocol as a [`Decoder`] and an [`Encoder`]: length prefixes, checksums and reassembly of long frames.
 //!
 //! Memory: the read buffer grows with the bytes that arrive, never with an announced length. It holds at most one
-//! frame of the maximum size and one further read. One more frame may be in reassembly. A frame that is mostly
-//! padding is rejected, so a decoded frame keeps alive little more than it counts for.
+//! frame of the maximum size and one further read. One more frame may be in reassembly, which allocates at most
+//! four times what has arrived. A frame that is mostly padding is rejected, so a decoded frame keeps alive little more
+//! than it counts for.
 
 use std::io;
 use std::sync::Arc;

@@ -341,7 +341,8 @@ impl Connection {
         stream: &mut (impl AsyncWrite + Unpin),
         long: Outgoing,
     ) -> io::Result<()> {
-        let (mut batch, mut buffer) = (vec![long], BytesMut::new());
+        let mut buffer = BytesMut::with_capacity(long.packet.size_bytes());
+        let mut batch = vec![long];
         self.encode(&mut batch, &mut buffer);
         let mut fragments = Fragments::new(buffer.split().freeze(), self.link.peer.version);
         while fragments.put_next(&mut buffer) {

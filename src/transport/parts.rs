@@ -9,6 +9,7 @@ use tokio_util::codec::Encoder;
 
 use super::codec::{FrameEncoder, Outgoing};
 use super::outbox::BATCH_BYTES;
+use crate::wire::checksum;
 use crate::wire::packet::Packet;
 use crate::wire::peer::{Frame, LENGTH_BYTES};
 
@@ -20,6 +21,9 @@ const SINCE_VERSION: u32 = 2;
 
 /// Frames above this size are fragmented. A full batch of entries is about the size of a fragment, and stays whole.
 const LONG_BYTES: usize = PART_BYTES + PART_BYTES / 8;
+
+/// Reassembly allocates at most this multiple of the bytes received, whatever length the frame announces.
+const ALLOCATION_FACTOR: usize = 4;
 
 /// Whether the frame must be fragmented for a peer of this protocol version.
 pub(super) fn is_long(packet: &Packet, version: u32) -> bool {
@@ -82,8 +86,16 @@ impl Reassembly {
         is_last: bool,
         max_bytes: usize,
     ) -> Result<Option<Bytes>, ReassemblyTooLong> {
-        if self.bytes.len() + data.len() > max_bytes {
+        let len = self.bytes.len() + data.len();
+        if len > max_bytes {
             return Err(ReassemblyTooLong { max_bytes });
+        }
+        if len > self.bytes.capacity() {
+            // Doubling alone would copy most bytes twice, and leave unused capacity that the log then keeps alive.
+            let start = if self.bytes.is_empty() { data } else { &self.bytes };
+            let announced = checksum::announced_length(start).unwrap_or(0).min(max_bytes);
+            let capacity = announced.clamp(len, len.saturating_mul(ALLOCATION_FACTOR));
+            self.bytes.reserve(capacity - self.bytes.len());
         }
         self.bytes.extend_from_slice(data);
         Ok(is_last.then(|| std::mem::take(&mut self.bytes).freeze()))
@@ -120,6 +132,28 @@ mod tests {
             assert_eq!(count, length / PART_BYTES + 1);
             assert_eq!(decode(made.unwrap()), Ok((7, frame)));
         }
+    }
+
+    #[test]
+    fn reassembly_allocates_the_announced_length_up_to_a_multiple_of_what_has_arrived() {
+        let capacity_after_one_part = |length: usize| {
+            let frame = Frame::ForwardResponse {
+                reply: vec![0; length].into(),
+            };
+            let mut encoded = BytesMut::new();
+            FrameEncoder::new(3, usize::MAX)
+                .encode(&Outgoing::new(7, frame), &mut encoded)
+                .unwrap();
+            let (frame, mut whole) = (&encoded[LENGTH_BYTES..], Reassembly::default());
+            assert_eq!(whole.add(&frame[..PART_BYTES], false, usize::MAX), Ok(None));
+            (whole.bytes.capacity(), frame.len())
+        };
+        let (capacity, len) = capacity_after_one_part(600_000);
+        assert_eq!(capacity, len);
+        assert_eq!(
+            capacity_after_one_part(9_000_000).0,
+            ALLOCATION_FACTOR * PART_BYTES
+        );
     }
 
     #[test]

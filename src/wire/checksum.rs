@@ -44,6 +44,14 @@ pub(crate) fn is_present(frame: &[u8]) -> bool {
     frame.first() == Some(&KEY)
 }
 
+/// The length that the start of a frame announces, if it has a checksum. It is not yet verified.
+pub(crate) fn announced_length(received: &[u8]) -> Option<usize> {
+    match *received.first_chunk()? {
+        [KEY, 8, a, b, c, d] => Some(!u32::from_be_bytes([a, b, c, d]) as usize),
+        _ => None,
+    }
+}
+
 /// Verifies a length prefix against as much of its frame as has arrived.
 pub(crate) fn verify_length(len_bytes: usize, received: &[u8]) -> Result<(), Mismatch> {
     match received.first_chunk() {
@@ -77,5 +85,7 @@ mod tests {
             [0xff, 0xff, 0xff, !19, 0xe3, 0x06, 0x92, 0x83]
         );
         assert_eq!(verify(&frame), Ok(()));
+        assert_eq!(announced_length(&frame), Some(frame.len()));
+        assert_eq!(announced_length(&frame[HEADER_BYTES..]), None);
     }
 }
