@@ -206,6 +206,8 @@ fn strings(arguments: &Arguments, subjects: &[Subject], directory: &Path) {
         .into_iter()
         .filter(|load| load.name().contains(&arguments.only))
         .collect();
+    let names = LOADS.map(Load::name);
+    assert!(!loads.is_empty(), "--only matches none of {names:?}");
     for &load in &loads {
         let rounds = Round::run_all(arguments, subjects, load, directory);
         print_row(load, &rounds);
