@@ -20,7 +20,7 @@ mod scripts;
 mod snapshot;
 
 #[cfg(test)]
-pub(crate) use self::{api::Views, feeds::Feeds, runtime::answer_loading, scripts::effects_of};
+pub(crate) use self::{api::Views, feeds::Feeds, runtime::reply_loading, scripts::effects_of};
 #[doc(hidden)]
 pub use api::AnyOperation;
 pub use api::{

@@ -190,7 +190,7 @@ impl Raft {
 
     /// The election restriction (Raft 5.4.1): whether the candidate's log is at least as up-to-date as this one.
     fn is_up_to_date(&self, last_log: EntryId) -> bool {
-        if self.is_refused && last_log.index == Index(0) {
+        if self.is_rejected && last_log.index == Index(0) {
             return false;
         }
         last_log >= self.log.last()

@@ -114,7 +114,7 @@ pub struct Raft {
     pub(super) reads: Reads,
     pub(super) ready_reads: Vec<ReadReady>,
     /// See [`Raft::set_refused`].
-    pub(super) is_refused: bool,
+    pub(super) is_rejected: bool,
     /// Set while this server may lack what it once acknowledged.
     pub(super) recovering: Option<Recovering>,
     /// Acknowledged entries were found missing at runtime, and the driver has not been told yet.
@@ -178,7 +178,7 @@ impl Raft {
             ready_reads: Vec::new(),
             recovering: recovered.recovering.then(Recovering::default),
             has_lost_entries: false,
-            is_refused: false,
+            is_rejected: false,
             vote_written: None,
             undecided_elections: 0,
             promise: Promise {
@@ -217,8 +217,8 @@ impl Raft {
     /// Sets whether a known member belongs to a cluster that has not admitted this server. If so, while its log is
     /// empty, it neither campaigns nor votes for a server with an empty log. Otherwise such servers could bootstrap a
     /// second cluster.
-    pub fn set_refused(&mut self, is_refused: bool) {
-        self.is_refused = is_refused;
+    pub fn set_refused(&mut self, is_rejected: bool) {
+        self.is_rejected = is_rejected;
     }
 
     /// When `tick` is needed next.

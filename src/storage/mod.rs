@@ -102,7 +102,7 @@ pub struct Storage<F: Fs = RealFs> {
     /// All snapshots not known to be corrupt, by index.
     known: Vec<EntryId>,
     /// The corrupt snapshots.
-    damaged: Vec<EntryId>,
+    corrupt: Vec<EntryId>,
     /// The free space below which the node rejects writes.
     reserve_bytes: u64,
     /// The disk error after which all writes are rejected.
@@ -248,7 +248,7 @@ impl<F: Fs> Storage<F> {
             self.newest = Some(last);
         }
         self.known.retain(|known| *known != last);
-        self.damaged.retain(|damaged| *damaged != last);
+        self.corrupt.retain(|corrupt| *corrupt != last);
         self.known.push(last);
         self.known.sort_by_key(|known| (known.index, known.term));
     }
@@ -313,8 +313,8 @@ impl<F: Fs> Storage<F> {
             }
             kept
         });
-        let damaged = self.damaged.drain(..);
-        files.extend(damaged.map(|last| snapshot::path(dir, last)));
+        let corrupt = self.corrupt.drain(..);
+        files.extend(corrupt.map(|last| snapshot::path(dir, last)));
         Ok(self.obsolete(files))
     }
 

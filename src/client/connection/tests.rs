@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::{ALLOWANCE_BYTES, Access, Connection, SHRINK_AFTER, Session};
 use crate::client::testing::fake::Fake;
 use crate::client::{Options, PasswordHash, Rule, Service, User};
-use crate::node::{Node, ReadMode, Stage, answer_loading};
+use crate::node::{Node, ReadMode, Stage, reply_loading};
 
 fn fake() -> Fake {
     Fake::start(Options::default(), Duration::ZERO)
@@ -638,7 +638,7 @@ async fn info_says_that_the_node_is_loading() {
     let (node, mut queue) = Node::channel(16);
     let loading = async move {
         while let Some(submission) = queue.recv().await {
-            answer_loading(submission.into());
+            reply_loading(submission.into());
         }
     };
     let mut fake = fake();

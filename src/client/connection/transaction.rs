@@ -139,6 +139,7 @@ impl Queue {
             {
                 self.steps.push(event_config::set_step(pairs)?)
             }
+            // Only KEYS has a pattern. The guard is needed because a match cannot destructure the box.
             Action::Range(range) if range.pattern.is_some() => self
                 .steps
                 .extend(range.pattern.map(|pattern| KeyListing::Matching(pattern).into())),

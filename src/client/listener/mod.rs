@@ -81,7 +81,7 @@ pub(crate) async fn serve_bounded(
         if let Err(error) = options.apply(&stream).and(inline) {
             tracing::debug!(client = %from, %error, "failed to set socket options");
         }
-        let (runtime, stream) = match threads.place(stream) {
+        let (runtime, stream) = match threads.assign(stream) {
             Ok(placed) => placed,
             Err(error) => {
                 tracing::warn!(client = %from, %error, "failed to set up a client connection");

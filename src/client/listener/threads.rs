@@ -37,7 +37,7 @@ impl Threads {
     }
 
     /// Picks a thread round-robin. Returns its runtime, and the stream registered with that runtime.
-    pub(super) fn place(&mut self, stream: TcpStream) -> io::Result<(Handle, TcpStream)> {
+    pub(super) fn assign(&mut self, stream: TcpStream) -> io::Result<(Handle, TcpStream)> {
         let Some(runtime) = self.runtimes.get(self.next) else {
             return Ok((Handle::current(), stream));
         };
@@ -90,7 +90,7 @@ mod tests {
             for _ in 0..6 {
                 let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
                 let (stream, _) = listener.accept().await.unwrap();
-                let (runtime, stream) = threads.place(stream).unwrap();
+                let (runtime, stream) = threads.assign(stream).unwrap();
                 let served = runtime.spawn(echo(stream));
                 client.write_u8(7).await.unwrap();
                 assert_eq!(client.read_u8().await.unwrap(), 7);

@@ -167,8 +167,8 @@ fn put_line(kind: u8, number: i64, end: &[u8], out: &mut BytesMut) {
     let mut start = line.len();
     let mut put = |byte: u8| {
         start -= 1;
-        if let Some(place) = line.get_mut(start) {
-            *place = byte;
+        if let Some(slot) = line.get_mut(start) {
+            *slot = byte;
         }
     };
     end.iter().rev().for_each(|byte| put(*byte));

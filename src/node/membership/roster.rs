@@ -109,7 +109,7 @@ impl Roster {
     }
 
     /// Whether a peer's cluster rejects this node as a non-member.
-    pub fn is_refused(&self) -> bool {
+    pub fn is_rejected(&self) -> bool {
         self.refusals.values().any(Refusal::is_of_stranger)
     }
 

@@ -44,7 +44,7 @@ impl<C> Replica<C> {
         self.diagnostics.on_connected(&self.cx, peer);
         self.cx.peers.connected(peer);
         self.health.report_now();
-        self.cx.raft.set_refused(self.roster.is_refused());
+        self.cx.raft.set_refused(self.roster.is_rejected());
         self.cx.raft.peer_connected(peer, incarnation);
         self.router.retry_at(self.cx.now.ticks);
     }
@@ -67,7 +67,7 @@ impl<C> Replica<C> {
     /// Records why there is no connection to this member.
     pub fn on_refused(&mut self, peer: NodeId, refusal: Refusal) {
         self.roster.rejected(peer, refusal);
-        self.cx.raft.set_refused(self.roster.is_refused());
+        self.cx.raft.set_refused(self.roster.is_rejected());
     }
 
     /// Records a report that a peer sent with [`Host::report`].

@@ -39,7 +39,7 @@ impl<C> Replica<C> {
     /// Returns the waiting writes to their senders, which retry them with the next leader.
     pub(super) fn stop_scripts(&mut self, host: &mut impl Host<CallId = C>) {
         while let Some(proposal) = self.scripts.pop() {
-            self.turn_back(proposal, host);
+            self.return_for_retry(proposal, host);
         }
     }
 }

@@ -59,7 +59,9 @@ impl<C> Replica<C> {
         Status {
             cluster: self.cx.options.cluster_name.clone(),
             cluster_id: self.cx.store.cluster_id().or(self.cx.options.cluster_id),
-            is_forming: raft.membership_index == Index(0) && !raft.is_recovering && !self.roster.is_refused(),
+            is_forming: raft.membership_index == Index(0)
+                && !raft.is_recovering
+                && !self.roster.is_rejected(),
             node: self.cx.raft.id(),
             incarnation: self.cx.options.incarnation,
             role: match raft.role {

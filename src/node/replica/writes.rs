@@ -64,7 +64,7 @@ impl<C> Replica<C> {
     pub(super) fn stop_writes(&mut self, host: &mut impl Host<CallId = C>) {
         self.stop_scripts(host);
         while let Some(paused) = self.paused.pop_front() {
-            self.turn_back(paused, host);
+            self.return_for_retry(paused, host);
         }
         self.own_writes.stop(&self.cx, host);
     }
@@ -152,7 +152,7 @@ impl<C> Replica<C> {
             Proposer::Direct(_) => true,
         };
         if !is_current {
-            return self.turn_back(proposal, host);
+            return self.return_for_retry(proposal, host);
         }
         match self.admit(write, time_ms, &proposal.proposer) {
             Ok(Some(id)) => match proposal.proposer {
@@ -160,7 +160,7 @@ impl<C> Replica<C> {
                 Proposer::Peer(call, ..) => self.router.on_proposed(id, deadline, Origin::Remote(call)),
                 Proposer::Direct(origin) => self.router.on_proposed(id, deadline, origin),
             },
-            Ok(None) => self.turn_back(proposal, host),
+            Ok(None) => self.return_for_retry(proposal, host),
             Err(error) => self.reject(proposal.proposer, error, host),
         }
     }
@@ -208,7 +208,7 @@ impl<C> Replica<C> {
     }
 
     /// Returns a write that was not appended to its sender, for a retry.
-    pub(super) fn turn_back(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
+    pub(super) fn return_for_retry(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
         match proposal.proposer {
             Proposer::Own(attempt) => self.own_writes.on_returned(attempt),
             Proposer::Peer(call, _, header) => self.return_to_peer(call, header, host),

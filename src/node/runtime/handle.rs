@@ -129,12 +129,12 @@ impl Node {
     /// Whether the next request must get BUSY, unless it is [`Operation::Status`] or [`Operation::Rebuild`]. Call it
     /// only for an actual request, before submitting it: a rejection lowers the limit below `max_pending` for a second.
     pub fn refuses(&self) -> bool {
-        self.shared.pressure.refuses()
+        self.shared.pressure.must_reject()
     }
 
     /// Under overload, the number of bytes that a connection may read before it yields to other tasks.
     pub fn piece_bytes(&self) -> Option<usize> {
-        self.shared.pressure.piece_bytes()
+        self.shared.pressure.read_limit_bytes()
     }
 
     /// How long the stages of this node's writes take.
@@ -175,7 +175,7 @@ impl Node {
     }
 }
 
-pub(crate) fn answer_loading(submission: Tasks) {
+pub(crate) fn reply_loading(submission: Tasks) {
     let text = "the node is loading its data directory; nothing was done, try again soon";
     reject(submission, &Error::new(Code::Loading, text));
 }
@@ -227,9 +227,9 @@ mod tests {
         reject_all(vec![submission(1).into()], &mut queue).await;
         for ticket in 1..=2 {
             let answer = inbox.recv().await.unwrap();
-            let is_refused =
+            let is_rejected =
                 matches!(answer.outcome, Outcome::Reply(Reply::Error(error)) if error.code == Code::ReadOnly);
-            assert!(answer.ticket == ticket && is_refused);
+            assert!(answer.ticket == ticket && is_rejected);
         }
         assert!(node.submit(submission(3)).is_err() && node.is_stopped());
     }

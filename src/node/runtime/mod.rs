@@ -22,7 +22,7 @@ use crate::storage;
 use crate::transport;
 pub(crate) use faults::Faults;
 #[cfg(test)]
-pub(crate) use handle::answer_loading;
+pub(crate) use handle::reply_loading;
 pub use handle::{Node, Queue, stopping};
 pub use persist::persist_batch;
 pub use snapshot_workers::yield_to_requests;

@@ -42,7 +42,7 @@ pub struct Pressure {
     queued: AtomicI64,
     /// Whether a request was rejected since the driver last checked.
     has_rejected: AtomicBool,
-    piece_bytes: AtomicUsize,
+    read_limit_bytes: AtomicUsize,
 }
 
 impl Default for Pressure {
@@ -52,29 +52,29 @@ impl Default for Pressure {
             capacity: AtomicI64::new(i64::MAX),
             queued: AtomicI64::new(0),
             has_rejected: AtomicBool::new(false),
-            piece_bytes: AtomicUsize::new(READ_MAX_BYTES),
+            read_limit_bytes: AtomicUsize::new(READ_MAX_BYTES),
         }
     }
 }
 
 impl Pressure {
-    pub fn refuses(&self) -> bool {
-        let refuses = self.capacity.load(Ordering::Relaxed) <= 0;
-        if refuses {
+    pub fn must_reject(&self) -> bool {
+        let must_reject = self.capacity.load(Ordering::Relaxed) <= 0;
+        if must_reject {
             self.has_rejected.store(true, Ordering::Relaxed);
         }
-        refuses
+        must_reject
     }
 
     /// The bytes that a connection may read per round; `None` if there is no limit.
-    pub fn piece_bytes(&self) -> Option<usize> {
-        let bytes = self.piece_bytes.load(Ordering::Relaxed);
+    pub fn read_limit_bytes(&self) -> Option<usize> {
+        let bytes = self.read_limit_bytes.load(Ordering::Relaxed);
         (bytes < READ_MAX_BYTES).then_some(bytes)
     }
 
     /// Halves or doubles the read limit, according to the duration of the last round.
     fn on_round(&self, round: Duration) {
-        let bytes = self.piece_bytes.load(Ordering::Relaxed);
+        let bytes = self.read_limit_bytes.load(Ordering::Relaxed);
         let next = if round > ROUND_MAX {
             bytes / 2
         } else if round < ROUND_MAX / 2 {
@@ -83,7 +83,7 @@ impl Pressure {
             bytes
         };
         let next = next.clamp(READ_MIN_BYTES, READ_MAX_BYTES);
-        self.piece_bytes.store(next, Ordering::Relaxed);
+        self.read_limit_bytes.store(next, Ordering::Relaxed);
     }
 
     pub fn submitted(&self, requests: usize) {
@@ -233,7 +233,7 @@ mod tests {
         share.leave();
         others_work(ROUND_MAX + Duration::from_millis(1)).await;
         share.resume();
-        assert!(pressure.piece_bytes().is_some());
+        assert!(pressure.read_limit_bytes().is_some());
         assert!(share.stays_until >= share.left_at + ROUND_MAX * 2);
         share.leave();
         others_work(STAY_MAX * 2).await;
@@ -251,7 +251,7 @@ mod tests {
         share.leave();
         tokio::time::sleep(ROUND_MAX * 2).await;
         share.resume();
-        assert!(pressure.piece_bytes().is_none() && !share.may_continue());
+        assert!(pressure.read_limit_bytes().is_none() && !share.may_continue());
     }
 
     #[test]
@@ -259,7 +259,7 @@ mod tests {
         let pressure = Arc::<Pressure>::default();
         let after = |round: Duration| {
             pressure.on_round(round);
-            pressure.piece_bytes()
+            pressure.read_limit_bytes()
         };
         let (long, right, short) = (ROUND_MAX * 2, ROUND_MAX * 3 / 4, Duration::ZERO);
         assert_eq!(after(short), None);
@@ -276,14 +276,14 @@ mod tests {
         let pressure = Arc::<Pressure>::default();
         pressure.submitted(1 << 20);
         pressure.taken(1 << 20);
-        assert!(!pressure.refuses() && !pressure.set_capacity(2));
+        assert!(!pressure.must_reject() && !pressure.set_capacity(2));
         pressure.submitted(1);
         assert!(
-            !pressure.refuses() && !pressure.set_capacity(2),
+            !pressure.must_reject() && !pressure.set_capacity(2),
             "one of the two is on its way"
         );
         pressure.submitted(1);
-        assert!(pressure.refuses() && pressure.set_capacity(0));
+        assert!(pressure.must_reject() && pressure.set_capacity(0));
         assert!(!pressure.set_capacity(0), "it is told once");
     }
 

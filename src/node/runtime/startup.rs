@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::clock::Clock;
 use super::driver::Driver;
-use super::handle::{Queue, answer_loading};
+use super::handle::{Queue, reply_loading};
 use super::io::{Io, random_bytes};
 use super::persist::{Disk, Job};
 use super::script_worker::ScriptWorker;
@@ -135,7 +135,7 @@ async fn load(
                 })?;
                 return opened;
             }
-            Some(submission) = queue.recv_tasks() => answer_loading(submission),
+            Some(submission) = queue.recv_tasks() => reply_loading(submission),
         }
     }
 }

@@ -41,7 +41,7 @@ struct Disk {
     operations: u64,
     syncs: u64,
     power_fails_at: Option<u64>,
-    powerless: bool,
+    is_powered_off: bool,
     write_fails_at: Option<u64>,
     writes: u64,
     sync_fails_at: Option<u64>,
@@ -197,12 +197,12 @@ impl SimFs {
 impl Disk {
     /// Counts a change. Fails if the power is cut during it, in which case the change may or may not survive.
     fn operation(&mut self) -> io::Result<()> {
-        if self.powerless {
+        if self.is_powered_off {
             return Err(io::Error::other("simulated: no power"));
         }
         self.operations += 1;
         if self.power_fails_at == Some(self.operations) {
-            self.powerless = true;
+            self.is_powered_off = true;
             return Err(io::Error::other("simulated: the power fails"));
         }
         Ok(())
@@ -214,7 +214,7 @@ impl Disk {
     }
 
     fn change_name(&mut self, change: NameChange) -> io::Result<()> {
-        if self.powerless {
+        if self.is_powered_off {
             return self.operation();
         }
         change.apply(&mut self.names);
@@ -251,7 +251,7 @@ impl Disk {
 
     fn reboot(&mut self) {
         self.boot += 1;
-        self.powerless = false;
+        self.is_powered_off = false;
         self.power_fails_at = None;
         self.write_fails_at = None;
         self.sync_fails_at = None;
@@ -461,7 +461,7 @@ impl File for SimFile {
 
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.with(|disk| {
-            if disk.powerless {
+            if disk.is_powered_off {
                 return disk.operation();
             }
             let offset = position(offset)?;

@@ -172,7 +172,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
         let found = snapshot::find(fs, &snapshots_dir, &names)?;
         let covered = Covered {
             snapshot: found.newest.as_ref().map(|reader| reader.header().last),
-            damaged: &found.damage,
+            snapshot_errors: &found.damage,
         };
         let names = list(fs, &wal_options.dir)?;
         let ids = segment_ids(&names);
@@ -207,7 +207,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
             preparer: Some(preparer),
             newest,
             known: found.known,
-            damaged: found.damaged,
+            corrupt: found.corrupt,
             reserve_bytes: 0,
             poisoned: None,
             _lock: Arc::clone(lock),

@@ -572,7 +572,7 @@ pub(super) struct Found<F: Fs> {
     /// That one and the older ones, which were not read, by index.
     pub(super) known: Vec<EntryId>,
     /// The newer snapshots, which are corrupt.
-    pub(super) damaged: Vec<EntryId>,
+    pub(super) corrupt: Vec<EntryId>,
     /// The corruption found in each of them.
     pub(super) damage: Vec<Damage>,
     /// Files that a crash left.
@@ -584,7 +584,7 @@ pub(super) fn find<F: Fs>(fs: &F, dir: &Path, names: &[String]) -> Result<Found<
     let mut found = Found {
         newest: None,
         known: names.iter().filter_map(|name| parse(name)).collect(),
-        damaged: Vec::new(),
+        corrupt: Vec::new(),
         damage: Vec::new(),
         leftovers: Vec::new(),
     };
@@ -602,7 +602,7 @@ pub(super) fn find<F: Fs>(fs: &F, dir: &Path, names: &[String]) -> Result<Found<
             }
             Err(OpenError::Damage(damage)) => {
                 found.damage.push(damage);
-                found.damaged.extend(found.known.pop());
+                found.corrupt.extend(found.known.pop());
             }
             Err(other) => return Err(other),
         }

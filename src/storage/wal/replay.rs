@@ -87,7 +87,7 @@ pub(crate) fn rebase_segments(parts: &mut [SegmentInfo], base: EntryId) {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Covered<'a> {
     pub(crate) snapshot: Option<EntryId>,
-    pub(crate) damaged: &'a [Damage],
+    pub(crate) snapshot_errors: &'a [Damage],
 }
 
 impl Covered<'_> {
@@ -379,7 +379,7 @@ fn check_covered(dir: &Path, replay: &Replay, covered: Covered<'_>) -> Result<()
 
 /// Attributes a gap in the log to the corrupt snapshot that would have covered it, if there is one.
 fn not_covered(covered: Covered<'_>, gap: Damage) -> Damage {
-    match covered.damaged.first() {
+    match covered.snapshot_errors.first() {
         Some(newest) => {
             let found = format!(
                 "{}; no other snapshot can replace this one ({}: {})",
