@@ -36,7 +36,7 @@ fn refused(text: &str) -> String {
 }
 
 #[test]
-fn the_sample_is_good_and_names_the_defaults() {
+fn the_sample_is_valid_and_shows_the_defaults() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("config/raftline.toml");
     let text = std::fs::read_to_string(path).unwrap();
     let sample = parse(&text, &[]).unwrap();
@@ -126,7 +126,7 @@ format = \"json\"
 }
 
 #[test]
-fn what_takes_a_restart_is_known() {
+fn changes_that_need_a_restart_are_identified() {
     let config = parse(GOOD, &[]).unwrap();
     assert!(config.needs_restart(&config).is_empty());
     let newer = parse(
@@ -339,7 +339,7 @@ const WRONG: &[(&str, &[&str])] = &[
 ];
 
 #[test]
-fn what_is_wrong_is_named_with_file_line_and_key() {
+fn errors_name_the_file_line_and_key() {
     for (text, parts) in WRONG {
         let message = refused(text);
         for part in *parts {
@@ -427,7 +427,7 @@ fn wrong_nodes_and_members_are_named() {
 
 /// The first membership counts for a node that founds its cluster, and for no other.
 #[test]
-fn members_may_say_what_they_like_once_they_do_not_count() {
+fn members_are_validated_only_when_bootstrapping() {
     let member = "{ id = 2, peer = \"a:1\", client = \"0.0.0.0:2\" }";
     let members = &format!("members = [{member}, {member}]\n");
     let config = parse(&format!("[node]\nid = 1\n[cluster]\njoin = true\n{members}"), &[]).unwrap();
@@ -445,7 +445,7 @@ fn members_may_say_what_they_like_once_they_do_not_count() {
 }
 
 #[test]
-fn a_folder_of_another_node_is_named_before_the_start() {
+fn a_data_directory_of_another_node_is_reported_before_startup() {
     let folder = tempfile::tempdir().unwrap();
     let options = raftline::storage::Options {
         dir: folder.path().join("data"),
@@ -463,7 +463,7 @@ fn a_folder_of_another_node_is_named_before_the_start() {
 }
 
 #[test]
-fn what_may_lose_something_is_allowed_with_a_warning() {
+fn settings_that_risk_data_loss_are_allowed_with_a_warning() {
     let warnings = |text: &str| parse(&format!("{GOOD}{text}"), &[]).unwrap().warnings();
     assert_eq!(warnings(""), [""; 0]);
     assert!(warnings("[storage]\nfsync = false")[0].contains("power loss"));
@@ -564,7 +564,7 @@ fn wrong_users_are_named() {
 }
 
 #[test]
-fn all_that_is_wrong_is_said_at_once_in_the_order_of_the_file() {
+fn all_errors_are_reported_together_in_file_order() {
     let message = refused("[raft]\nmax_inflight = 0\n[limits]\nmax_pending = 0\n[log]\nlevel = \"x\"");
     let lines: Vec<_> = message
         .lines()

@@ -103,7 +103,7 @@ fn free_ports(base: u16) -> u16 {
 }
 
 #[test]
-fn the_line_to_paste_works_and_sigterm_stops_all_nodes_and_removes_the_folder() {
+fn the_printed_command_works_and_sigterm_stops_all_nodes_and_removes_the_directory() {
     let mut dev = Dev::start(free_ports(14_000), &[]);
     dev.wait_until_listening();
     let folder = dev
@@ -162,7 +162,7 @@ fn ask(base_port: u16, node: u16, request: &str) -> String {
 }
 
 #[test]
-fn a_node_that_is_rebuilt_is_told_of_and_the_line_that_starts_it_again_works() {
+fn a_rebuilt_node_is_reported_and_the_printed_restart_command_works() {
     let base_port = free_ports(26_000);
     let mut dev = Dev::start(base_port, &[]);
     dev.read_until("ready: node ");
@@ -202,7 +202,7 @@ fn a_node_that_is_rebuilt_is_told_of_and_the_line_that_starts_it_again_works() {
 }
 
 #[test]
-fn a_death_is_told_and_a_given_folder_is_kept() {
+fn a_node_exit_is_reported_and_a_given_directory_is_kept() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path().to_str().unwrap();
     let base_port = free_ports(22_000);

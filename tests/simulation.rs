@@ -130,7 +130,7 @@ const KEPT: [(u64, u64); 37] = [
 ];
 
 #[test]
-fn worlds_that_have_found_something() {
+fn regression_seeds() {
     if is_asked_for_others() {
         return;
     }
@@ -140,7 +140,7 @@ fn worlds_that_have_found_something() {
 }
 
 #[test]
-fn a_seed_makes_the_same_world_every_time() {
+fn a_seed_reproduces_the_same_run() {
     if is_asked_for_others() {
         return;
     }

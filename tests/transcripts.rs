@@ -32,7 +32,7 @@ fn transcripts() {
 
 /// Every row of the command table is said in each dialect.
 #[test]
-fn every_command_is_said_in_both_dialects() {
+fn every_command_is_covered_in_both_protocols() {
     let cluster = Cluster::builder(1).like_the_manual().start().flushed();
     let (mut lines, mut arrays) = (BTreeSet::new(), BTreeSet::new());
     for (_, text) in conversations() {

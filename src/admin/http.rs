@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_routes_answer() {
+    async fn the_routes_respond() {
         let (address, _stop) = start(Some(KvReply::Integer(0)), Options::default()).await;
         for (path, status, part) in [
             ("/healthz", "200 OK", "ok\n"),
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn not_ready_says_why() {
+    async fn not_ready_reports_the_reason() {
         let refused = KvReply::error(Code::ClusterDown, "no leader is known");
         let (address, _stop) = start(Some(refused), Options::default()).await;
         let answer = get(address, "/readyz").await;
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_is_loading_says_so() {
+    async fn a_loading_node_reports_that_it_is_loading() {
         let loading = KvReply::error(Code::Loading, "the node is loading its data directory");
         let (address, _stop) = start(Some(loading), Options::default()).await;
         for path in ["/readyz", "/status", "/metrics"] {
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn rubbish_long_heads_and_slow_clients_are_closed() {
+    async fn invalid_requests_long_headers_and_slow_clients_are_disconnected() {
         let head_timeout = Duration::from_millis(50);
         let options = Options {
             head_timeout,

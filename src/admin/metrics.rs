@@ -255,7 +255,7 @@ mod tests {
     use crate::raft::{Index, NodeId, Term};
 
     #[test]
-    fn plain_text_names_things_as_their_samples() {
+    fn plain_text_metadata_uses_the_sample_names() {
         let open = "# HELP a_b Of b.\n# TYPE a_b counter\na_b_total 3\n# HELP n N.\n# TYPE n info\nn_info{x=\"1\"} 1\n\
                     # TYPE g gauge\ng 1\n# EOF\n";
         let plain = "# HELP a_b_total Of b.\n# TYPE a_b_total counter\na_b_total 3\n# HELP n_info N.\n\
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_has_status_members_and_what_was_registered() {
+    fn the_page_has_status_members_and_registered_metrics() {
         let status = Status {
             cluster: "c\"1".into(),
             node: NodeId(2),
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn buckets_hold_what_lies_between_their_bounds() {
+    fn buckets_count_the_values_between_their_bounds() {
         let distribution = "le_1023=2,le_1151=1,le_2303=4,le_36000000000=1".parse().unwrap();
         let buckets = seconds(&distribution);
         let filled: Vec<_> = buckets.iter().filter(|(_, count)| *count > 0).collect();

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_and_what_is_none() {
+    fn valid_addresses_are_parsed_and_invalid_ones_rejected() {
         for good in ["h:1", "10.0.0.1:7239", "[::1]:65535", "a-b.c_d:7"] {
             assert!(is_address(good, 1), "{good}");
         }
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn who_collides() {
+    fn address_collisions_are_detected() {
         let both_ways = |one, other| {
             assert_eq!(collide(one, other), collide(other, one));
             collide(one, other)

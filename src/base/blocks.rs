@@ -133,16 +133,16 @@ mod tests {
     use super::*;
     use crate::base::rng::Rng;
 
-    fn check(blocks: &Blocks<u64>, twin: &VecDeque<u64>, rng: &mut Rng) {
-        assert_eq!((blocks.len(), blocks.is_empty()), (twin.len(), twin.is_empty()));
-        assert_eq!(blocks.back(), twin.back());
-        let position = rng.below(twin.len() as u64 + 3) as usize;
-        assert_eq!(blocks.get(position), twin.get(position));
-        assert!(blocks.iter_from(position).eq(twin.iter().skip(position)));
-        let value = twin.front().unwrap_or(&0) + rng.below(twin.len() as u64 + 3);
+    fn check(blocks: &Blocks<u64>, model: &VecDeque<u64>, rng: &mut Rng) {
+        assert_eq!((blocks.len(), blocks.is_empty()), (model.len(), model.is_empty()));
+        assert_eq!(blocks.back(), model.back());
+        let position = rng.below(model.len() as u64 + 3) as usize;
+        assert_eq!(blocks.get(position), model.get(position));
+        assert!(blocks.iter_from(position).eq(model.iter().skip(position)));
+        let value = model.front().unwrap_or(&0) + rng.below(model.len() as u64 + 3);
         assert_eq!(
             blocks.partition_point(|element| *element < value),
-            twin.partition_point(|element| *element < value)
+            model.partition_point(|element| *element < value)
         );
         assert!(
             blocks
@@ -151,16 +151,16 @@ mod tests {
                 .all(|block| !block.is_empty() && block.len() <= BLOCK)
         );
         assert!(
-            blocks.blocks.len() <= twin.len() / BLOCK + 2,
+            blocks.blocks.len() <= model.len() / BLOCK + 2,
             "nothing empty is kept"
         );
     }
 
     #[test]
-    fn it_is_a_queue() {
+    fn behaves_like_a_queue() {
         for seed in 0..50 {
             let mut rng = Rng::new(seed);
-            let (mut blocks, mut twin) = (Blocks::default(), VecDeque::new());
+            let (mut blocks, mut model) = (Blocks::default(), VecDeque::new());
             let mut next = 0;
             for _ in 0..300 {
                 let count = match rng.below(4) {
@@ -170,32 +170,32 @@ mod tests {
                 match rng.below(5) {
                     0 => {
                         blocks.drop_front(count);
-                        twin.drain(..count.min(twin.len()));
+                        model.drain(..count.min(model.len()));
                     }
                     1 => {
-                        let len = twin.len().saturating_sub(count);
+                        let len = model.len().saturating_sub(count);
                         blocks.truncate(len);
-                        twin.truncate(len);
+                        model.truncate(len);
                     }
                     2 => {
                         blocks.truncate(count);
-                        twin.truncate(count);
+                        model.truncate(count);
                     }
                     _ => {
                         for _ in 0..count {
                             blocks.push_back(next);
-                            twin.push_back(next);
+                            model.push_back(next);
                             next += 1;
                         }
                     }
                 }
-                check(&blocks, &twin, &mut rng);
+                check(&blocks, &model, &mut rng);
             }
         }
     }
 
     #[test]
-    fn what_is_dropped_is_freed_at_once() {
+    fn dropped_elements_are_freed_immediately() {
         let element = std::rc::Rc::new(());
         let mut blocks = Blocks::default();
         (0..3 * BLOCK).for_each(|_| blocks.push_back(std::rc::Rc::clone(&element)));

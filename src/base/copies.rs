@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_keeps_no_large_buffer_alive() {
+    fn a_copy_keeps_no_large_buffer_alive() {
         let (mut copies, buffer) = (ByteArena::default(), Bytes::from(vec![7; BUFFER_BYTES]));
         let kept = copies.keep(buffer.slice(5..BUFFER_BYTES / 4));
         assert_eq!(kept, buffer[5..BUFFER_BYTES / 4]);
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_are_equal_and_lie_side_by_side() {
+    fn copies_are_equal_and_contiguous() {
         let mut copies = ByteArena::default();
         let lengths = [
             0,

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_would_harm_a_line_is_escaped() {
+    fn only_characters_unsafe_in_a_line_are_escaped() {
         assert_eq!(escaped(b"hello \"world\" it's"), "hello \"world\" it's");
         assert_eq!(escaped("grüße 漢字 🦀".as_bytes()), "grüße 漢字 🦀");
         assert_eq!(escaped(b"a\nb\rc\td\\e"), "a\\nb\\rc\\td\\\\e");
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn quoted_words_escape_the_quote() {
+    fn quoted_strings_escape_the_quote() {
         let mut out = Vec::new();
         quote(b"say \"hi\"\n", &mut out);
         assert_eq!(out, b"\"say \\\"hi\\\"\\n\"");
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn excerpts_are_cut_and_say_so() {
+    fn excerpts_are_truncated_and_marked() {
         assert_eq!(excerpt(b"abc", 3), "abc");
         assert_eq!(excerpt(b"abcd", 3), "abc…");
     }

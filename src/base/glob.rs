@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_is_what_stands_before_the_first_choice() {
+    fn the_literal_prefix_ends_at_the_first_wildcard() {
         for (pattern, expected) in [
             ("user:*", "user:"),
             ("a\\*b?", "a*b"),
@@ -233,7 +233,7 @@ mod tests {
 
     /// Would take longer than the age of the universe if stars were tried in all combinations.
     #[test]
-    fn pathological_patterns_end() {
+    fn pathological_patterns_terminate() {
         let text = vec![b'a'; 4096];
         let stars = b"a*".repeat(2000);
         assert!(!Glob::new(&[&stars, &b"b"[..]].concat()).matches(&text));
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn agrees_with_the_plain_definition() {
+    fn agrees_with_the_naive_implementation() {
         let mut rng = Rng::new(1);
         for _ in 0..20_000 {
             let mut word = |letters: &[u8], most: u64| -> Vec<u8> {

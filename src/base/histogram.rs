@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_is_what_came_later_and_text_says_it_all() {
+    fn a_difference_holds_the_later_values_and_round_trips_as_text() {
         let histogram = Histogram::default();
         histogram.record_n(5, 3);
         let before = histogram.read();

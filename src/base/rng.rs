@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn same_seed_same_numbers_within_the_bound() {
+    fn the_same_seed_gives_the_same_numbers_within_the_bound() {
         let (mut a, mut b) = (Rng::new(7), Rng::new(7));
         for bound in [1, 2, 10, 1 << 40] {
             let number = a.below(bound);

@@ -629,37 +629,37 @@ mod tests {
 
     type Both = (Tree<u64, u64>, BTreeMap<u64, u64>);
 
-    fn compare((tree, twin): &Both) {
+    fn compare((tree, model): &Both) {
         tree.check();
-        assert!(tree.iter().eq(twin) && tree.len() == twin.len());
+        assert!(tree.iter().eq(model) && tree.len() == model.len());
         assert_eq!(
             (tree.first(), tree.last()),
-            (twin.first_key_value(), twin.last_key_value())
+            (model.first_key_value(), model.last_key_value())
         );
     }
 
-    fn step((tree, twin): &mut Both, key: u64, value: u64, rng: &mut Rng) {
+    fn step((tree, model): &mut Both, key: u64, value: u64, rng: &mut Rng) {
         match rng.below(10) {
-            0..6 => assert_eq!(tree.insert(key, value), twin.insert(key, value)),
+            0..6 => assert_eq!(tree.insert(key, value), model.insert(key, value)),
             6 => assert_eq!(
                 tree.get_mut(&key).map(|v| *v += 1),
-                twin.get_mut(&key).map(|v| *v += 1)
+                model.get_mut(&key).map(|v| *v += 1)
             ),
-            _ => assert_eq!(tree.remove(&key), twin.remove(&key)),
+            _ => assert_eq!(tree.remove(&key), model.remove(&key)),
         }
-        assert_eq!(tree.get(&key), twin.get(&key));
+        assert_eq!(tree.get(&key), model.get(&key));
         let near = key.wrapping_add(rng.below(3)).wrapping_sub(1);
-        assert!(tree.iter_from(&near).take(3).eq(twin.range(near..).take(3)));
+        assert!(tree.iter_from(&near).take(3).eq(model.range(near..).take(3)));
         let several: ArrayVec<u64, 9> = (0..9).map(|n| near.wrapping_add(n)).collect();
         assert!(
             tree.get_many(&several)
                 .into_iter()
-                .eq(several.iter().map(|key| twin.get(key)))
+                .eq(several.iter().map(|key| model.get(key)))
         );
     }
 
     #[test]
-    fn it_is_an_ordered_map_and_a_copy_stays_as_it_was() {
+    fn behaves_like_an_ordered_map_and_leaves_clones_unchanged() {
         for seed in 0..60 {
             let mut rng = Rng::new(seed);
             // Keys with few and with many bytes in common.
@@ -691,7 +691,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_in_their_order_fill_the_nodes() {
+    fn sequential_inserts_fill_the_nodes() {
         let tree: Tree<u64, ()> = (0..10_000).map(|key| (key, ())).collect();
         tree.check();
         let Node::Branch(root) = &tree.root else { panic!() };
@@ -710,7 +710,7 @@ mod tests {
     }
 
     #[test]
-    fn no_order_of_keys_leaves_nodes_that_are_nearly_empty() {
+    fn no_insertion_order_leaves_nearly_empty_nodes() {
         let up: Vec<u64> = (0..26 * 26).collect();
         let down: Vec<u64> = (10_000..20_000).rev().collect();
         let inward = (0..5000).flat_map(|n| [30_000 + n, 50_000 - n]).collect();
@@ -724,7 +724,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_removed_leaves_nodes_more_than_a_quarter_full() {
+    fn removals_leave_nodes_more_than_a_quarter_full() {
         for kept_of_16 in [1, 4, 5, 8] {
             let mut tree: Tree<u64, ()> = (0..10_000).map(|key| (key, ())).collect();
             let mut rng = Rng::new(kept_of_16);

@@ -45,7 +45,7 @@ mod tests {
     use crate::base::fuzzing::play;
 
     #[test]
-    fn cases_of_replies() {
+    fn fuzz_cases_for_replies() {
         play(
             include_str!("../../fuzz/cases/replies.txt"),
             20_000,

@@ -51,7 +51,7 @@ mod tests {
     use crate::base::fuzzing::play;
 
     #[test]
-    fn cases_of_entries() {
+    fn fuzz_cases_for_entries() {
         play(
             include_str!("../../fuzz/cases/entries.txt"),
             10_000,
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn cases_of_chunks() {
+    fn fuzz_cases_for_chunks() {
         play(include_str!("../../fuzz/cases/chunks.txt"), 10_000, super::chunks);
     }
 }

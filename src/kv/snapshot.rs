@@ -822,7 +822,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_store_comes_back_and_goes_on_alike(seed: u64, steps in 0u64..400) {
+        fn a_restored_store_behaves_like_the_original(seed: u64, steps in 0u64..400) {
             let mut store = any_store(seed, steps);
             let mut again = restore(&chunks(&store)).unwrap();
             assert_equal(&store, &again);
@@ -847,7 +847,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_byte_and_every_cut_is_seen() {
+    fn every_flipped_byte_and_every_truncation_is_detected() {
         // The head, leases, sessions, their cached replies, tokens, records.
         let mut wholes = (0..).map(|seed| chunks(&any_store(seed, 60)));
         let whole = wholes.find(|whole| whole.len() == 6).unwrap();
@@ -908,7 +908,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_announced_takes_no_memory() {
+    fn an_announced_length_is_not_preallocated() {
         let mut restore = Restore::new();
         restore
             .push(chunks(&with(&[("a", VALUE_MAX_BYTES)]))[0].clone())

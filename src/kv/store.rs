@@ -346,7 +346,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "entries are applied one by one")]
-    fn an_index_left_out_ends_the_process() {
+    fn skipping_an_index_panics() {
         let mut store = Store::new();
         store.apply(1, 0, &set("a"));
         store.apply(3, 0, &set("b"));
@@ -354,14 +354,14 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "entries are applied one by one")]
-    fn an_index_applied_twice_ends_the_process() {
+    fn applying_an_index_twice_panics() {
         let mut store = Store::new();
         store.advance(1);
         store.advance(1);
     }
 
     #[test]
-    fn what_flushall_leaves_is_given_out_once_or_dropped() {
+    fn flushall_garbage_is_taken_once_or_dropped() {
         let mut store = Store::new();
         store.apply(1, 0, &set("a"));
         assert!(store.take_garbage().is_none());
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn several_keys_are_read_as_one_by_one() {
+    fn batched_lookups_match_single_lookups() {
         let key = |n: usize| Bytes::from(format!("key:{n}"));
         let mut store = Store::new();
         for keys in [10, 2 * COLD_FROM] {
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn trap_3_40_each_cluster_from_one_backup_is_another_one() {
+    fn trap_3_40_clusters_restored_from_one_backup_differ_by_generation() {
         let mut store = Store::new();
         store.apply(1, 0, &set("a"));
         let [first, again, second] = [1, 1, 2].map(|generation| store.clone().for_new_cluster(generation));
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_and_its_view_may_go_to_another_thread() {
+    fn a_store_and_its_view_can_be_sent_to_another_thread() {
         fn sent<T: Send + Sync + Unpin + std::panic::UnwindSafe + std::panic::RefUnwindSafe + 'static>() {}
         sent::<Store>();
         sent::<View>();

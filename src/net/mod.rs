@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_address_is_named() {
+    fn an_address_in_use_is_named_in_the_error() {
         run(async {
             let first = listen("127.0.0.1:0").await.unwrap();
             let address = first.local_addr().unwrap().to_string();
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_with_both_kinds_of_addresses_is_listened_on_by_ipv4() {
+    fn a_dual_stack_name_is_bound_on_ipv4() {
         let preferred = |found: &[&str]| {
             let found = found.iter().map(|address| address.parse().unwrap());
             preferred(found).map(|address: SocketAddr| address.to_string())
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_gets_a_few_lines() {
+    fn log_lines_are_rate_limited() {
         let limit = LogLimit::default();
         assert!((0..LogLimit::LINES).all(|_| limit.allow() == Some(0)));
         assert!((0..1000).all(|_| limit.allow().is_none()));

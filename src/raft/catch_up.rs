@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trap_3_43_a_learner_that_only_keeps_its_distance_is_overdue() {
+    fn trap_3_43_a_learner_with_constant_lag_is_overdue() {
         let mut catch_up = CatchUp::new(Index(100), Ticks(0));
         for round in 1..=12_u64 {
             catch_up.observe(

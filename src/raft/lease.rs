@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rounds_that_nobody_confirms_with_a_promise_are_forgotten() {
+    fn rounds_never_confirmed_with_a_promise_are_forgotten() {
         let mut lease = Lease::new(1000);
         for round in 1..=100_000 {
             lease.round_started(round, Ticks(round * 10));

@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn trap_3_19_what_the_snapshot_covers_matches() {
+    fn trap_3_19_entries_covered_by_the_snapshot_match() {
         let base = EntryId {
             term: Term(3),
             index: Index(10),
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compacted_log_goes_on_where_it_was() {
+    fn a_compacted_log_continues_at_the_same_index() {
         let mut log = log(&[1, 1, 2, 3]);
         let size = log.entry(Index(1)).unwrap().size_bytes();
         log.compact(Index(2));
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn an_installed_snapshot_keeps_what_follows_it_and_nothing_else() {
+    fn an_installed_snapshot_keeps_only_the_entries_that_follow_it() {
         let last = EntryId {
             term: Term(2),
             index: Index(3),
@@ -393,7 +393,7 @@ mod tests {
 
     /// The size of any part is the sum of its entries, whatever was appended, replaced and dropped before.
     #[test]
-    fn sizes_are_sums() {
+    fn sizes_are_the_sums_of_entry_sizes() {
         let mut rng = crate::base::rng::Rng::new(7);
         let mut log = Log::default();
         for round in 1..500 {

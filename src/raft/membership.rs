@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn trap_3_2_in_force_on_append_and_back_on_truncation() {
+    fn trap_3_2_a_membership_takes_effect_on_append_and_reverts_on_truncation() {
         let mut memberships = Memberships::new(Index(0), of(&[1]));
         memberships.append(Index(5), of(&[1, 2]));
         memberships.append(Index(9), of(&[1, 2, 3]));

@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn trap_3_14_answers_in_any_order_move_both_indexes_rightly() {
+    fn trap_3_14_responses_in_any_order_update_both_indexes_correctly() {
         for seed in 0..200 {
             let mut rng = Rng::new(seed);
             let mut progress = Progress::new(Index(1), 1, Ticks(0));
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_follower_that_comes_further_is_not_silent() {
+    fn a_slow_follower_that_makes_progress_is_not_considered_silent() {
         let (mut progress, _) = gathering();
         (1..=3).for_each(|i| progress.sent(sent(i, i)));
         assert_eq!(progress.waits_since(), Some(Ticks(0)));
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rejection_counts_for_the_question_being_asked_only() {
+    fn a_rejection_counts_only_for_the_current_request() {
         let mut progress = Progress::new(Index(10), 1, Ticks(0));
         progress.sent(sent(5, 12));
         assert!(!progress.may_send(
@@ -535,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_begins_with_a_question_and_goes_on_with_a_window() {
+    fn a_snapshot_transfer_starts_with_a_probe_and_continues_with_a_window() {
         let mut transfer = snapshot_transfer();
         assert_eq!(chunks(&mut transfer), [0]);
         transfer.on_chunk_response(5, false, Ticks(0));
@@ -556,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_follower_is_asked_for_what_it_has() {
+    fn a_silent_follower_is_probed_for_its_snapshot_progress() {
         let mut transfer = snapshot_transfer();
         chunks(&mut transfer);
         transfer.on_chunk_response(5, false, Ticks(0));
@@ -609,7 +609,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_wait_at_the_follower_gathers_here() {
+    fn small_appends_are_batched_while_a_request_is_in_flight() {
         let (mut progress, window) = gathering();
         assert!(progress.may_send(window, 10, Ticks(0)));
         progress.sent(sent(1, 1));
@@ -623,7 +623,7 @@ mod tests {
     }
 
     #[test]
-    fn on_a_long_way_requests_follow_each_other() {
+    fn a_batch_is_sent_at_its_deadline_without_waiting_for_a_response() {
         let (mut progress, window) = gathering();
         progress.sent(sent(1, 1));
         assert_eq!(progress.batch_deadline(Index(1)), None, "nothing waits");

@@ -68,7 +68,7 @@ mod tests {
 
     /// Compares with a sorting implementation for every assignment of four values to up to seven voters.
     #[test]
-    fn trap_3_24_majority_value_agrees_with_a_sorting_twin() {
+    fn trap_3_24_majority_value_agrees_with_a_sorting_reference() {
         for n in 1..=7u32 {
             let membership = Membership {
                 voters: ids(1..u64::from(n) + 1),
@@ -78,10 +78,10 @@ mod tests {
                 let value = |id: NodeId| case / 4u64.pow(id.0 as u32 - 1) % 4;
                 let mut sorted: Vec<u64> = membership.voters.iter().map(|id| value(*id)).collect();
                 sorted.sort_unstable();
-                let twin = sorted[(sorted.len() - 1) / 2];
+                let reference = sorted[(sorted.len() - 1) / 2];
                 assert_eq!(
                     majority_value(&membership, value),
-                    Some(twin),
+                    Some(reference),
                     "{n} voters, case {case}"
                 );
             }
@@ -106,8 +106,9 @@ mod tests {
             };
             let values: Vec<u64> = (0..16).map(|_| rng.below(5)).collect();
             let value = |id: NodeId| values[id.0 as usize];
-            let twin = majority_value(&single(&voters), value).min(majority_value(&single(&outgoing), value));
-            assert_eq!(majority_value(&joint, value), twin);
+            let reference =
+                majority_value(&single(&voters), value).min(majority_value(&single(&outgoing), value));
+            assert_eq!(majority_value(&joint, value), reference);
             let votes = (1..13)
                 .filter(|_| rng.one_in(2))
                 .map(|i| (NodeId(i), values[i as usize] > 1))
@@ -116,14 +117,14 @@ mod tests {
                 vote_result(&single(&voters), &votes),
                 vote_result(&single(&outgoing), &votes),
             ];
-            let twin = if both.contains(&VoteResult::Lost) {
+            let reference = if both.contains(&VoteResult::Lost) {
                 VoteResult::Lost
             } else if both == [VoteResult::Won; 2] {
                 VoteResult::Won
             } else {
                 VoteResult::Pending
             };
-            assert_eq!(vote_result(&joint, &votes), twin);
+            assert_eq!(vote_result(&joint, &votes), reference);
         }
     }
 
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_decides_nothing() {
+    fn an_empty_membership_has_no_quorum() {
         assert_eq!(majority_value(&Membership::default(), |_| 1), None);
         assert_eq!(
             vote_result(&Membership::default(), &BTreeMap::new()),

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_waits_for_what_it_speaks_of() {
+    fn a_message_waits_until_the_state_it_depends_on_is_durable() {
         let mut durability = Durability::new(&Log::default());
         let log = log(&[1, 1]);
         durability.send_when_durable(Needs::Log(Index(2)), envelope(1));
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_term_takes_back_what_was_not_yet_said() {
+    fn a_new_term_discards_unsent_messages() {
         let mut durability = Durability::new(&Log::default());
         durability.send_when_durable(Needs::Log(Index(1)), envelope(1));
         take(&mut durability, &log(&[1]));
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_hangs_does_not_fill_the_memory() {
+    fn a_stalled_disk_does_not_exhaust_memory() {
         let mut durability = Durability::new(&Log::default());
         durability.hard_state_changed();
         for n in 0..2 * WAITING_MAX as u64 {
@@ -322,7 +322,7 @@ mod tests {
 
     /// The log continues after the snapshot: written entries stay durable, and the rest are appended.
     #[test]
-    fn a_log_that_stays_is_as_durable_as_before() {
+    fn a_log_kept_after_an_install_stays_durable() {
         let last = EntryId {
             term: Term(1),
             index: Index(2),

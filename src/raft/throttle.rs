@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn it_rests_after_a_spell_of_work_for_the_writes_that_go_on() {
+    fn a_burst_is_followed_by_a_pause_under_write_load() {
         let rest = PAUSE_FACTOR * MIN_BURST_MS;
         assert_eq!(pause_ms(CatchUpSource::Entries, MIN_BURST_MS - 1, 1000, 1), 0);
         assert_eq!(pause_ms(CatchUpSource::Entries, MIN_BURST_MS, 1000, 1), rest);
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_ends_when_it_says_and_the_next_spell_begins() {
+    fn a_pause_ends_at_its_deadline_and_the_next_burst_begins() {
         let mut throttle = CatchUpThrottle::default();
         throttle.should_pause(Ticks(0), ROOM, Index(0), Index(1));
         assert!(throttle.should_pause(Ticks(MIN_BURST_MS), ROOM, Index(0), Index(2)));
@@ -183,13 +183,13 @@ mod tests {
     }
 
     #[test]
-    fn one_that_a_quorum_waits_for_does_not_rest() {
+    fn a_follower_needed_for_a_quorum_is_not_paused() {
         assert_eq!(pause_ms(CatchUpSource::Entries, MIN_BURST_MS, 1000, 0), 0);
         assert_eq!(pause_ms(ROOM, MIN_BURST_MS, 0, 0), 0);
     }
 
     #[test]
-    fn one_that_would_not_arrive_does_not_rest() {
+    fn a_follower_that_would_never_catch_up_is_not_paused() {
         assert_eq!(pause_ms(CatchUpSource::Entries, MIN_BURST_MS, 299, 100), 0);
         assert!(pause_ms(CatchUpSource::Entries, MIN_BURST_MS, 300, 100) > 0);
         assert_eq!(

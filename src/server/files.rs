@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_there_already_is_not_changed() {
+    fn a_sufficient_limit_is_not_changed() {
         let before = getrlimit(Resource::Nofile);
         assert_eq!(Some(raise_limit(1) as u64), before.current);
         assert_eq!(getrlimit(Resource::Nofile), before);

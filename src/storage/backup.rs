@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_node_begins_with_a_snapshot_of_no_cluster_and_of_no_other() {
+    fn a_new_node_starts_only_from_a_snapshot_that_belongs_to_no_cluster() {
         for voters in [vec![], vec![NodeId(1)]] {
             let data_dir = tempfile::tempdir().unwrap();
             let dir = data_dir.path().join("data");
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_has_its_name_when_it_is_whole() {
+    fn a_backup_gets_its_final_name_only_when_complete() {
         let data_dir = tempfile::tempdir().unwrap();
         let path = data_dir.path().join("monday");
         let mut writer = BackupWriter::begin(path.clone(), Index(5)).unwrap();

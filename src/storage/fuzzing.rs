@@ -75,7 +75,7 @@ mod tests {
     use crate::base::fuzzing::play;
 
     #[test]
-    fn cases_of_records() {
+    fn fuzz_cases_for_records() {
         play(
             include_str!("../../fuzz/cases/records.txt"),
             20_000,

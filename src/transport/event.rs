@@ -307,7 +307,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_event_larger_than_the_queue_finds_room_beside_connections() {
+    async fn an_event_larger_than_the_queue_fits_beside_connection_reservations() {
         let (sender, _receiver) = queue(10_000);
         let _connection = sender.reserve_event().await;
         assert!(sender.reserve(1 << 30).await.is_some());

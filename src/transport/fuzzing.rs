@@ -60,7 +60,7 @@ mod tests {
     use crate::base::fuzzing::play;
 
     #[test]
-    fn cases_of_frames() {
+    fn fuzz_cases_for_frames() {
         play(include_str!("../../fuzz/cases/frames.txt"), 20_000, super::frames);
     }
 }

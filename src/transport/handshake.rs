@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn trap_3_39_two_clusters_of_one_name_refuse_each_other() {
+    fn trap_3_39_two_clusters_with_the_same_name_reject_each_other() {
         let reason = of_cluster(2, 8)
             .welcome(&of_cluster(1, 7).hello(NodeId(2)))
             .unwrap_err()
@@ -530,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn trap_3_45_another_node_s_address_is_noticed() {
+    fn trap_3_45_the_address_of_another_node_is_detected() {
         let reason = node(3).welcome(&node(1).hello(NodeId(2))).unwrap_err().reason;
         assert!(
             reason.contains("meant to reach node 2 and reached node 3"),
@@ -567,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn other_names_and_versions_are_refused() {
+    fn other_names_and_versions_are_rejected() {
         let other = Identity {
             cluster_name: "test".into(),
             ..node(1)

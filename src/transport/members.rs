@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn trap_3_37_a_wiped_member_is_refused_and_told_what_to_do() {
+    fn trap_3_37_a_wiped_member_is_rejected_with_the_remedy() {
         let reason = members(9).rejection(&claim(2, 23, 0)).unwrap();
         assert!(reason.contains("'RAFT ADD 2 h2:7239 h2:7238'"), "{reason}");
         assert_eq!(
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn trap_3_5_a_removed_node_is_refused_and_told_so() {
+    fn trap_3_5_a_removed_node_is_rejected_with_the_reason() {
         let reason = members(9).rejection(&claim(4, 44, 8)).unwrap();
         assert!(reason.contains("was removed: stop it"), "{reason}");
         assert!(
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn who_knows_no_more_than_the_other_refuses_nobody() {
+    fn a_node_without_a_newer_membership_rejects_no_peer() {
         for index in [9, 10] {
             for stranger in [claim(2, 23, index), claim(4, 44, index)] {
                 assert!(!members(9).refuses(&stranger) && members(9).rejection(&stranger).is_none());
@@ -300,7 +300,7 @@ mod tests {
 
     /// Node 1 led in term 2 and appended many entries that no other node has, ending with a membership.
     #[test]
-    fn entries_of_a_former_leader_say_nothing_of_those_who_go_on() {
+    fn uncommitted_entries_of_a_former_leader_are_no_newer_membership() {
         let (added, disk_of_before) = (claim_of_term(3, 4, 44, 5), claim_of_term(2, 2, 23, 400));
         let mut former = members(400);
         (former.entry.term, former.last_log_term) = (Term(2), Term(2));

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_lane_refuses_and_leaves_the_other_alone() {
+    fn a_full_lane_rejects_frames_without_affecting_the_other() {
         let mut outbox = outbox(300_000, 100);
         assert!(outbox.push(forward(1, 200_000)) && outbox.push(forward(2, 200_000)));
         assert!(!outbox.push(forward(4, 1)), "nothing passes it");
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_nobody_waits_for_is_not_written() {
+    fn an_abandoned_call_is_not_written() {
         let later = Instant::now() + Duration::from_secs(60);
         let mut outbox = outbox(1 << 20, 100);
         for id in 1..=4 {

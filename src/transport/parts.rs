@@ -109,7 +109,7 @@ mod tests {
     use crate::wire::peer::{decode, encode};
 
     #[test]
-    fn the_pieces_make_the_frame_again() {
+    fn fragments_reassemble_into_the_frame() {
         for length in [0, PART_BYTES, PART_BYTES + 1, 5 * PART_BYTES] {
             let frame = Frame::Forward {
                 term: Term(3),
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_without_end_are_refused_at_the_limit() {
+    fn endless_fragments_are_rejected_at_the_limit() {
         let mut whole = Reassembly::default();
         assert_eq!(whole.add(&[0; 60], false, 100), Ok(None));
         assert_eq!(
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn only_long_frames_are_cut_and_for_those_who_know_pieces() {
+    fn only_long_frames_are_fragmented_and_only_for_peers_that_support_it() {
         let frame = |length| {
             Packet::Frame(Frame::ForwardResponse {
                 reply: vec![0; length].into(),

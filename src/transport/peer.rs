@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_back_off_grows_with_jitter_and_begins_anew() {
+    fn the_backoff_grows_with_jitter_and_resets() {
         let (min, max) = (Duration::from_millis(50), Duration::from_secs(1));
         let mut backoff = Backoff::new(min, max, 7);
         let mut same = Backoff::new(min, max, 7);
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_dials_cuts_the_wait_short() {
+    fn a_member_that_dials_in_ends_the_backoff_early() {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()

@@ -352,7 +352,7 @@ fn two_nodes_exchange_all_kinds() {
 }
 
 #[test]
-fn answers_come_in_any_order() {
+fn responses_arrive_in_any_order() {
     run(async {
         let (mut a, mut b) = pair(options(1), options(2)).await;
         for token in 1..=100 {
@@ -374,7 +374,7 @@ fn answers_come_in_any_order() {
 }
 
 #[test]
-fn the_wrong_cluster_or_node_is_refused_with_a_reason() {
+fn the_wrong_cluster_or_node_is_rejected_with_a_reason() {
     run(async {
         let mut node = Node::start(
             Options {
@@ -431,7 +431,7 @@ fn the_wrong_cluster_or_node_is_refused_with_a_reason() {
 }
 
 /// Sends `hello` to the node. Returns the reason if the node rejects it.
-async fn refused_by(node: &Node, hello: Hello) -> Option<String> {
+async fn rejected_by(node: &Node, hello: Hello) -> Option<String> {
     match Fake::dial(&node.address, hello).await.recv().await {
         Some((_, Frame::Refused { reason, .. })) => Some(reason),
         Some((_, Frame::Welcome(_))) => None,
@@ -440,7 +440,7 @@ async fn refused_by(node: &Node, hello: Hello) -> Option<String> {
 }
 
 #[test]
-fn trap_3_37_a_wiped_or_removed_node_is_refused_a_newer_one_is_not() {
+fn trap_3_37_a_wiped_or_removed_node_is_rejected_but_a_newer_one_is_not() {
     run(async {
         let (_nobody, address) = listener().await;
         let mut node = Node::start(options(1), &[]).await;
@@ -449,10 +449,10 @@ fn trap_3_37_a_wiped_or_removed_node_is_refused_a_newer_one_is_not() {
             last_log_term: Term(1),
             ..hello(2, 1)
         };
-        assert_eq!(refused_by(&node, wiped(0)).await, None, "it waits to be added");
+        assert_eq!(rejected_by(&node, wiped(0)).await, None, "it waits to be added");
         node.transport
             .set_members(members_at(9, &[(2, &address)], &[(2, 6)]));
-        let reason = refused_by(&node, wiped(0)).await.unwrap();
+        let reason = rejected_by(&node, wiped(0)).await.unwrap();
         assert!(
             reason.contains(&format!("'RAFT ADD 2 {address} client'")),
             "{reason}"
@@ -462,19 +462,19 @@ fn trap_3_37_a_wiped_or_removed_node_is_refused_a_newer_one_is_not() {
             _ => None,
         };
         assert_eq!(node.until(refusal).await, (NodeId(2), Refusal::Wiped));
-        assert_eq!(refused_by(&node, wiped(9)).await, None, "it may know better");
+        assert_eq!(rejected_by(&node, wiped(9)).await, None, "it may know better");
         let removed = Hello {
             membership_index: Index(8),
             last_log_term: Term(1),
             ..hello(3, 1)
         };
-        let reason = refused_by(&node, removed).await.unwrap();
+        let reason = rejected_by(&node, removed).await.unwrap();
         assert!(reason.contains("node 3 is no longer a member"), "{reason}");
     });
 }
 
 #[test]
-fn a_dialer_hears_why_it_is_refused_and_is_taken_when_that_has_changed() {
+fn a_rejected_dialer_gets_the_reason_and_is_accepted_once_added() {
     run(async {
         let mut old = Node::start(options(1), &[]).await;
         old.transport.set_members(members_at(9, &[], &[]));
@@ -499,7 +499,7 @@ fn a_dialer_hears_why_it_is_refused_and_is_taken_when_that_has_changed() {
 }
 
 #[test]
-fn a_dialer_refuses_a_wiped_member_and_closes_what_it_had_with_it() {
+fn a_dialer_rejects_a_wiped_member_and_closes_its_existing_connection() {
     run(async {
         let (mut a, mut b) = pair(options(1), options(2)).await;
         a.transport
@@ -525,13 +525,13 @@ fn a_dialer_refuses_a_wiped_member_and_closes_what_it_had_with_it() {
 
 /// A second process starts with the id of a healthy member.
 #[test]
-fn a_stray_says_nothing_of_the_member_that_is_connected() {
+fn a_second_process_with_a_members_id_does_not_affect_the_connected_member() {
     run(async {
         let (mut a, mut b) = pair(options(1), options(2)).await;
         a.transport
             .set_members(members_at(9, &[(2, &b.address)], &[(2, 1002)]));
         exchange(&mut a, &mut b, 1).await;
-        refused_by(&a, hello(2, 1)).await.expect("it has another folder");
+        rejected_by(&a, hello(2, 1)).await.expect("it has another folder");
         a.call(2, 2, "x");
         let (id, _) = b.called().await;
         assert!(b.transport.answer(id, "y".into()));
@@ -545,7 +545,7 @@ fn a_stray_says_nothing_of_the_member_that_is_connected() {
 }
 
 #[test]
-fn a_dialer_does_not_take_the_wrong_node() {
+fn a_dialer_does_not_accept_the_wrong_node() {
     run(async {
         let three = Node::start(options(3), &[]).await;
         let mut other = three;
@@ -587,7 +587,7 @@ fn trap_3_39_a_cluster_id_learned_later_counts() {
 }
 
 #[test]
-fn a_cut_connection_is_dialed_again() {
+fn a_broken_connection_is_redialed() {
     run(async {
         let (listener, address) = listener().await;
         let mut node = Node::start(options(1), &[(2, &address)]).await;
@@ -615,7 +615,7 @@ fn a_cut_connection_is_dialed_again() {
 }
 
 #[test]
-fn not_sent_is_told_from_lost() {
+fn unsent_calls_are_distinguished_from_lost_ones() {
     run(async {
         let (listener, address) = listener().await;
         let mut node = Node::start(options(1), &[(2, &address)]).await;
@@ -632,7 +632,7 @@ fn not_sent_is_told_from_lost() {
 }
 
 #[test]
-fn what_waits_behind_a_stalled_peer_is_not_sent() {
+fn calls_queued_behind_a_stalled_peer_are_not_sent() {
     run(async {
         let (listener, address) = listener().await;
         let mut node = with_deep_queues(&address).await;
@@ -657,7 +657,7 @@ fn what_waits_behind_a_stalled_peer_is_not_sent() {
 }
 
 #[test]
-fn a_full_queue_refuses_at_once() {
+fn a_full_queue_rejects_immediately() {
     run(async {
         let (listener, address) = listener().await;
         let bounds = Options {
@@ -756,7 +756,7 @@ fn a_call_that_expires_unwritten_is_never_written() {
 
 /// No task runs between two sends in this test.
 #[test]
-fn what_nothing_waits_for_is_written_at_once_and_the_rest_follows_in_order() {
+fn a_frame_is_written_immediately_if_none_is_queued_and_the_rest_follow_in_order() {
     const FRAMES: u64 = 500;
     run(async {
         let (listener, address) = listener().await;
@@ -918,7 +918,7 @@ fn trap_3_25_a_frame_larger_than_the_peers_limit_is_not_sent() {
 }
 
 #[test]
-fn a_newer_connection_replaces_the_older_and_answers_do_not_cross() {
+fn a_newer_connection_replaces_the_older_and_responses_do_not_cross() {
     run(async {
         let mut node = Node::start(options(1), &[]).await;
         let mut old = Fake::welcome_at(&node.address, 2).await;
@@ -954,7 +954,7 @@ fn a_newer_connection_replaces_the_older_and_answers_do_not_cross() {
 
 /// While a process is paused, its peers leave a series of abandoned connections.
 #[test]
-fn connections_that_were_given_up_take_nobody_s_place() {
+fn abandoned_connections_do_not_displace_a_live_one() {
     run(async {
         let mut node = Node::start(options(1), &[]).await;
         let mut bytes = BytesMut::new();
@@ -971,7 +971,7 @@ fn connections_that_were_given_up_take_nobody_s_place() {
 }
 
 #[test]
-fn a_silent_peer_is_asked_and_then_given_up() {
+fn a_silent_peer_is_pinged_and_then_disconnected() {
     run(async {
         let (listener, address) = listener().await;
         let (ping_interval, ping_timeout) = (Duration::from_millis(30), Duration::from_millis(100));
@@ -1003,7 +1003,7 @@ fn a_silent_peer_is_asked_and_then_given_up() {
 }
 
 #[test]
-fn shutdown_writes_what_is_queued() {
+fn shutdown_writes_the_queued_frames() {
     run(async {
         let (a, mut b) = pair(options(1), options(2)).await;
         for round in 1..=100 {
@@ -1063,7 +1063,7 @@ async fn exchange(a: &mut Node, b: &mut Node, rounds: u64) {
 }
 
 #[test]
-fn diary_dead_peer_harms_nobody() {
+fn a_dead_peer_does_not_affect_the_others() {
     run(async {
         let (mut a, mut b) = pair(options(1), options(2)).await;
         // A peer that completes the handshake and then neither reads nor responds.
@@ -1132,7 +1132,7 @@ fn diary_dead_peer_harms_nobody() {
 }
 
 #[test]
-fn strange_tcp_peers_harm_nobody() {
+fn foreign_tcp_clients_do_not_affect_members() {
     run(async {
         let quick = Options {
             handshake_timeout: Duration::from_millis(300),
@@ -1167,7 +1167,7 @@ fn strange_tcp_peers_harm_nobody() {
 }
 
 #[test]
-fn a_flooding_peer_is_held_back_and_the_others_get_their_turns() {
+fn a_flooding_peer_is_throttled_and_does_not_starve_the_others() {
     run(async {
         let small = Options {
             events_max_bytes: 100_000,
@@ -1211,7 +1211,7 @@ fn a_flooding_peer_is_held_back_and_the_others_get_their_turns() {
 }
 
 #[test]
-fn unmatched_answers_are_passed_on_and_counted() {
+fn unmatched_responses_are_delivered_and_counted() {
     run(async {
         let (listener, address) = listener().await;
         let mut node = Node::start(options(1), &[(2, &address)]).await;
@@ -1235,7 +1235,7 @@ fn unmatched_answers_are_passed_on_and_counted() {
 }
 
 #[test]
-fn strangers_are_bounded_and_members_are_not_kept_out() {
+fn non_member_connections_are_bounded_and_do_not_lock_out_members() {
     run(async {
         let mut node = Node::start(options(1), &[(2, "127.0.0.1:1")]).await;
         let mut strangers = Vec::new();
@@ -1252,7 +1252,7 @@ fn strangers_are_bounded_and_members_are_not_kept_out() {
 }
 
 #[test]
-fn events_come_many_at_a_time_and_in_order() {
+fn events_arrive_in_batches_and_in_order() {
     run(async {
         let mut node = Node::start(options(1), &[]).await;
         let mut fake = Fake::welcome_at(&node.address, 2).await;

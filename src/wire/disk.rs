@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_and_hard_state_come_back_as_they_went() {
+    fn entries_and_hard_state_round_trip() {
         for payload in [
             Payload::Noop,
             Payload::Command(Bytes::from_static(b"SET k v")),
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_of_snapshots_come_back_and_wrong_ones_are_refused() {
+    fn snapshot_headers_round_trip_and_invalid_ones_are_rejected() {
         let id = |term, index| EntryId {
             term: Term(term),
             index: Index(index),
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_leader_makes_is_refused() {
+    fn invalid_entries_and_memberships_are_rejected() {
         let mut message = entry_to_proto(&entry(Payload::Noop));
         message.index = 0;
         assert!(entry_from_proto(message).is_err());

@@ -1042,13 +1042,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_frame_comes_back_as_it_was(id in 1_u64.., frame in frame()) {
+        fn every_frame_round_trips(id in 1_u64.., frame in frame()) {
             prop_assert_eq!(decode(encoded(id, &frame)).unwrap(), (id, frame));
         }
 
         /// Entries are encoded without the generated types.
         #[test]
-        fn the_generated_types_say_the_same(request_id in any::<u64>(), frame in frame()) {
+        fn the_generated_types_agree(request_id in any::<u64>(), frame in frame()) {
             let generated = proto::Frame { request_id, kind: Some(kind_to_proto(&frame)), ..Default::default() };
             let bytes = encoded(request_id, &frame);
             prop_assert_eq!(bytes.len(), generated.encoded_len());
@@ -1056,12 +1056,12 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_give_a_frame_or_a_reason(bytes in vec(any::<u8>(), 0..200)) {
+        fn any_bytes_decode_to_a_frame_or_an_error(bytes in vec(any::<u8>(), 0..200)) {
             let _ = decode(bytes.into());
         }
 
         #[test]
-        fn a_changed_byte_gives_a_frame_or_a_reason(frame in frame(), at in any::<u16>(), to in any::<u8>()) {
+        fn a_changed_byte_gives_a_frame_or_an_error(frame in frame(), at in any::<u16>(), to in any::<u8>()) {
             let mut bytes = encoded(1, &frame).to_vec();
             let at = usize::from(at) % bytes.len();
             bytes[at] = to;
@@ -1104,7 +1104,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_no_log_can_hold_are_refused() {
+    fn entries_that_no_log_can_hold_are_rejected() {
         assert!(decode(encoded(1, &append((2, 7), &[(2, 8), (3, 9)], 3))).is_ok());
         for (prev, entries, term) in [
             ((2, 7), [(2, 9), (2, 10)], 3),         // a hole before the first
@@ -1127,7 +1127,7 @@ mod tests {
     }
 
     #[test]
-    fn more_entries_than_a_leader_sends_are_refused_unread() {
+    fn more_entries_than_a_leader_sends_are_rejected_before_decoding() {
         let entries: Vec<(u64, u64)> = (1..=17_000).map(|index| (1, index)).collect();
         assert!(refusal(&append((0, 0), &entries, 1)).contains("more than 16384 entries"));
         let frame = encoded(1, &append((0, 0), &entries[..16_000], 1));
@@ -1135,7 +1135,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_kinds_are_refused() {
+    fn missing_kinds_are_rejected() {
         let bytes = |frame: proto::Frame| Bytes::from(frame.encode_to_vec());
         let empty = bytes(proto::Frame {
             request_id: 7,
@@ -1174,7 +1174,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_handshakes_are_refused() {
+    fn bad_handshakes_are_rejected() {
         let good = Hello {
             version_min: 1,
             version_max: 1,
@@ -1253,7 +1253,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_contradict_themselves_are_refused() {
+    fn inconsistent_responses_are_rejected() {
         let good = AppendEntriesResponse {
             session: 1,
             sequence: 1,
@@ -1314,7 +1314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_decoded_command_shares_the_frame_s_buffer() {
+    fn a_decoded_command_shares_the_buffer_of_the_frame() {
         let bytes = encoded(
             1,
             &Frame::Forward {

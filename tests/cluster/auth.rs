@@ -32,7 +32,7 @@ fn code(reply: std::io::Result<Reply>) -> String {
 }
 
 #[test]
-fn the_file_is_read_again_and_holds_for_those_who_are_there() {
+fn a_reloaded_file_applies_to_existing_connections() {
     let mut cluster = Cluster::start(1);
     let ok = || Reply::Text("OK".into());
     let mut client = cluster.client(1);
@@ -86,7 +86,7 @@ fn the_file_is_read_again_and_holds_for_those_who_are_there() {
 }
 
 #[test]
-fn a_load_logs_in_on_each_connection() {
+fn bench_logs_in_on_each_connection() {
     let cluster = Cluster::start(1);
     cluster.reconfigure(1, "[cluster]", &section(Some(SECRET)));
     cluster.reload(1);
@@ -117,7 +117,7 @@ fn a_load_logs_in_on_each_connection() {
 }
 
 #[test]
-fn the_cli_logs_in_also_on_its_next_connection() {
+fn the_cli_logs_in_again_after_reconnecting() {
     let cluster = Cluster::start(1);
     cluster.reconfigure(1, "[cluster]", &section(Some(SECRET)));
     cluster.reload(1);

@@ -8,7 +8,7 @@ use support::cluster::Cluster;
 use support::tools::raftline;
 use support::workload::{Writers, meanwhile, put};
 
-use crate::damage::damage_log;
+use crate::damage::corrupt_log;
 
 /// What `raftline` says to these arguments, and its exit code.
 pub fn tool(arguments: &[&str]) -> (Option<i32>, String) {
@@ -28,7 +28,7 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
-fn a_backup_is_the_beginning_of_a_new_cluster() {
+fn a_backup_seeds_a_new_cluster() {
     let mut cluster = Cluster::start(3);
     let mut client = cluster.client(cluster.leader());
     for n in 0..2000 {
@@ -80,7 +80,7 @@ fn a_backup_is_the_beginning_of_a_new_cluster() {
 }
 
 #[test]
-fn a_data_folder_is_looked_at_and_stays_as_it_is() {
+fn inspecting_a_data_directory_does_not_modify_it() {
     let mut cluster = Cluster::start(1);
     let mut client = cluster.client(1);
     (0..100).for_each(|n| put(&mut client, &format!("SET key:{n} {n}")));
@@ -105,7 +105,7 @@ fn a_data_folder_is_looked_at_and_stays_as_it_is() {
     let (code, said) = tool(&["inspect", text(&folder)]);
     assert!(code == Some(0) && said.ends_with("damage    none\n"), "{said}");
 
-    damage_log(&cluster, 1);
+    corrupt_log(&cluster, 1);
     let (code, said) = tool(&["inspect", text(&folder)]);
     assert!(code == Some(1) && said.contains(".log, byte "), "{said}");
     let (code, said) = tool(&["inspect", "/no/such/folder"]);
@@ -114,7 +114,7 @@ fn a_data_folder_is_looked_at_and_stays_as_it_is() {
 
 /// Two of three machines are lost for good, and the third was started again: it does not know what is committed.
 #[test]
-fn what_is_left_of_a_lost_majority_is_the_beginning_of_a_new_cluster() {
+fn the_survivor_of_a_lost_majority_seeds_a_new_cluster() {
     let mut cluster = Cluster::start(3);
     let mut client = cluster.client(cluster.leader());
     for n in 0..100 {

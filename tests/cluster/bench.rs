@@ -37,7 +37,7 @@ fn json(output: &Output) -> Value {
 }
 
 #[test]
-fn a_load_does_what_it_counts() {
+fn bench_executes_the_requests_that_it_counts() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader();
     let address = cluster.client_address(cluster.follower()).to_string();
@@ -112,7 +112,7 @@ fn a_load_does_what_it_counts() {
 }
 
 #[test]
-fn a_load_without_a_server_says_so() {
+fn bench_without_a_server_reports_an_error() {
     let cluster = Cluster::start(1);
     let address = cluster.client_address(1).to_string();
     drop(cluster);
@@ -173,7 +173,7 @@ fn a_write_is_counted_in_each_of_its_stages() {
 }
 
 #[test]
-fn a_load_shows_where_the_time_of_its_writes_went() {
+fn bench_shows_the_time_of_each_write_stage() {
     let cluster = Cluster::start(3);
     let address = cluster.client_address(cluster.follower()).to_string();
     let told = json(&bench(&address, &["--to", "leader", "-c", "4", "--stages"]));

@@ -106,7 +106,7 @@ impl Run {
 }
 
 #[test]
-fn what_cannot_be_done_is_told_with_its_exit_code() {
+fn failures_are_reported_with_their_exit_codes() {
     let unreachable = cli(&format!("{NOBODY},127.0.0.1:2"), &["GET", "k"], b"");
     assert_eq!((unreachable.code, unreachable.out.as_str()), (Some(1), ""));
     for part in [
@@ -135,7 +135,7 @@ fn what_cannot_be_done_is_told_with_its_exit_code() {
 }
 
 #[test]
-fn commands_from_a_pipe_are_done_line_by_line() {
+fn piped_commands_are_executed_line_by_line() {
     let cluster = Cluster::start(1);
     let addresses = addresses(&cluster);
     // The last line has no end, and is done like the others.
@@ -163,7 +163,7 @@ fn commands_from_a_pipe_are_done_line_by_line() {
 }
 
 #[test]
-fn a_script_ends_when_nobody_reads_any_more_and_says_so() {
+fn a_script_ends_with_an_error_when_its_output_is_closed() {
     let cluster = Cluster::start(1);
     let addresses = addresses(&cluster);
     let mut child = command(&addresses, &[]).spawn().unwrap();
@@ -182,7 +182,7 @@ fn a_script_ends_when_nobody_reads_any_more_and_says_so() {
 }
 
 #[test]
-fn an_address_that_is_dead_costs_nothing() {
+fn a_dead_address_is_skipped() {
     let cluster = Cluster::start(1);
     let all = format!("{NOBODY},{}", addresses(&cluster));
     cli(&all, &["SET", "k", "v"], b"").assert(0, "OK\n", "");
@@ -190,7 +190,7 @@ fn an_address_that_is_dead_costs_nothing() {
 }
 
 #[test]
-fn what_means_one_node_is_not_sent_to_whichever_answers() {
+fn a_single_node_command_is_not_sent_when_given_several_addresses() {
     let cluster = Cluster::start(1);
     let all = format!("{NOBODY},{}", addresses(&cluster));
     let run = cli(&all, &["RAFT", "REBUILD"], b"");
@@ -230,7 +230,7 @@ fn a_script_counts_exactly_when_the_leader_is_killed() {
 /// The leader is killed while a script does transactions: whatever EXEC says of one is true, and that nobody knows is
 /// never said. One that was not sent whole is lost with its connection.
 #[test]
-fn transactions_are_done_once_when_the_leader_is_killed() {
+fn transactions_execute_once_when_the_leader_is_killed() {
     const COUNT: usize = 200;
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
@@ -258,7 +258,7 @@ fn transactions_are_done_once_when_the_leader_is_killed() {
 
 /// Nothing that only reads is refused because its family writes.
 #[test]
-fn families_that_write_have_commands_that_do_not() {
+fn read_only_commands_of_write_families_are_accepted() {
     let cluster = Cluster::start(1);
     let addresses = addresses(&cluster);
     let run = |arguments: &[&str]| cli(&addresses, arguments, b"");
@@ -282,7 +282,7 @@ fn prompt_on_pty(addresses: &str, home: &std::path::Path) -> Person {
 }
 
 #[test]
-fn a_person_at_the_prompt() {
+fn an_interactive_session_at_the_prompt() {
     let cluster = Cluster::start(1);
     let address = addresses(&cluster);
     let prompt = format!("{address}> ");
@@ -349,7 +349,7 @@ fn the_prompt_outlives_the_node() {
 
 /// As with `| head -1`, also when nothing changes any more.
 #[test]
-fn a_feed_ends_when_nobody_reads_it_any_more() {
+fn a_feed_ends_when_its_output_is_closed() {
     let cluster = Cluster::start(1);
     let addresses = addresses(&cluster);
     cli(&addresses, &["SET", "a", "1"], b"").assert(0, "OK\n", "");
@@ -460,7 +460,7 @@ fn a_feed_begins_on_a_node_that_still_has_the_changes() {
 }
 
 /// Passes one connection on to a node until it has answered this request, and keeps the answer; then all others.
-fn loses_an_answer(node: SocketAddr, request: &'static [u8]) -> SocketAddr {
+fn proxy_dropping_one_reply(node: SocketAddr, request: &'static [u8]) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
@@ -493,12 +493,12 @@ fn loses_an_answer(node: SocketAddr, request: &'static [u8]) -> SocketAddr {
 }
 
 #[test]
-fn a_write_whose_answer_was_lost_gets_that_answer_also_if_it_is_an_error() {
+fn a_write_whose_reply_was_lost_gets_that_reply_even_if_it_is_an_error() {
     let cluster = Cluster::start(1);
     assert_eq!(cluster.call(1, "MSET n 1 word hello"), Reply::ok());
-    let address = loses_an_answer(cluster.client_address(1), b"INCR").to_string();
+    let address = proxy_dropping_one_reply(cluster.client_address(1), b"INCR").to_string();
     cli(&address, &["INCR", "n"], b"").assert(0, "2\n", "");
-    let address = loses_an_answer(cluster.client_address(1), b"INCR").to_string();
+    let address = proxy_dropping_one_reply(cluster.client_address(1), b"INCR").to_string();
     let not_a_number = "ERR value is not an integer or out of range";
     cli(&address, &["INCR", "word"], b"").assert(
         1,
@@ -509,7 +509,7 @@ fn a_write_whose_answer_was_lost_gets_that_answer_also_if_it_is_an_error() {
 
 /// What one who resumes from too far back is told, and how.
 #[test]
-fn a_feed_that_is_refused_says_why() {
+fn a_rejected_feed_reports_the_reason() {
     let cluster = Cluster::start(1);
     let run = cli(&addresses(&cluster), &["FEED", "NONSENSE"], b"");
     assert_eq!(run.code, Some(1));

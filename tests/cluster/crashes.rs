@@ -97,7 +97,7 @@ fn a_rolling_restart_loses_nothing(nodes: u64) {
 
 /// It hands over first. The quickest of several stops counts, for a busy machine is not slow each time.
 #[test]
-fn a_leader_that_is_told_to_end_is_gone_soon() {
+fn a_terminated_leader_exits_promptly() {
     const TRIES: usize = 5;
     let mut cluster = Cluster::start(3);
     let mut ended = vec![];
@@ -113,7 +113,7 @@ fn a_leader_that_is_told_to_end_is_gone_soon() {
 
 /// A client whose request is under way when its node is told to end still gets an answer.
 #[test]
-fn a_terminated_node_answers_what_is_in_flight() {
+fn a_terminated_node_replies_to_requests_in_flight() {
     let mut cluster = Cluster::start(3);
     for id in [cluster.follower(), cluster.leader()] {
         let mut client = cluster.client(id);
@@ -219,7 +219,7 @@ fn a_node_may_be_killed_at_any_moment_of_its_start() {
 
 /// A second process on a data folder in use ends with a message, and the first one does not notice.
 #[test]
-fn a_data_folder_belongs_to_one_process() {
+fn a_data_directory_belongs_to_one_process() {
     let cluster = Cluster::start(3);
     let config = cluster.folder().join("node1.toml");
     let mut second = std::process::Command::new(raftline());

@@ -41,7 +41,7 @@ fn damage(path: &Path) {
 }
 
 /// Damages the middle of the log of a node that has ended.
-pub fn damage_log(cluster: &Cluster, id: u64) {
+pub fn corrupt_log(cluster: &Cluster, id: u64) {
     let segments = files(&cluster.data_folder(id).join("log"), "log");
     damage(&segments[segments.len() / 2]);
 }
@@ -96,7 +96,7 @@ fn assert_votes_again(cluster: &mut Cluster, id: u64) {
 }
 
 #[test]
-fn trap_3_31_damage_in_the_log_costs_the_vote_until_all_is_fetched_again() {
+fn trap_3_31_log_corruption_suspends_voting_until_everything_is_fetched_again() {
     let mut cluster = Cluster::start(3);
     write_one_by_one(&cluster, 300);
     cluster.whole();
@@ -104,7 +104,7 @@ fn trap_3_31_damage_in_the_log_costs_the_vote_until_all_is_fetched_again() {
     let (damaged, other) = (cluster.ids_without(leader)[0], cluster.ids_without(leader)[1]);
     cluster.kill_9(damaged);
     cluster.kill_9(leader);
-    damage_log(&cluster, damaged);
+    corrupt_log(&cluster, damaged);
     cluster.restart(damaged);
     assert_no_vote_of(&cluster, damaged, other);
     // Not by starting again either.
@@ -126,7 +126,7 @@ fn trap_3_31_damage_in_the_log_costs_the_vote_until_all_is_fetched_again() {
 }
 
 #[test]
-fn trap_3_31_damage_in_the_snapshots_is_fetched_again() {
+fn trap_3_31_corrupt_snapshots_are_fetched_again() {
     let mut cluster = small_log(3).start();
     churn(&cluster, 1, 2000, 100);
     let damaged = cluster.follower();
@@ -154,11 +154,11 @@ fn trap_3_31_damage_in_the_snapshots_is_fetched_again() {
 }
 
 #[test]
-fn damage_where_nobody_else_has_the_data_is_not_started_from() {
+fn a_node_with_the_only_copy_of_corrupt_data_does_not_start() {
     let mut cluster = Cluster::start(1);
     write_one_by_one(&cluster, 100);
     cluster.kill_9(1);
-    damage_log(&cluster, 1);
+    corrupt_log(&cluster, 1);
     let before = fs::read(&files(&cluster.data_folder(1).join("log"), "log")[0]).unwrap();
     cluster.restart(1);
     assert_eq!(cluster.ended(1).code(), Some(1));
@@ -269,7 +269,7 @@ fn falsify(cluster: &Cluster, id: u64) {
 }
 
 #[test]
-fn a_node_whose_state_differs_stops_serving_until_it_is_rebuilt() {
+fn a_diverged_node_stops_serving_until_it_is_rebuilt() {
     const DIFFERS: &str = "this node's state has diverged from the other nodes";
     let mut cluster = Cluster::start(3);
     write_one_by_one(&cluster, 100);
@@ -317,7 +317,7 @@ fn a_node_whose_state_differs_stops_serving_until_it_is_rebuilt() {
 }
 
 #[test]
-fn without_room_on_the_disk_writes_are_refused_and_the_rest_goes_on() {
+fn without_disk_space_writes_are_rejected_and_the_rest_continues() {
     const TOO_FULL: &str = "less than storage.min_free_space";
     let (some, more) = ("min_free_space = \"0\"", "min_free_space = \"1024TiB\"");
     let mut cluster = Cluster::builder(3)
@@ -361,7 +361,7 @@ fn without_room_on_the_disk_writes_are_refused_and_the_rest_goes_on() {
 
 /// What it acknowledged from then on nobody could read again.
 #[test]
-fn a_node_whose_folder_was_removed_acknowledges_nothing_and_comes_back() {
+fn a_node_whose_directory_was_removed_acknowledges_nothing_and_rejoins() {
     let mut cluster = Cluster::start(3);
     write_one_by_one(&cluster, 20);
     let (leader, victim) = (cluster.leader(), cluster.follower());

@@ -22,7 +22,7 @@ use support::workload::{Roaming, Writers, meanwhile};
 
 /// One node stopped answering, and a missing reply ended every other process.
 #[test]
-fn diary_dead_peer_harms_nobody() {
+fn a_dead_peer_does_not_affect_the_others() {
     for nodes in [3, 5] {
         let mut cluster = Cluster::builder(nodes).steady().start();
         let leader = cluster.leader();
@@ -104,7 +104,7 @@ impl Drop for Rubbish {
 /// second. Counted, not timed, but for the one that spins: how much of a core that is depends on the machine. On an
 /// ordinary one an idle node uses under 1 % (`--example measure`, `idle`).
 #[test]
-fn diary_idle_costs_nothing() {
+fn an_idle_cluster_neither_polls_nor_spins() {
     const WINDOW: Duration = Duration::from_secs(5);
     const WAKEUPS_MAX: u64 = 120 * WINDOW.as_secs();
     let cluster = Cluster::builder(3).alone().start();
@@ -127,7 +127,7 @@ fn diary_idle_costs_nothing() {
 
 /// A connection per call ate the bandwidth.
 #[test]
-fn diary_connections_are_kept() {
+fn connections_are_kept() {
     for nodes in [3, 5] {
         let cluster = Cluster::builder(nodes).proxied().start();
         // From here on: while a node is slow to start, the others dial it more than once.
@@ -158,7 +158,7 @@ fn diary_connections_are_kept() {
 /// Here nothing ticks: heartbeats are ten minutes apart and elections an hour away, so a single write that waits for
 /// a tick fails, however fast or slow this machine is. How long the writes take, `--example measure` says.
 #[test]
-fn diary_writes_do_not_wait_for_the_tick() {
+fn writes_do_not_wait_for_the_tick() {
     let mut cluster = Cluster::builder(3)
         .set("raft", "heartbeat_interval = \"50ms\"")
         .set("raft", "election_timeout = \"500ms\"")
@@ -203,7 +203,7 @@ fn write_and_read_back(cluster: &Cluster, id: u64, count: u32) {
 
 /// A follower that forwarded a command deadlocked the commit check.
 #[test]
-fn diary_forwarding_holds_no_lock() {
+fn forwarding_holds_no_lock() {
     for nodes in [3, 5] {
         let mut cluster = Cluster::start(nodes);
         let addresses = cluster.addresses();
@@ -273,7 +273,7 @@ fn pipeline(roaming: &mut Roaming) -> u64 {
 /// Five nodes are the reference size: two may be missed, the third may not. (The other cluster tests run with
 /// three and with five.)
 #[test]
-fn diary_five_nodes() {
+fn five_nodes_tolerate_two_failures_but_not_three() {
     let mut cluster = Cluster::start(5);
     let writers = Writers::new(&cluster.addresses(), 4);
     let mut down = vec![];
@@ -313,7 +313,7 @@ fn diary_five_nodes() {
 
 /// Timers were stretched from milliseconds to seconds to see anything: `dev --slow` does that.
 #[test]
-fn diary_slow_motion() {
+fn dev_slow_stretches_the_election_timeout() {
     const SLOW: u32 = 5;
     const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
     let dev = Dev::start(SLOW);

@@ -198,7 +198,7 @@ fn the_history_survives_snapshots_and_rolling_restarts() {
 }
 
 #[test]
-fn a_slow_reader_is_cut_and_nobody_else_is_harmed() {
+fn a_slow_reader_is_disconnected_without_affecting_others() {
     let cluster = Cluster::start(3);
     let node = cluster.follower();
     let mut slow = feed(&cluster, node, "FEED");

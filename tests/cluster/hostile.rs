@@ -91,7 +91,7 @@ fn endless_lines() {
 }
 
 #[test]
-fn lengths_that_lie() {
+fn false_lengths() {
     let requests: [&[u8]; 9] = [
         b"*1000000000\r\n",
         b"*-7\r\n$1\r\n",
@@ -140,7 +140,7 @@ fn five_thousand_idle_connections() {
 
 /// Asks for far more than it ever reads.
 #[test]
-fn a_client_that_does_not_read_its_answers() {
+fn a_client_that_does_not_read_its_replies() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader();
     let value = "v".repeat(100_000);

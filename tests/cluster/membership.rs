@@ -125,7 +125,7 @@ fn three_nodes_grow_to_five_and_shrink_to_three_others_while_clients_write() {
 }
 
 #[test]
-fn trap_3_47_a_removed_leader_hands_over() {
+fn trap_3_47_a_removed_leader_transfers_leadership() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader();
     let others = cluster.ids_without(leader);
@@ -139,7 +139,7 @@ fn trap_3_47_a_removed_leader_hands_over() {
 }
 
 #[test]
-fn trap_3_5_a_removed_node_says_so_and_disturbs_nobody() {
+fn trap_3_5_a_removed_node_reports_its_removal_and_does_not_disrupt_the_cluster() {
     let mut cluster = Cluster::builder(3).steady().start();
     let leader = cluster.leader();
     let gone = cluster.ids_without(leader)[0];
@@ -165,7 +165,7 @@ fn trap_3_5_a_removed_node_says_so_and_disturbs_nobody() {
 }
 
 #[test]
-fn trap_3_37_a_wiped_node_is_refused_and_rejoins_by_one_command() {
+fn trap_3_37_a_wiped_node_is_rejected_and_rejoins_with_one_command() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     let wiped = cluster.ids_without(leader)[0];
@@ -193,7 +193,7 @@ fn trap_3_37_a_wiped_node_is_refused_and_rejoins_by_one_command() {
 }
 
 #[test]
-fn a_node_that_joins_waits_and_says_for_what() {
+fn a_joining_node_waits_and_reports_why() {
     let mut cluster = Cluster::start(3);
     let four = cluster.join();
     let add = cluster.add_command(four);
@@ -213,7 +213,7 @@ fn a_node_that_joins_waits_and_says_for_what() {
 }
 
 #[test]
-fn two_changes_at_once_are_one_and_a_conflict() {
+fn one_of_two_concurrent_changes_gets_a_conflict() {
     let mut cluster = Cluster::start(3);
     let (four, five) = (cluster.join(), cluster.join());
     let leader = cluster.leader();
@@ -229,7 +229,7 @@ fn two_changes_at_once_are_one_and_a_conflict() {
 
 /// Somebody wants two nodes more and writes all three into all files, without RAFT ADD.
 #[test]
-fn empty_nodes_found_no_second_cluster_beside_the_first() {
+fn empty_nodes_do_not_bootstrap_a_second_cluster() {
     let mut cluster = Cluster::start(1);
     assert_eq!(cluster.call(1, "SET precious data"), Reply::ok());
     let others = [cluster.join(), cluster.join()];

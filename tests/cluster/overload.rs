@@ -9,7 +9,7 @@ const REQUESTS: usize = 2000;
 
 /// What comes beyond `max_pending` is refused with BUSY and not done; the rest is done, by the leader that leads.
 #[test]
-fn what_is_too_much_is_refused_and_the_rest_is_done() {
+fn excess_requests_are_rejected_and_the_rest_are_executed() {
     let cluster = Cluster::builder(3)
         .steady()
         .set("limits", "max_pending = 50")
@@ -57,7 +57,7 @@ fn what_is_too_much_is_refused_and_the_rest_is_done() {
 /// Over `max_memory` a write that grows is refused with OOM, on every node; what reads, deletes or makes smaller is
 /// done, and INFO and /metrics tell.
 #[test]
-fn a_full_memory_refuses_growth_only() {
+fn full_memory_rejects_only_growth() {
     const MAX_BYTES: usize = 10_000;
     let cluster = Cluster::builder(3)
         .set("limits", &format!("max_memory = \"{MAX_BYTES}B\""))
@@ -108,7 +108,7 @@ fn info(client: &mut Client, section: &str) -> Vec<String> {
 /// Without a quorum each request is answered after `request_timeout`: what was proposed, that it may have been done;
 /// the rest, that it was not. A stale read is answered as ever.
 #[test]
-fn without_a_quorum_everybody_is_answered_in_time() {
+fn without_a_quorum_every_client_gets_a_reply_in_time() {
     let mut cluster = Cluster::builder(3)
         .set("limits", "request_timeout = \"500ms\"")
         .set("raft", "election_timeout = \"2s\"")
@@ -150,7 +150,7 @@ fn without_a_quorum_everybody_is_answered_in_time() {
 
 /// A connection that asks nothing for `idle_timeout` is closed, one that asks is not.
 #[test]
-fn who_asks_nothing_is_closed() {
+fn idle_clients_are_disconnected() {
     let cluster = Cluster::builder(1).set("limits", "idle_timeout = \"2s\"").start();
     let address = cluster.client_address(1);
     let mut idle = Client::connect(address, SOON).unwrap();
@@ -167,7 +167,7 @@ fn who_asks_nothing_is_closed() {
 
 /// One client more than `max_connections` is told so. The node raises its own limit of open files for the others.
 #[test]
-fn one_client_too_many_is_told_so() {
+fn a_client_over_the_limit_gets_an_error() {
     const CLIENTS: usize = 600;
     let count = CLIENTS.min(raise_file_limit() as usize / 2);
     let cluster = Cluster::builder(1)

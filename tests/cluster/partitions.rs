@@ -100,7 +100,7 @@ fn a_leader_that_hears_nobody_steps_down(nodes: u64) {
 
 /// Two nodes that cannot reach each other, and a third that reaches both: whoever leads, there is progress.
 #[test]
-fn a_bridge_is_enough() {
+fn writes_continue_when_one_node_bridges_a_partial_partition() {
     let cluster = Cluster::builder(3).proxied().start();
     let leader = cluster.leader();
     let cut_off = cluster.ids_without(leader)[0];

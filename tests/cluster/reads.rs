@@ -82,7 +82,7 @@ fn a_leader_that_went_on_after_a_stop_reads_nothing_stale(nodes: u64) {
 
 /// Counts up through all nodes, and reads through each: never less than was acknowledged before the read began.
 #[test]
-fn leases_read_what_was_acknowledged_wherever_it_was_written() {
+fn lease_reads_see_writes_acknowledged_by_any_node() {
     const READERS: usize = 6;
     let mut cluster = with_leases(3).start();
     let addresses = cluster.addresses();
@@ -134,7 +134,7 @@ fn leases_read_what_was_acknowledged_wherever_it_was_written() {
 
 /// A leader that is cut off answers from its lease for as long as that lasts, and nothing afterwards.
 #[test]
-fn a_lease_needs_nobody_and_ends() {
+fn a_partitioned_leader_serves_reads_until_its_lease_expires() {
     let cluster = with_leases(3).proxied().start();
     wait_until("a read without the others", SOON + SOON, || {
         let leader = cluster.leader();
@@ -165,7 +165,7 @@ fn a_lease_needs_nobody_and_ends() {
 
 /// As much as it was promised: what this node has applied, at once, also when nobody else is there.
 #[test]
-fn stale_reads_are_answered_by_a_node_that_is_cut_off() {
+fn a_partitioned_node_serves_stale_reads() {
     let cluster = Cluster::builder(3).proxied().start();
     put(&mut cluster.client(1), "SET key old");
     cluster.whole();

@@ -116,7 +116,7 @@ fn leaders_are_killed_and_every_increment_counts_once() {
 }
 
 #[test]
-fn two_at_once_on_two_nodes_have_one_effect_and_equal_answers() {
+fn concurrent_duplicates_on_two_nodes_execute_once_with_equal_replies() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader();
     let mut clients: Vec<_> = cluster.ids().into_iter().map(|id| cluster.client(id)).collect();
@@ -133,7 +133,7 @@ fn two_at_once_on_two_nodes_have_one_effect_and_equal_answers() {
 
 /// The holder keeps its lease alive through the nodes that are left; nobody takes it away.
 #[test]
-fn a_lease_that_is_kept_alive_outlives_its_leader_and_then_goes() {
+fn a_lease_that_is_kept_alive_outlives_its_leader_and_then_expires() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     let Reply::Integer(lease) = cluster.call(leader, "LEASE GRANT 5000") else {

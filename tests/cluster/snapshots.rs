@@ -196,7 +196,7 @@ fn received_bytes(cluster: &Cluster, id: u64) -> u64 {
 
 /// As with netcat: a line is written, the sending half is closed, and the answers are read.
 #[test]
-fn raft_snapshot_answers_when_it_is_done() {
+fn raft_snapshot_replies_when_it_is_done() {
     let mut cluster = Cluster::start(3);
     churn(&cluster, 1, 100, 100);
     for id in cluster.ids() {

@@ -80,7 +80,7 @@ fn trap_3_28_a_leader_whose_disk_hangs_is_replaced() {
 
 /// Each time that the kernel's table of descriptors had to grow, the whole node stood still for 10 to 30 ms.
 #[test]
-fn there_is_room_for_the_descriptors_of_all_clients_before_they_come() {
+fn the_descriptor_table_is_preallocated_for_all_clients() {
     let cluster = Cluster::builder(1).set("limits", "max_connections = 400").start();
     let status = fs::read_to_string(format!("/proc/{}/status", cluster.pid(cluster.leader()))).unwrap();
     let room = status.lines().find_map(|line| line.strip_prefix("FDSize:"));

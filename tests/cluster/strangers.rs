@@ -21,7 +21,7 @@ const PROTOCOLS: [u8; 2] = [2, 3];
 
 /// What a script says it has counted.
 #[derive(Debug, Deserialize)]
-struct Told {
+struct ClientReport {
     /// Replies to INCR.
     plain: i64,
     /// Tokens that were answered.
@@ -86,7 +86,7 @@ fn finish(who: &str, mut script: Child) -> String {
 }
 
 #[test]
-fn libraries_do_what_they_do_with_redis() {
+fn libraries_behave_as_with_redis() {
     let Some(installed) = installed() else { return };
     // One of them sends a transaction of 100,000 commands, which takes a debug build half a second to apply.
     let cluster = Cluster::builder(3).steady().start();
@@ -131,7 +131,7 @@ fn leaders_are_killed_while_libraries_count() {
     wait_for_more(&cluster, &keys);
     let mut errors = 0;
     for (key, script) in keys.iter().zip(scripts) {
-        let told: Told = serde_json::from_str(&finish(key, script)).unwrap();
+        let told: ClientReport = serde_json::from_str(&finish(key, script)).unwrap();
         let (plain, once) = (number(&cluster, key, "plain"), number(&cluster, key, "once"));
         println!(
             "{key} {told:?}, of plain INCR {} more were done",
@@ -221,7 +221,7 @@ fn redis_cli_and_redis_benchmark_work() {
 /// What one scrape of the Prometheus redis_exporter asks, and HAProxy's two checks (`option redis-check`, and
 /// `tcp-check` with a line).
 #[test]
-fn what_watches_redis_sees_no_error() {
+fn redis_monitoring_tools_see_no_error() {
     let cluster = Cluster::start(3);
     for node in cluster.ids() {
         let mut client = cluster.client(node);
@@ -347,7 +347,7 @@ fn haproxy_finds_the_leader() {
         // Until it has seen who leads it lets nobody through, or to the one before.
         wait_for("HAProxy leads to the leader", SOON + SOON, || {
             let mut client = Client::connect(host.address(0), SOON).ok()?;
-            let node = told_node(&mut client)?;
+            let node = connected_node(&mut client)?;
             (node == leader && client.call("SET through haproxy").ok()? == Reply::ok()).then_some(())
         });
         wait_for("HAProxy leads to all nodes", SOON + SOON, || {
@@ -361,7 +361,7 @@ fn haproxy_finds_the_leader() {
 }
 
 /// The node behind a connection.
-fn told_node(client: &mut Client) -> Option<u64> {
+fn connected_node(client: &mut Client) -> Option<u64> {
     let Reply::Text(json) = client.call("RAFT STATUS").ok()? else {
         return None;
     };

@@ -65,7 +65,7 @@ impl Authority {
 }
 
 #[test]
-fn nodes_talk_to_those_alone_that_their_authority_knows() {
+fn nodes_accept_only_peers_signed_by_their_ca() {
     let ours = Authority::new();
     let files = ours.mutual();
     let mut cluster = Cluster::builder(3)
@@ -91,7 +91,7 @@ fn nodes_talk_to_those_alone_that_their_authority_knows() {
 }
 
 #[test]
-fn clients_speak_tls_where_it_is_wanted() {
+fn clients_use_tls_where_it_is_configured() {
     let (first, second) = (Authority::new(), Authority::new());
     let mut cluster = Cluster::start(1);
     cluster.terminate(1);

@@ -198,7 +198,7 @@ fn the_families_are_complete_and_name_the_same_keys() {
 }
 
 #[test]
-fn large_replies_keep_their_place_in_a_pipeline() {
+fn large_replies_keep_their_order_in_a_pipeline() {
     if !require_tool("redis-server") {
         return;
     }

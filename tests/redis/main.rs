@@ -45,7 +45,7 @@ struct Pair {
 }
 
 #[test]
-fn what_redis_knows_too_is_answered_as_redis_does() {
+fn shared_commands_reply_as_in_redis() {
     if !require_tool("redis-server") {
         return;
     }

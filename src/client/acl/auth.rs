@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_is_what_sha256sum_prints() {
+    fn a_hash_matches_sha256sum() {
         let printed = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
         let secret = PasswordHash::of(b"secret");
         assert_eq!(PasswordHash::parse(printed), Some(secret));
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_seen_by_those_whom_it_concerns() {
+    fn a_user_change_affects_only_that_users_connections() {
         let users = Arc::new(Users::new(Some(vec![
             user("a", "1"),
             user("b", "2"),

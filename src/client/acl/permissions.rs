@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_rule_that_concerns_a_command_counts() {
+    fn the_last_matching_rule_wins() {
         for (rules, allowed, refused) in [
             (
                 &[][..],
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn no_command_gets_at_a_key_without_a_pattern() {
+    fn no_command_accesses_a_key_without_a_pattern() {
         let nothing = permissions(&["+all"], &[]);
         for spec in commands::specs().filter(|spec| spec.keys.step > 0 || spec.keys.count_at.is_some()) {
             let operands = match spec.name {
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_words_that_mean_something() {
+    fn valid_rules_are_parsed_and_invalid_ones_rejected() {
         for text in categories::names().map(|name| format!("+@{name}")) {
             assert_eq!(Rule::parse(&text).unwrap().to_string(), text);
         }

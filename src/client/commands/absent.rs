@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_absent_is_named_once_and_not_in_the_table() {
+    fn unsupported_commands_are_listed_once_and_not_in_the_table() {
         let mut all: Vec<&str> = FAMILIES.iter().flat_map(|family| family.names).copied().collect();
         for name in &all {
             assert!(super::super::find(name.as_bytes()).is_none(), "{name} is here");

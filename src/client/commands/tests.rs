@@ -28,7 +28,7 @@ fn command(line: &str) -> Command {
 }
 
 #[test]
-fn names_are_unique_capitals_and_found_in_any_case() {
+fn names_are_unique_uppercase_and_matched_case_insensitively() {
     let mut names: Vec<_> = specs().map(|spec| spec.name).collect();
     assert!(names.iter().all(|name| *name == name.to_ascii_uppercase()));
     let count = names.len();
@@ -89,7 +89,7 @@ fn the_arity_is_checked_as_in_redis() {
 }
 
 #[test]
-fn raft_takes_changes_of_the_membership() {
+fn raft_accepts_membership_changes() {
     let operation = |line: &str| match request(line).unwrap() {
         Action::Operate(Task::Base(operation)) => *operation,
         other => panic!("{other:?}"),

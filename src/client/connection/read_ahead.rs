@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_is_taken_in_while_nothing_can_be_written() {
+    async fn input_is_read_ahead_within_the_budget_while_output_is_blocked() {
         assert_eq!(sent(&Budget::new(1 << 20), true).await, 100_000);
         assert_eq!(sent(&Budget::new(1 << 20), false).await, 1000);
         assert!(

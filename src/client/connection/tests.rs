@@ -27,7 +27,7 @@ async fn read_line(stream: &mut (impl AsyncReadExt + Unpin)) -> String {
 }
 
 #[tokio::test]
-async fn half_closing_clients_get_every_answer() {
+async fn half_closing_clients_get_every_reply() {
     let fake = fake();
     assert_eq!(fake.talk("SET a 1\nGET a\nGET b\n").await, "+OK\r\n+1\r\n_\r\n");
     assert_eq!(
@@ -39,7 +39,7 @@ async fn half_closing_clients_get_every_answer() {
 }
 
 #[tokio::test]
-async fn pipelines_keep_the_order_of_the_program() {
+async fn pipelines_keep_program_order() {
     let mut fake = Fake::start(Options::default(), Duration::from_millis(5));
     let input = "SET a 1\nINCR a\nINCR a\nPING\nGET a\nSTRLEN a\nSET a x\nGET a\nECHO hi\n";
     assert_eq!(
@@ -81,7 +81,7 @@ async fn a_client_may_send_everything_before_it_reads() {
 
 /// What is read after a WATCH must not be older than the revision that is watched.
 #[tokio::test]
-async fn nothing_is_read_while_a_watch_is_under_way() {
+async fn nothing_is_read_while_a_watch_is_in_flight() {
     let mut fake = fake();
     let input = "SET a 1\nREAD stale\nWATCH a\nGET a\nGET b\n";
     assert_eq!(fake.talk(input).await, "+OK\r\n+OK\r\n+OK\r\n+1\r\n_\r\n");
@@ -91,7 +91,7 @@ async fn nothing_is_read_while_a_watch_is_under_way() {
 
 /// Replaced values may be large, and no budget counts them until their replies arrive.
 #[tokio::test]
-async fn few_writes_that_answer_with_values_are_under_way() {
+async fn in_flight_writes_that_return_values_are_limited() {
     let mut fake = fake();
     for request in ["GETDEL a\n", "MULTI\nGET a\nEXEC\n", "ONCE t SET a 1 GET\n"] {
         fake.talk(request.repeat(100)).await;
@@ -112,7 +112,7 @@ async fn leases_are_described_one_at_a_time() {
 }
 
 #[tokio::test]
-async fn writes_are_counted_when_they_come_and_when_they_are_answered() {
+async fn writes_are_counted_on_arrival_and_on_reply() {
     let fake = fake();
     let input = "SET a 1\nINCR a\nGET a\nPING\nINCR\nCLIENT REPLY SKIP\nINCR a\nINCR a\n";
     assert!(fake.talk(input).await.ends_with("\r\n:4\r\n"));
@@ -128,7 +128,7 @@ async fn writes_are_counted_when_they_come_and_when_they_are_answered() {
 }
 
 #[tokio::test]
-async fn more_requests_than_may_be_under_way() {
+async fn a_pipeline_may_exceed_the_in_flight_limit() {
     let fake = fake();
     let input = "INCR n\n".repeat(5000);
     let output = fake.talk(input).await;
@@ -137,7 +137,7 @@ async fn more_requests_than_may_be_under_way() {
 }
 
 #[tokio::test]
-async fn each_reply_comes_in_the_dialect_of_its_request() {
+async fn each_reply_uses_the_protocol_of_its_request() {
     let fake = fake();
     let resp = "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$2\r\nx\n\r\n";
     assert_eq!(
@@ -183,7 +183,7 @@ async fn lists_of_keys() {
 }
 
 #[tokio::test]
-async fn long_walks_count_first_and_give_every_key() {
+async fn long_key_listings_send_the_count_first_and_return_every_key() {
     let fake = fake();
     let keys: Vec<String> = (0..5000).map(|k| format!("key:{k:05}")).collect();
     for piece in keys.chunks(500) {
@@ -237,7 +237,7 @@ async fn errors_keep_or_close_the_connection_as_they_should() {
 }
 
 #[tokio::test]
-async fn the_limit_of_a_request() {
+async fn the_request_size_is_limited() {
     let fake = fake();
     let value = "x".repeat((1 << 20) - 6);
     assert_eq!(
@@ -267,7 +267,7 @@ async fn the_limit_of_a_request() {
 }
 
 #[tokio::test]
-async fn a_reader_that_does_not_read_is_cut_and_bounded() {
+async fn a_client_that_does_not_read_is_disconnected_and_its_output_is_bounded() {
     let options = Options {
         stall_timeout: Duration::from_millis(50),
         ..Options::default()
@@ -285,7 +285,7 @@ async fn a_reader_that_does_not_read_is_cut_and_bounded() {
 }
 
 #[tokio::test]
-async fn requests_that_wait_for_others_have_no_more_time_than_they_have() {
+async fn requests_queued_behind_slow_ones_time_out() {
     let options = Options {
         request_timeout: Duration::from_millis(1000),
         ..Options::default()
@@ -307,7 +307,7 @@ async fn requests_that_wait_for_others_have_no_more_time_than_they_have() {
 }
 
 #[tokio::test]
-async fn requests_are_not_late_because_their_client_reads_slowly() {
+async fn requests_do_not_time_out_because_their_client_reads_slowly() {
     let options = Options {
         request_timeout: Duration::from_millis(500),
         ..Options::default()
@@ -339,7 +339,7 @@ async fn idle_clients_are_closed() {
 }
 
 #[tokio::test]
-async fn a_client_can_be_killed_and_hears_its_own_end() {
+async fn a_client_can_be_killed_and_gets_the_reply_when_it_kills_itself() {
     let fake = fake();
     let mut victim = fake.connect();
     victim.write_all(b"CLIENT ID\n").await.unwrap();
@@ -352,7 +352,7 @@ async fn a_client_can_be_killed_and_hears_its_own_end() {
 }
 
 #[tokio::test]
-async fn a_config_set_that_is_refused_changes_nothing() {
+async fn a_rejected_config_set_changes_nothing() {
     let fake = fake();
     fake.talk("CONFIG SET slowlog-log-slower-than 0\nGET a\nCONFIG SET slowlog-log-slower-than -1\n")
         .await;
@@ -402,7 +402,7 @@ async fn idle_connections_keep_no_large_buffers() {
 
 /// While the shared budget is exceeded, small requests are served, and large ones are rejected or not read.
 #[tokio::test]
-async fn all_connections_together_have_a_bound() {
+async fn the_total_memory_of_all_connections_is_bounded() {
     let options = Options {
         buffered_max_bytes: 100_000,
         stall_timeout: Duration::from_millis(200),
@@ -410,8 +410,8 @@ async fn all_connections_together_have_a_bound() {
     };
     let fake = Fake::start(options, Duration::ZERO);
     let value = "x".repeat(150_000);
-    let mut hoarder = fake.connect();
-    hoarder
+    let mut large_client = fake.connect();
+    large_client
         .write_all(format!("SET a {value}").as_bytes())
         .await
         .unwrap();
@@ -424,17 +424,17 @@ async fn all_connections_together_have_a_bound() {
         Some("-BUSY".to_owned())
     );
     assert!(
-        read_line(&mut hoarder)
+        read_line(&mut large_client)
             .await
             .starts_with("-BUSY the connections of this node hold more")
     );
-    assert_eq!(hoarder.read(&mut [0; 10]).await.unwrap(), 0);
+    assert_eq!(large_client.read(&mut [0; 10]).await.unwrap(), 0);
     assert_eq!(fake.talk("KEYS *\n").await, "*1\r\n+b\r\n");
     assert_eq!(fake.service.buffered_bytes(), 0);
 }
 
 #[tokio::test]
-async fn shutdown_answers_what_is_under_way() {
+async fn shutdown_replies_to_requests_in_flight() {
     let mut fake = Fake::start(Options::default(), Duration::from_millis(500));
     let mut client = fake.connect();
     client.write_all(b"SET a 1\nGET a\n").await.unwrap();
@@ -449,7 +449,7 @@ async fn shutdown_answers_what_is_under_way() {
 }
 
 #[tokio::test]
-async fn full_queues_are_busy_and_stopped_nodes_say_so() {
+async fn full_queues_and_stopped_nodes_return_errors() {
     let (node, queue) = crate::node::Node::channel(1);
     let service = crate::client::Service::new(node, Options::default());
     let shutdown = tokio_util::sync::CancellationToken::new();
@@ -514,7 +514,7 @@ async fn pages_are_lists_of_lines() {
 }
 
 #[tokio::test]
-async fn what_client_libraries_say_first() {
+async fn client_library_handshakes_are_accepted() {
     let fake = fake();
     let output = fake
         .talk(
@@ -556,7 +556,7 @@ fn fake_with_users() -> Fake {
 }
 
 #[tokio::test]
-async fn strangers_may_log_in_and_nothing_else() {
+async fn unauthenticated_clients_may_only_log_in() {
     let fake = fake_with_users();
     let no_auth = "-NOAUTH Authentication required.";
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.";
@@ -602,7 +602,7 @@ async fn strangers_may_log_in_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn strangers_may_not_send_much() {
+async fn unauthenticated_clients_have_a_small_input_limit() {
     let fake = fake_with_users();
     let long = "x".repeat(20_000);
     let output = fake.talk(format!("SET app/a {long}\nPING\n")).await;
@@ -622,7 +622,7 @@ async fn strangers_may_not_send_much() {
 }
 
 #[tokio::test]
-async fn an_exec_that_is_refused_ends_its_transaction() {
+async fn a_rejected_exec_ends_its_transaction() {
     let wrong = "wrong number of arguments for 'exec' command";
     assert_eq!(
         fake().talk("EXEC x\nMULTI\nSET a 1\nEXEC x\nGET a\n").await,
@@ -652,7 +652,7 @@ async fn info_says_that_the_node_is_loading() {
 }
 
 #[tokio::test]
-async fn what_a_user_may_not_do_is_refused_and_spoils_a_transaction() {
+async fn a_forbidden_command_is_rejected_and_aborts_a_transaction() {
     let fake = fake_with_users();
     let key = "-NOPERM User app has no permissions to access the key 'b'";
     let abort = "-EXECABORT Transaction discarded because of previous errors.";
@@ -689,7 +689,7 @@ async fn what_a_user_may_not_do_is_refused_and_spoils_a_transaction() {
 }
 
 #[tokio::test]
-async fn new_users_hold_for_the_connections_that_are_there() {
+async fn reloaded_users_apply_to_existing_connections() {
     let fake = fake_with_users();
     let mut clients = Vec::new();
     for (login, then) in [
@@ -744,7 +744,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn no_bytes_bring_a_connection_down(input in prop::collection::vec(
+    fn arbitrary_bytes_do_not_crash_a_connection(input in prop::collection::vec(
         prop_oneof![
             Just(b"SET a 1\nGET a\n".to_vec()),
             Just(b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n".to_vec()),
@@ -763,7 +763,7 @@ proptest! {
 }
 
 #[tokio::test]
-async fn a_transaction_travels_as_one_write_between_others() {
+async fn a_transaction_is_submitted_as_one_write_between_others() {
     let mut fake = Fake::start(Options::default(), Duration::from_millis(5));
     let input = "SET a 1\nMULTI\nINCR a\nGET a\nEXEC\nSET b 1\nGET a\n";
     assert_eq!(
@@ -800,7 +800,7 @@ async fn read_lines(stream: &mut (impl AsyncReadExt + Unpin), count: usize) -> S
 }
 
 #[tokio::test]
-async fn events_leave_between_the_replies_in_each_dialect() {
+async fn events_are_sent_between_replies_in_each_protocol() {
     let fake = fake();
     let mut people = fake.connect();
     people.write_all(b"SET a 0\nFEED\nSET a 1\n").await.unwrap();
@@ -840,7 +840,7 @@ fn resp(line: &str) -> String {
 }
 
 #[tokio::test]
-async fn what_comes_behind_unfeed_is_not_refused() {
+async fn commands_pipelined_after_unfeed_are_not_rejected() {
     let input = ["FEED PREFIX zz", "UNFEED", "MULTI", "SET a 1", "SET b 1", "EXEC"];
     assert_eq!(
         fake().talk(input.map(resp).concat()).await,
@@ -849,7 +849,7 @@ async fn what_comes_behind_unfeed_is_not_refused() {
 }
 
 #[tokio::test]
-async fn a_short_request_has_no_endless_answer() {
+async fn a_short_request_cannot_cause_an_unbounded_reply() {
     let output = fake()
         .talk(format!("COMMAND INFO{}\nPING\n", " client".repeat(1000)))
         .await;
@@ -858,7 +858,7 @@ async fn a_short_request_has_no_endless_answer() {
 
 /// A request that is rejected during a feed has no unexpected effect.
 #[tokio::test]
-async fn a_transaction_beside_a_feed_is_done_whole_or_not_at_all() {
+async fn a_transaction_during_a_feed_is_atomic() {
     let fake = fake();
     let mut client = fake.connect();
     let abort = "-EXECABORT Transaction discarded because an earlier WATCH failed.";
@@ -880,7 +880,7 @@ async fn a_transaction_beside_a_feed_is_done_whole_or_not_at_all() {
 
 /// As with SUBSCRIBE in Redis: what CLIENT REPLY silences are replies.
 #[tokio::test]
-async fn events_come_where_replies_are_silenced() {
+async fn events_are_delivered_while_replies_are_off() {
     let fake = fake();
     for silence in ["CLIENT REPLY OFF\n", "CLIENT REPLY SKIP\n"] {
         let mut client = fake.connect();
@@ -898,7 +898,7 @@ async fn events_come_where_replies_are_silenced() {
 }
 
 #[tokio::test]
-async fn a_client_that_closed_its_sending_half_still_hears_its_feed() {
+async fn a_half_closed_client_still_receives_its_feed() {
     let fake = fake();
     let (mut reader, mut writer) = tokio::io::split(fake.connect());
     writer.write_all(b"FEED\n").await.unwrap();
@@ -921,7 +921,7 @@ async fn a_client_that_closed_its_sending_half_still_hears_its_feed() {
 }
 
 #[tokio::test]
-async fn an_idle_feed_says_how_far_it_has_read_and_is_not_closed_for_idling() {
+async fn an_idle_feed_reports_its_progress_and_is_exempt_from_the_idle_timeout() {
     let options = Options {
         idle_timeout: Duration::from_millis(60),
         mark_interval: Duration::from_millis(200),
@@ -980,7 +980,7 @@ async fn the_end_of_a_feed_comes_after_the_replies() {
 }
 
 #[tokio::test]
-async fn a_slow_reader_is_told_and_cut_and_nobody_waits_for_it() {
+async fn a_slow_reader_is_notified_and_disconnected_without_blocking_others() {
     // A busy machine may take longer for all of it than the time between two marks.
     let options = Options {
         mark_interval: Duration::from_secs(3600),
@@ -1010,7 +1010,7 @@ async fn a_slow_reader_is_told_and_cut_and_nobody_waits_for_it() {
 }
 
 #[tokio::test]
-async fn a_reader_that_reads_nothing_at_all_is_cut() {
+async fn a_reader_that_reads_nothing_is_disconnected() {
     let options = Options {
         stall_timeout: Duration::from_millis(100),
         ..Options::default()

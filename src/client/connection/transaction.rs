@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_not_kept_for_exec() {
+    fn help_cannot_be_queued_in_a_transaction() {
         let mut transaction = Transaction::new(1000);
         assert_eq!(text(request(&mut transaction, "MULTI")), "Reply(Ok)");
         assert_eq!(text(request(&mut transaction, "PING")), "QUEUED");
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_that_failed_lets_no_exec_through() {
+    fn a_failed_watch_aborts_exec() {
         let mut transaction = Transaction::new(1000);
         let Ok(NodeRequest::Watch(keys)) = request(&mut transaction, "WATCH a b") else {
             panic!("asks for revisions")
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_gathered_is_bounded() {
+    fn watched_keys_and_queued_commands_are_bounded() {
         let mut transaction = Transaction::new(100);
         assert!(request(&mut transaction, "WATCH a b c").is_ok());
         assert!(text(request(&mut transaction, "WATCH d e f")).contains("at most 100 bytes"));
@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_that_need_no_node_come_in_their_places() {
+    fn local_replies_keep_their_positions() {
         let mut transaction = Transaction::new(1000);
         let lines = [
             "MULTI",

@@ -317,14 +317,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_for_people() {
+    fn sizes_are_human_readable() {
         assert_eq!(human(1023), "1023B");
         assert_eq!(human(1536), "1.50K");
         assert_eq!(human(3 << 40), "3.00T");
     }
 
     #[test]
-    fn the_system_says_what_a_process_takes() {
+    fn process_memory_and_cpu_usage_are_reported() {
         let memory = Memory::of_this_process().unwrap();
         assert!(memory.resident_bytes > 0 && memory.peak_bytes >= memory.resident_bytes);
         let status = Status::default();

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_client_too_many_is_told_so_and_all_are_let_go_at_the_end() {
+    async fn a_client_over_the_limit_gets_an_error_and_shutdown_disconnects_all() {
         let (fake, listener, address) = service(2).await;
         let served = tokio::spawn(serve(listener, fake.service.clone(), fake.shutdown.clone()));
         let mut clients = Vec::new();

@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connections_are_served_by_each_thread_in_turn() {
+    async fn connections_are_assigned_to_threads_round_robin() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         for (count, expected) in [(0, 1), (3, 3)] {
             let mut threads = Threads::start(count);

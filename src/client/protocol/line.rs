@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_split_at_blanks_and_quotes_hold_them_together() {
+    fn arguments_are_split_at_whitespace_outside_quotes() {
         assert_eq!(split("  set\ta  b ").unwrap(), ["set", "a", "b"]);
         assert_eq!(split(r#"set "a b" 'c d'"#).unwrap(), ["set", "a b", "c d"]);
         assert_eq!(split(r#""" ''"#).unwrap(), ["", ""]);
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn http_is_told_from_commands() {
+    fn http_is_distinguished_from_commands() {
         assert!(is_http(b"GET / HTTP/1.1"));
         assert!(is_http(b"OPTIONS * HTTP/1.0"));
         assert!(is_http(b"POST"));
@@ -337,7 +337,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn quoted_bytes_come_back(parts: Vec<Vec<u8>>) {
+        fn quoted_bytes_round_trip(parts: Vec<Vec<u8>>) {
             let mut line = Vec::new();
             for part in &parts {
                 escape::quote(part, &mut line);
@@ -348,13 +348,13 @@ mod tests {
         }
 
         #[test]
-        fn any_line_is_words_or_an_error(line: Vec<u8>) {
+        fn any_line_parses_to_arguments_or_an_error(line: Vec<u8>) {
             let _ = to_arguments(&Bytes::from(line.clone()), 1000);
             let _ = is_http(&line);
         }
 
         #[test]
-        fn any_quoting_is_words_or_an_error(line in "[ab\"'\\\\xn4 ]{0,40}") {
+        fn any_quoting_parses_to_arguments_or_an_error(line in "[ab\"'\\\\xn4 ]{0,40}") {
             let _ = to_arguments(&Bytes::from(line), 1000);
         }
     }

@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_are_lines_for_people_and_one_string_for_programs() {
+    fn pages_are_lines_in_the_line_protocol_and_one_string_in_resp() {
         let page = Response::Page(vec!["# Server".into(), "a:1".into()]);
         let mut out = BytesMut::new();
         Encoding::Line.put_response(&page, &mut out);
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_and_sets_are_such_in_resp3_only() {
+    fn maps_and_sets_have_their_own_types_only_in_resp3() {
         let map = Response::map([("proto", Response::Set(vec![Reply::Integer(3).into()]))]);
         let mut out = BytesMut::new();
         Encoding::Resp3.put_response(&map, &mut out);
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_make_the_same_as_the_whole() {
+    fn chunked_encoding_equals_whole_encoding() {
         let mut values = vec![
             vec![b'x'; 3 * CHUNK_BYTES],
             vec![0xbf; CHUNK_BYTES + 9],

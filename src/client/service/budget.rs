@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_beyond_the_allowance_counts_until_it_is_let_go() {
+    async fn usage_beyond_the_allowance_counts_until_it_is_released() {
         let budget = Budget::new(100);
         let (mut first, mut second) = (budget.share(), budget.share());
         first.set(ALLOWANCE_BYTES);

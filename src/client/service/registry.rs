@@ -290,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filters_mean_those_for_which_everything_holds() {
+    fn a_filter_matches_clients_that_meet_all_its_conditions() {
         let registry = Arc::new(Registry::default());
         let connect = |address: &str| {
             let (killer, _) = AbortHandle::new_pair();

@@ -148,7 +148,7 @@ mod tests {
     use crate::node::ReadMode;
 
     #[test]
-    fn slow_commands_are_kept_cut_and_counted() {
+    fn slow_commands_are_logged_truncated_and_counted() {
         let registry = Arc::new(Registry::default());
         let client = registry.register(
             "a:1".into(),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn where_all_are_slow_few_are_read_again() {
+    fn the_number_of_commands_logged_per_second_is_limited() {
         let registry = Arc::new(Registry::default());
         let client = registry.register(
             "a:1".into(),
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn passwords_are_not_kept_and_long_commands_are_cut() {
+    fn passwords_are_not_logged_and_long_commands_are_truncated() {
         let argv = |line: &str| {
             line.split(' ')
                 .map(|argument| Bytes::from(argument.to_owned()))

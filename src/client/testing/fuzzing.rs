@@ -107,7 +107,7 @@ mod tests {
     use crate::base::fuzzing::play;
 
     #[test]
-    fn cases_of_requests() {
+    fn fuzz_cases_for_requests() {
         play(
             include_str!("../../../fuzz/cases/requests.txt"),
             20_000,

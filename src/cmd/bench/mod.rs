@@ -312,7 +312,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_a_name_the_address_is_taken_that_listens() {
+    fn a_host_name_resolves_to_the_address_that_listens() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (deaf, listens) = ("127.0.0.1:1".parse().unwrap(), listener.local_addr().unwrap());
         for addresses in [[deaf, listens], [listens, deaf]] {

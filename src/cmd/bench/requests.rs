@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_those_that_were_asked_for() {
+    fn generated_requests_match_the_options() {
         let workload = Workload {
             command: Command::Set,
             reads_percent: 30,

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_shows_what_came_between() {
+    fn the_table_shows_the_difference_between_two_samples() {
         let before = page(&[("fsync", "count=1,sum=9000000,le_9437183=1")]);
         let after = page(&[
             ("decode", "count=4,sum=8000,le_2047=4"),

@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_perhaps_done_is_repeated_only_where_that_does_no_harm() {
+    fn an_unknown_outcome_is_retried_only_when_that_is_safe() {
         for outcome in [Outcome::Lost, Outcome::Error(b"UNKNOWNRESULT")] {
             assert!(goes_on(Safety::Retryable, outcome));
             assert!(!goes_on(Safety::Once, outcome));
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_certainly_not_done_is_tried_elsewhere() {
+    fn a_request_that_was_not_executed_is_retried_on_another_node() {
         for code in [&b"CLUSTERDOWN"[..], b"TRYAGAIN", b"LOADING", b"BUSY", b"READONLY"] {
             assert!(goes_on(Safety::Retryable, Outcome::Error(code)));
             assert!(goes_on(Safety::Once, Outcome::Error(code)));
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_comes_after_each_round_and_grows() {
+    fn the_backoff_follows_each_round_and_grows() {
         let mut attempts = attempts(Safety::Retryable, 2);
         let pauses = (0..20).map(|_| attempts.next(Outcome::NotConnected, Duration::ZERO));
         let pauses: Vec<Next> = pauses.collect();
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_was_never_reached_is_tried_once_all_round() {
+    fn a_cluster_that_was_never_reached_is_tried_for_one_round() {
         let mut attempts = Attempts::new(Safety::Retryable, 2, false, LIMIT);
         assert_eq!(attempts.next(Outcome::NotConnected, Duration::ZERO), NOW);
         assert_eq!(attempts.next(Outcome::NotConnected, Duration::ZERO), Next::Stop);
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_at_the_limit() {
+    fn attempts_stop_at_the_time_limit() {
         let mut attempts = attempts(Safety::Retryable, 1);
         assert_ne!(
             attempts.next(Outcome::Lost, LIMIT - Duration::from_secs(1)),
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_have_been_done_is_not_repeated_when_its_token_may_be_forgotten() {
+    fn an_unknown_outcome_is_not_retried_once_its_token_may_have_expired() {
         let mut attempts = Attempts::new(Safety::Retryable, 1, true, Duration::from_secs(3600));
         attempts.depend_on_token(Duration::from_secs(100));
         for (elapsed, goes_on) in [(149, true), (150, false)] {
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clear_answer_is_not_given_up_for_an_attempt_that_cannot_end() {
+    fn a_definite_error_is_not_retried_when_too_little_time_is_left() {
         let mut attempts = attempts(Safety::Once, 1);
         let no_leader = Outcome::Error(b"CLUSTERDOWN");
         assert_ne!(attempts.next(no_leader, LIMIT * 4 / 10), Next::Stop);
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn full_disks_everywhere_are_told_after_one_round() {
+    fn full_disks_on_all_nodes_are_reported_after_one_round() {
         let mut attempts = attempts(Safety::Retryable, 2);
         assert_eq!(attempts.next(Outcome::Error(b"READONLY"), Duration::ZERO), NOW);
         assert_eq!(

@@ -545,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_perhaps_done_is_said_so_whatever_the_last_attempt_answers() {
+    fn an_unknown_outcome_is_reported_whatever_the_last_attempt_returns() {
         let failures = [("a:1".to_string(), "BUSY".to_string())];
         let reply = unknown(&failures, &Reply::error("BUSY later"));
         assert_eq!(reply.code(), Some(b"UNKNOWNRESULT".as_slice()));

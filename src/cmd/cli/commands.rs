@@ -213,7 +213,7 @@ mod tests {
     ];
 
     #[test]
-    fn writes_go_under_a_token() {
+    fn writes_are_sent_with_a_token() {
         let all = commands(&ROWS);
         let once = ("ONCE t1 set a 1".into(), Safety::Retryable, true);
         assert_eq!(plan(&all, "set a 1", false), once);
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_write_goes_without_a_token() {
+    fn non_writes_are_sent_without_a_token() {
         let plan = commands(&ROWS).plan(&args("set a"), &Session::default(), || "t1".into());
         let rejection = Reply::error("ERR ONCE is for writes, and 'set' is none; nothing was done");
         assert!(plan.is_not_a_write(&rejection));
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_goes_under_a_token_and_its_commands_before_it() {
+    fn exec_is_sent_with_a_token_after_its_queued_commands() {
         let mut session = Session::default();
         session.on_reply(&args("MULTI"), &Reply::Text("OK".into()));
         session.on_reply(&args("SET a 1"), &Reply::Text("QUEUED".into()));
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_are_repeated_and_the_rest_is_sent_once() {
+    fn reads_are_retried_and_the_rest_is_sent_once() {
         let all = commands(&ROWS);
         assert_eq!(
             plan(&all, "GET a", false),

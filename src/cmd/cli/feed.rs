@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn it_resumes_above_the_last_complete_revision() {
+    fn a_feed_resumes_after_the_last_complete_revision() {
         let mut p = position("FEED PREFIX a FROM 3");
         assert_eq!(resumed(&mut p), "FEED PREFIX a FROM 3");
         assert!(takes(&mut p, 5, "set"));
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_cut_in_the_middle_goes_on_where_it_was() {
+    fn an_interrupted_revision_resumes_where_it_stopped() {
         let mut p = position("FEED");
         for _ in 0..3 {
             assert!(takes(&mut p, 5, "set"));
@@ -273,14 +273,14 @@ mod tests {
     }
 
     #[test]
-    fn without_any_event_it_is_known_that_nothing_is_known() {
+    fn without_any_event_there_is_no_resume_position() {
         let mut p = position("FEED");
         assert_eq!(resumed(&mut p), "FEED");
         assert_eq!(p.resumption(), None);
     }
 
     #[test]
-    fn what_is_pushed_is_an_event_or_shown_as_it_is() {
+    fn a_push_is_parsed_as_an_event_or_shown_unchanged() {
         let push = Reply::Push(vec![
             Reply::Integer(7),
             Reply::Text("del".into()),

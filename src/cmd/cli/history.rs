@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_is_for_its_owner_alone() {
+    fn only_the_owner_can_access_the_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a/b/history");
         for _ in 0..2 {

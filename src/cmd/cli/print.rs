@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn on_a_terminal_as_redis_cli_does() {
+    fn terminal_output_matches_redis_cli() {
         let expected = r#" 1) OK
  2) "say \"hi\"\n\x1b[1m ü"
  3) "\xff"
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn raw_is_the_bytes_alone() {
+    fn raw_output_is_only_the_bytes() {
         let list = Reply::List(vec![
             value("a b\n"),
             Reply::Nil,
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn base64_as_the_standard_has_it() {
+    fn base64_follows_the_standard() {
         for (bytes, text) in [
             (&b"\xff"[..], "/w=="),
             (b"\xfb\xff", "+/8="),
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_are_lines_as_they_are_but_harmless() {
+    fn pages_are_printed_as_sanitized_lines() {
         let list = Reply::List(vec![value("GET key - \"it\""), value("b\u{1b}[31m")]);
         assert_eq!(
             shown(Style::Terminal, &list, true),

@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_is_remembered_wherever_it_was_said() {
+    fn a_login_is_remembered_whichever_command_made_it() {
         for line in ["AUTH app secret", "HELLO 3 auth app secret SETNAME me"] {
             let session = session(&[line, "HELLO 3"]);
             assert_eq!(session.auth().unwrap()[1..], args("app secret"), "{line}");
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_transaction_swallows_its_commands_up_to_its_end() {
+    fn a_lost_transaction_rejects_its_remaining_commands() {
         let mut session = session(&["MULTI", "SET a 1"]);
         assert!(session.in_transaction());
         assert!(session.lost().unwrap().contains("was discarded"));
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_done_without_the_watch_it_relied_on() {
+    fn a_transaction_is_not_executed_after_its_watch_is_lost() {
         let mut session = session(&["WATCH k", "GET k"]);
         assert!(session.is_bound());
         assert!(session.lost().unwrap().contains("watched keys"));
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_may_be_repeated_unless_it_relies_on_its_connection() {
+    fn a_transaction_may_be_retried_unless_it_relies_on_its_connection() {
         let queued = session(&["MULTI", "SET a 1"]);
         let kept = [args("MULTI"), args("SET a 1")];
         assert_eq!(queued.transaction_to_retry(), Some(&kept[..]));
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn exec_ends_whatever_it_answers_and_errors_begin_nothing() {
+    fn exec_ends_a_transaction_whatever_its_reply_and_errors_start_none() {
         let mut session = session(&["WATCH k", "MULTI"]);
         session.on_reply(&args("EXEC"), &Reply::Nil);
         assert!(!session.is_bound());
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn read_and_auth_are_said_again_and_reset_forgets_them() {
+    fn read_and_auth_are_replayed_and_reset_clears_them() {
         let mut session = session(&["READ stale"]);
         session.on_reply(&args("AUTH app secret"), &ok());
         session.on_reply(&args("AUTH app wrong"), &Reply::error("WRONGPASS no"));

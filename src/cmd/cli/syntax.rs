@@ -261,14 +261,14 @@ mod tests {
     }
 
     #[test]
-    fn where_a_key_stands_nothing_is_completed() {
+    fn keys_are_not_completed() {
         for line in ["SET ", "SET k ", "SET G", "GET ", "GET k ", "NOSUCH x", "DEL a "] {
             assert!(syntax().complete(line).1.is_empty(), "{line}");
         }
     }
 
     #[test]
-    fn hints_are_what_is_still_to_come() {
+    fn hints_show_the_remaining_arguments() {
         let hint = |line: &str| syntax().hint(line);
         let of = |text: &str| Some(text.to_string());
         assert_eq!(hint("get"), of(" key"));
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn any_line_is_fine() {
+    fn arbitrary_lines_do_not_panic() {
         let mut syntax = syntax();
         for line in ["", " - ", "[ - ]", "A [B - c", "é|ü ] - x", "RAFT ADD - twice"] {
             syntax.add(line);

@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_value_is_not_written_over_and_over() {
+    fn a_large_value_is_not_rewritten_repeatedly() {
         let mut store = Store::new();
         store.apply(1, 0, &transaction(vec![append(VALUE_MAX_BYTES - 100)]));
         let reply = store.apply(2, 0, &transaction(vec![append(1); 50]));

@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_transaction_has_watched_may_differ_and_its_steps_may_not() {
+    fn a_retried_transaction_may_differ_in_its_watches_but_not_in_its_steps() {
         let transaction = |revision: Option<u64>, key: &'static str| Mutation::Transaction {
             watched: revision
                 .map(|revision| (Bytes::from("w"), revision))

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_bounded_and_no_token_goes_early() {
+    fn cached_replies_are_bounded_and_no_token_is_evicted_early() {
         let mut store = Store::new();
         let once = |token: u64| Command::Once {
             token: Bytes::from(format!("{token:0>256}")),

@@ -185,7 +185,7 @@ mod tests {
     use crate::kv::{Command, Error};
 
     #[test]
-    fn the_greatest_number_is_remembered_like_any_other() {
+    fn the_largest_sequence_number_is_cached_like_any_other() {
         let mut session = Session::new(1000, 1000, User::ANONYMOUS);
         let cached = CachedReply::new(&Command::FlushAll.into(), &Reply::Ok);
         session.cache(u64::MAX, cached);
@@ -195,7 +195,7 @@ mod tests {
 
     /// Numbers in any order, many of them again, around a front that moves: each is done once, or rejected.
     #[test]
-    fn each_number_counts_once() {
+    fn each_sequence_number_is_executed_once() {
         let mut rng = Rng::new(9);
         let mut store = Store::new();
         store.apply(1, 0, &Command::OpenSession { life_ms: 1000 });
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn sessions_and_what_they_remember_are_bounded() {
+    fn sessions_and_their_cached_replies_are_bounded() {
         let mut store = Store::new();
         let mut index = 0;
         let mut apply = |store: &mut Store, command: &Command| {

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_come_back() {
+    fn numbers_round_trip() {
         for shift in 0..64 {
             for number in [1u64 << shift, (1 << shift) - 1, u64::MAX >> shift] {
                 let mut out = Vec::new();
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_way_to_write_a_number() {
+    fn a_number_has_only_one_encoding() {
         for bytes in [
             &b""[..],
             b"\x80",

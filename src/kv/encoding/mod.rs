@@ -186,7 +186,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn commands_come_back(seed: u64, time_ms: u64) {
+        fn commands_round_trip(seed: u64, time_ms: u64) {
             let command = any_command(&mut Rng::new(seed), time_ms);
             let passed_on = encode_command(&command);
             prop_assert!(passed_on.len() <= Write::from(command.clone()).mutation().size_hint() + 32);
@@ -198,7 +198,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_read_is_what_would_be_written(seed: u64, at: u64, byte: u8) {
+        fn decoded_input_encodes_to_the_same_bytes(seed: u64, at: u64, byte: u8) {
             let mut bytes = encode_entry(seed >> 30, &any_command(&mut Rng::new(seed), 1000)).to_vec();
             let at = (at % bytes.len() as u64) as usize;
             bytes[at] = byte;

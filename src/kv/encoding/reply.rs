@@ -124,13 +124,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn replies_come_back(seed: u64) {
+        fn replies_round_trip(seed: u64) {
             let reply = any_reply(&mut Rng::new(seed), 7);
             prop_assert_eq!(decode_reply(encode_reply(&reply)), Ok(reply));
         }
 
         #[test]
-        fn what_is_read_is_what_would_be_written(seed: u64, at: u64, byte: u8) {
+        fn decoded_input_encodes_to_the_same_bytes(seed: u64, at: u64, byte: u8) {
             let mut bytes = encode_reply(&any_reply(&mut Rng::new(seed), 3)).to_vec();
             let at = (at % bytes.len() as u64) as usize;
             bytes[at] = byte;

@@ -94,7 +94,7 @@ mod tests {
     use crate::kv::{Command, Step};
 
     #[test]
-    fn every_command_that_may_be_a_step_can_be_read_as_one_and_no_other() {
+    fn only_commands_allowed_in_a_transaction_decode_as_steps() {
         let mut rng = Rng::new(1);
         for _ in 0..3000 {
             let command = any_command(&mut rng, 1000);
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn transactions_do_not_nest_however_many_bytes_ask_for_it() {
+    fn nested_transactions_are_rejected_at_any_depth() {
         let head = [COMMAND_VERSION, TRANSACTION, 0, 1, WRITE];
         assert!(decode_command(head.repeat(200_000).into()).is_err());
     }

@@ -92,7 +92,7 @@ fn each_kind_of_change_is_shown() {
 }
 
 #[test]
-fn a_key_that_gets_another_expiry_has_another_revision() {
+fn changing_the_expiry_of_a_key_changes_its_revision() {
     let mut world = World::new();
     world.apply(0, &set("a", "1", SetExpiry::At(Moment::In(10))));
     world.apply(0, &Command::Persist { key: bytes("a") });
@@ -101,7 +101,7 @@ fn a_key_that_gets_another_expiry_has_another_revision() {
 }
 
 #[test]
-fn a_feed_can_t_begin_with_a_revision_to_come() {
+fn a_feed_cannot_start_at_a_future_revision() {
     let mut world = World::new();
     world.apply(0, &set("a", "1", SetExpiry::Clear));
     assert!(world.history.cursor(Some(1)).is_ok());
@@ -184,7 +184,7 @@ fn a_long_value_is_shared_with_the_map_and_survives_its_overwrite() {
 }
 
 #[test]
-fn a_revision_of_which_a_part_is_gone_is_incomplete() {
+fn a_partly_dropped_revision_is_incomplete() {
     let mut world = World::new();
     let mut cursor = world.history.cursor(None).unwrap();
     let keys: Vec<String> = (0..BATCH_EVENTS + 9).map(|n| format!("k{n:06}")).collect();
@@ -200,7 +200,7 @@ fn a_revision_of_which_a_part_is_gone_is_incomplete() {
 }
 
 #[test]
-fn a_flushall_of_more_than_is_kept_begins_a_new_history() {
+fn a_flushall_larger_than_the_history_starts_a_new_history() {
     let mut world = World::new();
     let keys: Vec<String> = (0..=EVENTS_MAX).map(|n| n.to_string()).collect();
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
@@ -214,7 +214,7 @@ fn a_flushall_of_more_than_is_kept_begins_a_new_history() {
 
 /// It has no events, so it must not displace earlier ones.
 #[test]
-fn a_flushall_of_nothing_hides_nothing() {
+fn an_empty_flushall_evicts_no_events() {
     let mut world = World::new();
     for _ in 0..2000 {
         world.apply(0, &set("a", "1", SetExpiry::Clear));
@@ -226,7 +226,7 @@ fn a_flushall_of_nothing_hides_nothing() {
 }
 
 #[test]
-fn a_jump_of_the_state_begins_a_new_history() {
+fn a_state_jump_starts_a_new_history() {
     let mut world = World::new();
     world.apply(0, &set("a", "1", SetExpiry::Clear));
     let mut cursors = [Some(0), Some(1)].map(|from| world.history.cursor(from).unwrap());
@@ -265,7 +265,7 @@ impl Reader {
 }
 
 #[test]
-fn whoever_follows_the_feed_has_the_state() {
+fn replaying_the_feed_reproduces_the_state() {
     for seed in 0..50 {
         follow(Rng::new(seed));
     }

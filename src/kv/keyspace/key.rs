@@ -143,7 +143,7 @@ mod tests {
     use crate::base::tree::Tree;
 
     #[test]
-    fn three_words_and_every_length_comes_back() {
+    fn a_key_takes_24_bytes_and_round_trips_at_any_length() {
         assert_eq!(size_of::<Key>(), 24);
         for length in [0, 1, 21, 22, 23, 24, 4096] {
             let bytes: Vec<u8> = (0..length).map(|n| n as u8).collect();
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn order_is_that_of_the_bytes() {
+    fn keys_are_ordered_bytewise() {
         let long = [b'a'; 40];
         let mut words: Vec<&[u8]> = vec![b"b", b"a\0", b"", &long, b"a", &long[..22], b"\xff", &long[..23]];
         let mut keys: Vec<Key> = words.iter().map(|w| Key::new(w)).collect();
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_two_keys_begin_with_is_counted_to_the_byte() {
+    fn the_common_prefix_length_is_exact() {
         let text = [7; 40];
         for (one, two) in (0..40).flat_map(|one| (0..40).map(move |two| (one, two))) {
             let (a, b) = (Key::new(&text[..one]), Key::new(&text[..two]));
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_finds_keys_that_are_hard_to_tell_apart() {
+    fn a_tree_finds_nearly_identical_keys() {
         let mut rng = Rng::new(1);
         for _ in 0..200 {
             let mut keys = BTreeSet::new();

@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_somebody_reads_is_not_written_over() {
+    fn a_shared_value_is_not_overwritten_in_place() {
         let mut keys = Keyspace::default();
         let mut put = |value: &'static str, revision| {
             let _before = keys.clone();
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn every_part_of_a_record_weighs() {
+    fn every_field_of_a_record_affects_the_hash() {
         let mut sums = Vec::new();
         let (stays, nine) = (Lifetime::default(), NonZeroU64::new(9));
         let lease = Lifetime { lease: nine, ..stays };

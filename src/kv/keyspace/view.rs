@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_stays_as_it_was() {
+    fn a_view_is_unaffected_by_later_writes() {
         let mut store = store(&[("a", None), ("b", Some(5))]);
         let view = store.view();
         store.apply(3, 100, &Command::ExpireDue { limit: 9 });

@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn each_write_is_in_each_stage_once() {
+    fn each_write_is_counted_once_in_each_stage() {
         let (stages, mut in_flight) = (Stages::default(), WriteTimings::default());
         // Entries 5 and 6 are proposed in one iteration and 8 in the next; 7 is not a client write.
         for (index, ns) in [(5, 100), (6, 100), (8, 120)] {
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_proposed_in_an_earlier_term_is_forgotten() {
+    fn proposals_of_an_earlier_term_are_forgotten() {
         let (stages, mut in_flight) = (Stages::default(), WriteTimings::default());
         in_flight.proposed(id(1, 5), at(100));
         in_flight.proposed(id(3, 5), at(200));
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_followed_is_bounded() {
+    fn tracked_writes_are_bounded() {
         let mut runs = Runs::default();
         for index in 0..2 * RUNS_MAX as u64 {
             runs.push(Index(index), at(index + 1));
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn time_that_goes_back_is_none_and_what_never_began_is_not_measured() {
+    fn a_negative_duration_is_zero_and_an_unstarted_stage_is_not_measured() {
         let stages = Stages::default();
         stages.record_n(Stage::Reply, at(9), at(7), 2);
         stages.record_n(Stage::Queue, Stamp::default(), at(7), 2);

@@ -143,7 +143,7 @@ mod tests {
     use crate::kv::Command;
 
     #[test]
-    fn orders_survive_the_way() {
+    fn forwarded_requests_round_trip() {
         let requests = [
             PeerRequest::Write(Command::FlushAll.into()),
             PeerRequest::Write(
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_order_are_refused() {
+    fn invalid_forwarded_requests_are_rejected() {
         for bytes in [
             &b""[..],
             &[99],

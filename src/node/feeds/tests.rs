@@ -37,13 +37,13 @@ impl World {
             .start(Bytes::copy_from_slice(prefix.as_bytes()), from)
             .unwrap();
         // What a new feed begins with.
-        assert!(take_news(&feed));
+        assert!(take_wakeup(&feed));
         feed
     }
 }
 
 /// Whether the reader was woken since the last time.
-fn take_news(feed: &Feed) -> bool {
+fn take_wakeup(feed: &Feed) -> bool {
     let mut context = Context::from_waker(Waker::noop());
     pin!(feed.changed()).poll(&mut context).is_ready()
 }
@@ -55,7 +55,7 @@ fn read(feed: &Feed) -> String {
 }
 
 #[test]
-fn those_are_told_whom_a_change_concerns_and_once_until_they_read() {
+fn only_affected_readers_are_notified_and_only_once_until_they_read() {
     let mut world = World::new();
     let (all, a, b) = (
         world.start("", None),
@@ -66,13 +66,13 @@ fn those_are_told_whom_a_change_concerns_and_once_until_they_read() {
         assert_eq!(read(feed), "[]");
     }
     world.write(&["a1"]);
-    assert!(!take_news(&a), "not before the turn's end");
+    assert!(!take_wakeup(&a), "not before the turn's end");
     world.write(&["a2"]);
     world.feeds.tell();
-    assert_eq!([&all, &a, &b].map(take_news), [true, true, false]);
+    assert_eq!([&all, &a, &b].map(take_wakeup), [true, true, false]);
     world.write(&["a3", "b4"]);
     world.feeds.tell();
-    assert_eq!([&all, &a, &b].map(take_news), [false, false, true]);
+    assert_eq!([&all, &a, &b].map(take_wakeup), [false, false, true]);
     assert_eq!(read(&a), "[1 set a1 1, 2 set a2 1, 3 set a3 1]");
     assert_eq!(read(&b), "[3 set b4 1]");
     assert_eq!(
@@ -92,7 +92,7 @@ fn a_reader_of_quiet_keys_loses_nothing_when_the_history_moves_on() {
         world.write(&["busy"; 50]);
         world.feeds.tell();
     }
-    assert!(!take_news(&quiet));
+    assert!(!take_wakeup(&quiet));
     world.write(&["quiet"]);
     world.feeds.tell();
     let revision = world.store.applied();
@@ -102,7 +102,7 @@ fn a_reader_of_quiet_keys_loses_nothing_when_the_history_moves_on() {
 }
 
 #[test]
-fn nobody_goes_on_over_a_gap_that_nobody_has_looked_at() {
+fn a_reader_cannot_continue_across_a_gap_in_the_history() {
     let world = World::new();
     let quiet = world.start("quiet", None);
     read(&quiet);
@@ -113,13 +113,13 @@ fn nobody_goes_on_over_a_gap_that_nobody_has_looked_at() {
 }
 
 #[test]
-fn an_end_is_told_to_all_and_a_reader_that_leaves_leaves_nothing() {
+fn the_end_reaches_all_readers_and_a_dropped_reader_is_unregistered() {
     let mut world = World::new();
     let (one, other) = (world.start("a", None), world.start("a", None));
     world.write(&["a"]);
     world.feeds.end(&Error::new(Code::ReadOnly, "over"));
     for feed in [&one, &other] {
-        assert!(take_news(feed));
+        assert!(take_wakeup(feed));
         assert_eq!(
             feed.read(&mut Vec::new()).unwrap_err().to_string(),
             "READONLY over"
@@ -133,7 +133,7 @@ fn an_end_is_told_to_all_and_a_reader_that_leaves_leaves_nothing() {
 }
 
 #[test]
-fn prefixes_are_found_as_by_looking_at_all() {
+fn prefix_lookup_agrees_with_a_linear_search() {
     let mut rng = Rng::new(7);
     for _ in 0..2000 {
         let word = |rng: &mut Rng| -> Vec<u8> {

@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_most_voters_have_is_right_and_else_what_the_leader_has() {
+    fn the_majority_of_voters_decides_and_otherwise_the_leader() {
         assert_eq!(verdict(2, &[]), Verdict::Undecided);
         assert_eq!(verdict(2, &[(2, 1)]), Verdict::Consistent);
         assert_eq!(verdict(2, &[(2, 7)]), Verdict::Diverged);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_lags_behind_is_waited_for() {
+    fn a_comparison_waits_for_a_lagging_node() {
         let mut hashes = Hashes::default();
         hashes.applied(Index(10), 70);
         let leader = NodeId(2);

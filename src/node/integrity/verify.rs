@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_differ_and_those_that_say_nothing_are_named() {
+    fn diverged_and_unresponsive_nodes_are_named() {
         assert_eq!(text(&[(1, 5), (2, 5), (3, 5)], &[]), "Ok");
         let said = text(&[(1, 5), (2, 6), (3, 5)], &[]);
         assert!(

@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn an_applied_entry_answers_its_own_and_refutes_the_others_in_its_place() {
+    fn an_applied_entry_resolves_its_waiter_and_displaces_others_at_its_index() {
         let mut waiters = Waiters::default();
         for (n, id) in [id(5, 1), id(6, 1), id(6, 3), id(7, 3)].into_iter().enumerate() {
             waiters.proposed(id, Ticks(10), Origin::Remote(n as u32));
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_covers_whatever_waits_below() {
+    fn a_snapshot_covers_the_waiters_up_to_its_index() {
         let mut waiters = Waiters::default();
         for (n, id) in [id(5, 1), id(6, 3), id(7, 1)].into_iter().enumerate() {
             waiters.proposed(id, Ticks(10), Origin::Remote(n as u32));
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn overdue_writes_come_out_in_time_also_when_noted_out_of_order() {
+    fn overdue_writes_expire_on_time_even_if_registered_out_of_order() {
         let mut waiters = Waiters::default();
         waiters.proposed(id(1, 1), Ticks(10), Origin::Remote(1));
         waiters.proposed(id(2, 1), Ticks(30), Origin::Remote(2));
@@ -406,7 +406,7 @@ mod tests {
     /// This node has led in terms 1 and 3; its entries 6 and 7 of term 1 were replaced by another leader's, and it
     /// proposed its own in their place.
     #[test]
-    fn writes_of_one_deadline_are_given_up_together_and_no_others() {
+    fn only_writes_with_the_same_deadline_expire_together() {
         let mut waiters = Waiters::default();
         let proposed = [
             (5, 1, 10),
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn parked_writes_keep_their_order_when_one_comes_back() {
+    fn parked_writes_keep_their_order_when_one_is_requeued() {
         let mut waiters: Waiters<u32> = Waiters::default();
         for sequence in [2, 3, 1] {
             let origin = Origin::Remote(sequence as u32);

@@ -212,7 +212,7 @@ mod tests {
     use crate::node::api::Request;
 
     #[tokio::test]
-    async fn whoever_the_driver_has_not_come_to_is_answered_when_it_ends() {
+    async fn unprocessed_requests_get_a_reply_when_the_driver_stops() {
         let (node, mut queue) = Node::channel(8);
         let (answers, mut inbox) = mpsc::unbounded_channel();
         let submission = |ticket| Submission {

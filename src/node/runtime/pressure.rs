@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_driver_stays_as_long_as_the_others_took() {
+    async fn the_driver_keeps_the_thread_as_long_as_other_tasks_had_it() {
         let pressure = Arc::<Pressure>::default();
         let mut share = ThreadShare::new(Arc::clone(&pressure));
         share.leave();
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_presses_where_the_thread_sleeps() {
+    async fn an_idle_thread_causes_no_backpressure() {
         let pressure = Arc::<Pressure>::default();
         let mut share = ThreadShare::new(Arc::clone(&pressure));
         share.leave();
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_shrink_while_rounds_are_long_and_grow_again() {
+    fn the_read_limit_shrinks_while_rounds_are_long_and_grows_again() {
         let pressure = Arc::<Pressure>::default();
         let after = |round: Duration| {
             pressure.on_round(round);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_room_until_the_driver_says_otherwise() {
+    fn capacity_is_unlimited_until_the_driver_sets_it() {
         let pressure = Arc::<Pressure>::default();
         pressure.submitted(1 << 20);
         pressure.taken(1 << 20);
@@ -289,7 +289,7 @@ mod tests {
 
     /// As all are while the data directory is read.
     #[tokio::test]
-    async fn what_was_answered_before_the_driver_came_does_not_wait_on() {
+    async fn requests_completed_before_the_driver_started_are_not_pending() {
         const MAX_PENDING: usize = 2;
         let (node, mut queue) = Node::channel(1);
         for ticket in 0..=MAX_PENDING as u64 {
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn fewer_may_wait_after_a_refusal_until_it_is_calm() {
+    fn the_pending_limit_is_lower_after_a_rejection_until_the_cooldown_ends() {
         const MAX_PENDING: usize = 65536;
         let start = Instant::now();
         let mut limit = Limit::new(start);

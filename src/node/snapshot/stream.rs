@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_come_in_any_order_that_is_asked_for() {
+    fn chunks_can_be_read_in_any_order() {
         let mut leader = Leader::with(10);
         let all = leader.all(10);
         let count = all.len() as u64;
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_is_gone_or_damaged_is_lost() {
+    fn a_missing_or_corrupt_snapshot_is_reported_as_lost() {
         let mut leader = Leader::with(10);
         let lost = |leader: &mut Leader, index| {
             let filled = leader.outgoing.fill(envelope(2, request(index, 1)));
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_put_together_whatever_comes_in_between() {
+    fn a_snapshot_is_reassembled_despite_unexpected_chunks() {
         let all = Leader::with(10).all(10);
         let fs = SimFs::new();
         let storage = disk(&fs);
@@ -527,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_leader_goes_on_with_the_same_snapshot_and_replaces_another() {
+    fn the_next_leader_resumes_the_same_snapshot_and_replaces_a_different_one() {
         let (all, newer) = (Leader::with(10).all(10), Leader::with(12).all(12));
         let fs = SimFs::new();
         let storage = disk(&fs);
@@ -560,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_state_gets_no_name() {
+    fn an_invalid_snapshot_is_never_committed_to_disk() {
         let all = Leader::with(10).all(10);
         let fs = SimFs::new();
         let storage = disk(&fs);
@@ -598,7 +598,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_stops_a_transfer_and_it_begins_anew() {
+    fn a_full_disk_aborts_a_transfer_and_it_restarts() {
         let all = Leader::with(10).all(10);
         let fs = SimFs::new();
         let storage = disk(&fs);
@@ -618,7 +618,7 @@ mod tests {
     }
 
     #[test]
-    fn writing_stops_when_told_to_and_leaves_nothing() {
+    fn a_cancelled_write_stops_and_leaves_no_file() {
         let fs = SimFs::new();
         let storage = disk(&fs);
         let written = write_snapshot(&storage.snapshots(), &header(10), &store(10).view(), || false);

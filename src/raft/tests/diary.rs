@@ -39,7 +39,7 @@ fn is_success(answer: &Option<Envelope>, holds: u64) -> bool {
 
 /// Raft 5.4.1: logs are compared by the last entry's term, then by its index.
 #[test]
-fn diary_up_to_date_compares_term_then_index() {
+fn up_to_date_compares_term_then_index() {
     let cases: &[(&[u64], EntryId, bool)] = &[
         (&[1, 1, 1], id(3, 1), true),
         (&[1, 1, 1], id(4, 1), true),
@@ -77,7 +77,7 @@ fn diary_up_to_date_compares_term_then_index() {
 /// Raft 5.3: a leader with a shorter log replaces a follower's entries from the first conflict on, but never committed
 /// ones.
 #[test]
-fn diary_uncommitted_tail_is_replaced() {
+fn an_uncommitted_tail_is_replaced() {
     let mut world = World::new(3, 0);
     world.preset(2, &[1, 1, 2, 2, 2]);
     let answer = append(&mut world, 3, 1, &[1, 1, 3], 2);
@@ -91,7 +91,7 @@ fn diary_uncommitted_tail_is_replaced() {
 
 /// Raft 5.3, receiver step 3: only a conflict removes entries. A request that ends before the log does removes none.
 #[test]
-fn diary_matching_old_append_changes_nothing() {
+fn a_matching_old_append_changes_nothing() {
     let mut world = World::new(3, 0);
     world.preset(2, &[1, 1, 2]);
     assert!(is_success(&append(&mut world, 3, 0, &[1, 1, 2, 3, 3], 3), 5));
@@ -107,7 +107,7 @@ fn diary_matching_old_append_changes_nothing() {
 
 /// Raft 5.1: a leader of an earlier term is rejected with the current term, and steps down.
 #[test]
-fn diary_lower_term_append_is_refused() {
+fn an_append_with_a_lower_term_is_rejected() {
     let mut world = World::with_leader(3);
     world.isolate(1);
     world.propose(1, "nobody hears it").unwrap();
@@ -133,7 +133,7 @@ fn diary_lower_term_append_is_refused() {
 /// Responses arrive reordered, late, duplicated, and from earlier sessions and terms. This test checks that the commit
 /// index advances. `World` checks after every step that `match_index` never falls and `next_index` stays above it.
 #[test]
-fn diary_heartbeat_and_append_out_of_order() {
+fn heartbeats_and_appends_may_arrive_out_of_order() {
     for seed in 0..100 {
         let mut rng = Rng::new(seed);
         let mut world = World::with_leader(3);

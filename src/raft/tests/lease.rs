@@ -23,7 +23,7 @@ fn with_leases(n: u64) -> World {
 }
 
 #[test]
-fn a_leader_reads_by_its_lease_and_nobody_else_does() {
+fn only_the_leader_serves_lease_reads() {
     let mut world = with_leases(3);
     assert_eq!(world.raft(1).lease_read(), Some(Index(1)));
     assert_eq!(world.raft(2).lease_read(), None);
@@ -38,7 +38,7 @@ fn a_leader_reads_by_its_lease_and_nobody_else_does() {
 }
 
 #[test]
-fn trap_3_12_a_lease_ends_before_the_promise_and_runs_from_the_sending() {
+fn trap_3_12_a_lease_starts_at_send_time_and_ends_before_the_promise() {
     let mut world = with_leases(3);
     // Heartbeat responses arrive late. The lease runs from when the heartbeats were sent.
     world.tick_one(1, HEARTBEAT_INTERVAL_MS);
@@ -60,7 +60,7 @@ fn trap_3_12_a_lease_ends_before_the_promise_and_runs_from_the_sending() {
 
 /// The leader is isolated, and its clock runs as slowly as the drift limit allows.
 #[test]
-fn trap_3_12_no_other_leads_while_a_slow_leader_holds_its_lease() {
+fn trap_3_12_no_other_server_leads_while_a_slow_leader_holds_its_lease() {
     for seed in 0..20 {
         let mut world = with_leases(5);
         world.tick(seed * 7);
@@ -130,7 +130,7 @@ fn a_promise_outlives_the_term_it_was_made_in() {
 }
 
 #[test]
-fn trap_3_4_a_voter_that_starts_again_withholds_its_vote() {
+fn trap_3_4_a_restarted_voter_withholds_its_vote() {
     let mut world = with_leases(3);
     world.isolate(1);
     world.crash(2);
@@ -199,7 +199,7 @@ fn a_lease_does_not_outlive_the_voters_that_granted_it() {
 
 /// A restarted voter may be configured differently, so its responses extend no lease until it promises again.
 #[test]
-fn a_promise_of_the_process_before_extends_no_lease() {
+fn a_promise_made_before_a_restart_extends_no_lease() {
     let mut world = with_leases(3);
     world.isolate(3);
     world.promises_lease = false;
@@ -233,7 +233,7 @@ fn trap_3_9_a_transfer_ends_the_lease_for_the_term() {
 }
 
 #[test]
-fn trap_3_28_a_leader_whose_disk_hangs_hands_over() {
+fn trap_3_28_a_leader_with_a_stalled_disk_transfers_leadership() {
     for n in [3, 5] {
         let mut world = World::with_leader(n);
         world.server(1).disk.is_held = true;
@@ -252,7 +252,7 @@ fn trap_3_28_a_leader_whose_disk_hangs_hands_over() {
 }
 
 #[test]
-fn trap_3_28_a_server_with_a_stalled_disk_is_no_candidate_and_no_voter() {
+fn trap_3_28_a_server_with_a_stalled_disk_neither_campaigns_nor_votes() {
     let mut world = World::with_leader(3);
     world.server(2).disk.is_held = true;
     world.propose(1, "x").unwrap();

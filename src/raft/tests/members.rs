@@ -53,7 +53,7 @@ fn receivers(world: &World, name: &str) -> BTreeSet<NodeId> {
 
 /// A leader accepts a change only after committing an entry of its own term, and only one change at a time.
 #[test]
-fn trap_3_1_no_change_before_the_term_has_committed_and_one_at_a_time() {
+fn trap_3_1_changes_wait_for_a_commit_in_the_term_and_run_one_at_a_time() {
     let mut world = bound(3);
     world.new_server(4, Membership::default());
     world.campaign(2);
@@ -85,7 +85,7 @@ fn trap_3_1_no_change_before_the_term_has_committed_and_one_at_a_time() {
 /// A membership takes effect when appended and reverts when overwritten. This also holds on the leader that appended
 /// it, which then counts votes by the previous membership.
 #[test]
-fn trap_3_2_a_change_that_is_replaced_leaves_nothing() {
+fn trap_3_2_an_overwritten_change_leaves_no_trace() {
     let mut world = bound(3);
     world.isolate(1);
     world.change(1, Change::Remove(NodeId(3))).unwrap();
@@ -108,7 +108,7 @@ fn trap_3_2_a_change_that_is_replaced_leaves_nothing() {
 /// The leader notifies a removed server, which then stops campaigning and receives no more messages. The leader gives
 /// up on a server that does not respond.
 #[test]
-fn trap_3_5_a_removed_server_is_told_and_then_left_alone() {
+fn trap_3_5_a_removed_server_is_notified_and_then_no_longer_contacted() {
     for answers in [true, false] {
         let mut world = bound(4);
         if !answers {
@@ -214,7 +214,7 @@ fn recovering() -> World {
 /// An entry committed with a server's acknowledgement must survive the loss of that server's log. The server neither
 /// votes nor counts towards quorums until it has fetched the log again.
 #[test]
-fn trap_3_31_a_recovering_server_votes_for_nobody_and_then_recovers() {
+fn trap_3_31_a_recovering_server_grants_no_vote_and_then_recovers() {
     let mut world = with_lost_log();
     let last = world.raft(1).status().last_log.index;
     assert_eq!(world.commit_index(1), last.0);
@@ -244,7 +244,7 @@ fn trap_3_31_a_recovering_server_votes_for_nobody_and_then_recovers() {
 /// A recovering server is excluded from quorums, however promptly it responds: no entry commits, no read is confirmed,
 /// and the leader steps down.
 #[test]
-fn trap_3_31_a_recovering_server_counts_for_nothing() {
+fn trap_3_31_a_recovering_server_counts_toward_no_quorum() {
     let mut world = recovering();
     let status = world.raft(1).status();
     let follower = status.followers.iter().find(|f| f.id == NodeId(3)).unwrap();
@@ -299,7 +299,7 @@ fn trap_3_31_a_log_that_is_lost_twice_is_fetched_twice() {
 /// Once a server has requested its recovery index, in-flight acknowledgements from its previous process are ignored.
 /// Otherwise the index it receives could be too low.
 #[test]
-fn trap_3_31_late_acknowledgements_of_the_process_before_do_not_count() {
+fn trap_3_31_late_acknowledgements_from_before_a_restart_do_not_count() {
     let mut world = bound(3);
     world.isolate(2);
     let entry = world.propose(1, "x").unwrap();
@@ -336,7 +336,7 @@ fn trap_3_31_late_acknowledgements_of_the_process_before_do_not_count() {
 /// A wiped member is a new server with the same ID. One command makes it a learner and resets its progress. It becomes
 /// a voter again after catching up.
 #[test]
-fn trap_3_37_a_wiped_member_begins_anew() {
+fn trap_3_37_a_wiped_member_rejoins_from_scratch() {
     let mut world = bound(3);
     world.propose(1, "x").unwrap();
     world.settle();
@@ -390,7 +390,7 @@ fn trap_3_37_a_wiped_member_begins_anew() {
 /// member out forever. The leader therefore accepts `is_wiped` (the server's connection was rejected) as evidence,
 /// unless the member is responding.
 #[test]
-fn trap_3_37_a_new_leader_lets_a_wiped_member_in_at_once() {
+fn trap_3_37_a_new_leader_readmits_a_wiped_member_immediately() {
     let mut world = wiped(3);
     world.with(1, |raft| raft.transfer(Some(NodeId(2)))).unwrap();
     world.settle();
@@ -411,7 +411,7 @@ fn trap_3_37_a_new_leader_lets_a_wiped_member_in_at_once() {
 /// The entry that readmits a wiped member is overwritten by another leader. The member stays connected while the
 /// membership names its old incarnation. It is excluded from quorums and readmitted automatically.
 #[test]
-fn trap_3_37_a_member_with_another_folder_counts_for_nothing_and_begins_anew() {
+fn trap_3_37_a_member_with_another_incarnation_counts_toward_no_quorum_and_resyncs() {
     let mut world = wiped(5);
     for (a, b) in [(1, 2), (1, 3), (1, 4)] {
         world.cut(a, b);
@@ -455,12 +455,12 @@ fn trap_3_37_a_member_with_another_folder_counts_for_nothing_and_begins_anew() {
 
 /// An acknowledgement from server 3 in the leader's current session.
 fn ack_of_everything(world: &World) -> Envelope {
-    let mut twin = World::with_leader(3);
-    twin.propose(1, "x").unwrap();
-    while !matches!(twin.network[0].message, Message::AppendEntriesResponse(_)) {
-        twin.deliver(0);
+    let mut other_world = World::with_leader(3);
+    other_world.propose(1, "x").unwrap();
+    while !matches!(other_world.network[0].message, Message::AppendEntriesResponse(_)) {
+        other_world.deliver(0);
     }
-    let mut envelope = twin.network.remove(0);
+    let mut envelope = other_world.network.remove(0);
     let last = world.raft(1).status().last_log;
     if let Message::AppendEntriesResponse(answer) = &mut envelope.message {
         answer.last_index = last.index;
@@ -539,7 +539,7 @@ fn trap_3_37_a_server_that_knows_no_membership_grants_no_vote() {
 /// A readmitted wiped member is still an outgoing voter. It may have voted before the wipe, so it grants no vote. No
 /// quorum relies on its vote until its new data directory is bound.
 #[test]
-fn trap_3_37_a_wiped_member_votes_for_no_configuration_that_it_leaves() {
+fn trap_3_37_a_wiped_member_grants_no_vote_as_an_outgoing_voter() {
     let mut world = wiped(3);
     world.change(1, add(3)).unwrap();
     world.isolate(2);
@@ -573,7 +573,7 @@ fn trap_3_37_a_wiped_member_votes_for_no_configuration_that_it_leaves() {
 /// Servers 3 and 4 miss that 5 is removed, wiped and added again. While fetching the log, 5 passes through the
 /// membership in which its old incarnation was a voter. A vote granted then would complete a majority.
 #[test]
-fn trap_3_37_a_server_that_passes_through_its_own_past_grants_no_vote() {
+fn trap_3_37_a_server_replaying_the_membership_of_its_old_incarnation_grants_no_vote() {
     let mut world = bound(5);
     let folder = world.servers[&5].incarnation;
     world.crash(5);
@@ -648,7 +648,7 @@ fn trap_3_43_a_learner_is_promoted_when_it_has_caught_up() {
 
 /// A change that would leave no quorum, or that the current voters cannot commit, is rejected with the voter counts.
 #[test]
-fn trap_3_44_changes_without_a_quorum_are_refused() {
+fn trap_3_44_changes_without_a_quorum_are_rejected() {
     let mut world = bound(2);
     world.isolate(2);
     world.pass(ELECTION_TIMEOUT_MS / 2);
@@ -723,7 +723,7 @@ fn trap_3_46_every_leader_finishes_the_change_it_finds() {
 /// A removed leader completes the change without counting itself, transfers leadership and steps down, even if the
 /// transfer times out.
 #[test]
-fn trap_3_47_a_removed_leader_hands_over_and_goes() {
+fn trap_3_47_a_removed_leader_transfers_leadership_and_leaves() {
     for takes_over in [true, false] {
         let mut world = bound(3);
         world.change(1, Change::Remove(NodeId(1))).unwrap();
@@ -792,7 +792,7 @@ fn trap_3_47_a_removed_leader_leads_again_if_only_it_has_the_whole_log() {
 /// A member is wiped and removed, and reconnects while the leader is still notifying it. Acknowledgements from the old
 /// incarnation must not be attributed to the new one.
 #[test]
-fn trap_3_37_a_wiped_server_that_is_being_removed_has_lost_nothing() {
+fn trap_3_37_a_wiped_server_that_is_being_removed_does_not_enter_recovery() {
     let mut world = bound(3);
     world.damaged = Some(3);
     world.wipe(3);

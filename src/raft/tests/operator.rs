@@ -95,7 +95,7 @@ impl World {
 
     /// Whether either end rejects the connection because the other's incarnation is not the bound one. Only the end
     /// with the newer membership rejects.
-    pub fn is_refused(&self, from: u64, to: u64) -> bool {
+    pub fn is_connection_rejected(&self, from: u64, to: u64) -> bool {
         let refuses = |one: u64, other: u64| {
             let Some(raft) = self.servers[&one].raft.as_ref() else {
                 return false;
@@ -122,7 +122,7 @@ impl World {
     }
 
     /// Clears `damaged` once that server has recovered or is no longer a member.
-    fn forget_damage(&mut self) {
+    fn clear_recovered_server(&mut self) {
         let (Some(id), Some(leader)) = (self.damaged, self.settled_leader()) else {
             return;
         };
@@ -142,7 +142,7 @@ impl World {
 
     /// Makes a random membership change, or destroys a server's data.
     pub fn operate(&mut self, rng: &mut Rng) {
-        self.forget_damage();
+        self.clear_recovered_server();
         let Some(leader) = self.leader() else {
             return;
         };
@@ -205,8 +205,8 @@ impl World {
 
     /// Takes one operator step towards repairing all members after the faults have stopped. Returns whether all are
     /// healthy.
-    pub fn mend(&mut self) -> bool {
-        self.forget_damage();
+    pub fn repair_members(&mut self) -> bool {
+        self.clear_recovered_server();
         let Some(leader) = self.settled_leader() else {
             return false;
         };

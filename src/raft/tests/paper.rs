@@ -7,7 +7,7 @@ use super::world::{HEARTBEAT_INTERVAL_MS, World};
 /// future AppendEntries RPCs (including heartbeats) so that the other servers eventually find out". This includes
 /// servers that restart or campaign unsuccessfully while the cluster is idle.
 #[test]
-fn an_idle_leader_s_heartbeats_tell_what_is_committed() {
+fn heartbeats_of_an_idle_leader_carry_the_commit_index() {
     let mut world = World::with_leader(3);
     world.crash(2);
     world.restart(2);
@@ -35,7 +35,7 @@ fn an_idle_leader_s_heartbeats_tell_what_is_committed() {
 /// point where the leader and follower logs match". This must hold when responses take longer than a heartbeat
 /// interval, so that the same request is in flight several times.
 #[test]
-fn logs_come_to_agree_also_where_answers_are_slow() {
+fn logs_converge_even_when_responses_are_slow() {
     let mut world = World::new(3, 0);
     world.preset(1, &[1, 1, 4, 4, 5]);
     world.preset(2, &[1, 1, 4, 4, 5]);
@@ -46,9 +46,9 @@ fn logs_come_to_agree_also_where_answers_are_slow() {
     assert!(world.raft(1).is_leader());
     world.heal();
     for _ in 0..30 {
-        let under_way = std::mem::take(&mut world.network);
+        let in_flight = std::mem::take(&mut world.network);
         world.tick(HEARTBEAT_INTERVAL_MS);
-        for envelope in under_way {
+        for envelope in in_flight {
             world.arrive(envelope);
         }
     }
@@ -58,7 +58,7 @@ fn logs_come_to_agree_also_where_answers_are_slow() {
 /// Diss. 6.4: "the follower waits for its state machine to advance at least as far as the readIndex". Entries that
 /// arrive after the read index commit without waiting for a heartbeat.
 #[test]
-fn a_read_index_counts_also_for_entries_that_come_after_it() {
+fn a_read_index_also_commits_entries_that_arrive_after_it() {
     let mut world = World::with_leader(3);
     world.cut(1, 3);
     world.propose(1, "x").unwrap();

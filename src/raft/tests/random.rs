@@ -14,17 +14,17 @@ const SEEDS: u64 = 200;
 const STEPS: u64 = 800;
 
 #[test]
-fn random_worlds_of_three_are_safe_and_live() {
+fn random_runs_of_three_servers_are_safe_and_live() {
     run_seeds(3);
 }
 
 #[test]
-fn random_worlds_of_five_are_safe_and_live() {
+fn random_runs_of_five_servers_are_safe_and_live() {
     run_seeds(5);
 }
 
 #[test]
-fn random_worlds_with_changes_are_safe_and_live() {
+fn random_runs_with_membership_changes_are_safe_and_live() {
     run(3, |n, seed| Chaos {
         has_operator: true,
         ..Chaos::new(n, seed)
@@ -338,7 +338,7 @@ impl Chaos {
     fn recover(&mut self) {
         self.end_faults();
         self.idle(6 * ELECTION_TIMEOUT_MS);
-        self.mend();
+        self.repair_members();
         let leader = self.world.leader().expect("no leader");
         let members = self.world.raft(leader).status().membership.clone();
         let members: Vec<u64> = members.voters.iter().map(|id| id.0).collect();
@@ -376,9 +376,9 @@ impl Chaos {
     }
 
     /// Waits until all membership changes are complete and all members are healthy.
-    fn mend(&mut self) {
+    fn repair_members(&mut self) {
         for _ in 0..1000 {
-            if !self.has_operator || self.world.mend() {
+            if !self.has_operator || self.world.repair_members() {
                 return self.idle(2 * ELECTION_TIMEOUT_MS);
             }
             self.idle(HEARTBEAT_INTERVAL_MS);

@@ -80,7 +80,7 @@ fn deliver_until(world: &mut World, done: impl Fn(&World) -> bool) {
 }
 
 #[test]
-fn several_chunks_are_under_way() {
+fn several_chunks_are_in_flight() {
     let mut world = lagging(39);
     let mut most = 0;
     while !is_there(&world) {
@@ -117,7 +117,7 @@ fn several_chunks_are_under_way() {
 
 /// After a reconnect, chunks that are already stored are not sent again.
 #[test]
-fn a_transfer_goes_on_after_a_broken_connection() {
+fn a_transfer_resumes_after_a_broken_connection() {
     let mut world = lagging(39);
     deliver_until(&mut world, |world| chunks(world).contains(&6));
     world.network.clear();
@@ -154,7 +154,7 @@ fn an_outdated_transfer_can_be_restarted_with_the_newest_snapshot() {
 
 /// A restarted follower has lost the partial snapshot and reports that to the leader.
 #[test]
-fn a_transfer_begins_anew_with_a_new_process() {
+fn a_transfer_restarts_with_a_new_process() {
     let mut world = lagging(39);
     deliver_until(&mut world, |world| chunks(world).contains(&6));
     world.network.clear();
@@ -166,7 +166,7 @@ fn a_transfer_begins_anew_with_a_new_process() {
 
 /// Chunks and responses are reordered, duplicated and lost, also across reconnects.
 #[test]
-fn lost_repeated_and_reordered_chunks_do_no_harm() {
+fn lost_duplicated_and_reordered_chunks_are_harmless() {
     for seed in 0..100 {
         let mut rng = Rng::new(seed);
         let mut world = lagging(10 + rng.below(40));
@@ -194,7 +194,7 @@ fn lost_repeated_and_reordered_chunks_do_no_harm() {
 
 /// While a batch is being written, the snapshot waits for the next batch. The leader is notified once that is durable.
 #[test]
-fn a_snapshot_is_installed_behind_the_batch_under_way() {
+fn a_snapshot_is_installed_after_the_batch_in_flight() {
     let mut world = World::with_leader(3);
     world.server(3).disk.is_held = true;
     world.propose(1, "held").unwrap();
@@ -240,7 +240,7 @@ fn a_snapshot_is_installed_behind_the_batch_under_way() {
 
 /// After a crash between the snapshot file and the batch, the next start completes the installation.
 #[test]
-fn a_crash_between_file_and_log_is_finished_at_the_start() {
+fn an_install_interrupted_between_file_and_log_is_finished_at_startup() {
     let mut world = lagging(5);
     world.server(3).disk.is_held = true;
     deliver_until(&mut world, is_there);
@@ -290,7 +290,7 @@ fn step(raft: &mut Raft, term: u64, message: Message) {
 
 /// Raft figure 13, receiver's steps 6 and 7.
 #[test]
-fn what_follows_the_snapshot_stays_if_the_log_holds_its_last_entry() {
+fn entries_after_the_snapshot_are_kept_if_the_log_holds_its_last_entry() {
     for (last, stays) in [(id(2, 1), true), (id(2, 2), false), (id(9, 2), false)] {
         let mut raft = follower(&[1, 1, 1, 2], 2);
         assert!(raft.install_snapshot(header(last, 0, 3)));
@@ -306,7 +306,7 @@ fn what_follows_the_snapshot_stays_if_the_log_holds_its_last_entry() {
 
 /// A follower whose log has the snapshot's last entry needs no snapshot: the entry is committed.
 #[test]
-fn a_snapshot_of_what_the_log_holds_is_not_sent() {
+fn a_follower_whose_log_holds_the_last_entry_skips_the_snapshot() {
     let mut raft = follower(&[1, 1, 2], 2);
     step(&mut raft, 2, chunk(id(2, 1)));
     let ready = raft.ready();
@@ -374,7 +374,7 @@ fn trap_3_41_the_membership_of_a_snapshot_is_the_committed_one() {
 
 /// A snapshot that contradicts committed entries is rejected. One that covers only committed entries is ignored.
 #[test]
-fn trap_3_42_a_snapshot_never_replaces_what_is_committed() {
+fn trap_3_42_a_snapshot_never_replaces_committed_entries() {
     let mut raft = follower(&[1, 2, 2], 2);
     step(&mut raft, 2, chunk(id(2, 2)));
     while raft.ready().batch.is_some() {
@@ -402,7 +402,7 @@ fn trap_3_42_a_snapshot_never_replaces_what_is_committed() {
 
 /// A leader that cannot read its snapshot sends nothing until it has taken another, even of the same state.
 #[test]
-fn a_lost_snapshot_is_waited_for() {
+fn the_leader_waits_for_a_replacement_of_a_lost_snapshot() {
     let mut world = lagging(5);
     world.server(1).disk.snapshots.clear();
     world.settle();
@@ -414,7 +414,7 @@ fn a_lost_snapshot_is_waited_for() {
 
 /// The leader keeps the log after a snapshot in transfer, even when it has taken a newer snapshot.
 #[test]
-fn the_log_after_a_snapshot_under_way_is_kept() {
+fn the_log_after_a_snapshot_in_flight_is_kept() {
     let mut world = lagging(20);
     deliver_until(&mut world, |world| chunks(world).contains(&3));
     let sent = world.raft(1).snapshot().last;
@@ -429,7 +429,7 @@ fn the_log_after_a_snapshot_under_way_is_kept() {
 
 /// Even near the size limit, the log after the newest snapshot is kept. Otherwise that snapshot would be useless.
 #[test]
-fn the_log_after_a_snapshot_under_way_is_kept_when_there_is_little_room() {
+fn the_log_after_a_snapshot_in_flight_is_kept_near_the_size_limit() {
     let mut world = lagging_with(1000, 10);
     deliver_until(&mut world, |world| !chunks(world).is_empty());
     while world.raft(1).log_bytes() < 600 {
@@ -443,7 +443,7 @@ fn the_log_after_a_snapshot_under_way_is_kept_when_there_is_little_room() {
 /// The newest snapshot ends before the in-memory log begins, and that log is repeatedly trimmed to a few entries while
 /// many writes arrive during the transfer. With a small log limit, catching up may take several snapshots.
 #[test]
-fn a_follower_arrives_though_the_log_leaves_the_memory() {
+fn a_follower_catches_up_while_the_log_is_evicted_from_memory() {
     for (max_log_bytes, writes, snapshots) in [(usize::MAX, 9, 1..2), (4000, 1, 1..9)] {
         let mut world = leading_with(max_log_bytes);
         world.isolate(3);
@@ -487,7 +487,7 @@ fn a_follower_arrives_though_the_log_leaves_the_memory() {
 
 /// A lagging follower is throttled only while writes commit, and still catches up.
 #[test]
-fn a_follower_that_lacks_much_rests_while_others_write() {
+fn a_lagging_follower_is_throttled_under_write_load() {
     let rests = |others_write: bool| {
         let (mut world, mut rests) = (lagging(50), 0);
         for _ in 0..10_000 {
@@ -512,7 +512,7 @@ fn a_follower_that_lacks_much_rests_while_others_write() {
 
 /// Without a quorum no snapshot can free the log, so the leader limits uncommitted entries. With a quorum it resumes.
 #[test]
-fn trap_3_26_what_is_not_committed_is_bounded() {
+fn trap_3_26_uncommitted_entries_are_bounded() {
     let mut world = World::with_leader(3);
     world.isolate(1);
     let (mut taken, entry) = (0, "x".repeat(100));
@@ -568,7 +568,7 @@ fn trap_3_26_a_full_log_waits_for_a_snapshot() {
 
 /// A snapshot header is available only for a committed entry that has not been compacted.
 #[test]
-fn a_header_is_of_a_committed_entry_that_is_known() {
+fn a_header_exists_only_for_a_committed_uncompacted_entry() {
     let mut world = World::with_leader(3);
     world.settle();
     let header = world.raft(1).snapshot_header(Index(1)).unwrap();
@@ -587,7 +587,7 @@ fn a_header_is_of_a_committed_entry_that_is_known() {
 
 /// A leader may apply entries that only its followers have persisted. Compaction must keep those it has yet to write.
 #[test]
-fn what_is_still_to_be_written_is_not_dropped() {
+fn unwritten_entries_are_not_dropped() {
     let mut world = World::with_leader(3);
     world.server(1).disk.is_held = true;
     for what in ["with the disk", "waits", "waits too"] {

@@ -105,7 +105,7 @@ fn trap_3_3_pre_votes_end_in_an_election() {
 /// Within the minimum election timeout of hearing from a leader, a voter ignores vote requests of any term, except for
 /// a leadership transfer. (The lease tests cover the same rule after a restart.)
 #[test]
-fn trap_3_4_a_voter_sticks_to_the_leader_it_hears() {
+fn trap_3_4_a_voter_stays_with_a_leader_that_it_hears_from() {
     let mut world = World::with_leader(3);
     let request = |leadership_transfer| {
         let request = RequestVote {
@@ -132,7 +132,7 @@ fn trap_3_4_a_voter_sticks_to_the_leader_it_hears() {
 
 /// A server outside the membership does not campaign. (Tombstones belong to membership changes.)
 #[test]
-fn trap_3_5_a_removed_server_disturbs_nobody() {
+fn trap_3_5_a_removed_server_does_not_disrupt_the_cluster() {
     let recovered = Recovered {
         membership: membership(3),
         ..Recovered::default()
@@ -295,7 +295,7 @@ fn trap_3_8_a_vote_of_an_earlier_term_does_not_count() {
 
 /// A ReadIndex response meant for the previous process does not match a request of the current one.
 #[test]
-fn trap_3_11_an_answer_to_the_process_before_confirms_nothing() {
+fn trap_3_11_a_response_to_a_request_from_before_a_restart_confirms_nothing() {
     let mut world = World::with_leader(3);
     world.read(2, 1);
     let late = wait_for(&mut world, "ReadIndexResponse", 2);
@@ -315,7 +315,7 @@ fn trap_3_11_an_answer_to_the_process_before_confirms_nothing() {
 
 /// A rejection carries the term but confirms no session: a restarted server may lead again and reuse session numbers.
 #[test]
-fn trap_3_15_a_refusal_of_an_earlier_term_confirms_nothing() {
+fn trap_3_15_a_rejection_from_an_earlier_term_confirms_nothing() {
     let mut world = World::with_leader(3);
     world.propose(1, "x").unwrap();
     let old = take(&mut world, "AppendEntries", 2);
@@ -341,7 +341,7 @@ fn trap_3_15_a_refusal_of_an_earlier_term_confirms_nothing() {
 
 /// In an idle cluster a dead voter's log is up to date, so the transfer must choose a voter that responds.
 #[test]
-fn trap_3_9_leadership_is_not_handed_to_the_dead() {
+fn trap_3_9_leadership_is_not_transferred_to_a_dead_server() {
     for dead in [2, 3] {
         let mut world = World::with_leader(3);
         world.isolate(dead);
@@ -355,7 +355,7 @@ fn trap_3_9_leadership_is_not_handed_to_the_dead() {
 /// A leadership transfer blocks proposals and new reads. The target campaigns only once its whole log is durable. If it
 /// does not campaign, the leader resumes after an election timeout.
 #[test]
-fn trap_3_9_a_transfer_waits_for_the_target_and_not_for_ever() {
+fn trap_3_9_a_transfer_waits_for_the_target_until_a_timeout() {
     let mut world = World::with_leader(3);
     world.server(2).disk.is_held = true;
     world.propose(1, "x").unwrap();
@@ -383,7 +383,7 @@ fn trap_3_9_a_transfer_waits_for_the_target_and_not_for_ever() {
 
 /// The round trip to the leader may take longer than the retry interval.
 #[test]
-fn a_late_answer_to_a_question_that_was_asked_again_counts() {
+fn a_late_response_to_a_retried_read_index_request_counts() {
     let mut world = World::with_leader(3);
     world.read(3, 1);
     let late = wait_for(&mut world, "ReadIndexResponse", 3);
@@ -485,7 +485,7 @@ fn trap_3_16_a_divergent_entry_is_not_committed() {
 
 /// The leader's side: a heartbeat's commit index never exceeds what its receiver has acknowledged.
 #[test]
-fn trap_3_16_a_heartbeat_names_what_its_receiver_has() {
+fn trap_3_16_a_heartbeat_commits_only_what_its_receiver_has_acknowledged() {
     let mut world = World::with_leader(3);
     world.cut(1, 3);
     world.propose(1, "x").unwrap();
@@ -503,7 +503,7 @@ fn trap_3_16_a_heartbeat_names_what_its_receiver_has() {
 
 /// A delayed request does not truncate entries that a newer one appended.
 #[test]
-fn trap_3_17_nothing_is_cut_without_a_conflict() {
+fn trap_3_17_nothing_is_truncated_without_a_conflict() {
     let mut world = follower(&[1], 3);
     world.arrive(envelope(1, 2, 3, append(1, &[1, 3, 3, 3], 0)));
     for late in [
@@ -689,7 +689,7 @@ fn trap_3_25_batches_are_bounded_and_contiguous() {
 /// early, its term is older than the acknowledgement, or it holds a dead leader's uncommitted entries. The server
 /// commits none of these and is excluded from quorums until it has caught up.
 #[test]
-fn trap_3_38_a_data_folder_that_was_put_back_is_noticed() {
+fn trap_3_38_a_data_directory_restored_from_an_old_copy_is_detected() {
     for (copy, term) in [
         (&[1][..], 2),
         (&[1], 1),
@@ -723,7 +723,7 @@ fn trap_3_38_a_data_folder_that_was_put_back_is_noticed() {
 /// A write never completes, like one that has failed while the process is still running. Messages that depend on it are
 /// held back, so a vote that is not durable elects no leader.
 #[test]
-fn trap_3_30_nobody_is_elected_on_the_word_of_a_disk_that_does_not_write() {
+fn trap_3_30_a_vote_that_is_not_durable_elects_no_leader() {
     let mut world = World::with_leader(3);
     world.crash(1);
     world.server(2).disk.is_held = true;
@@ -752,7 +752,7 @@ fn trap_3_30_nobody_is_elected_on_the_word_of_a_disk_that_does_not_write() {
 /// Heartbeats overtake the large entry and get responses, so the follower is not silent. A resend would queue behind
 /// it.
 #[test]
-fn trap_3_27_a_long_entry_that_is_on_its_way_is_not_sent_again() {
+fn trap_3_27_a_large_entry_in_flight_is_not_resent() {
     let mut world = World::with_leader(3);
     let length = 8 << 20; // two seconds
     world.propose(1, &"x".repeat(length)).unwrap();

@@ -595,7 +595,7 @@ impl World {
     /// Delivers a message, unless the receiver is down or the link is partitioned or rejected.
     pub fn arrive(&mut self, envelope: Envelope) {
         let (from, to) = (envelope.from.0, envelope.to.0);
-        if self.is_up(to) && !self.cut.contains(&(from, to)) && !self.is_refused(from, to) {
+        if self.is_up(to) && !self.cut.contains(&(from, to)) && !self.is_connection_rejected(from, to) {
             self.with(to, |raft| raft.step(envelope));
         }
     }

@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn it_comes_back_and_any_flipped_bit_is_seen() {
+    fn an_identity_round_trips_and_any_flipped_bit_is_detected() {
         let dir = Path::new("data");
         for (number, (log, _)) in (0..).zip(LogState::NAMES) {
             let fs = SimFs::new();
@@ -287,7 +287,7 @@ mod tests {
 
     /// When this fails, directories can no longer be read.
     #[test]
-    fn the_bytes_of_versions_1_to_3() {
+    fn golden_versions_1_to_3() {
         let old = "raftline data folder, format 2\nnode_id = 3\n\
                    cluster_id = 0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f\n\
                    incarnation = 000000000000feed\nfsync = always\nchecksum = ";
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_leaves_the_old_or_the_new_one() {
+    fn a_crash_leaves_the_old_or_the_new_identity() {
         let dir = Path::new("data");
         let new = Identity {
             node_id: NodeId(4),

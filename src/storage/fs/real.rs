@@ -240,11 +240,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durable_writes_of_any_length_and_place_are_read_back() {
+    fn durable_writes_of_any_length_and_offset_are_read_back() {
         let dir = tempfile::tempdir().unwrap();
         let mut file = RealFs.create(&dir.path().join("file")).unwrap();
-        let mut twin = vec![0; 8 << 20];
-        file.write_at(&twin, 0).unwrap();
+        let mut model = vec![0; 8 << 20];
+        file.write_at(&model, 0).unwrap();
         file.sync_data().unwrap();
         let places = [
             (0, 512),
@@ -257,10 +257,10 @@ mod tests {
         for (n, (offset, len)) in places.into_iter().enumerate() {
             let bytes = vec![n as u8 + 1; len];
             file.write_durably_at(&bytes, offset as u64).unwrap();
-            twin[offset..offset + len].copy_from_slice(&bytes);
-            let mut read = vec![0; twin.len()];
+            model[offset..offset + len].copy_from_slice(&bytes);
+            let mut read = vec![0; model.len()];
             file.read_at(&mut read, 0).unwrap();
-            assert!(read == twin, "after {len} bytes at {offset}");
+            assert!(read == model, "after {len} bytes at {offset}");
         }
     }
 
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn files_folders_and_the_lock() {
+    fn files_directories_and_the_lock() {
         let dir = tempfile::tempdir().unwrap();
         let inner = dir.path().join("a/b");
         RealFs.create_dir_all(&inner).unwrap();

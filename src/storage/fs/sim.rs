@@ -553,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_lost_unless_its_folder_was_synced() {
+    fn a_name_is_lost_unless_its_directory_was_synced() {
         let (mut kept, mut lost) = (0, 0);
         for seed in 0..20 {
             let fs = SimFs::new();
@@ -568,7 +568,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_loses_what_can_still_be_read() {
+    fn a_failed_sync_loses_data_that_is_still_readable() {
         let fs = SimFs::new();
         let mut file = synced_file(&fs, b"old");
         file.write_at(b"new", 0).unwrap();
@@ -584,7 +584,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bit_flips_in_a_file_that_was_picked() {
+    fn a_bit_can_be_flipped_in_a_chosen_file() {
         let fs = SimFs::new();
         drop(synced_file(&fs, &[0; 100]));
         drop(fs.create(Path::new("d/empty")).unwrap());
@@ -602,7 +602,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_come_when_they_are_asked_for() {
+    fn failures_are_injected_on_request() {
         let fs = SimFs::new();
         let mut file = synced_file(&fs, b"old");
         fs.write_fails_at(2);

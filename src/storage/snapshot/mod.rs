@@ -690,7 +690,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_comes_back_from_any_chunk_on() {
+    fn a_snapshot_can_be_read_from_any_chunk() {
         for seed in 0..30 {
             let fs = SimFs::new();
             let chunks = some_chunks(seed);
@@ -721,7 +721,7 @@ mod tests {
     }
 
     #[test]
-    fn large_chunks_come_back_and_larger_ones_are_refused() {
+    fn large_chunks_round_trip_and_oversized_ones_are_rejected() {
         let fs = SimFs::new();
         let mut rng = Rng::new(1);
         let noise: Bytes = (0..CHUNK_MAX_BYTES).map(|_| rng.below(256) as u8).collect();
@@ -735,7 +735,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_byte_and_every_cut_is_noticed() {
+    fn every_flipped_byte_and_every_truncation_is_detected() {
         let fs = SimFs::new();
         let chunks = [Bytes::from(vec![1; 900]), Bytes::from_static(b"and another")];
         let size = write(&fs, 9, &chunks).unwrap().size_bytes as usize;
@@ -779,7 +779,7 @@ mod tests {
     }
 
     #[test]
-    fn trap_3_34_a_snapshot_that_fails_leaves_nothing() {
+    fn trap_3_34_a_failed_snapshot_leaves_no_file() {
         let fs = SimFs::new();
         snapshots(&fs);
         fs.set_free_space_bytes(Some(100));
@@ -798,7 +798,7 @@ mod tests {
 
     /// What version 1 looks like on disk. When this fails, old snapshots can no longer be read.
     #[test]
-    fn the_bytes_of_version_1() {
+    fn golden_version_1() {
         let fs = SimFs::new();
         let size = write(&fs, 9, &[Bytes::from_static(b"state")]).unwrap().size_bytes as usize;
         let mut bytes = vec![0; size];

@@ -15,7 +15,7 @@ use crate::storage::fs::{File, Fs, SimFs};
 use crate::storage::wal::format;
 use crate::storage::*;
 
-const ASIDE: &str = "data/damaged";
+const QUARANTINE_DIR: &str = "data/damaged";
 
 type Opened = Result<(Storage<SimFs>, Recovered<SimFs>), OpenError>;
 
@@ -75,7 +75,7 @@ fn damaged() -> (SimFs, PathBuf, usize) {
 }
 
 #[test]
-fn trap_3_31_damage_in_the_middle_of_the_log_is_named_and_nothing_is_changed() {
+fn trap_3_31_corruption_in_the_middle_of_the_log_is_reported_and_nothing_is_modified() {
     let (fs, path, offset) = damaged();
     let before = log_and_snapshots(&fs);
     for others in [false, true] {
@@ -99,7 +99,7 @@ fn trap_3_31_damage_in_the_middle_of_the_log_is_named_and_nothing_is_changed() {
 }
 
 #[test]
-fn trap_3_31_a_damaged_log_is_set_aside_and_the_node_recovers() {
+fn trap_3_31_a_corrupt_log_is_quarantined_and_the_node_recovers() {
     let (fs, ..) = damaged();
     let before = log_and_snapshots(&fs);
     let (mut storage, recovered) = open_with_others(&fs).unwrap();
@@ -111,7 +111,7 @@ fn trap_3_31_a_damaged_log_is_set_aside_and_the_node_recovers() {
         (identity.incarnation, identity.cluster_id),
         (0xfeed, Some([7; 16]))
     );
-    assert_eq!(files(&fs, ASIDE), before);
+    assert_eq!(files(&fs, QUARANTINE_DIR), before);
     assert_eq!(segments(&fs), [1]);
     // What it fetches from now on it keeps, and it goes on recovering, until it is told.
     storage
@@ -135,11 +135,15 @@ fn trap_3_31_a_damaged_log_is_set_aside_and_the_node_recovers() {
         (indexes(&recovered), recovered.hard_state.term),
         (vec![1, 2], Term(3))
     );
-    assert_eq!(files(&fs, ASIDE), before, "for whoever wants to learn from it");
+    assert_eq!(
+        files(&fs, QUARANTINE_DIR),
+        before,
+        "for whoever wants to learn from it"
+    );
 }
 
 #[test]
-fn trap_3_31_a_damaged_snapshot_without_which_entries_are_missing_is_set_aside() {
+fn trap_3_31_a_corrupt_snapshot_is_quarantined_if_the_log_cannot_replace_it() {
     let fs = SimFs::new();
     let mut storage = log_of_30(&fs);
     take(&mut storage, id(23, 1));
@@ -166,7 +170,7 @@ fn trap_3_31_a_damaged_snapshot_without_which_entries_are_missing_is_set_aside()
 
 /// One bit anywhere: the node starts with all it acknowledged, or knows that it did not.
 #[test]
-fn trap_3_31_no_flipped_bit_makes_a_node_forget_unknowingly() {
+fn trap_3_31_no_flipped_bit_causes_silent_data_loss() {
     let fs = SimFs::new();
     let mut storage = log_of_30(&fs);
     take(&mut storage, id(12, 1));
@@ -207,7 +211,7 @@ fn membership(index: u64, ids: &[u64]) -> Entry {
 }
 
 #[test]
-fn others_are_looked_for_in_what_can_still_be_read() {
+fn the_membership_is_salvaged_from_the_readable_entries() {
     let fs = SimFs::new();
     let (mut storage, _) = open(&fs).unwrap();
     for entry in [
@@ -239,7 +243,7 @@ fn others_are_looked_for_in_what_can_still_be_read() {
 
 /// A leader that was cut off has appended a change that nobody else knows, and has then fetched a snapshot.
 #[test]
-fn a_membership_that_was_replaced_does_not_say_who_the_others_are() {
+fn a_superseded_membership_is_not_salvaged() {
     let fs = SimFs::new();
     let (mut storage, _) = open(&fs).unwrap();
     for entry in [membership(1, &[1, 2, 3]), entry(2, 1, 9), membership(3, &[1, 2])] {
@@ -262,7 +266,7 @@ fn a_membership_that_was_replaced_does_not_say_who_the_others_are() {
 }
 
 #[test]
-fn trap_3_31_the_highest_term_that_can_be_read_is_kept() {
+fn trap_3_31_the_highest_readable_term_is_kept() {
     let fs = SimFs::new();
     let (mut storage, _) = open(&fs).unwrap();
     // Batches of one sector and of some, in terms of their own.
@@ -333,7 +337,7 @@ fn trap_3_31_a_value_that_looks_like_a_batch_is_not_read_as_one() {
 }
 
 #[test]
-fn trap_3_31_a_crash_while_a_damaged_log_is_set_aside_leaves_a_node_that_knows() {
+fn trap_3_31_a_crash_while_quarantining_a_corrupt_log_leaves_the_node_recovering() {
     let (fs, ..) = damaged();
     let before = log_and_snapshots(&fs);
     let whole = fs.copy();
@@ -362,13 +366,13 @@ fn trap_3_31_a_crash_while_a_damaged_log_is_set_aside_leaves_a_node_that_knows()
             assert!(recovered.recovering && recovered.entries.is_empty());
             assert_eq!(recovered.hard_state, vote(2, Some(1)), "power fails at {n}");
             assert_eq!(recovered.identity.cluster_id, Some([7; 16]));
-            assert_eq!(files(&fs, ASIDE), before, "power fails at {n}");
+            assert_eq!(files(&fs, QUARANTINE_DIR), before, "power fails at {n}");
         }
     }
 }
 
 #[test]
-fn a_rebuild_is_done_at_the_next_start_wherever_the_power_fails() {
+fn a_rebuild_completes_at_the_next_start_after_a_power_failure_at_any_point() {
     let fs = SimFs::new();
     let mut storage = log_of_30(&fs);
     take(&mut storage, id(4, 1));
@@ -393,7 +397,7 @@ fn a_rebuild_is_done_at_the_next_start_wherever_the_power_fails() {
                 assert!(term == Term(3) || (term == Term(2) && !persisted));
                 assert_eq!(recovered.hard_state.vote, None, "it is known that none was given");
                 assert!(recovered.snapshot.is_none() && recovered.entries.is_empty());
-                assert!(files(&fs, ASIDE).keys().eq(before.keys()));
+                assert!(files(&fs, QUARANTINE_DIR).keys().eq(before.keys()));
             } else {
                 assert_eq!(recovered.entries.len(), 27);
             }
@@ -402,7 +406,7 @@ fn a_rebuild_is_done_at_the_next_start_wherever_the_power_fails() {
 }
 
 #[test]
-fn a_node_that_recovers_keeps_what_it_has_fetched_and_knows_it_wherever_the_power_fails() {
+fn a_recovering_node_keeps_its_fetched_data_and_its_flag_after_a_power_failure_at_any_point() {
     let (fs, ..) = damaged();
     drop(open_with_others(&fs).unwrap());
     for seed in 0..2 {
@@ -436,7 +440,7 @@ fn a_node_that_recovers_keeps_what_it_has_fetched_and_knows_it_wherever_the_powe
 }
 
 #[test]
-fn damage_while_recovering_costs_what_was_fetched_and_not_what_was_set_aside() {
+fn corruption_while_recovering_discards_fetched_data_and_keeps_the_quarantine() {
     let (fs, ..) = damaged();
     let before = log_and_snapshots(&fs);
     let (mut storage, _) = open_with_others(&fs).unwrap();
@@ -458,7 +462,7 @@ fn damage_while_recovering_costs_what_was_fetched_and_not_what_was_set_aside() {
         let (mut storage, recovered) = open(&fs).unwrap();
         assert!(recovered.recovering);
         assert_eq!(recovered.hard_state.term, Term(5));
-        assert_eq!(files(&fs, ASIDE), before);
+        assert_eq!(files(&fs, QUARANTINE_DIR), before);
         // No spare of the earlier log is taken for a part of this one.
         let first = recovered
             .snapshot
@@ -473,7 +477,7 @@ fn damage_while_recovering_costs_what_was_fetched_and_not_what_was_set_aside() {
 
 /// An operator has put the files back, in the hope that it helps.
 #[test]
-fn what_was_set_aside_and_put_back_is_set_aside_again_and_not_removed() {
+fn quarantined_files_that_were_moved_back_are_quarantined_again_and_not_removed() {
     let (fs, ..) = damaged();
     let before = log_and_snapshots(&fs);
     drop(open_with_others(&fs).unwrap());
@@ -483,17 +487,17 @@ fn what_was_set_aside_and_put_back_is_set_aside_again_and_not_removed() {
         } else {
             "data/snapshots"
         };
-        fs.rename(&Path::new(ASIDE).join(name), &Path::new(to).join(name))
+        fs.rename(&Path::new(QUARANTINE_DIR).join(name), &Path::new(to).join(name))
             .unwrap();
     }
     let (_, recovered) = open_with_others(&fs).unwrap();
     assert!(recovered.recovering && recovered.set_aside.is_some());
-    assert_eq!(files(&fs, ASIDE), before);
+    assert_eq!(files(&fs, QUARANTINE_DIR), before);
 }
 
 /// All nodes may have it: none may set its log aside for it.
 #[test]
-fn what_a_newer_version_may_have_written_is_no_damage() {
+fn data_from_a_newer_version_is_not_corruption() {
     let fs = SimFs::new();
     let (mut storage, _) = open(&fs).unwrap();
     storage.persist(&in_term(7, vec![entry(1, 7, 9)])).unwrap();
@@ -514,7 +518,7 @@ fn what_a_newer_version_may_have_written_is_no_damage() {
 }
 
 #[test]
-fn what_was_set_aside_earlier_is_replaced() {
+fn an_earlier_quarantine_is_replaced() {
     let (fs, ..) = damaged();
     let (mut storage, _) = open_with_others(&fs).unwrap();
     storage.persist(&in_term(4, vec![entry(1, 1, 900)])).unwrap();
@@ -524,13 +528,13 @@ fn what_was_set_aside_earlier_is_replaced() {
     let before = log_and_snapshots(&fs);
     let (_, recovered) = open_with_others(&fs).unwrap();
     assert!(recovered.recovering);
-    assert_eq!(files(&fs, ASIDE), before);
+    assert_eq!(files(&fs, QUARANTINE_DIR), before);
 }
 
 /// No start reads a spare, so one that went bad looks well for as long as it is one. Where it is a segment it cannot be
 /// told any more from a segment that went bad.
 #[test]
-fn trap_3_31_a_spare_that_went_bad_is_damage_once_it_is_a_segment() {
+fn trap_3_31_a_corrupt_spare_is_detected_once_it_is_a_segment() {
     let fs = SimFs::new();
     let mut storage = log_of_30(&fs);
     take(&mut storage, id(23, 1));
@@ -561,7 +565,7 @@ fn trap_3_31_a_spare_that_went_bad_is_damage_once_it_is_a_segment() {
 }
 
 #[test]
-fn a_damaged_identity_is_never_set_aside() {
+fn a_corrupt_identity_is_never_quarantined() {
     let (fs, ..) = damaged();
     fs.flip(&identity::path(Path::new("data")), 60, 1);
     assert!(matches!(open_with_others(&fs), Err(OpenError::Damage(_))));
@@ -591,7 +595,7 @@ fn a_batch_installs_the_snapshot_first() {
 }
 
 #[test]
-fn trap_3_42_a_snapshot_of_its_own_state_may_overtake_the_batch_that_installs() {
+fn trap_3_42_a_local_snapshot_may_overtake_the_installing_batch() {
     let fs = SimFs::new();
     let mut storage = log_of_30(&fs);
     let _ = write(&storage, id(500, 1)).unwrap();
@@ -615,7 +619,7 @@ fn trap_3_42_a_snapshot_of_its_own_state_may_overtake_the_batch_that_installs() 
 }
 
 #[test]
-fn trap_3_34_a_snapshot_that_finds_no_room_leaves_nothing_and_the_log_goes_on() {
+fn trap_3_34_a_snapshot_without_disk_space_leaves_no_file_and_the_log_continues() {
     let fs = SimFs::new();
     let mut storage = log_of_30(&fs);
     storage.take_preparer().unwrap().prepare().unwrap();
@@ -673,7 +677,7 @@ fn a_node_that_lacks_entries_remembers_it_on_a_full_disk() {
 }
 
 #[test]
-fn trap_3_34_spares_make_room_for_a_snapshot_on_a_full_disk() {
+fn trap_3_34_spares_are_freed_for_a_snapshot_on_a_full_disk() {
     let fs = SimFs::new();
     let mut storage = log_with_spares(&fs);
     let spares = || {

@@ -140,7 +140,7 @@ fn leave_stale_spare(fs: &SimFs) {
 }
 
 #[test]
-fn trap_3_32_whatever_was_acknowledged_is_there_after_a_power_failure_at_any_moment() {
+fn trap_3_32_acknowledged_writes_survive_a_power_failure_at_any_point() {
     for seed in 0..3 {
         let fs = SimFs::new();
         let (mut storage, recovered) = open(&fs).unwrap();
@@ -212,7 +212,7 @@ fn small_log() -> (SimFs, Vec<Model>) {
 }
 
 #[test]
-fn trap_3_31_a_flipped_byte_anywhere_in_the_log_is_refused() {
+fn trap_3_31_a_flipped_byte_anywhere_in_the_log_is_rejected() {
     let (fs, models) = small_log();
     let (_, recovered) = open(&fs).unwrap();
     assert_eq!(Some(&Model::of(&recovered)), models.last());
@@ -239,7 +239,7 @@ fn trap_3_31_a_flipped_byte_anywhere_in_the_log_is_refused() {
 }
 
 #[test]
-fn a_log_cut_at_any_byte_is_refused_and_one_unwritten_from_there_is_a_prefix() {
+fn a_log_truncated_at_any_byte_is_rejected_and_an_unwritten_tail_leaves_a_prefix() {
     let (fs, models) = small_log();
     let mut whole = vec![0; SEGMENT_BYTES as usize];
     fs.open(&log_path(2)).unwrap().read_at(&mut whole, 0).unwrap();
@@ -298,7 +298,7 @@ fn unwrite(fs: &SimFs, sector: usize) {
 }
 
 #[test]
-fn trap_3_31_a_hole_in_the_last_batch_is_torn_and_before_it_is_damage() {
+fn trap_3_31_a_hole_is_a_torn_write_in_the_last_batch_and_corruption_before_it() {
     let (fs, models) = small_log();
     let (before, last, end) = last_two_batches(&fs);
     assert!(end - last >= 2 && last - before >= 4);
@@ -323,7 +323,7 @@ fn trap_3_31_a_hole_in_the_last_batch_is_torn_and_before_it_is_damage() {
 }
 
 #[test]
-fn trap_3_31_a_torn_batch_never_comes_back() {
+fn trap_3_31_a_torn_batch_never_reappears() {
     let (fs, models) = small_log();
     let (_, last, end) = last_two_batches(&fs);
     unwrite(&fs, last);
@@ -346,7 +346,7 @@ fn trap_3_31_a_torn_batch_never_comes_back() {
 }
 
 #[test]
-fn a_missing_segment_or_identity_is_damage() {
+fn a_missing_segment_or_identity_is_corruption() {
     for missing in [log_path(1), log_path(2), identity::path(Path::new("data"))] {
         let (fs, _) = small_log();
         fs.remove(&missing).unwrap();
@@ -370,7 +370,7 @@ fn a_missing_segment_or_identity_is_damage() {
 }
 
 #[test]
-fn a_segment_of_another_folder_is_refused() {
+fn a_segment_of_another_data_directory_is_rejected() {
     let (fs, _) = small_log();
     let other = SimFs::new();
     Storage::open(other.clone(), &options(), 0xbeef).unwrap();
@@ -411,7 +411,7 @@ fn trap_3_29_after_a_failed_write_or_sync_nothing_more_is_accepted() {
 }
 
 #[test]
-fn trap_3_13_what_a_start_reads_was_made_durable_first() {
+fn trap_3_13_data_read_at_startup_is_made_durable_first() {
     for seed in 0..20 {
         let fs = SimFs::new();
         let (mut storage, _) = open(&fs).unwrap();
@@ -492,7 +492,7 @@ fn trap_3_34_a_full_disk_stops_no_append_while_a_spare_is_ready() {
 }
 
 #[test]
-fn trap_3_34_the_log_goes_on_where_there_is_no_room_for_a_whole_segment() {
+fn trap_3_34_the_log_continues_without_space_for_a_whole_segment() {
     let fs = SimFs::new();
     let options = Options {
         segment_size_bytes: 64 << 20,
@@ -522,7 +522,7 @@ fn trap_3_34_the_log_goes_on_where_there_is_no_room_for_a_whole_segment() {
 
 /// To fill a whole one with zeroes kept all writes waiting for half a second.
 #[test]
-fn a_log_without_a_spare_goes_on_in_short_segments_until_there_is_one() {
+fn a_log_without_a_spare_uses_short_segments_until_one_is_ready() {
     let fs = SimFs::new();
     let options = Options {
         segment_size_bytes: 16 << 20,
@@ -546,7 +546,7 @@ fn a_log_without_a_spare_goes_on_in_short_segments_until_there_is_one() {
 }
 
 #[test]
-fn the_folder_knows_its_node_and_its_cluster() {
+fn the_data_directory_records_its_node_and_its_cluster() {
     let fs = SimFs::new();
     let (mut storage, recovered) = open(&fs).unwrap();
     assert_eq!(
@@ -581,7 +581,7 @@ fn the_folder_knows_its_node_and_its_cluster() {
 }
 
 #[test]
-fn the_real_disk_large_batches_the_lock_and_a_second_start() {
+fn large_batches_the_lock_and_a_restart_on_the_real_disk() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options {
         dir: dir.path().join("data"),

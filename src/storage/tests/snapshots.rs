@@ -201,7 +201,7 @@ pub(super) fn run(storage: &mut Storage<SimFs>, mut model: Model, rng: &mut Rng,
 }
 
 #[test]
-fn trap_3_32_whatever_was_acknowledged_is_there_after_a_power_failure_at_any_moment() {
+fn trap_3_32_acknowledged_writes_survive_a_power_failure_at_any_point() {
     for seed in 0..4 {
         let fs = SimFs::new();
         let (mut storage, mut recovered) = open(&fs).unwrap();
@@ -271,7 +271,7 @@ pub(super) fn indexes(recovered: &Recovered<SimFs>) -> Vec<u64> {
 }
 
 #[test]
-fn the_head_is_dropped_and_its_segments_are_used_again() {
+fn the_head_is_dropped_and_its_segments_are_reused() {
     let fs = SimFs::new();
     let mut storage = log_of_30(&fs);
     assert_eq!(segments(&fs), [1, 2, 3, 4, 5, 6]);
@@ -324,7 +324,7 @@ fn trap_3_41_a_snapshot_may_be_ahead_of_a_log_that_ends_in_conflict() {
 }
 
 #[test]
-fn more_segments_than_are_of_use_are_removed() {
+fn surplus_segments_are_removed() {
     let fs = SimFs::new();
     let (mut storage, _) = open(&fs).unwrap();
     for index in 1..=40 {
@@ -361,7 +361,7 @@ fn trap_3_34_temporary_names_are_removed_at_start() {
 }
 
 #[test]
-fn trap_3_42_a_snapshot_whose_last_entry_the_log_holds_keeps_what_follows() {
+fn trap_3_42_entries_after_a_snapshot_are_kept_if_the_log_holds_its_last_entry() {
     let fs = SimFs::new();
     let mut storage = log_of_30(&fs);
     let committed = write(&storage, id(20, 1)).unwrap();
@@ -380,7 +380,7 @@ fn trap_3_42_a_snapshot_whose_last_entry_the_log_holds_keeps_what_follows() {
 }
 
 #[test]
-fn trap_3_41_a_snapshot_that_the_log_does_not_hold_begins_it_anew() {
+fn trap_3_41_a_snapshot_whose_last_entry_the_log_lacks_resets_the_log() {
     for (last, next) in [
         (id(20, 2), 21),
         (id(30, 2), 31),
@@ -412,7 +412,7 @@ fn trap_3_41_a_snapshot_that_the_log_does_not_hold_begins_it_anew() {
 }
 
 #[test]
-fn trap_3_31_every_flipped_byte_of_a_snapshot_is_noticed() {
+fn trap_3_31_every_flipped_byte_of_a_snapshot_is_detected() {
     let fs = SimFs::new();
     let mut storage = log_of_30(&fs);
     take(&mut storage, id(23, 1));
@@ -437,7 +437,7 @@ fn trap_3_31_every_flipped_byte_of_a_snapshot_is_noticed() {
 }
 
 #[test]
-fn trap_3_31_an_older_snapshot_and_the_log_take_the_place_of_a_damaged_one() {
+fn trap_3_31_an_older_snapshot_and_the_log_replace_a_corrupt_snapshot() {
     let fs = SimFs::new();
     let mut storage = log_of_30(&fs);
     take(&mut storage, id(8, 1));
@@ -461,7 +461,7 @@ fn trap_3_31_an_older_snapshot_and_the_log_take_the_place_of_a_damaged_one() {
 }
 
 #[test]
-fn a_gap_between_snapshot_and_log_is_damage() {
+fn a_gap_between_snapshot_and_log_is_corruption() {
     let fs = SimFs::new();
     let mut storage = log_of_30(&fs);
     take(&mut storage, id(14, 1));
@@ -477,7 +477,7 @@ fn a_gap_between_snapshot_and_log_is_damage() {
 }
 
 #[test]
-fn a_folder_of_version_1_is_read_and_becomes_one_of_version_3() {
+fn a_version_1_directory_is_read_and_upgraded_to_version_3() {
     let fs = SimFs::new();
     drop(log_of_30(&fs));
     for id in segments(&fs) {
@@ -507,7 +507,7 @@ fn a_folder_of_version_1_is_read_and_becomes_one_of_version_3() {
 }
 
 #[test]
-fn the_real_disk() {
+fn snapshots_on_the_real_disk() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options {
         dir: dir.path().join("data"),

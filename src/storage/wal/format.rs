@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn sectors_know_their_segment_place_and_batch() {
+    fn sectors_identify_their_segment_position_and_batch() {
         let mut out = Vec::new();
         write_sectors(&[7; 1000], 5, 10, 42, &mut out);
         let written = sectors(&out);
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn any_flipped_bit_of_a_sector_is_seen() {
+    fn any_flipped_bit_of_a_sector_is_detected() {
         let mut out = Vec::new();
         write_sectors(b"a command", 5, 10, 42, &mut out);
         for bit in 0..SECTOR_BYTES * 8 {
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_comes_back_and_knows_its_segment_and_version() {
+    fn a_header_round_trips_and_identifies_its_segment_and_version() {
         let bytes = header().write(9);
         let sector = sectors(&bytes)[0];
         assert_eq!(Header::read(sector, 9), Ok(header()));
@@ -402,7 +402,7 @@ mod tests {
 
     /// What versions 1 to 3 look like on disk. When this fails, old logs can no longer be read.
     #[test]
-    fn the_bytes_of_versions_1_to_3() {
+    fn golden_versions_1_to_3() {
         let mut batch = BytesMut::new();
         begin_batch(&mut batch);
         put_hard_state(&header().hard_state, &mut batch);
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_of_records_comes_back() {
+    fn a_batch_of_records_round_trips() {
         let entry = Entry {
             id: EntryId {
                 term: Term(1),

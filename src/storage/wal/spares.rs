@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_costs_the_spare_and_nothing_else() {
+    fn a_spare_that_fails_on_a_full_disk_leaves_no_file_and_can_be_retried() {
         let fs = SimFs::new();
         let preparer = preparer(&fs);
         fs.set_free_space_bytes(Some(700_000));
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rest_ends_with_the_storage() {
+    fn closing_the_pool_interrupts_a_pause() {
         let (pool, thread) = resting();
         wait_until("it rests", || pool.state().wake_at_free_bytes == Some(896 << 10));
         pool.close();

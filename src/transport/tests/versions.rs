@@ -52,7 +52,7 @@ fn an_old_peer_gets_no_reports_and_is_rejected_once_the_level_rises() {
 
         node.transport.require_level(2);
         assert_eq!((dialed.recv().await, inbound.recv().await), (None, None));
-        let reason = refused_by(&node, hello(2, 1)).await.unwrap();
+        let reason = rejected_by(&node, hello(2, 1)).await.unwrap();
         assert!(reason.ends_with("feature level 2: upgrade node 2"), "{reason}");
         let _redialed = Fake::accept_speaking(2, &listener, 1_000_000).await;
         let refused = Event::Refused {

@@ -123,7 +123,7 @@ fn the_lock_survives_the_loss_of_its_node() {
 }
 
 #[test]
-fn a_cut_off_holder_stops_before_the_next_one_starts() {
+fn a_partitioned_holder_stops_before_the_next_one_starts() {
     let mut cluster = Cluster::start(3).flushed();
     let (leader, follower) = (cluster.leader(), cluster.follower());
     // Listing the address twice turns discovery off.

@@ -36,7 +36,7 @@ fn by(user: &str, command: Command) -> Task {
 const GRANT: Command = Command::GrantLease { ttl_ms: 60_000 };
 
 #[test]
-fn an_old_member_receives_only_what_it_can_read_whoever_leads() {
+fn an_old_member_receives_only_what_it_can_read_under_any_leader() {
     let mut world = World::new(3, |_| {});
     world.legacy = vec![3];
     world.wait_for_leader();
@@ -48,7 +48,7 @@ fn an_old_member_receives_only_what_it_can_read_whoever_leads() {
             limit: None,
         });
         for task in [Task::from(Write::new(delete, None)), Task::SyncTime] {
-            assert_refused(&reply(&mut world, 2, task), "upgrade node 3");
+            assert_rejected(&reply(&mut world, 2, task), "upgrade node 3");
         }
         let revoked = reply(&mut world, 2, by("app", Command::RevokeLease { id: 1 }));
         assert_eq!(code(Some(revoked)), Some(Code::NoPerm));
@@ -84,7 +84,7 @@ fn a_follower_that_lags_behind_the_raise_does_not_bypass_ownership() {
     assert_eq!(world.machine(3).cx.store.level(), FeatureLevel::BASE);
     world.cut.clear();
     let renew = Command::RenewLease { id: id as u64 };
-    assert_refused(
+    assert_rejected(
         &reply(&mut world, 3, by("app", renew.clone())),
         "belongs to another user",
     );

@@ -24,7 +24,7 @@ fn keep_alive(world: &mut World, node: u64, id: u64) -> Reply {
 }
 
 #[test]
-fn keys_go_with_their_lease_unless_it_is_kept_alive() {
+fn keys_expire_with_their_lease_unless_it_is_kept_alive() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let other = 1 + leader % 3;
     let id = grant(&mut world, other, 500);
@@ -45,7 +45,7 @@ fn keys_go_with_their_lease_unless_it_is_kept_alive() {
 
 /// The lease expires on a leader that does not know yet that it is partitioned.
 #[test]
-fn trap_3_48_a_new_leader_starts_leases_anew_and_the_old_one_ends_none() {
+fn trap_3_48_a_new_leader_restarts_leases_and_the_old_one_expires_none() {
     let (mut world, old) = World::with_leader(3, |_| {});
     let id = grant(&mut world, old, 800);
     assert_eq!(world.reply(old, on_lease("k", id)), Reply::Ok);
@@ -120,7 +120,7 @@ fn a_lease_gains_the_time_without_a_leader_and_no_more() {
 
 /// The leader's clock is set forward, by NTP or by hand.
 #[test]
-fn a_clock_that_jumps_ends_no_lease_that_is_kept_alive() {
+fn a_clock_jump_expires_no_lease_that_is_kept_alive() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let id = grant(&mut world, leader, 800);
     assert_eq!(world.reply(leader, on_lease("k", id)), Reply::Ok);
@@ -136,7 +136,7 @@ fn a_clock_that_jumps_ends_no_lease_that_is_kept_alive() {
 
 /// The clock is set forward while the first lease grant is in flight.
 #[test]
-fn a_clock_that_jumps_ends_no_lease_that_is_being_granted() {
+fn a_clock_jump_expires_no_lease_that_is_being_granted() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let ttl_ms = 800;
     let mut granted = world.ask(leader, Operation::Write(Command::GrantLease { ttl_ms }));
@@ -150,7 +150,7 @@ fn a_clock_that_jumps_ends_no_lease_that_is_being_granted() {
 
 /// The next leader is elected before it has applied the lease grant.
 #[test]
-fn a_lease_that_the_next_leader_learns_of_when_it_leads_starts_anew_too() {
+fn a_lease_that_a_new_leader_learns_of_after_its_election_is_restarted_too() {
     let (mut world, old) = World::with_leader(3, |_| {});
     let id = grant(&mut world, old, 800);
     assert_eq!(world.reply(old, on_lease("k", id)), Reply::Ok);

@@ -10,7 +10,7 @@ fn assert_held_back(world: &mut World, remedy: &str) {
     world.transfer_to(1);
     assert_eq!(world.machine(1).versions().level, FeatureLevel::BASE);
     assert_eq!(world.nodes[&1].1.required_level, 1);
-    assert_refused(
+    assert_rejected(
         &level_error(&world.machine(1).cx, FeatureLevel::V2, "NEW"),
         remedy,
     );

@@ -100,7 +100,7 @@ struct Effects {
     measured: usize,
     rebuilding: bool,
     /// Whether forwarding a request to another node fails.
-    refuses_calls: bool,
+    rejects_calls: bool,
 }
 
 impl Effects {
@@ -129,7 +129,7 @@ impl Effects {
             connected: BTreeSet::new(),
             measured: 0,
             rebuilding: false,
-            refuses_calls: false,
+            rejects_calls: false,
         }
     }
 
@@ -202,10 +202,10 @@ impl Host for Effects {
     }
     fn discard(&mut self, _: Garbage) {}
     fn call(&mut self, to: NodeId, term: Term, sequence: u64, order: Bytes, _: Ticks) -> bool {
-        if !self.refuses_calls {
+        if !self.rejects_calls {
             self.calls.push((to, sequence, term, order));
         }
-        !self.refuses_calls
+        !self.rejects_calls
     }
     fn cancel(&mut self, sequence: u64) {
         self.calls.retain(|(_, other, ..)| *other != sequence);
@@ -669,7 +669,7 @@ fn value(text: &'static str) -> Reply {
 }
 
 #[test]
-fn any_node_takes_any_request() {
+fn any_node_accepts_any_request() {
     for n in [1, 3, 5] {
         let (mut world, _) = World::with_leader(n, |_| {});
         for id in 1..=n {
@@ -686,7 +686,7 @@ fn any_node_takes_any_request() {
 }
 
 #[test]
-fn a_new_cluster_names_itself_once_and_writes_down_its_members() {
+fn a_new_cluster_sets_its_id_once_and_records_its_members() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let named: Vec<_> = world
         .nodes
@@ -708,7 +708,7 @@ fn a_new_cluster_names_itself_once_and_writes_down_its_members() {
 }
 
 #[test]
-fn without_a_leader_requests_wait_and_then_say_that_nothing_was_done() {
+fn without_a_leader_requests_wait_and_then_fail_as_not_executed() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     world.cut = (1..=3).collect();
@@ -752,7 +752,7 @@ fn a_leader_that_lost_its_quorum_does_not_claim_an_outcome() {
 }
 
 #[test]
-fn a_write_whose_entry_was_replaced_is_known_not_to_be_done() {
+fn a_write_whose_entry_was_replaced_is_reported_as_not_executed() {
     let (mut world, leader) = World::at_base_level();
     world.cut = vec![leader];
     let mut write = world.write(leader, set("k", "lost"));
@@ -767,7 +767,7 @@ fn a_write_whose_entry_was_replaced_is_known_not_to_be_done() {
 /// A stopped leader neither responds nor closes connections. A waiting caller gets an error soon after a new leader is
 /// elected, without waiting for the request timeout.
 #[test]
-fn a_write_passed_to_a_leader_that_hangs_is_given_up_when_another_leads() {
+fn a_write_forwarded_to_a_hung_leader_is_abandoned_when_the_leader_changes() {
     let (mut world, leader) = World::at_base_level();
     let other = 1 + leader % 3;
     let mut write = world.write(other, set("k", "v"));
@@ -781,7 +781,7 @@ fn a_write_passed_to_a_leader_that_hangs_is_given_up_when_another_leads() {
 
 /// After a pause, a process handles the messages that arrived meanwhile before it checks its timers.
 #[test]
-fn answers_that_waited_are_heard_before_timers_run_out() {
+fn queued_messages_are_handled_before_timers_fire() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let follower = 1 + leader % 3;
     for id in [leader, follower] {
@@ -856,7 +856,7 @@ fn session_with(effects: &Effects, follower: u64) -> u64 {
 }
 
 #[test]
-fn trap_3_50_a_forwarded_write_of_unknown_fate_is_not_sent_again() {
+fn trap_3_50_a_forwarded_write_with_an_unknown_outcome_is_not_resent() {
     let (mut world, leader) = World::at_base_level();
     let other = 1 + leader % 3;
     let mut lost = world.write(other, set("k", "1"));
@@ -873,12 +873,12 @@ fn trap_3_50_a_forwarded_write_of_unknown_fate_is_not_sent_again() {
 
 /// The queue to the leader may be full briefly.
 #[test]
-fn what_could_not_be_passed_on_goes_before_what_comes_later() {
+fn a_write_that_could_not_be_forwarded_stays_ahead_of_later_ones() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let other = 1 + leader % 3;
-    world.nodes.get_mut(&other).unwrap().1.refuses_calls = true;
+    world.nodes.get_mut(&other).unwrap().1.rejects_calls = true;
     let mut first = world.write(other, set("k", "1"));
-    world.nodes.get_mut(&other).unwrap().1.refuses_calls = false;
+    world.nodes.get_mut(&other).unwrap().1.rejects_calls = false;
     let mut second = world.write(other, set("k", "2"));
     world.pass(100);
     let answers = [&mut first, &mut second].map(answer);
@@ -888,7 +888,7 @@ fn what_could_not_be_passed_on_goes_before_what_comes_later() {
 
 /// This happens when a node is shut down during a transfer. The next leader must not transfer leadership again.
 #[test]
-fn two_who_want_leadership_handed_over_want_the_same() {
+fn concurrent_transfer_requests_cause_one_leadership_transfer() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let term = world.machine(leader).raft().term();
     let mut answers = [(); 2].map(|()| world.ask(leader, Operation::Transfer(None)));
@@ -899,23 +899,23 @@ fn two_who_want_leadership_handed_over_want_the_same() {
 }
 
 #[test]
-fn a_change_that_takes_long_holds_up_no_write() {
+fn a_slow_membership_change_blocks_no_write() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let other = 1 + leader % 3;
     // No node listens at that address, so it is never promoted.
     let mut added = world.ask(other, add(4, true));
     world.pass(100);
-    world.nodes.get_mut(&other).unwrap().1.refuses_calls = true;
+    world.nodes.get_mut(&other).unwrap().1.rejects_calls = true;
     let mut first = world.write(other, set("k", "1"));
     world.pass(10);
-    world.nodes.get_mut(&other).unwrap().1.refuses_calls = false;
+    world.nodes.get_mut(&other).unwrap().1.rejects_calls = false;
     world.pass(100);
     assert_eq!(answer(&mut first), Some(Reply::Ok));
     assert_eq!(answer(&mut added), None);
 }
 
 #[test]
-fn bounds_are_kept_and_named() {
+fn limits_are_enforced_with_their_error_codes() {
     let (mut world, leader) = World::with_leader(3, |options| {
         options.max_pending = 2;
         options.max_memory_bytes = 5;
@@ -943,10 +943,10 @@ fn bounds_are_kept_and_named() {
 }
 
 #[test]
-fn few_bytes_of_writes_wait_for_a_leader() {
+fn the_bytes_of_writes_waiting_for_a_leader_are_bounded() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let other = 1 + leader % 3;
-    world.nodes.get_mut(&other).unwrap().1.refuses_calls = true;
+    world.nodes.get_mut(&other).unwrap().1.rejects_calls = true;
     let long = Command::Append {
         key: "k".into(),
         value: vec![0; 4 << 20].into(),
@@ -957,7 +957,7 @@ fn few_bytes_of_writes_wait_for_a_leader() {
     assert_eq!(code(last), Some(Code::Busy));
     world.pass(4100);
     assert_eq!(code(answer(&mut writes[0])), Some(Code::ClusterDown));
-    world.nodes.get_mut(&other).unwrap().1.refuses_calls = false;
+    world.nodes.get_mut(&other).unwrap().1.rejects_calls = false;
     let reply = world.reply(other, Operation::Write(set("k", "v")));
     assert_eq!(reply, Reply::Ok, "there is room again");
 }
@@ -974,7 +974,7 @@ fn expiring(key: String) -> Operation {
 }
 
 #[test]
-fn expiry_is_an_entry_and_comes_by_itself() {
+fn expiry_is_proposed_automatically_as_an_entry() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     assert_eq!(world.reply(leader, expiring("k".into())), Reply::Ok);
     assert_eq!(world.reply(1 + leader % 3, get("k")), value("v"));
@@ -986,7 +986,7 @@ fn expiry_is_an_entry_and_comes_by_itself() {
 
 /// All nodes remove expired keys at the same time, so one large batch would stall writes.
 #[test]
-fn many_keys_that_expire_at_once_go_little_by_little() {
+fn keys_that_expire_together_are_removed_in_batches() {
     const KEYS: u64 = 10_000;
     let (mut world, leader) = World::with_leader(3, |options| options.max_pending = KEYS as usize);
     let inboxes: Vec<_> = (0..KEYS)
@@ -1005,23 +1005,23 @@ fn many_keys_that_expire_at_once_go_little_by_little() {
 }
 
 #[test]
-fn transfer_is_answered_when_another_leads() {
+fn a_transfer_replies_when_another_node_leads() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let target = 1 + leader % 3;
-    let asker = 1 + target % 3;
-    let mut inbox = world.ask(asker, Operation::Transfer(Some(NodeId(target))));
+    let caller = 1 + target % 3;
+    let mut inbox = world.ask(caller, Operation::Transfer(Some(NodeId(target))));
     world.pass(100);
     assert_eq!(answer(&mut inbox), Some(Reply::Ok));
     assert!(world.machine(target).is_leader());
     assert_eq!(
-        code(Some(world.reply(asker, Operation::Transfer(Some(NodeId(9)))))),
+        code(Some(world.reply(caller, Operation::Transfer(Some(NodeId(9)))))),
         Some(Code::Err)
     );
 }
 
 /// Consecutive transfers must not make the first caller wait for the last transfer.
 #[test]
-fn a_transfer_is_answered_in_the_time_of_a_request_however_long_it_takes() {
+fn a_slow_transfer_replies_within_the_request_timeout() {
     let (mut world, leader) = World::with_leader(3, |options| options.request_timeout_ms = 100);
     let target = 1 + leader % 3;
     world.cut = vec![target];
@@ -1035,7 +1035,7 @@ fn a_transfer_is_answered_in_the_time_of_a_request_however_long_it_takes() {
 
 /// A diverged node stops serving and, if it is the leader, soon gives up leadership.
 #[test]
-fn trap_3_35_the_state_that_most_nodes_have_is_the_right_one() {
+fn trap_3_35_the_state_of_the_majority_is_authoritative() {
     for leads in [false, true] {
         let (mut world, leader) = World::with_leader(3, |_| {});
         let wrong = if leads { leader } else { 1 + leader % 3 };
@@ -1054,7 +1054,7 @@ fn trap_3_35_the_state_that_most_nodes_have_is_the_right_one() {
         let leader = world.wait_for_leader();
         assert_ne!(leader, wrong);
         let to_wrong = Operation::Transfer(Some(NodeId(wrong)));
-        assert_refused(&world.reply(leader, to_wrong), "has diverged");
+        assert_rejected(&world.reply(leader, to_wrong), "has diverged");
         world
             .machine(leader)
             .cx
@@ -1074,7 +1074,7 @@ fn trap_3_35_the_state_that_most_nodes_have_is_the_right_one() {
 }
 
 #[test]
-fn of_two_states_that_of_the_leader_counts_until_a_third_is_known() {
+fn the_leaders_state_breaks_a_tie_until_a_third_is_known() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let (other, away) = (1 + leader % 3, 1 + (leader + 1) % 3);
     assert_eq!(world.reply(leader, Operation::Write(set("k", "v"))), Reply::Ok);
@@ -1094,7 +1094,7 @@ fn of_two_states_that_of_the_leader_counts_until_a_third_is_known() {
 /// A node that two others found to be diverged does not trust its own state when it leads and one of them is
 /// unreachable.
 #[test]
-fn a_wrong_state_stays_wrong_while_it_leads() {
+fn a_diverged_node_stays_diverged_while_it_leads() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let (wrong, away) = (1 + leader % 3, 1 + (leader + 1) % 3);
     assert_eq!(world.reply(leader, Operation::Write(set("k", "v"))), Reply::Ok);
@@ -1105,7 +1105,7 @@ fn a_wrong_state_stays_wrong_while_it_leads() {
     world.cut = vec![away];
     world.pass(3000);
     let to_wrong = Operation::Transfer(Some(NodeId(wrong)));
-    assert_refused(&world.reply(leader, to_wrong), "has diverged");
+    assert_rejected(&world.reply(leader, to_wrong), "has diverged");
     world
         .machine(leader)
         .cx
@@ -1144,7 +1144,7 @@ fn idle_nodes_compare_their_states_once_a_second() {
 }
 
 #[test]
-fn pipelined_writes_do_not_pass_the_bound_of_memory() {
+fn pipelined_writes_do_not_exceed_the_memory_limit() {
     let (mut world, leader) = World::with_leader(3, |options| options.max_memory_bytes = 10);
     let keys = ["a", "b", "c", "d", "e"];
     let mut answers = keys.map(|key| world.write(leader, set(key, "xyz")));
@@ -1163,7 +1163,7 @@ fn pipelined_writes_do_not_pass_the_bound_of_memory() {
 
 /// Each request is short but rewrites 4 MiB, so heartbeats must go out between them.
 #[test]
-fn a_turn_ends_though_there_is_much_more_to_apply() {
+fn an_iteration_ends_despite_a_large_apply_backlog() {
     let (mut world, leader) = World::with_leader(1, |_| {});
     let write = |offset| Command::SetRange {
         key: Bytes::from_static(b"k"),
@@ -1197,7 +1197,7 @@ fn a_turn_ends_though_there_is_much_more_to_apply() {
 
 /// Removing keys counts as work, even though it writes no bytes.
 #[test]
-fn leases_with_many_keys_are_revoked_in_several_turns() {
+fn leases_with_many_keys_are_revoked_over_several_iterations() {
     const KEYS: u64 = 3000;
     let (mut world, leader) = World::with_leader(1, |_| {});
     let mut leases = Vec::new();
@@ -1230,7 +1230,7 @@ fn leases_with_many_keys_are_revoked_in_several_turns() {
         watched: Vec::new(),
         steps,
     };
-    assert_refused(
+    assert_rejected(
         &world.reply(leader, Operation::Write(transaction)),
         "more than 10000 keys together",
     );
@@ -1252,7 +1252,7 @@ fn leases_with_many_keys_are_revoked_in_several_turns() {
 }
 
 #[test]
-fn what_makes_nothing_larger_is_done_though_the_memory_is_full() {
+fn writes_that_do_not_grow_the_state_succeed_when_memory_is_full() {
     let (mut world, leader) = World::with_leader(3, |options| options.max_memory_bytes = 10);
     let mut write = |key, value| world.reply(leader, Operation::Write(set(key, value)));
     assert_eq!(write("a", "123456789"), Reply::Ok);
@@ -1281,7 +1281,7 @@ fn what_makes_nothing_larger_is_done_though_the_memory_is_full() {
 }
 
 #[test]
-fn an_answer_that_is_too_long_to_be_remembered_is_told_before() {
+fn a_write_whose_reply_is_too_long_to_cache_is_rejected_before_execution() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let long = Command::SetRange {
         key: Bytes::from_static(b"k"),
@@ -1307,7 +1307,7 @@ fn an_answer_that_is_too_long_to_be_remembered_is_told_before() {
 }
 
 #[test]
-fn a_repeat_has_its_answer_though_the_memory_is_full() {
+fn a_retry_gets_its_cached_reply_when_memory_is_full() {
     let (mut world, leader) = World::with_leader(3, |options| options.max_memory_bytes = 4);
     let once = || {
         Operation::Write(Command::Once {
@@ -1325,7 +1325,7 @@ fn a_repeat_has_its_answer_though_the_memory_is_full() {
 
 /// Each request sees the effects of earlier ones, whichever node ends up as leader.
 #[test]
-fn pipelined_writes_keep_their_order_while_leadership_is_handed_over() {
+fn pipelined_writes_keep_their_order_during_a_leadership_transfer() {
     for (from, to) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
         for by in 1..=3 {
             let (mut world, leader) = World::with_leader(3, |_| {});
@@ -1363,7 +1363,7 @@ fn pipelined_writes_keep_their_order_while_leadership_is_handed_over() {
 
 /// TimeoutNow may have waited in a socket, followed by entries that the leader wrote after abandoning the transfer.
 #[test]
-fn an_order_to_take_over_does_not_count_when_the_leader_has_gone_on() {
+fn timeout_now_is_ignored_once_the_leader_has_appended_more_entries() {
     for goes_on in [false, true] {
         let (mut world, leader) = World::with_leader(3, |_| {});
         let target = 1 + leader % 3;
@@ -1395,7 +1395,7 @@ fn an_order_to_take_over_does_not_count_when_the_leader_has_gone_on() {
 
 /// A node without a state cannot know that a key is absent.
 #[test]
-fn a_node_without_a_state_answers_no_stale_read() {
+fn a_node_without_a_state_serves_no_stale_read() {
     let mut world = World::new(3, |_| {});
     let stale = || match get("k") {
         Operation::Query(query, _) => Operation::Query(query, ReadMode::Stale),
@@ -1409,7 +1409,7 @@ fn a_node_without_a_state_answers_no_stale_read() {
 }
 
 #[test]
-fn a_view_knows_when_its_keys_are_gone() {
+fn a_view_is_marked_old_after_flushall() {
     let (mut world, leader) = World::with_leader(1, |_| {});
     let pairs = (0..100).map(|k| (Bytes::from(format!("k{k}")), Bytes::new()));
     let pairs = pairs.collect();
@@ -1424,7 +1424,7 @@ fn a_view_knows_when_its_keys_are_gone() {
 }
 
 #[test]
-fn members_that_cannot_be_reached_are_named() {
+fn unreachable_members_are_named() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let (asked, dead) = (1 + leader % 3, 1 + (leader + 1) % 3);
     world.machine(asked).on_unreachable(NodeId(dead));
@@ -1439,7 +1439,7 @@ fn members_that_cannot_be_reached_are_named() {
 }
 
 #[test]
-fn a_stopping_node_answers_everything() {
+fn a_stopping_node_replies_to_every_request() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     world.cut = vec![leader];
     let mut write = world.write(leader, set("k", "v"));
@@ -1451,7 +1451,7 @@ fn a_stopping_node_answers_everything() {
 }
 
 #[test]
-fn what_a_peer_passes_on_may_be_rubbish() {
+fn malformed_forwarded_requests_are_rejected() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let (machine, effects) = world.nodes.get_mut(&leader).unwrap();
     let term = machine.raft().term();
@@ -1492,7 +1492,7 @@ impl World {
 }
 
 #[test]
-fn members_are_bound_to_their_data_folders_by_themselves() {
+fn members_are_bound_to_their_incarnations_automatically() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     world.passes_until("all bound", |world| {
         world.membership(leader).incarnations.len() == 3
@@ -1502,7 +1502,7 @@ fn members_are_bound_to_their_data_folders_by_themselves() {
 }
 
 #[test]
-fn a_node_is_added_through_any_node_and_votes_by_itself() {
+fn a_node_is_added_through_any_node_and_promoted_automatically() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     world.join(4, 4);
     world.pass(100);
@@ -1522,7 +1522,7 @@ fn a_node_is_added_through_any_node_and_votes_by_itself() {
 }
 
 #[test]
-fn one_change_at_a_time_and_the_second_asker_is_told() {
+fn a_second_concurrent_membership_change_is_rejected() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     world.passes_until("all bound", |world| {
         world.membership(leader).incarnations.len() == 3
@@ -1552,7 +1552,7 @@ fn a_change_without_a_quorum_does_not_claim_an_outcome() {
 }
 
 #[test]
-fn a_learner_that_never_comes_is_unknown_at_the_deadline_of_voter() {
+fn adding_an_absent_voter_ends_with_an_unknown_outcome_at_the_deadline() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let mut change = world.ask(leader, add(4, true));
     world.pass(59_000);
@@ -1593,7 +1593,7 @@ fn a_wiped_member_is_named_and_one_command_brings_it_back() {
 /// A crashed machine leaves its connections open. The leader must bind the incarnation that connects next, not the one
 /// from the stale connection.
 #[test]
-fn trap_3_37_a_connection_of_the_folder_before_binds_nothing() {
+fn trap_3_37_a_connection_of_the_previous_incarnation_binds_nothing() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     world.passes_until("all bound", |world| {
         world.membership(leader).incarnations.len() == 3
@@ -1613,7 +1613,7 @@ fn trap_3_37_a_connection_of_the_folder_before_binds_nothing() {
     });
 }
 
-fn assert_refused(reply: &Reply, why: &str) {
+fn assert_rejected(reply: &Reply, why: &str) {
     assert!(
         matches!(reply, Reply::Error(error) if error.text.contains(why)),
         "{reply:?}"
@@ -1622,21 +1622,21 @@ fn assert_refused(reply: &Reply, why: &str) {
 
 /// The leader still sees the member as healthy, but the two remaining voters would have no quorum without it.
 #[test]
-fn the_membership_stays_while_a_member_is_about_to_be_rebuilt() {
+fn the_membership_cannot_change_while_a_rebuild_is_pending() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let (rebuilt, other) = (1 + leader % 3, 1 + (leader + 1) % 3);
     world.ask(rebuilt, Operation::Rebuild);
     world.passes_until("it may be rebuilt", |world| world.nodes[&rebuilt].1.rebuilding);
-    assert_refused(&world.reply(leader, remove(other)), "is about to be rebuilt");
+    assert_rejected(&world.reply(leader, remove(other)), "is about to be rebuilt");
     // However long marking the directory takes, the member stays silent and the leader stops counting on it.
     world.pass(10_000);
-    assert_refused(&world.reply(leader, remove(other)), "has not responded");
-    assert_refused(&world.reply(other, Operation::Rebuild), "has not responded");
+    assert_rejected(&world.reply(leader, remove(other)), "has not responded");
+    assert_rejected(&world.reply(other, Operation::Rebuild), "has not responded");
 }
 
 /// No write could succeed under this leader, and another node may have space.
 #[test]
-fn trap_3_34_a_leader_without_room_on_its_disk_lets_another_one_lead() {
+fn trap_3_34_a_leader_without_disk_space_transfers_leadership() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     world.free_space(leader, 10);
     world.passes_until("another one leads", |world| {
@@ -1657,7 +1657,7 @@ fn trap_3_34_a_leader_without_room_on_its_disk_lets_another_one_lead() {
 }
 
 #[test]
-fn a_removed_node_says_so_and_serves_nothing() {
+fn a_removed_node_reports_its_removal_and_serves_nothing() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let gone = 1 + leader % 3;
     let mut inbox = world.ask(leader, remove(gone));
@@ -1677,7 +1677,7 @@ fn a_removed_node_says_so_and_serves_nothing() {
 }
 
 #[test]
-fn trap_3_47_a_leader_that_is_removed_answers_and_hands_over() {
+fn trap_3_47_a_removed_leader_replies_and_transfers_leadership() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let other = 1 + leader % 3;
     let mut inbox = world.ask(other, remove(leader));
@@ -1699,7 +1699,7 @@ fn trap_3_47_a_leader_that_is_removed_answers_and_hands_over() {
 }
 
 #[test]
-fn trap_3_35_verify_names_what_differs_and_a_hash_that_is_missing_is_no_pass() {
+fn trap_3_35_verify_names_diverged_nodes_and_fails_on_a_missing_hash() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let other = 1 + leader % 3;
     world.reply(leader, Operation::Write(set("k", "v")));
@@ -1739,7 +1739,7 @@ fn a_node_is_marked_to_be_rebuilt_unless_it_leads() {
 
 /// By then the leader's permission has expired, and it may have allowed another node to rebuild.
 #[test]
-fn a_late_word_about_a_rebuild_does_not_count() {
+fn a_late_permission_to_rebuild_is_ignored() {
     let (mut world, leader) = World::with_leader(3, |options| options.request_timeout_ms = 60_000);
     let other = 1 + leader % 3;
     let mut inbox = world.ask(other, Operation::Rebuild);
@@ -1761,11 +1761,11 @@ fn a_node_that_the_others_need_is_not_rebuilt() {
     let (first, second) = (1 + leader % 3, 1 + (leader + 1) % 3);
     drop(world.ask(first, Operation::Rebuild));
     world.pass(50);
-    assert_refused(&world.reply(second, Operation::Rebuild), "is about to be rebuilt");
+    assert_rejected(&world.reply(second, Operation::Rebuild), "is about to be rebuilt");
     let (mut world, leader) = World::with_leader(3, |_| {});
     world.cut = vec![1 + (leader + 1) % 3];
     world.pass(1000);
-    assert_refused(
+    assert_rejected(
         &world.reply(1 + leader % 3, Operation::Rebuild),
         "a majority is 2",
     );
@@ -1786,7 +1786,7 @@ fn one_of_two_voters_is_not_rebuilt() {
 
 /// An entry that a newer version may have written must not be skipped, or the states would diverge.
 #[test]
-fn trap_3_36_an_entry_that_cannot_be_read_stops_the_node() {
+fn trap_3_36_an_undecodable_entry_stops_the_node() {
     let (mut world, leader) = World::with_leader(1, |_| {});
     let (machine, effects) = world.nodes.get_mut(&leader).unwrap();
     let before = machine.applied();

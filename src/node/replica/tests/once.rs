@@ -18,7 +18,7 @@ fn once(token: &'static str) -> Operation {
 }
 
 #[test]
-fn two_at_once_on_two_nodes_have_one_effect_and_equal_answers() {
+fn concurrent_duplicates_on_two_nodes_execute_once_with_equal_replies() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     world.reply(leader, Operation::Write(increment()));
     let mut inboxes: Vec<_> = (1..=3).map(|id| world.ask(id, once("t"))).collect();
@@ -30,7 +30,7 @@ fn two_at_once_on_two_nodes_have_one_effect_and_equal_answers() {
 }
 
 #[test]
-fn a_repeat_after_an_unknown_result_is_harmless_with_the_next_leader() {
+fn a_retry_after_an_unknown_result_is_safe_with_the_next_leader() {
     let (mut world, old) = World::with_leader(3, |_| {});
     let session = match world.reply(old, Operation::Write(Command::OpenSession { life_ms: 60_000 })) {
         Reply::Integer(id) => id as u64,
@@ -59,7 +59,7 @@ fn a_repeat_after_an_unknown_result_is_harmless_with_the_next_leader() {
 }
 
 #[test]
-fn tokens_and_sessions_go_by_themselves_when_their_time_is_up() {
+fn tokens_and_sessions_expire_automatically() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let token = Operation::Write(Command::Once {
         token: Bytes::from_static(b"t"),

@@ -133,7 +133,7 @@ fn many_endless_scripts_do_not_make_a_later_one_time_out() {
     let mut write = submit(&mut world, 2, eval(INCREMENT));
     world.pass(2020);
     assert_eq!(answer(&mut write), Some(Reply::Integer(1)));
-    assert_refused(&answer(&mut inboxes[0]).unwrap(), "time limit of 1000 ms");
+    assert_rejected(&answer(&mut inboxes[0]).unwrap(), "time limit of 1000 ms");
     assert_eq!(code(answer(&mut inboxes[19])), Some(Code::Busy));
     // This returns only because the jobs were cancelled.
     run_worker(&mut world, 1);
@@ -145,7 +145,7 @@ fn script_kill_works_through_a_follower_after_the_script_has_written() {
     let mut inbox = submit(&mut world, 2, eval(SLOW));
     world.pass(10);
     assert_eq!(call(&mut world, 2, command(&["SCRIPT", "KILL"])), Reply::Ok);
-    assert_refused(&answer(&mut inbox).unwrap(), "SCRIPT KILL");
+    assert_rejected(&answer(&mut inbox).unwrap(), "SCRIPT KILL");
     assert_eq!(call(&mut world, 2, eval(INCREMENT)), Reply::Integer(1));
 }
 
@@ -161,13 +161,13 @@ fn effects_over_a_limit_leave_no_trace() {
     let large = "redis.call('INCR', 'n') for _ = 1, 20 do redis.pcall('SETRANGE', 'k', 4e6, 'x') end";
     let mut inbox = submit(&mut world, 2, eval(large));
     run_worker(&mut world, 1);
-    assert_refused(&answer(&mut inbox).unwrap(), "bytes of rewritten values");
+    assert_rejected(&answer(&mut inbox).unwrap(), "bytes of rewritten values");
 
     let wide =
         "local t = {} for i = 1, 7000 do t[i] = 'n' end for _ = 1, 38 do redis.call('DEL', unpack(t)) end";
     let mut inbox = submit(&mut world, 2, eval(wide));
     run_worker(&mut world, 1);
-    assert_refused(&answer(&mut inbox).unwrap(), "keys in write commands");
+    assert_rejected(&answer(&mut inbox).unwrap(), "keys in write commands");
     assert_eq!(call(&mut world, 2, eval(INCREMENT)), Reply::Integer(2));
 }
 
@@ -235,6 +235,6 @@ fn scripts_need_feature_level_2() {
     for leader in [1, 3] {
         world.pass(1100);
         world.transfer_to(leader);
-        assert_refused(&call(&mut world, 2, eval(SLOW)), "upgrade node 3");
+        assert_rejected(&call(&mut world, 2, eval(SLOW)), "upgrade node 3");
     }
 }

@@ -63,7 +63,7 @@ impl World {
 }
 
 #[test]
-fn a_snapshot_is_taken_when_asked_for() {
+fn a_snapshot_is_taken_on_request() {
     let (mut world, leader, before) = World::with_snapshot();
     let follower = 1 + leader % 3;
     world.fill(leader, 30);
@@ -82,7 +82,7 @@ fn a_snapshot_is_taken_when_asked_for() {
 
 /// Only part of the log stays in memory. A snapshot is taken only when a follower needs older entries.
 #[test]
-fn the_log_leaves_the_memory_before_a_snapshot_is_due() {
+fn the_log_is_evicted_from_memory_before_a_snapshot_is_due() {
     let (mut world, _) = World::with_leader(3, small_log);
     world.window_bytes = 1000;
     (1..=3).for_each(|id| world.restart(id));
@@ -106,7 +106,7 @@ fn the_log_leaves_the_memory_before_a_snapshot_is_due() {
 
 /// At startup the log is committed long before it is applied, while the state is still as small as the snapshot.
 #[test]
-fn a_start_is_no_reason_for_a_snapshot() {
+fn a_restart_triggers_no_snapshot() {
     let (mut world, leader, before) = World::with_snapshot();
     world.fill(leader, 30);
     assert_eq!(world.snapshot_index(leader), before);
@@ -117,7 +117,7 @@ fn a_start_is_no_reason_for_a_snapshot() {
 
 /// Writes are rejected on a nearly full disk, so the log would never reach the usual snapshot threshold.
 #[test]
-fn trap_3_34_a_node_whose_disk_is_nearly_full_lets_go_of_its_log() {
+fn trap_3_34_a_node_with_a_nearly_full_disk_compacts_its_log() {
     let (mut world, leader, before) = World::with_snapshot();
     let follower = 1 + leader % 3;
     world.fill(leader, 30);
@@ -163,7 +163,7 @@ fn the_log_stays_bounded_and_a_restart_reads_snapshot_and_log() {
 }
 
 #[test]
-fn a_follower_far_behind_gets_the_snapshot_while_writes_go_on() {
+fn a_follower_far_behind_gets_the_snapshot_while_writes_continue() {
     let (mut world, leader) = World::with_leader(3, small_log);
     let behind = 1 + leader % 3;
     world.fill(leader, 10);
@@ -199,7 +199,7 @@ fn a_follower_far_behind_gets_the_snapshot_while_writes_go_on() {
 /// The log after a snapshot in transfer is kept for its follower, but dropped once that follower is gone, even if
 /// writes have stopped.
 #[test]
-fn the_log_is_let_go_when_who_needs_it_is_gone() {
+fn the_log_kept_for_a_follower_is_released_when_that_follower_is_gone() {
     let (mut world, leader) = World::with_leader(3, small_log);
     let gone = 1 + leader % 3;
     world.fill(leader, 10);
@@ -216,7 +216,7 @@ fn the_log_is_let_go_when_who_needs_it_is_gone() {
 }
 
 #[test]
-fn a_write_that_a_snapshot_covers_is_of_unknown_fate() {
+fn a_write_covered_by_a_snapshot_has_an_unknown_outcome() {
     let (mut world, leader) = World::with_leader(3, small_log);
     world.cut = vec![leader];
     let mut write = world.write(leader, set("k", "lost"));
@@ -230,7 +230,7 @@ fn a_write_that_a_snapshot_covers_is_of_unknown_fate() {
 }
 
 #[test]
-fn trap_3_42_what_fails_is_said_and_tried_again() {
+fn trap_3_42_a_failed_snapshot_is_reported_and_retried() {
     let (mut world, leader, before) = World::with_snapshot();
     world.fill(leader, 30);
     let fs = world.nodes[&leader].1.disk.fs.clone();
@@ -251,7 +251,7 @@ fn trap_3_42_what_fails_is_said_and_tried_again() {
 }
 
 #[test]
-fn who_waits_for_a_snapshot_is_answered_in_time() {
+fn a_snapshot_request_gets_its_reply_in_time() {
     let (mut world, leader) = World::with_leader(3, |options| {
         small_log(options);
         options.snapshot_timeout_ms = 4000;
@@ -278,7 +278,7 @@ fn who_waits_for_a_snapshot_is_answered_in_time() {
 
 /// The node's own snapshot is older than the one it received from the leader meanwhile.
 #[test]
-fn trap_3_42_an_own_snapshot_and_the_leader_s_do_not_fight() {
+fn trap_3_42_an_older_local_snapshot_does_not_replace_the_leaders() {
     let (mut world, leader) = World::with_leader(3, small_log);
     let behind = 1 + leader % 3;
     world.fill(leader, 5);
@@ -309,7 +309,7 @@ fn trap_3_42_an_own_snapshot_and_the_leader_s_do_not_fight() {
 }
 
 #[test]
-fn a_snapshot_that_is_lost_is_followed_by_another() {
+fn a_lost_snapshot_is_replaced_by_a_new_one() {
     let (mut world, leader) = World::with_leader(3, small_log);
     let behind = 1 + leader % 3;
     world.cut = vec![behind];
@@ -328,7 +328,7 @@ fn a_snapshot_that_is_lost_is_followed_by_another() {
 
 /// A diverged state must not become a snapshot that other nodes start from.
 #[test]
-fn a_node_whose_state_differs_takes_no_snapshot() {
+fn a_diverged_node_takes_no_snapshot() {
     let (mut world, leader) = World::with_leader(3, small_log);
     let other = 1 + leader % 3;
     world.fill(leader, 5);

@@ -31,14 +31,14 @@ fn a_member_without_space_is_not_chosen_as_successor() {
         assert!(world.wait_for_leader() <= 3);
         assert_eq!(world.machine(1).raft().term(), term.next());
     }
-    assert_refused(
+    assert_rejected(
         &world.reply(1, Operation::Transfer(Some(NodeId(4)))),
         "node 4 is low on disk space",
     );
 }
 
 #[test]
-fn a_member_without_space_hands_over_each_time_it_is_elected() {
+fn a_member_without_space_transfers_leadership_each_time_it_is_elected() {
     let mut world = with_low(3, &[]);
     world.free_space(3, 10);
     for _ in 0..3 {

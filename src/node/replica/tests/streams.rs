@@ -173,7 +173,7 @@ fn writes_without_a_stream_keep_their_order_behind_a_script_when_a_transfer_fail
 }
 
 #[test]
-fn reads_keep_their_place_around_a_rejected_write() {
+fn reads_keep_their_order_around_a_rejected_write() {
     for via in 1..=3 {
         let (mut world, _) = World::with_leader(3, |options| options.max_memory_bytes = 25);
         let mut inbox = world.pipeline(
