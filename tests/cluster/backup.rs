@@ -8,7 +8,7 @@ use support::cluster::Cluster;
 use support::tools::raftline;
 use support::workload::{Writers, meanwhile, put};
 
-use crate::damage::corrupt_log;
+use crate::corruption::corrupt_log;
 
 /// What `raftline` says to these arguments, and its exit code.
 pub fn tool(arguments: &[&str]) -> (Option<i32>, String) {

@@ -4,15 +4,15 @@
 //! driven by a script or a seed. `disk` models what survives a crash. `scripts` runs the scenarios in `testscripts/`.
 //! `random` runs seeded scenarios, in which `operator` changes the membership. The rest are ordinary Rust tests.
 
-mod diary;
 mod disk;
+mod hazards;
 mod lease;
 mod members;
 mod operator;
 mod paper;
 mod random;
+mod regressions;
 mod scripts;
 mod show;
 mod snapshots;
-mod traps;
 mod world;
