@@ -63,7 +63,7 @@ impl Fragments {
 /// Reassembles a fragmented frame, up to the frame limit.
 #[derive(Debug, Default)]
 pub(super) struct Reassembly {
-    bytes: BytesMut,
+    bytes: Vec<u8>,
 }
 
 /// The fragments add up to more than the frame limit.
@@ -90,15 +90,17 @@ impl Reassembly {
         if len > max_bytes {
             return Err(ReassemblyTooLong { max_bytes });
         }
-        if len > self.bytes.capacity() {
-            // Doubling alone would copy most bytes twice, and leave unused capacity that the log then keeps alive.
-            let start = if self.bytes.is_empty() { data } else { &self.bytes };
-            let announced = checksum::announced_length(start).unwrap_or(0).min(max_bytes);
-            let capacity = announced.clamp(len, len.saturating_mul(ALLOCATION_FACTOR));
-            self.bytes.reserve(capacity - self.bytes.len());
+        // Doubling would copy most bytes twice, and leave unused capacity that the log then keeps alive.
+        let start = if self.bytes.is_empty() { data } else { &self.bytes };
+        if len > self.bytes.capacity()
+            && let Some(announced) = checksum::announced_length(start)
+            && (len..=max_bytes).contains(&announced)
+        {
+            let capacity = announced.min(len.saturating_mul(ALLOCATION_FACTOR));
+            self.bytes.reserve_exact(capacity - self.bytes.len());
         }
         self.bytes.extend_from_slice(data);
-        Ok(is_last.then(|| std::mem::take(&mut self.bytes).freeze()))
+        Ok(is_last.then(|| std::mem::take(&mut self.bytes).into()))
     }
 }
 
@@ -136,7 +138,7 @@ mod tests {
 
     #[test]
     fn reassembly_allocates_the_announced_length_up_to_a_multiple_of_what_has_arrived() {
-        let capacity_after_one_part = |length: usize| {
+        for length in [600_000, 1_100_000, 6_000_000] {
             let frame = Frame::ForwardResponse {
                 reply: vec![0; length].into(),
             };
@@ -145,15 +147,12 @@ mod tests {
                 .encode(&Outgoing::new(7, frame), &mut encoded)
                 .unwrap();
             let (frame, mut whole) = (&encoded[LENGTH_BYTES..], Reassembly::default());
-            assert_eq!(whole.add(&frame[..PART_BYTES], false, usize::MAX), Ok(None));
-            (whole.bytes.capacity(), frame.len())
-        };
-        let (capacity, len) = capacity_after_one_part(600_000);
-        assert_eq!(capacity, len);
-        assert_eq!(
-            capacity_after_one_part(9_000_000).0,
-            ALLOCATION_FACTOR * PART_BYTES
-        );
+            for part in frame.chunks(PART_BYTES) {
+                assert_eq!(whole.add(part, false, usize::MAX), Ok(None));
+                assert!(whole.bytes.capacity() <= ALLOCATION_FACTOR * whole.len());
+            }
+            assert_eq!(whole.bytes.capacity(), frame.len());
+        }
     }
 
     #[test]
