@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
+use std::time::Duration;
 
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
@@ -132,4 +133,31 @@ fn mixed_pipelines_keep_their_order_through_pauses_partitions_transfers_and_rese
     let counts = cluster.call(1, &format!("MGET{keys}")).into_texts();
     let total: u64 = counts.iter().map(|count| count.parse::<u64>().unwrap()).sum();
     assert_eq!(total, 3 * pipelines);
+}
+
+/// Each expiry time shows when the leader appended that write. If the connection waited for the read in between, every
+/// write would be at least a round trip later than the one before.
+#[test]
+fn the_writes_of_a_mixed_pipeline_share_their_round_trips() {
+    const PAIRS: usize = 50;
+    const ROUND_TRIP_MS: i64 = 50;
+    let cluster = start();
+    let round_trip = Duration::from_millis(ROUND_TRIP_MS as u64);
+    cluster.proxy().set_round_trip(round_trip);
+    for id in 1..=3 {
+        let mut client = cluster.client(id);
+        // A follower has applied the feature level once a read returns.
+        assert_eq!(client.call("GET none").unwrap(), Reply::Nothing);
+        let pipeline = ["SET a 1 EX 3600\r\nPEXPIRETIME a"; PAIRS].join("\r\n");
+        client.send(&pipeline).unwrap();
+        let times = [(); PAIRS].map(|()| {
+            assert_eq!(client.receive().unwrap().code(), None);
+            match client.receive().unwrap() {
+                Reply::Integer(time_ms) => time_ms,
+                other => panic!("{other:?}"),
+            }
+        });
+        let waits = times.windows(2).filter(|pair| pair[1] - pair[0] >= ROUND_TRIP_MS);
+        assert!(waits.count() < PAIRS / 2, "node {id}: {times:?}");
+    }
 }
