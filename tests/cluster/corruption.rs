@@ -1,4 +1,4 @@
-//! Data folders that can't be relied on: damaged, different from the others, too full, or given up by RAFT REBUILD.
+//! Data directories that are corrupt, diverged, full, or discarded by RAFT REBUILD.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;

@@ -1,7 +1,7 @@
-//! Clients that others have written, each with its default settings, in RESP2 and RESP3.
+//! Third-party clients, each with its default settings, in RESP2 and RESP3.
 //!
-//! The libraries are talked to by the scripts in `tests/clients`; RAFTLINE_CLIENTS names the folder in which
-//! `.ci/run` has installed them. Without it the tests are skipped.
+//! The scripts in `tests/clients` drive the libraries. RAFTLINE_CLIENTS names the directory in which `.ci/run` has
+//! installed them. Without it the tests are skipped.
 
 use std::io::Read;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! The lines of the first system's diary that only whole processes can show; those about the protocol alone
-//! are tests of `raft`.
+//! Regression tests for common mistakes that only real processes can show. Those that concern the protocol alone are
+//! tests of `raft`.
 
 use std::fs;
 use std::io::{self, Write};

@@ -1,4 +1,4 @@
-//! Requests that are sent again until they are answered, and count once; and leases that outlive a leader.
+//! Retried requests take effect once, and leases outlive a leader.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;

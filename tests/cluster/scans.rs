@@ -1,4 +1,4 @@
-//! Walks over very many keys, while others write.
+//! Scans over many keys while other clients write.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;

@@ -1,4 +1,4 @@
-//! Regression tests for the Raft core bugs recorded in the first system's diary.
+//! Regression tests for common mistakes in implementing Raft.
 
 use super::super::{AppendEntries, EntryId, Envelope, Index, Message, NodeId, RequestVote, Term};
 use super::world::{ELECTION_TIMEOUT_MS, HEARTBEAT_INTERVAL_MS, World, entries};
