@@ -59,9 +59,7 @@ impl<C> Replica<C> {
         Status {
             cluster: self.cx.options.cluster_name.clone(),
             cluster_id: self.cx.store.cluster_id().or(self.cx.options.cluster_id),
-            is_forming: raft.membership_index == Index(0)
-                && !raft.is_recovering
-                && !self.roster.is_rejected(),
+            is_forming: self.is_forming(&raft),
             node: self.cx.raft.id(),
             incarnation: self.cx.options.incarnation,
             role: match raft.role {
@@ -91,6 +89,11 @@ impl<C> Replica<C> {
             feeds: self.reads.feeds().len() as u64,
             problems: self.problems(&raft),
         }
+    }
+
+    /// Whether this node is still waiting for its cluster's first membership.
+    fn is_forming(&self, raft: &crate::raft::Status<'_>) -> bool {
+        raft.membership_index == Index(0) && !raft.is_recovering && !self.roster.is_rejected()
     }
 
     /// Why this node is not a full member.
