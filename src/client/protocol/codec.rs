@@ -196,12 +196,12 @@ impl Encoder<(Encoding, &Response)> for Codec {
     }
 }
 
-/// Recovers the arguments of a decoded request from its text. Those of a RESP request are slices of it.
+/// Recovers the arguments of a decoded request from its text, which they may keep alive.
 pub(crate) fn decode_arguments(text: &Bytes) -> Vec<Bytes> {
     if !text.starts_with(b"*") {
         // The line must not pass through the editor twice. Its unescaped arguments follow an LF.
         let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
-        return line::to_arguments(&Bytes::copy_from_slice(line), line.len()).unwrap_or_default();
+        return line::to_arguments(&text.slice_ref(line), line.len()).unwrap_or_default();
     }
     let limits = Limits {
         request_max_bytes: text.len(),
