@@ -531,7 +531,9 @@ fn a_second_process_with_a_members_id_does_not_affect_the_connected_member() {
         a.transport
             .set_members(members_at(9, &[(2, &b.address)], &[(2, 1002)]));
         exchange(&mut a, &mut b, 1).await;
-        rejected_by(&a, hello(2, 1)).await.expect("it has another folder");
+        rejected_by(&a, hello(2, 1))
+            .await
+            .expect("it has another incarnation");
         a.call(2, 2, "x");
         let (id, _) = b.called().await;
         assert!(b.transport.answer(id, "y".into()));

@@ -82,7 +82,7 @@ pub(crate) async fn serve_bounded(
             tracing::debug!(client = %from, %error, "failed to set socket options");
         }
         let (runtime, stream) = match threads.assign(stream) {
-            Ok(placed) => placed,
+            Ok(assigned) => assigned,
             Err(error) => {
                 tracing::warn!(client = %from, %error, "failed to set up a client connection");
                 continue;

@@ -66,7 +66,7 @@ fn only_affected_readers_are_notified_and_only_once_until_they_read() {
         assert_eq!(read(feed), "[]");
     }
     world.write(&["a1"]);
-    assert!(!take_wakeup(&a), "not before the turn's end");
+    assert!(!take_wakeup(&a), "not before the iteration ends");
     world.write(&["a2"]);
     world.feeds.tell();
     assert_eq!([&all, &a, &b].map(take_wakeup), [true, true, false]);

@@ -137,7 +137,7 @@ impl<C> Replica<C> {
         self.append(proposal, None, self.cx.time_ms(), host);
     }
 
-    /// Appends a write to the log, rejects it, or turns it back. A script's `effects` are logged in its place.
+    /// Appends a write to the log, rejects it, or returns it for a retry. A script's `effects` are logged in its place.
     pub(super) fn append(
         &mut self,
         proposal: Proposal<C>,

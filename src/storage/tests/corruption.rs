@@ -135,11 +135,7 @@ fn trap_3_31_a_corrupt_log_is_quarantined_and_the_node_recovers() {
         (indexes(&recovered), recovered.hard_state.term),
         (vec![1, 2], Term(3))
     );
-    assert_eq!(
-        files(&fs, QUARANTINE_DIR),
-        before,
-        "for whoever wants to learn from it"
-    );
+    assert_eq!(files(&fs, QUARANTINE_DIR), before, "kept for diagnosis");
 }
 
 #[test]
