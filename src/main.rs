@@ -10,7 +10,7 @@ use std::time::Duration;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[cfg(feature = "mutants")]
-compile_error!("the `mutants` feature injects known bugs and is only for examples/mutants.rs");
+compile_error!("the `mutants` feature injects known bugs and is only for the `mutants` example");
 
 fn main() -> ExitCode {
     give_memory_back_in_time();

@@ -1,6 +1,6 @@
 //! The catalog of deliberate bugs that test the simulator, and the switch that selects one.
 //!
-//! The bugs themselves are in `tests/mutants/`. `examples/mutants.rs` injects them into a copy of the source tree, each
+//! The bugs themselves are in `tests/mutants/`. The `mutants` example injects them into a copy of the source tree, each
 //! behind a switch. Selecting a bug affects only that copy, and only with the `mutants` feature.
 //! [`Mutant`] lists the bugs of release 0.1.0. Later ones are described beside their replacements and selected by name.
 

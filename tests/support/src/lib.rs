@@ -1,13 +1,13 @@
 //! Code shared by raftline's tests and benchmarks. Helpers report failure by panicking.
 //!
+//! This package does not depend on raftline, so that the unit tests need only one compilation of the library.
+//!
 //! | To | Use |
 //! | --- | --- |
 //! | Run real nodes and inject faults | [`cluster`], [`proxy`], [`process`] |
 //! | Talk to a node | [`client`] (line protocol), [`resp`], [`transcript`] |
 //! | Generate load | [`workload`], [`mod@bench`] |
 //! | Check what clients saw | [`history`], [`linearizable`] |
-//! | Run a deterministic cluster from a seed | [`simulation`] |
-//! | Inject bugs into a copy of the source | [`mutants`] |
 //! | Wait for a state | [`wait`] |
 //! | Find a program, or skip a test without it | [`tools`] |
 #![allow(
@@ -23,11 +23,9 @@ pub mod cluster;
 pub mod collection_commands;
 pub mod history;
 pub mod linearizable;
-pub mod mutants;
 pub mod process;
 pub mod proxy;
 pub mod resp;
-pub mod simulation;
 pub mod tools;
 pub mod transcript;
 pub mod wait;

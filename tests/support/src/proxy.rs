@@ -13,7 +13,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raftline::base::rng::Rng;
+use fastrand::Rng;
 
 /// The behaviour of the link from one node to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -93,7 +93,7 @@ impl Proxy {
             links: HashMap::new(),
             connections: vec![],
             dialed: HashMap::new(),
-            rng: Rng::new(7),
+            rng: Rng::with_seed(7),
             to_corrupt: None,
         };
         let shared = Arc::new(Shared {
@@ -280,7 +280,7 @@ impl Shared {
             .copied()
             .unwrap_or_default()
             .spread;
-        Duration::from_micros(state.rng.below(most.as_micros() as u64))
+        Duration::from_micros(state.rng.u64(..=most.as_micros() as u64))
     }
 
     /// Spawns two threads for one direction. One reads bytes and sets their due time, and the other writes them when

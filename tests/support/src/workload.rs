@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raftline::base::rng::Rng;
+use fastrand::Rng;
 
 use crate::client::{Client, Reply};
 use crate::cluster::Cluster;
@@ -218,7 +218,7 @@ impl Recorders {
             let roaming = Roaming::new(addresses, n);
             Mutex::new(Recorder {
                 roaming,
-                rng: Rng::new(n as u64),
+                rng: Rng::with_seed(n as u64),
                 seen: None,
                 done: 0,
             })
@@ -238,9 +238,9 @@ impl Recorders {
         let key = format!(
             "k{}-{}",
             recorder.done / Recorders::OPERATIONS_PER_KEYS,
-            recorder.rng.below(Recorders::KEYS)
+            recorder.rng.u64(..Recorders::KEYS)
         );
-        let action = match (recorder.rng.below(10), recorder.seen) {
+        let action = match (recorder.rng.u64(..10), recorder.seen) {
             (0..=3, _) => Action::Get,
             (4..=6, _) => Action::Incr,
             (7, Some(old)) => Action::Swap { old, new: fresh },

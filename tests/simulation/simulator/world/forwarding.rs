@@ -9,7 +9,7 @@ use raftline::node::Operation;
 use raftline::raft::{NodeId, Term};
 
 use super::{Event, Fault, MS, Mark, Theme, World};
-use crate::simulation::node::{CallId, Input};
+use crate::simulator::node::{CallId, Input};
 
 pub(super) struct Forwarding {
     is_enabled: bool,

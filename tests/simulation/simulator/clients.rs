@@ -13,12 +13,12 @@ use raftline::node::{self, Answer, AnyOperation, ReadMode};
 use raftline::raft::{Index, NodeId};
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
-use crate::linearizable::{Action, Operation, Outcome};
-use crate::simulation::checker::certainly_written;
-use crate::simulation::node::Requests;
-use crate::simulation::pipeline::Pipeline;
-use crate::simulation::scripts::{self, Pace};
-use crate::simulation::world::Theme;
+use crate::simulator::checker::certainly_written;
+use crate::simulator::node::Requests;
+use crate::simulator::pipeline::Pipeline;
+use crate::simulator::scripts::{self, Pace};
+use crate::simulator::world::Theme;
+use support::linearizable::{Action, Operation, Outcome};
 
 /// A client's pending requests.
 pub struct Waiting {

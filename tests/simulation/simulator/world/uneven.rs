@@ -5,8 +5,8 @@ use raftline::kv::{self, FeatureLevel, Store};
 use raftline::raft::{Envelope, Message, NodeId, Payload};
 
 use super::{Event, MS, Mark, Theme, World};
-use crate::simulation::disk::End;
-use crate::simulation::node::{EPOCH_MS, MIN_FREE_BYTES, Version};
+use crate::simulator::disk::End;
+use crate::simulator::node::{EPOCH_MS, MIN_FREE_BYTES, Version};
 
 const HOUR_MS: i64 = 3_600_000;
 

@@ -13,11 +13,11 @@ use raftline::raft::invariants::Invariants;
 use raftline::raft::{Entry, EntryId, Envelope, Index, Membership, Message, NodeId, Payload, Raft, Status};
 use raftline::transport::Claim;
 
-use crate::linearizable::{Action, Operation, Outcome, by_key, describe, linearizable_within};
-use crate::simulation::authority::Authority;
-use crate::simulation::disk::Durable;
-use crate::simulation::elections::Elections;
-use crate::simulation::node::Node;
+use crate::simulator::authority::Authority;
+use crate::simulator::disk::Durable;
+use crate::simulator::elections::Elections;
+use crate::simulator::node::Node;
+use support::linearizable::{Action, Operation, Outcome, by_key, describe, linearizable_within};
 
 #[derive(Default)]
 pub struct Checker {

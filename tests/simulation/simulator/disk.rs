@@ -21,7 +21,7 @@ use raftline::raft::{
 use raftline::storage::fs::{Fs, SimFs};
 use raftline::storage::{Committed, Options, SnapshotWriter, Storage, Superfluous};
 
-use crate::simulation::node::Setup;
+use crate::simulator::node::Setup;
 
 /// A request to the disk.
 pub enum Job {

@@ -6,8 +6,8 @@ use raftline::node::APPLY_WRITTEN_BYTES;
 use raftline::raft::NodeId;
 
 use super::{Event, MS, Mark, World};
-use crate::simulation::disk::End;
-use crate::simulation::node::Version;
+use crate::simulator::disk::End;
+use crate::simulator::node::Version;
 
 /// The interval between checks for whether a data directory may be rolled back.
 const FOLDERS_US: u64 = 10 * MS;

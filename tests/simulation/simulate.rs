@@ -1,8 +1,8 @@
 //! Runs the cluster simulation for a range of seeds:
 //!
 //! ```sh
-//! cargo run --release --example simulate -- --seeds 100000                # of 3, 5 and 7 nodes in turn
-//! cargo run --release --example simulate -- --seeds 1000 --nodes 5 --first 4711
+//! cargo run --profile fast --example simulate -- --seeds 100000                # of 3, 5 and 7 nodes in turn
+//! cargo run --profile fast --example simulate -- --seeds 1000 --nodes 5 --first 4711
 //! ```
 //!
 //! Stops at the first failing seed, and prints the command that replays it and the path of its trace. With
@@ -14,6 +14,12 @@
     clippy::indexing_slicing
 )]
 
+#[cfg(test)]
+mod patcher;
+mod simulator;
+#[cfg(test)]
+mod tests;
+
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
@@ -22,7 +28,8 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use support::simulation::world;
+
+use simulator::world;
 
 // The server's allocator. Small allocations take half of the simulation's time.
 #[global_allocator]
@@ -50,7 +57,7 @@ struct Arguments {
     jobs: usize,
 }
 
-/// Accepts the cluster sizes that `tests/simulation.rs` can replay.
+/// Accepts the cluster sizes that `tests/seeds.rs` can replay.
 fn nodes(text: &str) -> Result<u64, &'static str> {
     let nodes = text.parse().ok().filter(|nodes| [3, 5, 7].contains(nodes));
     nodes.ok_or("3, 5 or 7")

@@ -12,7 +12,7 @@ use raftline::node::{Answer, AnyOperation, Outcome, ReadMode};
 use tokio::sync::mpsc::{self, UnboundedReceiver, error::TryRecvError};
 
 use super::{Event, MS, World};
-use crate::simulation::node::{Effects, Requests};
+use crate::simulator::node::{Effects, Requests};
 
 /// The commands of one queue. `#` is the number of the request.
 struct Queue {

@@ -1,19 +1,18 @@
-//! Checks that the mutants still fit the source. `examples/mutants.rs` checks that the simulation catches them.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+//! Checks that the mutants still fit the source. The `mutants` example checks that the simulation catches them.
 
 use std::collections::BTreeSet;
 
-use support::mutants;
+use crate::patcher;
 
 #[test]
 fn every_mutant_applies() {
-    let sources: Vec<u8> = mutants::patched_tree().into_values().flatten().collect();
+    let sources: Vec<u8> = patcher::patched_tree().into_values().flatten().collect();
     let sources = String::from_utf8_lossy(&sources);
-    for mutants::Bug {
+    for patcher::Bug {
         name,
         area,
         description,
-    } in mutants::bugs()
+    } in patcher::bugs()
     {
         assert!(
             sources.contains(&format!("is_named({name:?})")),
@@ -24,8 +23,8 @@ fn every_mutant_applies() {
 
 #[test]
 fn every_replacement_is_switched_by_a_known_mutant() {
-    let known: BTreeSet<&str> = mutants::bugs().iter().map(|bug| bug.name).collect();
-    for mutants::Replacement { mutant, template, .. } in mutants::replacements() {
+    let known: BTreeSet<&str> = patcher::bugs().iter().map(|bug| bug.name).collect();
+    for patcher::Replacement { mutant, template, .. } in patcher::replacements() {
         assert!(known.contains(mutant), "{mutant} is unknown");
         assert!(template.contains("$ON"), "{mutant} is always active");
     }
@@ -34,7 +33,7 @@ fn every_replacement_is_switched_by_a_known_mutant() {
 #[test]
 fn anchors_ignore_formatting() {
     assert_eq!(
-        mutants::find(b"f(a, b); f(\n a,\n b,\n); f(a)", "f(a, b)"),
+        patcher::find(b"f(a, b); f(\n a,\n b,\n); f(a)", "f(a, b)"),
         [0..7, 9..21]
     );
 }
@@ -42,5 +41,5 @@ fn anchors_ignore_formatting() {
 #[test]
 #[ignore = "runs the compiler; .ci/run includes it"]
 fn the_patched_copy_compiles() {
-    assert!(mutants::cargo("check").status().unwrap().success());
+    assert!(patcher::cargo("check").status().unwrap().success());
 }

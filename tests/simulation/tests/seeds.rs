@@ -1,21 +1,10 @@
-//! Runs a fixed set of seeds through the simulator in `tests/support`.
+//! Runs a fixed set of seeds through the simulator.
 //!
 //! `SEED=… NODES=…` replays one run, `TRACE=1` prints its events, and `SEEDS=n` runs the first n seeds.
-//! `examples/simulate.rs` is for longer searches.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
 
 use std::ops::Range;
 
-use support::simulation::world::{self, Report};
-
-// The server's allocator, which is faster for the simulation's many small allocations.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+use crate::simulator::world::{self, Report};
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name)

@@ -1,11 +1,5 @@
 //! What the compiler does not check: that layers point down, that the wire format stays in its place, and that
 //! files keep to the sizes that a reader can hold.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -76,7 +70,7 @@ impl Source {
 }
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
 }
 
 /// All files below a folder of the repository, relative to its root, in a fixed order.

@@ -4,7 +4,7 @@
 use raftline::base::rng::Rng;
 use raftline::node::{AnyOperation, ReadMode};
 
-use crate::linearizable::Action;
+use support::linearizable::Action;
 
 /// A conditional write that fails stores its value elsewhere, because the checker looks for every value in the log.
 const REGISTER: &str = "

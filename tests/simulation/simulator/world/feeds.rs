@@ -11,7 +11,7 @@ use raftline::node::{Feed, Operation, Outcome, ReadMode, Request, Stamp, Submiss
 use raftline::raft::{Index, Payload};
 use tokio::sync::mpsc;
 
-use crate::simulation::node::{Effects, Node};
+use crate::simulator::node::{Effects, Node};
 
 pub struct Readers {
     rng: Rng,

@@ -14,13 +14,13 @@ use raftline::node::SnapshotEvent;
 use raftline::raft::{Envelope, Message, NodeId, RoleName, Term};
 use raftline::transport::{CallError, Members, Refusal, Release};
 
-use crate::linearizable::Outcome;
-use crate::simulation::checker::{self, Checker};
-use crate::simulation::clients::Clients;
-use crate::simulation::disk::{Done, End, Job, Lane};
-use crate::simulation::elections::Elections;
-use crate::simulation::network::{Body, Closed, Network, Packet};
-use crate::simulation::node::{self, CallId, Effect, Input, Node, Requests, Setup, Version};
+use crate::simulator::checker::{self, Checker};
+use crate::simulator::clients::Clients;
+use crate::simulator::disk::{Done, End, Job, Lane};
+use crate::simulator::elections::Elections;
+use crate::simulator::network::{Body, Closed, Network, Packet};
+use crate::simulator::node::{self, CallId, Effect, Input, Node, Requests, Setup, Version};
+use support::linearizable::Outcome;
 
 mod faults;
 mod feeds;
@@ -186,7 +186,7 @@ struct World {
 
 /// Runs one simulation. If a check fails, prints the failure and returns the command that replays it with a trace.
 pub fn run_named(seed: u64, nodes: u64, trace: bool) -> Result<Report, String> {
-    const REPLAY: &str = "cargo test --test simulation worlds_of -- --nocapture";
+    const REPLAY: &str = "cargo test --example simulate worlds_of -- --nocapture";
     std::panic::catch_unwind(|| run(seed, nodes, trace))
         .map_err(|_| format!("SEED={seed} NODES={nodes} TRACE=1 {REPLAY}"))
 }

@@ -5,8 +5,8 @@ use raftline::node::{Operation, Request, Stamp, Submission};
 use raftline::raft::{Membership, NodeId};
 
 use super::{Event, MS, Mark, World};
-use crate::simulation::disk::{End, LANES, Lane};
-use crate::simulation::node::Node;
+use crate::simulator::disk::{End, LANES, Lane};
+use crate::simulator::node::Node;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

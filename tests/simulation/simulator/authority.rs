@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftline::raft::{Envelope, Message, NodeId, Raft, Term};
 
-use crate::simulation::node::Node;
+use crate::simulator::node::Node;
 
 #[derive(Default)]
 pub struct Authority {

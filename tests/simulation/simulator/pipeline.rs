@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use raftline::kv::{Code, Reply};
 use raftline::node::Outcome;
 
-use crate::simulation::checker::Checker;
+use crate::simulator::checker::Checker;
 
 /// The results so far, by ticket.
 #[derive(Debug, Default)]

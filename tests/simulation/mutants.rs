@@ -17,6 +17,9 @@
     clippy::indexing_slicing
 )]
 
+mod patcher;
+mod simulator;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -26,8 +29,9 @@ use std::time::Instant;
 
 use clap::Parser;
 use raftline::base::mutant;
-use support::mutants::{self, Bug};
-use support::simulation::world;
+
+use patcher::Bug;
+use simulator::world;
 
 #[derive(Parser)]
 struct Arguments {
@@ -65,7 +69,7 @@ fn main() -> ExitCode {
     let passed = if option_env!("RAFTLINE_PATCHED").is_some() {
         check(&arguments)
     } else {
-        let status = mutants::cargo("run")
+        let status = patcher::cargo("run")
             .arg("--")
             .args(std::env::args_os().skip(1))
             .status();
@@ -87,7 +91,7 @@ fn check(arguments: &Arguments) -> bool {
         let is_done = arguments.resume && recorded_seed(&rows, *mutant).is_some();
         !is_done && only.split(',').any(|part| mutant.name.contains(part))
     };
-    let wanted: Vec<Bug> = mutants::bugs().into_iter().filter(is_wanted).collect();
+    let wanted: Vec<Bug> = patcher::bugs().into_iter().filter(is_wanted).collect();
     let start = Instant::now();
     let rows = search(&wanted, rows, arguments);
     let found = wanted
@@ -204,7 +208,7 @@ fn table(rows: &Rows) -> String {
          | Bug | Module | Description | Failed check | Seed |\n\
          | --- | --- | --- | --- | --- |\n"
     );
-    for row in mutants::bugs().iter().filter_map(|mutant| rows.get(mutant.name)) {
+    for row in patcher::bugs().iter().filter_map(|mutant| rows.get(mutant.name)) {
         text.push_str(row);
         text.push('\n');
     }

@@ -19,8 +19,8 @@ use raftline::raft::{
 use raftline::storage::Committed;
 use raftline::transport::{CallError, Claim, Members, Refusal, Release, Report};
 
-use crate::simulation::disk::{Disk, Done, Job, Taking};
-use crate::simulation::world::Theme;
+use crate::simulator::disk::{Disk, Done, Job, Taking};
+use crate::simulator::world::Theme;
 
 /// The node configuration of one run.
 #[derive(Clone, Debug)]

@@ -11,8 +11,8 @@ use raftline::raft::{Membership, NodeId};
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
 use super::{Event, MS, Mark, World};
-use crate::simulation::disk::{Disk, End};
-use crate::simulation::node::{self, Node};
+use crate::simulator::disk::{Disk, End};
+use crate::simulator::node::{self, Node};
 
 /// The maximum number of nodes in a run, including non-members.
 const NODES_MAX: usize = 10;

@@ -22,9 +22,9 @@ use std::{env, fs};
 use raftline::base::mutant::Mutant;
 
 const DEFINITIONS: &[&str] = &[
-    include_str!("../../mutants/raft.txt"),
-    include_str!("../../mutants/node.txt"),
-    include_str!("../../mutants/requests.txt"),
+    include_str!("../mutants/raft.txt"),
+    include_str!("../mutants/node.txt"),
+    include_str!("../mutants/requests.txt"),
 ];
 const COPIED: [&str; 11] = [
     "Cargo.toml",

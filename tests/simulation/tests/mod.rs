@@ -1,0 +1,4 @@
+//! The tests of `cargo test --example simulate`.
+
+mod mutants;
+mod seeds;
