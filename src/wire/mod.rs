@@ -10,10 +10,8 @@ pub mod peer;
 
 #[allow(missing_docs, clippy::all)]
 mod proto {
-    pub mod disk {
-        include!(concat!(env!("OUT_DIR"), "/raftline.disk.rs"));
-    }
-    pub mod peer {
-        include!(concat!(env!("OUT_DIR"), "/raftline.peer.rs"));
-    }
+    #[rustfmt::skip]
+    pub mod disk;
+    #[rustfmt::skip]
+    pub mod peer;
 }

@@ -26,10 +26,9 @@ const DEFINITIONS: &[&str] = &[
     include_str!("../mutants/node.txt"),
     include_str!("../mutants/requests.txt"),
 ];
-const COPIED: [&str; 11] = [
+const COPIED: [&str; 10] = [
     "Cargo.toml",
     "Cargo.lock",
-    "build.rs",
     "benches",
     "config",
     "examples",
