@@ -47,10 +47,18 @@ impl Source {
         self.text.lines().enumerate().map(|(n, line)| (n + 1, line))
     }
 
-    /// The lines before the unit tests, which stand at the end of a file; none of a file of tests.
-    fn lines_without_tests(&self) -> impl Iterator<Item = (usize, &str)> {
-        self.lines()
-            .take_while(|(_, line)| !self.is_tests && line.trim() != "#[cfg(test)]")
+    /// The lines outside `#[cfg(test)]` items; none of a file of tests.
+    fn lines_without_tests(&self) -> Vec<(usize, &str)> {
+        let mut lines = self.lines().filter(|_| !self.is_tests);
+        let mut kept = vec![];
+        while let Some((number, line)) = lines.next() {
+            if line.trim() == "#[cfg(test)]" {
+                skip_item(lines.by_ref().map(|(_, line)| line), indent(line));
+            } else {
+                kept.push((number, line));
+            }
+        }
+        kept
     }
 
     /// The modules that this file declares for tests only.
@@ -66,6 +74,26 @@ impl Source {
 
     fn at(&self, line: usize, problem: &str) -> String {
         format!("{}:{line}: {problem}", self.path.display())
+    }
+}
+
+fn indent(line: &str) -> &str {
+    &line[..line.len() - line.trim_start().len()]
+}
+
+/// Consumes the lines of one item, field or statement that rustfmt has indented by `level`.
+fn skip_item<'a>(lines: impl Iterator<Item = &'a str>, level: &str) {
+    let mut in_block = false;
+    for line in lines.map(|line| code(line).trim_end()) {
+        let is_outer = indent(line) == level;
+        let ends = match in_block {
+            true => is_outer && line.trim_start().starts_with('}'),
+            false => line.ends_with(';') || is_outer && line.ends_with(['}', ',']),
+        };
+        if ends {
+            return;
+        }
+        in_block |= line.ends_with('{');
     }
 }
 
@@ -283,6 +311,32 @@ fn import_cycles_are_found() {
 }
 
 #[test]
+fn only_the_item_after_cfg_test_is_skipped() {
+    let items = [
+        "mod tests;",
+        "/// A comment;\nconst A: &str =\n    \"a\";",
+        "use a::{\n    b,\n};",
+        "field: u8,",
+        "fn f() {}",
+        "fn f(\n    a: u8,\n) -> u8 {\n    if a > 0 {\n        g();\n    }\n\n    a\n}",
+    ];
+    for item in items {
+        for level in ["", "    "] {
+            let text = format!("before\n#[cfg(test)]\n{item}\nafter").replace('\n', &format!("\n{level}"));
+            let source = Source {
+                path: "src/node/file.rs".into(),
+                module: "node".into(),
+                text,
+                is_tests: false,
+            };
+            let kept = source.lines_without_tests();
+            let kept: Vec<&str> = kept.iter().map(|(_, line)| line.trim()).collect();
+            assert_eq!(kept, ["before", "after"], "{item}");
+        }
+    }
+}
+
+#[test]
 fn only_wire_knows_the_wire_format() {
     let mut problems = vec![];
     for source in sources().iter().filter(|source| source.module != "wire") {
@@ -304,7 +358,7 @@ fn lines_and_functions_are_short() {
     for source in sources() {
         let mut open: Option<(usize, &str)> = None;
         for (line, text) in source.lines_without_tests() {
-            let indent = &text[..text.len() - text.trim_start().len()];
+            let indent = indent(text);
             match open {
                 // rustfmt puts a function's last brace, and nothing else, below its first word.
                 Some((first, of)) if indent == of && text.trim_start() == "}" => {
@@ -374,7 +428,7 @@ fn every_file_says_what_it_is() {
         .filter(|source| !source.text.starts_with("//! "));
     report(
         silent
-            .map(|source| source.at(1, "a file begins with `//!` and its story"))
+            .map(|source| source.at(1, "missing module comment (`//!`)"))
             .collect(),
     );
 }
@@ -385,7 +439,7 @@ fn unbounded_queues_say_what_bounds_them() {
     const NEAR_LINES: usize = 12;
     let mut problems = vec![];
     for source in sources() {
-        let lines: Vec<(usize, &str)> = source.lines_without_tests().collect();
+        let lines = source.lines_without_tests();
         for (at, (line, text)) in lines.iter().enumerate() {
             let makes_one = code(text).contains("unbounded_channel(") || code(text).contains("unbounded(");
             let near = &lines[at.saturating_sub(NEAR_LINES)..=at];

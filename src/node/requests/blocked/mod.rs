@@ -68,6 +68,7 @@ enum Phase {
 
 impl Blocked {
     pub fn new() -> Blocked {
+        // Bounded by the number of waiters: each has at most one sync or pop in flight.
         let (sender, inbox) = mpsc::unbounded_channel();
         Blocked {
             waiters: BTreeMap::new(),
