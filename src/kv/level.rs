@@ -12,11 +12,15 @@ impl FeatureLevel {
     /// The formats and behaviour of release 0.1.0. Every cluster starts here.
     pub const BASE: FeatureLevel = FeatureLevel(1);
 
-    /// Adds the clock offset, lease extension, `DELPREFIX`, and owners of leases, sessions and tokens.
+    /// Release 0.1.1. Adds collections, scripts, notifications, the clock offset, lease extension, `DELPREFIX`, and
+    /// owners of leases, sessions and tokens.
     pub const V2: FeatureLevel = FeatureLevel(2);
 
+    /// Release 0.1.2. The lower levels are frozen, so every new or changed effect of an entry requires this one.
+    pub const V3: FeatureLevel = FeatureLevel(3);
+
     /// The highest level that this release supports.
-    pub const LATEST: FeatureLevel = FeatureLevel::V2;
+    pub const LATEST: FeatureLevel = FeatureLevel::V3;
 }
 
 impl Default for FeatureLevel {

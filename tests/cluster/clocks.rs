@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use raftline::kv::FeatureLevel;
 use support::client::Reply;
 use support::cluster::Cluster;
 use support::tools::{raftline, skip};
@@ -36,7 +37,7 @@ impl FakeClock {
         );
         fs::write(&wrapper, script).unwrap();
         fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).unwrap();
-        wait_for_page(cluster, 1, "feature level: 2");
+        wait_for_page(cluster, 1, &format!("feature level: {}", FeatureLevel::LATEST));
         cluster.terminate(1);
         cluster.restart_as(1, &wrapper);
         cluster.make_leader(1);

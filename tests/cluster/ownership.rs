@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use raftline::kv::FeatureLevel;
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::tools::raftline;
@@ -49,11 +50,11 @@ impl User {
     }
 }
 
-fn wait_for_level_2(cluster: &Cluster, id: u64) {
-    wait_for("feature level 2", SOON, || {
+fn wait_for_latest_level(cluster: &Cluster, id: u64) {
+    wait_for("the latest feature level", SOON, || {
         cluster
             .http(id, "/metrics")
-            .contains("raftline_feature_level 2")
+            .contains(&format!("raftline_feature_level {}", FeatureLevel::LATEST))
             .then_some(())
     });
 }
@@ -62,7 +63,7 @@ fn wait_for_level_2(cluster: &Cluster, id: u64) {
 fn users_are_separated_through_a_follower() {
     let cluster = Cluster::builder(3).steady().start();
     let follower = cluster.follower();
-    wait_for_level_2(&cluster, follower);
+    wait_for_latest_level(&cluster, follower);
     add_users(&cluster, follower);
     let [mut app, mut pay, mut ops] =
         ["app", "pay", "ops"].map(|name| User::log_in(&cluster, follower, name));
@@ -152,8 +153,12 @@ fn what_was_created_at_level_1_stays_usable_after_the_raise() {
     );
 
     unpin(&mut cluster, 3);
-    wait_for_level_2(&cluster, 2);
-    assert!(cluster.http(2, "/status").contains(r#""feature_level":2"#));
+    wait_for_latest_level(&cluster, 2);
+    assert!(
+        cluster
+            .http(2, "/status")
+            .contains(&format!(r#""feature_level":{}"#, FeatureLevel::LATEST))
+    );
     assert_eq!(app.number("ONCE t INCR app/n"), 1);
     assert_eq!(
         app.call(&format!("SEQ {session} 1 SET app/lock me LEASE {lease}")),

@@ -4,6 +4,7 @@
 mod script;
 mod tooling;
 
+use raftline::kv::FeatureLevel;
 use script::{Installation, Script};
 use support::client::Reply;
 use support::cluster::Cluster;
@@ -12,10 +13,12 @@ use support::wait::{SOON, wait_for};
 /// A cluster at the feature level that scripts and collections need.
 fn upgraded(cluster: Cluster) -> Cluster {
     for id in cluster.ids() {
-        wait_for("feature level 2", SOON, || {
-            cluster
-                .status(id)
-                .filter(|_| cluster.page(id).contains("feature level: 2"))
+        wait_for("the latest feature level", SOON, || {
+            cluster.status(id).filter(|_| {
+                cluster
+                    .page(id)
+                    .contains(&format!("feature level: {}", FeatureLevel::LATEST))
+            })
         });
     }
     cluster

@@ -1,7 +1,7 @@
 //! What is forwarded and logged while members differ in release or applied level.
 
 use super::*;
-use crate::kv::{DeletePrefix, FeatureLevel, Mutation, User, Write};
+use crate::kv::{DeletePrefix, Mutation, User, Write};
 use crate::node::cluster::raise_level;
 use crate::node::{Task, Tasks};
 

@@ -1,7 +1,6 @@
 //! When the leader raises the feature level.
 
 use super::*;
-use crate::kv::FeatureLevel;
 use crate::node::cluster::level_error;
 
 fn assert_held_back(world: &mut World, remedy: &str) {
@@ -30,8 +29,8 @@ fn the_level_rises_when_no_member_is_old_absent_or_pinned() {
     world.restart(3);
     world.pass(1100);
     for id in 1..=3 {
-        assert_eq!(world.machine(id).versions().level, FeatureLevel::V2);
-        assert_eq!(world.nodes[&id].1.required_level, 2);
+        assert_eq!(world.machine(id).versions().level, FeatureLevel::LATEST);
+        assert_eq!(world.nodes[&id].1.required_level, FeatureLevel::LATEST.0);
     }
 }
 
@@ -42,6 +41,6 @@ fn a_pin_below_the_level_lowers_nothing_and_is_a_problem() {
     world.pinned = vec![1];
     world.restart(1);
     world.wait_for_leader();
-    assert_eq!(world.machine(1).versions().level, FeatureLevel::V2);
+    assert_eq!(world.machine(1).versions().level, FeatureLevel::LATEST);
     assert!(world.has_problem(1, "cannot be rolled back"));
 }

@@ -20,7 +20,8 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use crate::kv::{
-    self, Code, Command, Condition, Garbage, Moment, Query, Reply, SetAnswer, SetExpiry, Store, View,
+    self, Code, Command, Condition, FeatureLevel, Garbage, Moment, Query, Reply, SetAnswer, SetExpiry, Store,
+    View,
 };
 use crate::node::{
     APPLY_WRITTEN_BYTES, Answer, Filled, Host, Incoming, MachineOptions as Options, MembershipChange, Now,
@@ -469,7 +470,10 @@ impl World {
                 machine.on_refused(peer, Refusal::Wiped);
             } else if effects.connected.insert(peer.0) {
                 let is_legacy = self.legacy.contains(&id) || self.legacy.contains(&peer.0);
-                machine.on_release(peer, (!is_legacy).then(|| Release::new("9.9.9", 2)));
+                machine.on_release(
+                    peer,
+                    (!is_legacy).then(|| Release::new("9.9.9", FeatureLevel::LATEST.0)),
+                );
                 machine.on_connected(peer, incarnation);
             }
         }
