@@ -60,17 +60,23 @@ fn commands_and_their_options_match_help() {
     );
 }
 
+/// The codes that have no variant in `Code`, because the server writes them as text.
+const TEXT_CODES: [&str; 5] = ["WRONGTYPE", "NOSCRIPT", "NOTBUSY", "UNBLOCKED", "NOQUORUM"];
+
 #[test]
-fn error_codes_match_the_enum() {
-    let source: String = files("src/kv", ".rs").iter().map(|file| read(file)).collect();
+fn error_codes_match_the_source() {
+    let source: String = files("src", ".rs").iter().map(|file| read(file)).collect();
     let (_, rest) = source.split_once("pub enum Code {").unwrap();
     let lines = rest.lines().take_while(|line| *line != "}").map(str::trim);
     let variants = lines
         .filter(|line| !line.starts_with("//"))
         .filter_map(|line| line.strip_suffix(','));
+    let as_text = TEXT_CODES
+        .into_iter()
+        .filter(|code| source.contains(&format!("\"{code} ")));
     assert_same(
         &documented("docs/protocol.md", "Code"),
-        &variants.map(str::to_uppercase).collect(),
+        &variants.chain(as_text).map(str::to_uppercase).collect(),
     );
 }
 
