@@ -1,10 +1,11 @@
 //! Compares raftline with Redis and etcd in one run, on the same disk and cores.
 //!
 //! ```sh
-//! cargo bench --bench compare                                       # strings, scripts and collections
-//! cargo bench --bench compare -- strings --only 16KiB --rounds 7    # some of the loads
-//! cargo bench --bench compare -- --rtt 0,2,20 --plot network.svg    # a delay between the nodes
-//! cargo bench --bench compare -- --baseline old/raftline            # another build of raftline
+//! alias compare='cargo bench --features benchmarks --bench compare --'
+//! compare                                    # strings, scripts and collections
+//! compare strings --only 16KiB --rounds 7    # some of the loads
+//! compare --rtt 0,2,20 --plot network.svg    # a delay between the nodes
+//! compare --baseline old/raftline            # another build of raftline
 //! ```
 //!
 //! The servers are three raftline nodes, one `redis-server` with `appendfsync always`, three `etcd` nodes, and a

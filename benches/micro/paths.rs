@@ -1,8 +1,8 @@
 //! Times each hot path of a request in isolation:
 //!
 //! ```sh
-//! cargo bench --features measuring --bench paths              # all of them
-//! cargo bench --features measuring --bench paths -- apply     # one
+//! cargo bench --features benchmarks --bench paths              # all of them
+//! cargo bench --features benchmarks --bench paths -- apply     # one
 //! ```
 //!
 //! The `instructions` benchmark is better at detecting changes of a few percent.
