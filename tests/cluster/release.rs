@@ -1,12 +1,16 @@
-//! Compatibility with release 0.1.0, tested against its real binary: stored data, rolling upgrades and rollbacks.
+//! Compatibility with each release, tested against its real binary: stored data, rolling upgrades and rollbacks.
 //!
-//! `.ci/release-checks` builds that binary and names it in `RAFTLINE_OLD_BINARY`. Without it these tests are skipped.
+//! `.ci/release-checks` builds the binaries, as `raftline-VERSION`, in the directory that `RAFTLINE_RELEASES` names.
+//! Without them, only the tests of [`stored`] data run.
 
 mod state;
+mod stored;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use raftline::kv::FeatureLevel;
+use serde_json::Value;
 use support::client::Reply;
 use support::cluster::Cluster;
 use support::tools::{raftline, skip};
@@ -14,19 +18,64 @@ use support::wait::{SOON, wait_until};
 use support::workload::{Writers, meanwhile, put};
 
 use self::state::State;
-use crate::membership::change;
+use crate::membership::{change, wait_for_page};
 use crate::snapshots::{churn, small_log};
 use crate::terminal_client::TerminalClient;
 
-const UNPINNED: &str = "[cluster]\n";
-const PINNED: &str = "[cluster]\nmax_feature_level = 1\n";
+struct Release {
+    version: &'static str,
+    /// The highest level that it supports.
+    level: FeatureLevel,
+    /// Part of its error for data of a higher level.
+    too_new: &'static str,
+}
 
-fn old_binary() -> Option<PathBuf> {
-    let path = std::env::var_os("RAFTLINE_OLD_BINARY");
-    if path.is_none() {
-        skip("needs the 0.1.0 binary; run .ci/release-checks");
+/// Defines a module of tests for each release.
+macro_rules! releases {
+    ($($module:ident: $version:literal, $level:ident, $too_new:literal;)*) => {$(
+        mod $module {
+            use super::*;
+
+            const RELEASE: Release = Release { version: $version, level: FeatureLevel::$level, too_new: $too_new };
+
+            #[test]
+            fn stored_data_opens_whole() {
+                stored::check(&RELEASE);
+            }
+
+            releases!(
+                @with_binary
+                a_data_directory_and_a_backup_open_whole,
+                a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release,
+                each_release_catches_up_from_a_snapshot_of_the_other,
+                a_pinned_cluster_can_be_rolled_back,
+                a_log_rebuilt_during_a_rollback_is_not_mistaken_for_a_truncated_one
+            );
+        }
+    )*};
+    (@with_binary $($test:ident),*) => {
+        mod with_binary {$(
+            #[test]
+            fn $test() {
+                match super::RELEASE.binary() {
+                    Some(old) => super::$test(&super::RELEASE, old),
+                    None => super::skip("needs the released binaries; run .ci/release-checks upgrade"),
+                }
+            }
+        )*}
+    };
+}
+
+releases! {
+    v0_1_0: "0.1.0", BASE, "newer version";
+    v0_1_1: "0.1.1", V2, "upgrade raftline";
+}
+
+impl Release {
+    fn binary(&self) -> Option<PathBuf> {
+        let directory = PathBuf::from(std::env::var_os("RAFTLINE_RELEASES")?);
+        Some(directory.join(format!("raftline-{}", self.version)))
     }
-    path.map(PathBuf::from)
 }
 
 /// Runs a subcommand that must succeed, with `path` as its last argument. Returns its output.
@@ -36,17 +85,39 @@ fn run(program: &Path, arguments: &[&str], path: &Path) -> Vec<u8> {
     output.stdout
 }
 
-fn assert_both_read_the_same(old: &Path, path: &Path) {
-    let [before, after]: [serde_json::Value; 2] = [old, &raftline()]
-        .map(|program| serde_json::from_slice(&run(program, &["inspect", "--json"], path)).unwrap());
-    for (field, value) in before
-        .as_object()
-        .unwrap()
-        .iter()
-        .filter(|(field, _)| *field != "notes")
-    {
-        assert_eq!(&after[field], value, "{field}");
+fn inspect(program: &Path, path: &Path) -> Value {
+    serde_json::from_slice(&run(program, &["inspect", "--json"], path)).unwrap()
+}
+
+/// Checks that this build finds in `path` all that a release reported.
+fn assert_reads_as(path: &Path, before: &Value) {
+    let after = inspect(&raftline(), path);
+    let fields = before.as_object().unwrap().iter();
+    for (field, value) in fields.filter(|(field, _)| *field != "notes") {
+        assert_eq!(&after[field], value, "{field} of {}", path.display());
     }
+}
+
+fn assert_both_read_the_same(old: &Path, path: &Path) {
+    assert_reads_as(path, &inspect(old, path));
+}
+
+fn back_up(program: &Path, cluster: &Cluster, file: &Path) {
+    run(
+        program,
+        &["backup", "--addr", &cluster.client_address(1).to_string()],
+        file,
+    );
+}
+
+/// Replaces the data of node 1, which has exited.
+fn restore(program: &Path, cluster: &mut Cluster, file: &Path) {
+    cluster.wipe(1);
+    run(
+        program,
+        &["restore", file.to_str().unwrap(), "--data-dir"],
+        &cluster.data_folder(1),
+    );
 }
 
 fn replace(cluster: &mut Cluster, id: u64, program: &Path) {
@@ -55,17 +126,21 @@ fn replace(cluster: &mut Cluster, id: u64, program: &Path) {
     cluster.caught_up(id);
 }
 
-/// Waits until a command of feature level 2 fails with this remedy. It must never succeed meanwhile.
-fn assert_level_held_back(cluster: &Cluster, id: u64, remedy: &str) {
-    wait_until(remedy, SOON, || match cluster.call(id, "DELPREFIX written:") {
-        Reply::Error { message, .. } if message.contains(remedy) => Ok(()),
-        Reply::Error { message, .. } => Err(message),
-        reply => panic!("DELPREFIX at feature level 1: {reply:?}"),
-    });
+/// Checks that the cluster stays at the release's level. At level 1, a command of level 2 must fail with this remedy.
+fn assert_level_held_back(cluster: &Cluster, id: u64, release: &Release, remedy: &str) {
+    if release.level == FeatureLevel::BASE {
+        wait_until(remedy, SOON, || match cluster.call(id, "DELPREFIX written:") {
+            Reply::Error { message, .. } if message.contains(remedy) => Ok(()),
+            Reply::Error { message, .. } => Err(message),
+            reply => panic!("DELPREFIX at feature level 1: {reply:?}"),
+        });
+    }
+    wait_for_page(cluster, id, &format!("feature level: {}", release.level));
 }
 
 fn assert_level_rises(cluster: &Cluster) {
-    wait_until("feature level 2", SOON, || {
+    wait_for_page(cluster, 1, &format!("feature level: {}", FeatureLevel::LATEST));
+    wait_until("a command of feature level 2", SOON, || {
         put(&mut cluster.client(1), "MSET doomed:1 a doomed:2 b");
         match cluster.call(1, "DELPREFIX doomed:") {
             Reply::Integer(2) => Ok(()),
@@ -103,30 +178,19 @@ fn under_load(cluster: &mut Cluster, steps: impl FnOnce(&mut Cluster, &dyn Fn())
     }
 }
 
-#[test]
-fn a_data_directory_and_a_backup_open_whole() {
-    let Some(old) = old_binary() else { return };
+fn a_data_directory_and_a_backup_open_whole(release: &Release, old: PathBuf) {
     let mut cluster = Cluster::builder(1).program(&old).start();
-    let in_snapshot = State::write(&cluster, "snapshot");
+    let in_snapshot = State::write(&cluster, "snapshot", release.level);
     put(&mut cluster.client(1), "RAFT SNAPSHOT");
-    let in_log = State::write(&cluster, "log");
+    let in_log = State::write(&cluster, "log", release.level);
     let (dir, backup) = (cluster.data_folder(1), cluster.folder().join("backup"));
-    run(
-        &old,
-        &["backup", "--addr", &cluster.client_address(1).to_string()],
-        &backup,
-    );
+    back_up(&old, &cluster, &backup);
     cluster.kill_9(1);
     assert_both_read_the_same(&old, &dir);
     assert_both_read_the_same(&old, &backup);
     for restored_by in [None, Some(raftline()), Some(old)] {
         if let Some(program) = restored_by {
-            cluster.wipe(1);
-            run(
-                &program,
-                &["restore", backup.to_str().unwrap(), "--data-dir"],
-                &dir,
-            );
+            restore(&program, &mut cluster, &backup);
         }
         cluster.restart_as(1, &raftline());
         assert_level_rises(&cluster);
@@ -136,11 +200,9 @@ fn a_data_directory_and_a_backup_open_whole() {
     }
 }
 
-#[test]
-fn a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release() {
-    let Some(old) = old_binary() else { return };
+fn a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release(release: &Release, old: PathBuf) {
     let mut cluster = small_log(3).program(&old).start();
-    let state = State::write(&cluster, "old");
+    let state = State::write(&cluster, "old", release.level);
     let (dir, copy) = (cluster.data_folder(3), cluster.folder().join("before-upgrade"));
     cluster.whole();
     cluster.terminate(3);
@@ -153,7 +215,7 @@ fn a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release() {
             for leader in [id, 3] {
                 cluster.make_leader(leader);
                 progress();
-                assert_level_held_back(cluster, id, "upgrade node 3");
+                assert_level_held_back(cluster, id, release, "upgrade node 3");
                 change(cluster, id, "RAFT VERIFY");
             }
         }
@@ -167,24 +229,28 @@ fn a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release() {
     cluster.restart_as(3, &old);
     // It cannot read its own data any more. With a copy from before the upgrade, its peers reject it.
     assert_eq!(cluster.ended(3).code(), Some(1));
-    cluster.told(3, &["newer version"]);
+    cluster.told(3, &[release.too_new]);
     cluster.wipe(3);
     std::fs::rename(copy, dir).unwrap();
     cluster.restart(3);
     for id in [1, 3] {
-        cluster.told(id, &["feature level 2", "upgrade node 3"]);
+        cluster.told(
+            id,
+            &[
+                &format!("feature level {}", FeatureLevel::LATEST),
+                "upgrade node 3",
+            ],
+        );
     }
     put(&mut cluster.client(1), "SET still available");
     assert_eq!(cluster.answering(3).leader, None);
 }
 
-#[test]
-fn each_release_catches_up_from_a_snapshot_of_the_other() {
-    let Some(old) = old_binary() else { return };
+fn each_release_catches_up_from_a_snapshot_of_the_other(release: &Release, old: PathBuf) {
     let mut cluster = small_log(3).program(&old).start();
     cluster.whole();
     replace(&mut cluster, 1, &raftline());
-    let state = State::write(&cluster, "mixed");
+    let state = State::write(&cluster, "mixed", release.level);
     for (leader, follower) in [(1, 2), (2, 1)] {
         cluster.make_leader(leader);
         let last = cluster.whole().last_index;
@@ -205,28 +271,26 @@ fn each_release_catches_up_from_a_snapshot_of_the_other() {
     state.check(&cluster);
 }
 
-#[test]
-fn a_pinned_cluster_can_be_rolled_back() {
-    let Some(old) = old_binary() else { return };
+fn a_pinned_cluster_can_be_rolled_back(release: &Release, old: PathBuf) {
     let mut cluster = small_log(3).program(&old).start();
     cluster.whole();
+    let (unpinned, pinned) = (
+        "[cluster]\n",
+        format!("[cluster]\nmax_feature_level = {}\n", release.level),
+    );
     for id in cluster.ids() {
-        cluster.reconfigure(id, UNPINNED, PINNED);
+        cluster.reconfigure(id, unpinned, &pinned);
         replace(&mut cluster, id, &raftline());
     }
-    assert_level_held_back(&cluster, 1, "cluster.max_feature_level");
-    let state = State::write(&cluster, "new");
+    assert_level_held_back(&cluster, 1, release, "cluster.max_feature_level");
+    let state = State::write(&cluster, "new", release.level);
     put(&mut cluster.client(1), "RAFT SNAPSHOT");
     let backup = cluster.folder().join("backup");
-    run(
-        &raftline(),
-        &["backup", "--addr", &cluster.client_address(1).to_string()],
-        &backup,
-    );
+    back_up(&raftline(), &cluster, &backup);
     assert_both_read_the_same(&old, &backup);
     under_load(&mut cluster, |cluster, progress| {
         for id in cluster.ids() {
-            cluster.reconfigure(id, PINNED, UNPINNED);
+            cluster.reconfigure(id, &pinned, unpinned);
             replace(cluster, id, &old);
             progress();
         }
@@ -241,9 +305,7 @@ fn a_pinned_cluster_can_be_rolled_back() {
 }
 
 /// A rebuild restarts the batch numbers that the end mark refers to.
-#[test]
-fn a_log_rebuilt_during_a_rollback_is_not_mistaken_for_a_truncated_one() {
-    let Some(old) = old_binary() else { return };
+fn a_log_rebuilt_during_a_rollback_is_not_mistaken_for_a_truncated_one(_: &Release, old: PathBuf) {
     let mut cluster = Cluster::builder(3).program(&old).start();
     cluster.whole();
     replace(&mut cluster, 1, &raftline());

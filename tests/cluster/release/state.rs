@@ -1,9 +1,11 @@
-//! Every kind of state that release 0.1.0 stores, written through node 1 and checked there later.
+//! Every kind of state that a release stores, written through node 1 and checked there later.
 
+use raftline::kv::FeatureLevel;
 use support::client::Reply;
 use support::cluster::Cluster;
+use support::wait::{SOON, wait_for};
 
-/// `@` stands for a key prefix.
+/// `@` stands for a key prefix. The TTLs outlast the data that is stored in the repository.
 const WRITES: &str = r#"SET @plain value
 SET @empty ""
 SET "@\x00\xff" "\x00\r\n\xfe"
@@ -16,11 +18,11 @@ SETRANGE @large 200000 end
 GETDEL @d
 DEL @e
 RENAME @f @renamed
-SET @ttl x EX 86400
-SET @persistent x EX 86400
+SET @ttl x EX 3000000000
+SET @persistent x EX 3000000000
 PERSIST @persistent
-EXPIRE @plain 86400
-GETEX @c EX 86400
+EXPIRE @plain 3000000000
+GETEX @c EX 3000000000
 SET @leased x LEASE {lease}
 LEASE KEEPALIVE {lease}
 MULTI
@@ -28,25 +30,87 @@ INCR @tx
 GET @a
 EXEC"#;
 
-/// Requests whose replies must never change. A retried ONCE or SEQ returns the stored reply.
-const PROBES: &str = r#"ONCE @token INCR @once
-SEQ {session} 1 INCR @seq
-SEQ {session} 2 SET @seq 9 GET
-MGET @plain @empty "@\x00\xff" @a @b @c @d @e @f @renamed @large @ttl @persistent @leased @tx @once @seq
+/// `{many}` stands for enough numbers that a collection changes its representation.
+const WRITES_OF_LEVEL_2: &str = r#"HSET @hash a 1 "\x00" "\xff" gone 3
+HINCRBY @hash a 41
+HDEL @hash gone
+RPUSH @list a b "" d e
+LMOVE @list @moved LEFT RIGHT
+SADD @set a b 7
+SREM @set b
+ZADD @zset 1.5 a -inf b 3 c
+ZINCRBY @zset 0.25 a
+ZUNIONSTORE @union 2 @zset @set
+EXPIRE @zset 3000000000
+HSET @large:hash {many}
+RPUSH @large:list {many}
+SADD @large:set {many}
+ZADD @large:zset {many}
+SPOP @large:set 3
+MSET @doomed:1 a @doomed:2 b
+DELPREFIX @doomed:
+EVAL "redis.call('RPUSH', KEYS[1], 'x') redis.call('INCR', KEYS[2])" 2 @list @by-script
+CONFIG SET notify-keyspace-events Ex
+PUBLISH @channel message"#;
+
+/// Cached by `SCRIPT LOAD`; `{script}` stands for its SHA-1.
+const SCRIPT: &str = r#""return {'@', redis.call('HGET', KEYS[1], 'a')}""#;
+
+/// Requests whose replies must never change.
+const PROBES: &str = r#"MGET @plain @empty "@\x00\xff" @a @b @c @d @e @f @renamed @ttl @persistent @tx @once @seq
+STRLEN @large
+GETRANGE @large -5 -1
 REV @a
 PEXPIRETIME @ttl
 PEXPIRETIME @plain
-PEXPIRETIME @persistent
+PEXPIRETIME @persistent"#;
+
+const PROBES_OF_LEVEL_2: &str = r#"HGETALL @hash
+LRANGE @list 0 -1
+LRANGE @moved 0 -1
+SMEMBERS @set
+ZRANGE @zset 0 -1 WITHSCORES
+ZRANGE @union 0 -1 WITHSCORES
+PEXPIRETIME @zset
+HLEN @large:hash
+HGET @large:hash 598
+LRANGE @large:list 595 -1
+SCARD @large:set
+ZRANGE @large:zset 295 -1 WITHSCORES
+MGET @doomed:1 @by-script
+EVALSHA {script} 1 @hash
+CONFIG GET notify-keyspace-events"#;
+
+/// Requests whose replies hold until the lease, the session and the token expire. A retried ONCE or SEQ returns the
+/// stored reply.
+const TRANSIENT_PROBES: &str = r#"ONCE @token INCR @once
+SEQ {session} 1 INCR @seq
+SEQ {session} 2 SET @seq 9 GET
+MGET @large @leased
 LEASE KEEPALIVE {lease}"#;
 
 pub struct State {
     prefix: String,
     lease: i64,
-    expected: Vec<(String, Reply)>,
+    transient: Vec<(String, Reply)>,
+    /// Requests and their replies, which do not depend on the time.
+    pub lasting: Vec<(String, Reply)>,
 }
 
 impl State {
-    pub fn write(cluster: &Cluster, name: &str) -> State {
+    /// Writes all that a cluster at `level` can store.
+    pub fn write(cluster: &Cluster, name: &str, level: FeatureLevel) -> State {
+        let prefix = format!("{name}:");
+        let (mut writes, mut probes, mut script) = (vec![WRITES], vec![PROBES], String::new());
+        if level >= FeatureLevel::V2 {
+            let load = format!("SCRIPT LOAD {}", SCRIPT.replace('@', &prefix));
+            script = wait_for("feature level 2", SOON, || match cluster.call(1, &load) {
+                Reply::Text(sha) => Some(sha),
+                _ => None,
+            });
+            writes.push(WRITES_OF_LEVEL_2);
+            probes.push(PROBES_OF_LEVEL_2);
+        }
         let mut client = cluster.client(1);
         let mut call = |line: &str| {
             let reply = client.call(line).unwrap();
@@ -58,29 +122,38 @@ impl State {
         else {
             panic!("expected a lease and a session")
         };
-        let prefix = format!("{name}:");
-        let fill = |line: &str| {
-            line.replace('@', &prefix)
-                .replace("{lease}", &lease.to_string())
-                .replace("{session}", &session.to_string())
+        let many: Vec<String> = (0..600).map(|n| n.to_string()).collect();
+        let mut play = |texts: &[&str]| -> Vec<(String, Reply)> {
+            let play_line = |line: &str| {
+                let line = line
+                    .replace('@', &prefix)
+                    .replace("{lease}", &lease.to_string())
+                    .replace("{session}", &session.to_string())
+                    .replace("{script}", &script)
+                    .replace("{many}", &many.join(" "));
+                let reply = call(&line);
+                (line, reply)
+            };
+            texts
+                .iter()
+                .flat_map(|text| text.lines())
+                .map(play_line)
+                .collect()
         };
-        for line in WRITES.lines() {
-            call(&fill(line));
-        }
-        let expected = PROBES
-            .lines()
-            .map(|line| (fill(line), call(&fill(line))))
-            .collect();
+        play(&writes);
+        let transient = play(&[TRANSIENT_PROBES]);
+        let lasting = play(&probes);
         State {
             prefix,
             lease,
-            expected,
+            transient,
+            lasting,
         }
     }
 
     /// Revokes the lease, so it can be called once per copy of the state.
     pub fn check(&self, cluster: &Cluster) {
-        for (line, expected) in &self.expected {
+        for (line, expected) in self.transient.iter().chain(&self.lasting) {
             assert_eq!(&cluster.call(1, line), expected, "{line}");
         }
         assert_eq!(

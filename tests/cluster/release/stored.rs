@@ -1,0 +1,83 @@
+//! Opens the data that each release wrote, which is stored in `tests/releases/VERSION/`.
+//!
+//! | File | Contents |
+//! | --- | --- |
+//! | `data/` | The directory of a killed node, with every kind of state in its snapshot and again in its log |
+//! | `backup` | A backup of that node |
+//! | `expected.json` | What the release's `inspect` said of both, and the release's replies to some reads |
+//!
+//! The stored leases, sessions and tokens expire once a node starts, so only the state hash of `inspect` covers them.
+//! If a release has no directory yet, the test records one with that release's binary. Never record it again.
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::{Map, Value, json};
+use support::cluster::Cluster;
+use support::tools::raftline;
+use support::workload::put;
+
+use super::{Release, State, assert_level_rises, assert_reads_as, back_up, inspect, restore, run};
+
+pub fn check(release: &Release) {
+    let stored = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/releases")
+        .join(release.version);
+    if !stored.exists() {
+        record(release, &stored);
+        panic!(
+            "recorded {}: commit it, and run this test again",
+            stored.display()
+        );
+    }
+    let expected: Value = serde_json::from_slice(&fs::read(stored.join("expected.json")).unwrap()).unwrap();
+    let mut cluster = Cluster::start(1);
+    cluster.kill_9(1);
+    cluster.wipe(1);
+    let (data, backup) = (cluster.data_folder(1), stored.join("backup"));
+    copy(&stored.join("data"), &data);
+    assert_reads_as(&data, &expected["data"]);
+    assert_reads_as(&backup, &expected["backup"]);
+
+    assert_serves(&mut cluster, &expected["replies"]);
+    restore(&raftline(), &mut cluster, &backup);
+    assert_serves(&mut cluster, &expected["replies"]);
+}
+
+/// Starts node 1, checks its replies and kills it.
+fn assert_serves(cluster: &mut Cluster, replies: &Value) {
+    cluster.restart(1);
+    cluster.leader();
+    assert_level_rises(cluster);
+    for (line, expected) in replies.as_object().unwrap() {
+        assert_eq!(&format!("{:?}", cluster.call(1, line)), expected, "{line}");
+    }
+    cluster.kill_9(1);
+}
+
+fn record(release: &Release, into: &Path) {
+    let old = release
+        .binary()
+        .expect("recording needs the released binary; run .ci/release-checks upgrade");
+    let builder = Cluster::builder(1).set("storage", "segment_size = \"64KiB\"");
+    let mut cluster = builder.program(&old).start();
+    let in_snapshot = State::write(&cluster, "snapshot", release.level);
+    put(&mut cluster.client(1), "RAFT SNAPSHOT");
+    let in_log = State::write(&cluster, "log", release.level);
+    let (data, backup) = (cluster.data_folder(1), into.join("backup"));
+    fs::create_dir_all(into).unwrap();
+    back_up(&old, &cluster, &backup);
+    cluster.kill_9(1);
+    copy(&data, &into.join("data"));
+
+    let replies: Map<String, Value> = (in_snapshot.lasting.into_iter().chain(in_log.lasting))
+        .map(|(line, reply)| (line, format!("{reply:?}").into()))
+        .collect();
+    let expected =
+        json!({ "data": inspect(&old, &data), "backup": inspect(&old, &backup), "replies": replies });
+    fs::write(into.join("expected.json"), format!("{expected:#}\n")).unwrap();
+}
+
+fn copy(from: &Path, to: &Path) {
+    run(Path::new("cp"), &["-R", from.to_str().unwrap()], to);
+}
