@@ -69,8 +69,10 @@ fn main() -> ExitCode {
     let passed = if option_env!("RAFTLINE_PATCHED").is_some() {
         check(&arguments)
     } else {
+        // Both profiles optimize the copy, however this launcher was built.
+        let profile = if cfg!(debug_assertions) { "test" } else { "fast" };
         let status = patcher::cargo("run")
-            .arg("--")
+            .args(["--profile", profile, "--"])
             .args(std::env::args_os().skip(1))
             .status();
         status.expect("failed to start cargo").success()

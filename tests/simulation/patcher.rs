@@ -208,7 +208,7 @@ fn write_tree(tree: Tree, root: &Path) {
 }
 
 /// Updates the copy in `target/mutants` and returns a Cargo command for its `mutants` example. The command uses this
-/// program's profile and target directory, so it reuses the compiled dependencies.
+/// program's target directory, so it reuses the compiled dependencies.
 pub fn cargo(subcommand: &str) -> Command {
     let program = env::current_exe().unwrap();
     let target = program
@@ -220,7 +220,6 @@ pub fn cargo(subcommand: &str) -> Command {
 
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args([subcommand, "--locked", "--features=mutants", "--example=mutants"]);
-    cargo.args((!cfg!(debug_assertions)).then_some("--release"));
     cargo.arg("--manifest-path").arg(copy.join("Cargo.toml"));
     cargo.arg("--target-dir").arg(target);
     cargo.current_dir(root()).env("RAFTLINE_PATCHED", "1");
