@@ -200,6 +200,9 @@ async fn stop(nodes: &mut Nodes, signals: &mut Signals) -> Result<(), Failure> {
 fn greet(nodes: &Nodes, directory: &Directory, console: SocketAddr) {
     say(format_args!("{directory}\n"));
     say(nodes);
+    if cfg!(debug_assertions) {
+        say("This is a debug build. For speed, use `cargo run --release -- dev`.\n");
+    }
     say(format_args!("Console: http://{console}/\n"));
     say(format_args!(
         "In another terminal:\n\n  {}\n\nCtrl-C stops all nodes.\n",
