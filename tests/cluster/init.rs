@@ -1,5 +1,7 @@
 //! Clusters that are set up with `raftline init` and `raftline serve --data-dir`.
 
+mod manual;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command};

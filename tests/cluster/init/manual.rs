@@ -1,0 +1,176 @@
+//! Runs the procedures of the manual that need a cluster from `raftline init`. The code comes from the pages.
+
+use std::path::Path;
+use std::{env, fs};
+
+use raftline::kv::FeatureLevel;
+use support::tools::{require_tool, skip};
+
+use super::{CLI, Deployment};
+
+/// Keys with binary data and expiry times. A list that spans several lines of an export is added separately.
+const WRITES: &str = r#"
+SET "text\xff" "two\nlines" PXAT 4102444800001
+SET empty ""
+HSET hash a 1 "\xfe" 2
+PEXPIREAT hash 4102444800002
+SADD set member
+ZADD zset 1.5 low inf high
+"#;
+
+/// The export of `WRITES`.
+const RECORDS: [&str; 5] = [
+    r#"{"key":{"base64":"dGV4dP8="},"type":"string","value":"two\nlines","expires_at_ms":4102444800001}"#,
+    r#"{"key":"empty","type":"string","value":""}"#,
+    r#"{"key":"hash","type":"hash","value":[["a","1"],[{"base64":"/g=="},"2"]],"expires_at_ms":4102444800002}"#,
+    r#"{"key":"set","type":"set","value":["member"]}"#,
+    r#"{"key":"zset","type":"zset","value":[["low","1.5"],["high","inf"]]}"#,
+];
+
+/// The code block of a page that starts with this text.
+fn example(page: &str, start: &str) -> String {
+    let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(page)).unwrap();
+    let fenced = text.split("\n```").skip(1).step_by(2);
+    let mut blocks = fenced.filter_map(|block| Some(block.split_once('\n')?.1));
+    let block = blocks.find(|block| block.starts_with(start));
+    block
+        .unwrap_or_else(|| panic!("no code block of {page} starts with {start:?}"))
+        .into()
+}
+
+impl Deployment {
+    /// Three running nodes, initialized with the command of the installation page.
+    fn installed() -> Deployment {
+        let mut it = Deployment::new();
+        let init = example("docs/installation.md", "raftline init");
+        it.sh(0, &init.replace("10.0.0.", "$N"));
+        for id in 1..=3 {
+            it.start(id);
+        }
+        it.wait_for_latest_level();
+        it
+    }
+
+    fn wait_for_latest_level(&self) {
+        let level = format!("feature level: {}", FeatureLevel::LATEST);
+        self.wait_for(&format!("{CLI} STATUS"), &level);
+    }
+
+    fn save(&self, name: &str, text: &str) {
+        fs::write(self.directory.path().join(name), text).unwrap();
+    }
+
+    fn kill(&mut self, id: usize) {
+        self.nodes[id - 1].kill().unwrap();
+        self.nodes[id - 1].wait().unwrap();
+    }
+
+    /// Writes keys, and then deletes the data directory of node 1 while it runs.
+    fn lose_the_data_directory(&self) {
+        self.save("writes", WRITES);
+        self.sh(0, &format!("{CLI} < writes; {CLI} RPUSH list $(seq 2500)"));
+        // A linearizable read proves that the node has applied every write.
+        assert_eq!(self.sh(0, &format!("{CLI} --addr $N1 DBSIZE")), "6");
+        self.sh(0, "rm -r data-1");
+        // The node notices at its next disk write.
+        self.wait_for(
+            ". prod/admin.env; raftline cli --timeout 1s DEL absent || true; raftline cli --addr $N1 STATUS",
+            "PROBLEM: the data directory of this node was removed",
+        );
+    }
+
+    /// Replaces `prod` with a new cluster, whose only node has the address `$N2` and the data directory `new`.
+    fn start_new_cluster(&mut self) {
+        self.sh(0, "mv prod lost; raftline init --dir prod $N2");
+        self.spawn("RAFTLINE_NODE__DATA_DIR=new raftline serve --config prod/node-1/raftline.toml");
+    }
+
+    fn assert_has_every_key(&self) {
+        let export = self.sh(0, ". prod/admin.env; raftline export");
+        let records = export.lines().filter(|line| !line.contains(r#""key":"list""#));
+        let (mut records, mut expected) = (records.collect::<Vec<_>>(), RECORDS);
+        records.sort_unstable();
+        expected.sort_unstable();
+        assert_eq!(records, expected);
+        assert_eq!(
+            self.sh(0, &format!("{CLI} LRANGE list 0 -1")),
+            self.sh(0, "seq 2500")
+        );
+    }
+}
+
+/// Runs a command of the runbook against node 1 alone.
+fn rescue(it: &Deployment, start: &str) {
+    let command = example("docs/runbook.md", start);
+    it.sh(0, &format!(". prod/admin.env; RAFTLINE_ADDR=$N1; {command}"));
+}
+
+#[test]
+fn the_rescue_without_a_quorum_keeps_collections_and_expiry_times() {
+    if !require_tool("python3") {
+        return;
+    }
+    let mut it = Deployment::installed();
+    it.lose_the_data_directory();
+    it.kill(2);
+    it.kill(3);
+
+    it.save("rescue.py", &example("docs/runbook.md", "# rescue.py"));
+    rescue(&it, "python3 rescue.py");
+
+    it.start_new_cluster();
+    it.wait_for_latest_level();
+    let import = example("docs/runbook.md", "raftline import");
+    it.sh(0, &format!(". prod/admin.env; {import}"));
+    it.assert_has_every_key();
+}
+
+#[test]
+fn the_rescue_of_a_single_node_keeps_collections_and_expiry_times() {
+    let mut it = Deployment::new();
+    it.sh(0, "raftline init --dir prod $N1");
+    it.start(1);
+    it.wait_for_latest_level();
+    it.lose_the_data_directory();
+
+    rescue(&it, "raftline backup");
+
+    it.sh(0, "raftline restore rescued.raftline --data-dir new");
+    it.start_new_cluster();
+    it.wait_for(&format!("{CLI} DBSIZE && echo serving"), "\nserving");
+    it.assert_has_every_key();
+}
+
+#[test]
+fn the_client_examples_connect_with_tls_and_a_password() {
+    let Ok(libraries) = env::var("RAFTLINE_COMPAT") else {
+        return skip("RAFTLINE_COMPAT does not name a directory that tests/compat/install.sh has filled");
+    };
+    let mut it = Deployment::installed();
+    let python = format!("'{libraries}/venv/bin/python'");
+    let node = format!("NODE_PATH='{libraries}/node_modules' node");
+    let examples = [
+        (&python, "#", "connect.py"),
+        (&python, "#", "sentinel.py"),
+        (&node, "//", "sentinel.cjs"),
+    ];
+    let commands = examples.map(|(interpreter, comment, name)| {
+        let mut code = example("docs/clients.md", &format!("{comment} {name}")).replace("7238", "PORT");
+        for id in 1..=3 {
+            let address = it.host.address(4 * id);
+            code = code.replace(&format!("10.0.0.{id}"), &address.ip().to_string());
+            code = code.replacen("PORT", &address.port().to_string(), 1);
+        }
+        it.save(name, &code);
+        format!(". prod/admin.env; {interpreter} {name}")
+    });
+    for (visits, command) in (1..).zip(&commands) {
+        assert_eq!(it.sh(0, command), format!("{visits}"));
+    }
+
+    // The Sentinel examples do not depend on their first address.
+    it.kill(1);
+    for command in &commands[1..] {
+        it.wait_for(&format!("{command} && echo connected"), "\nconnected");
+    }
+}
