@@ -11,7 +11,7 @@ use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
 
-use super::remote::{Head, Link, Reply, Request, request};
+use super::remote::{Affinity, Head, Link, Reply, Request, request};
 use super::{Failure, NodeArguments, progress, retention, runtime, say};
 use crate::net::TlsClient;
 use crate::raft::Index;
@@ -70,9 +70,9 @@ fn back_up(nodes: &NodeArguments, file: &Path) -> Result<(), Failure> {
     }
     let (login, tls) = nodes.credentials("backup")?;
     let runtime = runtime()?;
-    let mut problems = Vec::new();
+    let (affinity, mut problems) = (Affinity::default(), Vec::new());
     for address in &nodes.addr {
-        match runtime.block_on(fetch(address, tls.as_ref(), login.as_ref(), file)) {
+        match runtime.block_on(fetch(address, tls.as_ref(), login.as_ref(), &affinity, file)) {
             Ok(summary) => {
                 say(summary);
                 return Ok(());
@@ -91,10 +91,12 @@ async fn fetch(
     address: &str,
     tls: Option<&TlsClient>,
     login: Option<&Request>,
+    affinity: &Affinity,
     file: &Path,
 ) -> anyhow::Result<String> {
     let waiting = progress::spinner("preparing the backup");
     let mut link = Link::open(address, tls, login, CONNECT_TIMEOUT).await?;
+    affinity.verify(&mut link, address, TIMEOUT).await?;
     link.send(&[request!["RAFT", "BACKUP"]]).await?;
     let chunks = match link.receive_head(Some(TIMEOUT)).await? {
         Head::List(len) if len > 2 => len - 2,

@@ -8,7 +8,7 @@ use clap::Args;
 use indicatif::HumanBytes;
 use serde::Serialize;
 
-use super::remote::{Link, Request, request};
+use super::remote::{Affinity, Link, Request, request};
 use super::{Failure, NodeArguments, positive_duration, runtime, tell};
 use crate::net::TlsClient;
 use crate::node::{ClusterHealth, ClusterMember, ClusterView, LinkState};
@@ -48,10 +48,12 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
 fn best_view(arguments: &Arguments) -> Result<ClusterView, Failure> {
     let (login, tls) = arguments.nodes.credentials("status")?;
     let (runtime, limit) = (runtime()?, arguments.timeout);
+    let affinity = Affinity::default();
     let (mut minority, mut errors) = (None, String::new());
     for address in &arguments.nodes.addr {
         let fetched = runtime.block_on(async {
-            let fetching = tokio::time::timeout(limit, fetch(address, tls.as_ref(), login.as_ref(), limit));
+            let fetching = fetch(address, tls.as_ref(), login.as_ref(), &affinity, limit);
+            let fetching = tokio::time::timeout(limit, fetching);
             fetching.await.map_err(|_| anyhow!("no reply within {limit:?}"))?
         });
         match fetched {
@@ -79,9 +81,11 @@ async fn fetch(
     address: &str,
     tls: Option<&TlsClient>,
     login: Option<&Request>,
+    affinity: &Affinity,
     limit: Duration,
 ) -> anyhow::Result<ClusterView> {
     let mut link = Link::open(address, tls, login, limit).await?;
+    affinity.verify(&mut link, address, limit).await?;
     let json = link
         .call(&request!["RAFT", "CLUSTER"], None)
         .await?

@@ -42,10 +42,13 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Connects. AUTH and READ are sent together with the first requests.
-    pub(super) fn open(server: &Server, read_mode: Option<&Request>) -> anyhow::Result<Connection> {
+    /// Takes a new socket to `server`. AUTH and READ are sent together with the first requests.
+    pub(super) fn open(
+        server: &Server,
+        stream: Socket,
+        read_mode: Option<&Request>,
+    ) -> anyhow::Result<Connection> {
         let setup = server.login().into_iter().chain(read_mode);
-        let stream = server.connect()?;
         stream.tcp().set_nonblocking(true)?;
         Ok(Connection {
             server: server.to_string(),

@@ -19,6 +19,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::connection::Connection;
 use super::record::Outcome;
 use super::requests::Requests;
+use super::socket::{Server, Socket};
 use super::stages::Watch;
 use super::{IN_FLIGHT_MAX, Pace, Plan};
 
@@ -64,6 +65,9 @@ pub(super) fn run(plan: &Plan, runtime: Runtime) -> anyhow::Result<Outcome> {
         next = (next + SECOND).min(end);
         load.run_until(next, &bar)?;
         load.outcome.end_second();
+        if plan.affinity.is_pending() {
+            plan.servers.iter().for_each(Server::identify);
+        }
         let last = load.outcome.seconds.last();
         let (done, p50) = last.map_or((0, 0), |second| (second.done, second.p50_us));
         bar.set_message(format!("{done} requests/s, p50 {p50} µs"));
@@ -111,7 +115,7 @@ impl<'a> Load<'a> {
         };
         for n in 0..plan.connections {
             let connection = load
-                .connect(n, n)
+                .connect(n, n, Server::connect)
                 .with_context(|| format!("opened only {n} of {} connections", plan.connections))?;
             load.connections.push(Some(connection));
         }
@@ -132,12 +136,17 @@ impl<'a> Load<'a> {
     }
 
     /// Opens connection `n`. `server` is an index into the servers, and wraps around.
-    fn connect(&self, n: usize, server: usize) -> anyhow::Result<Connection> {
+    fn connect(
+        &self,
+        n: usize,
+        server: usize,
+        dial: fn(&Server) -> anyhow::Result<Socket>,
+    ) -> anyhow::Result<Connection> {
         let servers = &self.plan.servers;
         let server = servers
             .get(server % servers.len().max(1))
             .context("no server given")?;
-        let connection = Connection::open(server, self.plan.read_mode.as_ref())?;
+        let connection = Connection::open(server, dial(server)?, self.plan.read_mode.as_ref())?;
         epoll::add(
             &self.epoll,
             connection.stream.tcp(),
@@ -282,7 +291,7 @@ impl<'a> Load<'a> {
             self.broken.pop_front();
             // Try another server, if there is one: this one may be down.
             self.reopened += 1;
-            match self.connect(n, n + self.reopened) {
+            match self.connect(n, n + self.reopened, Server::reconnect) {
                 Ok(connection) => {
                     if let Some(slot) = self.connections.get_mut(n) {
                         *slot = Some(connection);

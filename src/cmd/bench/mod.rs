@@ -24,11 +24,11 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use clap::{Args, ValueEnum};
 use serde::Deserialize;
 
-use super::remote::{Request, request};
+use super::remote::{Affinity, Request, request};
 use super::{Failure, NodeArguments, duration, runtime, tell};
 use crate::base::units::{SIZE_SYNTAX, parse_size};
 use crate::kv::VALUE_MAX_BYTES;
@@ -122,6 +122,8 @@ enum ReadMode {
 #[derive(Debug)]
 struct Plan {
     servers: Vec<Server>,
+    /// The cluster of all servers.
+    affinity: Affinity,
     /// The servers to query for stage timings, with `--stages`.
     watched: Option<Vec<Server>>,
     connections: usize,
@@ -187,7 +189,8 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
 
 fn plan(arguments: &Arguments, login: Option<Request>, tls: Option<&TlsClient>) -> anyhow::Result<Plan> {
     let read_mode = arguments.read_mode.map(|mode| format!("{mode:?}").to_lowercase());
-    let resolve = |names: &[String]| resolve(names, tls, login.as_ref());
+    let affinity = Affinity::default();
+    let resolve = |names: &[String]| of_one_cluster(resolve(names, tls, login.as_ref(), &affinity)?);
     let named = resolve(&arguments.nodes.addr)?;
     let servers = match arguments.to {
         Target::Named => named,
@@ -205,6 +208,7 @@ fn plan(arguments: &Arguments, login: Option<Request>, tls: Option<&TlsClient>) 
     };
     Ok(Plan {
         servers,
+        affinity,
         watched,
         connections: arguments.connections as usize,
         workload: Workload {
@@ -225,6 +229,7 @@ fn resolve(
     names: &[String],
     tls: Option<&TlsClient>,
     login: Option<&Request>,
+    affinity: &Affinity,
 ) -> anyhow::Result<Vec<Server>> {
     names
         .iter()
@@ -234,9 +239,17 @@ fn resolve(
                 .with_context(|| format!("cannot resolve '{name}'"))?;
             let found: Vec<_> = found.collect();
             let address = reached(&found).with_context(|| format!("'{name}' has no address"))?;
-            Ok(Server::new(name, address, tls, login))
+            Ok(Server::new(name, address, tls, login, affinity))
         })
         .collect()
+}
+
+/// Keeps the servers that are in the same cluster as the first one that was identified.
+fn of_one_cluster(mut servers: Vec<Server>) -> anyhow::Result<Vec<Server>> {
+    servers.iter().for_each(Server::identify);
+    servers.retain(|server| !server.is_skipped());
+    ensure!(!servers.is_empty(), "no server is left to send requests to");
+    Ok(servers)
 }
 
 /// Returns the first address that accepts a connection, since a server may listen on only some of a name's addresses.

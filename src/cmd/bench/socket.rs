@@ -3,17 +3,20 @@
 use std::fmt;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use bytes::{Bytes, BytesMut};
 use tokio_rustls::rustls::ClientConnection;
 
-use crate::cmd::remote::{Decoder, Request, encode_requests};
+use crate::cmd::remote::{Affinity, Decoder, Reply, Request, Skipped, encode_requests};
+use crate::cmd::warn;
 use crate::net::TlsClient;
 
 /// The time limit for connecting, and for a blocking read.
 const TIMEOUT: Duration = Duration::from_secs(5);
+const IDENTIFY_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug)]
 pub(super) struct Server {
@@ -23,6 +26,7 @@ pub(super) struct Server {
     tls: Option<TlsClient>,
     /// The AUTH request that starts each connection.
     login: Option<Request>,
+    affinity: Affinity,
 }
 
 /// Works in blocking and non-blocking mode. Unlike `rustls::Stream`, it reads while writes are pending: a server
@@ -39,12 +43,14 @@ impl Server {
         address: SocketAddr,
         tls: Option<&TlsClient>,
         login: Option<&Request>,
+        affinity: &Affinity,
     ) -> Server {
         Server {
             name: name.into(),
             address,
             tls: tls.cloned(),
             login: login.cloned(),
+            affinity: affinity.clone(),
         }
     }
 
@@ -54,7 +60,11 @@ impl Server {
 
     /// Sends one request on a new connection, and returns its reply, which must be a string.
     pub(super) fn call(&self, request: &Request) -> anyhow::Result<Bytes> {
-        let mut socket = self.connect()?;
+        self.exchange(&mut self.reconnect()?, request)?.into_bytes()
+    }
+
+    /// Logs in on a blocking socket, sends one request, and returns its reply.
+    fn exchange(&self, socket: &mut Socket, request: &Request) -> anyhow::Result<Reply> {
         socket.write_all(&encode_requests(self.login.iter().chain([request])))?;
         socket.flush()?;
         let (mut decoder, mut input, mut chunk) = (Decoder::default(), BytesMut::new(), [0; 4096]);
@@ -69,7 +79,45 @@ impl Server {
         if self.login.is_some() {
             receive()?;
         }
-        receive()?.into_bytes()
+        receive()
+    }
+
+    /// Binds the run to this server's cluster, unless it is bound already. A server that fails the request, as a proxy
+    /// may, counts as one without a cluster.
+    pub(super) fn identify(&self) {
+        if !self.affinity.is_bound() {
+            let info = self
+                .connect()
+                .and_then(|mut socket| self.exchange(&mut socket, &Affinity::request()));
+            self.affinity.admit(&self.name, &info.unwrap_or(Reply::Nil)).ok();
+        }
+    }
+
+    /// Whether the load must stay away from this server. A member of a new cluster gets time to learn the cluster's ID.
+    pub(super) fn is_skipped(&self) -> bool {
+        let start = Instant::now();
+        while self.affinity.is_bound() {
+            match self.reconnect().map_err(anyhow::Error::downcast) {
+                Err(Ok(Skipped::Foreign(_))) => return true,
+                Err(Ok(reason)) if start.elapsed() >= TIMEOUT => {
+                    warn(format_args!("skipping {}: {reason}", self.name));
+                    return true;
+                }
+                Err(Ok(Skipped::Unconfirmed(_))) => thread::sleep(IDENTIFY_INTERVAL),
+                Ok(_) | Err(Err(_)) => break,
+            }
+        }
+        false
+    }
+
+    /// Like [`Server::connect`], but fails if the address does not lead to the run's cluster.
+    pub(super) fn reconnect(&self) -> anyhow::Result<Socket> {
+        let mut socket = self.connect()?;
+        if self.affinity.is_bound() {
+            let info = self.exchange(&mut socket, &Affinity::request())?;
+            self.affinity.admit(&self.name, &info)?;
+        }
+        Ok(socket)
     }
 
     /// Opens a blocking socket.

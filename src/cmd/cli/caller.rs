@@ -1,5 +1,5 @@
 //! Sends commands to a cluster over one connection at a time: to the first address that responds, and to the next when
-//! that connection is lost. [`Attempts`] decides whether a command is retried.
+//! that connection is lost. [`Attempts`] decides whether a command is retried, and [`Affinity`] where.
 
 mod batches;
 
@@ -14,7 +14,7 @@ use super::attempts::{Attempts, Next, Outcome, Safety};
 use super::commands::{Commands, Plan};
 use super::feed::is_feed;
 use super::session::{Session, name};
-use crate::cmd::remote::{Link, Reply, Request, request};
+use crate::cmd::remote::{Affinity, Link, Reply, Request, request};
 use crate::net::TlsClient;
 
 /// How long one node may take to accept a connection and complete the handshake.
@@ -29,6 +29,7 @@ pub(in crate::cmd) struct Caller {
     addresses: Vec<String>,
     /// `None`: plain TCP.
     tls: Option<TlsClient>,
+    affinity: Affinity,
     /// The address that is in use, or tried next.
     at: usize,
     link: Option<Link>,
@@ -82,6 +83,7 @@ impl Caller {
         let mut caller = Caller {
             addresses,
             tls,
+            affinity: Affinity::default(),
             at: 0,
             link: None,
             speaks_resp2: false,
@@ -107,6 +109,11 @@ impl Caller {
     /// Gives up on a silent node sooner than by default.
     pub(in crate::cmd) fn limit_attempts(&mut self, limit: Duration) {
         self.attempt_limit = limit.min(REPLY_TIMEOUT);
+    }
+
+    /// The cluster that all connections must lead to.
+    pub(in crate::cmd) fn affinity(&self) -> &Affinity {
+        &self.affinity
     }
 
     /// The address in use.
@@ -222,7 +229,7 @@ impl Caller {
             }
             let (outcome, failure) = match &result {
                 Ok(reply @ Reply::Error(text)) => (Outcome::of(reply), String::from_utf8_lossy(text).into()),
-                Ok(reply) => break self.done(args, reply.clone()),
+                Ok(reply) => break self.succeeded(args, reply.clone()).await,
                 Err(Failed::NotConnected(error)) => (Outcome::NotConnected, error.to_string()),
                 Err(Failed::Lost(error)) => (Outcome::Lost, error.to_string()),
             };
@@ -293,6 +300,16 @@ impl Caller {
         self.at = (self.at + 1) % self.addresses.len().max(1);
     }
 
+    async fn succeeded(&mut self, args: &[Bytes], reply: Reply) -> Result<Reply, Unreachable> {
+        let result = self.done(args, reply);
+        if self.affinity.is_pending() {
+            // The node was loading or had no cluster when it was dialed. Its connection may now carry a transaction or
+            // a feed, so a second one learns the ID.
+            self.open(self.at, false, CONNECT_TIMEOUT).await.ok();
+        }
+        result
+    }
+
     fn done(&mut self, args: &[Bytes], reply: Reply) -> Result<Reply, Unreachable> {
         self.session.on_reply(args, &reply);
         if reply.code().is_none() {
@@ -326,30 +343,44 @@ impl Caller {
 
     /// Connects to the current address within about `left`. With `with_table`, also fetches the command table.
     async fn dial(&mut self, with_table: bool, left: Duration) -> io::Result<()> {
-        let timeout = left.min(CONNECT_TIMEOUT);
-        let mut link = Link::connect(self.address(), self.tls.as_ref(), timeout).await?;
-
-        let mut requests = Vec::new();
-        requests.extend(self.session.auth().cloned());
-        requests.push(request!["HELLO", "3"]);
-        requests.extend(self.session.read().cloned());
+        let (link, table) = self.open(self.at, with_table, left.min(CONNECT_TIMEOUT)).await?;
         if with_table {
-            requests.push(request!["COMMAND"]);
-        }
-        link.send(&requests).await?;
-        let mut last = Reply::Nil;
-        for _ in &requests {
-            last = link.receive(Some(timeout)).await?;
-            if let Reply::Error(text) = &last {
-                return Err(io::Error::other(String::from_utf8_lossy(text).into_owned()));
-            }
-        }
-        if with_table {
-            self.commands = Commands::read(&last);
+            self.commands = Commands::read(&table);
         }
         self.link = Some(link);
         self.speaks_resp2 = false;
         Ok(())
+    }
+
+    /// Opens a connection to the address with index `at`, if it leads to this cluster. Also returns the reply to
+    /// COMMAND if `with_table` is set. `limit` bounds the wait for each reply.
+    fn open(
+        &self,
+        at: usize,
+        with_table: bool,
+        limit: Duration,
+    ) -> impl Future<Output = io::Result<(Link, Reply)>> + use<> {
+        let address = self.addresses.get(at).cloned().unwrap_or_default();
+        let (tls, affinity) = (self.tls.clone(), self.affinity.clone());
+        let mut setup = Vec::new();
+        setup.extend(self.session.auth().cloned());
+        setup.push(request!["HELLO", "3"]);
+        setup.extend(self.session.read().cloned());
+        setup.extend(with_table.then(|| request!["COMMAND"]));
+        async move {
+            let mut link = Link::connect(&address, tls.as_ref(), limit.min(CONNECT_TIMEOUT)).await?;
+            link.send(&[&setup[..], &[Affinity::request()]].concat()).await?;
+            let mut last = Reply::Nil;
+            for _ in &setup {
+                last = link.receive(Some(limit)).await?;
+                if let Reply::Error(text) = &last {
+                    return Err(io::Error::other(String::from_utf8_lossy(text).into_owned()));
+                }
+            }
+            let info = link.receive(Some(limit)).await?;
+            affinity.admit(&address, &info).map_err(io::Error::other)?;
+            Ok((link, last))
+        }
     }
 
     /// Switches to the next address. If there is only one, an open connection is kept.

@@ -165,6 +165,8 @@ impl Lock {
 
     /// Renews the lease. Returns only when the cluster confirms that the lock is lost.
     pub(super) async fn keep(&mut self, token: i64, validity: &Validity) -> anyhow::Error {
+        // A full pipe must not delay stopping the command.
+        self.caller.affinity().warn_in_background();
         self.caller.limit_attempts(self.ttl.mul_f64(ATTEMPT_LIMIT));
         let commands = vec![
             request!["LEASE", "KEEPALIVE", self.lease.unwrap_or_default().to_string()],

@@ -2,12 +2,15 @@
 //!
 //! `resp` encodes requests and decodes replies, `convert` turns replies into the types that a caller expects, and
 //! `link` is a connection. The load generator uses `skip` instead, which finds the end of a reply without decoding it.
+//! `affinity` checks that all connections of a subcommand lead to the same cluster.
 
+mod affinity;
 mod convert;
 mod link;
 mod resp;
 mod skip;
 
+pub(super) use affinity::{Affinity, Skipped};
 pub(super) use link::{Link, Request, request};
 pub(super) use resp::{Decoder, Head, REPLY_MAX_BYTES, Reply, encode_request, encode_requests};
 pub(super) use skip::{ReplyKind, skip_reply};

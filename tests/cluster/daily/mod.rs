@@ -1,17 +1,19 @@
 //! An operator's daily tools: `status`, `lock`, `export`, `import`, and the monitoring and sharding configurations.
 
+mod affinity;
 mod lock;
 mod monitoring;
 mod sharding;
 mod status;
 mod transfer;
 
+use std::fs;
 use std::process::{Command, Stdio};
 
 use support::cluster::Cluster;
 use support::process::KillOnDrop;
 use support::tools::raftline;
-use support::wait::{SOON, wait_for};
+use support::wait::{SOON, wait_for, wait_until};
 
 /// A shell script in the cluster's directory, whose `raftline` talks to one node.
 fn shell(cluster: &Cluster, id: u64, script: &str) -> Command {
@@ -57,6 +59,16 @@ fn spawn(cluster: &Cluster, id: u64, command: &str) -> KillOnDrop {
             .spawn()
             .unwrap(),
     )
+}
+
+/// Waits until the processes of [`spawn`] have printed this text `count` times.
+fn wait_for_output(cluster: &Cluster, text: &str, count: usize) {
+    wait_until(text, SOON, || {
+        let output = fs::read_to_string(cluster.folder().join("output")).unwrap_or_default();
+        (output.matches(text).count() >= count)
+            .then_some(())
+            .ok_or(output)
+    });
 }
 
 fn exit_code(process: &mut KillOnDrop) -> Option<i32> {
