@@ -97,6 +97,11 @@ impl Attempts {
         self.limit = self.limit.min(began + TOKEN_RETRY_LIMIT);
     }
 
+    /// How much of the time limit remains `elapsed` after the first attempt began.
+    pub(super) fn time_left(&self, elapsed: Duration) -> Duration {
+        self.limit.saturating_sub(elapsed)
+    }
+
     /// Decides what follows an attempt that ended `elapsed` after the first one began.
     pub(super) fn next(&mut self, outcome: Outcome<'_>, elapsed: Duration) -> Next {
         self.failures += 1;

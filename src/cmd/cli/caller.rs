@@ -2,6 +2,7 @@
 //! that connection is lost. [`Attempts`] decides whether a command is retried, and [`Affinity`] where.
 
 mod batches;
+mod overdue;
 
 use std::fmt;
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -9,7 +10,11 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::FutureExt;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
+use self::overdue::{Completed, Overdue};
 use super::attempts::{Attempts, Next, Outcome, Safety};
 use super::commands::{Commands, Plan};
 use super::feed::is_feed;
@@ -17,10 +22,10 @@ use super::session::{Session, name};
 use crate::cmd::remote::{Affinity, Link, Reply, Request, request};
 use crate::net::TlsClient;
 
-/// How long one node may take to accept a connection and complete the handshake.
+/// How long one node may take to accept a connection, and to complete the handshake before the next is tried too.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long to wait for one node's reply to a retryable command. Slightly longer than `limits.request_timeout`, within
-/// which a working node replies.
+/// How long to wait for one node's reply to a retryable command before the next is tried too. Slightly longer than the
+/// default `limits.request_timeout`, within which a working node replies.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A cluster and the connection to one of its nodes.
@@ -61,6 +66,13 @@ enum Failed {
     Lost(io::Error),
 }
 
+/// The overdue attempts of one command.
+#[derive(Default)]
+struct InFlight {
+    dials: Overdue,
+    requests: Overdue,
+}
+
 /// Generates ONCE tokens that no other client uses.
 #[derive(Debug)]
 struct Tokens {
@@ -80,7 +92,7 @@ impl Caller {
         limit: Duration,
         is_verbose: bool,
     ) -> Result<Caller, Unreachable> {
-        let mut caller = Caller {
+        let caller = Caller {
             addresses,
             tls,
             affinity: Affinity::default(),
@@ -94,19 +106,35 @@ impl Caller {
             attempt_limit: REPLY_TIMEOUT,
             is_verbose,
         };
-        let mut failures = Vec::new();
-        let timeout = limit / u32::try_from(caller.addresses.len()).unwrap_or(u32::MAX).max(1);
-        for at in 0..caller.addresses.len() {
-            caller.at = at;
-            match caller.dial(true, timeout).await {
-                Ok(()) => return Ok(caller),
-                Err(error) => failures.push((caller.address().to_string(), error.to_string())),
+        let (start, mut failures, mut dials) = (Instant::now(), Vec::new(), Overdue::default());
+        let share = limit / u32::try_from(caller.address_count()).unwrap_or(u32::MAX);
+        for (at, address) in caller.addresses.iter().enumerate() {
+            let silence = after(share.min(CONNECT_TIMEOUT));
+            match dials.race(caller.open(at, true, limit), silence).await {
+                Ok(opened) => return Ok(caller.begin(opened)),
+                Err(error) => failures.push((address.clone(), error.to_string())),
             }
         }
-        Err(Unreachable { failures })
+        match timeout(limit.saturating_sub(start.elapsed()), dials.first()).await {
+            Ok(Some(opened)) => Ok(caller.begin(opened)),
+            Ok(None) | Err(_) => Err(Unreachable { failures }),
+        }
     }
 
-    /// Gives up on a silent node sooner than by default.
+    /// Takes the first connection, and its command table.
+    fn begin(mut self, opened: Completed) -> Caller {
+        self.commands = Commands::read(&self.adopt(opened));
+        self
+    }
+
+    /// Continues on the connection of a completed attempt, and returns its reply.
+    fn adopt(&mut self, completed: Completed) -> Reply {
+        (self.at, self.link) = (completed.at, Some(completed.link));
+        self.speaks_resp2 = completed.speaks_resp2;
+        completed.reply
+    }
+
+    /// Tries the next node beside a silent one sooner than by default.
     pub(in crate::cmd) fn limit_attempts(&mut self, limit: Duration) {
         self.attempt_limit = limit.min(REPLY_TIMEOUT);
     }
@@ -212,11 +240,17 @@ impl Caller {
         let mut failures = Vec::new();
         // Whether an earlier attempt may have been executed.
         let mut may_have_run = false;
+        let (mut in_flight, mut late) = (InFlight::default(), None);
         loop {
             let began = start.elapsed();
-            let result = self.attempt(&plan, again, self.limit.saturating_sub(began)).await;
+            let left = self.limit.saturating_sub(began);
+            let result = match late.take() {
+                Some(late) => Ok(self.adopt(late)),
+                None => self.attempt(&plan, again, left, &mut in_flight).await,
+            };
             if result.as_ref().is_ok_and(|reply| plan.is_not_a_write(reply)) {
                 plan = Plan::read_only(args);
+                in_flight.requests.clear();
                 continue;
             }
             again = true;
@@ -240,19 +274,37 @@ impl Caller {
                     attempts.depend_on_token(began);
                 }
                 self.move_on(&failures);
-                tokio::time::sleep(pause).await;
+                sleep(pause).await;
                 continue;
             }
-            break match result {
-                // The token caches the write's own reply, even if that is an error.
-                Ok(reply) if may_have_run && reply.code() != Some(b"ERR") => {
-                    self.done(args, unknown(&failures, &reply))
-                }
-                Ok(reply) => self.done(args, reply),
-                Err(Failed::Lost(error)) => Ok(self.lost(&plan, &error)),
-                Err(Failed::NotConnected(_)) if may_have_run => Ok(unknown(&failures, &Reply::Nil)),
-                Err(Failed::NotConnected(_)) => Err(self.unreachable(failures)),
-            };
+            if result.as_ref().map_or(true, Reply::is_temporary) {
+                let left = attempts.time_left(start.elapsed());
+                late = timeout(left, in_flight.requests.first()).await.ok().flatten();
+            }
+            if late.is_none() {
+                break self.failed(args, &plan, result, may_have_run, failures);
+            }
+        }
+    }
+
+    /// The outcome of a command whose last attempt ended with an error.
+    fn failed(
+        &mut self,
+        args: &[Bytes],
+        plan: &Plan,
+        last: Result<Reply, Failed>,
+        may_have_run: bool,
+        failures: Vec<(String, String)>,
+    ) -> Result<Reply, Unreachable> {
+        match last {
+            // The token caches the write's own reply, even if that is an error.
+            Ok(reply) if may_have_run && reply.code() != Some(b"ERR") => {
+                self.done(args, unknown(&failures, &reply))
+            }
+            Ok(reply) => self.done(args, reply),
+            Err(Failed::Lost(error)) => Ok(self.lost(plan, &error)),
+            Err(Failed::NotConnected(_)) if may_have_run => Ok(unknown(&failures, &Reply::Nil)),
+            Err(Failed::NotConnected(_)) => Err(self.unreachable(failures)),
         }
     }
 
@@ -318,48 +370,60 @@ impl Caller {
         Ok(reply)
     }
 
-    async fn attempt(&mut self, plan: &Plan, again: bool, left: Duration) -> Result<Reply, Failed> {
+    /// Makes one attempt. It also ends with the reply to an earlier one that is still in flight.
+    async fn attempt(
+        &mut self,
+        plan: &Plan,
+        again: bool,
+        left: Duration,
+        in_flight: &mut InFlight,
+    ) -> Result<Reply, Failed> {
+        let patience = left.min(self.attempt_limit);
         if self.link.is_none() {
-            self.dial(false, left.min(self.attempt_limit))
-                .await
-                .map_err(Failed::NotConnected)?;
+            let (opening, silence) = (
+                self.open(self.at, false, left),
+                after(patience.min(CONNECT_TIMEOUT)),
+            );
+            let opened = tokio::select! {
+                biased;
+                Some(late) = in_flight.requests.first() => return Ok(self.adopt(late)),
+                opened = in_flight.dials.race(opening, silence) => opened.map_err(Failed::NotConnected)?,
+            };
+            in_flight.dials.clear();
+            self.adopt(opened);
         }
-        let Some(link) = &mut self.link else {
+        let Some(mut link) = self.link.take() else {
             return Err(Failed::NotConnected(io::ErrorKind::NotConnected.into()));
         };
-        let timeout = match plan.safety {
-            Safety::Retryable => Some(left.min(self.attempt_limit)),
-            _ if plan.is_slow => None,
-            _ => Some(left),
-        };
-        let before = if again { &plan.before[..] } else { &[] };
-        exchange(link, before, &plan.request, timeout)
-            .await
-            .map_err(|error| {
-                self.link = None;
-                Failed::Lost(error)
-            })
-    }
-
-    /// Connects to the current address within about `left`. With `with_table`, also fetches the command table.
-    async fn dial(&mut self, with_table: bool, left: Duration) -> io::Result<()> {
-        let (link, table) = self.open(self.at, with_table, left.min(CONNECT_TIMEOUT)).await?;
-        if with_table {
-            self.commands = Commands::read(&table);
+        let is_silent = CancellationToken::new();
+        if plan.safety == Safety::Retryable {
+            link.watch_silence(patience, is_silent.clone());
         }
-        self.link = Some(link);
-        self.speaks_resp2 = false;
-        Ok(())
+        let limit = (!plan.is_slow).then_some(left);
+        let before = if again { plan.before.clone() } else { Vec::new() };
+        let (at, speaks_resp2, request) = (self.at, self.speaks_resp2, plan.request.clone());
+        let sending = async move {
+            let reply = exchange(&mut link, &before, &request, limit).await?;
+            Ok(Completed {
+                at,
+                link,
+                speaks_resp2,
+                reply,
+            })
+        };
+        let silence = is_silent.cancelled().map(|()| patience);
+        let completed = in_flight.requests.race(sending, silence).await;
+        Ok(self.adopt(completed.map_err(Failed::Lost)?))
     }
 
-    /// Opens a connection to the address with index `at`, if it leads to this cluster. Also returns the reply to
-    /// COMMAND if `with_table` is set. `limit` bounds the wait for each reply.
+    /// Opens a connection to the address with index `at`, if it leads to this cluster. Its reply is the command
+    /// table if `with_table` is set. `limit` bounds the wait for each reply.
     fn open(
         &self,
         at: usize,
         with_table: bool,
         limit: Duration,
-    ) -> impl Future<Output = io::Result<(Link, Reply)>> + use<> {
+    ) -> impl Future<Output = io::Result<Completed>> + use<> {
         let address = self.addresses.get(at).cloned().unwrap_or_default();
         let (tls, affinity) = (self.tls.clone(), self.affinity.clone());
         let mut setup = Vec::new();
@@ -379,7 +443,12 @@ impl Caller {
             }
             let info = link.receive(Some(limit)).await?;
             affinity.admit(&address, &info).map_err(io::Error::other)?;
-            Ok((link, last))
+            Ok(Completed {
+                at,
+                link,
+                speaks_resp2: false,
+                reply: last,
+            })
         }
     }
 
@@ -450,6 +519,12 @@ async fn exchange(
         all.push(link.receive(timeout).await?);
     }
     Ok(Reply::List(all))
+}
+
+/// Sleeps, and returns for how long.
+async fn after(time: Duration) -> Duration {
+    sleep(time).await;
+    time
 }
 
 /// Whether a command would do harm on any node but the intended one, so that it must not fail over.
@@ -565,6 +640,49 @@ mod tests {
         let mut received = String::new();
         server.read_to_string(&mut received).await.unwrap();
         assert_eq!(received, "*1\r\n$5\r\nMULTI\r\n");
+    }
+
+    /// The server replies to GET only once a second connection is made, and never serves that one.
+    #[tokio::test]
+    async fn a_slow_reply_is_used_after_the_next_attempt_has_begun() {
+        use tokio::io::AsyncWriteExt;
+
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addresses = vec![listener.local_addr().unwrap().to_string()];
+        let server = async {
+            let (mut first, _) = listener.accept().await.unwrap();
+            first.write_all(b"%0\r\n*0\r\n+no cluster\r\n").await.unwrap();
+            let second = listener.accept().await.unwrap();
+            first.write_all(b"+late\r\n").await.unwrap();
+            (first, second)
+        };
+        let client = async {
+            let limit = Duration::from_secs(20);
+            let mut caller = Caller::connect(addresses, None, None, limit, false)
+                .await
+                .unwrap();
+            caller.limit_attempts(Duration::from_millis(20));
+            let get = request!["GET", "k"];
+            caller.execute(&get, Plan::read_only(&get), false).await.unwrap()
+        };
+        assert_eq!(tokio::join!(server, client).1, Reply::Text("late".into()));
+    }
+
+    #[tokio::test]
+    async fn a_slow_handshake_is_used_after_the_next_address_was_tried() {
+        use tokio::io::AsyncWriteExt;
+
+        let bind = || tokio::net::TcpListener::bind("127.0.0.1:0");
+        let (slow, next) = (bind().await.unwrap(), bind().await.unwrap());
+        let addresses = [&slow, &next].map(|listener| listener.local_addr().unwrap().to_string());
+        let server = async {
+            let (mut first, _) = slow.accept().await.unwrap();
+            drop(next.accept().await.unwrap());
+            first.write_all(b"%0\r\n*0\r\n+no cluster\r\n").await.unwrap();
+            first
+        };
+        let client = Caller::connect(addresses.to_vec(), None, None, Duration::from_secs(20), false);
+        assert_eq!(tokio::join!(server, client).1.unwrap().address(), addresses[0]);
     }
 
     #[test]

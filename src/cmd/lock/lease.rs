@@ -5,60 +5,25 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use bytes::Bytes;
-use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{sleep, timeout};
 
+use super::renewal::Renewer;
+use super::validity::{RENEW_AT, Validity, now};
 use crate::base::escape::excerpt;
 use crate::cmd::cli::Caller;
 use crate::cmd::remote::{Reply, request};
 use crate::cmd::warn;
 
-// Fractions of the TTL, counted from when the last successful renewal was *sent*. The last tenth is a margin for
-// scheduling and clock rates.
-const RENEW_AT: f64 = 0.25;
-const TERMINATE_AT: f64 = 0.75;
-const KILL_AT: f64 = 0.9;
-/// Leaves time to try several nodes between `RENEW_AT` and `TERMINATE_AT`.
-const ATTEMPT_LIMIT: f64 = 0.125;
-
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Unlike `Instant`, this clock advances while the machine is suspended.
-fn now() -> Duration {
-    clock_gettime(ClockId::Boottime).try_into().unwrap_or_default()
-}
-
-/// How long the lease is certain to last.
-pub(super) struct Validity {
-    ttl: Duration,
-    renewed: Cell<Duration>,
-}
-
-impl Validity {
-    fn time_until(&self, fraction: f64) -> Duration {
-        (self.renewed.get() + self.ttl.mul_f64(fraction)).saturating_sub(now())
-    }
-
-    pub(super) fn must_terminate(&self) -> bool {
-        self.time_until(TERMINATE_AT).is_zero()
-    }
-
-    /// Returns a condition that holds once a command that gets SIGTERM now must be killed.
-    pub(super) fn grace_period(&self) -> impl Fn() -> bool {
-        let end = now()
-            + self
-                .time_until(KILL_AT)
-                .min(self.ttl.mul_f64(KILL_AT - TERMINATE_AT));
-        move || now() >= end
-    }
-}
 
 pub(super) struct Lock {
     caller: Caller,
     key: Bytes,
     ttl: Duration,
     lease: Option<i64>,
+    /// Set while the lock is held.
+    renewer: Option<Renewer>,
     is_waiting: bool,
 }
 
@@ -69,6 +34,7 @@ impl Lock {
             key,
             ttl,
             lease: None,
+            renewer: None,
             is_waiting: false,
         }
     }
@@ -153,8 +119,11 @@ impl Lock {
             return Ok(None);
         };
         let [renewal, set, holder, revision] = replies.into_array()?;
-        if holder == Reply::Value(owner) && !validity.must_terminate() {
-            return Ok(Some((revision.into_integer()?, validity)));
+        if holder == Reply::Value(owner) {
+            let token = revision.into_integer()?;
+            if self.start_renewing(lease, token, &validity).await {
+                return Ok(Some((token, validity)));
+            }
         }
         self.release().await;
         if renewal.code().is_none() {
@@ -163,32 +132,33 @@ impl Lock {
         Ok(None)
     }
 
+    /// Starts to renew the lease. Returns `false` if the lock is lost before the command could start.
+    async fn start_renewing(&mut self, lease: i64, token: i64, validity: &Validity) -> bool {
+        let renewer = Renewer::new(&mut self.caller, lease, self.key.clone(), token, validity);
+        let renewer = self.renewer.insert(renewer);
+        if !validity.time_until(RENEW_AT).is_zero() {
+            return true;
+        }
+        // Acquiring took so long that the first renewal might come too late for the command.
+        let renewed = timeout(self.ttl, renewer.renew(&mut self.caller, validity)).await;
+        matches!(renewed, Ok(Ok(()))) && !validity.must_terminate()
+    }
+
     /// Renews the lease. Returns only when the cluster confirms that the lock is lost.
-    pub(super) async fn keep(&mut self, token: i64, validity: &Validity) -> anyhow::Error {
+    pub(super) async fn keep(&mut self, validity: &Validity) -> anyhow::Error {
         // A full pipe must not delay stopping the command.
         self.caller.affinity().warn_in_background();
-        self.caller.limit_attempts(self.ttl.mul_f64(ATTEMPT_LIMIT));
-        let commands = vec![
-            request!["LEASE", "KEEPALIVE", self.lease.unwrap_or_default().to_string()],
-            request!["REV", self.key.clone()],
-        ];
-        loop {
-            sleep(validity.time_until(RENEW_AT)).await;
-            let sent = now();
-            let reply = self.caller.transact(commands.clone(), &request!["EXEC"]).await;
-            match reply.ok().and_then(|reply| reply.into_array().ok()) {
-                Some([Reply::Integer(_), revision]) if revision == Reply::Integer(token) => {
-                    validity.renewed.set(sent)
-                }
-                Some([Reply::Integer(_), _]) => return anyhow!("its key was deleted or overwritten"),
-                Some(_) => return anyhow!("its lease expired or was revoked"),
-                None => sleep(RETRY_INTERVAL).await,
+        while let Some(renewer) = &mut self.renewer {
+            if let Err(error) = renewer.renew(&mut self.caller, validity).await {
+                return error;
             }
         }
+        anyhow!("it was released")
     }
 
     /// Revokes the lease, which deletes the key only if it is still this holder's.
     pub(super) async fn release(&mut self) {
+        self.renewer = None;
         let Some(lease) = self.lease.take() else { return };
         // A cancelled request may have left a reply or an open transaction on the connection.
         self.caller.abandon();

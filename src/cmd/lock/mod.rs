@@ -6,7 +6,9 @@
 
 mod job;
 mod lease;
+mod renewal;
 mod signals;
+mod validity;
 
 use std::ffi::OsString;
 use std::io;
@@ -113,8 +115,8 @@ async fn run_holder(arguments: &Arguments, mut lock: Lock, guard: u32) -> anyhow
             }
         },
     };
-    let started = acquired.and_then(|(token, validity)| Ok((start(arguments, token)?, token, validity)));
-    let (mut job, token, validity) = match started {
+    let started = acquired.and_then(|(token, validity)| Ok((start(arguments, token)?, validity)));
+    let (mut job, validity) = match started {
         Ok(started) => started,
         Err(code) => {
             lock.release().await;
@@ -127,7 +129,7 @@ async fn run_holder(arguments: &Arguments, mut lock: Lock, guard: u32) -> anyhow
         biased;
         () = until(|| validity.must_terminate()) => Err(anyhow!("the lease could not be renewed in time")),
         exit = job.wait(&mut signals) => Ok(exit.code()),
-        error = lock.keep(token, &validity) => Err(error),
+        error = lock.keep(&validity) => Err(error),
         () = until(is_orphaned) => Err(anyhow!("the parent process was killed")),
     };
     // Nothing is printed before this, because a full pipe would delay it.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -9,6 +10,7 @@ use rustix::net::{RecvFlags, recv};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::resp::{BadReply, Decoder, Head, Reply, encode_requests};
 
@@ -39,6 +41,8 @@ pub(in crate::cmd) struct Link {
     stream: Stream,
     input: BytesMut,
     decoder: Decoder,
+    /// See [`Link::watch_silence`].
+    alarm: Option<(Duration, CancellationToken)>,
 }
 
 impl Link {
@@ -70,6 +74,7 @@ impl Link {
             stream,
             input: BytesMut::new(),
             decoder: Decoder::default(),
+            alarm: None,
         })
     }
 
@@ -85,6 +90,11 @@ impl Link {
             link.call(login, Some(LOGIN_TIMEOUT)).await?.into_result()?;
         }
         Ok(link)
+    }
+
+    /// Cancels `alarm` once no bytes have arrived for `limit` while a reply is awaited. The wait itself goes on.
+    pub(in crate::cmd) fn watch_silence(&mut self, limit: Duration, alarm: CancellationToken) {
+        self.alarm = Some((limit, alarm));
     }
 
     /// Sends one request and returns its reply.
@@ -149,8 +159,7 @@ impl Link {
             if let Some(reply) = decoded {
                 return Ok(reply);
             }
-            self.input.reserve(READ_BYTES);
-            let reading = self.stream.read_buf(&mut self.input);
+            let reading = self.read();
             let count = match limit {
                 Some(limit) => timeout(limit, reading)
                     .await
@@ -164,6 +173,18 @@ impl Link {
                 ));
             }
         }
+    }
+
+    async fn read(&mut self) -> io::Result<usize> {
+        self.input.reserve(READ_BYTES);
+        let mut reading = pin!(self.stream.read_buf(&mut self.input));
+        if let Some((limit, alarm)) = &self.alarm {
+            match timeout(*limit, &mut reading).await {
+                Ok(count) => return count,
+                Err(_) => alarm.cancel(),
+            }
+        }
+        reading.await
     }
 
     /// Whether the server has closed the connection or sent unsolicited data. Check this before sending a request,

@@ -4,8 +4,9 @@ use std::fs;
 use std::time::Duration;
 
 use support::client::Reply;
-use support::cluster::Cluster;
+use support::cluster::{Cluster, Host};
 use support::process::{KillOnDrop, process_stat};
+use support::proxy::Proxy;
 use support::wait::{SOON, let_pass, wait_for};
 
 use super::{exit_code, expect, run, spawn};
@@ -120,6 +121,20 @@ fn the_lock_survives_the_loss_of_its_node() {
     expect(&cluster, &format!("kill -USR1 {}", lock.0.id()), 0, &[]);
     assert_eq!(exit_code(&mut lock), Some(9));
     assert_eq!(run(&cluster, survivor, "raftline cli EXISTS job").1, "0");
+}
+
+#[test]
+fn the_lock_is_kept_while_replies_are_slow() {
+    let cluster = Cluster::start(1).flushed();
+    let relay = Host::reserve().address(0);
+    let proxy = Proxy::for_any_protocol(&[(1, relay, cluster.client_address(1))]);
+    let (mut lock, _) = hold(&cluster, 1, &format!("8s --addr {relay}"));
+    proxy.change(1, 0, |link| link.delay = Duration::from_millis(1100));
+    let_pass(Duration::from_secs(7));
+    proxy.mend_all();
+    expect(&cluster, &format!("kill -USR1 {}", lock.0.id()), 0, &[]);
+    assert_eq!(exit_code(&mut lock), Some(9));
+    assert_eq!(cluster.call(1, "EXISTS job"), Reply::Integer(0));
 }
 
 #[test]

@@ -1,10 +1,15 @@
-//! Requests that subcommands compose themselves: whole transactions, pipelined reads and member discovery.
+//! Requests that subcommands compose themselves: whole transactions, pipelined reads and member discovery. Also
+//! the connections of a subcommand that schedules its own requests.
+
+use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures::TryFutureExt;
 
 use super::{Caller, Unreachable};
 use crate::cmd::cli::commands::Plan;
-use crate::cmd::remote::{Reply, Request, request};
+use crate::cmd::remote::{Link, Reply, Request, request};
 
 impl Caller {
     /// Runs `commands` as one transaction, and retries it on any node. Unless they are idempotent, `exec` must wrap
@@ -45,6 +50,31 @@ impl Caller {
             replies.push(reply);
         }
         Ok(replies)
+    }
+
+    /// The number of addresses, at least one.
+    pub(in crate::cmd) fn address_count(&self) -> usize {
+        self.addresses.len().max(1)
+    }
+
+    /// Gives up the connection. Returns it with the index of its address.
+    pub(in crate::cmd) fn take_link(&mut self) -> (usize, Option<Link>) {
+        (self.at, self.link.take())
+    }
+
+    /// Opens another connection to this cluster, at the address with index `at`.
+    pub(in crate::cmd) fn open_link(
+        &self,
+        at: usize,
+        limit: Duration,
+    ) -> impl Future<Output = io::Result<Link>> + use<> {
+        self.open(at, false, limit).map_ok(|opened| opened.link)
+    }
+
+    /// Drops the connection, and dials the address with index `at` next.
+    pub(in crate::cmd) fn prefer(&mut self, at: usize) {
+        self.abandon();
+        self.at = at;
     }
 
     /// If only one address was given, adds those of the other members to fail over to.
