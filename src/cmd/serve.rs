@@ -86,6 +86,10 @@ fn without_file(arguments: &Arguments) -> Result<Settings, ConfigError> {
     let parse =
         |cluster: &str| Settings::with_environment("--data-dir", &format!("{base}\ncluster.{cluster}"));
     let joining = parse("join = true")?;
+    // A member list from the environment means the same as in a file, on every start.
+    if arguments.join.is_none() && !joining.config.cluster.members.is_empty() {
+        return parse("join = false");
+    }
     // A node that was started with --join must not found a cluster if it restarts before it is added.
     if arguments.join.is_some() || id != 1 {
         return Ok(joining);

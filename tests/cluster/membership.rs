@@ -1,10 +1,13 @@
 //! Nodes come, go, and come back with nothing, while clients work.
 
+use std::process::Command;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use support::client::{Client, Reply};
-use support::cluster::Cluster;
+use support::cluster::{Cluster, Host};
+use support::process::KillOnDrop;
+use support::tools::raftline;
 use support::wait::{ANSWERED, SOON, let_pass, wait_for, wait_until};
 use support::workload::{Writers, meanwhile};
 
@@ -225,6 +228,50 @@ fn one_of_two_concurrent_changes_gets_a_conflict() {
     assert_eq!(client.receive().unwrap().code(), Some("CONFLICT"));
     let refused = cluster.call(leader, "RAFT REMOVE 9");
     assert!(matches!(refused.code(), Some("ERR")), "{refused:?}");
+}
+
+#[test]
+fn a_member_list_from_the_environment_applies_after_an_early_restart() {
+    let (host, directory) = (Host::reserve(), tempfile::tempdir().unwrap());
+    let (client, peer) = (|id| host.address(2 * id), |id| host.address(2 * id + 1));
+    let member = |id: u64| {
+        format!(
+            "{{ id = {id}, peer = '{}', client = '{}' }}",
+            peer(id),
+            client(id)
+        )
+    };
+    let start = |id: u64| {
+        let server = Command::new(raftline())
+            .args(["serve", "--data-dir", &id.to_string()])
+            .current_dir(&directory)
+            .env_clear()
+            .env("RAFTLINE_NODE__ID", id.to_string())
+            .env("RAFTLINE_LISTEN__CLIENT", client(id).to_string())
+            .env("RAFTLINE_LISTEN__PEER", peer(id).to_string())
+            .env(
+                "RAFTLINE_CLUSTER__MEMBERS",
+                format!("[{}]", [1, 2, 3].map(member).join(", ")),
+            )
+            .env("RAFTLINE_STORAGE__SEGMENT_SIZE", "1MiB")
+            .env("RAFTLINE_LOG__LEVEL", "error")
+            .spawn();
+        KillOnDrop(server.unwrap())
+    };
+    let succeeds = |id, line| {
+        wait_until(line, SOON, || {
+            match Client::connect(client(id), SOON).and_then(|mut client| client.call(line)) {
+                Ok(reply) if reply.code().is_none() => Ok(()),
+                other => Err(other),
+            }
+        });
+    };
+    for id in [2, 3] {
+        let _alone = start(id);
+        succeeds(id, "RAFT STATUS");
+    }
+    let _majority = [2, 3].map(start);
+    succeeds(2, "SET k v");
 }
 
 /// Somebody wants two nodes more and writes all three into all files, without RAFT ADD.
