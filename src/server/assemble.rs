@@ -1,5 +1,7 @@
 //! Builds and connects the parts of a node, and stops them in order.
 
+mod founding;
+
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -86,26 +88,26 @@ pub(super) fn assemble(parts: Parts) -> Running {
         budget.rejected,
         stop_clients.clone(),
     ));
+    let options = node_options(&config, watchdog, tls.peer);
+    let loading = founding::announce_data(&peer, &options);
+    let (dir, stopping) = (config.node.data_dir.clone(), stop_node.clone());
     let started = move |made: Arc<Transport>| {
+        drop(loading);
+        founding::remember_cluster(&made, dir, stopping);
         made.limit_descriptors(budget.peers);
         drop(transport.set(made));
     };
     // A separate task, because waking the future that the runtime blocks on costs an eventfd write and an epoll call,
     // even from its own thread.
     let run = tokio::spawn(node::run_with(
-        node_options(&config, watchdog, tls.peer),
+        options,
         node_settings(&extensions),
         peer,
         queue,
         stop_node.clone(),
         started,
     ));
-    let clients_end = async move {
-        stop_clients.cancel();
-        if let Err(error) = clients.await {
-            tracing::error!(%error, "the client listener failed");
-        }
-    };
+    let clients_end = end_clients(clients, stop_clients);
     let ended = until_ended(node.clone(), run, clients_end, stop, stop_node);
     Running {
         node,
@@ -113,6 +115,13 @@ pub(super) fn assemble(parts: Parts) -> Running {
         metrics,
         health,
         ended: Box::pin(ended),
+    }
+}
+
+async fn end_clients<T>(listener: JoinHandle<T>, stop: CancellationToken) {
+    stop.cancel();
+    if let Err(error) = listener.await {
+        tracing::error!(%error, "the client listener failed");
     }
 }
 

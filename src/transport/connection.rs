@@ -442,6 +442,7 @@ impl Connection {
             (Packet::Greeting(frame, _), _) => Err(self.unexpected_frame(&frame)),
             (Packet::Founded(id), _) => {
                 self.link.announced_id.get_or_init(|| id);
+                self.shared.notice_data(&self.link);
                 self.shared.close_if_unfit(&self.link);
                 consume_budget().await;
                 if self.link.close.is_cancelled() {

@@ -97,6 +97,8 @@ pub enum Notice {
         /// Its health.
         report: Report,
     },
+    /// This node is empty, and a member has data or has had it. Sent at most once.
+    ClusterExists,
 }
 
 impl From<Event> for Notice {
@@ -109,7 +111,7 @@ impl Notice {
     fn into_event(self) -> Option<Event> {
         match self {
             Notice::Event(event) => Some(event),
-            Notice::Release { .. } | Notice::Report { .. } => None,
+            Notice::Release { .. } | Notice::Report { .. } | Notice::ClusterExists => None,
         }
     }
 }

@@ -21,7 +21,7 @@ use super::codec::{CodecError, FrameDecoder, FrameEncoder, Outgoing};
 use super::members::{Claim, Members};
 use super::restored::Restored;
 use crate::net::Stream;
-use crate::raft::NodeId;
+use crate::raft::{NodeId, Term};
 use crate::wire::checksum::Mismatch;
 use crate::wire::member::Release;
 use crate::wire::packet::{Introduction, Packet, VERSION_3};
@@ -458,6 +458,26 @@ pub(super) async fn accept(us: &Identity, mut stream: Stream) -> Result<Establis
     Ok(Established { stream, unread, info })
 }
 
+/// Runs the accepting side for a node that is still loading its data. Only an empty node gets a response.
+pub(super) async fn reject_while_loading(
+    options: &Options,
+    mut stream: Stream,
+) -> Result<(), HandshakeError> {
+    let (frame, ..) = read_frame(&mut stream).await?;
+    let own = options.node_id;
+    if let Frame::Hello(hello) = frame
+        && (&hello.cluster_name, hello.to_node_id) == (&options.cluster_name, own)
+        && (hello.cluster_id, hello.last_log_term) == (None, Term(0))
+    {
+        let refused = Frame::Refused {
+            reason: format!("node {own} has data and is still loading it"),
+            is_stranger: true,
+        };
+        write_frame(&mut stream, refused.into()).await?;
+    }
+    Ok(stream.shutdown().await?)
+}
+
 fn unexpected(found: &str, expected: &str) -> HandshakeError {
     HandshakeError::Malformed(format!("received {found}, expected {expected}"))
 }
@@ -485,7 +505,7 @@ async fn read_frame(stream: &mut Stream) -> Result<(Frame, Option<Introduction>,
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::{Addresses, EntryId, Index, Membership, Term};
+    use crate::raft::{Addresses, EntryId, Index, Membership};
 
     fn node(id: u64) -> Identity {
         Identity::new(&Options::new("prod", NodeId(id)), None, Arc::default())

@@ -123,6 +123,7 @@ async fn keep(shared: &Arc<Shared>, from: SocketAddr, established: Established, 
         }
         shared.state().incidents.on_duplicate(peer, text);
     }
+    shared.notice_data(&link);
     shared.close_if_unfit(&link);
     shared.counters.connections_opened.add(1);
     tracing::debug!(%peer, %from, "accepted a connection from the peer");

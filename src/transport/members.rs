@@ -179,8 +179,8 @@ impl Members {
             let add = self.add_command(id);
             format!(
                 "node {id} is not a member of this cluster: to add it, run {add} on a member; or, to replace \
-                 this cluster with a new one, move the old cluster's data directories aside and restart all \
-                 nodes"
+                 this cluster with a new one, stop all nodes, move all their data directories aside, and \
+                 start them again"
             )
         } else {
             format!(

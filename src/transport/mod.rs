@@ -17,7 +17,7 @@
 //! frame closes the connection.
 //!
 //! Reading order: `event`, `connection`, `outbox`, `shortcut`, `parts`, `calls`, `members`, `handshake`, `peer`,
-//! `inbound`.
+//! `inbound`, `existence`.
 //!
 //! Memory: `events_max_bytes` for queued events. Each connection has two lanes of `queue_max_bytes` (four times that
 //! for replies), `calls_max` calls, and buffers for about four frames of the maximum size plus 320 KiB. `inbound` and
@@ -28,6 +28,7 @@ mod calls;
 mod codec;
 mod connection;
 mod event;
+mod existence;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod handshake;
@@ -56,6 +57,7 @@ use tokio_util::task::TaskTracker;
 use self::connection::{End, Link};
 use self::event::EventSender;
 pub use self::event::{CallError, CallId, Event, EventReceiver, Notice};
+pub(crate) use self::existence::respond_while_loading;
 use self::handshake::Identity;
 use self::limits::InboundLimits;
 pub use self::members::{Claim, Members, Refusal};
@@ -230,6 +232,8 @@ struct Shared {
     next_request_id: AtomicU64,
     next_connection: AtomicU64,
     state: Mutex<State>,
+    /// Cancelled when this empty node learns that its cluster exists.
+    cluster_exists: CancellationToken,
     tasks: TaskTracker,
     /// Starts a graceful shutdown: open no new connections, write what is queued, and close.
     drain: CancellationToken,
@@ -287,6 +291,7 @@ impl Transport {
             next_request_id: AtomicU64::new(1),
             next_connection: AtomicU64::new(1),
             state: Mutex::new(state),
+            cluster_exists: CancellationToken::new(),
             tasks: TaskTracker::new(),
             drain: kill.child_token(),
             kill: kill.clone(),

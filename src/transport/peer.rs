@@ -160,6 +160,7 @@ impl Dialer {
         *lock(&self.member.link) = Some(Arc::clone(&link));
         *lock(&self.member.refusal) = None;
         self.is_rejected = false;
+        self.shared.notice_data(&link);
         self.shared.close_if_unfit(&link);
         self.shared.counters.connections_opened.add(1);
         self.last_logged = None;
@@ -227,6 +228,9 @@ impl Dialer {
         let is_rejection = |refusal: &Refusal| !matches!(refusal, Refusal::Unreachable(_));
         self.is_rejected = refusal.as_ref().is_some_and(is_rejection);
         if let Some(refusal) = refusal {
+            if refusal.is_of_stranger() {
+                self.shared.on_peer_with_data(self.peer);
+            }
             self.shared.report_refusal(self.peer, refusal).await;
         }
     }

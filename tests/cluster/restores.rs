@@ -12,6 +12,9 @@ use crate::backup::tool;
 use crate::membership::wait_for_page;
 
 const OTHER_CLUSTER: &str = "two clusters";
+/// Reported after two seconds without a leader, which is time for several elections.
+const NOT_FOUNDING: &str = "does not found a new cluster";
+const RECORDED: &str = "this empty node will not found a cluster";
 
 fn run(arguments: &[&str], path: &Path) -> String {
     let (code, output) = tool(&[arguments, &[path.to_str().unwrap()]].concat());
@@ -143,6 +146,60 @@ fn a_node_of_another_backup_is_rejected_and_an_empty_one_catches_up() {
     assert_eq!(cluster.call(2, "GET k"), Reply::text("monday"));
     cluster.restart(3);
     wait_for_page(&cluster, 3, "not restored from the same backup");
+}
+
+#[test]
+fn empty_nodes_get_the_backup_that_one_member_was_restored_from() {
+    let mut cluster = Cluster::start(3);
+    let file = backup(&cluster, "saved");
+    stop_all(&mut cluster);
+    // Node 1 does not campaign in time, so the empty nodes would elect one of themselves.
+    let slow = "[raft]\nelection_timeout = \"1m\"\n[node]";
+    cluster.reconfigure(1, "[node]", slow);
+    restore_and_start(&mut cluster, &[1], &file);
+    cluster.answering(1);
+    for id in [2, 3] {
+        cluster.wipe(id);
+        cluster.restart(id);
+    }
+    for id in [2, 3] {
+        wait_for_page(&cluster, id, NOT_FOUNDING);
+    }
+    cluster.kill_9(1);
+    cluster.reconfigure(1, slow, "[node]");
+    cluster.restart(1);
+    cluster.whole();
+    assert_eq!(cluster.call(3, "GET k"), Reply::text("saved"));
+}
+
+#[test]
+fn wiped_nodes_remember_across_a_restart_that_their_cluster_exists() {
+    let mut cluster = Cluster::start(3);
+    put(&mut cluster.client(cluster.leader()), "SET lock held");
+    // The term's first entry, the id, the membership, a binding for each follower, and the write.
+    wait_for("every member bound to its directory", SOON, || {
+        cluster.status(1).filter(|status| status.commit >= 6)
+    });
+    cluster.whole();
+    for id in [3, 2] {
+        cluster.kill_9(id);
+        cluster.wipe(id);
+        cluster.restart(id);
+        cluster.told(id, &[RECORDED]);
+    }
+    stop_all(&mut cluster);
+    [2, 3].into_iter().for_each(|id| cluster.restart(id));
+    for id in [2, 3] {
+        wait_for_page(&cluster, id, NOT_FOUNDING);
+        assert_eq!(cluster.answering(id).term, 0);
+    }
+    // Directories that have seen no data form a cluster without their third member.
+    for id in [2, 3] {
+        cluster.kill_9(id);
+        cluster.wipe(id);
+    }
+    [2, 3].into_iter().for_each(|id| cluster.restart(id));
+    cluster.leader_among(&[2, 3]);
 }
 
 #[test]

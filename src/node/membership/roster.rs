@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::kv::Code;
 use crate::node::context::{Context, Host, list};
 use crate::node::feeds::Feeds;
-use crate::raft::{Addresses, FollowerStatus, Membership, NodeId, Status, Term, Ticks};
+use crate::raft::{Addresses, FollowerStatus, Index, Membership, NodeId, Status, Term, Ticks};
 use crate::transport::{Members, Refusal, Restored};
 
 /// How long a member may be unreachable or silent before it is reported.
@@ -35,6 +35,8 @@ pub struct Roster {
     unconnected: BTreeMap<NodeId, Ticks>,
     /// Why there is none, as far as the transport knows.
     refusals: BTreeMap<NodeId, Refusal>,
+    /// This node was empty when it learned that a member has data.
+    cluster_exists: bool,
     /// The learners, and since when this node knows them as such.
     learning: BTreeMap<NodeId, Ticks>,
     /// When this node last knew a leader.
@@ -108,9 +110,13 @@ impl Roster {
         }
     }
 
-    /// Whether a peer's cluster rejects this node as a non-member.
+    pub fn cluster_exists(&mut self) {
+        self.cluster_exists = true;
+    }
+
+    /// Whether this node is barred from founding a cluster: a member has data, or rejects it as a non-member.
     pub fn is_rejected(&self) -> bool {
-        self.refusals.values().any(Refusal::is_of_stranger)
+        self.cluster_exists || self.refusals.values().any(Refusal::is_of_stranger)
     }
 
     /// Keeps the transport at the latest membership, which takes effect when it is appended (Diss. 4.1).
@@ -163,6 +169,15 @@ impl Roster {
     }
 
     pub fn problems(&self, cx: &Context, raft: &Status<'_>, problems: &mut Vec<String>) {
+        let is_empty = raft.last_log.index == Index(0) && !raft.is_recovering && !cx.waits_to_be_added();
+        if self.cluster_exists && is_empty && self.leaderless_ms(cx.now.ticks) >= SILENT_MS {
+            problems.push(
+                "this node is empty and has seen a member with data, so it does not found a new cluster: start the \
+                 members that have the data, or restore a backup; to start over without it, stop all nodes and \
+                 move all their data directories aside"
+                    .into(),
+            );
+        }
         for (id, addresses) in &raft.membership.addresses {
             let follower = raft.followers.iter().find(|follower| follower.id == *id);
             problems.extend(self.connection_problem(cx, *id, addresses, follower));

@@ -7,6 +7,7 @@ mod apply;
 mod blocking;
 mod dispatch;
 mod events;
+mod founding;
 mod scripts;
 mod status;
 #[cfg(test)]

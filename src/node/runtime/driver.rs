@@ -195,6 +195,7 @@ impl Driver {
                 Notice::Event(event) => self.on_event(event),
                 Notice::Release { peer, release } => self.replica.on_release(peer, release),
                 Notice::Report { from, report } => self.replica.on_report(from, report),
+                Notice::ClusterExists => self.replica.on_cluster_exists(),
             }
         }
         for submission in inputs.submissions.drain(..) {

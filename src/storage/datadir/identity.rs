@@ -17,17 +17,21 @@
 //! first start without fsync on: such a directory has been exposed to losing acknowledged writes.
 //! `log` is a [`LogState`]; `term` and `vote` are what the node knew when its log was quarantined. The checksum is
 //! the crc32c of all bytes before its line. Formats 1 and 2 do not have the lines from `log` to `vote`.
+//!
+//! An empty node that has learned that its cluster exists records that in a separate, empty file: the cluster marker.
+//! The node may not know the cluster's id, and the identity file accepts no further lines.
 
 use std::fmt::Write;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{LOCK_NAME, VERSION, VERSION_MIN, ballast};
+use super::{LOCK_NAME, SNAPSHOTS_DIR_NAME, VERSION, VERSION_MIN, ballast};
 use crate::raft::{HardState, NodeId, Term};
 use crate::storage::error::{Damage, DiskError, OpenError};
-use crate::storage::fs::{File, FrozenFs, Fs, UNREADABLE};
+use crate::storage::fs::{File, FrozenFs, Fs, RealFs, UNREADABLE};
 
 const NAME: &str = "raftline.identity";
+const MARKER_NAME: &str = "cluster-exists";
 const SIZE_MAX_BYTES: u64 = 4096;
 const TITLE: &str = "raftline data folder, format ";
 const UNKNOWN: &str = "unknown";
@@ -46,6 +50,26 @@ pub fn has_node_data(dir: &Path) -> bool {
 pub fn owner(dir: &Path) -> Option<NodeId> {
     let (identity, _) = read(&FrozenFs, dir).ok()??;
     Some(identity.node_id)
+}
+
+/// Whether this directory belongs to a cluster or holds a restored backup. Quick, because it verifies no data.
+pub(crate) fn has_data_to_offer(dir: &Path) -> bool {
+    let snapshots = FrozenFs.list(&dir.join(SNAPSHOTS_DIR_NAME)).unwrap_or_default();
+    snapshots.iter().any(|name| name.ends_with(".snapshot"))
+        || matches!(read(&FrozenFs, dir), Ok(Some((identity, _))) if identity.cluster_id.is_some())
+}
+
+pub(crate) fn has_cluster_marker(dir: &Path) -> bool {
+    dir.join(MARKER_NAME).exists()
+}
+
+/// Durably records that the node's cluster exists. Idempotent.
+pub(crate) fn write_cluster_marker(dir: &Path) -> Result<(), DiskError> {
+    let path = dir.join(MARKER_NAME);
+    let file = RealFs.open(&path).or_else(|_| RealFs.create(&path));
+    file.and_then(|mut file| file.sync_data())
+        .map_err(DiskError::with("create", &path))?;
+    RealFs.sync_dir(dir).map_err(DiskError::with("sync", dir))
 }
 
 /// Whether a running node has locked this directory.
