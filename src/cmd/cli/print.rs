@@ -237,6 +237,11 @@ fn json(reply: &Reply, out: &mut impl Write) -> io::Result<()> {
             }
             out.write_all(b"]")
         }
+        // A JSON key must be text, so a map with a binary key becomes an array of pairs.
+        Reply::Map(items) if items.iter().step_by(2).any(is_binary) => {
+            let pairs = items.chunks(2).map(|pair| Reply::List(pair.to_vec()));
+            json(&Reply::List(pairs.collect()), out)
+        }
         Reply::Map(items) => {
             out.write_all(b"{")?;
             for (n, pair) in items.chunks(2).enumerate() {
@@ -252,6 +257,12 @@ fn json(reply: &Reply, out: &mut impl Write) -> io::Result<()> {
             out.write_all(b"}")
         }
     }
+}
+
+fn is_binary(reply: &Reply) -> bool {
+    reply
+        .as_string()
+        .is_some_and(|bytes| std::str::from_utf8(bytes).is_err())
 }
 
 /// A JSON key must be a string, whatever the type of the reply.
@@ -350,6 +361,14 @@ mod tests {
         let text = shown(Style::Json, &everything(), true);
         assert_eq!(text, expected);
         serde_json::from_str::<serde_json::Value>(&text).unwrap();
+    }
+
+    #[test]
+    fn json_keeps_a_key_that_is_not_text() {
+        let binary = Reply::Value(Bytes::from_static(b"\xfe"));
+        let map = Reply::Map(vec![value("a"), value("1"), binary, value("2")]);
+        let expected = concat!(r#"[["a","1"],[{"base64":"/g=="},"2"]]"#, "\n");
+        assert_eq!(shown(Style::Json, &map, false), expected);
     }
 
     #[test]
