@@ -91,20 +91,85 @@ fn notifications_survive_a_failover_and_isolation_ends_them() {
     assert_disconnected(&mut expiries, "CLUSTERDOWN");
 }
 
+/// The configuration of a user whose password is `secret`.
+fn user(name: &str, commands: &str, rest: &str) -> String {
+    const HASH: &str = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
+    format!("[[auth.users]]\nname = '{name}'\npassword_hash = '{HASH}'\ncommands = [{commands}]\n{rest}\n")
+}
+
+fn log_in(mut client: Client, name: &str) -> Client {
+    write(&mut client, &format!("AUTH {name} secret"));
+    client
+}
+
+/// Publishes in every possible way, and returns the error code of each attempt.
+fn publish_on_every_path(client: &mut Client, channel: &str, payload: &str) -> Vec<Option<String>> {
+    let Reply::Integer(session) = client.call("SESSION OPEN").unwrap() else {
+        panic!("no session")
+    };
+    let publish = format!("PUBLISH {channel} {payload}");
+    let mut code = |command: &str| client.call(command).unwrap().code().map(str::to_owned);
+    let mut codes = vec![
+        code(&publish),
+        code(&format!("S{publish}")),
+        code(&format!("ONCE {channel}{payload} {publish}")),
+        code(&format!("SEQ {session} 1 {publish}")),
+        code(&format!("EVAL \"return redis.call(unpack(ARGV))\" 0 {publish}")),
+    ];
+    assert_eq!(code("MULTI"), None);
+    let queued = code(&publish);
+    assert_eq!(code("EXEC").is_some(), queued.is_some());
+    codes.push(queued);
+    codes
+}
+
+#[test]
+fn clients_cannot_forge_sentinel_events_or_notifications() {
+    let users = user("root", "'+all'", "keys = ['*']")
+        + &user("chat", "'+read', '+write'", "keys = ['chat/*']\nchannels = ['*']")
+        + &user(
+            "reader",
+            "'+read', '+pubsub', '+session', '+eval'",
+            "keys = ['*']",
+        );
+    let cluster = Cluster::builder(3)
+        .steady()
+        .users(&users, "AUTH root secret")
+        .start();
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    write(
+        &mut log_in(cluster.client(follower), "root"),
+        "PUBLISH news early",
+    );
+    let mut subscriber = subscribe(log_in(cluster.client(leader), "root"), "PSUBSCRIBE *");
+    for (name, channel, payload, code) in [
+        ("chat", "+switch-master", "prod", Some("ERR")),
+        ("root", "+sdown", "prod", Some("ERR")),
+        ("chat", "__keyevent@0__:expired", "billing/lock", Some("NOPERM")),
+        ("chat", "__keyspace@0__:billing/lock", "chat/a", Some("NOPERM")),
+        ("chat", "__keyspace@*__:chat/a", "del", Some("NOPERM")),
+        ("reader", "__keyevent@0__:expired", "chat/a", Some("NOPERM")),
+        ("chat", "__keyevent@0__:expired", "chat/b", None),
+        ("chat", "__keyspace@0__:chat/b", "set", None),
+        ("reader", "+15550100", "hello", None),
+    ] {
+        let mut client = log_in(cluster.client(follower), name);
+        for found in publish_on_every_path(&mut client, channel, payload) {
+            assert_eq!(found.as_deref(), code, "{name}: {channel} {payload}");
+        }
+    }
+    // Patterns do not match SPUBLISH, which leaves five paths.
+    for payload in ["chat/b", "set", "hello"] {
+        assert_eq!([(); 5].map(|()| next_payload(&mut subscriber)), [payload; 5]);
+    }
+}
+
 #[test]
 fn users_see_only_their_channels_and_keys() {
-    // The SHA-256 of `secret`.
-    const HASH: &str = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
-    let user = |name, rest| {
-        format!("[[auth.users]]\nname = '{name}'\npassword_hash = '{HASH}'\ncommands = ['+all']\n{rest}\n")
-    };
-    let users = user("root", "keys = ['*']") + &user("app", "keys = ['app/*']\nchannels = ['news.*']");
+    let users = user("root", "'+all'", "keys = ['*']")
+        + &user("app", "'+all'", "keys = ['app/*']\nchannels = ['news.*']");
     let cluster = Cluster::builder(1).users(&users, "AUTH root secret").start();
-    let [mut root, mut app] = ["root", "app"].map(|name| {
-        let mut client = cluster.client(1);
-        write(&mut client, &format!("AUTH {name} secret"));
-        client
-    });
+    let [mut root, mut app] = ["root", "app"].map(|name| log_in(cluster.client(1), name));
     write(&mut root, "CONFIG SET notify-keyspace-events EA");
     for denied in [
         "SUBSCRIBE news.a app/a",

@@ -152,7 +152,7 @@ impl Continuation {
 
     pub(super) fn for_write(mutation: &Mutation, service: &Service) -> Self {
         if mutation.base().is_none()
-            && let Scope::Channel { name, is_sharded } = mutation.scope()
+            && let Scope::Channel { name, is_sharded, .. } = mutation.scope()
         {
             return Self::Publish(service.node.broker().receivers(name, is_sharded));
         }

@@ -359,7 +359,7 @@ impl Transaction {
 }
 
 fn receivers(mutation: &Mutation) -> Option<Local> {
-    let Scope::Channel { name, is_sharded } = mutation.scope() else {
+    let Scope::Channel { name, is_sharded, .. } = mutation.scope() else {
         return None;
     };
     Some(Local::Receivers {

@@ -2,15 +2,17 @@
 //!
 //! Users are configured per node, so a script carries its caller's grants to the leader.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 
+use super::reserved::{Subject, notification_subject};
 use crate::base::escape;
 use crate::base::glob::Glob;
 use crate::kv::encoding::Field;
 use crate::kv::encoding::fields::{Reader, put_bytes};
-use crate::kv::{Error, Malformed, Scope, User, prefix_end};
+use crate::kv::{Error, Flag, Malformed, Scope, Statement, User, prefix_end, specs};
 
 #[derive(Debug)]
 pub(crate) struct Grants {
@@ -78,7 +80,7 @@ impl Grants {
                 scope.keys().try_for_each(|key| self.check_key(key))
             }
             Scope::Prefix(prefix) => self.check_prefix(prefix),
-            Scope::Channel { name, .. } => self.check_channel(name),
+            Scope::Channel { name, payload, .. } => self.check_message(name, payload),
             Scope::AllKeys | Scope::Internal => self.check_range(b"", None),
             // The store checks ownership.
             Scope::Owned(_) | Scope::Listing => Ok(()),
@@ -99,6 +101,36 @@ impl Grants {
         is_granted
             .then_some(())
             .ok_or_else(|| self.denied_channel(channel))
+    }
+
+    /// A user may publish a keyspace notification only if it could also cause one, by writing the key.
+    fn check_message(&self, channel: &[u8], payload: &[u8]) -> Result<(), Error> {
+        self.check_channel(channel)?;
+        let (has_key, subject) = match notification_subject(channel, payload) {
+            None => return Ok(()),
+            Some(Subject::Key(key)) => (self.check_key(key).is_ok(), Some(key)),
+            Some(Subject::AnyKey) => (self.user.has_all_keys(), None),
+        };
+        if has_key && self.writes_keys() {
+            return Ok(());
+        }
+        let subject = subject.map_or("keys".into(), |key| {
+            format!("the key '{}'", escape::excerpt(key, 128))
+        });
+        Err(self.user.denied(&format!(
+            "publish a notification about {subject}, which it may not write"
+        )))
+    }
+
+    /// Whether any command that writes keys is allowed.
+    fn writes_keys(&self) -> bool {
+        static WRITES: LazyLock<BTreeSet<&[u8]>> = LazyLock::new(|| {
+            let writes =
+                specs::<Statement>().filter(|spec| spec.flags.contains(&Flag::Write) && spec.keys.first > 0);
+            writes.map(|spec| spec.name.as_bytes()).collect()
+        });
+        let mut names = self.commands.split(|byte| *byte == b' ');
+        names.any(|name| WRITES.contains(name))
     }
 
     /// Allows a granted pattern, and one that narrows a granted `prefix*`.

@@ -17,9 +17,10 @@ pub(crate) enum Scope<'a> {
     Pairs(&'a [(Bytes, Bytes)]),
     Prefix(&'a Bytes),
     AllKeys,
-    /// The channel to which it publishes.
+    /// The channel to which it publishes, and the message, which may name a key.
     Channel {
         name: &'a Bytes,
+        payload: &'a Bytes,
         is_sharded: bool,
     },
     /// A lease or a session.

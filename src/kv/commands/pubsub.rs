@@ -1,6 +1,8 @@
 //! Publishing, and the setting that enables keyspace notifications. Subscriptions belong to connections.
 
 use super::prelude::*;
+use crate::base::escape;
+use crate::kv::access::reserved::is_sentinel_channel;
 use crate::kv::{EventFilter, KEY_MAX_BYTES, Message, VALUE_MAX_BYTES};
 
 /// The maximum length of a channel or a pattern. The notification channel of the longest key fits.
@@ -24,7 +26,7 @@ impl<A: Parsed> CommandSpec<A> {
 operations! {
     writes {
         85 => V2("PUBLISH") Publish { channel: Bytes, payload: Bytes, is_sharded: bool }
-            in Scope::Channel { name: channel, is_sharded: *is_sharded };
+            in Scope::Channel { name: channel, payload, is_sharded: *is_sharded };
         86 => V2("notify-keyspace-events") SetEventFilter { filter: EventFilter } in Scope::Keys(&[]);
     }
     reads {
@@ -46,6 +48,12 @@ impl Args<'_> {
 
 fn publish<A: Parsed>(args: &Args<'_>, is_sharded: bool) -> Result<A, Error> {
     let (channel, payload) = (args.channel(1)?, args.owned(2));
+    if is_sentinel_channel(&channel) {
+        return Err(err(format!(
+            "the channel '{}' is reserved for Sentinel events; clients cannot publish on it",
+            escape::excerpt(&channel, 128)
+        )));
+    }
     if payload.len() > VALUE_MAX_BYTES {
         return Err(err(format!("a message can have at most {VALUE_MAX_BYTES} bytes")));
     }

@@ -43,7 +43,7 @@ impl Calls<'_, '_> {
     }
 
     fn execute(&mut self, statement: Statement) -> Result<Reply, Error> {
-        let Scope::Channel { name, is_sharded } = statement.scope() else {
+        let Scope::Channel { name, is_sharded, .. } = statement.scope() else {
             return self.draft.execute(statement);
         };
         // The store knows no subscribers.
