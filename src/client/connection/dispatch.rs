@@ -20,7 +20,7 @@ use crate::client::introspection::{administration, event_config::EventConfig, pu
 use crate::client::protocol::codec::{Frame, Protocol};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::scan::Cursor;
-use crate::client::service::{Service, audit};
+use crate::client::service::{Service, audit, quantum::Quantum};
 use crate::kv::{Argv, Code, Dedup, Error, Mutation, Query, Read, Reply, TRANSACTION_MAX_BYTES, User, Write};
 use crate::node::{Answer, Operation, Outcome, ReadMode, Stage, Stamp, Task, stopping};
 
@@ -28,6 +28,7 @@ pub(super) struct Dispatcher<'a> {
     service: &'a Arc<Service>,
     session: Session,
     transaction: Transaction,
+    quantum: Quantum<'a>,
     /// The time of the last event. The clock is read once per batch.
     now: Instant,
     /// When the buffered requests arrived: nothing is read while a complete one is waiting.
@@ -46,6 +47,7 @@ impl<'a> Dispatcher<'a> {
             service,
             session,
             transaction: Transaction::new(service.options.max_request_bytes.max(TRANSACTION_MAX_BYTES)),
+            quantum: service.contenders.quantum(),
             now: Instant::now(),
             last_read: Stamp::default(),
             last_progress: Instant::now(),
@@ -57,6 +59,10 @@ impl<'a> Dispatcher<'a> {
 
     pub(super) fn session(&self) -> &Session {
         &self.session
+    }
+
+    pub(super) fn quantum(&mut self) -> &mut Quantum<'a> {
+        &mut self.quantum
     }
 
     pub(super) fn monitor(&mut self) -> Option<&mut Monitor> {
@@ -88,6 +94,7 @@ impl<'a> Dispatcher<'a> {
     pub(super) fn on_read(&mut self, bytes: usize) -> Instant {
         let now = self.tick().into_std();
         (self.last_read, self.last_progress) = (now.into(), self.now);
+        self.quantum.on_input(bytes);
         self.service.counters.on_read(bytes);
         self.session.client().on_read(bytes, now);
         self.now
@@ -223,7 +230,8 @@ impl<'a> Dispatcher<'a> {
             .is_some_and(|login| self.service.users.needs_hash(login))
     }
 
-    /// Appends a request to the pipeline, either complete or with a task for the node.
+    /// Appends a request to the pipeline, either complete or with a task for the node. Returns whether the
+    /// connection must yield before it starts another.
     #[inline]
     pub(super) fn start(
         &mut self,
@@ -231,7 +239,7 @@ impl<'a> Dispatcher<'a> {
         input: &mut Input,
         pipeline: &mut Pipeline,
         push: &Push,
-    ) {
+    ) -> bool {
         let (is_valid, arguments, mut trace) = (request.action.is_ok(), request.arguments, request.trace);
         let ends_feed = matches!(
             request.action,
@@ -256,22 +264,20 @@ impl<'a> Dispatcher<'a> {
         let begins_feed = matches!(started, Ok(Continuation::Feed(_)));
         let ends_feed = ends_feed && !matches!(started, Err(Response::Reply(Reply::Error(_))));
         let mut bytes = request.bytes + arguments * (size_of::<Bytes>() + size_of::<Reply>());
-        let state = match started {
+        let (state, must_yield) = match started {
             Ok(continuation) => {
                 if matches!(continuation, Continuation::Exec(_)) {
                     bytes += transaction_bytes;
                 }
-                State::Waiting(continuation)
+                (State::Waiting(continuation), false)
             }
             Err(mut response) => {
                 if has_resp2_feed && response.is_list() && !self.session.resp3() {
                     response = feed_is_active().into();
                 }
-                // A local command is charged the time since the previous request.
-                let (now, client) = (self.tick(), self.session.client());
-                trace.finish(self.service, client, now, response.error(), is_valid);
+                self.finish_local(&mut trace, response.error(), is_valid);
                 bytes = response.bytes();
-                State::Ready(response)
+                (State::Ready(response), self.quantum.is_spent())
             }
         };
         pipeline.push(Slot {
@@ -285,6 +291,14 @@ impl<'a> Dispatcher<'a> {
             done_at: Stamp::default(),
             trace,
         });
+        must_yield
+    }
+
+    /// Accounts for a request that needs no node. It is charged the time since the previous request.
+    fn finish_local(&mut self, trace: &mut Trace, error: Option<&Error>, is_valid: bool) {
+        let (before, now) = (self.now, self.tick());
+        self.quantum.on_request(now - before);
+        trace.finish(self.service, self.session.client(), now, error, is_valid);
     }
 
     /// Tells the transaction about a rejected request, and returns the error for the client.

@@ -3,6 +3,7 @@
 //!
 //! One task loops: start as many requests as the pipeline holds, write the replies that are ready, then wait. It starts
 //! nothing while it writes, so a client that does not read its replies stalls only itself, until `stall_timeout`.
+//! A connection that never has to wait yields whenever its quantum is spent.
 
 mod blocking;
 mod deferred;
@@ -153,7 +154,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             }
             let replies = self.write_ready().await?;
             self.update_budget();
-            if replies > 0 {
+            // A spent quantum may have left complete requests in the buffer, which come before the next read.
+            let has_yielded = self.dispatcher.quantum().yield_if_spent().await;
+            if replies > 0 || has_yielded {
                 // The pipeline has capacity again, and a client that was reading replies was not idle.
                 last_active = self.dispatcher.on_written();
                 continue;
@@ -254,7 +257,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         self.share.set(requests + replies + topics);
     }
 
-    /// Starts buffered requests while the pipeline has capacity, and submits them to the node as one batch.
+    /// Starts buffered requests while the pipeline and the quantum allow, and submits them to the node as one batch.
     fn start_requests(&mut self) {
         if self.input.is_empty() {
             return;
@@ -280,7 +283,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             if self.subscriber.is_some() {
                 self.on_request_while_subscribed(&mut request);
             }
-            self.start(request);
+            if self.start(request) {
+                break;
+            }
         }
         let needs_auth = self.dispatcher.session().access().needs_auth();
         self.stream.set_enabled(!needs_auth);
@@ -288,11 +293,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         self.dispatcher.submit(&mut self.pipeline);
     }
 
+    /// Returns whether the connection must yield before it starts another request.
     #[inline]
-    fn start(&mut self, request: Request) {
+    fn start(&mut self, request: Request) -> bool {
         let (input, pipeline) = (&mut self.input, &mut self.pipeline);
-        self.dispatcher.start(request, input, pipeline, &self.push);
+        let must_yield = self.dispatcher.start(request, input, pipeline, &self.push);
         self.update_budget();
+        must_yield
     }
 
     /// Whether the request must neither overlap with earlier nor with later ones, whose meaning it can change.

@@ -1,16 +1,18 @@
 //! Whole connections against a fake node.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::AbortHandle;
 use proptest::prelude::*;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tokio::time::timeout;
 
 use super::{ALLOWANCE_BYTES, Access, Connection, SHRINK_AFTER, Session};
 use crate::client::testing::fake::Fake;
-use crate::client::{Options, PasswordHash, Rule, Service, User};
+use crate::client::{Counters, Ends, Options, PasswordHash, Rule, Service, User, serve_connection};
 use crate::node::{Node, ReadMode, Stage, reply_loading};
 
 fn fake() -> Fake {
@@ -62,6 +64,63 @@ async fn a_transaction_may_be_longer_than_a_request() {
     let output = fake.talk(format!("MULTI\n{}EXEC\n", write.repeat(COUNT))).await;
     let end = format!("*{COUNT}\r\n{}", "+OK\r\n".repeat(COUNT));
     assert!(output.ends_with(&end), "{}", &output[output.len() - 100..]);
+}
+
+/// Serves a client whose input has all arrived, and whose socket accepts all output. Returns the output, and the most
+/// that `work` has grown between two yields.
+async fn most_work_between_yields(fake: &Fake, input: &str, work: fn(&Counters) -> u64) -> (String, u64) {
+    let (mut client, server) = duplex(16 << 20);
+    client.write_all(input.as_bytes()).await.unwrap();
+    client.shutdown().await.unwrap();
+    let ends = Ends {
+        client: "test:1".into(),
+        local: String::new(),
+    };
+    let mut served = pin!(serve_connection(
+        fake.service.clone(),
+        server,
+        ends,
+        fake.shutdown.clone()
+    ));
+    let mut most = 0;
+    poll_fn(|context| {
+        let before = work(&fake.service.counters);
+        let poll = served.as_mut().poll(context);
+        most = most.max(work(&fake.service.counters) - before);
+        poll
+    })
+    .await;
+    let mut output = String::new();
+    client.read_to_string(&mut output).await.unwrap();
+    (output, most)
+}
+
+#[tokio::test]
+async fn a_connection_that_replies_by_itself_yields_after_a_bounded_number_of_requests() {
+    const COUNT: usize = 5000;
+    for (first, request, replies) in [
+        ("MULTI", "SET k v", COUNT + 1),
+        ("PING", "PING", COUNT + 1),
+        ("PING", "GET", COUNT + 1),
+        ("PING", "GET \"", COUNT + 1),
+        ("CLIENT REPLY OFF", "PING", 0),
+    ] {
+        let input = format!("{first}\n{}", format!("{request}\n").repeat(COUNT));
+        let (output, most) = most_work_between_yields(&fake(), &input, Counters::commands).await;
+        assert_eq!(output.lines().count(), replies, "{first}, {request}");
+        assert!((1..=1000).contains(&most), "{first}, {request}: {most}");
+    }
+}
+
+#[tokio::test]
+async fn a_connection_yields_after_a_bounded_amount_of_input_and_of_output() {
+    let fake = fake();
+    let input = "\n".repeat(1 << 19) + "PING\n";
+    let (output, most) = most_work_between_yields(&fake, &input, Counters::bytes_in).await;
+    assert!(output == "+PONG\r\n" && most <= 192 << 10, "{most}");
+    fake.talk(format!("SET a {}\n", "x".repeat(500_000))).await;
+    let (output, most) = most_work_between_yields(&fake, "MGET a a a a a a\n", Counters::bytes_out).await;
+    assert!(output.len() > 3_000_000 && most <= 3 << 19, "{most}");
 }
 
 /// As redis-py does with a pipeline. Requests and replies each exceed the stream's buffer.

@@ -271,6 +271,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     pub(super) async fn flush_if_full(&mut self) -> io::Result<()> {
         if self.output.is_full(&self.service.budget) {
             self.flush().await?;
+            self.dispatcher.quantum().yield_if_spent().await;
         }
         Ok(())
     }
@@ -289,6 +290,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
+            self.dispatcher.quantum().on_output(written);
             self.service.counters.on_written(written);
             self.dispatcher.session().client().on_written(written);
             self.output.consume(written, &self.service.node);

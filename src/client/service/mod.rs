@@ -6,6 +6,7 @@ pub(super) mod counters;
 mod monitors;
 pub(super) mod options;
 pub(super) mod pins;
+pub(super) mod quantum;
 pub(super) mod registry;
 mod saves;
 pub(super) mod settings;
@@ -37,6 +38,7 @@ pub struct Service {
     slowlog: Mutex<slowlog::Slowlog>,
     pub(super) snapshots: saves::BackgroundSaves,
     pub(super) budget: budget::Budget,
+    pub(super) contenders: quantum::Contenders,
     pub(super) users: Arc<Users>,
     failed_logins: audit::FailedLogins,
     login_timeout: Mutex<Duration>,
@@ -54,6 +56,7 @@ impl Service {
             node,
             settings: settings::Settings::new(&options),
             budget: budget::Budget::new(options.buffered_max_bytes),
+            contenders: quantum::Contenders::default(),
             options,
             counters: Counters::default(),
             commands: stats::CommandStats::new(),
