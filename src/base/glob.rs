@@ -8,6 +8,8 @@
 //! most recent star. That suffices, because the shortest match of everything before it leaves the most text for the
 //! rest. Matching takes at most (length of the text)² / 4 steps, whatever the pattern.
 
+use std::task::Poll;
+
 /// A compiled pattern.
 #[derive(Clone, Debug)]
 pub struct Glob {
@@ -32,6 +34,43 @@ enum Token {
 #[derive(Clone, Debug, Default)]
 struct Class([u64; 4]);
 
+/// The state of a paused match.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Progress {
+    token: usize,
+    at: usize,
+    /// For backtracking: the token after the most recent star, and the text position where it was last tried.
+    retry: Option<(usize, usize)>,
+    /// The part of `min_len` that precedes that star. The match fails if the text is too short for the other part.
+    passed: usize,
+}
+
+/// An allowance of work. One step is about the cost of comparing one byte with a pattern.
+#[derive(Debug)]
+pub(crate) struct Steps {
+    used: usize,
+    max: usize,
+}
+
+impl Steps {
+    pub(crate) fn new(max: usize) -> Steps {
+        Steps { used: 0, max }
+    }
+
+    /// Work that cannot pause may exceed the allowance.
+    pub(crate) fn spend(&mut self, steps: usize) {
+        self.used += steps;
+    }
+
+    pub(crate) fn used(&self) -> usize {
+        self.used
+    }
+
+    pub(crate) fn is_spent(&self) -> bool {
+        self.used >= self.max
+    }
+}
+
 impl Glob {
     /// Compiles a pattern. Every byte string is valid.
     pub fn new(pattern: &[u8]) -> Glob {
@@ -54,24 +93,46 @@ impl Glob {
 
     /// Whether the whole text matches.
     pub fn matches(&self, text: &[u8]) -> bool {
-        if text.len() < self.min_len {
-            return false;
+        self.run(text, &mut Progress::default(), || true) == Poll::Ready(true)
+    }
+
+    /// Like [`Glob::matches`], but pauses when the steps are spent. To continue, pass the same text and progress.
+    pub(crate) fn resume(&self, text: &[u8], progress: &mut Progress, steps: &mut Steps) -> Poll<bool> {
+        if steps.is_spent() {
+            return Poll::Pending;
         }
-        let (mut token, mut at) = (0, 0);
-        // For backtracking: the token after the most recent star, and the text position where it was last tried.
-        let mut retry: Option<(usize, usize)> = None;
-        // The minimum number of bytes that the tokens after that star need. The match fails if fewer remain.
-        let mut needed = self.min_len;
+        self.run(text, progress, || {
+            steps.spend(1);
+            !steps.is_spent()
+        })
+    }
+
+    /// Calls `may_continue` after each step.
+    #[inline]
+    fn run(
+        &self,
+        text: &[u8],
+        progress: &mut Progress,
+        mut may_continue: impl FnMut() -> bool,
+    ) -> Poll<bool> {
+        if text.len() < self.min_len {
+            return Poll::Ready(false);
+        }
+        let Progress {
+            mut token,
+            mut at,
+            mut retry,
+            mut passed,
+        } = *progress;
         loop {
             match (self.tokens.get(token), text.get(at)) {
-                (None, None) => return true,
+                (None, None) => return Poll::Ready(true),
                 (Some(Token::Star), _) => {
-                    let since_last_star = token - retry.map_or(0, |(after_star, _)| after_star);
-                    needed = needed.saturating_sub(since_last_star);
+                    passed += token - retry.map_or(0, |(after_star, _)| after_star);
                     token += 1;
                     retry = Some((token, at));
                     if token == self.tokens.len() {
-                        return true;
+                        return Poll::Ready(true);
                     }
                 }
                 (Some(one), Some(&byte)) if one.matches_byte(byte) => {
@@ -80,17 +141,35 @@ impl Glob {
                 }
                 _ => {
                     let Some((after_star, from)) = retry else {
-                        return false;
+                        return Poll::Ready(false);
                     };
                     let from = from + 1;
-                    if text.len().saturating_sub(from) < needed {
-                        return false;
+                    if text.len().saturating_sub(from) < self.min_len.saturating_sub(passed) {
+                        return Poll::Ready(false);
                     }
                     (token, at) = (after_star, from);
                     retry = Some((after_star, from));
                 }
             }
+            if !may_continue() {
+                *progress = Progress {
+                    token,
+                    at,
+                    retry,
+                    passed,
+                };
+                return Poll::Pending;
+            }
         }
+    }
+
+    /// The heap memory of the compiled pattern.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let classes = self
+            .tokens
+            .iter()
+            .filter(|token| matches!(token, Token::Class(_)));
+        self.tokens.capacity() * size_of::<Token>() + classes.count() * size_of::<Class>()
     }
 
     /// The bytes that every matching text begins with.
@@ -271,6 +350,13 @@ mod tests {
                 Glob::new(&pattern).matches(&text),
                 naive(&pattern, &text),
                 "{pattern:?} {text:?}"
+            );
+            let (glob, mut progress) = (Glob::new(&pattern), Progress::default());
+            let mut single_steps =
+                std::iter::repeat_with(|| glob.resume(&text, &mut progress, &mut Steps::new(1)));
+            assert_eq!(
+                single_steps.find(Poll::is_ready),
+                Some(Poll::Ready(glob.matches(&text)))
             );
         }
     }

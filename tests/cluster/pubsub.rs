@@ -198,6 +198,48 @@ fn users_see_only_their_channels_and_keys() {
     assert_disconnected(&mut app, "NOPERM");
 }
 
+/// Matching takes hundreds of iterations, which an idle follower must run without waiting for its timers.
+#[test]
+fn messages_arrive_in_order_behind_one_that_is_expensive_to_match() {
+    let users = user("root", "'+all'", "keys = ['*']") + &user("app", "'+read'", "keys = ['app/*']");
+    let cluster = Cluster::builder(3)
+        .steady()
+        .users(&users, "AUTH root secret")
+        .start();
+    let mut publisher = log_in(cluster.client(cluster.leader()), "root");
+    write(&mut publisher, "PUBLISH news early");
+    let follower = cluster.follower();
+    let mut other = subscribe(log_in(cluster.client(follower), "root"), "SUBSCRIBE app/c");
+    let mut greedy = subscribe(log_in(cluster.client(follower), "app"), "SUBSCRIBE app/c");
+    for n in 0..15 {
+        greedy = subscribe(greedy, &format!("PSUBSCRIBE app/*{}b{n}", "a".repeat(2000)));
+    }
+    write(&mut publisher, &format!("PUBLISH app/{} x", "a".repeat(4000)));
+    for payload in ["first", "second"] {
+        write(&mut publisher, &format!("PUBLISH app/c {payload}"));
+        assert_eq!(next_payload(&mut other), payload);
+    }
+    assert_eq!([(); 2].map(|()| next_payload(&mut greedy)), ["first", "second"]);
+}
+
+/// The count does not fit into the script's slice of the event loop.
+#[test]
+fn a_script_counts_receivers_behind_an_expensive_pattern() {
+    let cluster = Cluster::builder(1)
+        .set("limits", "request_timeout = \"60s\"")
+        .start();
+    let mut publisher = cluster.client(1);
+    write(&mut publisher, "PUBLISH news early");
+    let subscriber = subscribe(cluster.client(1), &format!("PSUBSCRIBE a*{}b", "a".repeat(1000)));
+    let mut subscriber = subscribe(subscriber, "PSUBSCRIBE *");
+    let script = format!(
+        "EVAL \"return redis.call('PUBLISH', ARGV[1], 'x')\" 0 {}",
+        "a".repeat(4000)
+    );
+    assert_eq!(publisher.call(&script).unwrap(), Reply::Integer(1));
+    assert_eq!(next_payload(&mut subscriber), "x");
+}
+
 #[test]
 fn the_cli_subscribes_again_on_the_next_node() {
     let mut cluster = Cluster::start(3);

@@ -294,6 +294,16 @@ impl Access {
         }
     }
 
+    /// Tells the broker which messages to queue for this user, and follows reloads. It passes the messages that end a
+    /// subscription, because only the connection can do that.
+    pub(crate) fn message_filter(&self) -> impl FnMut(&Delivery) -> bool + Send + use<> {
+        let mut access = self.clone();
+        move |delivery| {
+            access.refresh();
+            access.may_receive(delivery).unwrap_or(true)
+        }
+    }
+
     /// The user's name; empty before AUTH.
     pub(crate) fn user(&self) -> &str {
         match &self.identity {

@@ -1,21 +1,29 @@
-//! Replies that are completed at the front of the pipeline, because that may take further requests to the node.
+//! Replies that are completed at the front of the pipeline, because that may take long, or take further requests to the
+//! node.
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
+use super::receivers::Counter;
 use super::session::Session;
 use super::transaction::{Local, with_locals};
-use crate::client::commands::Page;
 use crate::client::commands::administration::Administration;
+use crate::client::commands::{Page, TopicQuery};
 use crate::client::introspection::event_config::EventConfig;
 use crate::client::introspection::{administration, pages, polling, pubsub};
 use crate::client::protocol::reply::{Encoding, Response};
-use crate::client::service::{Service, registry::Client};
+use crate::client::service::{Service, quantum::Quantum, registry::Client};
 use crate::kv::{Code, Error, Reply};
 use crate::node::{Outcome, ReadMode, Status};
 
 pub(super) enum Deferred {
     Page(Page, Box<Status>),
-    /// The replies of a committed transaction whose INFO, CONFIG or PUBSUB commands have yet to run.
+    Topics(TopicQuery),
+    /// The channel of a committed PUBLISH whose receivers have yet to be counted, and whether it is sharded.
+    Publish(Bytes, bool),
+    /// The replies of a committed transaction whose INFO, CONFIG or PUBSUB commands have yet to run, or whose receivers
+    /// have yet to be counted.
     Exec(Vec<Reply>, Vec<(usize, Local)>),
 }
 
@@ -24,13 +32,25 @@ impl Deferred {
         self,
         service: &Arc<Service>,
         session: &Session,
+        quantum: &mut Quantum<'_>,
         encoding: Encoding,
     ) -> Response {
-        let client = session.client();
+        let (client, access, broker) = (session.client(), session.access(), service.node.broker());
         let (replies, mut locals) = match self {
             Deferred::Page(page, status) => return polling::settle(&page, status, service, client).await,
+            Deferred::Topics(query) => return pubsub::inspect(broker, access, &query, quantum).await.into(),
+            Deferred::Publish(channel, is_sharded) => {
+                let mut receivers = broker.receivers(&channel, is_sharded);
+                return Reply::Integer(quantum.complete(|| receivers.advance()).await as i64).into();
+            }
             Deferred::Exec(replies, locals) => (replies, locals),
         };
+        let mut counter = Counter::new(broker);
+        for (_, local) in &mut locals {
+            if let Local::Receivers(receivers) = local {
+                counter.complete(receivers, quantum).await;
+            }
+        }
         for (_, local) in &mut locals {
             let result = match local {
                 Local::Page(page) => {
@@ -40,9 +60,7 @@ impl Deferred {
                     status.map(|status| pages::render(page, &status, service, client))
                 }
                 Local::Config(command) => configure((**command).clone(), service, client).await,
-                Local::Topics(query) => {
-                    Ok(pubsub::inspect(service.node.broker(), session.access(), query).into())
-                }
+                Local::Topics(query) => Ok(pubsub::inspect(broker, access, query, quantum).await.into()),
                 _ => continue,
             };
             *local = Local::Reply(result.map_or_else(Reply::Error, |response| response.into_reply(encoding)));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::deferred::Deferred;
 use super::input::{Input, Phase};
 use super::monitor::Monitor;
 use super::output::Output;
@@ -15,8 +16,10 @@ use super::request::{Continuation, Request, State, Trace};
 use super::session::Session;
 use super::transaction::{NodeRequest, Transaction, count_receivers, with_locals};
 use crate::client::commands::administration::Administration;
-use crate::client::commands::{self, Action, ConnectionAction, Kind, RetryId, TransactionAction, err};
-use crate::client::introspection::{administration, event_config::EventConfig, pubsub};
+use crate::client::commands::{
+    self, Action, ConnectionAction, Kind, RetryId, TopicQuery, TransactionAction, err,
+};
+use crate::client::introspection::{administration, event_config::EventConfig};
 use crate::client::protocol::codec::{Frame, Protocol};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::scan::Cursor;
@@ -63,6 +66,10 @@ impl<'a> Dispatcher<'a> {
 
     pub(super) fn quantum(&mut self) -> &mut Quantum<'a> {
         &mut self.quantum
+    }
+
+    pub(super) fn session_and_quantum(&mut self) -> (&Session, &mut Quantum<'a>) {
+        (&self.session, &mut self.quantum)
     }
 
     pub(super) fn monitor(&mut self) -> Option<&mut Monitor> {
@@ -241,10 +248,7 @@ impl<'a> Dispatcher<'a> {
         push: &Push,
     ) -> bool {
         let (is_valid, arguments, mut trace) = (request.action.is_ok(), request.arguments, request.trace);
-        let ends_feed = matches!(
-            request.action,
-            Ok(Action::Unfeed | Action::Connection(ConnectionAction::Reset))
-        );
+        let ends_feed = request.action.as_ref().is_ok_and(ends_feed);
         // In RESP2 a client cannot distinguish a list from an event.
         let has_resp2_feed = push.is_active()
             && Encoding::of(request.protocol, self.session.resp3()) == Encoding::Resp2
@@ -252,7 +256,7 @@ impl<'a> Dispatcher<'a> {
         let transaction_bytes = self.transaction.memory_bytes();
         let started = match request.action {
             Err(error) => Err(self.reject(error, &trace, arguments).into()),
-            Ok(action) if has_resp2_feed && (action.kind() != Kind::Local || stays_in_resp2(&action)) => {
+            Ok(action) if has_resp2_feed && conflicts_with_resp2_feed(&action) => {
                 self.transaction.on_rejected_for_feed(&action);
                 Err(feed_is_active().into())
             }
@@ -265,12 +269,14 @@ impl<'a> Dispatcher<'a> {
         let ends_feed = ends_feed && !matches!(started, Err(Response::Reply(Reply::Error(_))));
         let mut bytes = request.bytes + arguments * (size_of::<Bytes>() + size_of::<Reply>());
         let (state, must_yield) = match started {
-            Ok(continuation) => {
-                if matches!(continuation, Continuation::Exec(_)) {
-                    bytes += transaction_bytes;
-                }
-                (State::Waiting(continuation), false)
+            Ok(Continuation::Topics(query)) => self.defer(*query, &mut trace),
+            Ok(
+                next @ (Continuation::Exec(_) | Continuation::Publish(_) | Continuation::PublishUncounted(_)),
+            ) => {
+                bytes += if next.is_exchange() { transaction_bytes } else { 0 };
+                (State::Waiting(next), self.quantum.is_spent())
             }
+            Ok(next) => (State::Waiting(next), false),
             Err(mut response) => {
                 if has_resp2_feed && response.is_list() && !self.session.resp3() {
                     response = feed_is_active().into();
@@ -292,6 +298,12 @@ impl<'a> Dispatcher<'a> {
             trace,
         });
         must_yield
+    }
+
+    /// PUBSUB needs no node, but may take long. It runs at the front of the pipeline, where it can yield.
+    fn defer(&mut self, query: TopicQuery, trace: &mut Trace) -> (State, bool) {
+        self.finish_local(trace, None, true);
+        (State::Deferred(Box::new(Deferred::Topics(query))), false)
     }
 
     /// Accounts for a request that needs no node. It is charged the time since the previous request.
@@ -327,10 +339,7 @@ impl<'a> Dispatcher<'a> {
             Action::Unfeed => return Err(Reply::Ok.into()),
             Action::Connection(action) => return Err(self.update_session(action, input)),
             Action::Administer(command) => self.route_administration(command, input)?,
-            Action::Topics(query) => {
-                let broker = self.service.node.broker();
-                return Err(pubsub::inspect(broker, self.session.access(), &query).into());
-            }
+            Action::Topics(query) => return Ok(Continuation::Topics(Box::new(query))),
             Action::Subscription(change) => (
                 Continuation::Subscription(Box::new(change)),
                 self.read(Read::Base(Query::Size), linearizable(mode)),
@@ -377,9 +386,9 @@ impl<'a> Dispatcher<'a> {
     }
 
     #[inline]
-    fn route_write(&self, retry_id: RetryId, mutation: Mutation) -> (Continuation, Task) {
+    fn route_write(&mut self, retry_id: RetryId, mutation: Mutation) -> (Continuation, Task) {
         (
-            Continuation::for_write(&mutation, self.service),
+            Continuation::for_write(&mutation, self.service, &mut self.quantum),
             self.write(retry_id, mutation),
         )
     }
@@ -392,7 +401,11 @@ impl<'a> Dispatcher<'a> {
                 (Continuation::Watch(keys), self.read(read, linearizable(mode)))
             }
             NodeRequest::Exec(retry_id, write, locals) => (
-                Continuation::Exec(count_receivers(locals, self.service.node.broker())),
+                Continuation::Exec(count_receivers(
+                    locals,
+                    self.service.node.broker(),
+                    &mut self.quantum,
+                )),
                 self.write(retry_id, write),
             ),
             NodeRequest::Local(locals) if locals.iter().any(|(_, local)| local.is_deferred()) => {
@@ -542,9 +555,21 @@ fn linearizable(mode: ReadMode) -> ReadMode {
     }
 }
 
-/// Whether this is a HELLO without RESP3. Its reply is a list, and it must be rejected before it has any effect.
-fn stays_in_resp2(action: &Action) -> bool {
-    matches!(action, Action::Connection(ConnectionAction::Hello { resp3, .. }) if *resp3 != Some(true))
+#[inline]
+fn ends_feed(action: &Action) -> bool {
+    matches!(
+        action,
+        Action::Unfeed | Action::Connection(ConnectionAction::Reset)
+    )
+}
+
+/// Whether the reply may be a list that cannot be replaced with an error once the action has started.
+fn conflicts_with_resp2_feed(action: &Action) -> bool {
+    match action {
+        Action::Connection(ConnectionAction::Hello { resp3, .. }) => *resp3 != Some(true),
+        Action::Topics(query) => !matches!(query, TopicQuery::Patterns),
+        action => action.kind() != Kind::Local,
+    }
 }
 
 fn feed_is_active() -> Error {

@@ -2,8 +2,8 @@
 
 use std::io;
 
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::task::coop::consume_budget;
 
 use super::subscriber::Subscriber;
 use super::{Connection, Phase};
@@ -13,18 +13,22 @@ use crate::client::service::registry::TopicCounts;
 use crate::kv::{Code, Reply};
 use crate::node::{Subscription, TopicKind};
 
+/// How many topics are removed before their confirmations are written, and how many messages are freed at once.
+const BATCH: usize = 256;
+
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Buffers the messages that are queued now. If the subscription has failed, the connection closes.
     pub(super) async fn put_messages(&mut self) -> io::Result<()> {
         for _ in 0..self.subscriber.as_deref().map_or(0, Subscriber::backlog) {
-            // A backlog must not keep the driver waiting.
-            consume_budget().await;
+            // Yields before the permissions are refreshed, so that they are current for the message.
+            self.dispatcher.quantum().yield_if_spent().await;
             self.dispatcher.refresh_access(&mut self.input);
-            let (Some(subscriber), session) = (&mut self.subscriber, self.dispatcher.session()) else {
+            let (session, quantum) = self.dispatcher.session_and_quantum();
+            let Some(subscriber) = &mut self.subscriber else {
                 break;
             };
             let encoding = subscriber.encoding(session.resp3());
-            let Some(delivery) = subscriber.receive(session.access()) else {
+            let Some(delivery) = quantum.run(|| subscriber.receive(session.access())).await else {
                 if subscriber.error().is_none() {
                     continue;
                 }
@@ -50,26 +54,132 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 
     /// Changes the subscriptions. A topic's messages come between its two confirmations.
     pub(super) async fn change_topics(&mut self, encoding: Encoding, change: TopicChange) -> io::Result<()> {
-        let (broker, subscribes) = (self.service.node.broker(), change.subscribes);
-        let subscriber = self
-            .subscriber
-            .get_or_insert_with(|| Box::new(Subscriber::new(broker, encoding)));
-        let confirmations = subscriber.change(change);
-        let counts = subscriber.counts();
-        self.dispatcher.session().client().details().topics = counts;
-        if !subscribes {
+        let (broker, access) = (self.service.node.broker(), self.dispatcher.session().access());
+        self.subscriber
+            .get_or_insert_with(|| Box::new(Subscriber::new(broker, access, encoding)));
+        let position = broker.position();
+        while let Some(subscriber) = &self.subscriber
+            && subscriber.error().is_none()
+            && !subscriber.subscription().reaches(position).await
+        {
             self.put_messages().await?;
-            self.subscriber
-                .take_if(|subscriber| counts.is_empty() && subscriber.error().is_none());
+            self.flush().await?;
         }
-        for confirmation in confirmations {
-            encoding.put_push_head(3, self.output.buffer());
-            for field in &confirmation {
-                encoding.put(field, self.output.buffer());
+        match change.subscribes {
+            true => self.subscribe(encoding, change.kind, change.names).await?,
+            false => self.unsubscribe(encoding, change.kind, change.names).await?,
+        }
+        self.subscriber.take_if(|subscriber| {
+            subscriber.counts().is_empty() && subscriber.backlog() == 0 && subscriber.error().is_none()
+        });
+        Ok(())
+    }
+
+    /// Adds all the topics, or none if they exceed a limit. Stops early if the subscription ends.
+    async fn subscribe(&mut self, encoding: Encoding, kind: TopicKind, names: Vec<Bytes>) -> io::Result<()> {
+        let (broker, quantum) = (self.service.node.broker(), self.dispatcher.quantum());
+        let Some(subscription) = self.subscriber.as_deref().map(Subscriber::subscription) else {
+            return Ok(());
+        };
+        // The user's closed connections must not count against its limit.
+        quantum.complete(|| broker.clean_up()).await;
+        let mut topics = Vec::new();
+        for name in names {
+            match quantum.run(|| subscription.reserve(kind, name)).await {
+                Ok(topic) => topics.push(topic),
+                Err(error) => {
+                    quantum.run(|| drop(topics)).await;
+                    self.service.counters.on_error(error.code);
+                    encoding.put(&Reply::Error(error), self.output.buffer());
+                    return Ok(());
+                }
             }
-            self.flush_if_full().await?;
+        }
+        for topic in topics {
+            let name = topic.name.clone();
+            let Some(confirmation) = self.change_topic(kind, true, name, |to, _| to.add(topic)).await else {
+                break;
+            };
+            self.put_confirmation(encoding, confirmation).await?;
         }
         Ok(())
+    }
+
+    /// Removes the topics, or all of this kind if `names` is empty. Stops early if the subscription ends.
+    async fn unsubscribe(
+        &mut self,
+        encoding: Encoding,
+        kind: TopicKind,
+        names: Vec<Bytes>,
+    ) -> io::Result<()> {
+        let (is_all, mut names) = (names.is_empty(), names.into_iter());
+        let (mut confirmations, mut is_first) = (Vec::new(), true);
+        while let Some(subscriber) = &self.subscriber {
+            let name = match is_all {
+                true => subscriber.subscription().first_topic(kind),
+                false => names.next(),
+            };
+            let Some(name) = name else {
+                confirmations.extend(is_first.then(|| subscriber.confirmation(kind, false, Reply::Nil)));
+                break;
+            };
+            let removed = self.change_topic(kind, false, name, |from, name| from.remove(kind, name));
+            let Some(confirmation) = removed.await else {
+                break;
+            };
+            confirmations.push(confirmation);
+            is_first = false;
+            if confirmations.len() == BATCH {
+                self.put_removals(encoding, std::mem::take(&mut confirmations))
+                    .await?;
+            }
+        }
+        self.put_removals(encoding, confirmations).await
+    }
+
+    /// Applies `change`, which returns whether it had an effect. Returns the confirmation, unless the subscription has
+    /// ended.
+    async fn change_topic(
+        &mut self,
+        kind: TopicKind,
+        subscribes: bool,
+        name: Bytes,
+        change: impl FnOnce(&Subscription, &Bytes) -> Option<bool>,
+    ) -> Option<[Reply; 3]> {
+        let (subscriber, quantum) = (self.subscriber.as_deref_mut()?, self.dispatcher.quantum());
+        if quantum.run(|| change(subscriber.subscription(), &name)).await? {
+            subscriber.count(kind, subscribes);
+            self.dispatcher.session().client().details().topics = subscriber.counts();
+        }
+        Some(subscriber.confirmation(kind, subscribes, Reply::Value(name)))
+    }
+
+    /// Buffers the last messages of removed topics, and then their confirmations.
+    async fn put_removals(&mut self, encoding: Encoding, confirmations: Vec<[Reply; 3]>) -> io::Result<()> {
+        self.put_messages().await?;
+        for confirmation in confirmations {
+            self.put_confirmation(encoding, confirmation).await?;
+        }
+        Ok(())
+    }
+
+    async fn put_confirmation(&mut self, encoding: Encoding, confirmation: [Reply; 3]) -> io::Result<()> {
+        encoding.put_push_head(3, self.output.buffer());
+        for field in &confirmation {
+            encoding.put(field, self.output.buffer());
+        }
+        self.flush_if_full().await
+    }
+
+    /// Frees the backlog of a connection that has ended. Many with long backlogs may end at once.
+    pub(super) async fn discard_messages(&mut self) {
+        let Some(subscriber) = self.drop_subscriber() else {
+            return;
+        };
+        let (subscription, quantum) = (subscriber.subscription(), self.dispatcher.quantum());
+        subscription.leave();
+        let free_batch = || (0..BATCH).all(|_| matches!(subscription.receive(), Ok(Some(_))));
+        while quantum.run(free_batch).await {}
     }
 
     /// Ends all subscriptions without a confirmation.

@@ -20,6 +20,7 @@ mod pipeline;
 mod push;
 mod read_ahead;
 mod readonly;
+mod receivers;
 mod request;
 mod session;
 mod subscriber;
@@ -96,6 +97,7 @@ where
             ))
         }
     };
+    connection.discard_messages().await;
     if let Err(error) = ended {
         tracing::debug!(client = registered.client().id, %error, "connection ended");
     }
@@ -253,8 +255,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     fn update_budget(&mut self) {
         let requests = self.input.memory_bytes() + self.dispatcher.memory_bytes();
         let replies = self.pipeline.memory_bytes() + self.output.unsent().len();
-        let topics = self.subscriber.as_deref().map_or(0, Subscriber::memory_bytes);
-        self.share.set(requests + replies + topics);
+        self.share.set(requests + replies);
     }
 
     /// Starts buffered requests while the pipeline and the quantum allow, and submits them to the node as one batch.
@@ -280,10 +281,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             if is_exclusive || self.blocked.is_some() {
                 self.set_wait(Wait::of(&request));
             }
-            if self.subscriber.is_some() {
-                self.on_request_while_subscribed(&mut request);
-            }
-            if self.start(request) {
+            let must_yield = match self.subscriber {
+                Some(_) => self.start_while_subscribed(request),
+                None => self.start(request),
+            };
+            if must_yield {
                 break;
             }
         }
@@ -308,6 +310,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         match &request.action {
             Ok(
                 Action::Subscription(_)
+                | Action::Topics(_)
                 | Action::Block(_)
                 | Action::Page(Page::Wait { .. } | Page::Discovery(_)),
             ) => true,
@@ -318,12 +321,18 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         }
     }
 
-    fn on_request_while_subscribed(&mut self, request: &mut Request) {
+    fn start_while_subscribed(&mut self, mut request: Request) -> bool {
         if matches!(request.action, Ok(Action::Connection(ConnectionAction::Reset))) {
             self.drop_subscriber();
         } else if Encoding::of(request.protocol, self.dispatcher.session().resp3()) == Encoding::Resp2 {
-            subscriber::restrict_resp2(request);
+            subscriber::restrict_resp2(&mut request);
         }
+        let is_login = matches!(&request.action, Ok(Action::Connection(action)) if action.login().is_some());
+        let must_yield = self.start(request);
+        if is_login && let Some(subscriber) = &self.subscriber {
+            subscriber.set_user(self.dispatcher.session().access());
+        }
+        must_yield
     }
 
     fn check_budget(&self, request: &mut Request) {

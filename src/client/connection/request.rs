@@ -1,17 +1,19 @@
 //! The stages of a request: parsed, waiting for the node, and ready to be written.
 
+use std::task::Poll;
+
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::deferred::Deferred;
 use super::transaction::{Local, Transaction, with_locals};
 use crate::client::acl::auth::Access;
-use crate::client::commands::{self, Action, Page, RangeRead, ScanStep, TopicChange, err};
+use crate::client::commands::{self, Action, Page, RangeRead, ScanStep, TopicChange, TopicQuery, err};
 use crate::client::introspection::{event_config::EventConfig, info::info_while_loading};
 use crate::client::protocol::codec::{Protocol, decode_arguments};
 use crate::client::protocol::reply::Response;
 use crate::client::scan::Cursor;
-use crate::client::service::{Service, registry::Client, slowlog, stats::Completion};
+use crate::client::service::{Service, quantum::Quantum, registry::Client, slowlog, stats::Completion};
 use crate::kv::{Code, Describe, Error, Mutation, Read, Reply, Scope};
 use crate::node::{Feed, HeldView, Outcome};
 
@@ -132,6 +134,11 @@ pub(super) enum Continuation {
     Subscription(Box<TopicChange>),
     /// Reply with this number of receivers.
     Publish(usize),
+    /// Count the receivers of this channel after the commit, because one chunk of work was not enough. The flag is set
+    /// for SPUBLISH.
+    PublishUncounted(Box<(Bytes, bool)>),
+    /// Not submitted to the node.
+    Topics(Box<TopicQuery>),
     Block,
     Config(Box<EventConfig>),
     Range(Box<RangeRead>),
@@ -150,11 +157,11 @@ impl Continuation {
         }
     }
 
-    pub(super) fn for_write(mutation: &Mutation, service: &Service) -> Self {
+    pub(super) fn for_write(mutation: &Mutation, service: &Service, quantum: &mut Quantum<'_>) -> Self {
         if mutation.base().is_none()
             && let Scope::Channel { name, is_sharded, .. } = mutation.scope()
         {
-            return Self::Publish(service.node.broker().receivers(name, is_sharded));
+            return Self::for_publish(name, is_sharded, service, quantum);
         }
         match mutation.returns_values() {
             true => Self::Exchange,
@@ -162,10 +169,25 @@ impl Continuation {
         }
     }
 
+    fn for_publish(channel: &Bytes, is_sharded: bool, service: &Service, quantum: &mut Quantum<'_>) -> Self {
+        let mut receivers = service.node.broker().receivers(channel, is_sharded);
+        let count = receivers.advance();
+        quantum.on_steps(receivers.steps());
+        match count {
+            Poll::Ready(count) => Self::Publish(count),
+            Poll::Pending => Self::PublishUncounted(Box::new((channel.clone(), is_sharded))),
+        }
+    }
+
     pub(super) fn is_write(&self) -> bool {
         matches!(
             self,
-            Self::Write | Self::Block | Self::Publish(_) | Self::Exchange | Self::Exec(_)
+            Self::Write
+                | Self::Block
+                | Self::Publish(_)
+                | Self::PublishUncounted(_)
+                | Self::Exchange
+                | Self::Exec(_)
         )
     }
 
@@ -189,6 +211,9 @@ impl Continuation {
             }
             (Self::Publish(receivers), Outcome::Reply(Reply::Integer(_))) => {
                 State::Ready(Reply::Integer(receivers as i64).into())
+            }
+            (Self::PublishUncounted(channel), Outcome::Reply(Reply::Integer(_))) => {
+                State::Deferred(Box::new(Deferred::Publish(channel.0, channel.1)))
             }
             (Self::Config(config), Outcome::Reply(reply)) => State::Ready(config.finish(service, reply)),
             (Self::Page(page), Outcome::Status(status)) => {

@@ -1,20 +1,18 @@
 //! The connection's pub/sub subscriptions.
 //!
-//! A change of subscriptions first waits for a linearizable read. A lagging or restarting node therefore never delivers
-//! a message whose PUBLISH completed before SUBSCRIBE was sent, and delivers all that completed before UNSUBSCRIBE.
+//! A change of subscriptions first waits for a linearizable read, and then for the broker to dispatch the messages up
+//! to it. A lagging or restarting node therefore never delivers a message whose PUBLISH completed before SUBSCRIBE was
+//! sent, and delivers all that completed before UNSUBSCRIBE.
 
 use bytes::Bytes;
 
 use super::request::Request;
 use crate::client::acl::auth::Access;
-use crate::client::commands::{Action, TopicChange, err};
+use crate::client::commands::{Action, err};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::service::registry::TopicCounts;
 use crate::kv::{Error, Reply};
 use crate::node::{Broker, Delivery, Subscription, TopicKind};
-
-/// The approximate memory of a topic in the broker's tables, without its name.
-const TOPIC_BYTES: usize = 256;
 
 /// A connection with at least one topic, or whose subscription has failed.
 pub(super) struct Subscriber {
@@ -22,18 +20,16 @@ pub(super) struct Subscriber {
     /// The encoding of the first request. The RESP version may have changed since.
     encoding: Encoding,
     counts: TopicCounts,
-    memory_bytes: usize,
     /// Why the subscription failed. Sent after all replies, or the client would take it for one of them.
     error: Option<Error>,
 }
 
 impl Subscriber {
-    pub(super) fn new(broker: &Broker, encoding: Encoding) -> Subscriber {
+    pub(super) fn new(broker: &Broker, access: &Access, encoding: Encoding) -> Subscriber {
         Subscriber {
-            subscription: broker.subscriber(),
+            subscription: broker.subscriber(access.user(), access.message_filter()),
             encoding,
             counts: TopicCounts::default(),
-            memory_bytes: 0,
             error: None,
         }
     }
@@ -46,8 +42,13 @@ impl Subscriber {
         self.counts
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
-        self.memory_bytes
+    pub(super) fn subscription(&self) -> &Subscription {
+        &self.subscription
+    }
+
+    /// Call after a login.
+    pub(super) fn set_user(&self, access: &Access) {
+        self.subscription.set_user(access.user(), access.message_filter());
     }
 
     pub(super) fn error(&self) -> Option<&Error> {
@@ -70,42 +71,17 @@ impl Subscriber {
         }
     }
 
-    /// Applies a change and returns its confirmations, which stop early if the subscription has ended.
-    pub(super) fn change(&mut self, change: TopicChange) -> Vec<[Reply; 3]> {
-        let TopicChange {
-            kind,
-            subscribes,
-            mut names,
-        } = change;
-        if names.is_empty() {
-            names = self.subscription.names(kind);
-        }
-        if names.is_empty() {
-            return vec![self.confirmation(kind, subscribes, Reply::Nil)];
-        }
-        let confirmations = names.into_iter().map_while(|name| {
-            if self.subscription.set(kind, &name, subscribes).ok()? {
-                self.count(kind, &name, subscribes);
-            }
-            Some(self.confirmation(kind, subscribes, Reply::Value(name)))
-        });
-        confirmations.collect()
+    /// Counts a topic that was added or removed.
+    pub(super) fn count(&mut self, kind: TopicKind, subscribes: bool) {
+        let count = match kind {
+            TopicKind::Channel => &mut self.counts.channels,
+            TopicKind::Shard => &mut self.counts.shards,
+            TopicKind::Pattern => &mut self.counts.patterns,
+        };
+        *count = if subscribes { *count + 1 } else { *count - 1 };
     }
 
-    fn count(&mut self, kind: TopicKind, name: &[u8], subscribes: bool) {
-        let (count, bytes) = match kind {
-            TopicKind::Channel => (&mut self.counts.channels, TOPIC_BYTES + name.len()),
-            TopicKind::Shard => (&mut self.counts.shards, TOPIC_BYTES + name.len()),
-            // A pattern is also compiled and indexed.
-            TopicKind::Pattern => (&mut self.counts.patterns, 8 * (TOPIC_BYTES + name.len())),
-        };
-        (*count, self.memory_bytes) = match subscribes {
-            true => (*count + 1, self.memory_bytes + bytes),
-            false => (*count - 1, self.memory_bytes - bytes),
-        };
-    }
-
-    fn confirmation(&self, kind: TopicKind, subscribes: bool, name: Reply) -> [Reply; 3] {
+    pub(super) fn confirmation(&self, kind: TopicKind, subscribes: bool, name: Reply) -> [Reply; 3] {
         let unsharded = self.counts.channels + self.counts.patterns;
         let (added, removed, count) = match kind {
             TopicKind::Channel => ("subscribe", "unsubscribe", unsharded),

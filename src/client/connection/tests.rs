@@ -1,5 +1,7 @@
 //! Whole connections against a fake node.
 
+mod pubsub;
+
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;

@@ -23,11 +23,12 @@ use crate::kv::{
 };
 use crate::node::Broker;
 
+use super::receivers::{Counter, Receivers};
 use super::session;
 use crate::client::commands::administration::Administration;
 use crate::client::commands::{Action, ConnectionAction, Page, RetryId, TopicQuery, TransactionAction, err};
 use crate::client::protocol::reply::Response;
-use crate::client::service::registry::Details;
+use crate::client::service::{quantum::Quantum, registry::Details};
 
 /// The overhead counted for each argument and watched key.
 const STEP_BYTES: usize = 16;
@@ -75,19 +76,19 @@ pub(crate) enum Local {
     Config(Box<Administration>),
     Topics(TopicQuery),
     /// The reply to PUBLISH, if the step succeeds.
-    Receivers {
-        channel: Bytes,
-        is_sharded: bool,
-        count: usize,
-    },
+    Receivers(Receivers),
     /// A reply derived from the value that the step read, if any.
     Describe(Describe),
 }
 
 impl Local {
-    /// Whether it runs on this node after the commit, which must replace it with its reply.
+    /// Whether it runs on this node after the commit, which must complete it or replace it with its reply.
     pub(crate) fn is_deferred(&self) -> bool {
-        matches!(self, Local::Page(_) | Local::Config(_) | Local::Topics(_))
+        match self {
+            Local::Page(_) | Local::Config(_) | Local::Topics(_) => true,
+            Local::Receivers(receivers) => receivers.count.is_none(),
+            Local::Reply(_) | Local::Time | Local::Describe(_) => false,
+        }
     }
 }
 
@@ -362,23 +363,20 @@ fn receivers(mutation: &Mutation) -> Option<Local> {
     let Scope::Channel { name, is_sharded, .. } = mutation.scope() else {
         return None;
     };
-    Some(Local::Receivers {
-        channel: name.clone(),
-        is_sharded,
-        count: 0,
-    })
+    Some(Local::Receivers(Receivers::new(name.clone(), is_sharded)))
 }
 
 /// Counts the receivers of each PUBLISH when EXEC starts. By its end, they may have received the message and left.
-pub(crate) fn count_receivers(mut locals: Vec<(usize, Local)>, broker: &Broker) -> Vec<(usize, Local)> {
+/// Counts that would take too long are left until then.
+pub(crate) fn count_receivers(
+    mut locals: Vec<(usize, Local)>,
+    broker: &Broker,
+    quantum: &mut Quantum<'_>,
+) -> Vec<(usize, Local)> {
+    let mut counter = Counter::new(broker);
     for (_, local) in &mut locals {
-        if let Local::Receivers {
-            channel,
-            is_sharded,
-            count,
-        } = local
-        {
-            *count = broker.receivers(channel, *is_sharded);
+        if let Local::Receivers(receivers) = local {
+            counter.attempt(receivers, quantum);
         }
     }
     locals
@@ -395,11 +393,16 @@ pub(crate) fn with_locals(reply: Reply, locals: Vec<(usize, Local)>, now: Durati
                 all.extend(replies.by_ref().take(before));
                 all.extend(match local {
                     Local::Reply(reply) => Some(reply),
-                    Local::Page(_) | Local::Config(_) | Local::Topics(_) => {
+                    Local::Page(_)
+                    | Local::Config(_)
+                    | Local::Topics(_)
+                    | Local::Receivers(Receivers { count: None, .. }) => {
                         Some(err("internal error: the step did not run").into())
                     }
                     Local::Time => Some(session::time(now)),
-                    Local::Receivers { count, .. } => replies.next().map(|reply| match reply {
+                    Local::Receivers(Receivers {
+                        count: Some(count), ..
+                    }) => replies.next().map(|reply| match reply {
                         Reply::Integer(_) => Reply::Integer(count as i64),
                         error => error,
                     }),

@@ -54,7 +54,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                         self.put(encoding, &Reply::Ok.into()).await?;
                     }
                 }
-                State::Subscription(change) => self.change_topics(encoding, *change).await?,
+                State::Subscription(change) => Box::pin(self.change_topics(encoding, *change)).await?,
                 State::Deferred(deferred) => self.put_deferred(encoding, *deferred, slot.is_silent).await?,
                 _ if slot.is_silent => {}
                 State::Feed(..) => self.put(encoding, &err(SECOND_FEED).into()).await?,
@@ -118,9 +118,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         deferred: Deferred,
         is_silent: bool,
     ) -> io::Result<()> {
-        let session = self.dispatcher.session();
+        let (session, quantum) = self.dispatcher.session_and_quantum();
         // Boxed, so that it does not enlarge the task of every connection.
-        let response = Box::pin(deferred.finish(self.service, session, encoding)).await;
+        let response = Box::pin(deferred.finish(self.service, session, quantum, encoding)).await;
         if is_silent {
             return Ok(());
         }
@@ -276,7 +276,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         Ok(())
     }
 
-    async fn flush(&mut self) -> io::Result<()> {
+    pub(super) async fn flush(&mut self) -> io::Result<()> {
         if self.output.unsent().is_empty() {
             return Ok(());
         }

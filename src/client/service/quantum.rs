@@ -5,7 +5,8 @@
 //! quantum, and yields when that is spent. The more connections are waiting for their next quantum, the shorter it is.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::task::Poll;
+use std::time::{Duration, Instant};
 
 use tokio::task::yield_now;
 
@@ -22,6 +23,9 @@ const REQUEST_NS: u64 = 2_000;
 /// The charge for a byte of input, which may hold nothing but empty lines, and for a byte of output.
 const INPUT_BYTE_NS: u64 = 16;
 const OUTPUT_BYTE_NS: u64 = 2;
+
+/// The charge for one of the [`Steps`](crate::base::glob::Steps) of pub/sub.
+const STEP_NS: u64 = 5;
 
 /// The number of connections that have spent their quantum and wait for the next.
 #[derive(Debug, Default)]
@@ -69,6 +73,28 @@ impl Quantum<'_> {
 
     pub(crate) fn on_output(&mut self, bytes: usize) {
         self.used_ns += bytes as u64 * OUTPUT_BYTE_NS;
+    }
+
+    pub(crate) fn on_steps(&mut self, steps: usize) {
+        self.used_ns += steps as u64 * STEP_NS;
+    }
+
+    /// Does one short part of a long request, which is charged like a request. Yields first if that is due.
+    pub(crate) async fn run<T>(&mut self, work: impl FnOnce() -> T) -> T {
+        self.yield_if_spent().await;
+        let start = Instant::now();
+        let result = work();
+        self.on_request(start.elapsed());
+        result
+    }
+
+    /// Runs `advance` until it is ready.
+    pub(crate) async fn complete<T>(&mut self, mut advance: impl FnMut() -> Poll<T>) -> T {
+        loop {
+            if let Poll::Ready(result) = self.run(&mut advance).await {
+                return result;
+            }
+        }
     }
 
     #[inline]

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use crate::kv::{History, Reply, Store, Write};
 use crate::node::{
     Answer, Feeds, Member, MemberProgress, Node, Operation, Outcome, Queue, ReadMode, Role, Stamp, Status,
-    Task, Views,
+    Task, Tasks, Views,
 };
 use crate::raft::{Index, NodeId, Term};
 
@@ -82,7 +82,7 @@ async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Dura
         Store::at_latest_level(),
         Feeds::from_history(History::new(0), queue.shared.broker.clone()),
     );
-    while let Some(submission) = queue.recv_tasks().await {
+    while let Some(submission) = next_submission(&mut queue, &feeds).await {
         seen.send(submission.requests.len()).ok();
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
@@ -107,6 +107,17 @@ async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Dura
         feeds.tell();
         for answer in answers.into_iter().rev() {
             submission.answers.send(answer).ok();
+        }
+    }
+}
+
+/// Lets the broker catch up meanwhile, as the driver does.
+async fn next_submission(queue: &mut Queue, feeds: &Feeds) -> Option<Tasks> {
+    loop {
+        tokio::select! {
+            biased;
+            submission = queue.recv_tasks() => return submission,
+            () = tokio::task::yield_now(), if feeds.broker().is_behind() => feeds.tell(),
         }
     }
 }

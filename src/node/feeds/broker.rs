@@ -2,223 +2,203 @@
 //!
 //! Every node applies the same entries, so all subscribers see one order. A subscription has no gaps: when a message
 //! cannot be queued, or the node may have skipped one, the subscription ends with an error.
+//!
+//! Dispatching costs the product of messages, subscriptions and the cost of one match, so it is spread out. A message
+//! is dispatched when it is published, as long as the event loop iteration's slice lasts. The rest waits in a journal
+//! for later iterations. The lock is held for one chunk of work at a time.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::Poll;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use super::allowance::Allowance;
+use super::mailbox::{Delivery, Mailbox, Published};
+use super::patterns::Pattern;
+use super::router::{Count, Holding, JOURNAL_MAX_BYTES, Router, ended};
 use super::topics::{TopicKind, Topics};
+use crate::base::glob::Steps;
+use crate::base::lock;
 use crate::kv::{Code, Error, Message};
 
-/// The maximum backlog of one subscriber. It equals Redis's default limit.
-const BACKLOG_MAX_BYTES: usize = 32 << 20;
+/// The work for which the lock is held: some tens of microseconds.
+const CHUNK_STEPS: usize = 1 << 13;
 
-/// The maximum memory of all backlogs, in which a shared message counts once.
-const TOTAL_MAX_BYTES: usize = 256 << 20;
+/// About a millisecond. An iteration of the event loop has one slice while it applies entries, and one afterwards.
+const SLICE_STEPS: usize = 1 << 18;
+
+/// What each new message adds to the slice while the journal is half full. It pays for skipping a message, so that a
+/// burst disconnects no subscriber that it does not concern.
+const MESSAGE_STEPS: usize = 256;
+const EXTRA_MAX_STEPS: usize = 32 * SLICE_STEPS;
+
+/// The approximate memory of a subscription in the tables, whose nodes may be half empty, without its name.
+const TOPIC_BYTES: usize = 320;
 
 /// The subscribers of a node. Clones are handles to the same broker.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Broker(Arc<Mutex<Shared>>);
+pub(crate) struct Broker(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    topics: Topics,
-    mailboxes: BTreeMap<u64, Mailbox>,
-    last_id: u64,
-    /// The number of deliveries in all mailboxes.
-    queued: usize,
+    router: Mutex<Router>,
+    /// Held while waiting for `router`, so that a thread that works chunk after chunk cannot starve the others.
+    turnstile: Mutex<()>,
+    subscribers: AtomicUsize,
+    /// Whether the router may have work left. Changes only under its lock.
+    is_behind: AtomicBool,
+    /// The steps that publishing has used in this iteration.
+    used_steps: AtomicUsize,
     /// The size of the messages that are queued or being written.
-    message_bytes: Arc<AtomicUsize>,
+    total_bytes: Arc<AtomicUsize>,
+    dispatched: Notify,
 }
 
-#[derive(Debug, Default)]
-struct Mailbox {
-    topics: BTreeSet<(TopicKind, Bytes)>,
-    queue: VecDeque<Delivery>,
-    bytes: usize,
-    /// Why no more messages follow those in the queue.
-    end: Option<Error>,
-    wakeup: Arc<Notify>,
-}
-
-/// A message for one subscriber.
-#[derive(Debug)]
-pub(crate) struct Delivery {
-    message: Arc<Counted>,
-    pattern: Option<Bytes>,
-}
-
-/// A message that counts towards the total until its last delivery is dropped.
-#[derive(Debug)]
-struct Counted {
-    message: Message,
-    total: Arc<AtomicUsize>,
+/// Counts the deliveries that a message would cause on this node.
+pub(crate) struct Receivers<'a> {
+    broker: &'a Broker,
+    channel: &'a [u8],
+    is_sharded: bool,
+    count: Count,
+    steps: usize,
 }
 
 impl Broker {
-    /// Adds a subscriber without topics.
-    pub(crate) fn subscriber(&self) -> Subscription {
-        let (mut shared, mailbox) = (self.lock(), Mailbox::default());
-        shared.last_id += 1;
-        let (id, wakeup) = (shared.last_id, Arc::clone(&mailbox.wakeup));
-        shared.mailboxes.insert(id, mailbox);
+    /// Adds a subscriber without topics. `filter` says whether a message concerns its user, also after a reload.
+    pub(crate) fn subscriber(
+        &self,
+        user: &str,
+        filter: impl FnMut(&Delivery) -> bool + Send + 'static,
+    ) -> Subscription {
+        self.0.subscribers.fetch_add(1, Relaxed);
+        let (mailbox, allowance) = self.lock().join(user, Box::new(filter));
         Subscription {
             broker: self.clone(),
-            id,
-            wakeup,
+            mailbox,
+            allowance,
         }
     }
 
     pub(crate) fn subscribers(&self) -> usize {
-        self.lock().mailboxes.len()
+        self.0.subscribers.load(Relaxed)
     }
 
-    /// Calls `read` with the broker locked.
+    /// Calls `read` with the broker locked. It must return quickly.
     pub(crate) fn with_topics<T>(&self, read: impl FnOnce(&Topics) -> T) -> T {
         read(&self.lock().topics)
     }
 
-    /// The number of deliveries that a message would cause on this node.
-    pub(crate) fn receivers(&self, channel: &[u8], is_sharded: bool) -> usize {
-        self.lock().topics.receivers(channel, is_sharded).count()
+    /// Removes some topics of subscribers that have left. `Ready` if none remain.
+    pub(crate) fn clean_up(&self) -> Poll<()> {
+        self.lock().clean_up(&mut Steps::new(CHUNK_STEPS))
+    }
+
+    pub(crate) fn receivers<'a>(&'a self, channel: &'a [u8], is_sharded: bool) -> Receivers<'a> {
+        Receivers {
+            broker: self,
+            channel,
+            is_sharded,
+            count: Count::default(),
+            steps: 0,
+        }
+    }
+
+    /// The position that follows the messages published so far.
+    pub(crate) fn position(&self) -> u64 {
+        self.lock().journal.end()
     }
 
     #[inline]
     pub(in crate::node) fn publish(&self, messages: &[Message]) {
-        messages.iter().for_each(|message| self.lock().publish(message));
+        if !messages.is_empty() && self.subscribers() > 0 {
+            self.append(messages);
+        }
+    }
+
+    fn append(&self, messages: &[Message]) {
+        let copy = |message| Published::new(message, &self.0.total_bytes);
+        let published = messages.iter().map(copy).collect();
+        let mut router = self.lock();
+        router.append(published);
+        self.0.is_behind.store(true, Relaxed);
+        let is_half_full = router.journal.bytes() > JOURNAL_MAX_BYTES / 2;
+        drop(router);
+        let left = SLICE_STEPS.saturating_sub(self.0.used_steps.load(Relaxed));
+        let extra = if is_half_full {
+            messages.len() * MESSAGE_STEPS
+        } else {
+            0
+        };
+        self.0
+            .used_steps
+            .fetch_add(self.dispatch(left + extra.min(EXTRA_MAX_STEPS)), Relaxed);
+    }
+
+    /// Ends an iteration of the event loop: dispatches one slice of what is left, and renews the slice for publishing.
+    #[inline]
+    pub(super) fn end_iteration(&self) {
+        if self.is_behind() {
+            self.dispatch(SLICE_STEPS);
+        }
+        self.0.used_steps.store(0, Relaxed);
+    }
+
+    /// Whether work is left, for which the event loop should run again at once.
+    #[inline]
+    pub(crate) fn is_behind(&self) -> bool {
+        self.0.is_behind.load(Relaxed)
+    }
+
+    /// Works until it is done or has used the allowance. Returns the steps that it used.
+    fn dispatch(&self, allowance: usize) -> usize {
+        let mut used = 0;
+        while used < allowance && self.is_behind() {
+            let (mut router, mut steps) = (self.lock(), Steps::new(CHUNK_STEPS));
+            let progress = router.dispatch(&self.0.total_bytes, &mut steps);
+            self.0.is_behind.store(progress.is_pending(), Relaxed);
+            used += steps.used();
+        }
+        if used > 0 {
+            self.0.dispatched.notify_waiters();
+        }
+        used
     }
 
     /// Ends all subscriptions after the messages that are already queued.
     pub(super) fn disconnect_all(&self, code: Code, why: &str) {
-        let shared = &mut *self.lock();
-        for (id, mailbox) in &mut shared.mailboxes {
-            mailbox.close(*id, &mut shared.topics, Subscription::ended(code, why));
+        if self.subscribers() > 0 {
+            let mut router = self.lock();
+            router.disconnect(None, &ended(code, why));
+            self.after_departure(&mut router);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Cleans up after a subscriber with few topics at once, and leaves the rest to the event loop.
+    fn after_departure(&self, router: &mut Router) {
+        let is_unfinished = router.clean_up(&mut Steps::new(CHUNK_STEPS)).is_pending();
+        self.0.is_behind.fetch_or(is_unfinished, Relaxed);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Router> {
+        let _turn = lock(&self.0.turnstile);
+        lock(&self.0.router)
     }
 }
 
-impl Shared {
-    fn publish(&mut self, message: &Message) {
-        let (mut counted, mut slow) = (None, BTreeSet::new());
-        for (id, pattern) in self.topics.receivers(&message.channel, message.is_sharded) {
-            let Some(mailbox) = self.mailboxes.get_mut(&id) else {
-                continue;
-            };
-            let counted = counted.get_or_insert_with(|| Counted::new(message, &self.message_bytes));
-            mailbox.push(Delivery {
-                message: Arc::clone(counted),
-                pattern: pattern.cloned(),
-            });
-            self.queued += 1;
-            if mailbox.bytes > BACKLOG_MAX_BYTES {
-                slow.insert(id);
-            }
-        }
-        slow.into_iter().for_each(|id| self.evict(id));
-        while self.message_bytes.load(Ordering::Relaxed) + self.queued * size_of::<Delivery>()
-            > TOTAL_MAX_BYTES
-            && self.queued > 0
-            && let Some((&slowest, _)) = self.mailboxes.iter().max_by_key(|(_, mailbox)| mailbox.bytes)
-        {
-            self.evict(slowest);
-        }
+impl Receivers<'_> {
+    /// Does one chunk of work, which is enough unless patterns are many or expensive.
+    pub(crate) fn advance(&mut self) -> Poll<usize> {
+        let (mut router, mut steps) = (self.broker.lock(), Steps::new(CHUNK_STEPS));
+        let count = router.count(self.channel, self.is_sharded, &mut self.count, &mut steps);
+        self.steps += steps.used();
+        count
     }
 
-    /// Drops the backlog of a slow subscriber and ends its subscription.
-    fn evict(&mut self, id: u64) {
-        let Some(mailbox) = self.mailboxes.get_mut(&id) else {
-            return;
-        };
-        let (messages, bytes) = (
-            std::mem::take(&mut mailbox.queue).len(),
-            std::mem::take(&mut mailbox.bytes),
-        );
-        self.queued -= messages;
-        tracing::warn!(
-            messages,
-            bytes,
-            "disconnecting a subscriber that reads too slowly"
-        );
-        let why =
-            format!("this subscriber reads too slowly, and {messages} messages ({bytes} bytes) were dropped");
-        mailbox.close(id, &mut self.topics, Subscription::ended(Code::Busy, &why));
-    }
-}
-
-impl Mailbox {
-    fn push(&mut self, delivery: Delivery) {
-        if self.queue.is_empty() {
-            self.wakeup.notify_one();
-        }
-        self.bytes += delivery.message.bytes();
-        self.queue.push_back(delivery);
-    }
-
-    fn close(&mut self, id: u64, topics: &mut Topics, error: Error) {
-        self.leave(id, topics);
-        self.end.get_or_insert(error);
-        self.wakeup.notify_one();
-    }
-
-    fn leave(&mut self, id: u64, topics: &mut Topics) {
-        for (kind, name) in std::mem::take(&mut self.topics) {
-            topics.remove(kind, &name, id);
-        }
-    }
-}
-
-impl Counted {
-    /// Copies the message, which would otherwise keep the buffer of its log entry alive.
-    fn new(message: &Message, total: &Arc<AtomicUsize>) -> Arc<Counted> {
-        let message = Message {
-            channel: Bytes::copy_from_slice(&message.channel),
-            payload: Bytes::copy_from_slice(&message.payload),
-            ..message.clone()
-        };
-        let counted = Counted {
-            message,
-            total: Arc::clone(total),
-        };
-        total.fetch_add(counted.bytes(), Ordering::Relaxed);
-        Arc::new(counted)
-    }
-
-    fn bytes(&self) -> usize {
-        let Message {
-            channel,
-            payload,
-            key,
-            ..
-        } = &self.message;
-        size_of::<Counted>() + channel.len() + payload.len() + key.as_ref().map_or(0, Bytes::len)
-    }
-}
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.total.fetch_sub(self.bytes(), Ordering::Relaxed);
-    }
-}
-
-impl Delivery {
-    pub(crate) fn message(&self) -> &Message {
-        &self.message.message
-    }
-
-    /// The topic through which the subscriber receives it.
-    pub(crate) fn topic(&self) -> (TopicKind, &Bytes) {
-        match &self.pattern {
-            Some(pattern) => (TopicKind::Pattern, pattern),
-            None if self.message().is_sharded => (TopicKind::Shard, &self.message().channel),
-            None => (TopicKind::Channel, &self.message().channel),
-        }
+    /// The work so far, in [`Steps`].
+    pub(crate) fn steps(&self) -> usize {
+        self.steps
     }
 }
 
@@ -226,155 +206,108 @@ impl Delivery {
 #[derive(Debug)]
 pub(crate) struct Subscription {
     broker: Broker,
-    id: u64,
-    wakeup: Arc<Notify>,
+    mailbox: Arc<Mailbox>,
+    allowance: Arc<Allowance>,
+}
+
+/// A topic that is compiled and charged, but not yet subscribed to.
+#[derive(Debug)]
+pub(crate) struct Reserved {
+    kind: TopicKind,
+    pub(crate) name: Bytes,
+    /// `None` if the subscriber already has the topic.
+    holding: Option<Holding>,
 }
 
 impl Subscription {
     /// The error with which a subscriber is disconnected.
     pub(crate) fn ended(code: Code, why: &str) -> Error {
-        Error::new(
-            code,
-            format!("{why}: the subscription ends; reconnect and subscribe again"),
-        )
+        ended(code, why)
     }
 
-    /// Adds or removes a topic, and returns whether that changed anything.
-    pub(crate) fn set(&self, kind: TopicKind, name: &Bytes, is_subscribed: bool) -> Result<bool, Error> {
-        let Shared {
-            topics, mailboxes, ..
-        } = &mut *self.broker.lock();
-        let mailbox = mailboxes.entry(self.id).or_default();
-        if let Some(error) = &mailbox.end {
-            return Err(error.clone());
+    /// Call after a login. The arguments are those of [`Broker::subscriber`].
+    pub(crate) fn set_user(&self, user: &str, filter: impl FnMut(&Delivery) -> bool + Send + 'static) {
+        self.broker.lock().set_user(&self.mailbox, user, Box::new(filter));
+    }
+
+    /// Fails if the topic would exceed the allowance of the connection or its user.
+    pub(crate) fn reserve(&self, kind: TopicKind, name: Bytes) -> Result<Reserved, Error> {
+        let mut holding = None;
+        if self.broker.lock().holds(self.mailbox.id, kind, &name) == Some(false) {
+            let pattern = (kind == TopicKind::Pattern).then(|| Arc::new(Pattern::new(&name)));
+            let bytes = TOPIC_BYTES + name.len() + pattern.as_deref().map_or(0, Pattern::memory_bytes);
+            let _charge = self.allowance.charge(bytes)?;
+            holding = Some(Holding { pattern, _charge });
         }
-        if is_subscribed {
-            topics.insert(kind, name, self.id);
-            Ok(mailbox.topics.insert((kind, name.clone())))
-        } else {
-            topics.remove(kind, name, self.id);
-            Ok(mailbox.topics.remove(&(kind, name.clone())))
+        Ok(Reserved { kind, name, holding })
+    }
+
+    /// Returns whether the topic is new; `None` if the subscription has ended.
+    pub(crate) fn add(&self, topic: Reserved) -> Option<bool> {
+        let (mut router, id) = (self.broker.lock(), self.mailbox.id);
+        match topic.holding {
+            Some(holding) => router.add(id, topic.kind, topic.name, holding),
+            None => router.holds(id, topic.kind, &topic.name).map(|_| false),
         }
     }
 
-    pub(crate) fn names(&self, kind: TopicKind) -> Vec<Bytes> {
-        let shared = self.broker.lock();
-        let topics = shared
-            .mailboxes
-            .get(&self.id)
-            .into_iter()
-            .flat_map(|mailbox| &mailbox.topics);
-        topics
-            .filter(|(other, _)| *other == kind)
-            .map(|(_, name)| name.clone())
-            .collect()
+    /// Returns whether the subscriber had the topic; `None` if the subscription has ended.
+    pub(crate) fn remove(&self, kind: TopicKind, name: &Bytes) -> Option<bool> {
+        self.broker.lock().remove(&self.mailbox, kind, name)
+    }
+
+    pub(crate) fn first_topic(&self, kind: TopicKind) -> Option<Bytes> {
+        self.broker.lock().first_topic(self.mailbox.id, kind)
+    }
+
+    /// Ends the subscription without an error. The backlog remains.
+    pub(crate) fn leave(&self) {
+        self.mailbox.close(ended(Code::Err, "the subscriber has left"));
+        let mut router = self.broker.lock();
+        router.leave(self.mailbox.id);
+        self.broker.after_departure(&mut router);
     }
 
     /// How often [`Self::receive`] can return a message or an error without waiting.
     pub(crate) fn backlog(&self) -> usize {
-        let shared = self.broker.lock();
-        shared.mailboxes.get(&self.id).map_or(0, |mailbox| {
-            mailbox.queue.len() + usize::from(mailbox.end.is_some())
-        })
+        self.mailbox.len()
     }
 
     /// Takes the next message, if there is one. The error says why the subscription has ended.
     pub(crate) fn receive(&self) -> Result<Option<Delivery>, Error> {
-        const KEPT_CAPACITY: usize = 64;
-        let Shared {
-            queued, mailboxes, ..
-        } = &mut *self.broker.lock();
-        let mailbox = mailboxes.entry(self.id).or_default();
-        let Some(delivery) = mailbox.queue.pop_front() else {
-            return mailbox.end.clone().map_or(Ok(None), Err);
-        };
-        if mailbox.queue.is_empty() {
-            mailbox.queue.shrink_to(KEPT_CAPACITY);
-        }
-        mailbox.bytes -= delivery.message.bytes();
-        *queued -= 1;
-        Ok(Some(delivery))
+        self.mailbox.pop()
     }
 
     /// Waits until there is a backlog. Cancel safe.
     pub(crate) async fn ready(&self) {
         while self.backlog() == 0 {
-            self.wakeup.notified().await;
+            self.mailbox.wakeup.notified().await;
+        }
+    }
+
+    /// Waits until the messages before `position` have been dispatched to this subscriber, and returns true. Returns
+    /// false if there is a backlog before that.
+    pub(crate) async fn reaches(&self, position: u64) -> bool {
+        loop {
+            let dispatched = self.broker.0.dispatched.notified();
+            if self.broker.lock().has_reached(&self.mailbox, position) {
+                return true;
+            }
+            tokio::select! {
+                biased;
+                () = self.ready() => return false,
+                () = dispatched => {}
+            }
         }
     }
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let mut shared = self.broker.lock();
-        if let Some(mut mailbox) = shared.mailboxes.remove(&self.id) {
-            mailbox.leave(self.id, &mut shared.topics);
-            shared.queued -= mailbox.queue.len();
-        }
+        self.leave();
+        self.broker.0.subscribers.fetch_sub(1, Relaxed);
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::node::feeds::Feeds;
-
-    fn subscribe(broker: &Broker, channel: usize) -> Subscription {
-        let subscription = broker.subscriber();
-        assert_eq!(
-            subscription.set(TopicKind::Channel, &channel.to_string().into(), true),
-            Ok(true)
-        );
-        subscription
-    }
-
-    fn publish(broker: &Broker, channel: usize, mebibytes: usize) {
-        let (channel, payload) = (channel.to_string().into(), vec![0; mebibytes << 20].into());
-        broker.publish(&[Message {
-            channel,
-            payload,
-            is_sharded: false,
-            key: None,
-        }]);
-    }
-
-    #[test]
-    fn only_the_slow_subscriber_is_disconnected_and_its_memory_is_freed() {
-        let broker = Broker::default();
-        let (slow, fast) = (subscribe(&broker, 0), subscribe(&broker, 0));
-        for _ in 0..10 {
-            publish(&broker, 0, 4);
-            assert!(fast.receive().unwrap().is_some());
-        }
-        assert_eq!(slow.receive().unwrap_err().code, Code::Busy);
-        assert_eq!(broker.receivers(b"0", false), 1);
-        publish(&broker, 0, 1);
-        drop(fast);
-        let shared = broker.lock();
-        assert_eq!(
-            (shared.queued, shared.message_bytes.load(Ordering::Relaxed)),
-            (0, 0)
-        );
-    }
-
-    #[test]
-    fn the_total_bound_evicts_the_longest_backlog() {
-        let broker = Broker::default();
-        let all: Vec<_> = (0..9).map(|channel| subscribe(&broker, channel)).collect();
-        (0..9).for_each(|channel| publish(&broker, channel, if channel == 3 { 31 } else { 29 }));
-        for (channel, subscription) in all.iter().enumerate() {
-            assert_eq!(subscription.receive().is_err(), channel == 3);
-        }
-    }
-
-    #[test]
-    fn a_snapshot_ends_subscriptions_after_the_messages_before_the_gap() {
-        let feeds = Feeds::new(0);
-        let subscription = subscribe(feeds.broker(), 0);
-        publish(feeds.broker(), 0, 0);
-        feeds.jump(100);
-        publish(feeds.broker(), 0, 0);
-        assert!(subscription.receive().unwrap().is_some());
-        assert_eq!(subscription.receive().unwrap_err().code, Code::Compacted);
-    }
-}
+mod tests;

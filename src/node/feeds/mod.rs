@@ -6,10 +6,16 @@
 //!
 //! The lock is held for at most one batch of events. Each feed (at most one per connection) adds two table entries.
 
+mod allowance;
 mod archive;
 mod broker;
 mod freshness;
+mod journal;
+mod lane;
+mod mailbox;
+mod patterns;
 mod prefixes;
+mod router;
 mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,8 +30,9 @@ use crate::base::lock;
 use crate::kv::{Code, Cursor, Error, Event, History, Store};
 
 pub use archive::Archive;
-pub(crate) use broker::{Broker, Delivery, Subscription};
+pub(crate) use broker::{Broker, Subscription};
 pub use freshness::Freshness;
+pub(crate) use mailbox::Delivery;
 use prefixes::matching;
 pub(crate) use topics::TopicKind;
 
@@ -110,8 +117,10 @@ impl Feeds {
         self.broker.disconnect_all(Code::Compacted, why);
     }
 
-    /// Notifies the readers of the events recorded since the last call.
+    /// Notifies the readers of the events recorded since the last call, and continues to dispatch messages. Call it
+    /// once per iteration.
     pub fn tell(&self) {
+        self.broker.end_iteration();
         lock(&self.shared).notify();
     }
 

@@ -1,11 +1,12 @@
-//! Finds the subscribers of a channel.
+//! The subscribers of each channel and pattern.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::prefixes::matching;
-use crate::base::glob::Glob;
+use super::mailbox::Mailbox;
 
 /// What a client can subscribe to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,7 +16,8 @@ pub(crate) enum TopicKind {
     Shard,
 }
 
-type Subscribers = BTreeMap<Bytes, BTreeSet<u64>>;
+/// The mailboxes of a topic are sorted by lane, then by ID.
+type Subscribers = BTreeMap<Bytes, Vec<Arc<Mailbox>>>;
 
 /// The topics that have at least one subscriber.
 #[derive(Debug, Default)]
@@ -23,66 +25,71 @@ pub(crate) struct Topics {
     channels: Subscribers,
     patterns: Subscribers,
     shards: Subscribers,
-    /// The patterns by their literal prefix, so that a message is compared only with those that could match.
-    globs: BTreeMap<Bytes, BTreeMap<Bytes, Glob>>,
+}
+
+impl TopicKind {
+    /// The kind of the topic that has the name of a message's channel.
+    pub(super) fn direct(is_sharded: bool) -> TopicKind {
+        match is_sharded {
+            true => TopicKind::Shard,
+            false => TopicKind::Channel,
+        }
+    }
+}
+
+/// The cost of looking up a name in a table, in [`Steps`](crate::base::glob::Steps).
+pub(super) fn lookup_steps(name: &[u8]) -> usize {
+    32 + name.len() / 4
 }
 
 impl Topics {
-    pub(super) fn insert(&mut self, kind: TopicKind, name: &Bytes, id: u64) {
-        if kind == TopicKind::Pattern && !self.patterns.contains_key(name) {
-            let glob = Glob::new(name);
-            self.globs
-                .entry(glob.prefix().into())
-                .or_default()
-                .insert(name.clone(), glob);
+    /// Returns the table's copy of the name, so that all subscribers share one.
+    pub(super) fn insert(&mut self, kind: TopicKind, name: Bytes, mailbox: &Arc<Mailbox>) -> Bytes {
+        let entry = self.table_mut(kind).entry(name);
+        let name = entry.key().clone();
+        let mailboxes = entry.or_default();
+        if let Err(at) = position(mailboxes, mailbox) {
+            mailboxes.insert(at, Arc::clone(mailbox));
         }
-        self.table_mut(kind).entry(name.clone()).or_default().insert(id);
+        name
     }
 
-    pub(super) fn remove(&mut self, kind: TopicKind, name: &Bytes, id: u64) {
+    pub(super) fn remove(&mut self, kind: TopicKind, name: &[u8], mailbox: &Mailbox) {
         let table = self.table_mut(kind);
-        if !table
-            .get_mut(name)
-            .is_some_and(|ids| ids.remove(&id) && ids.is_empty())
-        {
+        let Some(mailboxes) = table.get_mut(name) else {
             return;
+        };
+        if let Ok(at) = position(mailboxes, mailbox) {
+            mailboxes.remove(at);
         }
-        table.remove(name);
-        if kind == TopicKind::Pattern {
-            let prefix = Bytes::from(Glob::new(name).prefix());
-            if self
-                .globs
-                .get_mut(&prefix)
-                .is_some_and(|globs| globs.remove(name).is_some() && globs.is_empty())
-            {
-                self.globs.remove(&prefix);
-            }
+        if mailboxes.is_empty() {
+            table.remove(name);
+        } else if mailboxes.len() < mailboxes.capacity() / 4 {
+            mailboxes.shrink_to_fit();
         }
     }
 
-    /// The subscribers of the channel itself, then those of each matching pattern.
-    pub(super) fn receivers(
-        &self,
-        channel: &[u8],
-        is_sharded: bool,
-    ) -> impl Iterator<Item = (u64, Option<&Bytes>)> {
-        let direct = if is_sharded { &self.shards } else { &self.channels };
-        let patterns = matching(&self.globs, channel)
-            .take_while(move |_| !is_sharded)
-            .flat_map(|(_, globs)| globs)
-            .filter(move |(_, glob)| glob.matches(channel))
-            .map(|(pattern, _)| (self.patterns.get(pattern), Some(pattern)));
-        std::iter::once((direct.get(channel), None))
-            .chain(patterns)
-            .flat_map(|(ids, pattern)| ids.into_iter().flatten().map(move |id| (*id, pattern)))
+    /// The subscribers of a topic in one lane, from the ID `from` on.
+    pub(super) fn in_lane(&self, kind: TopicKind, name: &[u8], lane: u64, from: u64) -> &[Arc<Mailbox>] {
+        let all = self.table(kind).get(name).map_or(&[][..], Vec::as_slice);
+        let start = all.partition_point(|mailbox| (mailbox.lane, mailbox.id) < (lane, from));
+        let end = all.partition_point(|mailbox| mailbox.lane <= lane);
+        all.get(start..end).unwrap_or_default()
     }
 
     pub(crate) fn names(&self, kind: TopicKind) -> impl ExactSizeIterator<Item = &Bytes> {
         self.table(kind).keys()
     }
 
+    /// The name that follows `previous`, or the first one.
+    pub(crate) fn name_after(&self, kind: TopicKind, previous: Option<&[u8]>) -> Option<Bytes> {
+        let from = previous.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut names = self.table(kind).range::<[u8], _>((from, Bound::Unbounded));
+        names.next().map(|(name, _)| name.clone())
+    }
+
     pub(crate) fn subscribers(&self, kind: TopicKind, name: &[u8]) -> usize {
-        self.table(kind).get(name).map_or(0, BTreeSet::len)
+        self.table(kind).get(name).map_or(0, Vec::len)
     }
 
     fn table(&self, kind: TopicKind) -> &Subscribers {
@@ -102,34 +109,6 @@ impl Topics {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_prefix_index_finds_every_matching_pattern_and_forgets_unused_ones() {
-        let patterns = ["*", "a*", "ab", "a?", "[ab]b", "abc*", "b*", "a\\*"].map(Bytes::from);
-        let mut topics = Topics::default();
-        patterns
-            .iter()
-            .for_each(|pattern| topics.insert(TopicKind::Pattern, pattern, 1));
-        for channel in ["", "a", "ab", "abc", "bb", "a*"].map(str::as_bytes) {
-            let found: BTreeSet<_> = topics
-                .receivers(channel, false)
-                .filter_map(|(_, pattern)| pattern)
-                .collect();
-            assert_eq!(
-                found,
-                patterns
-                    .iter()
-                    .filter(|pattern| Glob::new(pattern).matches(channel))
-                    .collect()
-            );
-            assert_eq!(topics.receivers(channel, true).count(), 0);
-        }
-        patterns
-            .iter()
-            .for_each(|pattern| topics.remove(TopicKind::Pattern, pattern, 1));
-        assert!(topics.globs.is_empty() && topics.patterns.is_empty());
-    }
+fn position(mailboxes: &[Arc<Mailbox>], mailbox: &Mailbox) -> Result<usize, usize> {
+    mailboxes.binary_search_by_key(&(mailbox.lane, mailbox.id), |other| (other.lane, other.id))
 }

@@ -211,7 +211,8 @@ impl<C> Replica<C> {
         let more_to_drop = self.compaction.advance(&mut self.cx, conditions, feeds, host);
         self.diagnostics.observe(&mut self.cx, &self.stages);
         let has_submitted = self.advance_blocked(host);
-        Ok(more_to_drop || has_submitted || more_scripts || self.cx.raft.has_more())
+        let more_messages = self.reads.feeds().broker().is_behind();
+        Ok(more_to_drop || has_submitted || more_scripts || more_messages || self.cx.raft.has_more())
     }
 
     fn run_timers(&mut self, host: &mut impl Host<CallId = C>) {

@@ -1,5 +1,7 @@
 //! Serves `redis.call`: parses a command, checks the caller's permissions, and runs it on the draft.
 
+use std::task::Poll;
+
 use super::timer::Timer;
 use crate::kv::{Args, Argv, CommandSpec, Draft, Error, Grants, Reply, Scope, Statement, err};
 use crate::node::feeds::Broker;
@@ -46,8 +48,14 @@ impl Calls<'_, '_> {
         let Scope::Channel { name, is_sharded, .. } = statement.scope() else {
             return self.draft.execute(statement);
         };
-        // The store knows no subscribers.
-        let receivers = self.broker.receivers(name, is_sharded);
+        // The store knows no subscribers. Counting them can take long, so it is subject to the script's time limits.
+        let mut count = self.broker.receivers(name, is_sharded);
+        let receivers = loop {
+            self.timer.poll()?;
+            if let Poll::Ready(receivers) = count.advance() {
+                break receivers;
+            }
+        };
         self.draft
             .execute(statement)
             .map(|_| Reply::Integer(receivers as i64))

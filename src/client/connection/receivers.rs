@@ -1,0 +1,81 @@
+//! Counts the receivers of the messages that a transaction publishes.
+
+use std::task::Poll;
+
+use bytes::Bytes;
+
+use crate::client::service::quantum::Quantum;
+use crate::node::Broker;
+
+/// The work that EXEC may spend on counting before it is submitted: enough for about 4,000 channels.
+const ATTEMPT_STEPS: usize = 1 << 17;
+
+/// The reply to one PUBLISH.
+#[derive(Clone, Debug)]
+pub(crate) struct Receivers {
+    channel: Bytes,
+    is_sharded: bool,
+    pub(super) count: Option<usize>,
+}
+
+/// Counts for one transaction. Consecutive messages on the same channel share one count.
+pub(super) struct Counter<'a> {
+    broker: &'a Broker,
+    steps: usize,
+    last: Option<Receivers>,
+}
+
+impl Receivers {
+    pub(super) fn new(channel: Bytes, is_sharded: bool) -> Receivers {
+        Receivers {
+            channel,
+            is_sharded,
+            count: None,
+        }
+    }
+}
+
+impl Counter<'_> {
+    pub(super) fn new(broker: &Broker) -> Counter<'_> {
+        Counter {
+            broker,
+            steps: 0,
+            last: None,
+        }
+    }
+
+    /// Sets the count, unless that would exceed the transaction's allowance.
+    pub(super) fn attempt(&mut self, receivers: &mut Receivers, quantum: &mut Quantum<'_>) {
+        if self.reuse(receivers) || self.steps >= ATTEMPT_STEPS {
+            return;
+        }
+        let mut count = self.broker.receivers(&receivers.channel, receivers.is_sharded);
+        while receivers.count.is_none() && self.steps + count.steps() < ATTEMPT_STEPS {
+            if let Poll::Ready(count) = count.advance() {
+                receivers.count = Some(count);
+            }
+        }
+        self.steps += count.steps();
+        quantum.on_steps(count.steps());
+        self.last = Some(receivers.clone());
+    }
+
+    /// Sets the count, however long that takes.
+    pub(super) async fn complete(&mut self, receivers: &mut Receivers, quantum: &mut Quantum<'_>) {
+        if !self.reuse(receivers) {
+            let mut count = self.broker.receivers(&receivers.channel, receivers.is_sharded);
+            receivers.count = Some(quantum.complete(|| count.advance()).await);
+            self.last = Some(receivers.clone());
+        }
+    }
+
+    /// Copies the last count if it applies, and returns whether `receivers` has one.
+    fn reuse(&self, receivers: &mut Receivers) -> bool {
+        if let Some(last) = &self.last
+            && (&last.channel, last.is_sharded) == (&receivers.channel, receivers.is_sharded)
+        {
+            receivers.count = receivers.count.or(last.count);
+        }
+        receivers.count.is_some()
+    }
+}
