@@ -1,9 +1,9 @@
-//! Real processes whose wall clocks are set wrong by libfaketime.
+//! Real processes that are paused, or whose wall clocks are set wrong by libfaketime.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use raftline::kv::FeatureLevel;
 use support::client::Reply;
@@ -106,4 +106,44 @@ fn synctime_brings_back_a_single_node_that_ran_ahead() {
     cluster.restart(1);
     cluster.leader();
     assert_time_is_right(&cluster);
+}
+
+#[test]
+fn a_lock_keeps_its_ttl_when_paused_followers_take_over_and_all_nodes_restart() {
+    const TTL_MS: i64 = 600_000;
+    let mut cluster = Cluster::start(3);
+    let old = cluster.leader();
+    wait_for_page(&cluster, old, &format!("feature level: {}", FeatureLevel::LATEST));
+    let at_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64 + TTL_MS;
+    assert_eq!(
+        cluster.call(old, &format!("SET before 1 PXAT {at_ms}")),
+        Reply::ok()
+    );
+    let followers = cluster.ids_without(old);
+    followers.iter().for_each(|id| cluster.stop(*id));
+    // The leader sends a report every second.
+    std::thread::sleep(Duration::from_millis(1300));
+    cluster.stop(old);
+    std::thread::sleep(Duration::from_millis(2000));
+    followers.iter().for_each(|id| cluster.cont(*id));
+    let new = cluster.leader_among(&followers);
+    let locked = Instant::now();
+    assert_eq!(
+        cluster.call(new, &format!("SET lock A NX PX {TTL_MS}")),
+        Reply::ok()
+    );
+    cluster.ids().into_iter().for_each(|id| cluster.kill_9(id));
+    cluster.ids().into_iter().for_each(|id| cluster.restart(id));
+    let leader = cluster.leader();
+    let replies = ["PTTL lock", "PEXPIRETIME before"].map(|line| cluster.call(leader, line));
+    let [Reply::Integer(left_ms), Reply::Integer(before_ms)] = replies else {
+        panic!("{replies:?}")
+    };
+    let lost_ms = TTL_MS - left_ms - locked.elapsed().as_millis() as i64;
+    assert!(lost_ms < 500, "the lock ends {lost_ms} ms early");
+    assert!(
+        before_ms - at_ms < 1900,
+        "log time fell {} ms behind",
+        before_ms - at_ms
+    );
 }

@@ -7,7 +7,8 @@
 //!
 //! - A leader that has not known log time since it started steps it forward, so that downtime counts against TTLs.
 //! - The leader slews away a small difference.
-//! - The leader removes a large, lasting difference by changing the offset, which preserves remaining TTLs.
+//! - The leader removes a larger difference by changing the offset, which preserves remaining TTLs. If cluster time is
+//!   behind, it does so at once: after a restart, any lag that the offset does not cover would count as downtime.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,13 +22,19 @@ use crate::raft::{EntryId, Envelope, Message, NodeId, Payload, ProposeError};
 /// Reports take time to arrive, so the clocks of other members may be this much later than they appear.
 const TRANSIT_MS: u64 = 100;
 
-/// How long a majority must disagree with cluster time before the leader corrects it.
+/// The largest lag of cluster time that is left to slewing, and thus the most that a restart takes from a TTL. It is
+/// above the usual noise, because a change of the offset shifts absolute expiry times.
+const LAG_MAX_MS: i64 = 100;
+
+/// How long a majority must disagree with cluster time before the leader sets it back, or steps log time.
 const CORRECT_AFTER_MS: u64 = 5000;
 
 /// Compares log time with the members' wall clocks, and corrects it.
 #[derive(Debug)]
 pub struct ClockSync {
     started: Now,
+    /// The last reading of [`ClockSync::notice_step`].
+    last: Now,
     /// How far this process has moved cluster time forward, on balance.
     shifted_ms: i64,
     /// Of cluster time against the majority.
@@ -56,10 +63,18 @@ impl ClockSync {
     pub fn new(started: Now) -> ClockSync {
         ClockSync {
             started,
+            last: started,
             shifted_ms: 0,
             skew: Skew::default(),
             members: MemberSkews::default(),
         }
+    }
+
+    /// Returns whether this node's wall clock was set forward since the last call. The leader must learn of that soon.
+    pub fn notice_step(&mut self, now: Now) -> bool {
+        let last = std::mem::replace(&mut self.last, now);
+        let expected_ms = last.wall_ms.saturating_add(now.ticks.since(last.ticks));
+        difference(now.wall_ms, expected_ms) > LAG_MAX_MS
     }
 
     /// Compares log time with the wall clocks. The leader corrects it; a follower copies the leader's.
@@ -68,22 +83,18 @@ impl ClockSync {
         let clocks = wall_clocks(cx);
         self.members.observe(&clocks, now);
         let agreed = self.agreed_time(cx, &clocks);
-        let from_leader = cx.raft.leader().and_then(|leader| cx.peers.received(leader));
-        if let Some(time_ms) = from_leader.and_then(|received| received.log_time_ms(now)) {
-            cx.clock.establish(time_ms, now);
-        } else if !cx.clock.is_established() {
+        if !cx.follow_leader_time() && !cx.clock.is_established() {
             estimate_time(cx, agreed);
         }
         // A follower that is behind may not have applied the latest offset.
-        let agreed = agreed.filter(|_| cx.has_applied_in_term());
+        let agreed = agreed.filter(|_| cx.raft.is_leader() || cx.has_applied_in_term());
         let correction_ms = agreed.map_or(0, |agreed| agreed.correction_ms(cx.cluster_time_ms(), TRANSIT_MS));
         if let Some(skew) = self.skew.observe(-correction_ms, now) {
             tracing::warn!("{}", time_problem(&skew));
         }
         let slews = cx.raft.is_leader() && (correction_ms < 0 || !self.skew.is_large());
         cx.clock.slew(if slews { correction_ms } else { 0 });
-        if let Some(agreed) = agreed.filter(|_| cx.raft.is_leader() && self.skew.has_lasted(CORRECT_AFTER_MS))
-        {
+        if let Some(agreed) = agreed.filter(|_| cx.raft.is_leader()) {
             self.correct_time(cx, agreed.correction_ms(cx.cluster_time_ms(), 0));
         }
     }
@@ -107,14 +118,20 @@ impl ClockSync {
     }
 
     fn correct_time(&mut self, cx: &mut Context, by_ms: i64) {
+        let has_lasted = self.skew.has_lasted(CORRECT_AFTER_MS);
         if cx.log_level() >= FeatureLevel::V2 {
-            // A lone voter only undoes its own corrections. If it followed a slow clock that is then set right during a
-            // restart, the difference would count as downtime and expire keys.
-            if cx.raft.membership().voters.len() > 1 || by_ms.saturating_add(self.shifted_ms) >= 0 {
+            let may_go_back = match cx.raft.membership().voters.len() {
+                // A lone voter only undoes its own corrections. If it followed a slow clock that is then set right
+                // during a restart, the difference would count as downtime and expire keys.
+                1 => self.skew.is_large() && by_ms.saturating_add(self.shifted_ms) >= -LAG_MAX_MS,
+                // Delayed reports make clocks look slow, but never fast.
+                _ => has_lasted,
+            };
+            if by_ms > LAG_MAX_MS || may_go_back {
                 // The next review tries again.
                 let _ = self.shift_cluster_time(cx, by_ms);
             }
-        } else if by_ms > 0 && may_step_time(cx) {
+        } else if has_lasted && by_ms > 0 && may_step_time(cx) {
             tracing::warn!(
                 by_ms,
                 "stepping log time forward to the wall clocks of a majority"

@@ -57,9 +57,10 @@ fn level_allowed_by(cx: &Context, id: NodeId) -> Option<FeatureLevel> {
         .map(|report| FeatureLevel(report.allowed_level))
 }
 
-pub fn raise_level(cx: &mut Context) {
+/// Returns whether it has proposed a higher level.
+pub fn raise_level(cx: &mut Context) -> bool {
     if !cx.raft.is_leader() || cx.log_level() >= allowed_level(cx) {
-        return;
+        return false;
     }
     let level = (cx.raft.membership().others(cx.raft.id()))
         .map(|id| level_allowed_by(cx, id).unwrap_or(FeatureLevel::BASE))
@@ -69,9 +70,12 @@ pub fn raise_level(cx: &mut Context) {
     let is_readable = followers
         .iter()
         .all(|follower| peer_level(cx, follower.id) >= level);
-    if level > cx.log_level() && is_readable && cx.propose_control(&Control::RaiseLevel(level)).is_ok() {
+    let is_raised =
+        level > cx.log_level() && is_readable && cx.propose_control(&Control::RaiseLevel(level)).is_ok();
+    if is_raised {
         tracing::info!(%level, "every member supports a higher feature level; raising it");
     }
+    is_raised
 }
 
 /// The error for `what`, which needs a higher level than the cluster has. It names the members to attend to.

@@ -9,8 +9,8 @@ mod origin;
 mod peer_request;
 mod peers;
 
-use crate::kv::{Command, EntryEncoder, OriginTag, Store, Write};
-use crate::raft::{EntryId, NodeId, ProposeError, Raft, Term, Ticks};
+use crate::kv::{self, Command, EntryEncoder, OriginTag, Store, Write};
+use crate::raft::{EntryId, Index, NodeId, Payload, ProposeError, Raft, Term, Ticks};
 pub use founding::Founding;
 pub use host::{Host, Now, Received, SnapshotEvent};
 use log_end::LogEnd;
@@ -94,6 +94,34 @@ impl Context {
 
     pub fn established_time_ms(&self) -> Option<u64> {
         self.clock.is_established().then(|| self.time_ms())
+    }
+
+    /// Copies log time from the leader's latest report. Returns `false` if there is none to copy.
+    ///
+    /// A follower must not stay ahead of its leader, or TTLs would be shortened when it takes over. It goes back only
+    /// by as much as a delay of the report cannot explain.
+    pub fn follow_leader_time(&mut self) -> bool {
+        let now = self.now.ticks;
+        let received = self.raft.leader().and_then(|leader| self.peers.received(leader));
+        let Some((earliest_ms, delay_ms)) =
+            received.and_then(|received| Some((received.log_time_ms(now)?, received.delay_ms)))
+        else {
+            return false;
+        };
+        let own_ms = self.established_time_ms().unwrap_or(0);
+        let time_ms = own_ms.clamp(earliest_ms, earliest_ms.saturating_add(delay_ms));
+        self.clock.establish(time_ms, now);
+        true
+    }
+
+    /// Advances a new leader's log time to that of the entries it has yet to apply, so that it does not jump later.
+    pub fn inherit_log_time(&mut self) {
+        let unapplied = (self.store.applied() + 1..).map_while(|index| self.raft.log().entry(Index(index)));
+        let times = unapplied.filter_map(|entry| match &entry.payload {
+            Payload::Command(bytes) => kv::decode_time(bytes),
+            Payload::Noop | Payload::Membership(_) => None,
+        });
+        self.clock.advance(self.now.ticks, times.max().unwrap_or(0));
     }
 
     pub fn cluster_time_ms(&self) -> u64 {

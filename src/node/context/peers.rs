@@ -8,11 +8,17 @@ use crate::transport::{Release, Report};
 /// A report older than this is ignored. Members report every second.
 const REPORT_MAX_AGE_MS: u64 = 5000;
 
+/// A larger [`ClockGap`] counts as the usual one after one to two such periods.
+const GAP_PERIOD_MS: u64 = 2000;
+
 /// A report and the time of its arrival.
 #[derive(Clone, Copy, Debug)]
 pub struct TimedReport {
     pub report: Report,
     pub at: Ticks,
+    /// How much longer than usual it may have been in transit, for example in the socket of a paused process. It is
+    /// only an estimate: a step of the sender's wall clock distorts it.
+    pub delay_ms: u64,
 }
 
 impl TimedReport {
@@ -27,12 +33,42 @@ impl TimedReport {
     }
 }
 
+/// The usual difference between this node's monotonic clock and the wall clock in a member's reports: the smallest of
+/// two periods. Only a report ends a period, so the difference survives a pause of any length.
+#[derive(Clone, Copy, Debug)]
+struct ClockGap {
+    period_start: Ticks,
+    current_ms: i64,
+    previous_ms: i64,
+}
+
+impl ClockGap {
+    fn new(gap_ms: i64, now: Ticks) -> ClockGap {
+        ClockGap {
+            period_start: now,
+            current_ms: gap_ms,
+            previous_ms: gap_ms,
+        }
+    }
+
+    /// Records a difference, and returns by how much it exceeds the usual one.
+    fn observe(&mut self, gap_ms: i64, now: Ticks) -> u64 {
+        if now.since(self.period_start) >= GAP_PERIOD_MS {
+            self.period_start = now;
+            self.previous_ms = std::mem::replace(&mut self.current_ms, gap_ms);
+        }
+        self.current_ms = self.current_ms.min(gap_ms);
+        gap_ms.abs_diff(self.current_ms.min(self.previous_ms))
+    }
+}
+
 /// Releases and reports by member. [`Peers::prune`] bounds it by the membership and the open connections.
 #[derive(Debug, Default)]
 pub struct Peers {
     /// From the latest handshake. `None` stands for 0.1.0, which names no release and sends no reports.
     releases: BTreeMap<NodeId, Option<Release>>,
     reports: BTreeMap<NodeId, TimedReport>,
+    gaps: BTreeMap<NodeId, ClockGap>,
 }
 
 impl Peers {
@@ -63,11 +99,19 @@ impl Peers {
     }
 
     pub fn set_report(&mut self, peer: NodeId, report: Report, at: Ticks) {
-        self.reports.insert(peer, TimedReport { report, at });
+        let gap_ms = at.0.wrapping_sub(report.wall_ms).cast_signed();
+        if report.log_time_ms.is_none() {
+            // The peer has just started, possibly with another clock.
+            self.gaps.remove(&peer);
+        }
+        let gap = self.gaps.entry(peer).or_insert(ClockGap::new(gap_ms, at));
+        let delay_ms = gap.observe(gap_ms, at);
+        self.reports.insert(peer, TimedReport { report, at, delay_ms });
     }
 
     pub fn forget_report(&mut self, peer: NodeId) {
         self.reports.remove(&peer);
+        self.gaps.remove(&peer);
     }
 
     pub fn received(&self, peer: NodeId) -> Option<&TimedReport> {
@@ -78,9 +122,10 @@ impl Peers {
         self.received(peer).map(|received| &received.report)
     }
 
-    /// Drops outdated reports, and the releases of nodes that are no longer of interest.
+    /// Drops outdated reports, and the releases and clock differences of nodes that are no longer of interest.
     pub fn prune(&mut self, now: Ticks, keep: impl Fn(NodeId) -> bool) {
         self.releases.retain(|id, _| keep(*id));
+        self.gaps.retain(|id, _| keep(*id));
         self.reports
             .retain(|_, received| now.since(received.at) <= REPORT_MAX_AGE_MS);
     }

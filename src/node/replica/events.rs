@@ -52,6 +52,8 @@ impl<C> Replica<C> {
     /// A connection with this peer has ended; `by_peer` if the peer's own kernel ended it.
     pub fn on_disconnected(&mut self, peer: NodeId, by_peer: bool) {
         if by_peer {
+            // The leader's last report may not have been reviewed yet.
+            self.cx.follow_leader_time();
             self.cx.raft.peer_closed(peer);
         }
     }
@@ -60,6 +62,7 @@ impl<C> Replica<C> {
     pub fn on_unreachable(&mut self, peer: NodeId) {
         self.roster.unreachable(peer, self.cx.now.ticks);
         self.diagnostics.on_unreachable(&self.cx, peer);
+        self.cx.follow_leader_time();
         self.cx.peers.forget_report(peer);
         self.health.review_now();
     }
@@ -151,6 +154,7 @@ impl<C> Replica<C> {
     /// Prepares a newly elected leader before it proposes anything. Call it after each input that can win an election.
     fn notice_election(&mut self) {
         if self.cx.scan_if_elected() {
+            self.cx.inherit_log_time();
             self.review();
             self.health.report_now();
         }
@@ -170,11 +174,17 @@ impl<C> Replica<C> {
         let keep = |id| self.cx.raft.membership().contains(id) || self.roster.is_connected(id);
         self.cx.peers.prune(self.cx.now.ticks, keep);
         self.health.review_peers(&mut self.cx);
+        if self.clocks.notice_step(self.cx.now) {
+            self.health.report_now();
+        }
         self.clocks.review(&mut self.cx);
         let needs_space = self.needs_space();
         self.space.review(&mut self.cx, needs_space);
         self.compaction.shortcut_backlogs(&self.cx);
-        raise_level(&mut self.cx);
+        if raise_level(&mut self.cx) {
+            // The new level may allow a correction, which must precede the next write.
+            self.clocks.review(&mut self.cx);
+        }
         if self.needs_space() {
             self.health.yield_for_space(&mut self.cx);
         }

@@ -220,8 +220,11 @@ impl<C> Replica<C> {
             self.cx.raft.step(envelope);
         }
         self.cx.raft.tick(self.cx.now.ticks);
+        if self.router.notice_leader_change(&self.cx) {
+            // Its log time may differ from that of the former leader.
+            self.cx.follow_leader_time();
+        }
         self.watch_health(host);
-        self.router.notice_leader_change(&self.cx);
         self.router.time_out(&self.cx, host);
         self.reads.time_out(&mut self.cx);
         if self.scripts.has_backlog() {

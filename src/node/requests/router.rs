@@ -212,8 +212,8 @@ impl<C> Router<C> {
     }
 
     /// After a leader change, gives the former leader, which may hang, only a short time to reply. One that transferred
-    /// leadership replies immediately, so its writes are unaffected.
-    pub fn notice_leader_change(&mut self, cx: &Context) {
+    /// leadership replies immediately, so its writes are unaffected. Returns whether there is a new leader.
+    pub fn notice_leader_change(&mut self, cx: &Context) -> bool {
         let leader = cx.leader_in_term();
         if let Some((_, id)) = leader
             && leader != self.noticed_leader
@@ -223,7 +223,9 @@ impl<C> Router<C> {
                 tracing::info!(leader = %id, term = %cx.raft.term(), "another node leads");
             }
             self.waiters.shorten_deadlines(id, cx.now.ticks.after(GRACE_MS));
+            return true;
         }
+        false
     }
 
     /// Parks a request behind all earlier ones.

@@ -61,6 +61,50 @@ impl World {
         self.assert_expires("at", at_ms, 0);
     }
 
+    /// Pauses a follower, and 1.3 s later the leader. After `hang_ms` more, the follower reads the reports that have
+    /// waited in its socket, and then replaces the leader.
+    fn elect_after_pause(&mut self, id: u64, leader: u64, hang_ms: u64) {
+        let paused = self.nodes.remove(&id).unwrap();
+        let mut waiting = Vec::new();
+        for _ in 0..130 {
+            self.now.ticks = self.now.ticks.after(10);
+            self.now.wall_ms += 10;
+            let now = self.now_at(leader);
+            let (machine, effects) = self.nodes.get_mut(&leader).unwrap();
+            machine.tick(now);
+            machine.work(effects).unwrap();
+            waiting.extend(effects.reports.iter().filter(|(to, _)| to.0 == id).copied());
+            self.settle();
+        }
+        assert!(!waiting.is_empty());
+        self.now.ticks = self.now.ticks.after(hang_ms);
+        self.now.wall_ms += hang_ms;
+        self.nodes.insert(id, paused);
+        let (now, term) = (self.now_at(id), self.machine(leader).status().term);
+        let (machine, effects) = self.nodes.get_mut(&id).unwrap();
+        machine.tick(now);
+        machine.on_message(Envelope {
+            from: NodeId(leader),
+            to: NodeId(id),
+            term,
+            request_id: 0,
+            message: Message::Heartbeat(Heartbeat {
+                session: 0,
+                read_round: 0,
+                leader_commit: EntryId::default(),
+            }),
+        });
+        machine.work(effects).unwrap();
+        for (_, report) in waiting {
+            machine.on_report(NodeId(leader), report);
+            machine.work(effects).unwrap();
+        }
+        self.cut = vec![leader];
+        self.wait_for_leader();
+        self.pass(100);
+        self.transfer_to(id);
+    }
+
     fn restart_all(&mut self) {
         (1..=self.nodes.len() as u64).for_each(|id| self.restart(id));
         self.wait_for_leader();
@@ -116,12 +160,76 @@ fn cluster_time_follows_a_majority_both_ways_and_ttls_are_preserved() {
     for skew_ms in [YEAR_MS, -HOUR_MS, 0] {
         world.skews = (1..=3).map(|id| (id, skew_ms)).collect();
         world.pass(4000);
-        assert!(world.has_problem(1, "cluster time is"));
+        assert_eq!(world.has_problem(1, "cluster time is"), skew_ms == -HOUR_MS);
         world.pass(3000);
         assert!(!world.has_problem(1, "cluster time is"));
         world.restart_all();
         world.assert_cluster_time(skew_ms);
         world.assert_expires("lock", until_ms, 600);
+    }
+}
+
+#[test]
+fn a_report_that_waited_in_a_socket_does_not_move_log_time_back() {
+    for (hang_ms, skew_ms) in [(800, 0), (8000, 0), (8000, YEAR_MS), (8000, -YEAR_MS)] {
+        let (mut world, _) = World::with_leader(3, |_| {});
+        world.transfer_to(1);
+        world.skews.insert(1, skew_ms);
+        world.pass(6000);
+        let at_ms = world.now.wall_ms as i64 + HOUR_MS;
+        assert_eq!(world.reply(1, expiring("before", Moment::At(at_ms))), Reply::Ok);
+        world.elect_after_pause(2, 1, hang_ms);
+        world.assert_expires("before", at_ms, 0);
+        let until_ms = world.lock(2);
+        world.skews.clear();
+        world.cut.clear();
+        world.restart_all();
+        world.assert_expires("lock", until_ms, 0);
+    }
+}
+
+#[test]
+fn a_restart_does_not_take_earlier_lag_for_downtime() {
+    for (n, lag_ms) in [(1, 1500), (3, 300), (3, 1500), (3, 8000), (5, HOUR_MS)] {
+        let (mut world, leader) = World::with_leader(n, |_| {});
+        // All clocks were slow, and are set right.
+        world.now.wall_ms += lag_ms as u64;
+        world.pass(120);
+        let until_ms = world.lock(leader);
+        world.now.wall_ms += 20_000;
+        world.restart_all();
+        world.assert_expires("lock", until_ms, 0);
+        world.assert_cluster_time(0);
+    }
+}
+
+/// A follower that stayed ahead would shorten TTLs when it takes over.
+#[test]
+fn followers_adopt_the_log_time_of_a_leader_that_lags() {
+    let (mut world, _) = World::with_leader(3, |_| {});
+    world.transfer_to(1);
+    world.pass(10_000);
+    // A step of the follower's own clock must not look like a delay.
+    world.skews.insert(2, HOUR_MS);
+    let cx = &mut world.machine(1).cx;
+    cx.clock.establish(cx.time_ms() - 8000, cx.now.ticks);
+    world.pass(1100);
+    let until_ms = world.lock(1);
+    world.transfer_to(2);
+    world.assert_expires("lock", until_ms, 0);
+    world.restart_all();
+    world.assert_expires("lock", until_ms, 0);
+}
+
+#[test]
+fn restarts_and_leader_changes_leave_the_offset_alone() {
+    let (mut world, _) = World::with_leader(3, |_| {});
+    for id in 1..=3 {
+        world.lock(id);
+        world.transfer_to(id);
+        world.pass(3000);
+        world.restart_all();
+        assert_eq!(world.machine(id).cx.store.clock_offset_ms(), 0);
     }
 }
 
