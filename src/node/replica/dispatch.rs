@@ -154,12 +154,12 @@ impl<C> Replica<C> {
 
     fn query(&mut self, kind: ReadKind, mode: ReadMode, local: Local, in_flight: &mut InFlight) {
         self.diagnostics.count_read();
-        in_flight.reads = true;
         let read = Read {
             kind,
             local,
             position: self.own_writes.next_position(),
             follows_writes: in_flight.writes,
+            follows_reads: std::mem::replace(&mut in_flight.reads, true),
         };
         self.reads.submit(&self.cx, self.is_diverged(), read, mode);
     }

@@ -5,6 +5,10 @@
 //! - A read that follows a write of its connection waits until all earlier writes are complete and applied here.
 //! - Every read is served before a write that arrived after it is applied. That needs no confirmation: the write's
 //!   entry was created after the read arrived, so it follows everything that was committed by then.
+//!
+//! A connection's reads keep their order. A read that follows another of its connection waits until the read indexes of
+//! all earlier reads are known and applied, even if a lease has given it its own. It may overtake reads that wait only
+//! for writes, because the later reads of those connections wait for the writes too.
 
 use std::collections::VecDeque;
 
@@ -22,6 +26,8 @@ pub struct Read {
     pub position: u64,
     /// Whether the read must see those writes.
     pub follows_writes: bool,
+    /// Whether its connection has earlier reads in flight.
+    pub follows_reads: bool,
 }
 
 impl Read {
@@ -59,6 +65,8 @@ pub struct ReadQueue {
     /// The last ticket that was given out. New reads share the next one.
     tickets: u64,
     needs_ticket: bool,
+    /// Whether the last call of [`ReadQueue::take_ready`] left reads that wait for their read index.
+    is_held_up: bool,
     /// The length of the newest batch, which predicts the next.
     batch_len: usize,
     len: usize,
@@ -77,11 +85,14 @@ struct Conditions {
     ticket: Option<u64>,
     /// Set until the earlier writes are complete.
     awaits_writes: bool,
+    /// Whether the reads may be served before earlier ones. Set only if those wait, because it splits batches.
+    overtakes: bool,
     /// The index that must be applied before the reads are served.
     index: Index,
 }
 
 impl Batch {
+    /// Returns whether the read index is known and applied.
     fn poll(&mut self, applied: Index, writes: WriteProgress) -> bool {
         let needs = &mut self.conditions;
         if needs.awaits_writes
@@ -93,7 +104,7 @@ impl Batch {
             needs.awaits_writes = false;
             needs.index = needs.index.max(writes.acknowledged);
         }
-        needs.ticket.is_none() && !needs.awaits_writes && needs.index <= applied
+        needs.ticket.is_none() && needs.index <= applied
     }
 }
 
@@ -111,6 +122,7 @@ impl ReadQueue {
             deadline,
             ticket: read_index.is_none().then_some(self.tickets + 1),
             awaits_writes: read.follows_writes,
+            overtakes: read_index.is_some() && !read.follows_reads && (self.is_held_up || self.needs_ticket),
             index: read_index.unwrap_or_default(),
         };
         match self.batches.back_mut() {
@@ -144,8 +156,12 @@ impl ReadQueue {
     /// Removes the reads that may be served from the state at `applied`.
     pub fn take_ready(&mut self, applied: Index, writes: WriteProgress) -> VecDeque<Read> {
         let mut ready = VecDeque::new();
+        let mut are_current = true;
         self.batches.retain_mut(|batch| {
-            let is_ready = batch.poll(applied, writes);
+            let is_current = batch.poll(applied, writes);
+            are_current &= is_current;
+            let needs = &batch.conditions;
+            let is_ready = (are_current || is_current && needs.overtakes) && !needs.awaits_writes;
             if is_ready && ready.is_empty() {
                 ready = std::mem::take(&mut batch.reads);
             } else if is_ready {
@@ -156,6 +172,7 @@ impl ReadQueue {
             }
             !is_ready
         });
+        self.is_held_up = !are_current;
         self.len -= ready.len();
         ready
     }
@@ -211,6 +228,7 @@ mod tests {
             local: Local { answers, ticket: 0 },
             position,
             follows_writes,
+            follows_reads: true,
         }
     }
 
@@ -233,15 +251,39 @@ mod tests {
         let second = queue.take_ticket().unwrap();
         assert!(queue.take_ready(Index(9), writes).is_empty());
         queue.confirmed(ready(second));
-        assert!(queue.take_ready(Index(4), writes).is_empty());
-        assert_eq!(positions(queue.take_ready(Index(5), writes)), [3]);
         let (overdue, needed) = queue.take_overdue(Ticks(10));
         assert_eq!(
             (positions(overdue), needed, queue.len()),
-            (vec![1, 2], second + 1, 0)
+            (vec![1, 2], second + 1, 1)
         );
+        assert!(queue.take_ready(Index(4), writes).is_empty());
+        assert_eq!(positions(queue.take_ready(Index(5), writes)), [3]);
         queue.confirmed(ready(first));
         assert!(queue.take_ready(Index(9), writes).is_empty());
+    }
+
+    #[test]
+    fn a_read_does_not_overtake_one_that_waits_for_its_read_index() {
+        let (mut queue, writes) = (ReadQueue::default(), WriteProgress::default());
+        queue.push(read(1, false), None, Ticks(10));
+        let ticket = queue.take_ticket().unwrap();
+        queue.push(read(2, false), Some(Index(5)), Ticks(10));
+        assert!(queue.take_ready(Index(5), writes).is_empty());
+        let read_index = Index(6);
+        queue.confirmed(ReadReady { ticket, read_index });
+        assert!(queue.take_ready(Index(5), writes).is_empty());
+        assert_eq!(positions(queue.take_ready(Index(6), writes)), [1, 2]);
+    }
+
+    #[test]
+    fn a_read_overtakes_one_that_waits_for_the_writes_of_another_connection() {
+        let mut queue = ReadQueue::default();
+        queue.push(read(1, true), Some(Index(5)), Ticks(10));
+        queue.push(read(2, false), Some(Index(5)), Ticks(10));
+        assert_eq!(
+            positions(queue.take_ready(Index(5), WriteProgress::default())),
+            [2]
+        );
     }
 
     #[test]

@@ -7,6 +7,7 @@ mod leases;
 mod levels;
 mod log_budget;
 mod once;
+mod reads;
 mod round_trips;
 mod scripts;
 mod snapshots;
@@ -251,6 +252,7 @@ struct World {
     window_bytes: usize,
     max_log_bytes: usize,
     fixed_snapshot_interval: bool,
+    promises_lease: bool,
     /// How far each node's wall clock is ahead of `now`.
     skews: BTreeMap<u64, i64>,
     /// Nodes that start with `cluster.max_feature_level = 1`.
@@ -282,6 +284,7 @@ impl World {
             window_bytes: 1 << 22,
             max_log_bytes: usize::MAX,
             fixed_snapshot_interval: true,
+            promises_lease: false,
             skews: BTreeMap::new(),
             pinned: Vec::new(),
             legacy: Vec::new(),
@@ -319,6 +322,7 @@ impl World {
         let mut raft_options = raft_options(id);
         raft_options.window.max_bytes = self.window_bytes;
         raft_options.max_log_bytes = self.max_log_bytes;
+        raft_options.promises_lease = self.promises_lease;
         let raft = Raft::new(raft_options, recovered, self.now.ticks);
         let max_feature_level = self.pinned.contains(&id).then_some(1);
         let machine = Replica::new(options, raft, store, self.now_at(id)).with_settings(Settings {
