@@ -49,8 +49,6 @@ fn under_load(
         let _stop = SetOnDrop(is_over);
         for (n, id) in nodes.iter().cycle().take(CLIENTS).enumerate() {
             let mut client = cluster.client(*id);
-            // A restarted node learns the feature level from its log, which a read waits for.
-            assert_eq!(client.call("GET none").unwrap(), Reply::Nothing);
             scope.spawn(move || {
                 while !is_over.load(Relaxed) {
                     request(n, &mut client);

@@ -78,6 +78,16 @@ pub fn raise_level(cx: &mut Context) -> bool {
     is_raised
 }
 
+/// Whether the cluster is known to be below `level`, whatever this node has applied so far.
+pub fn is_held_below(cx: &Context, level: FeatureLevel) -> bool {
+    if cx.raft.is_leader() {
+        return cx.log_level() < level;
+    }
+    let members = cx.raft.membership().addresses.keys().copied();
+    let mut ids = members.chain([cx.raft.id()]).chain(cx.raft.leader());
+    ids.any(|id| cx.peers.is_legacy(id) || level_allowed_by(cx, id).is_some_and(|allowed| allowed < level))
+}
+
 /// The error for `what`, which needs a higher level than the cluster has. It names the members to attend to.
 pub fn level_error(cx: &Context, needed: FeatureLevel, what: &str) -> Reply {
     let ids = cx.raft.membership().addresses.keys();

@@ -20,6 +20,6 @@ pub use health::{HealthMonitor, health_problems, unfit_successor};
 pub use host_check::HostCheck;
 #[cfg(test)]
 pub use level::level_error;
-pub use level::{allowed_level, level_problem, raise_level, versions};
+pub use level::{allowed_level, is_held_below, level_problem, raise_level, versions};
 pub(crate) use replication::Replication;
 pub use space::Space;

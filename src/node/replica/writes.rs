@@ -11,7 +11,7 @@ use crate::node::context::{Host, Local, Origin, PeerRequest};
 use crate::node::requests::{
     Header, Proposal, Proposer, StreamRequest, StreamResponse, too_many_parked, undecodable,
 };
-use crate::raft::{EntryId, ProposeError, Term};
+use crate::raft::{EntryId, ProposeError, Term, Ticks};
 
 impl<C> Replica<C> {
     /// Accepts a write from a client of this node.
@@ -20,13 +20,24 @@ impl<C> Replica<C> {
         if let Some(error) = error.or_else(|| self.overload_error()) {
             return local.reply(error);
         }
-        if self.cx.store.level() >= FeatureLevel::V2 {
+        if self.own_writes.accepts(&self.cx) {
             if let Some(proposal) = self.own_writes.submit(&mut self.cx, write, local, host) {
                 self.pace(proposal, host);
             }
             return;
         }
-        let (deadline, origin) = (self.cx.request_deadline(), Origin::Local(local));
+        self.write_directly(write, self.cx.request_deadline(), local, host);
+    }
+
+    /// Proposes or forwards a write without a stream, at feature level 1.
+    fn write_directly(
+        &mut self,
+        write: Arc<Write>,
+        deadline: Ticks,
+        local: Local,
+        host: &mut impl Host<CallId = C>,
+    ) {
+        let origin = Origin::Local(local);
         let may_lead = self.cx.raft.is_leader() && !self.cx.holds_requests();
         if may_lead && !self.router.has_backlog(&self.cx) {
             self.propose(Proposal::new(write, deadline, Proposer::Direct(origin)), host);
@@ -44,6 +55,9 @@ impl<C> Replica<C> {
             self.propose(paused, host);
         }
         self.own_writes.advance(&mut self.cx, self.router.waiters(), host);
+        while let Some(pending) = self.own_writes.pop_direct(&self.cx) {
+            self.write_directly(pending.write, pending.deadline, pending.local, host);
+        }
         while let Some(proposal) = self.own_writes.send_parked(&mut self.cx, host) {
             self.pace(proposal, host);
         }

@@ -53,6 +53,24 @@ impl World {
         std::mem::take(&mut self.nodes.get_mut(&id).unwrap().1.calls)
     }
 
+    /// Runs the cluster until the node forwards requests, and intercepts them.
+    fn await_calls(&mut self, id: u64) -> Vec<(NodeId, u64, Term, Bytes)> {
+        for _ in 0..1000 {
+            self.now.ticks = self.now.ticks.after(1);
+            self.now.wall_ms += 1;
+            for node in 1..=3 {
+                let (machine, effects) = self.nodes.get_mut(&node).unwrap();
+                machine.tick(self.now);
+                machine.work(effects).unwrap();
+                if node == id && !effects.calls.is_empty() {
+                    return self.take_calls(id);
+                }
+                self.carry(node);
+            }
+        }
+        panic!("node {id} forwards nothing");
+    }
+
     /// Delivers calls whose responses are lost.
     fn deliver_one_way(&mut self, calls: &[(NodeId, u64, Term, Bytes)]) {
         for (to, sequence, term, request) in calls {
@@ -99,6 +117,55 @@ fn only_the_writes_that_a_hung_leader_did_not_commit_are_sent_again() {
     world.wait_for_leader();
     world.pass(200);
     assert_eq!(replies(&mut inbox), counted(1..=4));
+}
+
+#[test]
+fn the_writes_of_a_node_that_has_just_restarted_survive_a_leader_change() {
+    for delivered in 0..=3 {
+        let (mut world, leader) = World::with_leader(3, |_| {});
+        let follower = 1 + leader % 3;
+        world.restart(follower);
+        let mut inbox = world.pipeline(follower, vec![incr(), incr(), incr()]);
+        let calls = world.await_calls(follower);
+        world.deliver_one_way(&calls[..delivered]);
+        world.round();
+        world.cut = vec![leader];
+        world.fail_calls(follower, &calls);
+        world.wait_for_leader();
+        world.pass(200);
+        assert_eq!(
+            replies(&mut inbox),
+            [1, 2, 3].map(Reply::Integer),
+            "{delivered} delivered"
+        );
+        assert_eq!(world.reply(follower, get("n")), value("3"));
+    }
+}
+
+#[test]
+fn a_restarted_node_sends_its_writes_in_order_if_the_cluster_is_at_level_1() {
+    for (cause, via) in ["down", "pinned", "legacy"]
+        .into_iter()
+        .flat_map(|cause| [(cause, 1), (cause, 2)])
+    {
+        let mut world = World::new(3, |_| {});
+        match cause {
+            "down" => world.cut = vec![3],
+            "pinned" => world.pinned = vec![3],
+            _ => world.legacy = vec![3],
+        }
+        world.restart(3);
+        world.wait_for_leader();
+        world.pass(200);
+        world.restart(via);
+        let mut first = world.pipeline(via, vec![incr(), incr()]);
+        world.wait_for_leader();
+        let mut second = world.pipeline(via, vec![incr(), incr()]);
+        world.pass(200);
+        let all = [replies(&mut first), replies(&mut second)].concat();
+        assert_eq!(all, [1, 2, 3, 4].map(Reply::Integer), "{cause}, via {via}");
+        assert_eq!(world.machine(via).cx.store.level(), FeatureLevel::BASE);
+    }
 }
 
 #[test]

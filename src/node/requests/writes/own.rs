@@ -10,6 +10,7 @@ use super::outbound::{Outbound, Pending};
 use super::{ParkedWrites, Proposal, Proposer};
 use crate::kv::{Code, FeatureLevel, OriginTag, Reply, Write};
 use crate::node::api::{Stage, Stages};
+use crate::node::cluster::is_held_below;
 use crate::node::context::{Context, Host, Local};
 use crate::node::requests::errors::{never_sent, removed, too_many_parked};
 use crate::node::requests::read_queue::WriteProgress;
@@ -18,14 +19,24 @@ use crate::node::requests::waiters::Waiters;
 use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
 use crate::transport::CallError;
 
+/// How this node sends writes to the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    /// After a start, the applied state may be at a lower feature level than the cluster. Writes use streams meanwhile,
+    /// which a leader at level 1 returns.
+    Tentative,
+    /// Without streams, until the level has risen and these writes are complete.
+    Direct,
+    Streams,
+}
+
 /// Numbers the writes by arrival. They take effect in the order of these positions, or not at all.
 #[derive(Debug)]
 pub struct OwnWrites {
     /// Identifies this process in the log.
     sender: u64,
     next_position: u64,
-    /// Set once the writes that arrived at feature level 1 are complete.
-    is_active: bool,
+    mode: Mode,
     stream: Option<Outbound>,
     /// The writes that wait for an open stream. They follow those in `stream`.
     parked: ParkedWrites<Pending>,
@@ -42,7 +53,7 @@ impl OwnWrites {
         OwnWrites {
             sender: xxh3_64(identity.map(u64::to_le_bytes).as_flattened()),
             next_position: 0,
-            is_active: false,
+            mode: Mode::Tentative,
             stream: None,
             parked: ParkedWrites::new(),
             backoff: None,
@@ -56,7 +67,22 @@ impl OwnWrites {
     }
 
     pub fn is_active(&self) -> bool {
-        self.is_active
+        self.mode == Mode::Streams
+    }
+
+    /// Whether a new write must be passed to [`submit`](Self::submit). Otherwise it is sent without a stream.
+    #[inline]
+    pub fn accepts(&self, cx: &Context) -> bool {
+        cx.store.level() >= FeatureLevel::V2 || self.mode == Mode::Tentative
+    }
+
+    /// Removes the next write that was accepted before the cluster turned out to be at feature level 1.
+    pub fn pop_direct(&mut self, cx: &Context) -> Option<Pending> {
+        if self.accepts(cx) {
+            None
+        } else {
+            self.parked.pop_front()
+        }
     }
 
     pub fn next_position(&self) -> u64 {
@@ -140,7 +166,8 @@ impl OwnWrites {
     /// Starts a stream if there is none. Returns whether the stream takes writes now.
     #[inline]
     fn open_stream(&mut self, cx: &mut Context) -> bool {
-        let Some(target) = cx.leader_in_term().filter(|_| self.is_active) else {
+        let may_stream = |(_, leader): &(Term, NodeId)| self.is_active() || self.may_try_stream(cx, *leader);
+        let Some(target) = cx.leader_in_term().filter(may_stream) else {
             return false;
         };
         let is_backing_off = self.backoff.is_some_and(|(tried, _)| tried == target);
@@ -152,6 +179,14 @@ impl OwnWrites {
             Outbound::new(StreamId { sender, number }, target)
         });
         stream.is_open(cx)
+    }
+
+    /// Only a leader that has named its release can decode the requests of a stream.
+    #[cold]
+    fn may_try_stream(&self, cx: &Context, leader: NodeId) -> bool {
+        self.mode == Mode::Tentative
+            && (leader == cx.raft.id() || cx.peers.release(leader).is_some())
+            && !is_held_below(cx, FeatureLevel::V2)
     }
 
     /// Adds the oldest unsent write to the open stream, or else parks it.
@@ -282,7 +317,6 @@ impl OwnWrites {
     /// Parks the writes of a stream that has ended, and runs the timers.
     pub fn advance<C>(&mut self, cx: &mut Context, direct: &Waiters<C>, host: &mut impl Host) {
         let now = cx.now.ticks;
-        self.is_active = self.is_active || cx.store.level() >= FeatureLevel::V2 && !direct.has_local_write();
         self.backoff.take_if(|(_, until)| *until <= now);
         if let Some(stream) = &mut self.stream {
             stream.time_out(cx, now, host);
@@ -295,10 +329,33 @@ impl OwnWrites {
                 self.parked.push_front(pending);
             }
         }
+        if !self.is_active() {
+            self.choose_mode(cx, direct);
+        }
         if cx.raft.leader().is_none() && cx.raft.is_removed() {
             self.fail_parked(Ticks(u64::MAX), removed);
         }
         self.fail_parked(now, || never_sent(cx));
+    }
+
+    fn choose_mode<C>(&mut self, cx: &Context, direct: &Waiters<C>) {
+        if cx.store.level() >= FeatureLevel::V2 {
+            if !direct.has_local_write() {
+                self.mode = Mode::Streams;
+            }
+        } else if self.mode == Mode::Tentative && self.len() == self.parked.len() && self.is_at_level_1(cx) {
+            (self.mode, self.stream) = (Mode::Direct, None);
+        }
+    }
+
+    /// A member that is down can hold the level back too. The leader then returns writes, and no committed entry that
+    /// this node knows of raises the level.
+    fn is_at_level_1(&self, cx: &Context) -> bool {
+        let is_returned = self
+            .backoff
+            .is_some_and(|(tried, _)| Some(tried) == cx.leader_in_term());
+        let is_current = cx.has_applied_in_term() && Index(cx.store.applied()) >= cx.raft.commit_index();
+        is_returned && is_current || is_held_below(cx, FeatureLevel::V2)
     }
 
     pub fn stop(&mut self, cx: &Context, host: &mut impl Host) {
