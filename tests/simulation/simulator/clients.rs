@@ -40,6 +40,8 @@ pub struct Waiting {
     /// The values written by requests that were never retried, by ticket.
     written: BTreeMap<u64, u64>,
     pipeline: Pipeline,
+    /// The applied index at which each read was served, by ticket. `None` unless the requests are a pipeline.
+    served_at: Option<BTreeMap<u64, Index>>,
 }
 
 impl Waiting {
@@ -69,6 +71,15 @@ impl Waiting {
                 self.node,
                 self.committed
             );
+            let is_ordered = is_shown && (is_read || matches!(asked, Some(Asked::StreamRead(_))));
+            if let Some(served_at) = self.served_at.as_mut().filter(|_| is_ordered) {
+                served_at.insert(answer.ticket, applied);
+                assert!(
+                    served_at.values().is_sorted(),
+                    "a connection's reads keep their order: node {} has served them at {served_at:?}",
+                    self.node
+                );
+            }
             self.heard.push_back(answer);
         }
     }
@@ -325,6 +336,7 @@ impl Clients {
             committed,
             inbox,
             heard: VecDeque::new(),
+            served_at: is_pipelined.then(BTreeMap::new),
             asked,
             written: BTreeMap::new(),
             pipeline: Pipeline::default(),

@@ -27,6 +27,7 @@ mod feeds;
 mod forwarding;
 mod jobs;
 mod operator;
+mod time;
 mod twists;
 mod uneven;
 
@@ -36,6 +37,7 @@ use feeds::Readers;
 use forwarding::Forwarding;
 use jobs::Jobs;
 use operator::Operator;
+use time::Timekeeping;
 use twists::Twists;
 use uneven::Uneven;
 
@@ -97,6 +99,10 @@ enum Event {
     Meddle,
     /// A member's clock, free space or release changes.
     Uneven,
+    /// All followers are paused, and later the leader.
+    PauseFollowers,
+    /// A node is paused for this long.
+    Pause(u64, u64),
     /// The link between two nodes is partitioned in both directions.
     Cut(u64, u64),
     /// A temporary partition ends.
@@ -163,6 +169,7 @@ struct World {
     operator: Operator,
     twists: Twists,
     uneven: Uneven,
+    time: Timekeeping,
     checker: Checker,
     readers: Readers,
     jobs: Jobs,
@@ -232,6 +239,7 @@ impl World {
             fault_pause_us: fault_pause_us * twists.quieter,
             twists,
             uneven: Uneven::new(seed, nodes, theme),
+            time: Timekeeping::new(seed, nodes),
             checker: Checker::new(node::first_membership(nodes), elections),
             readers: Readers::new(seed),
             jobs: Jobs::new(seed),
@@ -273,6 +281,7 @@ impl World {
         self.begin_twists();
         self.begin_jobs();
         self.begin_uneven();
+        self.begin_timekeeping();
     }
 
     /// Prints a trace line if tracing is enabled.
@@ -405,6 +414,9 @@ impl World {
             Event::Folders => self.on_folders(),
             Event::Meddle => self.on_meddle(),
             Event::Uneven => self.on_uneven(),
+            Event::PauseFollowers => self.on_pause_followers(),
+            Event::Pause(id, pause) if !self.is_calm => self.pause(id, pause),
+            Event::Pause(..) => {}
             Event::Cut(a, b) => self.strike(Fault::CutBothWays, a, b),
             Event::Heal => self.on_heal(),
             Event::Start(id) => self.on_start(id),
@@ -442,13 +454,21 @@ impl World {
         if paused_until > now {
             return self.wake(id, paused_until);
         }
+        let unread = self.take_unread(id);
+        let node = self.node(id);
         match node.turn(now) {
             Ok(more) => {
+                let more = more || !unread.is_empty();
+                node.process
+                    .as_mut()
+                    .expect("it had a turn")
+                    .inputs
+                    .extend(unread);
                 let node = &self.nodes[&id];
                 let committed = self.checker.observe(node);
                 self.checker
                     .on_committed(committed.clone(), node, &self.nodes, now);
-                self.readers.on_committed(committed, node);
+                self.readers.on_committed(committed.clone(), node);
                 self.checker.check_followers(node, &self.nodes);
                 self.checker.elections.observe(node, &self.nodes, now);
                 self.checker
@@ -456,6 +476,7 @@ impl World {
                     .observe(node, &self.nodes, self.setup.drift_max_ppm, now);
                 let deadline = node.process.as_ref().expect("it had a turn").machine.deadline();
                 let due = node.time_of(deadline);
+                self.check_log_time(id, committed);
                 self.say_role(id);
                 self.carry(id);
                 self.tell_clients(id);
@@ -783,7 +804,10 @@ impl World {
                 Input::Answer(sequence, Ok(reply))
             }
             Body::StateHash(index, hash) => Input::StateHash { from, index, hash },
-            Body::Report(report) => Input::Report(from, report),
+            Body::Report(report) => {
+                self.say_report(from, to, &report);
+                Input::Report(from, report)
+            }
             Body::Next => unreachable!("it was taken out"),
         };
         self.input(to, input);
@@ -911,6 +935,7 @@ impl World {
         if self.nodes[&id].process.is_some() || self.nodes[&id].is_retired {
             return;
         }
+        self.synchronize(id);
         let (node, rng) = (self.nodes.get_mut(&id).expect("a node"), &mut self.rng);
         if let Err(reason) = node.start(&self.setup, self.now, !self.is_calm, rng) {
             if self.is_calm && self.may_refuse_for_damage(id) {

@@ -253,6 +253,7 @@ impl World {
                 let pause = self.rng.below(3000) * MS;
                 self.pause(id, pause);
             }
+            Fault::Jump if self.time.is_synchronized => {}
             Fault::Jump => {
                 let sizes = if self.uneven.wrong_clock.is_some() { 2 } else { 3 };
                 let most = [200, 20_000, 200_000_000][self.rng.below(sizes) as usize];
@@ -327,7 +328,7 @@ impl World {
         }
     }
 
-    fn pause(&mut self, id: u64, pause: u64) {
+    pub(super) fn pause(&mut self, id: u64, pause: u64) {
         let until = self.now + pause;
         let node = self.node(id);
         node.paused_us += pause;

@@ -81,6 +81,12 @@ impl World {
         {
             // A sole voter that starts with its clock ahead sees downtime, which must not end the clients' sessions.
             let hours = self.uneven.pick(&[0, 2, -2, 240, -8760]);
+            // A slow clock in a bare quorum hides a lag of log time, which a restart then takes for downtime.
+            let hours = if self.time.is_synchronized {
+                hours.max(0)
+            } else {
+                hours
+            };
             self.say(Mark::Fault, |_| {
                 format!("the clock of node {wrong} is off by {hours} h")
             });
@@ -183,7 +189,7 @@ impl World {
     }
 
     /// The clock of a sole voter is a majority, so it may move time.
-    fn has_been_sole_voter(&self, id: u64) -> bool {
+    pub(super) fn has_been_sole_voter(&self, id: u64) -> bool {
         let mut memberships = self.checker.memberships.iter();
         memberships.any(|membership| membership.voters.iter().eq([&NodeId(id)]))
     }
