@@ -159,6 +159,10 @@ impl WriteOp for GetExpire<'_> {
         self.at.is_some()
     }
 
+    fn adds_no_data(&self) -> bool {
+        true
+    }
+
     fn finds_keys(&self, _: &Store) -> bool {
         false
     }

@@ -159,6 +159,14 @@ impl WriteOp for Persist<'_> {
         }
         Reply::Integer(expiring.into())
     }
+
+    fn adds_no_data(&self) -> bool {
+        true
+    }
+
+    fn finds_keys(&self, _: &Store) -> bool {
+        false
+    }
 }
 
 impl WriteOp for ExpireDue<'_> {

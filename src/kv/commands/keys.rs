@@ -81,6 +81,14 @@ impl WriteOp for Rename<'_> {
             Reply::Ok
         }
     }
+
+    fn adds_no_data(&self) -> bool {
+        true
+    }
+
+    fn finds_keys(&self, store: &Store) -> bool {
+        self.from != self.to && store.get(self.from).is_some()
+    }
 }
 
 /// Redis reports the destination as a new key even if it existed.

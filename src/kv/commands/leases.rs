@@ -147,6 +147,10 @@ impl WriteOp for RenewLease<'_> {
         store.leases.update(&id, |lease| *lease = renewed);
         integer(ttl_ms)
     }
+
+    fn adds_no_data(&self) -> bool {
+        true
+    }
 }
 
 impl WriteOp for RenewLeases {

@@ -9,6 +9,7 @@ pub(super) mod compat;
 pub(super) mod control;
 pub(super) mod declare;
 pub(super) mod entry;
+pub(super) mod impact;
 pub(super) mod mutation;
 pub(super) mod read;
 pub(super) mod write;
@@ -70,7 +71,12 @@ pub(crate) trait WriteOp: Operation {
         false
     }
 
-    /// Whether a write that only removes finds keys to delete at once.
+    /// Whether it at most removes or moves data, or changes its expiry, in any state. See [`Store::impact`].
+    fn adds_no_data(&self) -> bool {
+        self.only_removes()
+    }
+
+    /// Whether a write that adds no data finds keys to delete, or to move data out of, at once.
     fn finds_keys(&self, store: &Store) -> bool {
         self.scope().keys().any(|key| store.get(key).is_some())
     }

@@ -84,6 +84,10 @@ impl Mutation {
         with_op!(self, op => op.only_removes())
     }
 
+    pub(super) fn adds_no_data(&self) -> bool {
+        with_op!(self, op => op.adds_no_data())
+    }
+
     pub(crate) fn finds_keys(&self, store: &Store) -> bool {
         with_op!(self, op => op.finds_keys(store))
     }

@@ -8,18 +8,16 @@ use bytes::Bytes;
 use crate::kv::encoding::fields::Reader;
 use crate::kv::encoding::step::write_step;
 use crate::kv::encoding::{Field, SCRIPT_EFFECTS};
+use crate::kv::ops::impact::RELEASE_MAX_BYTES;
 use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
 use crate::kv::{Code, Command, FeatureLevel, Malformed, Mutation, Reply, Scope, Store, Write, decode_reply};
-
-/// The largest entry that a full disk admits because it shrinks the data.
-const RELEASE_MAX_BYTES: usize = 16 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     /// The hash of the request if it came under `ONCE` or `SEQ`, otherwise 0.
     pub(in crate::kv) fingerprint: u64,
     /// The net growth of [`Store::bytes`], which may be negative.
-    pub(super) growth: i64,
+    pub(in crate::kv) growth: i64,
     pub(in crate::kv) writes: Vec<Mutation>,
     /// Encoded.
     pub(super) reply: Bytes,

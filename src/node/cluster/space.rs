@@ -2,8 +2,8 @@
 //!
 //! A node is low on space below `storage.min_free_space`; what remains is its reserve. While the leader and a quorum
 //! have space, writes continue, and a follower that is low stops appending when it has used half of its reserve.
-//! Otherwise the cluster is read-only: the leader admits only deletes and lease renewals, and all nodes write those to
-//! their reserves. A follower may then catch up, but not into the last quarter.
+//! Otherwise the cluster is read-only: the leader admits only deletes, moves and changes of expiry, and all nodes write
+//! those to their reserves. A follower may then catch up, but not into the last quarter.
 
 use crate::kv::{Code, Command, Reply, Write};
 use crate::node::context::{Context, Host, list};
@@ -138,15 +138,16 @@ impl Space {
             return None;
         }
         let mutation = write.mutation();
+        let adds_nothing = || mutation.only_removes() || cx.store.is_rearranged_by(mutation);
         let is_admitted = match mutation.base() {
-            // What is left is kept for elections and for the deletes that end the shortage.
+            // What is left is kept for elections, and for the deletes that end the shortage and the moves before them.
             _ if !self.is_gone && self.is_reserve_depleted(cx) => {
-                mutation.only_removes() && mutation.finds_keys(&cx.store)
+                mutation.finds_keys(&cx.store) && adds_nothing()
             }
             // The holder of a lock must be able to keep it.
             Some(Command::RenewLease { .. }) => true,
             _ if mutation.only_reads() => true,
-            _ => !self.is_gone && mutation.only_removes(),
+            _ => !self.is_gone && adds_nothing(),
         };
         if is_admitted {
             return None;
@@ -177,8 +178,8 @@ impl Space {
         }
         if self.is_read_only(cx) || leader_is_read_only(cx) {
             problems.push(
-                "the cluster is read-only because too few voters have disk space: reads and deletes continue, and \
-                 lease renewals until half of the reserve is used; delete keys or add space"
+                "the cluster is read-only because too few voters have disk space: reads, deletes and moves \
+                 continue, and lease renewals until half of the reserve is used; delete keys or add space"
                     .into(),
             );
         }

@@ -2,9 +2,12 @@
 
 use std::collections::VecDeque;
 
-use crate::kv::{self, Code, Command, REMEMBERED_MAX_BYTES, Reply, Write};
+use crate::kv::{self, Code, Command, Impact, Mutation, REMEMBERED_MAX_BYTES, Reply, Write};
 use crate::node::context::Context;
 use crate::raft::Index;
+
+/// How far moves may grow a full state, by creating their destination keys.
+const NEW_NAMES_MAX_BYTES: u64 = 256 << 10;
 
 /// The memory that proposed writes may need when they are applied. Bounded by the number of those writes.
 #[derive(Debug, Default)]
@@ -12,6 +15,8 @@ pub struct ReservedMemory {
     /// Index, bytes and retry id.
     writes: VecDeque<(Index, u64, Option<u64>)>,
     bytes: u64,
+    /// The smallest size of the state since it was found full.
+    full_at_bytes: Option<u64>,
 }
 
 impl ReservedMemory {
@@ -39,33 +44,44 @@ impl ReservedMemory {
 
     /// Returns the number of bytes to reserve for a write, or the error that rejects it.
     #[inline]
-    pub fn admit(&self, cx: &Context, write: &Write) -> Result<u64, Reply> {
+    pub fn admit(&mut self, cx: &Context, write: &Write) -> Result<u64, Reply> {
         if let Some(error) = self.revocation_error(cx, write) {
             return Err(error);
         }
         let growth = match cx.options.max_memory_bytes {
             0 => 0,
-            _ => {
-                let is_next = cx.raft.log().last().index.0 == cx.store.applied();
-                write.mutation().growth(&cx.store, is_next)
-            }
+            _ => write.mutation().growth(&cx.store, is_next(cx)),
         };
-        self.memory_error(cx, write, growth).map_or(Ok(growth), Err)
+        let is_full = growth > 0 && self.is_full_for(cx, write, growth);
+        self.memory_error(cx, write, is_full).map_or(Ok(growth), Err)
+    }
+
+    /// Whether a write that may add up to `growth` bytes lacks the memory for what it does add.
+    fn is_full_for(&mut self, cx: &Context, write: &Write, growth: u64) -> bool {
+        let expected = cx.store.bytes() + self.bytes;
+        if expected.saturating_add(growth) <= cx.options.max_memory_bytes {
+            self.full_at_bytes = None;
+            return false;
+        }
+        let full_at = self.full_at_bytes.map_or(expected, |bytes| bytes.min(expected));
+        // Until then, the entries of earlier leaders may still add to the state.
+        self.full_at_bytes = cx.has_applied_in_term().then_some(full_at);
+        let mutation = write.mutation();
+        if carries_all(mutation) {
+            return mutation.growth(&cx.store, true) > 0;
+        }
+        match cx.store.impact(mutation, is_next(cx)) {
+            Impact::Rearranges { name_bytes: 0 } | Impact::Replaces => false,
+            Impact::Rearranges { name_bytes } => {
+                cx.store.bytes() + name_bytes > full_at + NEW_NAMES_MAX_BYTES
+            }
+            Impact::Adds => true,
+        }
     }
 
     /// The error if there is no memory for the write or for its cached reply. A retry needs none.
     #[inline]
-    fn memory_error(&self, cx: &Context, write: &Write, growth: u64) -> Option<Reply> {
-        let limit = cx.options.max_memory_bytes;
-        let expected = cx.store.bytes() + self.bytes;
-        let is_full = growth > 0 && expected.saturating_add(growth) > limit;
-        // Writes in flight could shrink or remove what this command overwrites. That is no reason to reject it: it
-        // carries all that it writes, so the limit is exceeded by at most the bytes in flight.
-        let carries_all = matches!(
-            write.mutation().base(),
-            Some(Command::Set { .. } | Command::MultiSet { .. } | Command::Increment { .. })
-        );
-        let is_full = is_full && !(carries_all && write.mutation().growth(&cx.store, true) == 0);
+    fn memory_error(&self, cx: &Context, write: &Write, is_full: bool) -> Option<Reply> {
         let remembered = cx.store.cached_bytes(write);
         if !is_full && remembered <= REMEMBERED_MAX_BYTES || cx.store.is_retry(write, cx.time_ms()) {
             return None;
@@ -105,6 +121,22 @@ impl ReservedMemory {
         let retry_id = write.retry_id();
         retry_id.is_some() && !cx.has_applied_in_term() || self.has(retry_id)
     }
+}
+
+/// Whether an entry that is proposed now is applied next.
+#[inline]
+fn is_next(cx: &Context) -> bool {
+    cx.raft.log().last().index.0 == cx.store.applied()
+}
+
+/// Whether a command carries all that it writes. Writes in flight could shrink or remove what it overwrites, but the
+/// limit is then exceeded by at most the bytes in flight.
+#[inline]
+fn carries_all(mutation: &Mutation) -> bool {
+    matches!(
+        mutation.base(),
+        Some(Command::Set { .. } | Command::MultiSet { .. } | Command::Increment { .. })
+    )
 }
 
 /// The error if this node serves no requests at all.

@@ -212,6 +212,14 @@ impl WriteOp for BlockingPop {
         !matches!(self.form, Form::Move(_))
     }
 
+    fn adds_no_data(&self) -> bool {
+        true
+    }
+
+    fn finds_keys(&self, store: &Store) -> bool {
+        self.inner().finds_keys(store)
+    }
+
     fn blocking(&self) -> Option<&BlockingPop> {
         Some(self)
     }

@@ -196,4 +196,8 @@ impl CollectionWrite for ListMove {
         discard(store, &self.from, self.from_end, 1);
         Ok(Reply::Value(element))
     }
+
+    fn moves(&self) -> Option<(&Bytes, &Bytes)> {
+        Some((&self.from, &self.to))
+    }
 }

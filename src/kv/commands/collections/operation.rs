@@ -16,6 +16,11 @@ pub(super) trait CollectionWrite: Operation {
     /// See [`WriteOp::only_removes`].
     const ONLY_REMOVES: bool = false;
 
+    /// The source and the destination, if all that it does is move data between them.
+    fn moves(&self) -> Option<(&Bytes, &Bytes)> {
+        None
+    }
+
     /// The maximum growth of the state.
     fn growth(&self, _: &Store) -> Cost {
         const {
@@ -74,5 +79,16 @@ impl<T: CollectionWrite> WriteOp for T {
 
     fn only_removes(&self) -> bool {
         T::ONLY_REMOVES
+    }
+
+    fn adds_no_data(&self) -> bool {
+        T::ONLY_REMOVES || self.moves().is_some()
+    }
+
+    fn finds_keys(&self, store: &Store) -> bool {
+        match self.moves() {
+            Some((from, to)) => from != to && store.get(from).is_some(),
+            None => self.scope().keys().any(|key| store.get(key).is_some()),
+        }
     }
 }

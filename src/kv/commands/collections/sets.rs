@@ -175,6 +175,10 @@ impl CollectionWrite for SetMove {
         }
         Ok(integer(is_member))
     }
+
+    fn moves(&self) -> Option<(&Bytes, &Bytes)> {
+        Some((&self.from, &self.to))
+    }
 }
 
 fn combine<A: Parsed>(args: &Args<'_>, operator: Operator) -> Result<A, Error> {

@@ -1,6 +1,7 @@
-//! Members that are low on disk space: which one leads, and which writes are admitted.
+//! Members that are low on disk space or memory: which one leads, and which writes are admitted.
 
 use super::*;
+use crate::node::AnyOperation;
 
 fn put(world: &mut World, id: u64) -> Reply {
     world.reply(id, Operation::Write(set("k", "v")))
@@ -147,4 +148,115 @@ fn the_second_half_of_the_reserve_is_kept_for_deletes_that_find_keys() {
         }
         assert_eq!(world.reply(n, Operation::Write(Command::FlushAll)), Reply::Ok);
     }
+}
+
+fn submit(world: &mut World, id: u64, line: &str) -> mpsc::UnboundedReceiver<Answer> {
+    let args: Vec<&str> = match line.strip_prefix("EVAL ") {
+        Some(source) => vec!["EVAL", source, "0"],
+        None => line.split(' ').collect(),
+    };
+    let operation = AnyOperation::parse(&args, ReadMode::Quorum).unwrap();
+    let (answers, inbox) = mpsc::unbounded_channel();
+    let (replica, effects) = world.nodes.get_mut(&id).unwrap();
+    replica.submit_any(vec![(7, operation)], answers, effects);
+    inbox
+}
+
+fn call(world: &mut World, id: u64, line: &str) -> Reply {
+    let mut inbox = submit(world, id, line);
+    world.pass(50);
+    answer(&mut inbox).unwrap()
+}
+
+/// Three nodes with data of each type. Node 1 leads.
+fn with_jobs() -> World {
+    let mut world = with_low(3, &[]);
+    for line in [
+        "RPUSH jobs a b c d e",
+        "SADD tags x y",
+        "HSET hash f 10",
+        "ZADD due 1 f",
+    ] {
+        assert!(matches!(call(&mut world, 1, line), Reply::Integer(1..)));
+    }
+    world
+}
+
+fn limit_memory(world: &mut World, bytes: u64) {
+    (1..=3).for_each(|id| world.machine(id).cx.options.max_memory_bytes = bytes);
+}
+
+fn assert_only_moves_succeed(world: &mut World, error: Code) {
+    let pop_and_push = "EVAL return redis.call('RPUSH', 'fifth', redis.call('LPOP', 'jobs'))";
+    for (line, reply) in [
+        ("BLMOVE jobs running LEFT LEFT 1", value("a")),
+        ("LMOVE jobs running LEFT LEFT", value("b")),
+        ("RPOPLPUSH jobs third", value("e")),
+        (
+            "EVAL return redis.call('LMOVE', 'jobs', 'fourth', 'LEFT', 'LEFT')",
+            value("c"),
+        ),
+        (pop_and_push, Reply::Integer(1)),
+        ("SMOVE tags other x", Reply::Integer(1)),
+        ("RENAME hash a-longer-name", Reply::Ok),
+        ("LREM running 1 a", Reply::Integer(1)),
+    ] {
+        assert_eq!(call(world, 2, line), reply, "{line}");
+    }
+    for line in [
+        "RPUSH running z",
+        "COPY running copy",
+        "EVAL redis.call('RPOPLPUSH', 'running', 'third') redis.call('SET', 'new', 'a long value')",
+    ] {
+        assert_eq!(code(Some(call(world, 2, line))), Some(error), "{line}");
+    }
+}
+
+#[test]
+fn a_queue_can_be_drained_on_full_disks() {
+    for free_bytes in [900, 400] {
+        let mut world = with_jobs();
+        for id in [3, 2, 1] {
+            world.free_space(id, 900);
+            world.free_space(id, free_bytes);
+        }
+        world.pass(1100);
+        assert_only_moves_succeed(&mut world, Code::ReadOnly);
+        // These bring no delete nearer, so they do not get the second half of the reserve.
+        for line in [
+            "PERSIST k",
+            "RPOPLPUSH running running",
+            "RPOPLPUSH absent running",
+        ] {
+            let is_rejected = matches!(call(&mut world, 2, line), Reply::Error(_));
+            assert_eq!(is_rejected, free_bytes == 400, "{line}");
+        }
+    }
+}
+
+#[test]
+fn a_queue_can_be_drained_above_max_memory() {
+    let mut world = with_jobs();
+    limit_memory(&mut world, 1);
+    for line in [
+        "HSET hash f 20",
+        "HINCRBY hash f 1",
+        "ZADD due 2 f",
+        "SADD tags x",
+    ] {
+        assert!(matches!(call(&mut world, 2, line), Reply::Integer(_)), "{line}");
+    }
+    assert_only_moves_succeed(&mut world, Code::Oom);
+}
+
+#[test]
+fn moves_cannot_grow_a_full_state_without_bound() {
+    let mut world = with_jobs();
+    call(&mut world, 1, &format!("RPUSH jobs{}", " job".repeat(100)));
+    limit_memory(&mut world, 1);
+    let mut move_to = |n: u64| call(&mut world, 1, &format!("RPOPLPUSH jobs {n:04096}"));
+    let moved = (0..100).take_while(|n| move_to(*n) == value("job")).count();
+    assert_eq!(moved, 64);
+    assert_eq!(code(Some(move_to(64))), Some(Code::Oom));
+    assert_eq!(move_to(0), value("job"));
 }

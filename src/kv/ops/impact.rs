@@ -1,0 +1,185 @@
+//! Whether a write adds data. A leader asks when its memory or the disks are full.
+//!
+//! The result only decides what is proposed, so it may change between releases without a feature level.
+
+use std::collections::BTreeSet;
+
+use crate::kv::ops::{Context, Source};
+use crate::kv::{Budget, Command, Mutation, Statement, Store, User};
+
+/// The work of a trial run, in the unit of [`Budget`]: about 4,000 elements, or a few milliseconds.
+const TRIAL_WORK_BYTES: usize = 4 << 20;
+
+/// The steps and keys of a trial run.
+const TRIAL_KEYS_MAX: usize = 4096;
+
+/// The largest entry that a full disk admits for its net effect. The log has to hold all that it carries.
+pub(in crate::kv) const RELEASE_MAX_BYTES: usize = 16 << 10;
+
+/// What a write does to the amount of data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Impact {
+    /// It removes or moves data, or changes its expiry. The state grows by at most the names of new keys.
+    Rearranges { name_bytes: u64 },
+    /// It overwrites data, and the state does not grow.
+    Replaces,
+    /// It adds data, or is too large to try.
+    Adds,
+}
+
+impl Mutation {
+    /// The write commands of a transaction or a script's effects; otherwise the mutation itself.
+    fn parts(&self) -> Vec<&Mutation> {
+        match (self, self.effects()) {
+            (Mutation::Transaction { steps, .. }, _) => {
+                steps.iter().filter_map(Statement::mutation).collect()
+            }
+            (_, Some(effects)) => effects.writes.iter().collect(),
+            _ => vec![self],
+        }
+    }
+}
+
+impl Store {
+    /// Classifies a write. `is_next` is as for [`Store::growth`]. Without it, writes in flight can change the outcome,
+    /// but by no more than the bytes that this write carries.
+    pub(crate) fn impact(&self, mutation: &Mutation, is_next: bool) -> Impact {
+        // A script is judged later, by its effects.
+        if mutation.has_script() {
+            return Impact::Rearranges { name_bytes: 0 };
+        }
+        let parts = mutation.parts();
+        if parts.iter().all(|part| part.adds_no_data()) {
+            let name_bytes = self.new_name_bytes(&parts);
+            return Impact::Rearranges { name_bytes };
+        }
+        let growth = match mutation.effects() {
+            Some(effects) => Some(effects.growth),
+            None => self.trial_growth(&parts, is_next),
+        };
+        let Some(name_bytes) = growth.map(|growth| growth.max(0).cast_unsigned()) else {
+            return Impact::Adds;
+        };
+        // A move can also be spelled as a pop and a push.
+        let takes_data = parts
+            .iter()
+            .any(|part| part.adds_no_data() && part.finds_keys(self));
+        match name_bytes {
+            _ if takes_data && name_bytes <= self.new_name_bytes(&parts) => Impact::Rearranges { name_bytes },
+            0 => Impact::Replaces,
+            _ => Impact::Adds,
+        }
+    }
+
+    /// Whether a write removes or moves data, and needs little space in the log for anything else.
+    pub(crate) fn is_rearranged_by(&self, mutation: &Mutation) -> bool {
+        let parts = mutation.parts();
+        let carriers = parts.iter().filter(|part| !part.adds_no_data());
+        mutation.has_script()
+            || (parts.iter().any(|part| part.adds_no_data())
+                && carriers.map(|part| part.size_hint()).sum::<usize>() <= RELEASE_MAX_BYTES
+                && matches!(self.impact(mutation, false), Impact::Rearranges { .. }))
+    }
+
+    /// The total length of the keys that these writes may create.
+    fn new_name_bytes(&self, parts: &[&Mutation]) -> u64 {
+        let creators = parts.iter().filter(|part| !part.only_removes());
+        let keys = creators.flat_map(|part| part.scope().keys());
+        let absent: BTreeSet<_> = keys.filter(|key| self.get(key).is_none()).collect();
+        absent.iter().map(|key| key.len() as u64).sum()
+    }
+
+    /// Runs the writes on a copy of the state and returns its growth, or `None` if they cannot be tried.
+    fn trial_growth(&self, parts: &[&Mutation], is_next: bool) -> Option<i64> {
+        let (mut keys, mut work) = (0, TRIAL_WORK_BYTES);
+        for part in parts {
+            let cost = part.cost(self, false);
+            let writes_more_than_it_carries = matches!(cost.source, Source::Copied(_))
+                || matches!(part.base(), Some(Command::SetRange { .. }));
+            keys += part.scope().keys().count().max(1);
+            work = work.checked_sub(cost.processed)?;
+            if keys > TRIAL_KEYS_MAX
+                || (writes_more_than_it_carries && !is_next)
+                || part.validation_error().is_some()
+            {
+                return None;
+            }
+        }
+        let mut copy = self.clone();
+        copy.begin_entry(self.applied + 1, self.time_ms);
+        let context = &mut Context::new(&User::ANONYMOUS, false);
+        context.budget = Budget::new(work, usize::MAX, 0);
+        // A command that names no key adds no data, and may delete more than the budget allows.
+        for part in parts.iter().filter(|part| part.scope().keys().next().is_some()) {
+            part.execute(&mut copy, context);
+        }
+        let growth = copy.bytes().cast_signed() - self.bytes().cast_signed();
+        (!context.budget.is_exceeded()).then_some(growth)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::kv::Write;
+
+    /// Commands that are separated by `; ` form a transaction.
+    fn parse(line: &str) -> Mutation {
+        let step = |line: &str| {
+            let argv = line.split(' ').map(|argument| Bytes::from(argument.to_owned()));
+            Statement::parse(&argv.collect()).unwrap().unwrap()
+        };
+        let (watched, steps) = (Vec::new(), line.split("; ").map(step).collect::<Vec<_>>());
+        match &steps[..] {
+            [Statement::Write(mutation)] => mutation.clone(),
+            _ => Mutation::Transaction { watched, steps },
+        }
+    }
+
+    fn store() -> Store {
+        let mut store = Store::at_latest_level();
+        let data = "RPUSH list a b c; SADD set a b; ZADD zset 1 a 2 b; HSET hash f 10; SET string value";
+        store.apply_write(1, 1000, &Write::new(parse(data), None));
+        store
+    }
+
+    #[test]
+    fn writes_are_classified_by_their_net_effect() {
+        let store = store();
+        let rearranges = |name_bytes| Impact::Rearranges { name_bytes };
+        for (line, impact) in [
+            ("LMOVE list list LEFT RIGHT", rearranges(0)),
+            ("BRPOPLPUSH list new 1", rearranges(3)),
+            ("SMOVE set new a; SMOVE set new b", rearranges(3)),
+            ("PERSIST string; GETEX string PERSIST; DEL absent", rearranges(0)),
+            ("ZREM zset a; LPUSH list a", rearranges(0)),
+            ("LPOP list; RPUSH new a; PUBLISH channel a", rearranges(3)),
+            ("HSET hash f 20", Impact::Replaces),
+            (
+                "HINCRBY hash f 1; ZADD zset 5 a; SADD set a; LSET list 0 x",
+                Impact::Replaces,
+            ),
+            ("SINTERSTORE set set absent", Impact::Replaces),
+            ("HINCRBY hash f 90", Impact::Adds),
+            ("LPOP list; RPUSH new longer", Impact::Adds),
+            ("LMOVE list new LEFT LEFT; SET k v", Impact::Adds),
+            ("DEL absent; SET k ", Impact::Adds),
+            ("COPY list new", Impact::Adds),
+        ] {
+            assert_eq!(store.impact(&parse(line), true), impact, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_write_that_is_large_or_depends_on_writes_in_flight_is_not_tried() {
+        let store = store();
+        for line in ["SETRANGE string 1 x", "SINTERSTORE set set"] {
+            assert_eq!(store.impact(&parse(line), true), Impact::Replaces);
+            assert_eq!(store.impact(&parse(line), false), Impact::Adds);
+        }
+        let large = format!("SADD set{}", " a".repeat(5000));
+        assert_eq!(store.impact(&parse(&large), true), Impact::Adds);
+    }
+}
