@@ -47,9 +47,16 @@ impl Log {
     /// # Panics
     /// If the entries are not consecutive: recovery has checked them.
     pub fn new(base: EntryId, entries: Vec<Entry>) -> Log {
+        Log::after(base, 0, entries)
+    }
+
+    /// Like [`Log::new`], where [`Log::end`] is `base_end` at `base`.
+    pub(super) fn after(base: EntryId, base_end: u64, entries: Vec<Entry>) -> Log {
         let mut log = Log {
             base,
+            base_end,
             last: base,
+            end: base_end,
             ..Log::default()
         };
         for entry in entries {

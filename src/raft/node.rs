@@ -142,18 +142,31 @@ impl Raft {
     /// # Panics
     /// If the recovered entries do not follow the snapshot: recovery has checked them.
     pub fn new(options: Options, recovered: Recovered, now: Ticks) -> Raft {
+        let applied = (recovered.snapshot, 0);
+        Raft::resume(options, recovered, applied, &[], now)
+    }
+
+    /// Like [`Raft::new`], if the driver has applied committed entries between the snapshot and `recovered.entries`.
+    /// It passes the last of them with their total size, and those among them that are memberships.
+    pub(crate) fn resume(
+        options: Options,
+        recovered: Recovered,
+        (applied, applied_bytes): (EntryId, u64),
+        applied_memberships: &[Entry],
+        now: Ticks,
+    ) -> Raft {
         let snapshot = SnapshotHeader {
             last: recovered.snapshot,
             membership: recovered.membership,
             membership_index: recovered.membership_index,
         };
         let mut memberships = Memberships::new(snapshot.membership_index, snapshot.membership.clone());
-        for entry in &recovered.entries {
+        for entry in applied_memberships.iter().chain(&recovered.entries) {
             if let Payload::Membership(membership) = &entry.payload {
                 memberships.append(entry.id.index, (**membership).clone());
             }
         }
-        let log = Log::new(recovered.snapshot, recovered.entries);
+        let log = Log::after(applied, applied_bytes, recovered.entries);
         let mut rng = Rng::new(options.seed);
         let mut raft = Raft {
             numbers: rng.below(1 << 48),
@@ -166,8 +179,8 @@ impl Raft {
             was_member: false,
             memberships,
             peer_incarnations: BTreeMap::new(),
-            commit_index: recovered.snapshot.index,
-            last_applied: recovered.snapshot.index,
+            commit_index: applied.index,
+            last_applied: applied.index,
             snapshot,
             snapshot_end: 0,
             extra_log_bytes: 0,

@@ -17,6 +17,7 @@
 
 pub mod fs;
 
+mod applied;
 mod backup;
 mod datadir;
 mod error;
@@ -100,6 +101,8 @@ pub struct Storage<F: Fs = RealFs> {
     snapshots: Snapshots<F>,
     /// The newest valid snapshot.
     newest: Option<EntryId>,
+    /// The last entry that recovery left on the disk: see [`Storage::read_applied`].
+    skipped: Option<EntryId>,
     /// All snapshots not known to be corrupt, by index.
     known: Vec<EntryId>,
     /// The corrupt snapshots.

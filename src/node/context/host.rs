@@ -41,6 +41,9 @@ pub trait Host {
     /// Registers a snapshot and compacts the log, in order with the batches. [`SnapshotEvent::Adopted`] follows.
     fn adopt_snapshot(&mut self, committed: Committed, drop_upto: EntryId);
 
+    /// Records that the log in memory begins after this applied entry, so that the next start need not keep more.
+    fn mark_applied(&mut self, _last: EntryId) {}
+
     /// Removes the preallocated log segments.
     fn release_spares(&mut self) {}
 

@@ -187,7 +187,7 @@ impl Roster {
         }
         let changing_ms = self.changing.map_or(0, |since| cx.now.ticks.since(since));
         // Until it hears from a leader, a node considers its whole log uncommitted.
-        let knows_more = raft.commit_index > cx.raft.snapshot().last.index;
+        let knows_more = raft.commit_index > cx.raft.snapshot().last.index.max(cx.raft.log().base().index);
         if changing_ms >= CHANGING_MS && knows_more {
             let mut needed = format!("a majority of {}", list(raft.membership.voters.iter()));
             if !raft.membership.outgoing.is_empty() {

@@ -7,6 +7,7 @@ use crate::kv::{self, Command, LOOKUP_BATCH_SIZE, LogEntry, Mutation, OriginTag,
 use crate::node::api::Stage;
 use crate::node::context::{Founding, Host, Origin, Received};
 use crate::node::requests::StreamResponse;
+use crate::node::snapshot::{Compaction, Summary};
 use crate::raft::{Entry, EntryId, Index, Payload};
 
 /// A committed entry.
@@ -40,6 +41,12 @@ impl Decoded {
 }
 
 impl<C> Replica<C> {
+    /// Describes the newest snapshot to a new replica whose state already includes later entries.
+    pub(in crate::node) fn with_snapshot(self, snapshot: Summary) -> Replica<C> {
+        let compaction = Compaction::after(&self.cx, snapshot);
+        Replica { compaction, ..self }
+    }
+
     /// Applies entries until the budget is used up: short requests may each rewrite a long value, and this node must
     /// keep sending heartbeats. Replies are sent at the end, with one clock reading; no connection could run earlier.
     pub(super) fn apply_all(

@@ -58,6 +58,10 @@ impl Host for Io {
         self.disk.submit(Job::Adopt(committed, drop_upto));
     }
 
+    fn mark_applied(&mut self, last: EntryId) {
+        self.disk.submit(Job::MarkApplied(last));
+    }
+
     fn release_spares(&mut self) {
         self.disk.submit(Job::ReleaseSpares);
         self.snapshots.remove_history();

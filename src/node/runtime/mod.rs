@@ -7,6 +7,7 @@ mod handle;
 mod io;
 mod persist;
 mod pressure;
+mod replay;
 mod script_worker;
 mod snapshot_workers;
 mod startup;

@@ -48,6 +48,8 @@ pub enum Job {
     Adopt(Committed, EntryId),
     /// A leader's snapshot is durable. If a write is waiting for space, the files that it covers may be removed early.
     Received(Committed),
+    /// Record that the log is applied up to this entry.
+    MarkApplied(EntryId),
     SetClusterId([u8; 16]),
     /// Remove the files that are kept for the log's next segments and, if space is tight, all other redundant ones.
     ReleaseSpares,

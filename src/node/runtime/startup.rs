@@ -10,6 +10,7 @@ use super::driver::Driver;
 use super::handle::{Queue, reply_loading};
 use super::io::{Io, random_bytes};
 use super::persist::{Disk, Job};
+use super::replay::Replayed;
 use super::script_worker::ScriptWorker;
 use super::snapshot_workers::SnapshotThreads;
 use super::{NodeError, Options};
@@ -18,7 +19,7 @@ use crate::node::context::{Founding, Settings};
 use crate::node::feeds::Archive;
 use crate::node::replica::Replica;
 use crate::node::snapshot::read_snapshot;
-use crate::raft::{self, Membership, NodeId, Raft};
+use crate::raft::{self, Membership, NodeId};
 use crate::storage::fs::{Fs, RealFs};
 use crate::storage::{self, Storage};
 use crate::transport::{Members, Transport};
@@ -50,7 +51,7 @@ pub async fn run_with(
     counters: impl FnOnce(Arc<Transport>),
 ) -> Result<(), NodeError> {
     let archive = Archive::new(RealFs, &options.storage, options.machine.min_free_space_bytes);
-    let (loaded, history) = tokio::select! {
+    let (loaded, history, replayed) = tokio::select! {
         loaded = load(options.storage, options.membership, archive.clone(), &mut queue) => loaded?,
         () = stop.cancelled() => return Ok(()),
     };
@@ -61,7 +62,7 @@ pub async fn run_with(
     options.transport.cluster_id = identity.cluster_id;
     options.transport.incarnation = identity.incarnation;
     let clock = Clock::start();
-    let raft = Raft::new(options.raft, loaded.recovered, clock.now().ticks);
+    let raft = replayed.resume(options.raft, loaded.recovered, clock.now().ticks);
     let restored = Founding::new(identity.cluster_id, &loaded.store).restored(&raft);
     let members = Members::of(&raft, raft.membership().clone()).with_restored(restored);
     let (transport, events) = Transport::start(options.transport, listener, members, random_u64()?);
@@ -72,6 +73,7 @@ pub async fn run_with(
     let (disk, done) = Disk::start(storage, snapshots.remover()).map_err(no_thread)?;
     disk.submit(Job::MeasureFreeSpace);
     let replica = Replica::new(options.machine, raft, loaded.store, clock.now())
+        .with_snapshot(replayed.snapshot)
         .with_history(history, queue.shared.broker.clone())
         .with_settings(settings)
         .with_host_check(queue.shared.health_check.clone())
@@ -118,12 +120,13 @@ async fn load(
     membership: Membership,
     archive: Archive,
     queue: &mut Queue,
-) -> Result<(Loaded, History), NodeError> {
+) -> Result<(Loaded, History, Replayed), NodeError> {
     let incarnation = random_u64()?;
     let open = move || {
-        let loaded = open(RealFs, &storage, incarnation, membership)?;
-        let history = archive.load(&loaded.store);
-        Ok((loaded, history))
+        let mut loaded = open_with(RealFs, &storage, incarnation, membership, true)?;
+        let mut history = archive.load(&loaded.store);
+        let replayed = Replayed::apply(&loaded.storage, &mut loaded.store, &mut history)?;
+        Ok((loaded, history, replayed))
     };
     let mut opening = tokio::task::spawn_blocking(open);
     loop {
@@ -148,12 +151,26 @@ pub fn open<F: Fs>(
     fs: F,
     options: &storage::Options,
     incarnation: u64,
+    membership: Membership,
+) -> Result<Loaded<F>, NodeError> {
+    open_with(fs, options, incarnation, membership, false)
+}
+
+/// Like [`open`]. With `skips_applied`, the applied part of the log is left on the disk for [`Replayed::apply`].
+pub(super) fn open_with<F: Fs>(
+    fs: F,
+    options: &storage::Options,
+    incarnation: u64,
     mut membership: Membership,
+    skips_applied: bool,
 ) -> Result<Loaded<F>, NodeError> {
     let own = options.node_id;
     // Without a majority of other nodes a resync is impossible, and the corrupt data is the only copy.
     let has_others = |known: Option<&Membership>| known.unwrap_or(&membership).has_quorum_without(own);
-    let (mut storage, found) = Storage::open_or_set_aside(fs, options, incarnation, has_others)?;
+    let (mut storage, found) = match skips_applied {
+        true => Storage::open_without_applied(fs, options, incarnation, has_others)?,
+        false => Storage::open_or_set_aside(fs, options, incarnation, has_others)?,
+    };
     log_recovery(&found);
     bind_own(&mut membership, own, found.identity.incarnation);
     let mut recovered = raft::Recovered {

@@ -4,5 +4,5 @@ mod log_budget;
 mod policy;
 mod stream;
 
-pub use policy::{Compaction, Conditions};
+pub use policy::{Compaction, Conditions, Summary};
 pub use stream::{Filled, Incoming, Outgoing, SnapshotError, Stored, read_snapshot, write_snapshot};

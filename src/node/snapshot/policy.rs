@@ -5,7 +5,7 @@
 //! memory grows large relative to the state, it is truncated earlier.
 
 use super::log_budget::{LogBudget, snapshot_interval};
-use crate::kv::{Code, Reply};
+use crate::kv::{Code, Reply, Store};
 use crate::node::context::{Context, Host, Local};
 use crate::node::feeds::Feeds;
 use crate::raft::{EntryId, Index, NodeId, SnapshotHeader, Ticks};
@@ -32,6 +32,22 @@ pub struct Conditions {
     pub is_low_on_space: bool,
     pub free_bytes: u64,
     pub is_diverged: bool,
+}
+
+/// What the policy needs to know about the snapshot that was loaded at startup.
+#[derive(Clone, Copy, Debug)]
+pub struct Summary {
+    time_ms: u64,
+    state_bytes: u64,
+}
+
+impl Summary {
+    pub fn of(store: &Store) -> Summary {
+        Summary {
+            time_ms: store.time_ms().saturating_add_signed(store.clock_offset_ms()),
+            state_bytes: store.bytes(),
+        }
+    }
 }
 
 /// The snapshots of a node.
@@ -88,11 +104,15 @@ struct Waiting {
 impl Compaction {
     /// The state must be that of the newest snapshot, or empty without one.
     pub fn new(cx: &Context) -> Compaction {
-        let store = &cx.store;
+        Compaction::after(cx, Summary::of(&cx.store))
+    }
+
+    /// For a state that may be ahead of the newest snapshot.
+    pub fn after(cx: &Context, snapshot: Summary) -> Compaction {
         Compaction {
             budget: LogBudget::new(cx),
-            written_ms: store.time_ms().saturating_add_signed(store.clock_offset_ms()),
-            state_bytes: store.bytes(),
+            written_ms: snapshot.time_ms,
+            state_bytes: snapshot.state_bytes,
             ..Compaction::default()
         }
     }
@@ -259,7 +279,7 @@ impl Compaction {
         }
         let interval = snapshot_interval(cx, node.free_bytes);
         self.budget.update(cx, interval, self.in_flight.is_some());
-        self.truncate_step(cx) || self.schedule_truncation(cx, node)
+        self.truncate_step(cx, host) || self.schedule_truncation(cx, node)
     }
 
     fn begin_snapshot(&mut self, cx: &Context, node: Conditions, feeds: &Feeds, host: &mut impl Host) {
@@ -325,7 +345,7 @@ impl Compaction {
     }
 
     /// Returns whether more entries can be dropped immediately.
-    fn truncate_step(&mut self, cx: &mut Context) -> bool {
+    fn truncate_step(&mut self, cx: &mut Context, host: &mut impl Host) -> bool {
         let Some(truncation) = &mut self.truncation else {
             return false;
         };
@@ -335,6 +355,11 @@ impl Compaction {
         let first = cx.raft.log().first_index();
         let step_end = Index(first.0 + DROP_MAX - 1).min(truncation.upto);
         cx.raft.drop_log(step_end);
+        let base = cx.raft.log().base();
+        // A node that does not know its cluster yet must start from its snapshot: see `Founding`.
+        if base.index >= first && base.index > cx.raft.snapshot().last.index && cx.founding.is_done() {
+            host.mark_applied(base);
+        }
         let is_dropped = cx.raft.log().first_index() > step_end;
         if !is_dropped {
             truncation.not_before = cx.now.ticks.after(DROP_RETRY_MS);
@@ -406,7 +431,7 @@ impl Compaction {
                 upto: in_flight.keep_after.index,
                 not_before: cx.now.ticks,
             });
-            self.truncate_step(cx);
+            self.truncate_step(cx, host);
         }
         self.on_available(last.index);
         if node.is_diverged {

@@ -20,15 +20,17 @@ use super::wal::format;
 use super::wal::replay::{self, Covered};
 use super::wal::segment::Name;
 use super::wal::spares::{self, SparePreparer};
-use super::wal::{self, Wal, WalOptions};
+use super::wal::{self, Wal, WalOptions, applied_mark};
 use super::{Options, Recovered, Storage};
-use crate::raft::{Batch, HardState, Membership};
+use crate::raft::{Batch, EntryId, HardState, Membership};
 
 /// A data directory that is locked.
 pub(super) struct DataDir<'a, F: Fs> {
     pub(super) fs: F,
     pub(super) options: &'a Options,
     pub(super) wal_options: WalOptions,
+    /// Whether the entries up to the applied mark are left on the disk.
+    pub(super) skips_applied: bool,
     lock: Arc<F::Lock>,
 }
 
@@ -48,6 +50,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
             fs,
             options,
             wal_options,
+            skips_applied: false,
             lock,
         })
     }
@@ -165,19 +168,22 @@ impl<'a, F: Fs> DataDir<'a, F> {
             options,
             wal_options,
             lock,
+            ..
         } = self;
         let snapshots_dir = self.snapshots_dir();
         let names = list(fs, &snapshots_dir)?;
         self.make_durable(&identity, &snapshots_dir, &names)?;
         let found = snapshot::find(fs, &snapshots_dir, &names)?;
+        let newest = found.newest.as_ref().map(|reader| reader.header().last);
+        let skipped = self.applied_mark(&identity, newest);
         let covered = Covered {
-            snapshot: found.newest.as_ref().map(|reader| reader.header().last),
+            snapshot: newest,
             snapshot_errors: &found.damage,
+            skipped,
         };
         let names = list(fs, &wal_options.dir)?;
         let ids = segment_ids(&names);
         let recovery = replay::recover(fs, &wal_options.dir, &ids, &identity, covered, options.fsync)?;
-        let newest = covered.snapshot;
         let pool = spares::find(fs, &wal_options.dir, wal_options.segment_size_bytes, &names)?;
         create_dir(fs, &snapshots_dir)?;
         for path in &found.leftovers {
@@ -206,6 +212,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
             wal,
             preparer: Some(preparer),
             newest,
+            skipped,
             known: found.known,
             corrupt: found.corrupt,
             reserve_bytes: 0,
@@ -213,6 +220,12 @@ impl<'a, F: Fs> DataDir<'a, F> {
             _lock: Arc::clone(lock),
         };
         Ok((storage, recovered))
+    }
+
+    /// The last entry to leave on the disk, if it follows the snapshot.
+    fn applied_mark(&self, identity: &Identity, snapshot: Option<EntryId>) -> Option<EntryId> {
+        applied_mark::read(&self.fs, &self.wal_options.dir, identity.incarnation)
+            .filter(|mark| self.skips_applied && mark.index > snapshot.unwrap_or_default().index)
     }
 
     /// Syncs whatever the previous process may have left unsynced.

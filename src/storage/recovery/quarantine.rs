@@ -79,13 +79,13 @@ pub(crate) fn discard<F: Fs>(
     identity::write(&data_dir.fs, &data_dir.options.dir, identity)
 }
 
-/// Removes what must not outlive a log: unfinished files, its end mark, and its spares, which hold sectors with larger
+/// Removes what must not outlive a log: unfinished files, its marks, and its spares, which hold sectors with larger
 /// segment numbers than those of a new log.
 pub(crate) fn remove_obsolete<F: Fs>(fs: &F, dir: &Path) -> Result<(), DiskError> {
     remove(fs, dir, |name| {
         matches!(
             Name::parse(name),
-            Some(Name::Spare(_) | Name::Temporary | Name::EndMark)
+            Some(Name::Spare(_) | Name::Temporary | Name::Mark)
         )
     })
 }

@@ -78,7 +78,7 @@ impl EndMark {
         Err(Damage::new(&segment.path, segment::offset(segment.next), found))
     }
 
-    fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut record = MAGIC.to_vec();
         record.put_u64_le(self.incarnation);
         record.put_u64_le(self.next_batch);
@@ -104,28 +104,25 @@ impl EndMark {
     }
 }
 
-/// Writes the mark. The file is opened, or created, on first use.
+/// Writes a mark. The file is opened, or created, on first use.
 pub(crate) struct MarkWriter<F: Fs> {
     path: PathBuf,
     file: Option<F::File>,
 }
 
 impl<F: Fs> MarkWriter<F> {
-    pub(crate) fn new(dir: &Path) -> MarkWriter<F> {
-        MarkWriter {
-            path: dir.join(NAME),
-            file: None,
-        }
+    pub(crate) fn new(path: PathBuf) -> MarkWriter<F> {
+        MarkWriter { path, file: None }
     }
 
-    pub(crate) fn write(&mut self, fs: &F, mark: &EndMark, sync: bool) -> Result<(), DiskError> {
+    pub(crate) fn write(&mut self, fs: &F, record: &[u8], sync: bool) -> Result<(), DiskError> {
         let file = match &mut self.file {
             Some(file) => file,
             closed => {
                 closed.insert(open_or_create(fs, &self.path).map_err(DiskError::with("open", &self.path))?)
             }
         };
-        file.write_at(&mark.encode(), 0)
+        file.write_at(record, 0)
             .map_err(DiskError::with("write", &self.path))?;
         datadir::sync(file, &self.path, sync)
     }

@@ -1,5 +1,6 @@
 //! The write-ahead log: a sequence of segments, of which only the last is written.
 
+pub(super) mod applied_mark;
 pub(super) mod end_mark;
 pub(super) mod format;
 pub(super) mod replay;
@@ -13,16 +14,16 @@ use std::sync::Arc;
 use bytes::BytesMut;
 
 use self::end_mark::{EndMark, MarkWriter};
-use self::format::{BATCH_MAX_BYTES, Header, SECTOR_BYTES};
-use self::replay::{End, Replay, SegmentInfo, rebase_segments, seal};
+use self::format::{BATCH_MAX_BYTES, Header, Record, SECTOR_BYTES};
+use self::replay::{End, Reader, Replay, SegmentInfo, read_batch, rebase_segments, seal};
 use self::segment::{Name, Segment};
 use self::spares::Pool;
 use self::terms::Terms;
 use super::datadir::identity::Identity;
 use super::datadir::{ballast, sync_dir};
-use super::error::{DiskError, PersistError};
+use super::error::{Damage, DiskError, OpenError, PersistError};
 use super::fs::{Fs, parent_of};
-use crate::raft::{Batch, EntryId, HardState, Index};
+use crate::raft::{Batch, Entry, EntryId, HardState, Index};
 
 /// The first segment is short, because startup waits for its allocation.
 const FIRST_SEGMENT_MAX_BYTES: u64 = 4 * 1024 * 1024;
@@ -61,6 +62,9 @@ pub(super) struct Wal<F: Fs> {
     next_batch: u64,
     end: End,
     mark: MarkWriter<F>,
+    applied_mark: MarkWriter<F>,
+    /// The entry in the applied mark, until that is synced.
+    unsynced_applied: Option<EntryId>,
     terms: Terms,
     /// The segments, the active one last.
     parts: Vec<SegmentInfo>,
@@ -136,7 +140,9 @@ impl<F: Fs> Wal<F> {
         pool: Arc<Pool>,
     ) -> Wal<F> {
         Wal {
-            mark: MarkWriter::new(&options.dir),
+            mark: MarkWriter::new(options.dir.join(end_mark::NAME)),
+            applied_mark: MarkWriter::new(options.dir.join(applied_mark::NAME)),
+            unsynced_applied: None,
             fs,
             options,
             identity,
@@ -269,7 +275,56 @@ impl<F: Fs> Wal<F> {
             last_index: self.end.last.index,
             hard_state: self.end.hard_state,
         };
-        self.mark.write(&self.fs, &mark, sync)
+        self.mark.write(&self.fs, &mark.encode(), sync)?;
+        match self.unsynced_applied {
+            Some(id) if sync => self.mark_applied(id, true),
+            _ => Ok(()),
+        }
+    }
+
+    /// Writes the applied mark.
+    pub(super) fn mark_applied(&mut self, id: EntryId, sync: bool) -> Result<(), DiskError> {
+        self.unsynced_applied = (!sync).then_some(id);
+        let record = applied_mark::encode(self.identity.incarnation, id);
+        self.applied_mark.write(&self.fs, &record, sync)
+    }
+
+    /// Reads the entries after `after` from the disk, up to `upto` or the end of the log. Holds one batch at a time.
+    pub(super) fn read_entries<E: From<OpenError>>(
+        &self,
+        after: Index,
+        upto: Index,
+        mut visit: impl FnMut(Entry) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let (mut next, upto) = (after.next(), upto.min(self.end.last.index));
+        for part in &self.parts {
+            if next > upto.min(part.max) {
+                continue;
+            }
+            let (segment, header) = Segment::open(&self.fs, &self.options.dir, part.id)?;
+            let (mut reader, mut at, mut batch) = (Reader::new(&segment), 1, header.first_batch);
+            while next <= upto
+                && let Some((data, sectors)) = read_batch(&mut reader, at, batch).map_err(OpenError::from)?
+            {
+                for record in format::read_batch(data).unwrap_or_default() {
+                    // An entry that was replaced later has another term than the log has at its index now.
+                    if let Record::Entry(entry) = record
+                        && entry.id.index == next
+                        && next <= upto
+                        && self.terms.holds(entry.id)
+                    {
+                        visit(entry)?;
+                        next = next.next();
+                    }
+                }
+                (at, batch) = (at + sectors, batch + 1);
+            }
+        }
+        if next <= upto {
+            let found = format!("entry {next} was in the log a moment ago, but cannot be read again");
+            return Err(OpenError::from(Damage::new(&self.options.dir, 0, found)).into());
+        }
+        Ok(())
     }
 
     /// Starts a new segment if the active one holds more than a short segment would, and no entry after `upto`. Returns

@@ -88,11 +88,17 @@ pub(crate) fn rebase_segments(parts: &mut [SegmentInfo], base: EntryId) {
 pub(crate) struct Covered<'a> {
     pub(crate) snapshot: Option<EntryId>,
     pub(crate) snapshot_errors: &'a [Damage],
+    /// Entries up to here are checked but not kept, because the caller reads them again.
+    pub(crate) skipped: Option<EntryId>,
 }
 
 impl Covered<'_> {
     fn index(&self) -> Index {
         self.snapshot.unwrap_or_default().index
+    }
+
+    fn kept_after(&self) -> Index {
+        self.skipped.map_or(self.index(), |skipped| skipped.index)
     }
 }
 
@@ -102,7 +108,7 @@ impl Covered<'_> {
 #[derive(Debug)]
 pub(crate) struct Replay {
     pub(crate) hard_state: HardState,
-    /// The entries after the snapshot.
+    /// The entries after `covered`.
     pub(crate) entries: Vec<Entry>,
     /// The terms of all entries that the log holds.
     pub(crate) terms: Terms,
@@ -112,7 +118,7 @@ pub(crate) struct Replay {
     pub(crate) parts: Vec<SegmentInfo>,
     /// The log holds all entries after this index, up to its end.
     begin: Index,
-    /// What the snapshot covers: entries up to here are not kept.
+    /// Entries up to here are not kept: the snapshot covers them, or they are skipped.
     covered: Index,
 }
 
@@ -278,7 +284,7 @@ pub(crate) fn recover<F: Fs>(
     let mut previous: Option<(Segment<F::File>, Tail)> = None;
     for (left, &id) in (0..ids.len()).rev().zip(ids) {
         let (mut segment, header) = Segment::open(fs, dir, id)?;
-        let replay = begun.get_or_insert_with(|| Replay::new(id, &header, covered.index()));
+        let replay = begun.get_or_insert_with(|| Replay::new(id, &header, covered.kept_after()));
         if left < 2 || identity.fsync_was_off {
             // The last batch is in one of these segments. Read it from the disk itself: a killed process or a failed
             // sync may have left it only in the page cache.

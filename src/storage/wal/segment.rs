@@ -4,8 +4,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::end_mark;
 use super::format::{Header, HeaderError, PAGE_SECTORS, SECTOR_BYTES};
+use super::{applied_mark, end_mark};
 use crate::storage::datadir::{VERSION, sync, sync_dir};
 use crate::storage::error::{Damage, DiskError, OpenError};
 use crate::storage::fs::{File, Fs};
@@ -17,8 +17,8 @@ pub(crate) enum Name {
     Segment(u32),
     /// A file ready to become one.
     Spare(u32),
-    /// The record of how far the log is durable.
-    EndMark,
+    /// The record of how far the log is durable, or of how far it is applied.
+    Mark,
     /// An unfinished file, which recovery removes.
     Temporary,
 }
@@ -30,7 +30,7 @@ impl Name {
         match kind {
             "log" => Some(Name::Segment(number?)),
             "spare" => Some(Name::Spare(number?)),
-            _ if name == end_mark::NAME => Some(Name::EndMark),
+            _ if name == end_mark::NAME || name == applied_mark::NAME => Some(Name::Mark),
             "tmp" => Some(Name::Temporary),
             _ => None,
         }

@@ -107,6 +107,12 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
                 self.dropping.push_back(Dropping { snapshot, upto });
             }
             Job::Received(committed) => self.received = Some(committed),
+            Job::MarkApplied(last) => {
+                // An outdated mark only makes the next start use more memory.
+                if let Err(error) = self.storage.mark_applied(last) {
+                    tracing::debug!(%error, "failed to write the log's applied mark");
+                }
+            }
             Job::ReleaseSpares => {
                 let spares = self.storage.release_spares();
                 self.reclaim(spares)?;
