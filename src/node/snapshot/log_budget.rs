@@ -9,6 +9,9 @@ use crate::raft::Ticks;
 /// Parked writes are retried at this granularity, so a pause may end this much late. The next one is shorter for it.
 const PAUSE_CREDIT_MS: u64 = 20;
 
+/// What an entry may take on the disk beyond its size: each batch fills whole sectors.
+const PADDING_MAX_BYTES: u64 = 512;
+
 /// The log growth that triggers a snapshot.
 pub fn snapshot_interval(cx: &Context, free_bytes: u64) -> u64 {
     let (least, state_bytes) = (cx.options.snapshot_log_bytes, cx.store.bytes());
@@ -21,6 +24,15 @@ pub fn snapshot_interval(cx: &Context, free_bytes: u64) -> u64 {
         true => state_bytes,
         false => least,
     }
+}
+
+/// Whether the log since the last snapshot may have taken half of the space that it can have. It must leave the
+/// reserve and space for a snapshot. If that no longer fits, taking it early would only enter the reserve sooner.
+#[inline]
+pub fn crowds_disk(cx: &Context, log_bytes: u64, free_bytes: u64) -> bool {
+    let entries = cx.store.applied().saturating_sub(cx.raft.snapshot().last.index.0);
+    let left = free_bytes.checked_sub(cx.options.min_free_space_bytes.saturating_add(cx.store.bytes()));
+    left.is_some_and(|left| log_bytes + entries * PADDING_MAX_BYTES > left)
 }
 
 /// Keeps Raft's log limit above the snapshot interval, and slows writers down before they reach it.

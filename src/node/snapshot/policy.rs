@@ -4,7 +4,7 @@
 //! Raft then truncates the log in memory, in steps. A failure changes nothing and is retried later. If the log in
 //! memory grows large relative to the state, it is truncated earlier.
 
-use super::log_budget::{LogBudget, snapshot_interval};
+use super::log_budget::{LogBudget, crowds_disk, snapshot_interval};
 use crate::kv::{Code, Reply, Store};
 use crate::node::context::{Context, Host, Local};
 use crate::node::feeds::Feeds;
@@ -198,7 +198,12 @@ impl Compaction {
                 let frees_space = log_bytes > limit / 16 || self.has_obsolete_data(cx, log_bytes);
                 self.may_fit(cx, node) && (frees_space || cx.raft.wants_snapshot())
             }
-            false => cx.raft.wants_snapshot() || log_bytes > interval || self.skip_past.is_some(),
+            false => {
+                cx.raft.wants_snapshot()
+                    || log_bytes > interval
+                    || self.skip_past.is_some()
+                    || (crowds_disk(cx, log_bytes, node.free_bytes) && self.has_obsolete_data(cx, log_bytes))
+            }
         }
     }
 

@@ -60,6 +60,17 @@ fn spares_and_snapshots_leave_space_for_the_log() {
 }
 
 #[test]
+fn a_spare_leaves_half_a_segment_above_the_reserve() {
+    let fs = SimFs::new();
+    let (mut storage, _) = open(&fs);
+    let preparer = storage.take_preparer().unwrap();
+    fs.set_free_space_bytes(Some(9 * MIB + MIB / 4));
+    assert!(preparer.prepare().unwrap_err().is_full());
+    fs.set_free_space_bytes(Some(10 * MIB));
+    assert!(preparer.prepare().unwrap());
+}
+
+#[test]
 fn one_small_snapshot_frees_a_completely_full_disk() {
     let fs = SimFs::new();
     let (mut storage, _) = open(&fs);

@@ -199,8 +199,8 @@ impl<F: Fs> SparePreparer<F> {
             return Ok(false);
         }
         let (dir, size_bytes) = (&self.options.dir, self.options.segment_size_bytes);
-        // Leave the remaining space to the log, and to a snapshot that frees more.
-        let left_bytes = size_bytes.max(self.reserve_bytes);
+        // Leave the remaining space to the log, and to a snapshot that frees more. Both need some above the reserve.
+        let left_bytes = size_bytes.max(self.reserve_bytes.saturating_add(size_bytes / 2));
         if !has_space(&self.fs, dir, size_bytes.saturating_add(left_bytes)) {
             let full = io::Error::from(io::ErrorKind::StorageFull);
             return Err(DiskError::with("create a spare segment in", dir)(full));

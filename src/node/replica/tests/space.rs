@@ -260,3 +260,34 @@ fn moves_cannot_grow_a_full_state_without_bound() {
     assert_eq!(code(Some(move_to(64))), Some(Code::Oom));
     assert_eq!(move_to(0), value("job"));
 }
+
+/// Writes 2 MB of log to a volume that has 1 MB above the reserve. Returns the least that was left of that.
+fn least_space_left(value_bytes: usize) -> u64 {
+    const RESERVE: u64 = 10 << 20;
+    let (mut world, _) = World::with_leader(1, |options| options.min_free_space_bytes = RESERVE);
+    let fs = world.nodes[&1].1.disk.fs.clone();
+    fs.set_free_space_bytes(Some(RESERVE + (1 << 20)));
+    let mut least = u64::MAX;
+    for n in 0..(2 << 20) / (value_bytes + 512) {
+        let pairs = vec![((n % 10).to_string().into(), vec![7; value_bytes].into())];
+        let mut inbox = world.write(1, Command::MultiSet { pairs });
+        world.settle();
+        assert_eq!(answer(&mut inbox), Some(Reply::Ok), "write {n}");
+        let storage = &mut world.nodes.get_mut(&1).unwrap().1.disk.storage;
+        let free_bytes = storage.free_space_bytes().unwrap();
+        least = least.min(free_bytes);
+        // As the disk thread does after a snapshot.
+        if n % 10 == 0 && storage.is_space_tight() {
+            storage.release_redundant().unwrap().remove().unwrap();
+        }
+        world.free_space(1, free_bytes);
+    }
+    least.saturating_sub(RESERVE)
+}
+
+#[test]
+fn the_log_is_compacted_before_it_reaches_the_reserve() {
+    for value_bytes in [10, 10_000] {
+        assert!(least_space_left(value_bytes) > 100_000, "{value_bytes}");
+    }
+}
