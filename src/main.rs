@@ -19,7 +19,8 @@ fn main() -> ExitCode {
 }
 
 /// Returns freed memory to the system once a minute. Under load, the in-memory log grows and shrinks by hundreds of
-/// megabytes every few seconds; returning that at once would make the kernel zero the same pages repeatedly.
+/// megabytes every few seconds; returning that at once would make the kernel zero the same pages repeatedly. A node
+/// that nears its limit on resident memory has it returned sooner.
 ///
 /// By default, the allocator purges during allocations. That would delay the thread that serves all clients, and an
 /// idle node would never release anything, so a dedicated thread does it. `MIMALLOC_PURGE_DELAY` in the environment
@@ -29,12 +30,14 @@ fn give_memory_back_in_time() {
     const PURGE_DELAY: c_int = 15; // mi_option_purge_delay, which has no name in the crate
     const NEVER_MS: c_long = 24 * 60 * 60 * 1000; // 0 and less switch it off for the thread too
     const EVERY: Duration = Duration::from_secs(60);
+    const PAUSE: Duration = Duration::from_millis(50);
     // SAFETY: sets a number, and no other thread runs yet.
     unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, NEVER_MS) }
     let purge = || {
         raftline::node::yield_to_requests();
         loop {
-            thread::sleep(EVERY);
+            thread::sleep(PAUSE);
+            raftline::server::wait_for_memory_pressure(EVERY);
             // SAFETY: may be called by any thread at any time.
             unsafe { libmimalloc_sys::mi_collect(true) }
         }

@@ -55,6 +55,27 @@ fn the_sample_is_valid_and_shows_the_defaults() {
 }
 
 #[test]
+fn max_resident_memory_is_a_size_or_auto_and_needs_a_restart() {
+    let parse = |value: &str| {
+        Settings::parse(
+            "c.toml",
+            &format!("{GOOD}[limits]\nmax_resident_memory = {value}"),
+            [],
+        )
+    };
+    let auto = parse("'auto'").unwrap();
+    assert_eq!(auto, Settings::parse("c.toml", GOOD, []).unwrap());
+    for value in ["0", "'1GiB'"] {
+        assert_eq!(
+            auto.needs_restart(&parse(value).unwrap()),
+            ["limits.max_resident_memory"]
+        );
+    }
+    let error = parse("'80%'").unwrap_err().to_string();
+    assert!(error.contains("limits.max_resident_memory: found"), "{error}");
+}
+
+#[test]
 fn every_key_is_read() {
     let text = "\
 [node]

@@ -26,6 +26,8 @@ pub struct Extensions {
     pub allow_unauthenticated_clients: bool,
     /// `listen.allow_plaintext_peers`: a peer port without TLS is intended, so there is no warning.
     pub allow_plaintext_peers: bool,
+    /// `limits.max_resident_memory`: 0 is no limit, and `None` is `"auto"`.
+    pub(crate) max_resident_memory: Option<u64>,
     /// The `channels` of `auth.users`, by user name.
     pub(crate) user_channels: BTreeMap<String, Vec<String>>,
     /// `auth.login_timeout`; `None` without `[auth]`.
@@ -46,6 +48,7 @@ impl Extensions {
         let Extensions {
             max_feature_level,
             fixed_snapshot_interval,
+            max_resident_memory,
             allow_unauthenticated_clients: _,
             allow_plaintext_peers: _,
             user_channels: _,
@@ -60,6 +63,10 @@ impl Extensions {
             (
                 "storage.fixed_snapshot_interval",
                 self.fixed_snapshot_interval != *fixed_snapshot_interval,
+            ),
+            (
+                "limits.max_resident_memory",
+                self.max_resident_memory != *max_resident_memory,
             ),
         ];
         keys.into_iter()

@@ -49,7 +49,7 @@ pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option
     let cluster = cluster(source, extensions, has_state);
     let raft = raft(source);
     let storage = storage(source, extensions);
-    let limits = limits(source);
+    let limits = limits(source, extensions);
     let log = log(source);
     let users = auth(source, extensions);
     let tls = tls(source);
@@ -201,7 +201,7 @@ fn storage(source: &mut Source, extensions: &mut Extensions) -> Storage {
     }
 }
 
-fn limits(source: &mut Source) -> Limits {
+fn limits(source: &mut Source, extensions: &mut Extensions) -> Limits {
     let mut table = source.section(
         "limits",
         &[
@@ -210,6 +210,7 @@ fn limits(source: &mut Source) -> Limits {
             "client_threads",
             "max_pending",
             "max_memory",
+            "max_resident_memory",
             "request_timeout",
             "once_window",
             "idle_timeout",
@@ -218,6 +219,10 @@ fn limits(source: &mut Source) -> Limits {
     let table = &mut table;
     let ms = Duration::from_millis;
     let max_memory = size(source, table, "max_memory", 0..=SIZE_MAX, 0);
+    extensions.max_resident_memory = source
+        .take(table, "max_resident_memory")
+        .filter(|item| item.string() != Some("auto"))
+        .and_then(|item| size_in(source, &item, 0..=SIZE_MAX));
     let idle_timeout = span(source, table, "idle_timeout", Duration::ZERO..=365 * DAY, ms(0));
     Limits {
         max_request: size(source, table, "max_request", 64..=REQUEST_MAX_BYTES, MIB),
@@ -407,11 +412,15 @@ fn span(
 
 /// A size in a range.
 fn size(source: &mut Source, table: &mut Table, key: &str, range: RangeInclusive<u64>, default: u64) -> u64 {
-    let Some(item) = source.take(table, key) else {
-        return default;
-    };
+    let item = source.take(table, key);
+    item.and_then(|item| size_in(source, &item, range))
+        .unwrap_or(default)
+}
+
+/// The size that an item holds, or `None` after reporting it.
+fn size_in(source: &mut Source, item: &Item, range: RangeInclusive<u64>) -> Option<u64> {
     let expected = match item.integer().or_else(|| units::parse_size(item.string()?)) {
-        Some(value) if range.contains(&value) => return value,
+        Some(value) if range.contains(&value) => return Some(value),
         Some(_) => format!(
             "a size from {} to {}",
             units::size(*range.start()),
@@ -419,8 +428,8 @@ fn size(source: &mut Source, table: &mut Table, key: &str, range: RangeInclusive
         ),
         None => units::SIZE_SYNTAX.into(),
     };
-    source.reject(&item, &expected);
-    default
+    source.reject(item, &expected);
+    None
 }
 
 /// A boolean.

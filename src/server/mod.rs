@@ -6,6 +6,7 @@
 mod assemble;
 mod files;
 mod health;
+mod memory;
 mod metrics;
 mod ports;
 mod reload;
@@ -34,6 +35,7 @@ use crate::systemd::{Systemd, Watchdog};
 use self::assemble::assemble;
 use self::files::Budget;
 use self::health::Health;
+pub use self::memory::wait_for_memory_pressure;
 use self::ports::Ports;
 pub(crate) use self::ports::check_certificates;
 use self::reload::Reloader;
@@ -166,6 +168,7 @@ async fn serve(
         budget,
     };
     let running = assemble(parts);
+    memory::limit(&running.node, settings.extensions.max_resident_memory);
     let announcer = Arc::clone(&systemd);
     let (node, service) = (running.node.clone(), Arc::clone(&running.service));
     let reporter = tokio::spawn(async move { announcer.report(&node).await });

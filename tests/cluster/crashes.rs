@@ -8,7 +8,7 @@ use support::cluster::Cluster;
 use support::history::assert_linearizable;
 use support::tools::raftline;
 use support::wait::{ANSWERED, SOON, wait_for};
-use support::workload::{Recorders, Writers, meanwhile};
+use support::workload::{Recorders, Writers, meanwhile, put};
 
 use crate::with_three_and_five_nodes;
 
@@ -235,4 +235,24 @@ fn a_data_directory_belongs_to_one_process() {
     cluster.assert_all_run();
     let mut client = Client::connect(cluster.client_address(1), SOON).unwrap();
     assert_eq!(client.call("SET still here").unwrap(), Reply::ok());
+}
+
+#[test]
+fn a_restart_does_not_load_the_log_that_the_node_had_dropped_from_memory() {
+    const WRITES: u64 = 40;
+    // The log in memory gets an eighth of this.
+    let mut cluster = Cluster::builder(1)
+        .set("limits", "max_resident_memory = \"128MiB\"")
+        .start();
+    let (mut client, value) = (cluster.client(1), "v".repeat(500_000));
+    (0..WRITES).for_each(|n| put(&mut client, &format!("SET key:{} {n}{value}", n % 4)));
+    cluster.kill_9(1);
+    cluster.restart(1);
+    cluster.told(1, &["log replayed"]);
+    assert_eq!(cluster.whole().keys, 4);
+    for n in WRITES - 4..WRITES {
+        let start = cluster.call(1, &format!("GETRANGE key:{} 0 2", n % 4));
+        assert_eq!(start, Reply::text(format!("{n}v")));
+    }
+    assert_eq!(cluster.call(1, "RAFT SNAPSHOT"), Reply::ok());
 }

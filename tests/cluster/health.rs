@@ -5,7 +5,9 @@ use std::process::Command;
 
 use support::client::Reply;
 use support::cluster::{Cluster, Host};
+use support::process::memory_bytes;
 use support::wait::{SOON, wait_for, wait_until};
+use support::workload::put;
 
 pub fn wait_for_status(cluster: &Cluster, id: u64, expected: &str) {
     cluster.answering(id);
@@ -75,4 +77,43 @@ fn a_wrong_address_is_reported_and_can_be_corrected() {
     wait_for_status(&cluster, leader, "all is well");
     assert_eq!(cluster.voters(leader), [1, 2, 3]);
     assert_eq!(cluster.call(follower, "SET a 1"), Reply::ok());
+}
+
+#[test]
+fn nodes_stay_below_their_memory_cap_and_accept_writes_again_after_deletes() {
+    // The limit is the default for this cap.
+    const CAP_BYTES: u64 = 120 << 20;
+    let cluster = Cluster::builder(3)
+        .steady()
+        .set("limits", "max_resident_memory = \"96MiB\"")
+        .start();
+    let (leader, value) = (cluster.leader(), "v".repeat(10_000));
+    let mut client = cluster.client(leader);
+    let (mut keys, mut rejected) = (0, 0);
+    // An isolated OOM can end when the allocator releases memory.
+    while rejected < 500 {
+        let sets: Vec<String> = (keys..keys + 50)
+            .map(|n| format!("SET key:{n} {value}"))
+            .collect();
+        client.send(&sets.join("\n")).unwrap();
+        rejected += sets
+            .iter()
+            .filter(|_| client.receive().unwrap().code() == Some("OOM"))
+            .count();
+        keys += 50;
+        assert!(keys < 20_000, "accepted more than fits below the cap");
+    }
+    wait_for_status(&cluster, leader, "limits.max_resident_memory allows 96MiB");
+    // Every other key, so that hardly a page becomes free.
+    let names: Vec<String> = (0..keys).step_by(2).map(|n| format!("key:{n}")).collect();
+    assert!(matches!(
+        client.call(&format!("DEL {}", names.join(" "))).unwrap(),
+        Reply::Integer(1000..)
+    ));
+    (0..500).for_each(|n| put(&mut client, &format!("SET again:{n} {value}")));
+    cluster.whole();
+    for id in cluster.ids() {
+        let peak = memory_bytes(cluster.pid(id), "VmHWM:");
+        assert!(peak < CAP_BYTES, "node {id} reached {peak} bytes");
+    }
 }

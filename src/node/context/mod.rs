@@ -4,6 +4,7 @@ mod founding;
 mod host;
 mod log_end;
 mod log_time;
+mod memory;
 mod options;
 mod origin;
 mod peer_request;
@@ -15,6 +16,7 @@ pub use founding::Founding;
 pub use host::{Host, Now, Received, SnapshotEvent};
 use log_end::LogEnd;
 use log_time::LogClock;
+use memory::ResidentMemory;
 pub use options::{APPLY_WRITTEN_BYTES, Options, Settings};
 pub use origin::{Local, Origin};
 pub use peer_request::{PROBE, PeerRequest, is_for_any_member, is_write};
@@ -31,6 +33,7 @@ pub struct Context {
     pub store: Store,
     pub clock: LogClock,
     pub peers: Peers,
+    pub memory: ResidentMemory,
     pub founding: Founding,
     /// A leader parks writes until then, to give a snapshot time to finish.
     pub writes_paused_until: Ticks,
@@ -53,6 +56,7 @@ impl Context {
             raft,
             store,
             peers: Peers::default(),
+            memory: ResidentMemory::default(),
             writes_paused_until: Ticks(0),
             log_end: None,
             entries: EntryEncoder::default(),

@@ -113,6 +113,11 @@ impl<C> Replica<C> {
         }
     }
 
+    /// Records a measurement of the process's resident memory, and its limit.
+    pub(in crate::node) fn on_resident_memory(&mut self, bytes: u64, limit_bytes: u64) {
+        self.cx.memory.record(bytes, limit_bytes, &self.cx.store);
+    }
+
     /// The data directory was removed. The process keeps running, because it may hold the last copy of the state.
     pub fn on_folder_gone(&mut self) {
         self.space.mark_gone();

@@ -159,6 +159,7 @@ impl<C> Replica<C> {
                  writes that add data fail with OOM; delete keys, or raise the limit on all nodes"
             ));
         }
+        problems.extend(self.cx.memory.problem());
         problems.extend(self.cx.store.table_problems());
         if let Some(what) = self.cx.store.unremembered() {
             problems.push(format!(

@@ -48,25 +48,41 @@ impl ReservedMemory {
         if let Some(error) = self.revocation_error(cx, write) {
             return Err(error);
         }
-        let growth = match cx.options.max_memory_bytes {
-            0 => 0,
-            _ => write.mutation().growth(&cx.store, is_next(cx)),
+        let mutation = write.mutation();
+        let growth = match (cx.options.max_memory_bytes, cx.memory.limit_bytes()) {
+            (0, None) => 0,
+            // What a command carries is in memory already, and the next measurement includes it.
+            (0, Some(_)) if carries_all(mutation) && !cx.memory.is_near_limit() => 0,
+            (0, Some(_)) => mutation.growth(&cx.store, true),
+            _ => mutation.growth(&cx.store, is_next(cx)),
         };
-        let is_full = growth > 0 && self.is_full_for(cx, write, growth);
-        self.memory_error(cx, write, is_full).map_or(Ok(growth), Err)
+        let exceeded = if growth > 0 {
+            self.exceeded_limit(cx, mutation, growth)
+        } else {
+            None
+        };
+        self.memory_error(cx, write, exceeded).map_or(Ok(growth), Err)
     }
 
-    /// Whether a write that may add up to `growth` bytes lacks the memory for what it does add.
-    fn is_full_for(&mut self, cx: &Context, write: &Write, growth: u64) -> bool {
-        let expected = cx.store.bytes() + self.bytes;
-        if expected.saturating_add(growth) <= cx.options.max_memory_bytes {
+    /// The error text for the limit that rejects a write that may add up to `growth` bytes, if any does.
+    fn exceeded_limit(&mut self, cx: &Context, mutation: &Mutation, growth: u64) -> Option<&'static str> {
+        let (needed, limit) = (self.bytes.saturating_add(growth), cx.options.max_memory_bytes);
+        let text = if limit > 0 && cx.store.bytes().saturating_add(needed) > limit {
+            "keys and values have reached limits.max_memory; nothing was written; delete keys first"
+        } else if !cx.memory.has_capacity(&cx.store, needed) {
+            "the leader has reached limits.max_resident_memory; nothing was written; delete keys first"
+        } else {
             self.full_at_bytes = None;
-            return false;
-        }
+            return None;
+        };
+        self.adds_to_full_state(cx, mutation).then_some(text)
+    }
+
+    fn adds_to_full_state(&mut self, cx: &Context, mutation: &Mutation) -> bool {
+        let expected = cx.store.bytes() + self.bytes;
         let full_at = self.full_at_bytes.map_or(expected, |bytes| bytes.min(expected));
         // Until then, the entries of earlier leaders may still add to the state.
         self.full_at_bytes = cx.has_applied_in_term().then_some(full_at);
-        let mutation = write.mutation();
         if carries_all(mutation) {
             return mutation.growth(&cx.store, true) > 0;
         }
@@ -81,9 +97,10 @@ impl ReservedMemory {
 
     /// The error if there is no memory for the write or for its cached reply. A retry needs none.
     #[inline]
-    fn memory_error(&self, cx: &Context, write: &Write, is_full: bool) -> Option<Reply> {
+    fn memory_error(&self, cx: &Context, write: &Write, exceeded: Option<&'static str>) -> Option<Reply> {
         let remembered = cx.store.cached_bytes(write);
-        if !is_full && remembered <= REMEMBERED_MAX_BYTES || cx.store.is_retry(write, cx.time_ms()) {
+        if exceeded.is_none() && remembered <= REMEMBERED_MAX_BYTES || cx.store.is_retry(write, cx.time_ms())
+        {
             return None;
         }
         if self.may_be_in_flight(cx, write) {
@@ -91,9 +108,7 @@ impl ReservedMemory {
                 "there is no capacity for this write, but an earlier attempt may be in flight: retry it";
             return Some(Reply::error(Code::UnknownResult, text));
         }
-        if is_full {
-            let text =
-                "keys and values have reached limits.max_memory; nothing was written; delete keys first";
+        if let Some(text) = exceeded {
             return Some(Reply::error(Code::Oom, text));
         }
         Some(kv::answer_too_long(remembered))

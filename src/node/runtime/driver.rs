@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::faults::FaultInjector;
 use super::handle::{Queue, reject_all};
 use super::io::{Io, stop_threads};
+use super::memory::MemoryGauge;
 use super::persist::{Done, Job};
 use super::pressure::ThreadShare;
 use super::{NodeError, Pulse};
@@ -39,6 +40,7 @@ pub struct Driver {
     pulse: Option<Pulse>,
     next_pulse: Instant,
     faults: Option<FaultInjector>,
+    memory: Option<MemoryGauge>,
     /// Fires at the next deadline, or earlier.
     timer: Pin<Box<Sleep>>,
 }
@@ -55,6 +57,12 @@ impl Driver {
     ) -> Driver {
         Driver {
             faults: FaultInjector::start(replica.context()),
+            memory: queue
+                .shared
+                .memory_limit
+                .get()
+                .copied()
+                .and_then(MemoryGauge::open),
             replica,
             io,
             share: ThreadShare::new(Arc::clone(&queue.shared.pressure)),
@@ -166,6 +174,7 @@ impl Driver {
 
     fn iterate(&mut self, inputs: &mut Inputs) -> Result<bool, NodeError> {
         self.replica.tick(self.io.clock.now());
+        self.measure_memory();
         for done in inputs.done.drain(..) {
             match done {
                 Done::Persisted { began, ended } => {
@@ -215,6 +224,14 @@ impl Driver {
         self.update_handles();
         self.beat();
         Ok(more)
+    }
+
+    fn measure_memory(&mut self) {
+        if let Some(gauge) = &mut self.memory
+            && let Some(bytes) = gauge.measure_if_due(self.replica.context().now.ticks)
+        {
+            self.replica.on_resident_memory(bytes, gauge.limit.bytes);
+        }
     }
 
     /// Stores what connections read without a request.

@@ -1,11 +1,12 @@
 //! The handle through which callers submit requests, and the queue that the driver reads.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::mpsc;
 
+use super::memory::MemoryLimit;
 use super::pressure::Pressure;
 use crate::base::lock;
 use crate::kv::{Code, Error, Reply};
@@ -34,6 +35,7 @@ pub struct Queue {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shared {
     pub(super) health_check: HostCheck,
+    pub(super) memory_limit: Arc<OnceLock<MemoryLimit>>,
     pub(crate) broker: Broker,
     pub(super) pressure: Arc<Pressure>,
     pub(super) stages: Arc<Stages>,
@@ -152,6 +154,14 @@ impl Node {
         } else {
             wall.saturating_add(error)
         }
+    }
+
+    /// Limits the resident memory of the process; call it once, before the node runs. The node calls `purge`, which
+    /// must not block, to have free memory returned to the system.
+    pub(crate) fn limit_resident_memory(&self, bytes: u64, purge: fn()) {
+        self.shared
+            .memory_limit
+            .get_or_init(|| MemoryLimit { bytes, purge });
     }
 
     /// This node's pub/sub subscribers.

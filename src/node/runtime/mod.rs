@@ -5,6 +5,7 @@ mod driver;
 mod faults;
 mod handle;
 mod io;
+mod memory;
 mod persist;
 mod pressure;
 mod replay;

@@ -455,10 +455,14 @@ impl Compaction {
 }
 
 /// The size limit of the log in memory. A follower that lags further needs a snapshot, so the limit grows with the
-/// state, and always exceeds the bytes in flight.
+/// state, and covers the bytes in flight. It leaves most of the process's memory to the state.
 fn max_log_bytes_in_memory(cx: &Context) -> usize {
     let limit = cx.options.snapshot_log_bytes;
     let for_state = (cx.store.bytes() / 4).clamp(limit / 4, limit);
     let for_state = usize::try_from(for_state).unwrap_or(usize::MAX);
-    for_state.max(4 * cx.raft.max_bytes_under_way())
+    let in_flight = cx.raft.max_bytes_under_way();
+    let wanted = for_state.max(4 * in_flight);
+    cx.memory.limit_bytes().map_or(wanted, |bytes| {
+        wanted.min(usize::try_from(bytes / 8).unwrap_or(usize::MAX).max(in_flight))
+    })
 }

@@ -291,3 +291,56 @@ fn the_log_is_compacted_before_it_reaches_the_reserve() {
         assert!(least_space_left(value_bytes) > 100_000, "{value_bytes}");
     }
 }
+
+const RESIDENT_LIMIT: u64 = 100 << 20;
+
+fn use_memory(world: &mut World, mebibytes: u64) {
+    world
+        .machine(1)
+        .on_resident_memory(mebibytes << 20, RESIDENT_LIMIT);
+}
+
+#[test]
+fn resident_memory_is_a_problem_first_and_then_stops_growth() {
+    let mut world = with_jobs();
+    for (mebibytes, is_problem) in [(89, false), (90, true)] {
+        use_memory(&mut world, mebibytes);
+        assert_eq!(
+            world.has_problem(1, "max_resident_memory allows 100MiB"),
+            is_problem
+        );
+        assert_eq!(call(&mut world, 2, &format!("SET {mebibytes} v")), Reply::Ok);
+    }
+    use_memory(&mut world, 120);
+    assert_rejected(&call(&mut world, 2, "SET new v"), "limits.max_resident_memory");
+    assert_eq!(call(&mut world, 2, "SET k w"), Reply::Ok);
+    assert_only_moves_succeed(&mut world, Code::Oom);
+    use_memory(&mut world, 50);
+    assert_eq!(call(&mut world, 2, "SET new v"), Reply::Ok);
+    assert!(!world.has_problem(1, "max_resident_memory"));
+}
+
+#[test]
+fn deleted_data_can_be_replaced_unless_the_process_keeps_growing() {
+    let mut world = with_jobs();
+    let fill = |world: &mut World, key: &str| call(world, 2, &format!("SETRANGE {key} 99999 x"));
+    assert_eq!(fill(&mut world, "a"), Reply::Integer(100_000));
+    use_memory(&mut world, 101);
+    assert_eq!(code(Some(fill(&mut world, "b"))), Some(Code::Oom));
+    for (old, new, mebibytes) in [("a", "b", 101), ("b", "c", 105)] {
+        assert_eq!(call(&mut world, 2, &format!("DEL {old}")), Reply::Integer(1));
+        use_memory(&mut world, mebibytes);
+        assert_eq!(fill(&mut world, new) == Reply::Integer(100_000), mebibytes == 101);
+    }
+}
+
+#[test]
+fn writes_in_flight_count_toward_resident_memory() {
+    let mut world = with_jobs();
+    use_memory(&mut world, 99);
+    let mut inboxes = [0, 1, 2].map(|key| submit(&mut world, 1, &format!("SETRANGE {key} 399999 x")));
+    world.pass(50);
+    let [first, second, third] = inboxes.each_mut().map(answer);
+    assert_eq!([first, second], [const { Some(Reply::Integer(400_000)) }; 2]);
+    assert_eq!(code(third), Some(Code::Oom));
+}

@@ -1,0 +1,95 @@
+//! The process's resident memory against `limits.max_resident_memory`.
+//!
+//! Deleting keys seldom shrinks the process at once: the allocator keeps the gaps, and fills them with later writes. So
+//! at the limit, the data may still grow back to the largest size that this memory has held. If the process grows all
+//! the same, that allowance shrinks, and it is gone an eighth above the limit.
+
+use crate::base::units;
+use crate::kv::Store;
+
+/// Roughly what a key takes in memory besides its name and value.
+const KEY_OVERHEAD_BYTES: u64 = 128;
+
+/// The latest measurement. Without one there is no limit.
+#[derive(Debug, Default)]
+pub struct ResidentMemory {
+    limit_bytes: Option<u64>,
+    resident_bytes: u64,
+    /// Set while the process is near its limit.
+    peak: Option<Peak>,
+}
+
+/// The largest state since the process came near its limit, and the resident memory at that time.
+#[derive(Clone, Copy, Debug)]
+struct Peak {
+    state_bytes: u64,
+    resident_bytes: u64,
+}
+
+impl ResidentMemory {
+    pub fn record(&mut self, resident_bytes: u64, limit_bytes: u64, store: &Store) {
+        let was_near = self.is_near_limit();
+        (self.resident_bytes, self.limit_bytes) = (resident_bytes, Some(limit_bytes));
+        let state_bytes = footprint(store);
+        if resident_bytes < limit_bytes - limit_bytes / 10 {
+            self.peak = None;
+        } else if self.peak.is_none_or(|peak| {
+            // A state that did not fit below the ceiling proves nothing.
+            state_bytes > peak.state_bytes || peak.resident_bytes >= ceiling(limit_bytes)
+        }) {
+            self.peak = Some(Peak {
+                state_bytes,
+                resident_bytes,
+            });
+        }
+        if self.is_near_limit() && !was_near {
+            tracing::warn!(
+                resident_bytes,
+                limit_bytes,
+                "memory use is near limits.max_resident_memory"
+            );
+        }
+    }
+
+    pub fn limit_bytes(&self) -> Option<u64> {
+        self.limit_bytes
+    }
+
+    /// Whether the process has reached nine tenths of its limit.
+    pub fn is_near_limit(&self) -> bool {
+        self.peak.is_some()
+    }
+
+    /// Whether the state may grow by this much.
+    pub fn has_capacity(&self, store: &Store, bytes: u64) -> bool {
+        self.limit_bytes.is_none_or(|limit| {
+            self.resident_bytes.saturating_add(bytes) <= limit
+                || footprint(store).saturating_add(bytes) <= self.reusable_bytes(ceiling(limit))
+        })
+    }
+
+    /// The size of a state that is expected to fit in the memory that the process already has.
+    fn reusable_bytes(&self, ceiling: u64) -> u64 {
+        let Some(peak) = self.peak else { return 0 };
+        let left_then = ceiling.saturating_sub(peak.resident_bytes);
+        let left_now = ceiling.saturating_sub(self.resident_bytes).min(left_then);
+        (u128::from(peak.state_bytes) * u128::from(left_now) / u128::from(left_then.max(1))) as u64
+    }
+
+    pub fn problem(&self) -> Option<String> {
+        let limit = self.limit_bytes.filter(|_| self.is_near_limit())?;
+        let [resident, limit] = [self.resident_bytes, limit].map(|bytes| units::size(bytes >> 20 << 20));
+        Some(format!(
+            "this process uses {resident} of memory, and limits.max_resident_memory allows {limit}: at the \
+             leader's limit, writes that add data fail with OOM; delete keys, or give all nodes more memory"
+        ))
+    }
+}
+
+fn ceiling(limit_bytes: u64) -> u64 {
+    limit_bytes + limit_bytes / 8
+}
+
+fn footprint(store: &Store) -> u64 {
+    store.bytes() + store.len() as u64 * KEY_OVERHEAD_BYTES
+}
