@@ -265,8 +265,9 @@ fn moves_cannot_grow_a_full_state_without_bound() {
 fn least_space_left(value_bytes: usize) -> u64 {
     const RESERVE: u64 = 10 << 20;
     let (mut world, _) = World::with_leader(1, |options| options.min_free_space_bytes = RESERVE);
-    let fs = world.nodes[&1].1.disk.fs.clone();
-    fs.set_free_space_bytes(Some(RESERVE + (1 << 20)));
+    let disk = &mut world.nodes.get_mut(&1).unwrap().1.disk;
+    disk.storage.set_reserve(RESERVE);
+    disk.fs.set_free_space_bytes(Some(RESERVE + (1 << 20)));
     let mut least = u64::MAX;
     for n in 0..(2 << 20) / (value_bytes + 512) {
         let pairs = vec![((n % 10).to_string().into(), vec![7; value_bytes].into())];
