@@ -81,7 +81,7 @@ pub(crate) use commands::{KeyListing, RangeRead, ScanStep, specs};
 pub(crate) use encoding::entry::OriginTag;
 pub(crate) use notify::{EventFilter, Message};
 pub(crate) use ops::budget::Budget;
-pub(crate) use ops::impact::Impact;
+pub(crate) use ops::impact::{Impact, TrialBudget};
 pub(crate) use ops::mutation::{Mutation, Statement};
 pub(crate) use ops::read::Read;
 pub(crate) use ops::write::{Dedup, Unsupported};

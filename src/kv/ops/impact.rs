@@ -3,15 +3,16 @@
 //! The result only decides what is proposed, so it may change between releases without a feature level.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use crate::kv::ops::{Context, Source};
 use crate::kv::{Budget, Command, Mutation, Statement, Store, User};
 
-/// The work of a trial run, in the unit of [`Budget`]: about 4,000 elements, or a few milliseconds.
+/// The work of all trial runs that share a [`TrialBudget`], in the unit of [`Budget`]: about 4,000 elements, or a few milliseconds.
 const TRIAL_WORK_BYTES: usize = 4 << 20;
 
-/// The steps and keys of a trial run.
-const TRIAL_KEYS_MAX: usize = 4096;
+/// What a trial run pays for each step or key.
+const KEY_WORK_BYTES: usize = 1024;
 
 /// The largest entry that a full disk admits for its net effect. The log has to hold all that it carries.
 pub(in crate::kv) const RELEASE_MAX_BYTES: usize = 16 << 10;
@@ -25,6 +26,20 @@ pub(crate) enum Impact {
     Replaces,
     /// It adds data, or is too large to try.
     Adds,
+}
+
+/// The work that trial runs have done so far. Without budget, a write that needs a trial counts as [`Impact::Adds`].
+#[derive(Debug, Default)]
+pub(crate) struct TrialBudget(AtomicUsize);
+
+impl TrialBudget {
+    fn left(&self) -> usize {
+        TRIAL_WORK_BYTES - self.0.load(Relaxed)
+    }
+
+    fn leave(&self, work: usize) {
+        self.0.store(TRIAL_WORK_BYTES - work, Relaxed);
+    }
 }
 
 impl Mutation {
@@ -43,7 +58,7 @@ impl Mutation {
 impl Store {
     /// Classifies a write. `is_next` is as for [`Store::growth`]. Without it, writes in flight can change the outcome,
     /// but by no more than the bytes that this write carries.
-    pub(crate) fn impact(&self, mutation: &Mutation, is_next: bool) -> Impact {
+    pub(crate) fn impact(&self, mutation: &Mutation, is_next: bool, budget: &TrialBudget) -> Impact {
         // A script is judged later, by its effects.
         if mutation.has_script() {
             return Impact::Rearranges { name_bytes: 0 };
@@ -55,7 +70,7 @@ impl Store {
         }
         let growth = match mutation.effects() {
             Some(effects) => Some(effects.growth),
-            None => self.trial_growth(&parts, is_next),
+            None => self.trial_growth(&parts, is_next, budget),
         };
         let Some(name_bytes) = growth.map(|growth| growth.max(0).cast_unsigned()) else {
             return Impact::Adds;
@@ -72,13 +87,13 @@ impl Store {
     }
 
     /// Whether a write removes or moves data, and needs little space in the log for anything else.
-    pub(crate) fn is_rearranged_by(&self, mutation: &Mutation) -> bool {
+    pub(crate) fn is_rearranged_by(&self, mutation: &Mutation, budget: &TrialBudget) -> bool {
         let parts = mutation.parts();
         let carriers = parts.iter().filter(|part| !part.adds_no_data());
         mutation.has_script()
             || (parts.iter().any(|part| part.adds_no_data())
                 && carriers.map(|part| part.size_hint()).sum::<usize>() <= RELEASE_MAX_BYTES
-                && matches!(self.impact(mutation, false), Impact::Rearranges { .. }))
+                && matches!(self.impact(mutation, false, budget), Impact::Rearranges { .. }))
     }
 
     /// The total length of the keys that these writes may create.
@@ -90,18 +105,16 @@ impl Store {
     }
 
     /// Runs the writes on a copy of the state and returns its growth, or `None` if they cannot be tried.
-    fn trial_growth(&self, parts: &[&Mutation], is_next: bool) -> Option<i64> {
-        let (mut keys, mut work) = (0, TRIAL_WORK_BYTES);
+    fn trial_growth(&self, parts: &[&Mutation], is_next: bool, budget: &TrialBudget) -> Option<i64> {
+        let mut work = budget.left();
         for part in parts {
             let cost = part.cost(self, false);
             let writes_more_than_it_carries = matches!(cost.source, Source::Copied(_))
                 || matches!(part.base(), Some(Command::SetRange { .. }));
-            keys += part.scope().keys().count().max(1);
-            work = work.checked_sub(cost.processed)?;
-            if keys > TRIAL_KEYS_MAX
-                || (writes_more_than_it_carries && !is_next)
-                || part.validation_error().is_some()
-            {
+            let keys = part.scope().keys().count();
+            work = work.checked_sub(cost.processed + keys.max(1) * KEY_WORK_BYTES)?;
+            // A copy names no key if it finds its sources by a pattern.
+            if (writes_more_than_it_carries && (!is_next || keys == 0)) || part.validation_error().is_some() {
                 return None;
             }
         }
@@ -109,10 +122,11 @@ impl Store {
         copy.begin_entry(self.applied + 1, self.time_ms);
         let context = &mut Context::new(&User::ANONYMOUS, false);
         context.budget = Budget::new(work, usize::MAX, 0);
-        // A command that names no key adds no data, and may delete more than the budget allows.
+        // Any other command that names no key adds no data, and may delete more than the budget allows.
         for part in parts.iter().filter(|part| part.scope().keys().next().is_some()) {
             part.execute(&mut copy, context);
         }
+        budget.leave(context.budget.work_left());
         let growth = copy.bytes().cast_signed() - self.bytes().cast_signed();
         (!context.budget.is_exceeded()).then_some(growth)
     }
@@ -167,19 +181,41 @@ mod tests {
             ("LMOVE list new LEFT LEFT; SET k v", Impact::Adds),
             ("DEL absent; SET k ", Impact::Adds),
             ("COPY list new", Impact::Adds),
+            ("SORT list BY nosort GET s* STORE new", Impact::Adds),
         ] {
-            assert_eq!(store.impact(&parse(line), true), impact, "{line}");
+            assert_eq!(
+                store.impact(&parse(line), true, &TrialBudget::default()),
+                impact,
+                "{line}"
+            );
         }
+    }
+
+    #[test]
+    fn trials_share_their_budget() {
+        let (store, budget, write) = (store(), TrialBudget::default(), parse("SINTERSTORE set set"));
+        let is_tried = |_: &u32| store.impact(&write, true, &budget) == Impact::Replaces;
+        let tried = (0..10_000).take_while(is_tried).count();
+        assert!((100..4096).contains(&tried), "{tried}");
     }
 
     #[test]
     fn a_write_that_is_large_or_depends_on_writes_in_flight_is_not_tried() {
         let store = store();
         for line in ["SETRANGE string 1 x", "SINTERSTORE set set"] {
-            assert_eq!(store.impact(&parse(line), true), Impact::Replaces);
-            assert_eq!(store.impact(&parse(line), false), Impact::Adds);
+            assert_eq!(
+                store.impact(&parse(line), true, &TrialBudget::default()),
+                Impact::Replaces
+            );
+            assert_eq!(
+                store.impact(&parse(line), false, &TrialBudget::default()),
+                Impact::Adds
+            );
         }
         let large = format!("SADD set{}", " a".repeat(5000));
-        assert_eq!(store.impact(&parse(&large), true), Impact::Adds);
+        assert_eq!(
+            store.impact(&parse(&large), true, &TrialBudget::default()),
+            Impact::Adds
+        );
     }
 }

@@ -138,7 +138,7 @@ impl Space {
             return None;
         }
         let mutation = write.mutation();
-        let adds_nothing = || mutation.only_removes() || cx.store.is_rearranged_by(mutation);
+        let adds_nothing = || mutation.only_removes() || cx.store.is_rearranged_by(mutation, &cx.trials);
         let is_admitted = match mutation.base() {
             // What is left is kept for elections, and for the deletes that end the shortage and the moves before them.
             _ if !self.is_gone && self.is_reserve_depleted(cx) => {

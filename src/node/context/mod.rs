@@ -10,7 +10,7 @@ mod origin;
 mod peer_request;
 mod peers;
 
-use crate::kv::{self, Command, EntryEncoder, OriginTag, Store, Write};
+use crate::kv::{self, Command, EntryEncoder, OriginTag, Store, TrialBudget, Write};
 use crate::raft::{EntryId, Index, NodeId, Payload, ProposeError, Raft, Term, Ticks};
 pub use founding::Founding;
 pub use host::{Host, Now, Received, SnapshotEvent};
@@ -34,6 +34,8 @@ pub struct Context {
     pub clock: LogClock,
     pub peers: Peers,
     pub memory: ResidentMemory,
+    /// Renewed in each iteration, so that a pipeline of rejected writes cannot delay heartbeats.
+    pub trials: TrialBudget,
     pub founding: Founding,
     /// A leader parks writes until then, to give a snapshot time to finish.
     pub writes_paused_until: Ticks,
@@ -57,6 +59,7 @@ impl Context {
             store,
             peers: Peers::default(),
             memory: ResidentMemory::default(),
+            trials: TrialBudget::default(),
             writes_paused_until: Ticks(0),
             log_end: None,
             entries: EntryEncoder::default(),
@@ -67,6 +70,7 @@ impl Context {
 
     pub fn tick(&mut self, now: Now) {
         self.now = now;
+        self.trials = TrialBudget::default();
         self.clock.advance(now.ticks, self.store.time_ms());
         self.raft.advance(now.ticks);
     }

@@ -86,7 +86,7 @@ impl ReservedMemory {
         if carries_all(mutation) {
             return mutation.growth(&cx.store, true) > 0;
         }
-        match cx.store.impact(mutation, is_next(cx)) {
+        match cx.store.impact(mutation, is_next(cx), &cx.trials) {
             Impact::Rearranges { name_bytes: 0 } | Impact::Replaces => false,
             Impact::Rearranges { name_bytes } => {
                 cx.store.bytes() + name_bytes > full_at + NEW_NAMES_MAX_BYTES
