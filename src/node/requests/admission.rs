@@ -49,11 +49,9 @@ impl ReservedMemory {
             return Err(error);
         }
         let mutation = write.mutation();
-        let growth = match (cx.options.max_memory_bytes, cx.memory.limit_bytes()) {
-            (0, None) => 0,
-            // What a command carries is in memory already, and the next measurement includes it.
-            (0, Some(_)) if carries_all(mutation) && !cx.memory.is_near_limit() => 0,
-            (0, Some(_)) => mutation.growth(&cx.store, true),
+        let growth = match cx.options.max_memory_bytes {
+            0 if !threatens_resident_limit(cx, mutation) => 0,
+            0 => mutation.growth(&cx.store, true),
             _ => mutation.growth(&cx.store, is_next(cx)),
         };
         let exceeded = if growth > 0 {
@@ -69,7 +67,7 @@ impl ReservedMemory {
         let (needed, limit) = (self.bytes.saturating_add(growth), cx.options.max_memory_bytes);
         let text = if limit > 0 && cx.store.bytes().saturating_add(needed) > limit {
             "keys and values have reached limits.max_memory; nothing was written; delete keys first"
-        } else if !cx.memory.has_capacity(&cx.store, needed) {
+        } else if threatens_resident_limit(cx, mutation) && !cx.memory.has_capacity(&cx.store, needed) {
             "the leader has reached limits.max_resident_memory; nothing was written; delete keys first"
         } else {
             self.full_at_bytes = None;
@@ -136,6 +134,13 @@ impl ReservedMemory {
         let retry_id = write.retry_id();
         retry_id.is_some() && !cx.has_applied_in_term() || self.has(retry_id)
     }
+}
+
+/// Whether a write is checked against the limit on resident memory. Far from that limit, most are not: what a command
+/// carries is in memory already, and the estimate for a copy can be many times its real size.
+#[inline]
+fn threatens_resident_limit(cx: &Context, mutation: &Mutation) -> bool {
+    cx.memory.is_near_limit() || matches!(mutation.base(), Some(Command::SetRange { .. }))
 }
 
 /// Whether an entry that is proposed now is applied next.

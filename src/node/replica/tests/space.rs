@@ -345,3 +345,21 @@ fn writes_in_flight_count_toward_resident_memory() {
     assert_eq!([first, second], [const { Some(Reply::Integer(400_000)) }; 2]);
     assert_eq!(code(third), Some(Code::Oom));
 }
+
+#[test]
+fn estimates_for_copies_reject_nothing_far_from_the_resident_limit() {
+    let mut world = with_jobs();
+    let member = "m".repeat(500_000);
+    assert_eq!(
+        call(&mut world, 1, &format!("ZADD due 2 {member}")),
+        Reply::Integer(1)
+    );
+    use_memory(&mut world, 80);
+    let inboxes: Vec<_> = (0..50)
+        .map(|n| submit(&mut world, 1, &format!("ZRANGESTORE top{n} due 0 0")))
+        .collect();
+    world.pass(100);
+    for mut inbox in inboxes {
+        assert_eq!(answer(&mut inbox), Some(Reply::Integer(1)));
+    }
+}
