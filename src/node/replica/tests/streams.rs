@@ -169,6 +169,22 @@ fn a_restarted_node_sends_its_writes_in_order_if_the_cluster_is_at_level_1() {
 }
 
 #[test]
+fn a_node_that_restarts_from_a_snapshot_of_this_term_serves_writes_at_level_1() {
+    let mut world = World::new(5, |_| {});
+    world.cut = vec![5];
+    let leader = world.wait_for_leader();
+    let follower = 1 + leader % 4;
+    world.pass(200);
+    assert_eq!(world.reply(follower, Operation::Snapshot), Reply::Ok);
+    world.restart(follower);
+    world.pass(200);
+    let mut inbox = world.pipeline(follower, vec![incr()]);
+    world.pass(200);
+    assert_eq!(replies(&mut inbox), [Reply::Integer(1)]);
+    assert_eq!(world.machine(follower).cx.store.level(), FeatureLevel::BASE);
+}
+
+#[test]
 fn a_lost_write_is_sent_to_the_new_leader_without_waiting_for_a_heartbeat() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let inboxes = [1 + leader % 3, 1 + (leader + 1) % 3].map(|follower| {

@@ -354,7 +354,10 @@ impl OwnWrites {
         let is_returned = self
             .backoff
             .is_some_and(|(tried, _)| Some(tried) == cx.leader_in_term());
-        let is_current = cx.has_applied_in_term() && Index(cx.store.applied()) >= cx.raft.commit_index();
+        // The state may come from a snapshot of this term, after which no entry was applied.
+        let applied = Index(cx.store.applied());
+        let is_current =
+            cx.raft.log().term_at(applied) == Some(cx.raft.term()) && applied >= cx.raft.commit_index();
         is_returned && is_current || is_held_below(cx, FeatureLevel::V2)
     }
 
