@@ -4,6 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::{Instant, timeout};
 
 use super::subscriber::Subscriber;
 use super::{Connection, Phase};
@@ -57,13 +58,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         let (broker, access) = (self.service.node.broker(), self.dispatcher.session().access());
         self.subscriber
             .get_or_insert_with(|| Box::new(Subscriber::new(broker, access, encoding)));
-        let position = broker.position();
-        while let Some(subscriber) = &self.subscriber
-            && subscriber.error().is_none()
-            && !subscriber.subscription().reaches(position).await
-        {
-            self.put_messages().await?;
-            self.flush().await?;
+        self.put_messages_before(broker.position()).await?;
+        if self.subscriber.as_deref().and_then(Subscriber::error).is_some() {
+            return Ok(());
         }
         match change.subscribes {
             true => self.subscribe(encoding, change.kind, change.names).await?,
@@ -72,6 +69,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         self.subscriber.take_if(|subscriber| {
             subscriber.counts().is_empty() && subscriber.backlog() == 0 && subscriber.error().is_none()
         });
+        Ok(())
+    }
+
+    /// Waits for the broker to dispatch the messages before `position`, and sends them meanwhile. Ends the subscription
+    /// if the broker takes longer than a request may.
+    async fn put_messages_before(&mut self, position: u64) -> io::Result<()> {
+        let mut left = self.service.options.request_timeout;
+        while let Some(subscriber) = &self.subscriber
+            && subscriber.error().is_none()
+        {
+            let (subscription, start) = (subscriber.subscription(), Instant::now());
+            match timeout(left, subscription.reaches(position)).await {
+                Ok(true) => break,
+                Ok(false) => left = left.saturating_sub(start.elapsed()),
+                Err(_) => subscription.end(
+                    Code::Busy,
+                    "this node is too far behind in matching this user's subscriptions",
+                ),
+            }
+            self.put_messages().await?;
+            self.flush().await?;
+        }
         Ok(())
     }
 

@@ -29,8 +29,8 @@ const CHUNK_STEPS: usize = 1 << 13;
 /// About a millisecond. An iteration of the event loop has one slice while it applies entries, and one afterwards.
 const SLICE_STEPS: usize = 1 << 18;
 
-/// What each new message adds to the slice while the journal is half full. It pays for skipping a message, so that a
-/// burst disconnects no subscriber that it does not concern.
+/// What each new message adds to the slice while the journal is half full. It pays for skipping a message, up to a limit
+/// for each entry. Only several very large entries in a row can then disconnect subscribers that they do not concern.
 const MESSAGE_STEPS: usize = 256;
 const EXTRA_MAX_STEPS: usize = 32 * SLICE_STEPS;
 
@@ -262,7 +262,12 @@ impl Subscription {
 
     /// Ends the subscription without an error. The backlog remains.
     pub(crate) fn leave(&self) {
-        self.mailbox.close(ended(Code::Err, "the subscriber has left"));
+        self.end(Code::Err, "the subscriber has left");
+    }
+
+    /// Ends the subscription. The subscriber receives the error after its backlog.
+    pub(crate) fn end(&self, code: Code, why: &str) {
+        self.mailbox.close(ended(code, why));
         let mut router = self.broker.lock();
         router.leave(self.mailbox.id);
         self.broker.after_departure(&mut router);

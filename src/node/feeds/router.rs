@@ -35,6 +35,8 @@ pub(super) struct Router {
     members: BTreeMap<u64, Member>,
     /// Former members, whose topics have yet to be removed. Bounded by the allowances, which still count them.
     departed: VecDeque<Member>,
+    /// The mailboxes of disconnected subscribers that have yet to leave. Their backlogs can still be evicted.
+    closed: BTreeMap<u64, Arc<Mailbox>>,
     last_id: u64,
     /// The lane that ran last.
     last_lane: u64,
@@ -96,6 +98,7 @@ impl Router {
 
     /// Takes a subscriber out of its lane. Its topics remain until [`Self::clean_up`].
     pub(super) fn leave(&mut self, id: u64) {
+        self.closed.remove(&id);
         let Some(member) = self.members.remove(&id) else {
             return;
         };
@@ -245,6 +248,7 @@ impl Router {
         for mailbox in affected.cloned().collect::<Vec<_>>() {
             mailbox.close(error.clone());
             self.leave(mailbox.id);
+            self.closed.insert(mailbox.id, mailbox);
         }
     }
 
@@ -292,21 +296,22 @@ impl Router {
 
     /// The subscriber with the longest backlog, if any has one.
     fn slowest(&self, steps: &mut Steps) -> Option<u64> {
-        let backlogs = self
-            .members
-            .iter()
-            .map(|(id, member)| (member.mailbox.bytes(), *id));
+        let open = self.members.values().map(|member| &member.mailbox);
+        let backlogs = open
+            .chain(self.closed.values())
+            .map(|mailbox| (mailbox.bytes(), mailbox.id));
         let (_, id) = backlogs.max().filter(|(bytes, _)| *bytes > 0)?;
-        steps.spend(4 * self.members.len());
+        steps.spend(4 * (self.members.len() + self.closed.len()));
         Some(id)
     }
 
     /// Drops the backlog of a slow subscriber and ends its subscription.
     fn evict(&mut self, id: u64, steps: &mut Steps) {
-        let Some(member) = self.members.get(&id) else {
+        let open = self.members.get(&id).map(|member| &member.mailbox);
+        let Some(mailbox) = open.or(self.closed.get(&id)) else {
             return;
         };
-        member.mailbox.discard(|messages, bytes| {
+        mailbox.discard(|messages, bytes| {
             steps.spend(messages * DROP_STEPS);
             tracing::warn!(
                 messages,

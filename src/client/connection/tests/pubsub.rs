@@ -141,6 +141,26 @@ async fn a_change_of_topics_waits_for_the_messages_before_it() {
 }
 
 #[tokio::test]
+async fn a_change_of_topics_that_waits_too_long_ends_the_subscription() {
+    let options = Options {
+        request_timeout: Duration::from_millis(10),
+        ..Options::default()
+    };
+    let fake = Fake::start(options, Duration::ZERO);
+    let (mut client, publisher) = (fake.connect(), fake.connect());
+    let channel = subscribe_expensively(&mut client).await;
+    let backlog = format!("MULTI\n{}EXEC\n", format!("PUBLISH {channel}c x\n").repeat(2000));
+    let (mut replies, mut requests) = tokio::io::split(publisher);
+    tokio::spawn(async move { tokio::io::copy(&mut replies, &mut tokio::io::sink()).await });
+    requests.write_all(backlog.as_bytes()).await.unwrap();
+    while fake.service.node.broker().position() < 2000 {
+        tokio::task::yield_now().await;
+    }
+    let error = send(&mut client, "PUNSUBSCRIBE\n", 1).await;
+    assert!(error.starts_with("-BUSY this node is too far behind"), "{error}");
+}
+
+#[tokio::test]
 async fn the_events_that_a_subscriber_sees_follow_reloads_and_logins() {
     let fake = fake_with_users();
     let mut client = fake.connect();

@@ -105,6 +105,21 @@ fn the_total_bound_evicts_the_longest_backlog() {
 }
 
 #[test]
+fn the_total_bound_also_evicts_the_backlog_of_an_ended_subscription() {
+    let broker = Broker::default();
+    let ended: Vec<_> = (0..8).map(|channel| subscribe(&broker, channel)).collect();
+    (0..8).for_each(|channel| publish(&broker, channel, 31));
+    broker.disconnect_all(Code::ClusterDown, "no quorum");
+    let healthy = subscribe(&broker, 8);
+    publish(&broker, 8, 9);
+    assert!(healthy.receive().unwrap().is_some());
+    let evicted = ended
+        .iter()
+        .filter(|subscription| subscription.receive().is_err());
+    assert_eq!(evicted.count(), 1);
+}
+
+#[test]
 fn a_snapshot_ends_subscriptions_after_the_messages_before_the_gap() {
     let feeds = Feeds::new(0);
     let subscription = subscribe(feeds.broker(), 0);
