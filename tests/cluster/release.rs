@@ -215,8 +215,8 @@ fn a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release(release: &R
             for leader in [id, 3] {
                 cluster.make_leader(leader);
                 progress();
-                assert_level_held_back(cluster, id, release, "upgrade node 3");
                 change(cluster, id, "RAFT VERIFY");
+                assert_level_held_back(cluster, id, release, "upgrade node 3");
             }
         }
         replace(cluster, 3, &raftline());
@@ -289,6 +289,7 @@ fn a_pinned_cluster_can_be_rolled_back(release: &Release, old: PathBuf) {
     back_up(&raftline(), &cluster, &backup);
     assert_both_read_the_same(&old, &backup);
     under_load(&mut cluster, |cluster, progress| {
+        assert_level_held_back(cluster, 1, release, "cluster.max_feature_level");
         for id in cluster.ids() {
             cluster.reconfigure(id, &pinned, unpinned);
             replace(cluster, id, &old);

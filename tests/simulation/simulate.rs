@@ -57,7 +57,7 @@ struct Arguments {
     jobs: usize,
 }
 
-/// Accepts the cluster sizes that `tests/seeds.rs` can replay.
+/// Accepts the cluster sizes that the seed tests can replay.
 fn nodes(text: &str) -> Result<u64, &'static str> {
     let nodes = text.parse().ok().filter(|nodes| [3, 5, 7].contains(nodes));
     nodes.ok_or("3, 5 or 7")

@@ -44,6 +44,8 @@ pub struct Setup {
     pub is_uneven: bool,
     /// The maximum drift of monotonic clocks, in parts per million. Only lease promises depend on it.
     pub drift_max_ppm: u64,
+    /// The `cluster.max_feature_level` of the nodes that are not held at level 1.
+    pub max_feature_level: Option<u32>,
     pub leases: Leases,
 }
 
@@ -73,6 +75,7 @@ impl Setup {
             election_timeout_ms: [200, 500, 1000][rng.below(3) as usize],
             request_timeout_ms: [1000, 4000][rng.below(2) as usize],
             max_pending: [5, 10_000, 10_000][rng.below(3) as usize],
+            max_feature_level: None,
             is_tight: rng.one_in(3),
             has_small_batches: rng.one_in(3),
             chunk_bytes: [1000, 8000, 128 << 10][rng.below(3) as usize],
@@ -456,7 +459,9 @@ impl Node {
             cluster_id: u128::from(rng.next_u64()).to_be_bytes(),
         };
         let mut settings = Settings::default();
-        settings.max_feature_level = (self.version != Version::Current).then_some(1);
+        settings.max_feature_level = (self.version != Version::Current)
+            .then_some(1)
+            .or(setup.max_feature_level);
         // Most nodes take snapshots often, whatever the size of the state.
         settings.fixed_snapshot_interval = !raft.id().0.is_multiple_of(3);
         self.required_level = 1;

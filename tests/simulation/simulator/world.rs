@@ -219,6 +219,8 @@ impl World {
         let setup = Setup {
             disks_tell_space: twists.has_lasting(),
             apply_written_bytes: twists.apply_written_bytes(),
+            // As during an upgrade that keeps a rollback possible.
+            max_feature_level: seed.is_multiple_of(4).then_some(2),
             ..Setup::any(theme, &mut rng)
         };
         let faults = theme.some_faults(&mut rng);
