@@ -87,7 +87,7 @@ fn skip_item<'a>(lines: impl Iterator<Item = &'a str>, level: &str) {
     for line in lines.map(|line| code(line).trim_end()) {
         let is_outer = indent(line) == level;
         let ends = match in_block {
-            true => is_outer && line.trim_start().starts_with('}'),
+            true => is_outer && line.trim_start().starts_with(['}', ']', ')']),
             false => line.ends_with(';') || is_outer && line.ends_with(['}', ',']),
         };
         if ends {
@@ -316,6 +316,7 @@ fn only_the_item_after_cfg_test_is_skipped() {
         "mod tests;",
         "/// A comment;\nconst A: &str =\n    \"a\";",
         "use a::{\n    b,\n};",
+        "const A: &[T] = &[\n    T {\n        a: 1,\n    },\n];",
         "field: u8,",
         "fn f() {}",
         "fn f(\n    a: u8,\n) -> u8 {\n    if a > 0 {\n        g();\n    }\n\n    a\n}",
