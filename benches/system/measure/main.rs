@@ -110,9 +110,13 @@ fn build() {
     if let Some(cargo) = std::env::var_os("CARGO") {
         let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
         let mut build = Command::new(cargo);
+        let program = raftline();
+        let directory = program.parent().unwrap().file_name().unwrap().to_str().unwrap();
+        let profile = if directory == "debug" { "dev" } else { directory };
         build.args([
             "build",
-            "--release",
+            "--profile",
+            profile,
             "--bin",
             "raftline",
             "--manifest-path",
