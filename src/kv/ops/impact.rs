@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use crate::kv::ops::{Context, Source};
 use crate::kv::{Budget, Command, Mutation, Statement, Store, User};
 
-/// The work of all trial runs that share a [`TrialBudget`], in the unit of [`Budget`]: about 4,000 elements, or a few milliseconds.
+/// The work of all trial runs that share a [`TrialBudget`], in the unit of [`Budget`]: about 4,000
+/// elements, or a few milliseconds.
 const TRIAL_WORK_BYTES: usize = 4 << 20;
 
 /// What a trial run pays for each step or key.

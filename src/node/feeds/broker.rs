@@ -29,8 +29,8 @@ const CHUNK_STEPS: usize = 1 << 13;
 /// About a millisecond. An iteration of the event loop has one slice while it applies entries, and one afterwards.
 const SLICE_STEPS: usize = 1 << 18;
 
-/// What each new message adds to the slice while the journal is half full. It pays for skipping a message, up to a limit
-/// for each entry. Only several very large entries in a row can then disconnect subscribers that they do not concern.
+/// What each new message adds to the slice while the journal is half full. It pays for skipping a message, up to a
+/// limit for each entry. Only several very large entries in a row can disconnect subscribers that they do not concern.
 const MESSAGE_STEPS: usize = 256;
 const EXTRA_MAX_STEPS: usize = 32 * SLICE_STEPS;
 
