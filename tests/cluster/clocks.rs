@@ -9,6 +9,7 @@ use raftline::kv::FeatureLevel;
 use support::client::Reply;
 use support::cluster::Cluster;
 use support::tools::{raftline, skip};
+use support::wait::let_pass;
 
 use crate::membership::wait_for_page;
 
@@ -121,10 +122,11 @@ fn a_lock_keeps_its_ttl_when_paused_followers_take_over_and_all_nodes_restart() 
     );
     let followers = cluster.ids_without(old);
     followers.iter().for_each(|id| cluster.stop(*id));
-    // The leader sends a report every second.
-    std::thread::sleep(Duration::from_millis(1300));
+    // The leader sends a report every second, so one waits in each socket after this.
+    let_pass(Duration::from_millis(1300));
     cluster.stop(old);
-    std::thread::sleep(Duration::from_millis(2000));
+    // That report must be stale when it is read.
+    let_pass(Duration::from_millis(2000));
     followers.iter().for_each(|id| cluster.cont(*id));
     let new = cluster.leader_among(&followers);
     let locked = Instant::now();
