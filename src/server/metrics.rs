@@ -82,7 +82,7 @@ fn client_metrics(service: &Arc<Service>) -> Metrics {
         counter client_received_bytes = service.counters().bytes_in();
         /// Bytes written to clients
         counter client_sent_bytes = service.counters().bytes_out();
-        /// Connections closed because of a malformed request or one larger than limits.max_request
+        /// Connections closed because of a malformed request or an oversized one that cannot be skipped
         counter client_protocol_errors = service.counters().protocol_errors();
         /// Connections closed after limits.idle_timeout
         counter client_idle_closed = service.counters().idle_closed();

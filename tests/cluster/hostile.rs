@@ -84,8 +84,10 @@ fn endless_lines() {
     withstand(64 * MIB, |address| {
         let mut stream = connect(address);
         let chunk = [b'a'; 64 * 1024];
-        let taken = (0..1024).take_while(|_| stream.write_all(&chunk).is_ok()).count();
-        assert!(taken < 1024, "64 MiB of a line without an end were taken");
+        let taken = (0..32_768)
+            .take_while(|_| stream.write_all(&chunk).is_ok())
+            .count();
+        assert!(taken < 32_768, "2 GiB of a line without an end were taken");
         vec![stream]
     });
 }

@@ -195,6 +195,11 @@ impl<'a> Dispatcher<'a> {
                     (protocol, action, input.codec().recycle(argv))
                 }
                 Ok(Frame::Invalid(message)) => (Protocol::Line, Err(err(message)), Bytes::new()),
+                Ok(Frame::Oversized(request)) => {
+                    // The name matters to a transaction: after a rejected WATCH with keys, EXEC must fail.
+                    (arguments, command) = (2, commands::lookup(&request.name));
+                    (request.protocol, Err(err(request.message)), Bytes::new())
+                }
                 Ok(Frame::Negotiation(decline)) => {
                     // This is not a request: it takes no slot and does not affect an open transaction.
                     output.buffer().extend_from_slice(&decline.to_bytes());

@@ -216,5 +216,6 @@ fn limits(options: &Options, access: &Access) -> Limits {
         request_max_bytes: options.max_request_bytes.min(max_bytes),
         set_by,
         arguments_max: ARGUMENTS_MAX,
+        skips_oversized: !access.needs_auth(),
     }
 }

@@ -297,9 +297,17 @@ async fn errors_keep_or_close_the_connection_as_they_should() {
     assert_eq!(fake.talk("QUIT\nPING\n").await, "+OK\r\n");
 }
 
+fn fake_with_max_request(max_request_bytes: usize) -> Fake {
+    let options = Options {
+        max_request_bytes,
+        ..Options::default()
+    };
+    Fake::start(options, Duration::ZERO)
+}
+
 #[tokio::test]
 async fn the_request_size_is_limited() {
-    let fake = fake();
+    let fake = fake_with_max_request(1 << 20);
     let value = "x".repeat((1 << 20) - 6);
     assert_eq!(
         fake.talk(format!("SET a {value}\nSTRLEN a\n")).await,
@@ -308,22 +316,42 @@ async fn the_request_size_is_limited() {
     let output = fake.talk(format!("SET a {value}x\nPING\n")).await;
     assert_eq!(
         output,
-        "-ERR the line is longer than 1048576 bytes (limits.max_request)\r\n"
+        "-ERR the line is longer than 1048576 bytes (limits.max_request)\r\n+PONG\r\n"
     );
-    // An unterminated line is rejected while it arrives, and the client can read why.
+    // An unterminated line is rejected while it arrives.
     let mut client = fake.connect();
-    let mut refused = false;
-    for _ in 0..40 {
-        if client.write_all(&[b'x'; 1 << 16]).await.is_err() {
-            refused = true;
-            break;
-        }
-    }
+    client.write_all(&vec![b'x'; 2 << 20]).await.unwrap();
     assert!(
-        refused
-            || read_line(&mut client)
-                .await
-                .starts_with("-ERR the line is longer")
+        read_line(&mut client)
+            .await
+            .starts_with("-ERR the line is longer")
+    );
+}
+
+#[tokio::test]
+async fn an_oversized_request_fails_alone_but_aborts_its_transaction() {
+    let fake = fake_with_max_request(1000);
+    let value = "x".repeat(200_000);
+    let request = |name: &str| {
+        format!(
+            "*3\r\n${}\r\n{name}\r\n$1\r\nk\r\n$200000\r\n{value}\r\n",
+            name.len()
+        )
+    };
+    let (set, watch) = (request("SET"), request("WATCH"));
+    let error = "-ERR the request is larger than 1000 bytes (limits.max_request)\r\n";
+    assert_eq!(
+        fake.talk(format!("INCR n\n{set}INCR n\nGET k\n")).await,
+        format!(":1\r\n{error}:2\r\n_\r\n")
+    );
+    let aborted = "+QUEUED\r\n-EXECABORT Transaction discarded because";
+    assert_eq!(
+        fake.talk(format!("MULTI\n{set}INCR n\nEXEC\nGET n\n")).await,
+        format!("+OK\r\n{error}{aborted} of previous errors.\r\n+2\r\n")
+    );
+    assert_eq!(
+        fake.talk(format!("{watch}MULTI\nINCR n\nEXEC\n")).await,
+        format!("{error}+OK\r\n{aborted} an earlier WATCH failed.\r\n")
     );
 }
 

@@ -7,6 +7,7 @@
 //! shared memory budget and streams large replies in chunks.
 
 mod editor;
+mod skip;
 mod telnet;
 #[cfg(test)]
 mod tests;
@@ -14,7 +15,7 @@ mod tests;
 use std::io;
 use std::ops::Range;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use tokio_util::codec::{Decoder, Encoder};
 
 use super::line;
@@ -22,7 +23,14 @@ use super::reply::{Encoding, Response};
 use super::resp;
 use crate::kv::Argv;
 use editor::{Event, LineEditor};
+use skip::Skip;
 use telnet::Decline;
+
+/// The largest request that is skipped. A longer one closes the connection, as it does in Redis.
+pub(super) const SKIPPED_MAX_BYTES: usize = 1 << 30;
+
+/// No command has a longer name.
+pub(super) const NAME_MAX_BYTES: usize = 32;
 
 /// The largest argument table that is kept for the next request.
 const RECYCLED_ARGUMENTS_MAX: usize = 64;
@@ -36,6 +44,8 @@ pub(crate) struct Limits {
     pub(crate) set_by: &'static str,
     /// The maximum number of arguments.
     pub(crate) arguments_max: usize,
+    /// Whether a request over these limits is skipped. Otherwise it is a protocol error.
+    pub(crate) skips_oversized: bool,
 }
 
 /// How a request was written, and so how its reply is written.
@@ -54,10 +64,32 @@ pub(crate) enum Frame {
     Request(Protocol, Argv),
     /// A malformed line, with the error message. Decoding continues at the next line.
     Invalid(String),
+    /// A request over the limits. Its remaining bytes are discarded as they arrive.
+    Oversized(Box<Oversized>),
     /// A telnet option request, with the reply to send.
     Negotiation(Decline),
     /// The user pressed Ctrl-D on an empty line.
     EndOfInput,
+}
+
+/// What is known about a request that is skipped.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Oversized {
+    pub(crate) protocol: Protocol,
+    /// The first argument; empty if it is too long for a command name.
+    pub(crate) name: Vec<u8>,
+    pub(crate) message: String,
+}
+
+impl Oversized {
+    fn frame(protocol: Protocol, name: &[u8], message: String) -> Frame {
+        let name = name.to_vec();
+        Frame::Oversized(Box::new(Oversized {
+            protocol,
+            name,
+            message,
+        }))
+    }
 }
 
 /// Input after which the start of the next request is unknown, so the connection must close.
@@ -74,6 +106,13 @@ impl ProtocolError {
         ProtocolError {
             protocol: Protocol::Line,
             message: message.into(),
+        }
+    }
+
+    fn resp(error: &str) -> ProtocolError {
+        ProtocolError {
+            protocol: Protocol::Resp,
+            message: format!("Protocol error: {error}"),
         }
     }
 }
@@ -94,6 +133,8 @@ pub(crate) struct Codec {
     partial: resp::Partial,
     /// The positions of its arguments so far. Empty between requests.
     ranges: Vec<Range<usize>>,
+    /// The rejected request that is still arriving.
+    skip: Option<Box<Skip>>,
 }
 
 impl Codec {
@@ -104,6 +145,7 @@ impl Codec {
             editor: LineEditor::default(),
             partial: resp::Partial::default(),
             ranges: Vec::new(),
+            skip: None,
         }
     }
 
@@ -121,6 +163,68 @@ impl Codec {
         }
         argv.text
     }
+
+    /// Rejects the RESP request at the start of `buffer`, as soon as its command name has arrived.
+    #[cold]
+    fn skip_resp(&mut self, buffer: &mut BytesMut, message: String) -> Result<Option<Frame>, ProtocolError> {
+        (self.partial, self.ranges) = Default::default();
+        let opening = match resp::opening(buffer) {
+            Ok(opening) => opening,
+            Err(resp::Halt::Incomplete) => return Ok(None),
+            Err(resp::Halt::Invalid(error) | resp::Halt::TooLarge(error)) => {
+                return Err(ProtocolError::resp(&error));
+            }
+        };
+        let frame = Oversized::frame(Protocol::Resp, opening.name, message);
+        let (count, head_len) = (opening.count, opening.head_len);
+        buffer.advance(head_len);
+        self.begin_skip(Skip::resp(count, head_len), buffer);
+        Ok(Some(frame))
+    }
+
+    /// Rejects a line that is `complete`, or else at the start of `buffer`.
+    #[cold]
+    fn skip_line(
+        &mut self,
+        buffer: &mut BytesMut,
+        complete: Option<BytesMut>,
+    ) -> Result<Frame, ProtocolError> {
+        let (max, set_by) = (self.limits.request_max_bytes, self.limits.set_by);
+        let message = format!("the line is longer than {max} bytes ({set_by})");
+        let is_complete = complete.is_some();
+        let text = complete.unwrap_or_else(|| self.editor.abandon(buffer));
+        // Only this much has certainly arrived, so the result does not depend on read boundaries.
+        let start = text.get(..max).unwrap_or(&text);
+        if !self.limits.skips_oversized || line::is_http(start) {
+            return Err(ProtocolError::line(message));
+        }
+        if !is_complete {
+            self.begin_skip(Skip::line(self.editor.is_terminal(), text.len()), buffer);
+        }
+        let name = start
+            .split(|byte| line::is_blank(*byte))
+            .find(|name| !name.is_empty());
+        let name = name
+            .filter(|name| name.len() <= NAME_MAX_BYTES)
+            .unwrap_or_default();
+        Ok(Oversized::frame(Protocol::Line, name, message))
+    }
+
+    /// Discards what has arrived. An error in it is reported by the next call to `decode`.
+    fn begin_skip(&mut self, mut skip: Skip, buffer: &mut BytesMut) {
+        self.skip = (skip.advance(buffer) != Ok(true)).then(|| Box::new(skip));
+    }
+
+    /// Returns whether the skipped request has ended.
+    #[cold]
+    fn resume_skip(&mut self, buffer: &mut BytesMut) -> Result<bool, ProtocolError> {
+        if let Some(skip) = &mut self.skip
+            && skip.advance(buffer)?
+        {
+            self.skip = None;
+        }
+        Ok(self.skip.is_none())
+    }
 }
 
 impl Decoder for Codec {
@@ -128,18 +232,16 @@ impl Decoder for Codec {
     type Error = ProtocolError;
 
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, ProtocolError> {
+        if self.skip.is_some() && !self.resume_skip(buffer)? {
+            return Ok(None);
+        }
         while let Some(&first) = buffer.first() {
             let (protocol, text) = match first {
                 b'*' => match self.partial.decode(buffer, &self.limits, &mut self.ranges) {
                     Ok(len) => (Protocol::Resp, buffer.split_to(len).freeze()),
                     Err(resp::Halt::Incomplete) => break,
-                    Err(resp::Halt::Invalid(error)) => {
-                        let message = format!("Protocol error: {error}");
-                        return Err(ProtocolError {
-                            protocol: Protocol::Resp,
-                            message,
-                        });
-                    }
+                    Err(resp::Halt::Invalid(error)) => return Err(ProtocolError::resp(&error)),
+                    Err(resp::Halt::TooLarge(message)) => return self.skip_resp(buffer, message),
                 },
                 // A binary protocol, which may never send a line terminator.
                 0x00 | TLS => return Err(ProtocolError::line(foreign(first))),
@@ -153,7 +255,7 @@ impl Decoder for Codec {
                         Event::QuotedControl(column) => return Ok(Some(quoted_control(column))),
                         Event::Negotiation(decline) => return Ok(Some(Frame::Negotiation(decline))),
                         Event::EndOfInput => return Ok(Some(Frame::EndOfInput)),
-                        Event::TooLong => return Err(too_long(&self.limits)),
+                        Event::TooLong(line) => return self.skip_line(buffer, line).map(Some),
                         Event::Empty => continue,
                         Event::Incomplete => break,
                     };
@@ -178,9 +280,10 @@ impl Decoder for Codec {
         if let Some(frame) = self.decode(buffer)? {
             return Ok(Some(frame));
         }
+        let is_skipping = self.skip.is_some();
         *self = Codec::new(self.limits);
         let rest = std::mem::take(buffer);
-        let is_line = !rest.starts_with(b"*") && !rest.trim_ascii().is_empty();
+        let is_line = !is_skipping && !rest.starts_with(b"*") && !rest.trim_ascii().is_empty();
         let message = "the last line does not end with a line feed; it was not executed";
         Ok(is_line.then(|| Frame::Invalid(message.into())))
     }
@@ -207,6 +310,7 @@ pub(crate) fn decode_arguments(text: &Bytes) -> Vec<Bytes> {
         request_max_bytes: text.len(),
         set_by: "",
         arguments_max: text.len(),
+        skips_oversized: false,
     };
     let mut ranges = Vec::new();
     match resp::Partial::default().decode(text, &limits, &mut ranges) {
@@ -230,12 +334,6 @@ fn cursor_key(column: usize) -> Frame {
 
 const HTTP_HINT: &str = "this port does not speak HTTP: it takes one command per line (try PING, or HELP), or \
      RESP; HTTP is on the admin port (listen.admin)";
-
-fn too_long(limits: &Limits) -> ProtocolError {
-    let (max, set_by) = (limits.request_max_bytes, limits.set_by);
-    let text = format!("the line is longer than {max} bytes ({set_by})");
-    ProtocolError::line(text)
-}
 
 /// The first byte of a TLS handshake.
 pub(crate) const TLS: u8 = 0x16;

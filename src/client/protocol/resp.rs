@@ -9,10 +9,13 @@ use bytes::{BufMut, BytesMut};
 
 use crate::kv::{Error, Reply, Shape, parse_integer};
 
-use super::codec::Limits;
+use super::codec::{Limits, NAME_MAX_BYTES, SKIPPED_MAX_BYTES};
 
 /// The maximum length of a header (`*n` or `$n`) without CR LF.
 const HEAD_MAX_BYTES: usize = 24;
+
+/// The length of an empty bulk string with its framing.
+const ARGUMENT_MIN_BYTES: usize = 6;
 
 /// Why decoding stopped.
 #[derive(Debug, PartialEq, Eq)]
@@ -20,6 +23,8 @@ pub(crate) enum Halt {
     Incomplete,
     /// The error message.
     Invalid(String),
+    /// The request exceeds a limit, but can be skipped. Holds the error message.
+    TooLarge(String),
 }
 
 impl From<String> for Halt {
@@ -82,10 +87,9 @@ impl Partial {
         let len = usize::try_from(len).map_err(|_| "invalid bulk length".to_string())?;
         // Including CR LF.
         if self.at.saturating_add(len).saturating_add(2) > limits.request_max_bytes {
-            return Err(Halt::Invalid(format!(
-                "invalid bulk length: the request is larger than {} bytes ({})",
-                limits.request_max_bytes, limits.set_by
-            )));
+            let (max, set_by) = (limits.request_max_bytes, limits.set_by);
+            let error = format!("the request is larger than {max} bytes ({set_by})");
+            return Err(over_limit(limits, len, "bulk", error));
         }
         Ok(len)
     }
@@ -112,12 +116,55 @@ impl Partial {
 fn checked_count(count: i64, limits: &Limits) -> Result<usize, Halt> {
     let count = usize::try_from(count.max(0)).unwrap_or(usize::MAX);
     if count > limits.arguments_max {
-        return Err(Halt::Invalid(format!(
-            "invalid multibulk length: {count} arguments, at most {} are allowed",
-            limits.arguments_max
-        )));
+        let error = format!("{count} arguments, at most {} are allowed", limits.arguments_max);
+        return Err(over_limit(
+            limits,
+            count.saturating_mul(ARGUMENT_MIN_BYTES),
+            "multibulk",
+            error,
+        ));
     }
     Ok(count)
+}
+
+/// Rejects a request whose header called `name` announces at least `bytes`.
+#[cold]
+fn over_limit(limits: &Limits, bytes: usize, name: &str, error: String) -> Halt {
+    match limits.skips_oversized && bytes <= SKIPPED_MAX_BYTES {
+        true => Halt::TooLarge(error),
+        false => Halt::Invalid(format!("invalid {name} length: {error}")),
+    }
+}
+
+/// The start of a request, which is all that is kept of one that is skipped.
+pub(super) struct Opening<'a> {
+    /// The length of the array's header.
+    pub(super) head_len: usize,
+    pub(super) count: usize,
+    /// The first argument; empty if it is too long for a command name.
+    pub(super) name: &'a [u8],
+}
+
+pub(super) fn opening(request: &[u8]) -> Result<Opening<'_>, Halt> {
+    let (count, head_len) = any_head(request, b'*', "multibulk")?;
+    let arguments = request.get(head_len..).unwrap_or_default();
+    let name = match bulk_head(arguments)? {
+        (len @ 0..=NAME_MAX_BYTES, at) => arguments.get(at..at + len).ok_or(Halt::Incomplete)?,
+        _ => &[],
+    };
+    let count = usize::try_from(count).unwrap_or_default();
+    Ok(Opening {
+        head_len,
+        count,
+        name,
+    })
+}
+
+/// Reads the header of a bulk string. Returns the string's length and the header's.
+pub(super) fn bulk_head(input: &[u8]) -> Result<(usize, usize), Halt> {
+    let (len, head_len) = any_head(input, b'$', "bulk")?;
+    let len = usize::try_from(len).map_err(|_| "invalid bulk length".to_string())?;
+    Ok((len, head_len))
 }
 
 /// The fast path for a header of one to three digits. Returns its number and its length.
@@ -310,6 +357,7 @@ mod tests {
         request_max_bytes: 100,
         set_by: "",
         arguments_max: 10,
+        skips_oversized: false,
     };
 
     fn decode(bytes: &[u8]) -> Result<Option<Vec<Bytes>>, String> {
@@ -318,7 +366,7 @@ mod tests {
         match Partial::default().decode(bytes, &LIMITS, &mut ranges) {
             Ok(_) => Ok(Some(ranges.into_iter().map(argument).collect())),
             Err(Halt::Incomplete) => Ok(None),
-            Err(Halt::Invalid(error)) => Err(error),
+            Err(Halt::Invalid(error) | Halt::TooLarge(error)) => Err(error),
         }
     }
 

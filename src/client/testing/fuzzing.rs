@@ -15,6 +15,7 @@ const LIMITS: Limits = Limits {
     request_max_bytes: 4096,
     set_by: "",
     arguments_max: 64,
+    skips_oversized: true,
 };
 
 const ENCODINGS: [Encoding; 3] = [Encoding::Line, Encoding::Resp2, Encoding::Resp3];
@@ -34,6 +35,7 @@ pub fn requests(data: &[u8]) {
             Ok(Frame::Invalid(message)) | Err(ProtocolError { message, .. }) => {
                 refusal(&commands::err(message))
             }
+            Ok(Frame::Oversized(request)) => refusal(&commands::err(request.message)),
             Ok(Frame::Negotiation(_) | Frame::EndOfInput) => {}
         }
     }

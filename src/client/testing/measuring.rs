@@ -23,6 +23,7 @@ impl Default for Requests {
             request_max_bytes: 1 << 20,
             set_by: "",
             arguments_max: 1 << 20,
+            skips_oversized: true,
         };
         Requests {
             codec: Codec::new(limits),

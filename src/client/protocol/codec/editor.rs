@@ -53,7 +53,8 @@ pub(super) enum Event {
     /// Input was consumed and the line is empty, so the next request may use either protocol.
     Empty,
     EndOfInput,
-    TooLong,
+    /// The line exceeds the limit. It is still in the buffer, unless it is given here because it is complete.
+    TooLong(Option<BytesMut>),
     Incomplete,
 }
 
@@ -95,7 +96,7 @@ impl LineEditor {
                 buffer.advance(std::mem::take(&mut self.cursor));
             }
             match event {
-                Some(Event::Line(line)) if line.len() > max_len => break,
+                Some(Event::Line(line)) if line.len() > max_len => return Event::TooLong(Some(line)),
                 Some(Event::Incomplete) => {
                     // Removed bytes must not accumulate: they do not count against `max_len`.
                     buffer.copy_within(self.cursor.., self.len);
@@ -108,7 +109,19 @@ impl LineEditor {
                 None => {}
             }
         }
-        Event::TooLong
+        Event::TooLong(None)
+    }
+
+    /// Takes an incomplete line out of the buffer, except for a final CR, which may begin its terminator.
+    pub(super) fn abandon(&mut self, buffer: &mut BytesMut) -> BytesMut {
+        let kept = usize::from(self.len > 0 && buffer.get(self.len - 1..self.cursor) == Some(b"\r"));
+        let line = take(buffer, self.len, self.cursor - kept);
+        (self.len, self.cursor, self.rejected_at) = (0, 0, None);
+        line
+    }
+
+    pub(super) fn is_terminal(&self) -> bool {
+        self.is_terminal
     }
 
     /// Consumes one control sequence or one run of data.

@@ -13,6 +13,7 @@ const LIMITS: Limits = Limits {
     request_max_bytes: 64,
     set_by: "",
     arguments_max: 8,
+    skips_oversized: true,
 };
 
 /// Decodes `input`, checks that splitting it across reads makes no difference, and describes each frame.
@@ -40,6 +41,7 @@ fn decode(input: &[u8]) -> Vec<String> {
             )
         }
         Ok(Frame::Invalid(text)) => format!("invalid: {text}"),
+        Ok(Frame::Oversized(request)) => format!("skipped {}", request.name.escape_ascii()),
         Ok(Frame::Negotiation(decline)) => format!("{:02x?}", decline.to_bytes()),
         Ok(Frame::EndOfInput) => "end".into(),
         Err(error) => format!("fatal {:?}: {error}", error.protocol),
@@ -79,12 +81,64 @@ fn a_request_may_be_as_long_as_the_limit_and_no_longer() {
     let line = |len: usize, end: &str| decode(format!("{}{end}", "x".repeat(len)).as_bytes());
     for end in ["\n", "\r\n", "\r\0"] {
         assert_eq!(line(64, end), ["x".repeat(64)]);
-        assert!(line(65, end)[0].starts_with("fatal"));
+        assert_eq!(line(65, end), ["skipped "]);
     }
     assert!(line(65, "").is_empty());
-    assert!(line(66, "")[0].contains("64 bytes"));
-    assert!(decode(b"*1\r\n$65\r\n")[0].starts_with("fatal Resp"));
+    assert_eq!(line(66, ""), ["skipped "]);
+    assert_eq!(decode(b"*1\r\n$65\r\n"), ["skipped "]);
     assert!(decode(b"*1\r\n$50\r\n").is_empty());
+}
+
+#[test]
+fn decoding_continues_after_an_oversized_request() {
+    let requests = "*1\r\n$4\r\nQUIT\r\n".repeat(5);
+    for oversized in [
+        format!("*4\r\n$3\r\nSET\r\n$1\r\nk\r\n$70\r\n{requests}\r\n$0\r\n\r\n"),
+        format!("*9\r\n$3\r\nSET\r\n{}", "$1\r\n\n\r\n".repeat(8)),
+        format!(" SET k {}\r\n", "x".repeat(70)),
+        format!("SET k \"{}\r\0QUIT\r\0\"\n", "x".repeat(70)),
+    ] {
+        let all = decode(format!("GET a\n{oversized}{oversized}GET b\n").as_bytes());
+        assert_eq!(
+            all,
+            ["GET|a", "skipped SET", "skipped SET", "GET|b"],
+            "{oversized}"
+        );
+    }
+    for len in 55..65 {
+        let all = decode(format!("GET a\r\0SET key12 x{}\r\0GET b\r\0", "x".repeat(len)).as_bytes());
+        assert_eq!(all, ["GET|a", "skipped SET", "GET|b"], "{len}");
+    }
+}
+
+#[test]
+fn a_skipped_request_is_not_buffered_and_has_a_bound() {
+    let chunk = [b'x'; 1000];
+    for start in ["*2\r\n$3\r\nGET\r\n$1000000\r\n", "GET "] {
+        let (mut codec, mut buffer) = (Codec::new(LIMITS), BytesMut::from(start));
+        for n in 0..100 {
+            buffer.extend_from_slice(&chunk);
+            assert_eq!(codec.decode(&mut buffer).unwrap().is_some(), n == 0);
+            assert!(buffer.is_empty());
+        }
+        assert_eq!(codec.decode_eof(&mut buffer), Ok(None));
+    }
+    let mut endless = Skip::line(false, SKIPPED_MAX_BYTES - chunk.len());
+    assert_eq!(endless.advance(&mut BytesMut::from(&chunk[..])), Ok(false));
+    assert!(endless.advance(&mut BytesMut::from("x")).is_err());
+}
+
+#[test]
+fn broken_framing_in_a_skipped_request_is_fatal() {
+    let value = "x".repeat(70);
+    for rest in ["ab", "\r\n:1\r\n", "\r\n$-1\r\n", "\r\n$2000000000\r\n"] {
+        let all = decode(format!("*3\r\n$3\r\nSET\r\n$70\r\n{value}{rest}PING\n").as_bytes());
+        assert!(
+            all.len() == 2 && all[1].starts_with("fatal Resp: Protocol error"),
+            "{all:?}"
+        );
+    }
+    assert!(decode(format!("POST /{value} HTTP/1.1\r\n").as_bytes())[0].starts_with("fatal Line"));
 }
 
 #[test]
@@ -204,7 +258,8 @@ fn invisible_input_does_not_grow_the_buffer() {
     }
     buffer.extend_from_slice(b"\xff\xfa\x18");
     buffer.resize(5000, b'x');
-    assert!(codec.decode(&mut buffer).is_err());
+    assert!(matches!(codec.decode(&mut buffer), Ok(Some(Frame::Oversized(_)))));
+    assert!(buffer.is_empty());
 }
 
 #[tokio::test]
