@@ -26,69 +26,62 @@
 //! who may. `encoding` frames log entries, `snapshot` streams a state in chunks, and `feed` records changes.
 //! `collection` has the data structures of hashes, lists, sets and sorted sets.
 
-mod access;
-mod collection;
+mod apply;
+mod codec;
 mod commands;
-mod dedup;
-mod encoding;
-mod feed;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod keyspace;
-mod lease;
 mod level;
-mod notify;
 mod ops;
 mod reply;
-mod scripts;
-mod shape;
 mod snapshot;
-mod store;
-mod timed;
+mod state;
+mod types;
 
-pub(crate) use commands::BlockingPop;
-pub use commands::counters::{is_float, parse_integer};
-pub use commands::transaction::{REPLY_MAX_BYTES, STEPS_MAX, TRANSACTION_MAX_BYTES};
-pub use dedup::cached_reply::{ANSWERS_MAX_BYTES, REMEMBERED_MAX_BYTES, answer_too_long};
-pub use dedup::once::TOKEN_MAX_BYTES;
-pub use dedup::session::{SEQ_WINDOW, SESSIONS_MAX};
-pub use encoding::{
-    EntryEncoder, Malformed, decode_command, decode_control, decode_entry, decode_reply, decode_time,
-    encode_command, encode_entry, encode_reply,
+pub use apply::control::Control;
+pub use apply::encoding::{
+    EntryEncoder, decode_command, decode_control, decode_entry, decode_time, encode_command, encode_entry,
 };
-pub use feed::{Cursor, EVENTS_MAX, Event, HISTORY_MAX_BYTES, History};
-pub use keyspace::view::{View, prefix_end};
-pub use lease::{LEASE_KEYS_MAX, LEASES_MAX, LIFE_MAX_MS};
+pub use apply::entry::LogEntry;
+pub use apply::transaction::{REPLY_MAX_BYTES, STEPS_MAX, TRANSACTION_MAX_BYTES};
+pub use apply::write::Write;
+pub use codec::{Malformed, decode_reply, encode_reply};
+pub(crate) use commands::BlockingPop;
+pub use commands::strings::counters::{is_float, parse_integer};
 pub use level::FeatureLevel;
 pub use ops::base::{Command, Condition, ExpireCondition, Moment, Query, Scan, SetAnswer, SetExpiry, Step};
-pub use ops::control::Control;
-pub use ops::entry::LogEntry;
-pub use ops::write::Write;
 pub use reply::{Code, Error, Reply};
 pub use snapshot::{CHUNK_MAX_BYTES, Restore, RestoreError};
-pub use store::{Garbage, Store};
+pub use state::dedup::cached_reply::{ANSWERS_MAX_BYTES, REMEMBERED_MAX_BYTES, answer_too_long};
+pub use state::dedup::once::TOKEN_MAX_BYTES;
+pub use state::dedup::session::{SEQ_WINDOW, SESSIONS_MAX};
+pub use state::feed::{Cursor, EVENTS_MAX, Event, HISTORY_MAX_BYTES, History};
+pub use state::lease::{LEASE_KEYS_MAX, LEASES_MAX, LIFE_MAX_MS};
+pub use state::store::{Garbage, Store};
+pub use state::view::{View, prefix_end};
 
-pub(crate) use access::grants::Grants;
-pub(crate) use access::scope::Scope;
-pub(crate) use access::user::User;
-pub(crate) use collection::{Score, ValueType};
+pub(crate) use apply::encoding::entry::OriginTag;
+pub(crate) use apply::impact::{Impact, TrialBudget};
+pub(crate) use apply::mutation::{Mutation, Statement};
+pub(crate) use apply::read::Read;
+pub(crate) use apply::scripts::draft::Draft;
+pub(crate) use apply::scripts::request::{ScriptAction, ScriptRequest};
+pub(crate) use apply::write::{Dedup, Unsupported};
 pub(crate) use commands::args::{Args, Argv, err};
-pub(crate) use commands::describe::Describe;
+pub(crate) use commands::generic::describe::Describe;
 pub(crate) use commands::pubsub::{GetEventFilter, SetEventFilter};
 pub(crate) use commands::spec::{CommandSpec, Flag, Keys, Parsed, Subcommand, spec};
 pub(crate) use commands::strings::slice;
 pub(crate) use commands::{KeyListing, RangeRead, ScanStep, specs};
-pub(crate) use encoding::entry::OriginTag;
-pub(crate) use notify::{EventFilter, Message};
+pub(crate) use keyspace::notify::{EventFilter, Message};
 pub(crate) use ops::budget::Budget;
-pub(crate) use ops::impact::{Impact, TrialBudget};
-pub(crate) use ops::mutation::{Mutation, Statement};
-pub(crate) use ops::read::Read;
-pub(crate) use ops::write::{Dedup, Unsupported};
-pub(crate) use scripts::draft::Draft;
-pub(crate) use scripts::request::{ScriptAction, ScriptRequest};
-pub(crate) use scripts::sha::Sha;
-pub(crate) use shape::{REPLY_DEPTH_MAX, Shape, format_double};
+pub(crate) use ops::grants::Grants;
+pub(crate) use ops::scope::Scope;
+pub(crate) use reply::shape::{REPLY_DEPTH_MAX, Shape, format_double};
+pub(crate) use state::sha::Sha;
+pub(crate) use state::user::User;
+pub(crate) use types::{Score, ValueType};
 
 /// The maximum length of a key. The minimum is 1.
 pub const KEY_MAX_BYTES: usize = 4096;
@@ -107,6 +100,6 @@ pub const TOGETHER: usize = LOOKUP_BATCH_SIZE;
 pub const COPIED_MAX_BYTES: usize = 512;
 
 #[cfg(test)]
-pub(crate) use commands::keys::DeletePrefix;
+pub(crate) use commands::generic::keys::DeletePrefix;
 #[cfg(test)]
 mod tests;

@@ -3,10 +3,10 @@
 use std::num::NonZeroU64;
 
 use super::prelude::*;
-use crate::kv::access::ownership::Access;
-use crate::kv::access::quota::Resource;
 use crate::kv::keyspace::key::Key;
-use crate::kv::lease::{self, find, no_lease};
+use crate::kv::state::lease::{self, find, no_lease};
+use crate::kv::state::ownership::Access;
+use crate::kv::state::quota::Resource;
 use crate::kv::{LEASES_MAX, LIFE_MAX_MS};
 
 /// The maximum number of rows in a reply to `LEASE LIST` or `SESSION LIST`.

@@ -11,37 +11,43 @@
 //! `DELPREFIX` in `keys` is an example of a write, and `LEASE LIST` in `leases` of a read.
 
 pub(super) mod args;
+mod blocking;
 mod collections;
-pub(super) mod counters;
 pub(super) mod database;
-mod decimal;
-pub(super) mod deletion;
-pub(super) mod describe;
-pub(super) mod expiry;
-pub(super) mod keys;
+pub(super) mod generic;
+mod hashes;
 pub(super) mod leases;
+mod lists;
 mod prelude;
 pub(super) mod pubsub;
 pub(super) mod scripts;
 pub(super) mod sessions;
+mod sets;
+mod sorted_sets;
 pub(super) mod spec;
 pub(super) mod strings;
-pub(super) mod transaction;
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use crate::kv::ops::Decoder;
 use crate::kv::{Args, Argv, CommandSpec, Error, Mutation, Parsed, Read, Statement};
-pub(crate) use collections::blocking::BlockingPop;
-pub(crate) use collections::key_listings::{KeyListing, RangeRead, ScanStep};
+pub(crate) use blocking::BlockingPop;
+pub(crate) use generic::listings::{KeyListing, RangeRead, ScanStep};
+
+/// The families that have operations of the base feature level.
+pub(super) mod base {
+    pub(in crate::kv) use super::generic::{deletion, expiry, keys, metadata};
+    pub(in crate::kv) use super::strings::counters;
+    pub(in crate::kv) use super::{database, leases, sessions, strings};
+}
 
 /// Builds the decoder tables from the `operations!` of these families.
 macro_rules! decoders {
     ($($($family:ident)::+,)*) => {
         /// The decoder of each write, by log tag.
         pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] =
-            by_tag(&[$($($family)::+::WRITES,)* crate::kv::encoding::RESERVED_TAGS]);
+            by_tag(&[$($($family)::+::WRITES,)* crate::kv::apply::encoding::RESERVED_TAGS]);
 
         /// The decoder of each read, by its tag as a step of a transaction.
         pub(super) static READS: [Option<Decoder<Read>>; 256] = by_tag(&[$($($family)::+::READS),*]);
@@ -49,29 +55,29 @@ macro_rules! decoders {
 }
 
 decoders! {
-    collections::hashes,
-    collections::key_listings,
-    collections::list_elements,
-    collections::lists,
-    collections::blocking,
-    collections::sets,
-    collections::sort,
-    collections::sorted_algebra,
-    collections::sorted_ranges,
-    collections::sorted_sets,
+    hashes,
+    generic::listings,
+    lists::elements,
+    lists,
+    blocking,
+    sets,
+    generic::sort,
+    sorted_sets::algebra,
+    sorted_sets::ranges,
+    sorted_sets,
     collections::tables,
-    counters,
+    strings::counters,
     database,
-    deletion,
-    describe,
-    expiry,
-    keys,
+    generic::deletion,
+    generic::describe,
+    generic::expiry,
+    generic::keys,
     leases,
     pubsub,
     scripts,
     sessions,
     strings,
-    transaction,
+    generic::metadata,
 }
 
 /// Returns the commands that the state machine can run by name, in the order of `HELP`.

@@ -2,10 +2,10 @@
 
 pub(super) use bytes::Bytes;
 
-pub(super) use crate::kv::encoding::fields::Reader;
-pub(super) use crate::kv::encoding::{Field, enum_field, struct_field};
+pub(super) use crate::kv::codec::fields::Reader;
+pub(super) use crate::kv::codec::{Field, enum_field, struct_field};
+pub(super) use crate::kv::keyspace::notify::EventClass;
 pub(super) use crate::kv::keyspace::{Lifetime, Record};
-pub(super) use crate::kv::notify::EventClass;
 pub(super) use crate::kv::ops::declare::operations;
 pub(super) use crate::kv::ops::{Context, Cost, ReadOp, Source, WriteOp};
 pub(super) use crate::kv::reply::{integer, string_of, value_or_nil, wrong_type};

@@ -2,7 +2,7 @@
 
 use super::prelude::*;
 use crate::base::escape;
-use crate::kv::access::reserved::is_sentinel_channel;
+use crate::kv::ops::reserved::is_sentinel_channel;
 use crate::kv::{EventFilter, KEY_MAX_BYTES, Message, VALUE_MAX_BYTES};
 
 /// The maximum length of a channel or a pattern. The notification channel of the longest key fits.

@@ -1,7 +1,7 @@
 //! `EVAL` and its variants, and `SCRIPT`. See `kv::scripts` for what becomes of a script request.
 
 use super::prelude::*;
-use crate::kv::scripts::cache::{SOURCE_MAX_BYTES, Scripts};
+use crate::kv::state::script_cache::{SOURCE_MAX_BYTES, Scripts};
 use crate::kv::{ScriptAction, ScriptRequest, Sha};
 
 impl<A: Parsed> CommandSpec<A> {

@@ -2,10 +2,10 @@
 
 use super::prelude::*;
 use crate::kv::SESSIONS_MAX;
-use crate::kv::access::ownership::Access;
-use crate::kv::access::quota::Resource;
 use crate::kv::commands::leases::{IdRange, id_range, parse_ttl, ttl_error};
-use crate::kv::dedup::session::{Session, no_session};
+use crate::kv::state::dedup::session::{Session, no_session};
+use crate::kv::state::ownership::Access;
+use crate::kv::state::quota::Resource;
 
 const DEFAULT_TTL_MS: u64 = 3600 * 1000;
 

@@ -3,10 +3,10 @@
 use triomphe::Arc;
 
 use super::key::Key;
-use super::value::Value;
 use super::{Keyspace, Lifetime, Record};
-use crate::kv::collection::Collection;
-use crate::kv::notify::EventClass;
+use crate::kv::keyspace::notify::EventClass;
+use crate::kv::types::Collection;
+use crate::kv::types::value::Value;
 
 /// A removed collection of this size is freed in the background.
 const RETIRE_FROM_BYTES: usize = 32 << 10;

@@ -7,8 +7,7 @@
 
 mod collections;
 pub(super) mod key;
-pub(super) mod value;
-pub(super) mod view;
+pub(super) mod notify;
 
 use std::num::NonZeroU64;
 
@@ -18,11 +17,11 @@ use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::LOOKUP_BATCH_SIZE;
-use super::feed::Changes;
-use super::notify::{EventClass, Outbox};
 use crate::base::tree::{Tree, fetch};
+use crate::kv::keyspace::notify::{EventClass, Outbox};
+use crate::kv::state::feed::Changes;
+use crate::kv::types::value::{Value, string_digest};
 use key::Key;
-use value::{Value, string_digest};
 
 /// A shorter value is copied out of its entry. A slice would keep a whole frame of entries alive, so small values could
 /// retain hundreds of times their size.
@@ -133,6 +132,14 @@ pub(super) struct Keyspace {
 }
 
 impl Keyspace {
+    /// A keyspace without the indexes and counters that writes need.
+    pub(super) fn for_lookups(map: Tree<Key, Record>) -> Keyspace {
+        Keyspace {
+            map,
+            ..Keyspace::default()
+        }
+    }
+
     pub(super) fn get(&self, key: &[u8]) -> Option<&Record> {
         self.map.get(&Key::new(key))
     }

@@ -9,7 +9,7 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 
 use crate::base::rng::Rng;
-use crate::kv::collection::Score;
+use crate::kv::types::Score;
 use crate::kv::{Code, Error, REMEMBERED_MAX_BYTES, Reply, Store, VALUE_MAX_BYTES};
 
 const VISIT_BYTES: usize = 64;
@@ -63,7 +63,7 @@ impl Budget {
         Budget::new(ENTRY_WORK_BYTES, 11 << 20, 0)
     }
 
-    pub(super) fn limit_memory(&mut self, limit: Option<NonZeroU64>) {
+    pub(in crate::kv) fn limit_memory(&mut self, limit: Option<NonZeroU64>) {
         self.memory_limit = limit;
     }
 

@@ -87,13 +87,13 @@ macro_rules! operations {
 
             #[inline]
             fn size_hint(&self) -> usize {
-                0 $(+ <$type as $crate::kv::encoding::Field>::size_hint(&self.$field))*
+                0 $(+ <$type as $crate::kv::codec::Field>::size_hint(&self.$field))*
             }
 
             #[inline]
             fn encode(&self, out: &mut Vec<u8>) {
                 out.push($tag);
-                $(<$type as $crate::kv::encoding::Field>::encode(&self.$field, out);)*
+                $(<$type as $crate::kv::codec::Field>::encode(&self.$field, out);)*
             }
         }
     };

@@ -5,23 +5,19 @@
 
 pub(super) mod base;
 pub(super) mod budget;
-pub(super) mod compat;
-pub(super) mod control;
 pub(super) mod declare;
-pub(super) mod entry;
-pub(super) mod impact;
-pub(super) mod mutation;
-pub(super) mod read;
-pub(super) mod write;
+pub(super) mod grants;
+pub(super) mod reserved;
+pub(super) mod scope;
 
 use std::fmt::Debug;
 use std::panic::RefUnwindSafe;
 
 use bytes::Bytes;
 
-use crate::kv::commands::keys::Visited;
-use crate::kv::encoding::fields::Reader;
-use crate::kv::scripts::effects::Effects;
+use crate::kv::apply::scripts::effects::Effects;
+use crate::kv::codec::fields::Reader;
+use crate::kv::commands::generic::keys::Visited;
 use crate::kv::{BlockingPop, Budget, FeatureLevel, Malformed, Query, Reply, Scope, Store, User};
 
 /// What reads and writes have in common. Implemented by `operations!`.

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use triomphe::Arc;
 
-use crate::kv::collection::{Collection, ValueType};
-use crate::kv::encoding::fields::{Malformed, Reader};
+use crate::kv::codec::fields::{Malformed, Reader};
 use crate::kv::keyspace::{Keyspace, Lifetime};
+use crate::kv::types::{Collection, ValueType};
 
 /// A collection that still lacks elements.
 #[derive(Debug)]

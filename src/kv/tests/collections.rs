@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use support::collection_commands::Generator;
 
-use crate::kv::commands::describe::{Describe, Property};
+use crate::kv::commands::generic::describe::{Describe, Property};
 use crate::kv::{
     Dedup, FeatureLevel, History, LogEntry, Mutation, Reply, Restore, Statement, Store, User, Write,
 };

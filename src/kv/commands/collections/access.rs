@@ -5,12 +5,12 @@ use std::sync::LazyLock;
 use triomphe::Arc;
 
 use crate::kv::Budget;
-use crate::kv::collection::{Collection, List, SortedSet, Table};
 use crate::kv::commands::prelude::*;
-use crate::kv::keyspace::value::Value;
+use crate::kv::types::value::Value;
+use crate::kv::types::{Collection, List, SortedSet, Table};
 
 /// Selects a variant of [`Collection`].
-pub(super) trait Family {
+pub(in crate::kv::commands) trait Family {
     type Data: Default + 'static;
     const EVENTS: EventClass;
 
@@ -22,7 +22,7 @@ pub(super) trait Family {
 
 macro_rules! family {
     ($name:ident, $variant:ident, $data:ty) => {
-        pub(super) struct $name;
+        pub(in crate::kv::commands) struct $name;
 
         impl Family for $name {
             type Data = $data;
@@ -62,13 +62,13 @@ family!(Sets, Set, Table);
 family!(SortedSets, SortedSet, SortedSet);
 
 impl Store {
-    pub(super) fn any_collection(&self, key: &[u8]) -> Result<Option<&Collection>, Error> {
+    pub(in crate::kv::commands) fn any_collection(&self, key: &[u8]) -> Result<Option<&Collection>, Error> {
         self.get(key)
             .map(|record| record.value.collection().ok_or_else(wrong_type))
             .transpose()
     }
 
-    pub(super) fn collection<F: Family>(&self, key: &[u8]) -> Result<&F::Data, Error> {
+    pub(in crate::kv::commands) fn collection<F: Family>(&self, key: &[u8]) -> Result<&F::Data, Error> {
         self.any_collection(key)?
             .map_or(Some(F::empty()), F::get)
             .ok_or_else(wrong_type)
@@ -76,7 +76,7 @@ impl Store {
 
     /// Edits a collection whose type the caller has checked, creating or deleting its key as needed. Returns the result
     /// of `edit`, its number of changes. Without changes, there is no new revision and no notification.
-    pub(super) fn edit<F: Family>(
+    pub(in crate::kv::commands) fn edit<F: Family>(
         &mut self,
         key: &[u8],
         event: &'static str,
@@ -103,7 +103,7 @@ impl Store {
     }
 
     /// Removes all elements of a collection whose type the caller has checked, in O(1).
-    pub(super) fn clear<F: Family>(&mut self, key: &[u8], event: &'static str) {
+    pub(in crate::kv::commands) fn clear<F: Family>(&mut self, key: &[u8], event: &'static str) {
         if self.get_for_write(key).is_some() {
             self.keys.remove(key);
             self.notify(F::EVENTS, event, key);
@@ -112,7 +112,7 @@ impl Store {
     }
 
     /// Stores the result of a `…STORE` command, and replies with its number of elements.
-    pub(super) fn put_result<F: Family>(
+    pub(in crate::kv::commands) fn put_result<F: Family>(
         &mut self,
         key: &[u8],
         event: &'static str,

@@ -13,7 +13,7 @@ enum_field!(Operator, "unknown set operator"; 0 => Union, 1 => Intersection, 2 =
 
 impl Operator {
     /// The cost of storing the result in the first key. `size` is what a source can contribute.
-    pub(super) fn cost(self, keys: &[Bytes], size: impl Fn(&Bytes) -> usize) -> Cost {
+    pub(in crate::kv::commands) fn cost(self, keys: &[Bytes], size: impl Fn(&Bytes) -> usize) -> Cost {
         let mut sizes = keys.iter().skip(1).map(size);
         let bytes = match self {
             Operator::Union => sizes.reduce(usize::saturating_add),
@@ -63,17 +63,20 @@ impl<'a> Operand<'a> {
     }
 }
 
-pub(super) struct Operands<'a> {
+pub(in crate::kv::commands) struct Operands<'a> {
     operands: Vec<Operand<'a>>,
     aggregate: Aggregate,
 }
 
 impl<'a> Operands<'a> {
-    pub(super) fn sets(store: &'a Store, keys: &[Bytes]) -> Result<Self, Error> {
+    pub(in crate::kv::commands) fn sets(store: &'a Store, keys: &[Bytes]) -> Result<Self, Error> {
         Operands::new(keys.iter().map(|key| store.collection::<Sets>(key)))
     }
 
-    pub(super) fn sets_or_sorted_sets(store: &'a Store, keys: &[Bytes]) -> Result<Self, Error> {
+    pub(in crate::kv::commands) fn sets_or_sorted_sets(
+        store: &'a Store,
+        keys: &[Bytes],
+    ) -> Result<Self, Error> {
         Operands::new(keys.iter().map(|key| match store.any_collection(key)? {
             Some(Collection::SortedSet(set)) => Ok(set.table()),
             _ => store.collection::<Sets>(key),
@@ -88,14 +91,18 @@ impl<'a> Operands<'a> {
         })
     }
 
-    pub(super) fn weighted(mut self, weights: &[Score], aggregate: Aggregate) -> Self {
+    pub(in crate::kv::commands) fn weighted(mut self, weights: &[Score], aggregate: Aggregate) -> Self {
         for (operand, weight) in self.operands.iter_mut().zip(weights) {
             operand.weight = weight.get();
         }
         Operands { aggregate, ..self }
     }
 
-    pub(super) fn combine(self, operator: Operator, budget: &mut Budget) -> Result<Vec<Scored<'a>>, Error> {
+    pub(in crate::kv::commands) fn combine(
+        self,
+        operator: Operator,
+        budget: &mut Budget,
+    ) -> Result<Vec<Scored<'a>>, Error> {
         match operator {
             Operator::Union => self.smallest_first().union(budget),
             Operator::Intersection => self.smallest_first().filter(true, 0, budget),
@@ -104,7 +111,11 @@ impl<'a> Operands<'a> {
     }
 
     /// The size of the intersection, up to `limit` unless that is 0.
-    pub(super) fn count_common(self, limit: u64, budget: &mut Budget) -> Result<Reply, Error> {
+    pub(in crate::kv::commands) fn count_common(
+        self,
+        limit: u64,
+        budget: &mut Budget,
+    ) -> Result<Reply, Error> {
         Ok(integer(self.smallest_first().filter(true, limit, budget)?.len()))
     }
 
@@ -154,14 +165,14 @@ impl<'a> Operands<'a> {
 }
 
 /// Splits the keys of a `…STORE` command into its destination and its sources.
-pub(super) fn split_destination(keys: &[Bytes]) -> Result<(&Bytes, &[Bytes]), Error> {
+pub(in crate::kv::commands) fn split_destination(keys: &[Bytes]) -> Result<(&Bytes, &[Bytes]), Error> {
     keys.split_first()
         .ok_or_else(|| err("the destination key is missing"))
 }
 
 impl Args<'_> {
     /// Parses the `[LIMIT n]` of `SINTERCARD` and `ZINTERCARD`.
-    pub(super) fn count_limit(&self, from: usize) -> Result<u64, Error> {
+    pub(in crate::kv::commands) fn count_limit(&self, from: usize) -> Result<u64, Error> {
         (from..self.len())
             .step_by(2)
             .try_fold(0, |_, at| match self.is_option(at, "LIMIT", 1) {

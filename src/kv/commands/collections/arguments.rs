@@ -2,12 +2,12 @@
 
 use super::prelude::*;
 
-pub(super) const NOT_POSITIVE: &str = "value is out of range, must be positive";
-pub(super) const INVALID_COUNT: &str = "syntax error: COUNT must be a positive integer";
+pub(in crate::kv::commands) const NOT_POSITIVE: &str = "value is out of range, must be positive";
+pub(in crate::kv::commands) const INVALID_COUNT: &str = "syntax error: COUNT must be a positive integer";
 
 impl Args<'_> {
     /// Parses an integer that can be negated.
-    pub(super) fn symmetric(&self, at: usize) -> Result<i64, Error> {
+    pub(in crate::kv::commands) fn symmetric(&self, at: usize) -> Result<i64, Error> {
         match self.integer(at)? {
             i64::MIN => Err(err(format!(
                 "value is out of range, value must between -{0} and {0}",
@@ -17,11 +17,11 @@ impl Args<'_> {
         }
     }
 
-    pub(super) fn score(&self, at: usize) -> Result<Score, Error> {
+    pub(in crate::kv::commands) fn score(&self, at: usize) -> Result<Score, Error> {
         Score::parse(self.bytes(at)).ok_or_else(|| err("value is not a valid float"))
     }
 
-    pub(super) fn end(&self, at: usize, [front, back]: [&str; 2]) -> Result<End, Error> {
+    pub(in crate::kv::commands) fn end(&self, at: usize, [front, back]: [&str; 2]) -> Result<End, Error> {
         match (self.is(at, front), self.is(at, back)) {
             (true, _) => Ok(End::Front),
             (_, true) => Ok(End::Back),
@@ -30,7 +30,7 @@ impl Args<'_> {
     }
 
     /// Parses the `[count]` that follows the key of a pop.
-    pub(super) fn pop_count(&self) -> Result<Option<u64>, Error> {
+    pub(in crate::kv::commands) fn pop_count(&self) -> Result<Option<u64>, Error> {
         match self.len() {
             2 => Ok(None),
             3 => self.at_least(2, 0, NOT_POSITIVE).map(Some),
@@ -38,7 +38,7 @@ impl Args<'_> {
         }
     }
 
-    pub(super) fn keys(&self, first: usize, count: u64) -> Result<Vec<Bytes>, Error> {
+    pub(in crate::kv::commands) fn keys(&self, first: usize, count: u64) -> Result<Vec<Bytes>, Error> {
         let end = first.saturating_add(to_usize(count));
         if end > self.len() {
             return Err(self.syntax(self.len()));
@@ -49,7 +49,11 @@ impl Args<'_> {
     }
 
     /// Parses `numkeys key … end [COUNT count]`.
-    pub(super) fn multi_pop(&self, at: usize, ends: [&str; 2]) -> Result<(Vec<Bytes>, End, u64), Error> {
+    pub(in crate::kv::commands) fn multi_pop(
+        &self,
+        at: usize,
+        ends: [&str; 2],
+    ) -> Result<(Vec<Bytes>, End, u64), Error> {
         let keys = self.keys(at + 1, self.at_least(at, 1, "numkeys should be greater than 0")?)?;
         let end = self.end(at + 1 + keys.len(), ends)?;
         let (mut at, mut count) = (at + 2 + keys.len(), 1);

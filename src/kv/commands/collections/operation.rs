@@ -1,15 +1,15 @@
 //! The traits of operations that run within a [`Budget`].
 
 use crate::kv::Budget;
-use crate::kv::collection::ELEMENT_BYTES;
 use crate::kv::commands::prelude::*;
 use crate::kv::ops::Operation;
+use crate::kv::types::ELEMENT_BYTES;
 
-pub(super) trait CollectionRead: Operation {
+pub(in crate::kv::commands) trait CollectionRead: Operation {
     fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error>;
 }
 
-pub(super) trait CollectionWrite: Operation {
+pub(in crate::kv::commands) trait CollectionWrite: Operation {
     /// Whether the reply may contain elements.
     const RETURNS_ELEMENTS: bool = false;
 
@@ -37,7 +37,7 @@ pub(super) trait CollectionWrite: Operation {
 }
 
 /// The cost of adding elements with these lengths to a key.
-pub(super) fn growth(key: &[u8], lengths: impl IntoIterator<Item = usize>) -> Cost {
+pub(in crate::kv::commands) fn growth(key: &[u8], lengths: impl IntoIterator<Item = usize>) -> Cost {
     let elements: usize = lengths.into_iter().map(|length| length + ELEMENT_BYTES).sum();
     Cost::new(key.len() + elements, 0)
 }

@@ -14,12 +14,17 @@ pub(crate) enum End {
 enum_field!(End, "unknown end of a collection"; 0 => Front, 1 => Back);
 
 impl End {
-    pub(super) fn choose<T>(self, front: T, back: T) -> T {
+    pub(in crate::kv::commands) fn choose<T>(self, front: T, back: T) -> T {
         if self == End::Front { front } else { back }
     }
 
     /// The part of a range that remains after skipping `skip` indexes at this end and taking up to `count`.
-    pub(super) fn window(self, range: Range<usize>, skip: usize, count: usize) -> Range<usize> {
+    pub(in crate::kv::commands) fn window(
+        self,
+        range: Range<usize>,
+        skip: usize,
+        count: usize,
+    ) -> Range<usize> {
         let near = skip.min(range.len());
         let far = near.saturating_add(count).min(range.len());
         self.choose(
@@ -29,7 +34,10 @@ impl End {
     }
 
     /// Iterates from this end.
-    pub(super) fn iterate<I: DoubleEndedIterator>(self, mut items: I) -> impl Iterator<Item = I::Item> {
+    pub(in crate::kv::commands) fn iterate<I: DoubleEndedIterator>(
+        self,
+        mut items: I,
+    ) -> impl Iterator<Item = I::Item> {
         std::iter::from_fn(move || {
             if self == End::Front {
                 items.next()
@@ -41,7 +49,7 @@ impl End {
 }
 
 /// Converts Redis's inclusive indexes, which count from the back if negative.
-pub(super) fn index_range(start: i64, stop: i64, len: usize) -> Range<usize> {
+pub(in crate::kv::commands) fn index_range(start: i64, stop: i64, len: usize) -> Range<usize> {
     let len = len as i64;
     let absolute = |index: i64| if index < 0 { index + len } else { index };
     let start = absolute(start).clamp(0, len);
@@ -49,6 +57,6 @@ pub(super) fn index_range(start: i64, stop: i64, len: usize) -> Range<usize> {
 }
 
 /// Converts a count. A negative one means no limit.
-pub(super) fn to_usize(count: impl TryInto<usize>) -> usize {
+pub(in crate::kv::commands) fn to_usize(count: impl TryInto<usize>) -> usize {
     count.try_into().unwrap_or(usize::MAX)
 }

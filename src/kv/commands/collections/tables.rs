@@ -51,7 +51,7 @@ impl Kind {
     }
 }
 
-pub(super) fn length<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
+pub(in crate::kv::commands) fn length<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
     read(TableLength {
         key: args.owned(1),
         kind,
@@ -64,7 +64,7 @@ impl CollectionRead for TableLength {
     }
 }
 
-pub(super) fn get<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
+pub(in crate::kv::commands) fn get<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
     let (key, name) = (args.owned(1), args.owned(2));
     read(TableGet { key, kind, name })
 }
@@ -76,7 +76,7 @@ impl CollectionRead for TableGet {
     }
 }
 
-pub(super) fn multi_get<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
+pub(in crate::kv::commands) fn multi_get<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
     let (key, names) = (args.owned(1), args.rest(2));
     read(TableMultiGet { key, kind, names })
 }
@@ -93,7 +93,7 @@ impl CollectionRead for TableMultiGet {
     }
 }
 
-pub(super) fn scan<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
+pub(in crate::kv::commands) fn scan<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
     let cursor = args.text(2).parse().map_err(|_| err("invalid cursor"))?;
     let (mut count, mut pattern) = (10, None);
     for at in (3..args.len()).step_by(2) {
@@ -147,7 +147,7 @@ impl CollectionRead for TableScan {
     }
 }
 
-pub(super) fn sample<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
+pub(in crate::kv::commands) fn sample<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
     let with_values = args.len() > 3;
     if with_values && kind == Kind::Set {
         return Err(args.syntax(3));
@@ -204,7 +204,7 @@ impl CollectionRead for TableSample {
 }
 
 /// Picks up to `count` entries uniformly, with a Fisher-Yates shuffle that stores only the displaced indexes.
-pub(super) fn pick_distinct<'a>(
+pub(in crate::kv::commands) fn pick_distinct<'a>(
     table: &'a Table,
     count: usize,
     mut rng: Rng,
@@ -224,7 +224,7 @@ pub(super) fn pick_distinct<'a>(
 }
 
 /// Executes `HDEL` or `SREM`.
-pub(super) fn remove<F: Family<Data = Table>>(
+pub(in crate::kv::commands) fn remove<F: Family<Data = Table>>(
     store: &mut Store,
     key: &[u8],
     event: &'static str,

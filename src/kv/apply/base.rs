@@ -1,0 +1,253 @@
+//! Connects [`Command`] and [`Query`], the frozen enums of release 0.1.0, with operations and with [`Write`].
+//!
+//! New commands do not appear here.
+
+use bytes::Bytes;
+
+use crate::kv::apply::write::not_wrapped;
+use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
+use crate::kv::{Command, Dedup, Mutation, Query, Read, Reply, Scope, Statement, Step, Store, Write};
+
+/// Evaluates `$body` with `$op` bound to the command's operation. The dispatch is static and copies no field.
+macro_rules! with_command {
+    ($command:expr, $op:ident => $body:expr) => {
+        with_command!($command, $op => $body;
+            counters: Increment { key, by }, IncrementFloat { key, by };
+            database: FlushAll {}, Bootstrap { cluster_id };
+            deletion: Delete { keys }, DeleteIfEqual { key, old }, GetDelete { key }, GetExpire { key, at };
+            expiry: Expire { key, at, condition }, Persist { key }, ExpireDue { limit };
+            keys: Rename { from, to, if_absent }, Copy { from, to, replace };
+            leases: GrantLease { ttl_ms }, RenewLease { id }, RevokeLease { id }, RenewLeases {};
+            sessions: OpenSession { life_ms }, CloseSession { id };
+            strings: Set { key, value, condition, expiry, answer }, Append { key, value }, MultiSet { pairs },
+                MultiSetIfAbsent { pairs }, SetRange { key, value, offset };
+        )
+    };
+    ($command:expr, $op:ident => $body:expr; $($family:ident: $($name:ident $fields:tt),*;)*) => {
+        match $command {
+            $($(Command::$name $fields => {
+                let $op = $crate::kv::commands::base::$family::$name $fields;
+                $body
+            })*)*
+            wrapper @ (Command::Once { .. } | Command::Seq { .. } | Command::Transaction { .. }) => {
+                let $op = $crate::kv::apply::base::Wrapper(wrapper);
+                $body
+            }
+        }
+    };
+}
+
+/// The same for a query.
+macro_rules! with_query {
+    ($query:expr, $op:ident => $body:expr) => {
+        with_query!($query, $op => $body;
+            database: Size {};
+            expiry: TimeToLive { key, milliseconds }, ExpireTime { key, milliseconds };
+            leases: Lease(id);
+            strings: Get(key), MultiGet(keys), Exists(keys), Length(key), Type(key), Revision(key),
+                Slice { key, start, end };
+            metadata: Revisions(keys);
+        )
+    };
+    ($query:expr, $op:ident => $body:expr;
+        $($family:ident: $($name:ident $(($only:ident))? $({ $($field:ident),* })?),*;)*
+    ) => {
+        match $query {
+            $($(Query::$name $(($only))? $({ $($field),* })? => {
+                let $op = $crate::kv::commands::base::$family::$name { $($only)? $($($field),*)? };
+                $body
+            })*)*
+        }
+    };
+}
+
+pub(in crate::kv) use {with_command, with_query};
+
+/// `ONCE`, `SEQ` or a transaction as a [`Command`]. It runs as a [`Write`]; only a nested one is executed here.
+#[derive(Debug)]
+pub(in crate::kv) struct Wrapper<'a>(pub(in crate::kv) &'a Command);
+
+impl Wrapper<'_> {
+    fn into_scope(self) -> Scope<'static> {
+        Scope::Internal
+    }
+}
+
+impl Operation for Wrapper<'_> {
+    fn feature(&self) -> Option<Feature> {
+        None
+    }
+
+    fn scope(&self) -> Scope<'_> {
+        Scope::Internal
+    }
+
+    fn size_hint(&self) -> usize {
+        0
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.pop(); // A write starts with its own version byte.
+        Write::from(self.0.clone()).encode(out);
+    }
+}
+
+impl WriteOp for Wrapper<'_> {
+    fn cost(&self, store: &Store, is_next: bool) -> Cost {
+        Write::from(self.0.clone()).mutation.cost(store, is_next)
+    }
+
+    fn execute(&self, _: &mut Store, _: &mut Context<'_>) -> Reply {
+        not_wrapped()
+    }
+}
+
+impl Command {
+    #[inline]
+    pub(in crate::kv) fn scope(&self) -> Scope<'_> {
+        with_command!(self, op => op.into_scope())
+    }
+
+    /// Whether it may be a step of a transaction.
+    pub fn may_be_step(&self) -> bool {
+        self.scope().allows_step()
+    }
+
+    /// The keys that it names, in order. A transaction names its watched keys, then those of its steps.
+    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        let command = self.unwrapped();
+        let (watched, steps) = match command {
+            Command::Transaction { watched, steps } => (&watched[..], &steps[..]),
+            _ => (&[][..], &[][..]),
+        };
+        let watched = watched.iter().map(|(key, _)| key);
+        let steps = steps.iter().flat_map(Step::keys);
+        command.scope().keys().chain(watched).chain(steps)
+    }
+}
+
+impl Query {
+    #[inline]
+    pub(crate) fn scope(&self) -> Scope<'_> {
+        with_query!(self, op => op.into_scope())
+    }
+
+    /// The keys that it names, in order.
+    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.scope().keys()
+    }
+}
+
+impl Step {
+    /// The keys it names.
+    pub fn keys(&self) -> Box<dyn Iterator<Item = &Bytes> + '_> {
+        match self {
+            Step::Write(command) => Box::new(command.keys()),
+            Step::Read(query) => Box::new(query.keys()),
+        }
+    }
+}
+
+impl From<Command> for Write {
+    fn from(command: Command) -> Write {
+        let (command, dedup) = match command {
+            Command::Once {
+                token,
+                window_ms,
+                command,
+            } => (*command, Some(Dedup::Once { token, window_ms })),
+            Command::Seq { session, n, command } => (*command, Some(Dedup::Seq { session, n })),
+            command => (command, None),
+        };
+        Write::new(command.into(), dedup)
+    }
+}
+
+impl From<Command> for Mutation {
+    fn from(command: Command) -> Mutation {
+        let Command::Transaction { watched, steps } = command else {
+            return Mutation::Base(command);
+        };
+        let steps = steps.into_iter().map(|step| match step {
+            Step::Write(command) => Statement::Write(command.into()),
+            Step::Read(query) => Statement::Read(Read::Base(query)),
+        });
+        Mutation::Transaction {
+            watched,
+            steps: steps.collect(),
+        }
+    }
+}
+
+impl Write {
+    /// The write as a [`Command`], without its user. Returns `None` if it uses a command that 0.1.0 lacks.
+    pub fn into_command(self) -> Option<Command> {
+        let command = self.mutation.into_command()?;
+        let Some(dedup) = self.dedup else {
+            return Some(command);
+        };
+        let command = Box::new(command);
+        Some(match *dedup {
+            Dedup::Once { token, window_ms } => Command::Once {
+                token,
+                window_ms,
+                command,
+            },
+            Dedup::Seq { session, n } => Command::Seq { session, n, command },
+        })
+    }
+}
+
+impl Mutation {
+    /// Replaces the reads of a transaction that have a substitute in release 0.1.0.
+    pub(in crate::kv) fn substitute_base_reads(&mut self) {
+        let Mutation::Transaction { steps, .. } = self else {
+            return;
+        };
+        for step in steps {
+            if let Statement::Read(read) = step
+                && let Some(query) = read.to_query()
+            {
+                *read = Read::Base(query);
+            }
+        }
+    }
+
+    fn into_command(self) -> Option<Command> {
+        match self {
+            Mutation::Base(command) => Some(command),
+            Mutation::Transaction { watched, steps } => {
+                let steps = steps.into_iter().map(|step| match step {
+                    Statement::Write(mutation) => mutation.into_command().map(Step::Write),
+                    Statement::Read(read) => read.to_query().map(Step::Read),
+                });
+                let steps = steps.collect::<Option<_>>()?;
+                Some(Command::Transaction { watched, steps })
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Store {
+    /// Whether a reply to this command is cached at `time_ms`, so that it would change nothing.
+    pub fn is_repeat(&self, command: &Command, time_ms: u64) -> bool {
+        self.is_retry(&command.clone().into(), time_ms)
+    }
+
+    /// A hash that a command under `ONCE` or `SEQ` shares with its retries; `None` for other commands.
+    pub fn repeat_of(command: &Command) -> Option<u64> {
+        Write::from(command.clone()).retry_id()
+    }
+
+    /// The number of value bytes that would be cached for retries of this command.
+    pub fn remembered_bytes(&self, command: &Command) -> usize {
+        self.cached_bytes(&command.clone().into())
+    }
+
+    /// The error with which a leader rejects a transaction that would revoke more than
+    /// [`LEASE_KEYS_MAX`](crate::kv::LEASE_KEYS_MAX) keys.
+    pub fn refusal_to_revoke(&self, command: &Command) -> Option<Reply> {
+        self.revocation_error(&command.clone().into())
+    }
+}

@@ -1,0 +1,103 @@
+//! Log entries that only a leader proposes, and the cluster-wide settings that they change.
+
+use crate::kv::keyspace::hash_words;
+use crate::kv::reply::integer;
+use crate::kv::state::lease;
+use crate::kv::{Code, EventFilter, FeatureLevel, Reply, Store};
+
+/// A log entry that a leader proposes itself. It has no encoding as a request, so it cannot be forwarded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Control {
+    /// Raises the feature level for all later entries. Has no effect if the level is already as high.
+    RaiseLevel(FeatureLevel),
+    /// Sets Unix time minus log time, in milliseconds. Deadlines are in log time, so remaining TTLs do not change.
+    SetClockOffset(i64),
+    /// Compensates leases for a period without a leader. No lease gets more than its full TTL from now.
+    ExtendLeases {
+        /// Added to every deadline.
+        outage_ms: u64,
+        /// The minimum remaining TTL afterwards. A lease benefits from it at most once between two renewals.
+        grace_ms: u64,
+    },
+}
+
+/// The replicated settings of the cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::kv) struct Settings {
+    pub(in crate::kv) level: FeatureLevel,
+    /// Unix time minus log time. Always 0 at the base level.
+    pub(in crate::kv) clock_offset_ms: i64,
+    /// The enabled keyspace notifications. None at the base level.
+    pub(in crate::kv) events: EventFilter,
+}
+
+impl Settings {
+    /// The contribution to the state hash. It is 0 at the base level, where hashes must match those of 0.1.0.
+    pub(in crate::kv) fn weight(self) -> u64 {
+        if self.level == FeatureLevel::BASE {
+            return 0;
+        }
+        let tag = u64::from_le_bytes(*b"settings");
+        hash_words([
+            tag,
+            self.level.0.into(),
+            self.clock_offset_ms.cast_unsigned(),
+            self.events.bits(),
+        ])
+    }
+}
+
+impl Store {
+    /// The feature level at which the next entry is applied.
+    pub fn level(&self) -> FeatureLevel {
+        self.settings.level
+    }
+
+    /// Unix time minus log time ([`Store::time_ms`]), in milliseconds.
+    pub fn clock_offset_ms(&self) -> i64 {
+        self.settings.clock_offset_ms
+    }
+
+    /// Applies a control entry. `index` and `time_ms` are as for [`Store::apply`].
+    pub fn apply_control(&mut self, index: u64, time_ms: u64, control: &Control) -> Reply {
+        self.begin_entry(index, time_ms);
+        match *control {
+            Control::RaiseLevel(level) if level > FeatureLevel::LATEST => {
+                let text = format!("this release does not support feature level {level}; nothing was done");
+                Reply::error(Code::Err, text)
+            }
+            Control::RaiseLevel(level) => {
+                self.settings.level = self.level().max(level);
+                Reply::Ok
+            }
+            Control::SetClockOffset(_) | Control::ExtendLeases { .. } if self.level() < FeatureLevel::V2 => {
+                level_too_low(FeatureLevel::V2)
+            }
+            Control::SetClockOffset(offset_ms) => {
+                self.settings.clock_offset_ms = offset_ms;
+                Reply::Ok
+            }
+            Control::ExtendLeases { outage_ms, grace_ms } => {
+                lease::extend_all(&mut self.leases, self.time_ms, outage_ms, grace_ms);
+                integer(self.leases.len())
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+impl Store {
+    /// An empty store whose level was raised without using a log index.
+    pub(crate) fn at_latest_level() -> Store {
+        let mut store = Store::new();
+        store.settings.level = FeatureLevel::LATEST;
+        store
+    }
+}
+
+/// The reply to an entry that precedes the level it needs. A correct leader never proposes one.
+pub(in crate::kv) fn level_too_low(needed: FeatureLevel) -> Reply {
+    let text = format!("this command needs feature level {needed}; nothing was done");
+    Reply::error(Code::Err, text)
+}

@@ -1,0 +1,12 @@
+//! Decodes log entries and runs them.
+
+pub(super) mod base;
+pub(super) mod control;
+pub(super) mod encoding;
+pub(super) mod entry;
+pub(super) mod impact;
+pub(super) mod mutation;
+pub(super) mod read;
+pub(super) mod scripts;
+pub(super) mod transaction;
+pub(super) mod write;

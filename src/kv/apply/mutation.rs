@@ -1,0 +1,189 @@
+//! What a write does: the extensible counterpart of [`Command`].
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::kv::apply::base::with_command;
+use crate::kv::apply::encoding::{COMMAND_VERSION, FIXED_FIELDS_BYTES};
+use crate::kv::apply::transaction::Exec;
+use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
+use crate::kv::{BlockingPop, Command, Read, Reply, Scope, ScriptRequest, Store};
+
+/// A change to the state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Mutation {
+    /// A single command of release 0.1.0: neither a transaction, `ONCE` nor `SEQ`.
+    Base(Command),
+    /// `EXEC`, as [`Command::Transaction`], with steps of any feature level.
+    Transaction {
+        watched: Vec<(Bytes, u64)>,
+        steps: Vec<Statement>,
+    },
+    /// An operation of a later feature level.
+    Extension(Arc<dyn WriteOp>),
+    /// A script, which the leader replaces with its effects.
+    Script(Box<ScriptRequest>),
+}
+
+/// A parsed command, such as a step of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Statement {
+    Write(Mutation),
+    Read(Read),
+}
+
+/// Evaluates `$body` with `$op` bound to the mutation's [`WriteOp`].
+macro_rules! with_op {
+    ($mutation:expr, $op:ident => $body:expr) => {
+        match $mutation {
+            Mutation::Base(command) => with_command!(command, $op => $body),
+            Mutation::Transaction { watched, steps } => {
+                let $op = Exec { watched, steps };
+                $body
+            }
+            Mutation::Extension($op) => $body,
+            Mutation::Script($op) => $body,
+        }
+    };
+}
+
+/// See [`Operation`] and [`WriteOp`] for the methods that only delegate.
+impl Mutation {
+    #[inline]
+    pub(in crate::kv) fn feature(&self) -> Option<Feature> {
+        with_op!(self, op => op.feature())
+    }
+
+    pub(crate) fn scope(&self) -> Scope<'_> {
+        match self {
+            Mutation::Base(command) => command.scope(),
+            Mutation::Transaction { .. } => Scope::Internal,
+            Mutation::Extension(op) => op.scope(),
+            Mutation::Script(request) => request.scope(),
+        }
+    }
+
+    /// Whether it may be a step of a transaction.
+    pub(crate) fn may_be_step(&self) -> bool {
+        self.scope().allows_step()
+    }
+
+    /// Whether it may run under `ONCE` or `SEQ`.
+    pub(crate) fn may_be_wrapped(&self) -> bool {
+        self.base().is_none_or(Command::may_be_wrapped)
+    }
+
+    /// Whether its reply may contain values.
+    pub(crate) fn returns_values(&self) -> bool {
+        matches!(self, Mutation::Transaction { .. } | Mutation::Script(_))
+            || with_op!(self, op => op.returns_values())
+    }
+
+    pub(crate) fn only_removes(&self) -> bool {
+        with_op!(self, op => op.only_removes())
+    }
+
+    pub(in crate::kv) fn adds_no_data(&self) -> bool {
+        with_op!(self, op => op.adds_no_data())
+    }
+
+    pub(crate) fn finds_keys(&self, store: &Store) -> bool {
+        with_op!(self, op => op.finds_keys(store))
+    }
+
+    #[inline]
+    pub(crate) fn blocking(&self) -> Option<&BlockingPop> {
+        match self {
+            Mutation::Extension(op) => op.blocking(),
+            _ => None,
+        }
+    }
+
+    /// Whether it is a transaction without writes.
+    pub(crate) fn only_reads(&self) -> bool {
+        matches!(self, Mutation::Transaction { .. })
+            && self.steps().iter().all(|step| step.mutation().is_none())
+    }
+
+    /// The command, if it is a single one of release 0.1.0.
+    pub(crate) fn base(&self) -> Option<&Command> {
+        if let Mutation::Base(command) = self {
+            Some(command)
+        } else {
+            None
+        }
+    }
+
+    /// The steps, if it is a transaction.
+    pub(crate) fn steps(&self) -> &[Statement] {
+        if let Mutation::Transaction { steps, .. } = self {
+            steps
+        } else {
+            &[]
+        }
+    }
+
+    /// The error for a mutation that is invalid in any state.
+    pub(in crate::kv) fn validation_error(&self) -> Option<Reply> {
+        with_op!(self, op => op.scope().key_error().or_else(|| op.validation_error()))
+    }
+
+    pub(in crate::kv) fn cost(&self, store: &Store, is_next: bool) -> Cost {
+        with_op!(self, op => op.cost(store, is_next))
+    }
+
+    /// The maximum growth of the state, as defined by [`Store::growth`].
+    pub(crate) fn growth(&self, store: &Store, is_next: bool) -> u64 {
+        self.cost(store, is_next).growth as u64
+    }
+
+    /// The maximum number of value bytes in its reply. A transaction accounts for each step instead.
+    pub(in crate::kv) fn reply_bytes(&self, store: &Store) -> usize {
+        with_op!(self, op => op.returned_key().map_or(0, |key| store.length(key)))
+    }
+
+    pub(in crate::kv) fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+        with_op!(self, op => op.execute(store, context))
+    }
+
+    /// The approximate length of the encoding.
+    pub(crate) fn size_hint(&self) -> usize {
+        FIXED_FIELDS_BYTES + with_op!(self, op => op.size_hint())
+    }
+
+    /// Appends the encoding to `out`.
+    pub(in crate::kv) fn encode(&self, out: &mut Vec<u8>) {
+        out.reserve(self.size_hint());
+        out.push(COMMAND_VERSION);
+        with_op!(self, op => op.encode(out));
+    }
+}
+
+impl Statement {
+    pub(crate) fn scope(&self) -> Scope<'_> {
+        match self {
+            Statement::Write(mutation) => mutation.scope(),
+            Statement::Read(read) => read.scope(),
+        }
+    }
+
+    pub(in crate::kv) fn mutation(&self) -> Option<&Mutation> {
+        match self {
+            Statement::Write(mutation) => Some(mutation),
+            Statement::Read(_) => None,
+        }
+    }
+}
+
+impl From<Mutation> for Statement {
+    fn from(mutation: Mutation) -> Statement {
+        Statement::Write(mutation)
+    }
+}
+
+impl From<Read> for Statement {
+    fn from(read: Read) -> Statement {
+        Statement::Read(read)
+    }
+}

@@ -1,0 +1,86 @@
+//! Reads of any feature level: the extensible counterpart of [`Query`].
+
+use std::sync::Arc;
+
+use crate::kv::apply::base::with_query;
+use crate::kv::ops::ReadOp;
+use crate::kv::{Budget, Query, Reply, Scope, Store, User, View};
+
+/// A read that the store serves at once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Read {
+    /// A read of release 0.1.0.
+    Base(Query),
+    /// An operation of a later feature level.
+    Extension(Arc<dyn ReadOp>),
+}
+
+impl Read {
+    #[inline]
+    pub(crate) fn scope(&self) -> Scope<'_> {
+        match self {
+            Read::Base(query) => query.scope(),
+            Read::Extension(op) => op.scope(),
+        }
+    }
+
+    /// Whether the reply can be a long list however short the request is. A connection runs one such read at a time,
+    /// and none in a transaction.
+    #[inline]
+    pub(crate) fn is_listing(&self) -> bool {
+        match self {
+            Read::Base(query) => matches!(query, Query::Lease(_)),
+            Read::Extension(op) => matches!(op.scope(), Scope::Listing),
+        }
+    }
+
+    /// Whether the reply depends on who reads.
+    #[inline]
+    pub(crate) fn depends_on_user(&self) -> bool {
+        self.is_listing() || matches!(self, Read::Extension(op) if op.scope().access().is_some())
+    }
+
+    /// This read or its substitute, for a cluster or node that only has the reads of release 0.1.0.
+    pub(crate) fn to_query(&self) -> Option<Query> {
+        match self {
+            Read::Base(query) => Some(query.clone()),
+            Read::Extension(op) => op.base_substitute(),
+        }
+    }
+
+    pub(in crate::kv) fn with_op<T>(&self, visit: impl FnOnce(&dyn ReadOp) -> T) -> T {
+        match self {
+            Read::Base(query) => with_query!(query, op => visit(&op)),
+            Read::Extension(op) => visit(&**op),
+        }
+    }
+}
+
+impl Store {
+    #[cfg(test)]
+    pub(crate) fn read(&self, read: &Read, user: &User, now_ms: u64) -> Reply {
+        self.read_within(read, user, now_ms, &mut Budget::for_reads())
+    }
+
+    /// Replies to a user's read. `now_ms` is as for [`Store::query`]. Several reads may share the budget.
+    pub(crate) fn read_within(&self, read: &Read, user: &User, now_ms: u64, budget: &mut Budget) -> Reply {
+        if let Some(Err(error)) = read
+            .scope()
+            .access()
+            .map(|access| self.check_access(access, user))
+        {
+            return Reply::Error(error);
+        }
+        match read {
+            Read::Base(query) => self.query(query, now_ms),
+            Read::Extension(op) => op.execute_within(self, user, now_ms.max(self.time_ms), budget),
+        }
+    }
+}
+
+impl View {
+    /// Executes a read that depends only on keys and values.
+    pub(crate) fn read_keys(&self, read: &Read, budget: &mut Budget) -> Reply {
+        self.keys_only().read_within(read, &User::ANONYMOUS, 0, budget)
+    }
+}

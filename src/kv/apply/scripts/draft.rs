@@ -1,0 +1,225 @@
+//! Builds the entry for a write with scripts, by running its commands on a copy of the state.
+
+use bytes::Bytes;
+
+use super::effects::Effects;
+use crate::kv::apply::transaction::PROCESSED_MAX_BYTES;
+use crate::kv::commands::scripts::AddScript;
+use crate::kv::ops::{Context, Operation};
+use crate::kv::state::sha::Sha;
+use crate::kv::{
+    Budget, Error, Garbage, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply, STEPS_MAX, Statement,
+    Store, TRANSACTION_MAX_BYTES, Write, answer_too_long, decode_reply, encode_reply, err,
+};
+
+/// The maximum number of items in the reply, which other nodes must be able to decode.
+const REPLY_MAX_ITEMS: usize = 1 << 20;
+
+/// The maximum number of keys in all write commands. Every node applies them in one iteration of its event loop.
+const WRITTEN_KEYS_MAX: usize = 2 * STEPS_MAX;
+
+/// The next entry of a store, while it is being made. It has the limits of a transaction.
+///
+/// A method that returns `Err` leaves the store half changed, and the caller must discard it.
+pub(crate) struct Draft<'a> {
+    store: &'a mut Store,
+    request: &'a Write,
+    context: Context<'a>,
+    reads: Budget,
+    writes: Vec<Mutation>,
+    initial_bytes: u64,
+    entry_bytes: usize,
+    processed_bytes: usize,
+    written_keys: usize,
+    revoked_keys: usize,
+}
+
+impl<'a> Draft<'a> {
+    pub(crate) fn begin(store: &'a mut Store, request: &'a Write, time_ms: u64) -> Result<Draft<'a>, Error> {
+        store.begin_entry(store.applied + 1, time_ms);
+        store.authorize(request)?;
+        Ok(Draft {
+            initial_bytes: store.bytes(),
+            store,
+            request,
+            context: Context::new(&request.user, false),
+            reads: Budget::for_reads(),
+            writes: Vec::new(),
+            entry_bytes: 0,
+            processed_bytes: 0,
+            written_keys: 0,
+            revoked_keys: 0,
+        })
+    }
+
+    pub(crate) fn store(&self) -> &Store {
+        self.store
+    }
+
+    /// Runs a command. Its own failure is an error reply; `Err` means that the entry exceeds a limit.
+    pub(crate) fn execute(&mut self, statement: Statement) -> Result<Reply, Error> {
+        let write = match statement {
+            Statement::Read(read) => {
+                let (user, now_ms) = (&self.request.user, self.store.time_ms);
+                let reply = self.store.read_within(&read, user, now_ms, &mut self.reads);
+                return check_budget(&self.reads).map(|()| reply);
+            }
+            Statement::Write(write) => write,
+        };
+        if let Some(error) = write.validation_error() {
+            return Ok(error);
+        }
+        if let Some(access) = write.scope().access()
+            && let Err(error) = self.store.check_access(access, &self.request.user)
+        {
+            return Ok(Reply::Error(error));
+        }
+        self.charge(&write)?;
+        let reply = write.execute(self.store, &mut self.context);
+        check_budget(&self.context.budget)?;
+        // A write that fails is logged too, because it may have removed an expired key.
+        self.writes.push(write);
+        Ok(reply)
+    }
+
+    /// Adds a script to the cache, unless it is there.
+    pub(crate) fn cache(&mut self, id: &Sha, source: Bytes, is_loaded: bool) -> Result<(), Error> {
+        if !self.store.has_script(id, is_loaded) {
+            self.execute(Statement::Write(AddScript { source, is_loaded }.into()))?;
+        }
+        Ok(())
+    }
+
+    fn charge(&mut self, write: &Mutation) -> Result<(), Error> {
+        self.revoked_keys += self.store.revoked_keys(write);
+        self.written_keys += write.scope().keys().count();
+        self.entry_bytes += write.size_hint();
+        self.processed_bytes = self
+            .processed_bytes
+            .saturating_add(write.cost(self.store, false).processed);
+        check_entry(self.entry_bytes)?;
+        check(self.writes.len() + 1, STEPS_MAX, "write commands")?;
+        check(
+            self.processed_bytes,
+            PROCESSED_MAX_BYTES,
+            "bytes of rewritten values",
+        )?;
+        check(self.written_keys, WRITTEN_KEYS_MAX, "keys in write commands")?;
+        check(self.revoked_keys, LEASE_KEYS_MAX, "keys of revoked leases")
+    }
+
+    /// Counts the reply to a step of a transaction, so that many large replies cannot accumulate.
+    pub(crate) fn charge_reply(&mut self, reply: &Reply) -> Result<(), Error> {
+        self.entry_bytes += min_bytes(reply);
+        check_entry(self.entry_bytes)
+    }
+
+    /// Returns the write to log in place of the request.
+    pub(crate) fn finish(self, reply: &Reply) -> Result<Write, Error> {
+        let mut effects = Effects {
+            fingerprint: 0,
+            growth: self.store.bytes() as i64 - self.initial_bytes as i64,
+            writes: self.writes,
+            reply: encode_reply(reply),
+        };
+        let reply_bytes = effects.reply.len();
+        if self.request.dedup.is_some() {
+            effects.fingerprint = self.request.mutation.script_fingerprint();
+            if reply_bytes > REMEMBERED_MAX_BYTES
+                && let Reply::Error(error) = answer_too_long(reply_bytes)
+            {
+                return Err(error);
+            }
+        }
+        // The hint is not an upper bound, so a large entry is measured.
+        if effects.size_hint() > TRANSACTION_MAX_BYTES / 16 {
+            let mut encoded = Vec::new();
+            effects.encode(&mut encoded);
+            check_entry(encoded.len())?;
+            decode_reply(effects.reply.clone())
+                .map_err(|_| exceeded(REPLY_MAX_ITEMS, "items in its reply"))?;
+        }
+        Ok(self.request.with_effects(effects))
+    }
+}
+
+impl Write {
+    fn with_effects(&self, effects: Effects) -> Write {
+        Write {
+            user: self.user.clone(),
+            dedup: self.dedup.clone(),
+            mutation: effects.into(),
+            memory_limit: None,
+        }
+    }
+
+    /// The entry for a script that did not start. It does not use up the token or the sequence number.
+    pub(crate) fn rejected(&self, error: Error) -> Write {
+        let reply = encode_reply(&Reply::Error(error));
+        Write {
+            dedup: None,
+            ..self.with_effects(Effects {
+                reply,
+                ..Effects::default()
+            })
+        }
+    }
+}
+
+impl Store {
+    /// If a write with scripts has already run under its token or sequence number, returns an entry without effects
+    /// that gets the cached reply when it is applied.
+    pub(crate) fn script_retry(&self, request: &Write, time_ms: u64) -> Option<Write> {
+        request.dedup()?;
+        let fingerprint = request.mutation.script_fingerprint();
+        let retry = request.with_effects(Effects {
+            fingerprint,
+            ..Effects::default()
+        });
+        self.is_retry(&retry, time_ms.max(self.time_ms)).then_some(retry)
+    }
+
+    /// [`Store::take_garbage`] for a copy whose changes are not recorded. They would keep the flushed keys alive.
+    pub(crate) fn take_unrecorded_garbage(&mut self) -> Option<Garbage> {
+        self.keys.changes().forget();
+        self.take_garbage()
+    }
+}
+
+/// A lower bound on the encoded length.
+fn min_bytes(reply: &Reply) -> usize {
+    1 + match reply {
+        Reply::Value(value) => value.len(),
+        Reply::Text(text) | Reply::Error(Error { text, .. }) => text.len(),
+        Reply::List(replies) => replies.iter().map(min_bytes).sum(),
+        Reply::Ok | Reply::Integer(_) | Reply::Nil => 0,
+    }
+}
+
+fn check_budget(budget: &Budget) -> Result<(), Error> {
+    let text =
+        "the script's commands exceeded the limit on elements processed or returned; nothing was written";
+    if budget.is_exceeded() {
+        Err(err(text))
+    } else {
+        Ok(())
+    }
+}
+
+fn check_entry(bytes: usize) -> Result<(), Error> {
+    check(bytes, TRANSACTION_MAX_BYTES, "bytes of write commands and reply")
+}
+
+fn check(amount: usize, limit: usize, unit: &str) -> Result<(), Error> {
+    if amount <= limit {
+        Ok(())
+    } else {
+        Err(exceeded(limit, unit))
+    }
+}
+
+fn exceeded(limit: usize, unit: &str) -> Error {
+    err(format!(
+        "the script exceeded the limit of {limit} {unit}; nothing was written"
+    ))
+}

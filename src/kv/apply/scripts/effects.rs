@@ -1,0 +1,148 @@
+//! The log entry of a script: the write commands that it ran, and its reply.
+//!
+//! The entry follows exactly the log that the script saw, so the commands have the same results again. The leader has
+//! already checked them against the caller's permissions and the size limits.
+
+use bytes::Bytes;
+
+use crate::kv::apply::encoding::SCRIPT_EFFECTS;
+use crate::kv::apply::encoding::step::write_step;
+use crate::kv::apply::impact::RELEASE_MAX_BYTES;
+use crate::kv::codec::Field;
+use crate::kv::codec::fields::Reader;
+use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
+use crate::kv::{Code, Command, FeatureLevel, Malformed, Mutation, Reply, Scope, Store, Write, decode_reply};
+
+#[derive(Debug, Default)]
+pub(crate) struct Effects {
+    /// The hash of the request if it came under `ONCE` or `SEQ`, otherwise 0.
+    pub(in crate::kv) fingerprint: u64,
+    /// The net growth of [`Store::bytes`], which may be negative.
+    pub(in crate::kv) growth: i64,
+    pub(in crate::kv) writes: Vec<Mutation>,
+    /// Encoded.
+    pub(super) reply: Bytes,
+}
+
+impl Effects {
+    pub(in crate::kv) fn decode(reader: &mut Reader) -> Result<Mutation, Malformed> {
+        let effects = Effects {
+            fingerprint: reader.field()?,
+            growth: reader.field()?,
+            writes: reader.list(write_step)?,
+            reply: reader.field()?,
+        };
+        Ok(effects.into())
+    }
+}
+
+impl From<Effects> for Mutation {
+    fn from(effects: Effects) -> Mutation {
+        Mutation::Extension(std::sync::Arc::new(effects))
+    }
+}
+
+impl Mutation {
+    pub(in crate::kv) fn effects(&self) -> Option<&Effects> {
+        match self {
+            Mutation::Extension(op) => op.as_effects(),
+            _ => None,
+        }
+    }
+}
+
+impl Write {
+    /// The caller's name, if these are the effects of a script that deleted all keys.
+    pub(crate) fn script_flushed_by(&self) -> Option<&str> {
+        let mut commands = self.mutation.effects()?.writes.iter().filter_map(Mutation::base);
+        commands
+            .any(|command| matches!(command, Command::FlushAll))
+            .then(|| self.user.name().unwrap_or("default"))
+    }
+}
+
+impl Operation for Effects {
+    fn feature(&self) -> Option<Feature> {
+        let (level, name) = (FeatureLevel::V2, "EVAL");
+        let of_writes = self.writes.iter().filter_map(Mutation::feature);
+        of_writes.max().max(Some(Feature { level, name }))
+    }
+
+    fn scope(&self) -> Scope<'_> {
+        Scope::Internal
+    }
+
+    fn size_hint(&self) -> usize {
+        self.writes.iter().map(Mutation::size_hint).sum::<usize>() + self.reply.size_hint()
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.push(SCRIPT_EFFECTS);
+        self.fingerprint.encode(out);
+        self.growth.encode(out);
+        (self.writes.len() as u64).encode(out);
+        self.writes.iter().for_each(|write| write.encode(out));
+        self.reply.encode(out);
+    }
+}
+
+impl WriteOp for Effects {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::new(self.growth.max(0) as usize, 0)
+    }
+
+    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+        // The replies of the writes are not cached, even if the script's is.
+        let context = &mut Context::new(context.user, false);
+        for write in &self.writes {
+            write.execute(store, context);
+        }
+        let text = "the script ran, but its reply cannot be decoded";
+        decode_reply(self.reply.clone()).unwrap_or_else(|_| Reply::error(Code::UnknownResult, text))
+    }
+
+    fn validation_error(&self) -> Option<Reply> {
+        self.writes.iter().find_map(Mutation::validation_error)
+    }
+
+    /// The script that releases a lock may also count down or wake a waiter, so the net effect is enough.
+    fn only_removes(&self) -> bool {
+        (self.growth < 0 && self.size_hint() <= RELEASE_MAX_BYTES)
+            || self.writes.iter().all(Mutation::only_removes)
+    }
+
+    fn finds_keys(&self, store: &Store) -> bool {
+        self.writes.iter().any(|write| write.finds_keys(store))
+    }
+
+    fn as_effects(&self) -> Option<&Effects> {
+        Some(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{LogEntry, encode_reply};
+
+    /// These bytes are stored in logs and must never change.
+    #[test]
+    fn golden() {
+        let effects = Effects {
+            fingerprint: 5,
+            growth: 3,
+            writes: vec![Mutation::Base(Command::Persist { key: "k".into() })],
+            reply: encode_reply(&Reply::Integer(1)),
+        };
+        let entry = LogEntry::Write(Write::new(effects.into(), None));
+        let bytes = Bytes::from_static(b"\x01\x07\x01\x3d\x05\x06\x01\x01\x09\x01k\x03\x01\x03\x02");
+        assert_eq!(entry.encode(7), bytes);
+        assert!((0..bytes.len()).all(|length| LogEntry::decode(bytes.slice(..length)).is_err()));
+        assert_eq!(LogEntry::decode(bytes), Ok((7, entry)));
+    }
+
+    #[test]
+    fn effects_do_not_nest() {
+        assert!(Write::decode([1, SCRIPT_EFFECTS, 0, 0, 1].repeat(200_000).into()).is_err());
+    }
+}

@@ -1,0 +1,8 @@
+//! The state machine's side of scripts. No Lua runs here.
+//!
+//! A `request` travels to the leader as a write. The leader runs it against a `draft` of the next entry, and logs the
+//! resulting `effects` in its place. The `cache` of sources is part of the replicated state.
+
+pub(in crate::kv) mod draft;
+pub(in crate::kv) mod effects;
+pub(in crate::kv) mod request;

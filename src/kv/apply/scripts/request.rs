@@ -1,0 +1,164 @@
+//! A request that needs the leader's interpreter. It is forwarded like any write, but never logged.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::kv::apply::encoding::SCRIPT_REQUEST;
+use crate::kv::codec::fields::Reader;
+use crate::kv::codec::{Field, enum_field};
+use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
+use crate::kv::state::sha::Sha;
+use crate::kv::{Code, FeatureLevel, Grants, Malformed, Mutation, Reply, Scope, Statement, Store};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ScriptAction {
+    #[default]
+    Eval,
+    EvalReadOnly,
+    Load,
+    Kill,
+}
+
+enum_field!(ScriptAction, "unknown script action"; 0 => Eval, 1 => EvalReadOnly, 2 => Load, 3 => Kill);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ScriptRequest {
+    pub(crate) action: ScriptAction,
+    pub(crate) id: Sha,
+    /// `None` for `EVALSHA`.
+    pub(crate) source: Option<Bytes>,
+    pub(crate) keys: Vec<Bytes>,
+    pub(crate) args: Vec<Bytes>,
+    /// The caller's permissions; `None` on a node without `[auth]`. Those of a transaction's first script apply to
+    /// all, so that many short steps do not each repeat them.
+    pub(crate) grants: Option<Arc<Grants>>,
+}
+
+impl ScriptRequest {
+    pub(in crate::kv) fn decode(reader: &mut Reader) -> Result<Mutation, Malformed> {
+        Ok(Mutation::Script(Box::new(ScriptRequest {
+            action: reader.field()?,
+            id: Sha(reader.field()?),
+            keys: reader.field()?,
+            args: reader.field()?,
+            source: reader.field()?,
+            grants: reader.field()?,
+        })))
+    }
+
+    /// Encodes what a retry has in common with the first attempt, on any connection and as `EVAL` or `EVALSHA`.
+    fn encode_identity(&self, out: &mut Vec<u8>) {
+        out.push(SCRIPT_REQUEST);
+        self.action.encode(out);
+        self.id.0.encode(out);
+        self.keys.encode(out);
+        self.args.encode(out);
+    }
+}
+
+impl Operation for ScriptRequest {
+    fn feature(&self) -> Option<Feature> {
+        let name = match self.action {
+            ScriptAction::Eval | ScriptAction::EvalReadOnly => "EVAL",
+            ScriptAction::Load | ScriptAction::Kill => "SCRIPT",
+        };
+        let level = FeatureLevel::V2;
+        Some(Feature { level, name })
+    }
+
+    fn scope(&self) -> Scope<'_> {
+        match self.action {
+            ScriptAction::Kill => Scope::AllKeys,
+            _ => Scope::Keys(&self.keys),
+        }
+    }
+
+    fn size_hint(&self) -> usize {
+        let lists = self.keys.size_hint() + self.args.size_hint();
+        self.id.0.len() + lists + self.source.size_hint() + self.grants.size_hint()
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_identity(out);
+        self.source.encode(out);
+        self.grants.encode(out);
+    }
+}
+
+/// The request passes the checks of memory and disk space. The leader applies them to its effects.
+impl WriteOp for ScriptRequest {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, _: &mut Store, _: &mut Context<'_>) -> Reply {
+        Reply::error(Code::Err, "only a leader runs scripts; nothing was done")
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+
+    fn finds_keys(&self, _: &Store) -> bool {
+        true
+    }
+}
+
+impl Mutation {
+    /// Whether it is a script request, or a transaction that contains one.
+    #[inline]
+    pub(crate) fn has_script(&self) -> bool {
+        self.first_script().is_some()
+    }
+
+    #[inline]
+    pub(crate) fn first_script(&self) -> Option<&ScriptRequest> {
+        match self {
+            Mutation::Script(request) => Some(&**request),
+            Mutation::Transaction { steps, .. } => steps.iter().find_map(|step| match step {
+                Statement::Write(Mutation::Script(request)) => Some(&**request),
+                _ => None,
+            }),
+            Mutation::Base(_) | Mutation::Extension(_) => None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn first_script_mut(&mut self) -> Option<&mut ScriptRequest> {
+        match self {
+            Mutation::Script(request) => Some(&mut **request),
+            Mutation::Transaction { steps, .. } => steps.iter_mut().find_map(|step| match step {
+                Statement::Write(Mutation::Script(request)) => Some(&mut **request),
+                _ => None,
+            }),
+            Mutation::Base(_) | Mutation::Extension(_) => None,
+        }
+    }
+
+    /// Whether it is `SCRIPT FLUSH` or `SCRIPT KILL`, which affect other users' scripts.
+    #[inline]
+    pub(crate) fn administers_scripts(&self) -> bool {
+        self.base().is_none()
+            && matches!(self.scope(), Scope::AllKeys)
+            && self.feature().is_some_and(|feature| feature.name == "SCRIPT")
+    }
+
+    /// Identifies a mutation with scripts for `ONCE` and `SEQ`.
+    pub(super) fn script_fingerprint(&self) -> u64 {
+        let mut out = vec![self.steps().is_empty().into()];
+        if let Mutation::Script(request) = self {
+            request.encode_identity(&mut out);
+        }
+        for step in self.steps() {
+            out.push(step.mutation().is_some().into());
+            match step {
+                Statement::Write(Mutation::Script(request)) => request.encode_identity(&mut out),
+                Statement::Write(mutation) => mutation.encode(&mut out),
+                Statement::Read(read) => read.with_op(|op| op.encode(&mut out)),
+            }
+        }
+        xxh3_64(&out)
+    }
+}

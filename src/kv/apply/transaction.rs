@@ -1,0 +1,356 @@
+//! Transactions: several steps in one entry, with no other client's command between them.
+//!
+//! The watched revisions are compared when the entry is applied. If one has changed, no step runs. As in Redis, a
+//! failed step does not undo the others. All written keys get the entry's revision.
+//!
+//! An entry must not stall the node, and its reply must fit in one peer frame. A short step can be expensive (`APPEND`
+//! or `GET` on a large value), so every node counts the same costs and rejects a step that would exceed the bounds.
+
+use std::num::NonZeroU64;
+
+use bytes::Bytes;
+
+use crate::kv::ops::scope::invalid_key;
+use crate::kv::ops::{Context, Cost, Source, WriteOp};
+use crate::kv::{
+    Budget, Code, Command, LEASE_KEYS_MAX, Mutation, Query, REMEMBERED_MAX_BYTES, Read, Reply, Shape,
+    Statement, Store, VALUE_MAX_BYTES, Write,
+};
+
+/// The maximum number of steps in a transaction. Clients send pipelines as transactions, and this many short steps
+/// take about 0.1 s.
+pub const STEPS_MAX: usize = 128 << 10;
+
+/// The maximum encoded length of the reply to a [`Command`].
+pub const REPLY_MAX_BYTES: usize = 16 << 20;
+
+/// The maximum total size of a transaction's steps and watched keys, unless a single request may be longer.
+pub const TRANSACTION_MAX_BYTES: usize = REPLY_MAX_BYTES;
+
+/// The maximum value bytes in a transaction's reply. This leaves 11 MiB for [`STEPS_MAX`] replies without a value.
+const RETURNED_MAX_BYTES: usize = REPLY_MAX_BYTES - (11 << 20);
+
+/// The additional reply bytes available to reads when there are few steps. It affects no write, so releases may
+/// differ in it.
+fn read_max_bytes(steps: &[Statement]) -> usize {
+    const REPLY_BYTES: usize = 96;
+    (REPLY_MAX_BYTES - RETURNED_MAX_BYTES).saturating_sub(REPLY_BYTES * steps.len())
+}
+
+/// The maximum value bytes that a transaction reads or writes, which takes about 50 ms.
+pub(in crate::kv) const PROCESSED_MAX_BYTES: usize = 64 << 20;
+
+/// `EXEC`: the fields of [`Mutation::Transaction`]. Its encoding is in `encoding::step`.
+#[derive(Debug)]
+pub(in crate::kv) struct Exec<'a> {
+    pub(in crate::kv) watched: &'a [(Bytes, u64)],
+    pub(in crate::kv) steps: &'a [Statement],
+}
+
+impl Exec<'_> {
+    fn key_error(&self) -> Option<Reply> {
+        let of_step = |step: &Statement| match step {
+            Statement::Write(Mutation::Base(command)) => command.keys().find_map(invalid_key),
+            Statement::Write(Mutation::Transaction { watched, steps }) => Exec { watched, steps }.key_error(),
+            step => step.scope().key_error(),
+        };
+        let of_watch = self.watched.iter().find_map(|(key, _)| invalid_key(key));
+        of_watch.or_else(|| self.steps.iter().find_map(of_step))
+    }
+
+    fn writes(&self) -> impl Iterator<Item = &Mutation> {
+        self.steps.iter().filter_map(Statement::mutation)
+    }
+}
+
+impl WriteOp for Exec<'_> {
+    fn cost(&self, store: &Store, mut is_next: bool) -> Cost {
+        // Bounds the value that a step copies. Earlier steps may have lengthened it, though not by copying.
+        let mut longest = 0;
+        let costs: Vec<Cost> = self.writes().map(|step| step.cost(store, false)).collect();
+        for cost in &costs {
+            // The value that a step would overwrite may have moved to another key by then.
+            is_next &= cost.source != Source::Moved;
+            if let Source::Moved | Source::Copied(_) = cost.source {
+                longest = cost.source_bytes.max(longest);
+            }
+        }
+        // Only a collection can outgrow the limit on values.
+        let only_strings = self.writes().all(|step| step.base().is_some());
+        let largest = if only_strings {
+            longest.max(VALUE_MAX_BYTES)
+        } else {
+            usize::MAX
+        };
+        let growth = self.writes().zip(costs).fold(0, |sum: usize, (step, cost)| {
+            let growth = match cost.source {
+                Source::Copied(key) => return sum.saturating_add(key + longest.min(largest)),
+                Source::Arguments if is_next => step.cost(store, true).growth,
+                Source::Arguments | Source::Computed | Source::Moved => cost.growth,
+            };
+            longest = longest.saturating_add(growth);
+            sum.saturating_add(growth)
+        });
+        // Each step accounts for its own processed bytes when it runs.
+        Cost::new(growth, 0)
+    }
+
+    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+        if store.has_changed(self.watched) {
+            return Reply::Nil;
+        }
+        let (returned, read) = if context.is_cached {
+            (REMEMBERED_MAX_BYTES, 0)
+        } else {
+            (RETURNED_MAX_BYTES, read_max_bytes(self.steps))
+        };
+        let mut allowance = Allowance {
+            returned,
+            processed: PROCESSED_MAX_BYTES,
+            read,
+            collection_reads: Budget::for_reads(),
+        };
+        let execute = |step| store.step(step, &mut allowance, context);
+        Reply::List(self.steps.iter().map(execute).collect())
+    }
+
+    fn validation_error(&self) -> Option<Reply> {
+        if let Some(error) = self.key_error() {
+            return Some(error);
+        }
+        if self.steps.len() > STEPS_MAX {
+            let text = format!("a transaction can have at most {STEPS_MAX} steps; nothing was done");
+            return Some(Reply::error(Code::Err, text));
+        }
+        let text = "this command cannot be part of a transaction; nothing was done";
+        (!self.writes().all(Mutation::may_be_step)).then(|| Reply::error(Code::Err, text))
+    }
+
+    fn only_removes(&self) -> bool {
+        self.writes().all(Mutation::only_removes)
+    }
+
+    fn finds_keys(&self, store: &Store) -> bool {
+        self.writes().any(|step| step.finds_keys(store))
+    }
+}
+
+/// The bytes left for the remaining steps.
+struct Allowance {
+    returned: usize,
+    processed: usize,
+    /// See [`read_max_bytes`].
+    read: usize,
+    collection_reads: Budget,
+}
+
+impl Allowance {
+    fn take(&mut self, processed: usize, returned: usize) -> bool {
+        let fits = processed <= self.processed && returned <= self.returned;
+        if fits {
+            self.processed -= processed;
+            self.returned -= returned;
+        }
+        fits
+    }
+
+    fn take_for_read(&mut self, returned: usize) -> bool {
+        let left = self.read.checked_sub(returned);
+        self.read = left.unwrap_or(self.read);
+        left.is_some()
+    }
+}
+
+impl Store {
+    /// Whether a watched key no longer has the revision that `WATCH` found.
+    pub(crate) fn has_changed(&self, watched: &[(Bytes, u64)]) -> bool {
+        watched
+            .iter()
+            .any(|(key, revision)| self.revision(key) != *revision)
+    }
+
+    /// The number of keys that a write deletes by revoking their lease.
+    pub(in crate::kv) fn revoked_keys(&self, mutation: &Mutation) -> usize {
+        match mutation.base() {
+            Some(Command::RevokeLease { id }) => {
+                NonZeroU64::new(*id).map_or(0, |id| self.keys.leased_len(id))
+            }
+            _ => 0,
+        }
+    }
+
+    fn step(&mut self, step: &Statement, allowance: &mut Allowance, context: &mut Context<'_>) -> Reply {
+        match step {
+            Statement::Write(mutation) => {
+                if allowance.take(mutation.cost(self, false).processed, mutation.reply_bytes(self)) {
+                    *context.budget.reply_left() = allowance.returned;
+                    let reply = mutation
+                        .validation_error()
+                        .unwrap_or_else(|| mutation.execute(self, context));
+                    allowance.returned = *context.budget.reply_left();
+                    return reply;
+                }
+            }
+            Statement::Read(read) => {
+                let reply =
+                    self.read_within(read, context.user, self.time_ms, &mut allowance.collection_reads);
+                if allowance.take(0, length(&reply)) || allowance.take_for_read(length(&reply)) {
+                    return match (read, reply) {
+                        // A substring would keep the whole value alive until the client reads it.
+                        (Read::Base(Query::Slice { .. }), Reply::Value(part)) => {
+                            Reply::Value(Bytes::copy_from_slice(&part))
+                        }
+                        (_, reply) => reply,
+                    };
+                }
+            }
+        }
+        Reply::error(
+            Code::Err,
+            "too many bytes for one transaction; this step was not done",
+        )
+    }
+
+    /// The number of value bytes that would be cached for retries of this write.
+    pub(crate) fn cached_bytes(&self, write: &Write) -> usize {
+        if write.dedup.is_none() {
+            return 0;
+        }
+        let budget = &mut Budget::for_reads();
+        let of_steps = write.mutation.steps().iter().map(|step| match step {
+            Statement::Write(mutation) => mutation.reply_bytes(self),
+            Statement::Read(read) => length(&self.read_within(read, &write.user, self.time_ms, budget)),
+        });
+        write.mutation.reply_bytes(self) + of_steps.sum::<usize>()
+    }
+
+    /// The error if a transaction revokes more keys than one lease may have, which would stall other clients. Only the
+    /// leader checks this: an entry that is already in the log is applied.
+    pub(crate) fn revocation_error(&self, write: &Write) -> Option<Reply> {
+        let writes = write.mutation.steps().iter().filter_map(Statement::mutation);
+        if writes.map(|write| self.revoked_keys(write)).sum::<usize>() <= LEASE_KEYS_MAX {
+            return None;
+        }
+        let text = format!(
+            "the leases to be revoked have more than {LEASE_KEYS_MAX} keys together, the most for one transaction; \
+             nothing was done"
+        );
+        Some(Reply::error(Code::Err, text))
+    }
+}
+
+/// The approximate size of a reply in bytes.
+fn length(reply: &Reply) -> usize {
+    match reply {
+        Reply::Value(value) => value.len(),
+        Reply::List(replies) => replies.iter().map(|reply| length(reply) + 10).sum(),
+        Reply::Text(text) if matches!(reply.shape(), Shape::Double(_)) => text.len(),
+        Reply::Ok | Reply::Text(_) | Reply::Integer(_) | Reply::Nil | Reply::Error(_) => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::Step;
+    use crate::kv::encode_reply;
+
+    fn transaction(steps: Vec<Step>) -> Command {
+        let watched = vec![];
+        Command::Transaction { watched, steps }
+    }
+
+    fn append(bytes: usize) -> Step {
+        let (key, value) = (Bytes::from("k"), Bytes::from(vec![b'v'; bytes]));
+        Step::Write(Command::Append { key, value })
+    }
+
+    fn rejected(reply: &Reply) -> usize {
+        let Reply::List(replies) = reply else {
+            panic!("{reply:?}")
+        };
+        let too_many =
+            |reply: &&Reply| matches!(reply, Reply::Error(error) if error.text.starts_with("too many bytes"));
+        replies.iter().filter(too_many).count()
+    }
+
+    #[test]
+    fn replies_stay_within_their_bound_and_a_rejected_step_has_no_effect() {
+        let mut store = Store::new();
+        let key = Bytes::from("k");
+        store.apply(1, 0, &transaction(vec![append(VALUE_MAX_BYTES)]));
+        let get = Step::Read(Query::Get(key.clone()));
+        let reads = [vec![get; 4], vec![append(1)]].concat();
+        let reply = store.apply(2, 0, &transaction(reads));
+        assert_eq!(rejected(&reply), 1);
+        assert!(encode_reply(&reply).len() <= REPLY_MAX_BYTES);
+        let take = Step::Write(Command::GetDelete { key: key.clone() });
+        let substring = Step::Read(Query::Slice {
+            key: key.clone(),
+            start: 0,
+            end: 2 << 20,
+        });
+        let substrings = [vec![substring; 7], vec![take]].concat();
+        let reply = store.apply(3, 0, &transaction(substrings));
+        assert_eq!(rejected(&reply), 1);
+        assert_eq!(store.len(), 1);
+        // The longest errors there are.
+        let fails = Step::Write(Command::SetRange {
+            key,
+            offset: u64::MAX,
+            value: Bytes::from("x"),
+        });
+        let reply = store.apply(4, 0, &transaction(vec![fails; STEPS_MAX]));
+        assert!(encode_reply(&reply).len() <= REPLY_MAX_BYTES);
+    }
+
+    #[test]
+    fn a_large_value_is_not_rewritten_repeatedly() {
+        let mut store = Store::new();
+        store.apply(1, 0, &transaction(vec![append(VALUE_MAX_BYTES - 100)]));
+        let reply = store.apply(2, 0, &transaction(vec![append(1); 50]));
+        let done = 50 - rejected(&reply);
+        assert_eq!(store.length(b"k"), VALUE_MAX_BYTES - 100 + done);
+        assert!((10..20).contains(&done), "{done}");
+    }
+
+    #[test]
+    fn a_forbidden_step_rejects_the_whole_transaction() {
+        let mut store = Store::new();
+        for step in [
+            transaction(vec![]),
+            Command::GrantLease { ttl_ms: 5 },
+            Command::RenewLeases,
+        ] {
+            let reply = store.apply(
+                store.applied() + 1,
+                0,
+                &transaction(vec![append(1), Step::Write(step)]),
+            );
+            assert!(matches!(reply, Reply::Error(_)), "{reply:?}");
+            assert!(store.is_empty());
+        }
+        let reply = store.apply(4, 0, &transaction(vec![append(1); STEPS_MAX + 1]));
+        assert!(matches!(reply, Reply::Error(_)), "{reply:?}");
+    }
+
+    #[test]
+    fn growth_counts_copies_of_what_the_transaction_makes() {
+        let mut store = Store::new();
+        let copy = |to: usize| {
+            Step::Write(Command::Copy {
+                from: Bytes::from("k"),
+                to: Bytes::from(to.to_string()),
+                replace: true,
+            })
+        };
+        let steps = [append(VALUE_MAX_BYTES), copy(1), copy(2)];
+        let command = transaction(steps.to_vec());
+        let growth = store.growth(&command, true);
+        store.apply(1, 0, &command);
+        assert!(store.bytes() > 3 * VALUE_MAX_BYTES as u64);
+        assert!(store.bytes() <= growth);
+        let copies = vec![append(10)].into_iter().chain((0..100).map(copy));
+        assert!(Store::new().growth(&transaction(copies.collect()), true) < 2000);
+    }
+}

@@ -1,0 +1,190 @@
+//! A write as it travels from a connection to the leader and into the log.
+
+use std::num::NonZeroU64;
+
+use bytes::Bytes;
+
+use crate::kv::apply::control::level_too_low;
+use crate::kv::keyspace::hash_words;
+use crate::kv::ops::{Context, Feature, Source};
+use crate::kv::state::user::NAME_MAX_BYTES;
+use crate::kv::{Code, Error, FeatureLevel, Mutation, Reply, Store, TOKEN_MAX_BYTES, User};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// A write of any feature level: what to change, for which user, and how to recognize a retry.
+///
+/// Every [`Command`](crate::kv::Command) converts into a `Write` with the same encoding and effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Write {
+    pub(in crate::kv) user: User,
+    /// Boxed because most writes have none.
+    pub(in crate::kv) dedup: Option<Box<Dedup>>,
+    pub(in crate::kv) mutation: Mutation,
+    /// See [`Write::with_memory_limit`].
+    pub(in crate::kv) memory_limit: Option<NonZeroU64>,
+}
+
+/// Identifies a write, so that a retry gets the cached reply instead of running again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Dedup {
+    Once { token: Bytes, window_ms: u64 },
+    Seq { session: u64, n: u64 },
+}
+
+/// Why a write cannot run at a feature level.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Unsupported {
+    Needs(Feature),
+    /// Only the owner would be allowed to do this, and the level has no owners.
+    Denied(Error),
+}
+
+impl Write {
+    /// A write by the anonymous user.
+    pub(crate) fn new(mutation: Mutation, dedup: Option<Dedup>) -> Write {
+        Write {
+            user: User::ANONYMOUS,
+            dedup: dedup.map(Box::new),
+            mutation,
+            memory_limit: None,
+        }
+    }
+
+    /// Records the user if the outcome can depend on it. Other writes stay anonymous, which keeps their entries short.
+    #[inline]
+    pub(crate) fn by(mut self, user: &User) -> Write {
+        if !user.is_anonymous()
+            && (self.dedup.is_some()
+                || self.mutation.has_script()
+                || self.mutation.accesses().next().is_some())
+        {
+            self.user = user.clone();
+        }
+        self
+    }
+
+    /// Returns this write with the leader's `max_memory`, or `None` if it needs no change at this level.
+    ///
+    /// The size of a copy depends on entries that the leader has not applied yet, so the check before proposing is only
+    /// an estimate. With the limit in the entry, every node makes the same exact check when it applies the write.
+    #[inline]
+    pub(crate) fn with_memory_limit(&self, bytes: u64, store: &Store, level: FeatureLevel) -> Option<Write> {
+        let limit = NonZeroU64::new(bytes).filter(|_| level >= FeatureLevel::V2)?;
+        let copies = |mutation: &Mutation| matches!(mutation.cost(store, false).source, Source::Copied(_));
+        let has_copy = match self.mutation.steps() {
+            [] => copies(&self.mutation),
+            steps => steps.iter().filter_map(|step| step.mutation()).any(copies),
+        };
+        has_copy.then(|| Write {
+            memory_limit: Some(limit),
+            ..self.clone()
+        })
+    }
+
+    pub(crate) fn mutation(&self) -> &Mutation {
+        &self.mutation
+    }
+
+    pub(in crate::kv) fn dedup(&self) -> Option<&Dedup> {
+        self.dedup.as_deref()
+    }
+
+    /// A hash that a write under `ONCE` or `SEQ` shares with its retries.
+    pub(crate) fn retry_id(&self) -> Option<u64> {
+        self.dedup().map(|dedup| match dedup {
+            Dedup::Once { token, .. } => xxh3_64(token),
+            Dedup::Seq { session, n } => hash_words([*session, *n]),
+        })
+    }
+
+    /// The lowest feature level at which members can read and apply it.
+    pub(in crate::kv) fn level(&self) -> FeatureLevel {
+        let of_prefixes = if self.user.is_anonymous() && self.memory_limit.is_none() {
+            FeatureLevel::BASE
+        } else {
+            FeatureLevel::V2
+        };
+        self.mutation
+            .feature()
+            .map_or(of_prefixes, |feature| feature.level.max(of_prefixes))
+    }
+
+    /// Returns the equivalent for a cluster at `level`, or `None` if the write needs no change.
+    ///
+    /// The base level has no owners, so the user is checked here and then omitted.
+    pub(crate) fn lowered_to(&self, level: FeatureLevel) -> Result<Option<Write>, Unsupported> {
+        if level >= FeatureLevel::LATEST || level >= self.level() {
+            return Ok(None);
+        }
+        let mut lowered = self.clone();
+        lowered.mutation.substitute_base_reads();
+        if let Some(feature) = lowered.mutation.feature().filter(|feature| feature.level > level) {
+            return Err(Unsupported::Needs(feature));
+        }
+        self.check_ownerless().map_err(Unsupported::Denied)?;
+        Ok(Some(Write {
+            user: User::ANONYMOUS,
+            ..lowered
+        }))
+    }
+
+    /// The error for a write that is invalid in any state.
+    fn validation_error(&self) -> Option<Reply> {
+        let text = match self.dedup() {
+            _ if self.user.name().is_some_and(|name| name.len() > NAME_MAX_BYTES) => {
+                format!("a user name is at most {NAME_MAX_BYTES} bytes long; nothing was done")
+            }
+            Some(Dedup::Once { token, .. }) if !(1..=TOKEN_MAX_BYTES).contains(&token.len()) => {
+                format!("a token must be 1 to {TOKEN_MAX_BYTES} bytes long; nothing was done")
+            }
+            Some(Dedup::Seq { n: 0, .. }) => "sequence numbers start at 1; nothing was done".into(),
+            Some(_) if !self.mutation.may_be_wrapped() => return Some(not_wrapped()),
+            _ => return self.mutation.validation_error(),
+        };
+        Some(Reply::error(Code::Err, text))
+    }
+}
+
+impl Store {
+    /// Applies a write. `index` and `time_ms` are as for [`Store::apply`].
+    pub(crate) fn apply_write(&mut self, index: u64, time_ms: u64, write: &Write) -> Reply {
+        self.begin_entry(index, time_ms);
+        if self.level() < FeatureLevel::LATEST && self.level() < write.level() {
+            return level_too_low(write.level());
+        }
+        if let Some(error) = write.validation_error() {
+            return error;
+        }
+        if let Err(error) = self.authorize(write) {
+            return Reply::Error(error);
+        }
+        let context = &mut Context::new(&write.user, write.dedup.is_some());
+        context.budget.limit_memory(write.memory_limit);
+        match write.dedup() {
+            None => write.mutation.execute(self, context),
+            Some(Dedup::Once { token, window_ms }) => self.once(token, *window_ms, &write.mutation, context),
+            Some(Dedup::Seq { session, n }) => self.seq(*session, *n, &write.mutation, context),
+        }
+    }
+
+    /// Whether a reply to this write is cached at `time_ms`, so that it would change nothing.
+    pub(crate) fn is_retry(&self, write: &Write, time_ms: u64) -> bool {
+        match write.dedup() {
+            None => false,
+            Some(Dedup::Once { token, .. }) => self
+                .cached_reply(token, &write.user, &write.mutation, time_ms)
+                .is_some(),
+            Some(Dedup::Seq { session, n }) => {
+                let session = self.sessions.get(session);
+                session.is_some_and(|session| session.replies().get(n).is_some())
+            }
+        }
+    }
+}
+
+pub(in crate::kv) fn not_wrapped() -> Reply {
+    Reply::error(
+        Code::Err,
+        "this command is not allowed inside ONCE or SEQ; nothing was done",
+    )
+}

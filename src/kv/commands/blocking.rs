@@ -1,0 +1,243 @@
+//! The blocking pops of lists and sorted sets.
+//!
+//! The operation itself never waits, which is how it runs in a transaction or a script. For a plain request, the node
+//! holds it back until there is an element.
+
+use super::collections::position::End;
+use super::lists::{ListMove, ListMultiPop};
+use super::sorted_sets::SortedMultiPop;
+use crate::kv::commands::prelude::*;
+use crate::kv::types::Score;
+use crate::kv::{Shape, ValueType};
+
+const FLAGS: &[Flag] = &[Flag::Write, Flag::Blocking];
+const BEFORE_TIMEOUT: Keys = Keys::new(1, -2, 1);
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(in crate::kv) const BLOCKING_LISTS: &'static [Self] = &[
+        spec("BLPOP", -3, FLAGS, BEFORE_TIMEOUT)
+            .syntax("key … timeout")
+            .summary("waits for a non-empty list; returns its key and pops its first element")
+            .parser(|args| single(args, Form::List, End::Front)),
+        spec("BRPOP", -3, FLAGS, BEFORE_TIMEOUT)
+            .syntax("key … timeout")
+            .summary("waits for a non-empty list; returns its key and pops its last element")
+            .parser(|args| single(args, Form::List, End::Back)),
+        spec("BLMOVE", 6, FLAGS, Keys::FIRST_TWO)
+            .syntax("source destination LEFT|RIGHT LEFT|RIGHT timeout")
+            .summary("like LMOVE, but waits for an element")
+            .parser(|args| moving(args, ListMove::parse(args)?)),
+        spec("BRPOPLPUSH", 4, FLAGS, Keys::FIRST_TWO)
+            .syntax("source destination timeout")
+            .summary("like RPOPLPUSH, but waits for an element")
+            .parser(|args| moving(args, ListMove::between(args, End::Back, End::Front))),
+        spec("BLMPOP", -5, FLAGS, Keys::counted(2))
+            .syntax("timeout numkeys key … LEFT|RIGHT [COUNT count]")
+            .summary("like LMPOP, but waits for an element")
+            .parser(|args| {
+                let ListMultiPop { keys, end, count } = ListMultiPop::parse(args, 2)?;
+                finish(&keys, Form::ListBatch(count), end, args.bytes(1))
+            }),
+    ];
+
+    pub(in crate::kv) const BLOCKING_SORTED_SETS: &'static [Self] = &[
+        spec("BZPOPMIN", -3, FLAGS, BEFORE_TIMEOUT)
+            .syntax("key … timeout")
+            .summary("waits for a non-empty sorted set; returns its key and pops its lowest member")
+            .parser(|args| single(args, Form::Sorted, End::Front)),
+        spec("BZPOPMAX", -3, FLAGS, BEFORE_TIMEOUT)
+            .syntax("key … timeout")
+            .summary("waits for a non-empty sorted set; returns its key and pops its highest member")
+            .parser(|args| single(args, Form::Sorted, End::Back)),
+        spec("BZMPOP", -5, FLAGS, Keys::counted(2))
+            .syntax("timeout numkeys key … MIN|MAX [COUNT count]")
+            .summary("like ZMPOP, but waits for a member")
+            .parser(|args| {
+                let SortedMultiPop { keys, end, count } = SortedMultiPop::parse(args, 2)?;
+                finish(&keys, Form::SortedBatch(count), end, args.bytes(1))
+            }),
+    ];
+}
+
+operations! {
+    writes {
+        87 => V2("a blocking pop") #[derive(Clone, PartialEq, Eq)]
+            BlockingPop { keys: Vec<Bytes>, form: Form, end: End, timeout_ms: u64 } in Scope::Keys(keys);
+    }
+    reads {}
+}
+
+/// The maximum number of keys that one client waits for. Each takes a queue entry on its node.
+const KEYS_MAX: usize = 10_000;
+
+/// What is popped, and the form of the reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Form {
+    List,
+    Sorted,
+    ListBatch(u64),
+    SortedBatch(u64),
+    /// From the first key to this end of the second.
+    Move(End),
+}
+
+enum_field!(Form, "unknown kind of blocking pop";
+    0 => List, 1 => Sorted, 2 => ListBatch(count), 3 => SortedBatch(count), 4 => Move(end));
+
+fn single<A: Parsed>(args: &Args<'_>, form: Form, end: End) -> Result<A, Error> {
+    let mut keys = args.rest(1);
+    let timeout = keys.pop().unwrap_or_default();
+    finish(&keys, form, end, &timeout)
+}
+
+fn moving<A: Parsed>(args: &Args<'_>, op: ListMove) -> Result<A, Error> {
+    finish(
+        &[op.from, op.to],
+        Form::Move(op.to_end),
+        op.from_end,
+        args.bytes(args.len() - 1),
+    )
+}
+
+fn finish<A: Parsed>(keys: &[Bytes], form: Form, end: End, timeout: &[u8]) -> Result<A, Error> {
+    if keys.len() > KEYS_MAX {
+        return Err(err(format!(
+            "a blocking command can wait for at most {KEYS_MAX} keys"
+        )));
+    }
+    // A slice would keep the connection's buffer alive for the whole wait.
+    let keys = keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
+    write(BlockingPop {
+        keys,
+        form,
+        end,
+        timeout_ms: timeout_ms(timeout)?,
+    })
+}
+
+/// Parses seconds. Rounds up, because 0 means no limit.
+fn timeout_ms(text: &[u8]) -> Result<u64, Error> {
+    match Score::parse(text).map(|seconds| seconds.get() * 1000.0) {
+        None => Err(err("timeout is not a float or out of range")),
+        Some(ms) if ms < 0.0 => Err(err("timeout is negative")),
+        Some(ms) if ms >= i64::MAX as f64 => Err(err("timeout is out of range")),
+        Some(ms) => Ok(ms.ceil() as u64),
+    }
+}
+
+impl BlockingPop {
+    /// The keys that it pops from.
+    pub(crate) fn sources(&self) -> &[Bytes] {
+        match self.form {
+            Form::Move(_) => self.keys.get(..1).unwrap_or_default(),
+            _ => &self.keys,
+        }
+    }
+
+    pub(crate) fn kind(&self) -> ValueType {
+        match self.form {
+            Form::List | Form::ListBatch(_) | Form::Move(_) => ValueType::List,
+            Form::Sorted | Form::SortedBatch(_) => ValueType::SortedSet,
+        }
+    }
+
+    /// The maximum number of elements that it takes.
+    pub(crate) fn count(&self) -> u64 {
+        match self.form {
+            Form::ListBatch(count) | Form::SortedBatch(count) => count,
+            Form::List | Form::Sorted | Form::Move(_) => 1,
+        }
+    }
+
+    pub(crate) fn has_wrong_type(&self, store: &Store) -> bool {
+        self.sources()
+            .iter()
+            .filter_map(|key| store.get(key))
+            .any(|record| record.value.kind() != self.kind())
+    }
+
+    /// The same pop, restricted to one of its sources.
+    pub(crate) fn only_from(&self, source: &Bytes) -> BlockingPop {
+        match self.form {
+            Form::Move(_) => self.clone(),
+            _ => BlockingPop {
+                keys: vec![source.clone()],
+                ..*self
+            },
+        }
+    }
+
+    /// The non-blocking operation that does the work.
+    fn inner(&self) -> Mutation {
+        let (keys, end, count) = (self.keys.clone(), self.end, self.count());
+        match self.form {
+            Form::List | Form::ListBatch(_) => ListMultiPop { keys, end, count }.into(),
+            Form::Sorted | Form::SortedBatch(_) => SortedMultiPop { keys, end, count }.into(),
+            Form::Move(to_end) => {
+                let [from, to] = keys.try_into().unwrap_or_default();
+                ListMove {
+                    from,
+                    to,
+                    from_end: end,
+                    to_end,
+                }
+                .into()
+            }
+        }
+    }
+}
+
+impl WriteOp for BlockingPop {
+    fn cost(&self, store: &Store, is_next: bool) -> Cost {
+        self.inner().cost(store, is_next)
+    }
+
+    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+        let reply = self.inner().execute(store, context);
+        match (self.form, reply.shape()) {
+            (Form::List | Form::Sorted, Shape::Array(_)) => Reply::List(flatten(reply)),
+            _ => reply,
+        }
+    }
+
+    fn validation_error(&self) -> Option<Reply> {
+        self.inner().validation_error()
+    }
+
+    fn returns_values(&self) -> bool {
+        true
+    }
+
+    fn only_removes(&self) -> bool {
+        !matches!(self.form, Form::Move(_))
+    }
+
+    fn adds_no_data(&self) -> bool {
+        true
+    }
+
+    fn finds_keys(&self, store: &Store) -> bool {
+        self.inner().finds_keys(store)
+    }
+
+    fn blocking(&self) -> Option<&BlockingPop> {
+        Some(self)
+    }
+}
+
+/// Turns the reply to a batch of one into the key followed by the element.
+fn flatten(reply: Reply) -> Vec<Reply> {
+    match reply {
+        Reply::List(items) => items.into_iter().flat_map(flatten).collect(),
+        item => vec![item],
+    }
+}
+
+impl Store {
+    /// The number of elements in a key, or 0 if it has another type.
+    pub(crate) fn elements_of(&self, key: &[u8], kind: ValueType) -> u64 {
+        self.get(key)
+            .filter(|record| record.value.kind() == kind)
+            .map_or(0, |record| record.value.elements() as u64)
+    }
+}

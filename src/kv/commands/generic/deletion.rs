@@ -1,0 +1,169 @@
+//! Deletes keys by name, at once (`DEL`, `DELIFEQ`, `GETDEL`) or later (`GETEX`).
+
+use crate::kv::Moment;
+use crate::kv::commands::generic::expiry::{Persist, new_expiry};
+use crate::kv::commands::prelude::*;
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(in crate::kv::commands) const DELETION: &'static [Self] = &[
+        spec("DEL", -2, WRITE, Keys::ALL)
+            .syntax("key …")
+            .summary("deletes the keys; returns the number deleted")
+            .parser(|args| Ok(A::write(Command::Delete { keys: args.rest(1) }))),
+        spec("UNLINK", -2, FAST_WRITE, Keys::ALL)
+            .syntax("key …")
+            .summary("the same as DEL")
+            .parser(|args| Ok(A::write(Command::Delete { keys: args.rest(1) }))),
+        spec("DELIFEQ", 3, FAST_WRITE, Keys::FIRST)
+            .syntax("key old")
+            .summary("deletes the key if its value equals old; returns 1 if it was deleted, otherwise 0")
+            .parser(|args| {
+                let (key, old) = (args.owned(1), args.owned(2));
+                Ok(A::write(Command::DeleteIfEqual { key, old }))
+            }),
+        spec("GETDEL", 2, FAST_WRITE, Keys::FIRST)
+            .syntax("key")
+            .summary("deletes the key; returns the old value, or _")
+            .parser(|args| Ok(A::write(Command::GetDelete { key: args.owned(1) }))),
+        spec("GETEX", -2, FAST_WRITE, Keys::FIRST)
+            .syntax("key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]")
+            .summary("returns the value, or _, and updates the key's expiry")
+            .parser(get_expire),
+    ];
+}
+
+operations! {
+    writes {
+        2 => BASE Delete { keys: Vec<Bytes> } in Scope::Keys(keys);
+        3 => BASE DeleteIfEqual { key: Bytes, old: Bytes } in Scope::Key(key);
+        4 => BASE GetDelete { key: Bytes } in Scope::Key(key);
+        20 => BASE GetExpire { key: Bytes, at: Option<Moment> } in Scope::Key(key);
+    }
+    reads {}
+}
+
+impl WriteOp for Delete<'_> {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let mut count = 0usize;
+        for key in self.keys {
+            if store.get_for_write(key).is_some() {
+                store.delete(key);
+                count += 1;
+            }
+        }
+        integer(count)
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+}
+
+impl WriteOp for DeleteIfEqual<'_> {
+    fn cost(&self, store: &Store, _: bool) -> Cost {
+        Cost::new(0, store.length(self.key))
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let Some((value, _)) = store.string_for_write(self.key) else {
+            return wrong_type().into();
+        };
+        let equal = value == Some(self.old);
+        if equal {
+            store.delete(self.key);
+        }
+        Reply::Integer(equal.into())
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+
+    fn finds_keys(&self, store: &Store) -> bool {
+        store
+            .get(self.key)
+            .is_some_and(|record| record.value.string() == Some(self.old))
+    }
+}
+
+impl WriteOp for GetDelete<'_> {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let key = self.key;
+        // An expired key is removed but not returned.
+        let value = value_or_nil(store.get_for_write(key));
+        if let Reply::Value(_) = value {
+            store.delete(key);
+        }
+        value
+    }
+
+    fn returned_key(&self) -> Option<&Bytes> {
+        Some(self.key)
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+}
+
+fn get_expire<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let key = args.owned(1);
+    if args.len() == 2 {
+        return Ok(A::query(Query::Get(key)));
+    }
+    let at = new_expiry(args, 2)?;
+    let used = match at {
+        Some(_) => 2,
+        None if args.is(2, "PERSIST") => 1,
+        None => return Err(args.syntax(2)),
+    };
+    if args.len() > 2 + used {
+        return Err(args.syntax(2 + used));
+    }
+    Ok(A::write(Command::GetExpire { key, at }))
+}
+
+impl WriteOp for GetExpire<'_> {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+        let (key, at) = (self.key, *self.at);
+        let at_ms = at.map(|moment| store.resolve(moment));
+        if at_ms == Some(None) {
+            return Reply::error(Code::Err, "invalid expire time in 'getex' command");
+        }
+        let value = value_or_nil(store.get_for_write(key));
+        match at_ms.flatten() {
+            _ if !matches!(value, Reply::Value(_)) => {}
+            Some(at_ms) => store.expire_at(key, at_ms),
+            None => drop(Persist { key }.execute(store, context)),
+        }
+        value
+    }
+
+    fn returned_key(&self) -> Option<&Bytes> {
+        Some(self.key)
+    }
+
+    fn only_removes(&self) -> bool {
+        self.at.is_some()
+    }
+
+    fn adds_no_data(&self) -> bool {
+        true
+    }
+
+    fn finds_keys(&self, _: &Store) -> bool {
+        false
+    }
+}

@@ -1,0 +1,128 @@
+//! `OBJECT` and `MEMORY USAGE`. The other subcommands of `MEMORY` describe a node, so its spec is in `client`.
+//!
+//! In a transaction at the base feature level the read is logged as a `GET`, and the connection describes the string.
+
+use crate::kv::ValueType;
+use crate::kv::commands::prelude::*;
+use crate::kv::types::value::Value;
+
+/// The approximate overhead of a key: its map node, its record and two allocation headers.
+const KEY_OVERHEAD_BYTES: usize = 112;
+const COLLECTION_OVERHEAD_BYTES: usize = 160;
+
+/// Only a caller that passes the reply to [`Describe::finish`] lists it in its table.
+impl<A: From<Describe>> CommandSpec<A> {
+    pub(crate) const OBJECT: Self = spec("OBJECT", -2, READ, Keys::NONE)
+        .syntax("ENCODING|REFCOUNT|IDLETIME|FREQ|HELP")
+        .summary("reports how a value is stored")
+        .subcommands(SUBCOMMANDS)
+        .parser(|args| Describe::parse_object(args).map(A::from));
+}
+
+const SUBCOMMANDS: &[Subcommand] = &[
+    Subcommand(
+        "ENCODING",
+        "key",
+        "returns raw, hashtable, quicklist or skiplist; _ if absent",
+    ),
+    Subcommand("REFCOUNT", "key", "returns 1, or _ if absent"),
+    Subcommand("IDLETIME", "key", "not supported: key accesses are not tracked"),
+    Subcommand("FREQ", "key", "not supported: key accesses are not tracked"),
+    Subcommand("HELP", "", "lists the subcommands"),
+];
+
+operations! {
+    writes {}
+    reads {
+        180 => V2("MEMORY or OBJECT") #[derive(Clone)] Describe { key: Bytes, property: Property } in Scope::Key(key);
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Property {
+    Memory,
+    Encoding,
+    References,
+}
+
+enum_field!(Property, "unknown property of a key"; 0 => Memory, 1 => Encoding, 2 => References);
+
+impl Describe {
+    /// Parses `MEMORY USAGE key [SAMPLES count]`. The size is known without sampling, so the count has no effect.
+    pub(crate) fn parse_usage(args: &Args<'_>) -> Result<Describe, Error> {
+        if args.len() == 5 && args.is(3, "SAMPLES") {
+            args.integer(4)?;
+        } else {
+            args.expect_len(3)?;
+        }
+        Describe::parse_key(args, Property::Memory)
+    }
+
+    fn parse_object(args: &Args<'_>) -> Result<Describe, Error> {
+        args.expect_len(3)?;
+        match args.bytes(1).to_ascii_uppercase().as_slice() {
+            b"ENCODING" => Describe::parse_key(args, Property::Encoding),
+            b"REFCOUNT" => Describe::parse_key(args, Property::References),
+            b"IDLETIME" => Err(err(
+                "An LRU maxmemory policy is not selected, idle time not tracked.",
+            )),
+            b"FREQ" => Err(err(
+                "An LFU maxmemory policy is not selected, access frequency not tracked.",
+            )),
+            _ => Err(args.unknown_subcommand()),
+        }
+    }
+
+    fn parse_key(args: &Args<'_>, property: Property) -> Result<Describe, Error> {
+        args.check_key(2)?;
+        let key = args.owned(2);
+        Ok(Describe { key, property })
+    }
+
+    pub(crate) fn to_read(&self) -> Read {
+        self.clone().into()
+    }
+
+    /// Converts the store's reply, or that of the `GET`, into the client's.
+    pub(crate) fn finish(&self, reply: Reply) -> Reply {
+        match reply {
+            Reply::Value(string) => self.of(&Value::String(string)),
+            Reply::List(mut description) => description.pop().unwrap_or(Reply::Nil),
+            reply => reply,
+        }
+    }
+
+    fn of(&self, value: &Value) -> Reply {
+        // Tools expect Redis's names. A sorted set stores each member in two indexes.
+        let (encoding, copies) = match value.kind() {
+            ValueType::String => ("raw", 1),
+            ValueType::Hash | ValueType::Set => ("hashtable", 1),
+            ValueType::List => ("quicklist", 1),
+            ValueType::SortedSet => ("skiplist", 2),
+        };
+        let header = value.collection().map_or(0, |_| COLLECTION_OVERHEAD_BYTES);
+        match self.property {
+            Property::Memory => {
+                integer(KEY_OVERHEAD_BYTES + self.key.len() + header + copies * value.bytes())
+            }
+            Property::Encoding => Reply::Value(encoding.into()),
+            Property::References => Reply::Integer(1),
+        }
+    }
+}
+
+impl ReadOp for Describe {
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        Reply::List(
+            store
+                .get(&self.key)
+                .map(|record| self.of(&record.value))
+                .into_iter()
+                .collect(),
+        )
+    }
+
+    fn base_substitute(&self) -> Option<Query> {
+        Some(Query::Get(self.key.clone()))
+    }
+}

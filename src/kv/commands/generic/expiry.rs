@@ -1,0 +1,309 @@
+//! Key expiry: `EXPIRE`, `TTL`, `PERSIST`, their variants, and the leader's removal of expired items.
+
+use std::num::NonZeroU64;
+
+use crate::kv::commands::prelude::*;
+use crate::kv::{ExpireCondition, Moment};
+
+/// The limit on an expiry, so that adding the current time cannot overflow.
+const MOMENT_MAX_MS: i64 = i64::MAX / 2;
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(in crate::kv::commands) const EXPIRY: &'static [Self] = &[
+        spec("EXPIRE", -3, FAST_WRITE, Keys::FIRST)
+            .syntax("key seconds [NX|XX|GT|LT]")
+            .summary("sets the key's TTL in seconds; returns 1 if it was set, otherwise 0")
+            .parser(|args| expire(args, b"EX")),
+        spec("PEXPIRE", -3, FAST_WRITE, Keys::FIRST)
+            .syntax("key milliseconds [NX|XX|GT|LT]")
+            .summary("sets the key's TTL in milliseconds; returns 1 if it was set, otherwise 0")
+            .parser(|args| expire(args, b"PX")),
+        spec("EXPIREAT", -3, FAST_WRITE, Keys::FIRST)
+            .syntax("key unix-seconds [NX|XX|GT|LT]")
+            .summary("sets the key's expiry to a Unix time; returns 1 if it was set, otherwise 0")
+            .parser(|args| expire(args, b"EXAT")),
+        spec("PEXPIREAT", -3, FAST_WRITE, Keys::FIRST)
+            .syntax("key unix-milliseconds [NX|XX|GT|LT]")
+            .summary("sets the key's expiry to a Unix time; returns 1 if it was set, otherwise 0")
+            .parser(|args| expire(args, b"PXAT")),
+        spec("TTL", 2, FAST_READ, Keys::FIRST)
+            .syntax("key")
+            .summary("returns the remaining TTL in seconds; -1 without expiry, -2 if there is no such key")
+            .parser(|args| Ok(time_to_live(args, false))),
+        spec("PTTL", 2, FAST_READ, Keys::FIRST)
+            .syntax("key")
+            .summary(
+                "returns the remaining TTL in milliseconds; -1 without expiry, -2 if there is no such key",
+            )
+            .parser(|args| Ok(time_to_live(args, true))),
+        spec("EXPIRETIME", 2, FAST_READ, Keys::FIRST)
+            .syntax("key")
+            .summary("returns the expiry in Unix seconds; -1 without expiry, -2 if there is no such key")
+            .parser(|args| Ok(expire_time(args, false))),
+        spec("PEXPIRETIME", 2, FAST_READ, Keys::FIRST)
+            .syntax("key")
+            .summary("returns the expiry in Unix milliseconds; -1 without expiry, -2 if there is no such key")
+            .parser(|args| Ok(expire_time(args, true))),
+        spec("PERSIST", 2, FAST_WRITE, Keys::FIRST)
+            .syntax("key")
+            .summary("removes the key's expiry; returns 1 if it had one, otherwise 0")
+            .parser(|args| Ok(A::write(Command::Persist { key: args.owned(1) }))),
+    ];
+}
+
+operations! {
+    writes {
+        8 => BASE Expire { key: Bytes, at: Moment, condition: ExpireCondition } in Scope::Key(key);
+        9 => BASE Persist { key: Bytes } in Scope::Key(key);
+        11 => BASE ExpireDue { limit: u32 } in Scope::Internal;
+    }
+    reads {
+        6 => BASE TimeToLive { key: Bytes, milliseconds: bool } in Scope::Key(key);
+        10 => BASE ExpireTime { key: Bytes, milliseconds: bool } in Scope::Key(key);
+    }
+}
+
+fn expire<A: Parsed>(args: &Args<'_>, unit: &[u8]) -> Result<A, Error> {
+    let condition = expire_condition(args)?;
+    let number = args.integer(2)?;
+    let at = expiry_moment(args, expiry_unit(unit).and_then(|unit| unit(number)))?;
+    let key = args.owned(1);
+    Ok(A::write(Command::Expire { key, at, condition }))
+}
+
+/// Parses NX, XX, GT and LT. XX with GT equals GT, because GT never holds for a key without expiry.
+fn expire_condition(args: &Args<'_>) -> Result<ExpireCondition, Error> {
+    let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
+    for at in 3..args.len() {
+        match args.bytes(at).to_ascii_uppercase().as_slice() {
+            b"NX" => nx = true,
+            b"XX" => xx = true,
+            b"GT" => gt = true,
+            b"LT" => lt = true,
+            _ => return Err(err(format!("Unsupported option {}", args.shown(at)))),
+        }
+    }
+    match (nx, xx, gt, lt) {
+        (false, false, false, false) => Ok(ExpireCondition::Always),
+        (true, false, false, false) => Ok(ExpireCondition::IfNone),
+        (false, true, false, false) => Ok(ExpireCondition::IfSome),
+        (false, _, true, false) => Ok(ExpireCondition::IfLater),
+        (false, false, false, true) => Ok(ExpireCondition::IfEarlier),
+        (false, true, false, true) => Ok(ExpireCondition::IfSomeAndEarlier),
+        (true, ..) => Err(err(
+            "NX and XX, GT or LT options at the same time are not compatible",
+        )),
+        (_, _, true, true) => Err(err("GT and LT options at the same time are not compatible")),
+    }
+}
+
+impl WriteOp for Expire<'_> {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let (key, at, condition) = (self.key, *self.at, self.condition);
+        let Some(at_ms) = store.resolve(at) else {
+            return Reply::error(Code::Err, "invalid expire time in 'expire' command");
+        };
+        let Some(record) = store.get_for_write(key) else {
+            return Reply::Integer(0);
+        };
+        if !condition.holds(record.lifetime.expiry.map(NonZeroU64::get), at_ms) {
+            return Reply::Integer(0);
+        }
+        store.expire_at(key, at_ms);
+        Reply::Integer(1)
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+
+    fn finds_keys(&self, _: &Store) -> bool {
+        false
+    }
+}
+
+impl ExpireCondition {
+    /// Whether an expiry of `at_ms` replaces `old_ms`.
+    fn holds(self, old_ms: Option<u64>, at_ms: u64) -> bool {
+        match self {
+            ExpireCondition::Always => true,
+            ExpireCondition::IfNone => old_ms.is_none(),
+            ExpireCondition::IfSome => old_ms.is_some(),
+            ExpireCondition::IfLater => old_ms.is_some_and(|old_ms| at_ms > old_ms),
+            ExpireCondition::IfSomeAndEarlier => old_ms.is_some_and(|old_ms| at_ms < old_ms),
+            ExpireCondition::IfEarlier => old_ms.is_none_or(|old_ms| at_ms < old_ms),
+        }
+    }
+}
+
+enum_field!(ExpireCondition, "unknown condition";
+    0 => Always, 1 => IfNone, 2 => IfSome, 3 => IfLater, 4 => IfEarlier, 5 => IfSomeAndEarlier);
+
+impl WriteOp for Persist<'_> {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let key = self.key;
+        let expiring = store
+            .get_for_write(key)
+            .is_some_and(|record| record.lifetime.expiry.is_some());
+        if expiring {
+            store.keys.set_expiry(key, store.applied, None);
+            store.notify(EventClass::Generic, "persist", key);
+        }
+        Reply::Integer(expiring.into())
+    }
+
+    fn adds_no_data(&self) -> bool {
+        true
+    }
+
+    fn finds_keys(&self, _: &Store) -> bool {
+        false
+    }
+}
+
+impl WriteOp for ExpireDue<'_> {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        // Each table is visited in order of (deadline, key), so that all nodes stop at the same item.
+        let limit = *self.limit as usize;
+        let mut count = 0;
+        while count < limit && store.keys.remove_first_due(store.time_ms) {
+            count += 1;
+        }
+        while count < limit
+            && let Some(keys) = store.end_first_due_lease()
+        {
+            count += 1 + keys;
+        }
+        while count < limit && store.sessions.remove_first_due(store.time_ms) {
+            count += 1;
+        }
+        while count < limit && store.tokens.remove_first_due(store.time_ms) {
+            count += 1;
+        }
+        integer(count)
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+}
+
+fn time_to_live<A: Parsed>(args: &Args<'_>, milliseconds: bool) -> A {
+    let key = args.owned(1);
+    A::query(Query::TimeToLive { key, milliseconds })
+}
+
+impl ReadOp for TimeToLive<'_> {
+    fn execute(&self, store: &Store, _: &User, now_ms: u64) -> Reply {
+        // A key that exists has at least 1 ms left.
+        let remaining = |at_ms: u64| at_ms.saturating_sub(now_ms).max(1);
+        expiry_reply(store.get(self.key), *self.milliseconds, remaining)
+    }
+}
+
+fn expire_time<A: Parsed>(args: &Args<'_>, milliseconds: bool) -> A {
+    let key = args.owned(1);
+    A::query(Query::ExpireTime { key, milliseconds })
+}
+
+impl ReadOp for ExpireTime<'_> {
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        let unix_time = |at_ms: u64| at_ms.saturating_add_signed(store.clock_offset_ms());
+        expiry_reply(store.get(self.key), *self.milliseconds, unix_time)
+    }
+}
+
+/// Returns the converted expiry in milliseconds or rounded seconds; -1 without expiry, -2 without a key.
+fn expiry_reply(record: Option<&Record>, milliseconds: bool, convert: impl Fn(u64) -> u64) -> Reply {
+    match record.map(|record| record.lifetime.expiry) {
+        None => Reply::Integer(-2),
+        Some(None) => Reply::Integer(-1),
+        Some(Some(at)) if milliseconds => integer(convert(at.get())),
+        Some(Some(at)) => integer(convert(at.get()).saturating_add(500) / 1000),
+    }
+}
+
+/// Parses the EX, PX, EXAT or PXAT option at this position, if there is one.
+pub(in crate::kv::commands) fn new_expiry(args: &Args<'_>, at: usize) -> Result<Option<Moment>, Error> {
+    match expiry_unit(args.bytes(at)) {
+        None => Ok(None),
+        Some(unit) => positive_moment(args, unit(args.integer(args.value_at(at)?)?)).map(Some),
+    }
+}
+
+/// Returns the conversion for the number after EX, PX, EXAT or PXAT. The conversion returns `None` on overflow.
+pub(in crate::kv::commands) fn expiry_unit(keyword: &[u8]) -> Option<fn(i64) -> Option<Moment>> {
+    match keyword.to_ascii_uppercase().as_slice() {
+        b"EX" => Some(|n| n.checked_mul(1000).map(Moment::In)),
+        b"PX" => Some(|n| Some(Moment::In(n))),
+        b"EXAT" => Some(|n| n.checked_mul(1000).map(Moment::At)),
+        b"PXAT" => Some(|n| Some(Moment::At(n))),
+        _ => None,
+    }
+}
+
+/// Also rejects zero and negative values, as Redis does for `SET`.
+pub(in crate::kv::commands) fn positive_moment(
+    args: &Args<'_>,
+    moment: Option<Moment>,
+) -> Result<Moment, Error> {
+    expiry_moment(
+        args,
+        moment.filter(|m| matches!(m, Moment::In(1..) | Moment::At(1..))),
+    )
+}
+
+/// Rejects a moment that is missing or out of range.
+fn expiry_moment(args: &Args<'_>, moment: Option<Moment>) -> Result<Moment, Error> {
+    match moment {
+        Some(m @ (Moment::In(ms) | Moment::At(ms))) if ms.unsigned_abs() <= MOMENT_MAX_MS as u64 => Ok(m),
+        _ => Err(err(format!(
+            "invalid expire time in '{}' command",
+            args.lower_name()
+        ))),
+    }
+}
+
+enum_field!(Moment, "unknown kind of timestamp";
+    0 => In(ms), 1 => At(ms));
+
+impl Store {
+    /// Sets the expiry of an existing key, or deletes the key if that time has passed.
+    pub(in crate::kv::commands) fn expire_at(&mut self, key: &[u8], at_ms: u64) {
+        let Some(at) = self.future_expiry(at_ms) else {
+            return self.delete(key);
+        };
+        self.keys.set_expiry(key, self.applied, Some(at));
+        self.notify(EventClass::Generic, "expire", key);
+    }
+
+    /// Converts a moment to log time, clamped at 0. Returns `None` if its Unix time exceeds `i64::MAX`.
+    pub(in crate::kv::commands) fn resolve(&self, moment: Moment) -> Option<u64> {
+        let offset_ms = i128::from(self.clock_offset_ms());
+        let unix_ms = match moment {
+            Moment::At(at_ms) => i128::from(at_ms),
+            Moment::In(ms) => i128::from(self.time_ms) + offset_ms + i128::from(ms),
+        };
+        if unix_ms > i128::from(i64::MAX) {
+            return None;
+        }
+        (unix_ms - offset_ms).max(0).try_into().ok()
+    }
+
+    /// Returns the time as an expiry, unless it has passed.
+    pub(in crate::kv::commands) fn future_expiry(&self, at_ms: u64) -> Option<NonZeroU64> {
+        NonZeroU64::new(at_ms).filter(|at| at.get() > self.time_ms)
+    }
+}

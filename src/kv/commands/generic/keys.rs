@@ -1,0 +1,303 @@
+//! Commands that work on keys regardless of their values: `RENAME`, `COPY`, `DELPREFIX` and `TOUCH`.
+
+use crate::kv::KEY_MAX_BYTES;
+use crate::kv::commands::prelude::*;
+use crate::kv::keyspace::key::Key;
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(in crate::kv::commands) const KEYS: &'static [Self] = &[
+        spec("RENAME", 3, WRITE, Keys::FIRST_TWO)
+            .syntax("key newkey")
+            .summary("renames the key, overwriting newkey; fails if there is no such key")
+            .parser(|args| Ok(rename(args, false))),
+        spec("RENAMENX", 3, FAST_WRITE, Keys::FIRST_TWO)
+            .syntax("key newkey")
+            .summary("renames the key unless newkey exists; returns 1 if it was renamed, otherwise 0")
+            .parser(|args| Ok(rename(args, true))),
+        spec("COPY", -3, WRITE, Keys::FIRST_TWO)
+            .syntax("key newkey [DB 0] [REPLACE]")
+            .summary(
+                "copies the value and expiry if newkey is absent or REPLACE is given; returns 1 if \
+                 copied, otherwise 0",
+            )
+            .parser(copy),
+        spec("DELPREFIX", -2, WRITE, Keys::NONE)
+            .syntax("prefix [LIMIT n]")
+            .summary(
+                "atomically deletes the keys that start with the prefix, or the first n; returns their \
+                 number",
+            )
+            .parser(delete_prefix),
+        spec("TOUCH", -2, FAST_READ, Keys::ALL)
+            .syntax("key …")
+            .summary("the same as EXISTS, because keys are never evicted")
+            .parser(|args| Ok(A::query(Query::Exists(args.rest(1))))),
+    ];
+}
+
+operations! {
+    writes {
+        24 => BASE Rename { from: Bytes, to: Bytes, if_absent: bool } in Scope::TwoKeys(from, to);
+        25 => BASE Copy { from: Bytes, to: Bytes, replace: bool } in Scope::TwoKeys(from, to);
+        49 => V2("DELPREFIX") DeletePrefix { prefix: Bytes, limit: Option<u64> } in Scope::Prefix(prefix);
+    }
+    reads {}
+}
+
+fn rename<A: Parsed>(args: &Args<'_>, if_absent: bool) -> A {
+    A::write(Command::Rename {
+        from: args.owned(1),
+        to: args.owned(2),
+        if_absent,
+    })
+}
+
+impl WriteOp for Rename<'_> {
+    fn cost(&self, store: &Store, _: bool) -> Cost {
+        let growth = self.to.len().saturating_sub(self.from.len());
+        Cost::new(growth, store.length(self.from))
+            .with_source(Source::Moved)
+            .with_source_bytes(store.size(self.from))
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let (from, to, if_absent) = (self.from, self.to, *self.if_absent);
+        if store.get_for_write(from).is_none() {
+            return Reply::error(Code::Err, "no such key");
+        }
+        // A key that keeps its name is not written.
+        let moves = from != to && !(if_absent && store.get_for_write(to).is_some());
+        if moves && let Some(Record { value, lifetime, .. }) = store.get_for_write(from).cloned() {
+            // Remove first, so that the lease never exceeds its key limit.
+            store.keys.remove(from);
+            notify_if_replaced(store, to);
+            store.keys.put_value(to, value, store.applied, lifetime);
+            store.notify(EventClass::Generic, "rename_from", from);
+            store.notify(EventClass::Generic, "rename_to", to);
+        }
+        if if_absent {
+            Reply::Integer(moves.into())
+        } else {
+            Reply::Ok
+        }
+    }
+
+    fn adds_no_data(&self) -> bool {
+        true
+    }
+
+    fn finds_keys(&self, store: &Store) -> bool {
+        self.from != self.to && store.get(self.from).is_some()
+    }
+}
+
+/// Redis reports the destination as a new key even if it existed.
+fn notify_if_replaced(store: &mut Store, key: &[u8]) {
+    if store.keys.get(key).is_some() {
+        store.notify(EventClass::New, "new", key);
+    }
+}
+
+fn copy<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let mut replace = false;
+    let mut at = 3;
+    while at < args.len() {
+        if args.is(at, "REPLACE") {
+            replace = true;
+            at += 1;
+        } else if args.is_option(at, "DB", 1) {
+            if args.integer(at + 1)? != 0 {
+                return Err(err("DB index is out of range"));
+            }
+            at += 2;
+        } else {
+            return Err(args.syntax(at));
+        }
+    }
+    let (from, to) = (args.owned(1), args.owned(2));
+    if from == to {
+        return Err(err("source and destination objects are the same"));
+    }
+    Ok(A::write(Command::Copy { from, to, replace }))
+}
+
+impl WriteOp for Copy<'_> {
+    fn cost(&self, store: &Store, _: bool) -> Cost {
+        let length = store.get(self.from).map(|record| record.value.bytes());
+        let growth = length.map_or(0, |length| self.to.len() + length);
+        Cost {
+            growth,
+            processed: store.length(self.from),
+            ..Cost::copy(self.to.len(), length.unwrap_or(0))
+        }
+    }
+
+    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+        let (from, to, replace) = (self.from, self.to, *self.replace);
+        if from == to {
+            return Reply::error(Code::Err, "source and destination objects are the same");
+        }
+        let Some(Record { value, lifetime, .. }) = store.get_for_write(from).cloned() else {
+            return Reply::Integer(0);
+        };
+        let copies = replace || store.get_for_write(to).is_none();
+        if copies {
+            if let Err(error) = context.budget.check_memory(store, to, value.bytes()) {
+                return Reply::Error(error);
+            }
+            notify_if_replaced(store, to);
+            store
+                .keys
+                .put_value(to, value, store.applied, Lifetime::until(lifetime.expiry));
+            store.notify(EventClass::Generic, "copy_to", to);
+        }
+        Reply::Integer(copies.into())
+    }
+}
+
+/// The maximum number of keys that the `DELPREFIX` commands of one entry may visit. The cost is linear and an entry
+/// cannot be interrupted, so this bound keeps it from delaying heartbeats. It is part of feature level 2.
+const PREFIX_KEYS_MAX: u64 = 100_000;
+
+/// The maximum total length of those keys.
+const PREFIX_KEYS_MAX_BYTES: usize = 16 << 20;
+
+fn delete_prefix<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let prefix = args.owned(1);
+    // An unset variable in a script must not delete everything.
+    if prefix.is_empty() {
+        return Err(err("the prefix is empty; use FLUSHALL to delete all keys"));
+    }
+    if prefix.len() > KEY_MAX_BYTES {
+        return Err(err(format!("the prefix is longer than {KEY_MAX_BYTES} bytes")));
+    }
+    let limit = match args.len() {
+        2 => None,
+        _ if !args.is(2, "LIMIT") => return Err(args.syntax(2)),
+        4 => Some(args.limit(3, PREFIX_KEYS_MAX)?),
+        _ => return Err(args.syntax(4)),
+    };
+    write(DeletePrefix { prefix, limit })
+}
+
+impl WriteOp for DeletePrefix {
+    fn cost(&self, _: &Store, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+        let visited = &mut context.visited;
+        let visited_before = visited.keys;
+        let Some(keys) = self.select(store, visited) else {
+            store.keys.count_visits(visited.keys - visited_before);
+            let text = format!(
+                "DELPREFIX exceeds {PREFIX_KEYS_MAX} keys or {} MiB of key names; use LIMIT; nothing was done",
+                PREFIX_KEYS_MAX_BYTES >> 20
+            );
+            return Reply::error(Code::Err, text);
+        };
+        for (key, is_live) in &keys {
+            if *is_live {
+                store.delete(key.as_slice());
+            } else {
+                store.keys.expire(key.as_slice());
+            }
+        }
+        integer(keys.iter().filter(|(_, is_live)| *is_live).count())
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+
+    fn finds_keys(&self, store: &Store) -> bool {
+        let first = store.keys.map().iter_from(&Key::new(&self.prefix)).next();
+        first.is_some_and(|(key, _)| key.as_slice().starts_with(&self.prefix))
+    }
+}
+
+impl DeletePrefix {
+    /// Returns the keys to remove and whether each is still live, or `None` if they exceed the bounds.
+    fn select(&self, store: &Store, visited: &mut Visited) -> Option<Vec<(Key, bool)>> {
+        let (mut keys, mut live) = (Vec::new(), 0);
+        for (key, record) in store.keys.map().iter_from(&Key::new(&self.prefix)) {
+            if Some(live) == self.limit || !key.as_slice().starts_with(&self.prefix) {
+                break;
+            }
+            if !visited.admit(key) {
+                return None;
+            }
+            let is_live = !record.is_expired(store.time_ms);
+            live += u64::from(is_live);
+            keys.push((key.clone(), is_live));
+        }
+        Some(keys)
+    }
+}
+
+/// The keys that one entry has visited. A rejected command counts too, since it also takes time.
+#[derive(Debug, Default)]
+pub(in crate::kv) struct Visited {
+    keys: u64,
+    bytes: usize,
+}
+
+impl Visited {
+    fn admit(&mut self, key: &Key) -> bool {
+        self.keys += 1;
+        self.bytes += key.as_slice().len();
+        self.keys <= PREFIX_KEYS_MAX && self.bytes <= PREFIX_KEYS_MAX_BYTES
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{Command, Control, FeatureLevel, KEY_MAX_BYTES, Mutation, Statement, Write};
+
+    fn delete(limit: Option<u64>) -> Mutation {
+        Mutation::from(DeletePrefix {
+            prefix: "0".into(),
+            limit,
+        })
+    }
+
+    #[test]
+    fn the_bounds_apply_to_the_whole_entry_and_an_excess_deletes_nothing() {
+        let longest = (PREFIX_KEYS_MAX_BYTES / KEY_MAX_BYTES) as u64;
+        for (most, width) in [(PREFIX_KEYS_MAX, 8), (longest, KEY_MAX_BYTES)] {
+            let mut store = Store::new();
+            store.apply_control(1, 0, &Control::RaiseLevel(FeatureLevel::V2));
+            let pairs = (0..=most)
+                .map(|n| (format!("{n:0width$}").into(), Bytes::new()))
+                .collect();
+            store.apply(2, 0, &Command::MultiSet { pairs });
+            let (hash, work) = (store.hash(), store.written_bytes());
+
+            let rejected = store.apply_write(3, 0, &Write::new(delete(None), None));
+            assert!(matches!(&rejected, Reply::Error(error) if error.text.contains("use LIMIT")));
+            assert_eq!(store.hash(), hash);
+            assert!(
+                store.written_bytes() > work,
+                "the node must yield between such entries"
+            );
+
+            let steps = [Some(most), None].map(delete).map(Statement::Write).to_vec();
+            let both = Write::new(
+                Mutation::Transaction {
+                    watched: vec![],
+                    steps,
+                },
+                None,
+            );
+            assert_eq!(
+                store.apply_write(4, 0, &both),
+                Reply::List(vec![integer(most), rejected])
+            );
+            assert_eq!(
+                store.apply_write(5, 0, &Write::new(delete(None), None)),
+                Reply::Integer(1)
+            );
+        }
+    }
+}

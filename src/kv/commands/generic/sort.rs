@@ -1,0 +1,216 @@
+//! `SORT`, for lists, sets and sorted sets.
+
+use crate::kv::commands::collections::prelude::*;
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(in crate::kv::commands) const SORT: &'static [Self] = &[
+        spec("SORT", -2, WRITE, Keys::FIRST)
+            .syntax("key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC|DESC] [ALPHA] [STORE destination]")
+            .summary("sorts a list, set or sorted set")
+            .parser(|args| parse(args, true)),
+        spec("SORT_RO", -2, READ, Keys::FIRST)
+            .syntax("key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC|DESC] [ALPHA]")
+            .summary("like SORT, without STORE")
+            .parser(|args| parse(args, false)),
+    ];
+}
+
+operations! {
+    writes {
+        170 => V2("SORT") SortStore { key: Bytes, to: Bytes, options: Options }
+            in options.widen(Scope::TwoKeys(key, to));
+    }
+    reads {
+        170 => V2("SORT") Sort { key: Bytes, options: Options } in options.widen(Scope::Key(key));
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Options {
+    by: Option<Bytes>,
+    gets: Vec<Bytes>,
+    /// The offset and the count.
+    limit: Option<(i64, i64)>,
+    descending: bool,
+    alpha: bool,
+    /// Set by a `BY` pattern without `*`.
+    unsorted: bool,
+}
+
+struct_field!(Options: by, gets, limit, descending, alpha, unsorted);
+
+fn parse<A: Parsed>(args: &Args<'_>, may_store: bool) -> Result<A, Error> {
+    let (mut options, mut destination, mut at) = (Options::default(), None, 2);
+    while at < args.len() {
+        let keyword = args.bytes(at).to_ascii_uppercase();
+        let operands = match keyword.as_slice() {
+            b"LIMIT" => 2,
+            b"BY" | b"GET" | b"STORE" => 1,
+            _ => 0,
+        };
+        match keyword.as_slice() {
+            _ if at + operands >= args.len() => return Err(args.syntax(args.len())),
+            b"ASC" => options.descending = false,
+            b"DESC" => options.descending = true,
+            b"ALPHA" => options.alpha = true,
+            b"LIMIT" => options.limit = Some((args.integer(at + 1)?, args.integer(at + 2)?)),
+            b"BY" if args.bytes(at + 1).contains(&b'*') => options.by = Some(args.owned(at + 1)),
+            b"BY" => options.unsorted = true,
+            b"GET" => options.gets.push(args.owned(at + 1)),
+            b"STORE" if may_store => destination = args.keys(at + 1, 1)?.pop(),
+            _ => return Err(args.syntax(at)),
+        }
+        at += 1 + operands;
+    }
+    let key = args.owned(1);
+    match destination {
+        Some(to) => write(SortStore { key, to, options }),
+        None => read(Sort { key, options }),
+    }
+}
+
+impl Options {
+    /// A pattern can reach any key.
+    fn widen<'a>(&self, named: Scope<'a>) -> Scope<'a> {
+        let has_pattern = self
+            .by
+            .iter()
+            .chain(&self.gets)
+            .any(|pattern| pattern.contains(&b'*'));
+        if has_pattern { Scope::AllKeys } else { named }
+    }
+
+    fn evaluate<'a>(
+        &self,
+        store: &'a Store,
+        key: &[u8],
+        budget: &mut Budget,
+    ) -> Result<Vec<Option<&'a [u8]>>, Error> {
+        let Some(collection) = store.any_collection(key)? else {
+            return Ok(Vec::new());
+        };
+        let elements: Box<dyn Iterator<Item = &[u8]>> = match collection {
+            Collection::Hash(_) => return Err(wrong_type()),
+            Collection::List(list) => Box::new(list.range(0..list.len())),
+            Collection::Set(set) => Box::new(set.iter().map(|(member, _)| member)),
+            Collection::SortedSet(set) => Box::new(set.range(0..set.len()).map(|(member, _)| member)),
+        };
+        budget.lookups(collection.len())?;
+        let rows = elements.map(|element| Ok((self.sort_key(store, element, budget)?, element)));
+        let mut rows = rows.collect::<Result<Vec<_>, Error>>()?;
+        // A set has no order of its own to keep.
+        if !self.unsorted || matches!(collection, Collection::Set(_)) {
+            rows.sort_unstable();
+        }
+        if self.descending {
+            rows.reverse();
+        }
+        let (offset, count) = self.limit.unwrap_or((0, -1));
+        let mut results = Vec::new();
+        for (_, element) in rows
+            .into_iter()
+            .skip(to_usize(offset.max(0)))
+            .take(to_usize(count))
+        {
+            if self.gets.is_empty() {
+                results.push(Some(element));
+            }
+            for pattern in &self.gets {
+                results.push(look_up(store, pattern, element, budget)?);
+            }
+        }
+        Ok(results)
+    }
+
+    fn sort_key<'a>(
+        &self,
+        store: &'a Store,
+        element: &'a [u8],
+        budget: &mut Budget,
+    ) -> Result<SortKey<'a>, Error> {
+        budget.visit(element)?;
+        let text = match &self.by {
+            _ if self.unsorted => None,
+            Some(pattern) => look_up(store, pattern, element, budget)?,
+            None => Some(element),
+        };
+        match text.unwrap_or_default() {
+            _ if self.alpha => Ok(SortKey::Text(text)),
+            [] => Ok(SortKey::Number(Score::default())),
+            number => Score::parse(number.trim_ascii_start())
+                .map(SortKey::Number)
+                .ok_or_else(|| err("One or more scores can't be converted into double")),
+        }
+    }
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum SortKey<'a> {
+    Number(Score),
+    Text(Option<&'a [u8]>),
+}
+
+/// Resolves `#` to the element, `a*b` to a string, and `a*b->field` to the field of a hash.
+fn look_up<'a>(
+    store: &'a Store,
+    pattern: &[u8],
+    element: &'a [u8],
+    budget: &mut Budget,
+) -> Result<Option<&'a [u8]>, Error> {
+    budget.lookup(pattern)?;
+    budget.visit(element)?;
+    let mut parts = pattern.splitn(2, |byte| *byte == b'*');
+    let (Some(prefix), Some(rest)) = (parts.next(), parts.next()) else {
+        return Ok((pattern == b"#").then_some(element));
+    };
+    let arrow = memchr::memmem::find(rest, b"->").filter(|at| at + 2 < rest.len());
+    let (suffix, field) = rest.split_at(arrow.unwrap_or(rest.len()));
+    let key = [prefix, element, suffix].concat();
+    let value = match field.strip_prefix(b"->") {
+        Some(field) => store
+            .collection::<Hashes>(&key)
+            .ok()
+            .and_then(|hash| hash.get(field)),
+        None => store
+            .get(&key)
+            .and_then(|record| record.value.string())
+            .map(Bytes::as_ref),
+    };
+    budget.visit(value.unwrap_or_default())?;
+    Ok(value)
+}
+
+impl CollectionRead for Sort {
+    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let results = self.options.evaluate(store, &self.key, budget)?.into_iter();
+        results
+            .map(|result| budget.value_or_nil(result))
+            .collect::<Result<_, _>>()
+            .map(Reply::List)
+    }
+}
+
+impl CollectionWrite for SortStore {
+    /// The values that `GET` finds are estimated to be as long as the elements. `put_result` checks the real size.
+    fn growth(&self, store: &Store) -> Cost {
+        Cost::copy(
+            self.to.len(),
+            store
+                .size(&self.key)
+                .saturating_mul(self.options.gets.len().max(1)),
+        )
+    }
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        // With a pattern, the scope does not name the destination, so it has not been checked.
+        if let Some(error) = Scope::Key(&self.to).key_error() {
+            return Ok(error);
+        }
+        let mut list = List::default();
+        for result in self.options.evaluate(store, &self.key, budget)? {
+            budget.insert(result.unwrap_or_default(), &[])?;
+            list.insert(list.len(), result.unwrap_or_default());
+        }
+        store.put_result::<Lists>(&self.to, "sortstore", list, budget)
+    }
+}

@@ -1,0 +1,275 @@
+//! Commands on hashes.
+
+use super::collections::prelude::*;
+use super::collections::tables::{self, Kind};
+use crate::kv::commands::strings::counters::parse_float;
+use crate::kv::types::decimal::{Decimal, DecimalError};
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(in crate::kv::commands) const HASHES: &'static [Self] = &[
+        spec("HSET", -4, FAST_WRITE, Keys::FIRST)
+            .syntax("key field value …")
+            .summary("sets fields of a hash; returns the number of new fields")
+            .parser(|args| set(args, true)),
+        spec("HMSET", -4, FAST_WRITE, Keys::FIRST)
+            .syntax("key field value …")
+            .summary("like HSET, but returns +OK")
+            .parser(|args| set(args, false)),
+        spec("HSETNX", 4, FAST_WRITE, Keys::FIRST)
+            .syntax("key field value")
+            .summary("sets the field if it is absent; returns 1 if it was set, otherwise 0")
+            .parser(|args| {
+                let [key, field, value] = [1, 2, 3].map(|at| args.owned(at));
+                write(HashSetIfAbsent { key, field, value })
+            }),
+        spec("HDEL", -3, FAST_WRITE, Keys::FIRST)
+            .syntax("key field …")
+            .summary("deletes fields; returns the number deleted")
+            .parser(|args| {
+                let (key, fields) = (args.owned(1), args.rest(2));
+                write(HashDelete { key, fields })
+            }),
+        spec("HINCRBY", 4, FAST_WRITE, Keys::FIRST)
+            .syntax("key field n")
+            .summary("adds n to the field; returns the new value")
+            .parser(|args| {
+                let (key, field, by) = (args.owned(1), args.owned(2), args.integer(3)?);
+                write(HashIncrement { key, field, by })
+            }),
+        spec("HINCRBYFLOAT", 4, FAST_WRITE, Keys::FIRST)
+            .syntax("key field number")
+            .summary("adds a decimal number to the field, like INCRBYFLOAT; returns the new value")
+            .parser(|args| {
+                let [key, field, by] = [1, 2, 3].map(|at| args.owned(at));
+                write(HashIncrementFloat { key, field, by })
+            }),
+        spec("HGET", 3, FAST_READ, Keys::FIRST)
+            .syntax("key field")
+            .summary("returns the field's value, or _ if there is none")
+            .parser(|args| tables::get(args, Kind::Hash)),
+        spec("HMGET", -3, FAST_READ, Keys::FIRST)
+            .syntax("key field …")
+            .summary("returns the values of several fields")
+            .parser(|args| tables::multi_get(args, Kind::Hash)),
+        spec("HEXISTS", 3, FAST_READ, Keys::FIRST)
+            .syntax("key field")
+            .summary("returns 1 if the field exists, otherwise 0")
+            .parser(|args| {
+                let (key, field) = (args.owned(1), args.owned(2));
+                read(HashExists { key, field })
+            }),
+        spec("HSTRLEN", 3, FAST_READ, Keys::FIRST)
+            .syntax("key field")
+            .summary("returns the length of the field's value, or 0 if there is none")
+            .parser(|args| {
+                let (key, field) = (args.owned(1), args.owned(2));
+                read(HashValueLength { key, field })
+            }),
+        spec("HLEN", 2, FAST_READ, Keys::FIRST)
+            .syntax("key")
+            .summary("returns the number of fields")
+            .parser(|args| tables::length(args, Kind::Hash)),
+        spec("HGETALL", 2, READ, Keys::FIRST)
+            .syntax("key")
+            .summary("returns all fields and their values")
+            .parser(|args| read(HashEntries { key: args.owned(1) })),
+        spec("HKEYS", 2, READ, Keys::FIRST)
+            .syntax("key")
+            .summary("returns all fields")
+            .parser(|args| read(HashFields { key: args.owned(1) })),
+        spec("HVALS", 2, READ, Keys::FIRST)
+            .syntax("key")
+            .summary("returns the values of all fields")
+            .parser(|args| read(HashValues { key: args.owned(1) })),
+        spec("HRANDFIELD", -2, READ, Keys::FIRST)
+            .syntax("key [count [WITHVALUES]]")
+            .summary("returns random fields; a negative count allows duplicates")
+            .parser(|args| tables::sample(args, Kind::Hash)),
+        spec("HSCAN", -3, READ, Keys::FIRST)
+            .syntax("key cursor [MATCH pattern] [COUNT n]")
+            .summary("returns the next cursor and a batch of fields with their values")
+            .parser(|args| tables::scan(args, Kind::Hash)),
+    ];
+}
+
+operations! {
+    writes {
+        110 => V2("HSET") HashSet { key: Bytes, pairs: Vec<(Bytes, Bytes)>, counts: bool } in Scope::Key(key);
+        111 => V2("HSETNX") HashSetIfAbsent { key: Bytes, field: Bytes, value: Bytes } in Scope::Key(key);
+        112 => V2("HDEL") HashDelete { key: Bytes, fields: Vec<Bytes> } in Scope::Key(key);
+        113 => V2("HINCRBY") HashIncrement { key: Bytes, field: Bytes, by: i64 } in Scope::Key(key);
+        114 => V2("HINCRBYFLOAT") HashIncrementFloat { key: Bytes, field: Bytes, by: Bytes } in Scope::Key(key);
+    }
+    reads {
+        110 => V2("HEXISTS") HashExists { key: Bytes, field: Bytes } in Scope::Key(key);
+        111 => V2("HSTRLEN") HashValueLength { key: Bytes, field: Bytes } in Scope::Key(key);
+        112 => V2("HGETALL") HashEntries { key: Bytes } in Scope::Key(key);
+        113 => V2("HKEYS") HashFields { key: Bytes } in Scope::Key(key);
+        114 => V2("HVALS") HashValues { key: Bytes } in Scope::Key(key);
+    }
+}
+
+fn set<A: Parsed>(args: &Args<'_>, counts: bool) -> Result<A, Error> {
+    if args.len() % 2 == 1 {
+        return Err(args.wrong_arity());
+    }
+    let pairs = (2..args.len())
+        .step_by(2)
+        .map(|at| (args.owned(at), args.owned(at + 1)));
+    let (key, pairs) = (args.owned(1), pairs.collect());
+    write(HashSet { key, pairs, counts })
+}
+
+impl CollectionWrite for HashSet {
+    fn growth(&self, _: &Store) -> Cost {
+        growth(
+            &self.key,
+            self.pairs.iter().map(|(field, value)| field.len() + value.len()),
+        )
+    }
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let hash = store.collection::<Hashes>(&self.key)?;
+        for (field, value) in &self.pairs {
+            budget.insert(field, value)?;
+            // The old value is hashed to remove it from the digest.
+            budget.spend(hash.get(field).map_or(0, <[u8]>::len))?;
+        }
+        let mut added = 0;
+        store.edit::<Hashes>(&self.key, "hset", |hash| {
+            added = self
+                .pairs
+                .iter()
+                .filter(|(field, value)| hash.insert(field, value))
+                .count();
+            self.pairs.len()
+        });
+        Ok(if self.counts { integer(added) } else { Reply::Ok })
+    }
+}
+
+fn put(
+    store: &mut Store,
+    key: &[u8],
+    event: &'static str,
+    (field, value): Entry<'_>,
+    budget: &mut Budget,
+) -> Result<(), Error> {
+    budget.insert(field, value)?;
+    store.edit::<Hashes>(key, event, |hash| {
+        hash.insert(field, value);
+        1
+    });
+    Ok(())
+}
+
+impl CollectionWrite for HashSetIfAbsent {
+    fn growth(&self, _: &Store) -> Cost {
+        growth(&self.key, [self.field.len() + self.value.len()])
+    }
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let is_absent = store.collection::<Hashes>(&self.key)?.get(&self.field).is_none();
+        if is_absent {
+            put(store, &self.key, "hset", (&self.field, &self.value), budget)?;
+        }
+        Ok(integer(is_absent))
+    }
+}
+
+impl CollectionWrite for HashDelete {
+    const ONLY_REMOVES: bool = true;
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        tables::remove::<Hashes>(store, &self.key, "hdel", &self.fields, budget)
+    }
+}
+
+/// The maximum length of a sum: a sign, 21 digits, a point and 17 digits.
+const NUMBER_MAX_BYTES: usize = 40;
+
+impl CollectionWrite for HashIncrement {
+    fn growth(&self, _: &Store) -> Cost {
+        growth(&self.key, [self.field.len() + NUMBER_MAX_BYTES])
+    }
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let old = store.collection::<Hashes>(&self.key)?.get(&self.field);
+        let old = old
+            .map_or(Some(0), parse_integer)
+            .ok_or_else(|| err("hash value is not an integer"))?;
+        let sum = old
+            .checked_add(self.by)
+            .ok_or_else(|| err("increment or decrement would overflow"))?;
+        put(
+            store,
+            &self.key,
+            "hincrby",
+            (&self.field, sum.to_string().as_bytes()),
+            budget,
+        )?;
+        Ok(Reply::Integer(sum))
+    }
+}
+
+impl CollectionWrite for HashIncrementFloat {
+    fn growth(&self, _: &Store) -> Cost {
+        growth(&self.key, [self.field.len() + NUMBER_MAX_BYTES])
+    }
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let by = parse_float(&self.by).map_err(|problem| match problem {
+            DecimalError::Infinite => err("value is NaN or Infinity"),
+            problem => err(problem.text()),
+        })?;
+        let old = store.collection::<Hashes>(&self.key)?.get(&self.field);
+        budget.visit(old.unwrap_or_default())?;
+        let sum = match old
+            .map_or(Ok(Decimal::ZERO), parse_float)
+            .and_then(|old| old.add(by))
+        {
+            Ok(sum) => Bytes::from(sum.to_string()),
+            Err(DecimalError::Malformed) => return Err(err("hash value is not a float")),
+            Err(problem) => return Err(err(problem.text())),
+        };
+        put(store, &self.key, "hincrbyfloat", (&self.field, &sum), budget)?;
+        Ok(Reply::Value(sum))
+    }
+}
+
+impl CollectionRead for HashExists {
+    fn run(&self, store: &Store, _: &mut Budget) -> Result<Reply, Error> {
+        Ok(integer(
+            store.collection::<Hashes>(&self.key)?.get(&self.field).is_some(),
+        ))
+    }
+}
+
+impl CollectionRead for HashValueLength {
+    fn run(&self, store: &Store, _: &mut Budget) -> Result<Reply, Error> {
+        let value = store.collection::<Hashes>(&self.key)?.get(&self.field);
+        Ok(integer(value.map_or(0, <[u8]>::len)))
+    }
+}
+
+impl CollectionRead for HashEntries {
+    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let entries = store.collection::<Hashes>(&self.key)?.iter();
+        let entries = entries.map(|(field, value)| Ok((budget.value(field)?, budget.value(value)?)));
+        entries.collect::<Result<Vec<_>, _>>().map(Reply::map)
+    }
+}
+
+impl CollectionRead for HashFields {
+    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let entries = store.collection::<Hashes>(&self.key)?.iter();
+        budget.values(entries.map(|(field, _)| field)).map(Reply::List)
+    }
+}
+
+impl CollectionRead for HashValues {
+    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let entries = store.collection::<Hashes>(&self.key)?.iter();
+        budget.values(entries.map(|(_, value)| value)).map(Reply::List)
+    }
+}

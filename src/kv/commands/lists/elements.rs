@@ -1,0 +1,268 @@
+//! Commands that address the elements of a list by index or by value.
+
+use crate::kv::commands::collections::prelude::*;
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(in crate::kv::commands) const LIST_ELEMENTS: &'static [Self] = &[
+        spec("LLEN", 2, FAST_READ, Keys::FIRST)
+            .syntax("key")
+            .summary("returns the length of a list")
+            .parser(|args| read(ListLength { key: args.owned(1) })),
+        spec("LINDEX", 3, READ, Keys::FIRST)
+            .syntax("key index")
+            .summary("returns the element at the index, or _; -1 is the last element")
+            .parser(|args| {
+                let (key, index) = (args.owned(1), args.integer(2)?);
+                read(ListGet { key, index })
+            }),
+        spec("LRANGE", 4, READ, Keys::FIRST)
+            .syntax("key start stop")
+            .summary("returns the elements between two indexes, both included")
+            .parser(|args| {
+                let (key, start, stop) = (args.owned(1), args.integer(2)?, args.integer(3)?);
+                read(ListRange { key, start, stop })
+            }),
+        spec("LPOS", -3, READ, Keys::FIRST)
+            .syntax("key element [RANK n] [COUNT n] [MAXLEN n]")
+            .summary("returns the index of a matching element, or _; with COUNT, a list of indexes")
+            .parser(find),
+        spec("LSET", 4, WRITE, Keys::FIRST)
+            .syntax("key index element")
+            .summary("replaces the element at the index")
+            .parser(|args| {
+                let (key, index, element) = (args.owned(1), args.integer(2)?, args.owned(3));
+                write(ListSet { key, index, element })
+            }),
+        spec("LINSERT", 5, WRITE, Keys::FIRST)
+            .syntax("key BEFORE|AFTER pivot element")
+            .summary("inserts next to the pivot; returns the new length, or -1 if there is no pivot")
+            .parser(|args| {
+                write(ListInsert {
+                    key: args.owned(1),
+                    side: args.end(2, ["BEFORE", "AFTER"])?,
+                    pivot: args.owned(3),
+                    element: args.owned(4),
+                })
+            }),
+        spec("LREM", 4, WRITE, Keys::FIRST)
+            .syntax("key count element")
+            .summary("removes count matches, from the back if negative, all if 0; returns their number")
+            .parser(|args| {
+                let (key, count, element) = (args.owned(1), args.integer(2)?, args.owned(3));
+                write(ListRemove { key, count, element })
+            }),
+        spec("LTRIM", 4, WRITE, Keys::FIRST)
+            .syntax("key start stop")
+            .summary("keeps only the elements between two indexes, both included")
+            .parser(|args| {
+                let (key, start, stop) = (args.owned(1), args.integer(2)?, args.integer(3)?);
+                write(ListTrim { key, start, stop })
+            }),
+    ];
+}
+
+operations! {
+    writes {
+        150 => V2("LSET") ListSet { key: Bytes, index: i64, element: Bytes } in Scope::Key(key);
+        151 => V2("LINSERT") ListInsert { key: Bytes, side: End, pivot: Bytes, element: Bytes } in Scope::Key(key);
+        152 => V2("LREM") ListRemove { key: Bytes, count: i64, element: Bytes } in Scope::Key(key);
+        153 => V2("LTRIM") ListTrim { key: Bytes, start: i64, stop: i64 } in Scope::Key(key);
+    }
+    reads {
+        150 => V2("LLEN") ListLength { key: Bytes } in Scope::Key(key);
+        151 => V2("LINDEX") ListGet { key: Bytes, index: i64 } in Scope::Key(key);
+        152 => V2("LRANGE") ListRange { key: Bytes, start: i64, stop: i64 } in Scope::Key(key);
+        153 => V2("LPOS") ListFind { key: Bytes, element: Bytes, rank: i64, count: Option<u64>, max_len: u64 }
+            in Scope::Key(key);
+    }
+}
+
+impl CollectionRead for ListLength {
+    fn run(&self, store: &Store, _: &mut Budget) -> Result<Reply, Error> {
+        Ok(integer(store.collection::<Lists>(&self.key)?.len()))
+    }
+}
+
+impl CollectionRead for ListGet {
+    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let list = store.collection::<Lists>(&self.key)?;
+        budget.value_or_nil(list.range(index_range(self.index, self.index, list.len())).next())
+    }
+}
+
+impl CollectionRead for ListRange {
+    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let list = store.collection::<Lists>(&self.key)?;
+        budget
+            .values(list.range(index_range(self.start, self.stop, list.len())))
+            .map(Reply::List)
+    }
+}
+
+fn find<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let (mut rank, mut count, mut max_len) = (1, None, 0);
+    for at in (3..args.len()).step_by(2) {
+        if args.is_option(at, "RANK", 1) {
+            rank = args.symmetric(at + 1)?;
+            if rank == 0 {
+                return Err(err(
+                    "RANK can't be zero: use 1 to start from the first match, 2 from the second ... \
+                     or use negative to start from the end of the list",
+                ));
+            }
+        } else if args.is_option(at, "COUNT", 1) {
+            count = Some(args.at_least(at + 1, 0, "COUNT can't be negative")?);
+        } else if args.is_option(at, "MAXLEN", 1) {
+            max_len = args.at_least(at + 1, 0, "MAXLEN can't be negative")?;
+        } else {
+            return Err(args.syntax(at));
+        }
+    }
+    read(ListFind {
+        key: args.owned(1),
+        element: args.owned(2),
+        rank,
+        count,
+        max_len,
+    })
+}
+
+fn unlimited_if_zero(count: u64) -> usize {
+    if count == 0 { usize::MAX } else { to_usize(count) }
+}
+
+/// The elements with their indexes, from the back if `direction` is negative.
+fn indexed(list: &List, direction: i64) -> impl Iterator<Item = (usize, &[u8])> {
+    let end = if direction < 0 { End::Back } else { End::Front };
+    end.iterate(list.range(0..list.len()).enumerate())
+}
+
+/// Returns the indexes of the first `count` matches.
+fn matches<'a>(
+    elements: impl Iterator<Item = (usize, &'a [u8])>,
+    wanted: &[u8],
+    count: usize,
+    budget: &mut Budget,
+) -> Result<Vec<usize>, Error> {
+    let mut indexes = Vec::new();
+    for (index, element) in elements {
+        if indexes.len() == count {
+            break;
+        }
+        // Elements of another length are not read.
+        budget.visit(if element.len() == wanted.len() {
+            element
+        } else {
+            &[]
+        })?;
+        if element == wanted {
+            indexes.push(index);
+        }
+    }
+    Ok(indexes)
+}
+
+impl CollectionRead for ListFind {
+    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let list = store.collection::<Lists>(&self.key)?;
+        let elements = indexed(list, self.rank).take(unlimited_if_zero(self.max_len));
+        let skip = to_usize(self.rank.unsigned_abs().saturating_sub(1));
+        let count = self.count.map_or(1, unlimited_if_zero).saturating_add(skip);
+        let indexes = matches(elements, &self.element, count, budget)?;
+        let mut replies = indexes
+            .into_iter()
+            .skip(skip)
+            .map(|index| budget.output(0).map(|()| integer(index)));
+        match self.count {
+            None => replies.next().unwrap_or(Ok(Reply::Nil)),
+            Some(_) => replies.collect::<Result<_, _>>().map(Reply::List),
+        }
+    }
+}
+
+impl CollectionWrite for ListSet {
+    fn growth(&self, _: &Store) -> Cost {
+        Cost::new(self.element.len(), 0)
+    }
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let list = store.collection::<Lists>(&self.key)?;
+        let range = index_range(self.index, self.index, list.len());
+        let problem = if list.len() == 0 {
+            "no such key"
+        } else {
+            "index out of range"
+        };
+        budget.visit(list.range(range.clone()).next().ok_or_else(|| err(problem))?)?;
+        budget.insert(&self.element, &[])?;
+        store.edit::<Lists>(&self.key, "lset", |list| {
+            list.remove(range.clone());
+            list.insert(range.start, &self.element);
+            1
+        });
+        Ok(Reply::Ok)
+    }
+}
+
+impl CollectionWrite for ListInsert {
+    fn growth(&self, _: &Store) -> Cost {
+        growth(&self.key, [self.element.len()])
+    }
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let list = store.collection::<Lists>(&self.key)?;
+        let len = list.len();
+        let Some(pivot) = matches(indexed(list, 1), &self.pivot, 1, budget)?.pop() else {
+            return Ok(Reply::Integer(if len == 0 { 0 } else { -1 }));
+        };
+        budget.insert(&self.element, &[])?;
+        store.edit::<Lists>(&self.key, "linsert", |list| {
+            list.insert(self.side.choose(pivot, pivot + 1), &self.element);
+            1
+        });
+        Ok(integer(len + 1))
+    }
+}
+
+impl CollectionWrite for ListRemove {
+    const ONLY_REMOVES: bool = true;
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let list = store.collection::<Lists>(&self.key)?;
+        let count = unlimited_if_zero(self.count.unsigned_abs());
+        let mut indexes = matches(indexed(list, self.count), &self.element, count, budget)?;
+        budget.lookups(indexes.len())?;
+        indexes.sort_unstable();
+        Ok(integer(store.edit::<Lists>(&self.key, "lrem", |list| {
+            indexes
+                .iter()
+                .rev()
+                .for_each(|&index| list.remove(index..index + 1));
+            indexes.len()
+        })))
+    }
+}
+
+impl CollectionWrite for ListTrim {
+    const ONLY_REMOVES: bool = true;
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let list = store.collection::<Lists>(&self.key)?;
+        let kept = index_range(self.start, self.stop, list.len());
+        if kept.is_empty() {
+            store.clear::<Lists>(&self.key, "ltrim");
+            return Ok(Reply::Ok);
+        }
+        let (front, back) = (0..kept.start, kept.end..list.len());
+        list.range(front.clone())
+            .chain(list.range(back.clone()))
+            .try_for_each(|element| budget.visit(element))?;
+        // As in Redis, this is a write even if it removes nothing.
+        store.edit::<Lists>(&self.key, "ltrim", |list| {
+            list.remove(back);
+            list.remove(front);
+            1
+        });
+        Ok(Reply::Ok)
+    }
+}

@@ -1,0 +1,205 @@
+//! Commands on the ends of lists: pushes, pops and moves.
+
+pub(super) mod elements;
+
+use super::collections::prelude::*;
+
+const ENDS: [&str; 2] = ["LEFT", "RIGHT"];
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(in crate::kv::commands) const LISTS: &'static [Self] = &[
+        spec("LPUSH", -3, FAST_WRITE, Keys::FIRST)
+            .syntax("key element …")
+            .summary("prepends elements to a list; returns its new length")
+            .parser(|args| push(args, End::Front, false)),
+        spec("RPUSH", -3, FAST_WRITE, Keys::FIRST)
+            .syntax("key element …")
+            .summary("appends elements to a list; returns its new length")
+            .parser(|args| push(args, End::Back, false)),
+        spec("LPUSHX", -3, FAST_WRITE, Keys::FIRST)
+            .syntax("key element …")
+            .summary("like LPUSH, but only if the list exists")
+            .parser(|args| push(args, End::Front, true)),
+        spec("RPUSHX", -3, FAST_WRITE, Keys::FIRST)
+            .syntax("key element …")
+            .summary("like RPUSH, but only if the list exists")
+            .parser(|args| push(args, End::Back, true)),
+        spec("LPOP", -2, FAST_WRITE, Keys::FIRST)
+            .syntax("key [count]")
+            .summary("removes and returns the first elements, or _ if there are none")
+            .parser(|args| pop(args, End::Front)),
+        spec("RPOP", -2, FAST_WRITE, Keys::FIRST)
+            .syntax("key [count]")
+            .summary("removes and returns the last elements, or _ if there are none")
+            .parser(|args| pop(args, End::Back)),
+        spec("LMPOP", -4, WRITE, Keys::counted(1))
+            .syntax("numkeys key … LEFT|RIGHT [COUNT n]")
+            .summary("pops from the first list that exists; returns its key and the elements, or _")
+            .parser(|args| write(ListMultiPop::parse(args, 1)?)),
+        spec("LMOVE", 5, WRITE, Keys::FIRST_TWO)
+            .syntax("source destination LEFT|RIGHT LEFT|RIGHT")
+            .summary("moves an element from one list to another; returns it, or _")
+            .parser(|args| write(ListMove::parse(args)?)),
+        spec("RPOPLPUSH", 3, WRITE, Keys::FIRST_TWO)
+            .syntax("source destination")
+            .summary("the same as LMOVE with RIGHT LEFT")
+            .parser(|args| write(ListMove::between(args, End::Back, End::Front))),
+    ];
+}
+
+operations! {
+    writes {
+        140 => V2("LPUSH or RPUSH") ListPush { key: Bytes, end: End, if_present: bool, elements: Vec<Bytes> }
+            in Scope::Key(key);
+        141 => V2("LPOP or RPOP") ListPop { key: Bytes, end: End, count: Option<u64> } in Scope::Key(key);
+        142 => V2("LMPOP") ListMultiPop { keys: Vec<Bytes>, end: End, count: u64 } in Scope::Keys(keys);
+        143 => V2("LMOVE") ListMove { from: Bytes, to: Bytes, from_end: End, to_end: End } in Scope::TwoKeys(from, to);
+    }
+    reads {}
+}
+
+fn push<A: Parsed>(args: &Args<'_>, end: End, if_present: bool) -> Result<A, Error> {
+    write(ListPush {
+        key: args.owned(1),
+        end,
+        if_present,
+        elements: args.rest(2),
+    })
+}
+
+impl CollectionWrite for ListPush {
+    fn growth(&self, _: &Store) -> Cost {
+        growth(&self.key, self.elements.iter().map(Bytes::len))
+    }
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let len = store.collection::<Lists>(&self.key)?.len();
+        if self.if_present && len == 0 {
+            return Ok(Reply::Integer(0));
+        }
+        self.elements
+            .iter()
+            .try_for_each(|element| budget.insert(element, &[]))?;
+        Ok(integer(
+            len + push_all(store, &self.key, self.end, &self.elements),
+        ))
+    }
+}
+
+fn push_all(store: &mut Store, key: &[u8], end: End, elements: &[Bytes]) -> usize {
+    store.edit::<Lists>(key, end.choose("lpush", "rpush"), |list| {
+        elements
+            .iter()
+            .for_each(|element| list.insert(end.choose(0, list.len()), element));
+        elements.len()
+    })
+}
+
+fn discard(store: &mut Store, key: &[u8], end: End, count: usize) {
+    store.edit::<Lists>(key, end.choose("lpop", "rpop"), |list| {
+        list.remove(end.window(0..list.len(), 0, count));
+        count
+    });
+}
+
+/// Pops up to `count` elements.
+fn take(
+    store: &mut Store,
+    key: &[u8],
+    end: End,
+    count: u64,
+    budget: &mut Budget,
+) -> Result<Vec<Reply>, Error> {
+    let list = store.collection::<Lists>(key)?;
+    let elements = budget.values(end.iterate(list.range(0..list.len())).take(to_usize(count)))?;
+    discard(store, key, end, elements.len());
+    Ok(elements)
+}
+
+fn pop<A: Parsed>(args: &Args<'_>, end: End) -> Result<A, Error> {
+    if args.len() > 3 {
+        return Err(args.wrong_arity());
+    }
+    let (key, count) = (args.owned(1), args.pop_count()?);
+    write(ListPop { key, end, count })
+}
+
+impl CollectionWrite for ListPop {
+    const RETURNS_ELEMENTS: bool = true;
+    const ONLY_REMOVES: bool = true;
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        match self.count {
+            None => Ok(take(store, &self.key, self.end, 1, budget)?
+                .pop()
+                .unwrap_or(Reply::Nil)),
+            Some(_) if store.get(&self.key).is_none() => Ok(Reply::null_array()),
+            Some(count) => take(store, &self.key, self.end, count, budget).map(Reply::List),
+        }
+    }
+}
+
+impl ListMultiPop {
+    pub(in crate::kv) fn parse(args: &Args<'_>, numkeys_at: usize) -> Result<ListMultiPop, Error> {
+        let (keys, end, count) = args.multi_pop(numkeys_at, ENDS)?;
+        Ok(ListMultiPop { keys, end, count })
+    }
+}
+
+impl CollectionWrite for ListMultiPop {
+    const RETURNS_ELEMENTS: bool = true;
+    const ONLY_REMOVES: bool = true;
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let Some(key) = self.keys.iter().find(|key| store.get(key).is_some()) else {
+            return Ok(Reply::null_array());
+        };
+        let name = budget.value(key)?;
+        let elements = take(store, key, self.end, self.count, budget)?;
+        Ok(Reply::List(vec![name, Reply::List(elements)]))
+    }
+}
+
+impl ListMove {
+    pub(in crate::kv) fn parse(args: &Args<'_>) -> Result<ListMove, Error> {
+        Ok(ListMove::between(args, args.end(3, ENDS)?, args.end(4, ENDS)?))
+    }
+
+    pub(in crate::kv) fn between(args: &Args<'_>, from_end: End, to_end: End) -> ListMove {
+        ListMove {
+            from: args.owned(1),
+            to: args.owned(2),
+            from_end,
+            to_end,
+        }
+    }
+}
+
+impl CollectionWrite for ListMove {
+    const RETURNS_ELEMENTS: bool = true;
+
+    fn growth(&self, store: &Store) -> Cost {
+        Cost::new(self.to.len(), 0)
+            .with_source(Source::Moved)
+            .with_source_bytes(store.size(&self.from))
+    }
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let list = store.collection::<Lists>(&self.from)?;
+        let Some(element) = self.from_end.iterate(list.range(0..list.len())).next() else {
+            return Ok(Reply::Nil);
+        };
+        store.collection::<Lists>(&self.to)?;
+        budget.insert(element, &[])?;
+        budget.output(element.len())?;
+        let element = Bytes::copy_from_slice(element);
+        // Pushing first keeps the key and its expiry when a list of one element is rotated.
+        push_all(store, &self.to, self.to_end, std::slice::from_ref(&element));
+        discard(store, &self.from, self.from_end, 1);
+        Ok(Reply::Value(element))
+    }
+
+    fn moves(&self) -> Option<(&Bytes, &Bytes)> {
+        Some((&self.from, &self.to))
+    }
+}

@@ -1,0 +1,250 @@
+//! Commands on sets.
+
+use super::collections::algebra::{Operands, Operator, split_destination};
+use super::collections::prelude::*;
+use super::collections::tables::{self, Kind};
+use crate::base::rng::Rng;
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(in crate::kv::commands) const SETS: &'static [Self] = &[
+        spec("SADD", -3, FAST_WRITE, Keys::FIRST)
+            .syntax("key member …")
+            .summary("adds members to a set; returns the number of new members")
+            .parser(|args| {
+                let (key, members) = (args.owned(1), args.rest(2));
+                write(SetAdd { key, members })
+            }),
+        spec("SREM", -3, FAST_WRITE, Keys::FIRST)
+            .syntax("key member …")
+            .summary("removes members; returns the number removed")
+            .parser(|args| {
+                let (key, members) = (args.owned(1), args.rest(2));
+                write(SetRemove { key, members })
+            }),
+        spec("SPOP", -2, FAST_WRITE, Keys::FIRST)
+            .syntax("key [count]")
+            .summary("removes and returns random members")
+            .parser(|args| {
+                let (key, count) = (args.owned(1), args.pop_count()?);
+                write(SetPop { key, count })
+            }),
+        spec("SMOVE", 4, FAST_WRITE, Keys::FIRST_TWO)
+            .syntax("source destination member")
+            .summary("moves a member to another set; returns 1 if it was in the source, otherwise 0")
+            .parser(|args| {
+                let [from, to, member] = [1, 2, 3].map(|at| args.owned(at));
+                write(SetMove { from, to, member })
+            }),
+        spec("SCARD", 2, FAST_READ, Keys::FIRST)
+            .syntax("key")
+            .summary("returns the number of members")
+            .parser(|args| tables::length(args, Kind::Set)),
+        spec("SISMEMBER", 3, FAST_READ, Keys::FIRST)
+            .syntax("key member")
+            .summary("returns 1 if the set has the member, otherwise 0")
+            .parser(|args| tables::get(args, Kind::Set)),
+        spec("SMISMEMBER", -3, FAST_READ, Keys::FIRST)
+            .syntax("key member …")
+            .summary("like SISMEMBER, for several members")
+            .parser(|args| tables::multi_get(args, Kind::Set)),
+        spec("SMEMBERS", 2, READ, Keys::FIRST)
+            .syntax("key")
+            .summary("returns all members")
+            .parser(|args| combine(args, Operator::Intersection)),
+        spec("SRANDMEMBER", -2, READ, Keys::FIRST)
+            .syntax("key [count]")
+            .summary("returns random members; a negative count allows duplicates")
+            .parser(|args| tables::sample(args, Kind::Set)),
+        spec("SSCAN", -3, READ, Keys::FIRST)
+            .syntax("key cursor [MATCH pattern] [COUNT n]")
+            .summary("returns the next cursor and a batch of members")
+            .parser(|args| tables::scan(args, Kind::Set)),
+        spec("SUNION", -2, READ, Keys::ALL)
+            .syntax("key …")
+            .summary("returns the members that are in any of the sets")
+            .parser(|args| combine(args, Operator::Union)),
+        spec("SINTER", -2, READ, Keys::ALL)
+            .syntax("key …")
+            .summary("returns the members that are in all of the sets")
+            .parser(|args| combine(args, Operator::Intersection)),
+        spec("SDIFF", -2, READ, Keys::ALL)
+            .syntax("key …")
+            .summary("returns the members that are only in the first set")
+            .parser(|args| combine(args, Operator::Difference)),
+        spec("SUNIONSTORE", -3, WRITE, Keys::ALL)
+            .syntax("destination key …")
+            .summary("stores the result of SUNION; returns its size")
+            .parser(|args| store(args, Operator::Union)),
+        spec("SINTERSTORE", -3, WRITE, Keys::ALL)
+            .syntax("destination key …")
+            .summary("stores the result of SINTER; returns its size")
+            .parser(|args| store(args, Operator::Intersection)),
+        spec("SDIFFSTORE", -3, WRITE, Keys::ALL)
+            .syntax("destination key …")
+            .summary("stores the result of SDIFF; returns its size")
+            .parser(|args| store(args, Operator::Difference)),
+        spec("SINTERCARD", -3, READ, Keys::counted(1))
+            .syntax("numkeys key … [LIMIT n]")
+            .summary("returns the size of the intersection, counting up to n")
+            .parser(count_common),
+    ];
+}
+
+operations! {
+    writes {
+        160 => V2("SADD") SetAdd { key: Bytes, members: Vec<Bytes> } in Scope::Key(key);
+        161 => V2("SREM") SetRemove { key: Bytes, members: Vec<Bytes> } in Scope::Key(key);
+        162 => V2("SPOP") SetPop { key: Bytes, count: Option<u64> } in Scope::Key(key);
+        163 => V2("SMOVE") SetMove { from: Bytes, to: Bytes, member: Bytes } in Scope::TwoKeys(from, to);
+        164 => V2("SUNIONSTORE, SINTERSTORE or SDIFFSTORE") SetStore { keys: Vec<Bytes>, operator: Operator }
+            in Scope::Keys(keys);
+    }
+    reads {
+        160 => V2("SMEMBERS, SUNION, SINTER or SDIFF") SetCombine { keys: Vec<Bytes>, operator: Operator }
+            in Scope::Keys(keys);
+        161 => V2("SINTERCARD") SetCountCommon { keys: Vec<Bytes>, limit: u64 } in Scope::Keys(keys);
+    }
+}
+
+impl CollectionWrite for SetAdd {
+    fn growth(&self, _: &Store) -> Cost {
+        growth(&self.key, self.members.iter().map(Bytes::len))
+    }
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        store.collection::<Sets>(&self.key)?;
+        self.members
+            .iter()
+            .try_for_each(|member| budget.insert(member, &[]))?;
+        let add = |set: &mut Table| {
+            self.members
+                .iter()
+                .filter(|member| set.insert(member, &[]))
+                .count()
+        };
+        Ok(integer(store.edit::<Sets>(&self.key, "sadd", add)))
+    }
+}
+
+impl CollectionWrite for SetRemove {
+    const ONLY_REMOVES: bool = true;
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        tables::remove::<Sets>(store, &self.key, "srem", &self.members, budget)
+    }
+}
+
+impl CollectionWrite for SetPop {
+    const RETURNS_ELEMENTS: bool = true;
+    const ONLY_REMOVES: bool = true;
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let set = store.collection::<Sets>(&self.key)?;
+        // The seed is replicated state, so all nodes pick the same members.
+        let rng = Rng::new(store.get(&self.key).map_or(0, Record::weight) ^ store.time_ms);
+        let mut members = Vec::new();
+        for (member, _) in tables::pick_distinct(set, self.count.map_or(1, to_usize), rng, budget)? {
+            budget.output(member.len())?;
+            members.push(Bytes::copy_from_slice(member));
+        }
+        tables::remove::<Sets>(store, &self.key, "spop", &members, budget)?;
+        let mut members = members.into_iter().map(Reply::Value);
+        Ok(if self.count.is_some() {
+            Reply::set(members)
+        } else {
+            members.next().unwrap_or(Reply::Nil)
+        })
+    }
+}
+
+impl CollectionWrite for SetMove {
+    fn growth(&self, _: &Store) -> Cost {
+        growth(&self.to, [self.member.len()])
+    }
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let source = store.collection::<Sets>(&self.from)?;
+        if source.len() > 0 {
+            store.collection::<Sets>(&self.to)?;
+        }
+        let is_member = source.get(&self.member).is_some();
+        if is_member && self.from != self.to {
+            budget.insert(&self.member, &[])?;
+            store.edit::<Sets>(&self.from, "srem", |set| set.remove(&self.member).into());
+            store.edit::<Sets>(&self.to, "sadd", |set| set.insert(&self.member, &[]).into());
+        }
+        Ok(integer(is_member))
+    }
+
+    fn moves(&self) -> Option<(&Bytes, &Bytes)> {
+        Some((&self.from, &self.to))
+    }
+}
+
+fn combine<A: Parsed>(args: &Args<'_>, operator: Operator) -> Result<A, Error> {
+    read(SetCombine {
+        keys: args.rest(1),
+        operator,
+    })
+}
+
+impl CollectionRead for SetCombine {
+    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+        /// Redis returns a set of this many integers in ascending order, and some programs rely on it.
+        const ORDERED_MAX: usize = 512;
+        let mut members = Operands::sets(store, &self.keys)?.combine(self.operator, budget)?;
+        if members.len() <= ORDERED_MAX && members.iter().all(|(member, _)| parse_integer(member).is_some()) {
+            members.sort_by_cached_key(|(member, _)| parse_integer(member));
+        }
+        budget
+            .values(members.into_iter().map(|(member, _)| member))
+            .map(Reply::set)
+    }
+}
+
+fn store<A: Parsed>(args: &Args<'_>, operator: Operator) -> Result<A, Error> {
+    write(SetStore {
+        keys: args.rest(1),
+        operator,
+    })
+}
+
+impl CollectionWrite for SetStore {
+    fn growth(&self, store: &Store) -> Cost {
+        self.operator.cost(&self.keys, |key| store.size(key))
+    }
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let (destination, sources) = split_destination(&self.keys)?;
+        let members = Operands::sets(store, sources)?.combine(self.operator, budget)?;
+        members
+            .iter()
+            .try_for_each(|(member, _)| budget.insert(member, &[]))?;
+        let mut set = Table::default();
+        for (member, _) in members {
+            set.insert(member, &[]);
+        }
+        let event = match self.operator {
+            Operator::Union => "sunionstore",
+            Operator::Intersection => "sinterstore",
+            Operator::Difference => "sdiffstore",
+        };
+        store.put_result::<Sets>(destination, event, set, budget)
+    }
+}
+
+fn count_common<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let count = args.at_least(1, 1, "numkeys should be greater than 0")?;
+    if to_usize(count) > args.len() - 2 {
+        return Err(err("Number of keys can't be greater than number of args"));
+    }
+    let keys = args.keys(2, count)?;
+    let limit = args.count_limit(2 + keys.len())?;
+    read(SetCountCommon { keys, limit })
+}
+
+impl CollectionRead for SetCountCommon {
+    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+        Operands::sets(store, &self.keys)?.count_common(self.limit, budget)
+    }
+}

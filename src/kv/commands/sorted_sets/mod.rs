@@ -1,0 +1,347 @@
+//! Commands on individual members of sorted sets.
+
+pub(super) mod algebra;
+mod interval;
+pub(super) mod ranges;
+
+use super::collections::prelude::*;
+use super::collections::tables::{self, Kind};
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(in crate::kv::commands) const SORTED_SETS: &'static [Self] = &[
+        spec("ZADD", -4, FAST_WRITE, Keys::FIRST)
+            .syntax("key [NX|XX] [GT|LT] [CH] [INCR] score member …")
+            .summary("sets the scores of members of a sorted set; returns the number of new members")
+            .parser(|args| add(args, false)),
+        spec("ZINCRBY", 4, FAST_WRITE, Keys::FIRST)
+            .syntax("key increment member")
+            .summary("adds to the member's score; returns the new score")
+            .parser(|args| add(args, true)),
+        spec("ZREM", -3, FAST_WRITE, Keys::FIRST)
+            .syntax("key member …")
+            .summary("removes members; returns the number removed")
+            .parser(|args| {
+                let (key, members) = (args.owned(1), args.rest(2));
+                write(SortedRemove { key, members })
+            }),
+        spec("ZPOPMIN", -2, FAST_WRITE, Keys::FIRST)
+            .syntax("key [count]")
+            .summary("removes and returns the members with the lowest scores")
+            .parser(|args| pop(args, End::Front)),
+        spec("ZPOPMAX", -2, FAST_WRITE, Keys::FIRST)
+            .syntax("key [count]")
+            .summary("removes and returns the members with the highest scores")
+            .parser(|args| pop(args, End::Back)),
+        spec("ZMPOP", -4, WRITE, Keys::counted(1))
+            .syntax("numkeys key … MIN|MAX [COUNT n]")
+            .summary("pops from the first sorted set that exists; returns its key and the members, or _")
+            .parser(|args| write(SortedMultiPop::parse(args, 1)?)),
+        spec("ZCARD", 2, FAST_READ, Keys::FIRST)
+            .syntax("key")
+            .summary("returns the number of members")
+            .parser(|args| tables::length(args, Kind::SortedSet)),
+        spec("ZSCORE", 3, FAST_READ, Keys::FIRST)
+            .syntax("key member")
+            .summary("returns the member's score, or _ if there is none")
+            .parser(|args| tables::get(args, Kind::SortedSet)),
+        spec("ZMSCORE", -3, FAST_READ, Keys::FIRST)
+            .syntax("key member …")
+            .summary("returns the scores of several members")
+            .parser(|args| tables::multi_get(args, Kind::SortedSet)),
+        spec("ZRANK", 3, FAST_READ, Keys::FIRST)
+            .syntax("key member")
+            .summary("returns the member's index in ascending order, or _")
+            .parser(|args| rank(args, End::Front)),
+        spec("ZREVRANK", 3, FAST_READ, Keys::FIRST)
+            .syntax("key member")
+            .summary("returns the member's index in descending order, or _")
+            .parser(|args| rank(args, End::Back)),
+        spec("ZRANDMEMBER", -2, READ, Keys::FIRST)
+            .syntax("key [count [WITHSCORES]]")
+            .summary("returns random members; a negative count allows duplicates")
+            .parser(|args| tables::sample(args, Kind::SortedSet)),
+        spec("ZSCAN", -3, READ, Keys::FIRST)
+            .syntax("key cursor [MATCH pattern] [COUNT n]")
+            .summary("returns the next cursor and a batch of members with their scores")
+            .parser(|args| tables::scan(args, Kind::SortedSet)),
+    ];
+}
+
+operations! {
+    writes {
+        120 => V2("ZADD") SortedAdd { key: Bytes, only: Conditions, counts_updates: bool, members: Vec<(Bytes, Score)> }
+            in Scope::Key(key);
+        121 => V2("ZINCRBY") SortedIncrement { key: Bytes, only: Conditions, member: Bytes, by: Score }
+            in Scope::Key(key);
+        122 => V2("ZREM") SortedRemove { key: Bytes, members: Vec<Bytes> } in Scope::Key(key);
+        123 => V2("ZPOPMIN or ZPOPMAX") SortedPop { key: Bytes, end: End, count: Option<u64> } in Scope::Key(key);
+        124 => V2("ZMPOP") SortedMultiPop { keys: Vec<Bytes>, end: End, count: u64 } in Scope::Keys(keys);
+    }
+    reads {
+        120 => V2("ZRANK") SortedRank { key: Bytes, member: Bytes, end: End } in Scope::Key(key);
+    }
+}
+
+/// The options `NX`, `XX`, `GT` and `LT` of `ZADD`.
+#[derive(Debug, Default)]
+pub(crate) struct Conditions {
+    absent: bool,
+    present: bool,
+    greater: bool,
+    less: bool,
+}
+
+struct_field!(Conditions: absent, present, greater, less);
+
+impl Conditions {
+    fn allow(&self, old: Option<Score>, new: Score) -> bool {
+        old.map_or(!self.present, |old| {
+            !(self.absent || self.greater && new <= old || self.less && new >= old)
+        })
+    }
+
+    fn validate(&self) -> Result<(), Error> {
+        if self.absent && self.present {
+            return Err(err("XX and NX options at the same time are not compatible"));
+        }
+        if self.absent && (self.greater || self.less) || self.greater && self.less {
+            return Err(err(
+                "GT, LT, and/or NX options at the same time are not compatible",
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn add<A: Parsed>(args: &Args<'_>, mut increments: bool) -> Result<A, Error> {
+    let (mut only, mut counts_updates, mut at) = (Conditions::default(), false, 2);
+    loop {
+        match args.bytes(at).to_ascii_uppercase().as_slice() {
+            b"NX" => only.absent = true,
+            b"XX" => only.present = true,
+            b"GT" => only.greater = true,
+            b"LT" => only.less = true,
+            b"CH" => counts_updates = true,
+            b"INCR" => increments = true,
+            _ => break,
+        }
+        at += 1;
+    }
+    if at == args.len() || (args.len() - at) % 2 == 1 {
+        return Err(args.syntax(args.len()));
+    }
+    only.validate()?;
+    let key = args.owned(1);
+    if increments {
+        if args.len() > at + 2 {
+            return Err(err("INCR option supports a single increment-element pair"));
+        }
+        return write(SortedIncrement {
+            key,
+            only,
+            member: args.owned(at + 1),
+            by: args.score(at)?,
+        });
+    }
+    let members = (at..args.len())
+        .step_by(2)
+        .map(|at| Ok((args.owned(at + 1), args.score(at)?)));
+    write(SortedAdd {
+        key,
+        only,
+        counts_updates,
+        members: members.collect::<Result<_, Error>>()?,
+    })
+}
+
+/// Pays for changing a member in both indexes.
+fn pay(member: &[u8], budget: &mut Budget) -> Result<(), Error> {
+    budget.insert(member, &[])?;
+    budget.lookup(member)
+}
+
+impl CollectionWrite for SortedAdd {
+    fn growth(&self, _: &Store) -> Cost {
+        growth(
+            &self.key,
+            self.members.iter().map(|(member, _)| member.len() + Score::BYTES),
+        )
+    }
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        store.collection::<SortedSets>(&self.key)?;
+        self.members
+            .iter()
+            .try_for_each(|(member, _)| pay(member, budget))?;
+        let (mut added, mut changed) = (0, 0);
+        store.edit::<SortedSets>(&self.key, "zadd", |set| {
+            for (member, score) in &self.members {
+                let old = set.score(member);
+                if self.only.allow(old, *score) && old != Some(*score) {
+                    added += usize::from(set.insert(member, *score));
+                    changed += 1;
+                }
+            }
+            changed
+        });
+        Ok(integer(if self.counts_updates { changed } else { added }))
+    }
+}
+
+impl CollectionWrite for SortedIncrement {
+    fn growth(&self, _: &Store) -> Cost {
+        growth(&self.key, [self.member.len() + Score::BYTES])
+    }
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let old = store.collection::<SortedSets>(&self.key)?.score(&self.member);
+        let score = match Score::new(old.unwrap_or_default().get() + self.by.get()) {
+            None if !self.only.absent => return Err(err("resulting score is not a number (NaN)")),
+            Some(score) if self.only.allow(old, score) => score,
+            _ => return Ok(Reply::Nil),
+        };
+        pay(&self.member, budget)?;
+        store.edit::<SortedSets>(&self.key, "zincr", |set| {
+            set.insert(&self.member, score);
+            usize::from(old != Some(score))
+        });
+        Ok(Reply::double(score.get()))
+    }
+}
+
+impl CollectionWrite for SortedRemove {
+    const ONLY_REMOVES: bool = true;
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        store.collection::<SortedSets>(&self.key)?;
+        self.members.iter().try_for_each(|member| pay(member, budget))?;
+        let remove = |set: &mut SortedSet| self.members.iter().filter(|member| set.remove(member)).count();
+        Ok(integer(store.edit::<SortedSets>(&self.key, "zrem", remove)))
+    }
+}
+
+fn pop<A: Parsed>(args: &Args<'_>, end: End) -> Result<A, Error> {
+    let (key, count) = (args.owned(1), args.pop_count()?);
+    write(SortedPop { key, end, count })
+}
+
+/// Pops up to `count` members with their scores.
+fn take(
+    store: &mut Store,
+    key: &[u8],
+    end: End,
+    count: u64,
+    budget: &mut Budget,
+) -> Result<Vec<(Reply, Reply)>, Error> {
+    let set = store.collection::<SortedSets>(key)?;
+    let ranks = end.window(0..set.len(), 0, to_usize(count));
+    let members = scored_replies(end.iterate(set.range(ranks.clone())), budget)?;
+    remove_ranks(store, key, end.choose("zpopmin", "zpopmax"), ranks, budget)?;
+    Ok(members)
+}
+
+impl CollectionWrite for SortedPop {
+    const RETURNS_ELEMENTS: bool = true;
+    const ONLY_REMOVES: bool = true;
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let members = take(store, &self.key, self.end, self.count.unwrap_or(1), budget)?;
+        Ok(match self.count {
+            Some(_) => Reply::pairs(members),
+            None => Reply::List(members.into_iter().flat_map(<[Reply; 2]>::from).collect()),
+        })
+    }
+}
+
+impl SortedMultiPop {
+    pub(in crate::kv) fn parse(args: &Args<'_>, numkeys_at: usize) -> Result<SortedMultiPop, Error> {
+        let (keys, end, count) = args.multi_pop(numkeys_at, ["MIN", "MAX"])?;
+        Ok(SortedMultiPop { keys, end, count })
+    }
+}
+
+impl CollectionWrite for SortedMultiPop {
+    const RETURNS_ELEMENTS: bool = true;
+    const ONLY_REMOVES: bool = true;
+
+    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+        let Some(key) = self.keys.iter().find(|key| store.get(key).is_some()) else {
+            return Ok(Reply::null_array());
+        };
+        let name = budget.value(key)?;
+        let members = take(store, key, self.end, self.count, budget)?.into_iter();
+        let members = members.map(|(member, score)| Reply::List(vec![member, score]));
+        Ok(Reply::List(vec![name, Reply::List(members.collect())]))
+    }
+}
+
+fn rank<A: Parsed>(args: &Args<'_>, end: End) -> Result<A, Error> {
+    let (key, member) = (args.owned(1), args.owned(2));
+    read(SortedRank { key, member, end })
+}
+
+impl CollectionRead for SortedRank {
+    fn run(&self, store: &Store, _: &mut Budget) -> Result<Reply, Error> {
+        let set = store.collection::<SortedSets>(&self.key)?;
+        let rank = set.score(&self.member).map(|score| set.rank(&self.member, score));
+        Ok(rank.map_or(Reply::Nil, |rank| {
+            integer(self.end.choose(rank, set.len() - 1 - rank))
+        }))
+    }
+}
+
+pub(in crate::kv::commands) fn remove_ranks(
+    store: &mut Store,
+    key: &[u8],
+    event: &'static str,
+    ranks: Range<usize>,
+    budget: &mut Budget,
+) -> Result<(), Error> {
+    let set = store.collection::<SortedSets>(key)?;
+    if ranks.len() == set.len() {
+        store.clear::<SortedSets>(key, event);
+        return Ok(());
+    }
+    set.range(ranks.clone())
+        .try_for_each(|(member, _)| budget.lookup(member))?;
+    store.edit::<SortedSets>(key, event, |set| {
+        set.remove_range(ranks.clone());
+        ranks.len()
+    });
+    Ok(())
+}
+
+pub(in crate::kv::commands) fn build<'a>(
+    members: impl IntoIterator<Item = Scored<'a>>,
+    budget: &mut Budget,
+) -> Result<SortedSet, Error> {
+    let paid = members
+        .into_iter()
+        .map(|scored| pay(scored.0, budget).map(|()| scored));
+    let mut set = SortedSet::default();
+    for (member, score) in paid.collect::<Result<Vec<_>, _>>()? {
+        set.insert(member, score);
+    }
+    Ok(set)
+}
+
+fn scored_replies<'a>(
+    members: impl Iterator<Item = Scored<'a>>,
+    budget: &mut Budget,
+) -> Result<Vec<(Reply, Reply)>, Error> {
+    members
+        .map(|(member, score)| Ok((budget.value(member)?, budget.score(score)?)))
+        .collect()
+}
+
+pub(in crate::kv::commands) fn members_reply<'a>(
+    members: impl Iterator<Item = Scored<'a>>,
+    with_scores: bool,
+    budget: &mut Budget,
+) -> Result<Reply, Error> {
+    if with_scores {
+        scored_replies(members, budget).map(Reply::pairs)
+    } else {
+        budget.values(members.map(|(member, _)| member)).map(Reply::List)
+    }
+}

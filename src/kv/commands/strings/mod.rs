@@ -1,0 +1,523 @@
+//! Reads and writes of string values: `GET`, `SET`, `APPEND` and their variants.
+
+pub(in crate::kv) mod counters;
+
+use super::prelude::*;
+use crate::kv::commands::generic::expiry::{expiry_unit, new_expiry, positive_moment};
+use crate::kv::commands::leases::lease_id;
+use crate::kv::reply::copy_or_nil;
+use crate::kv::{Condition, SetAnswer, SetExpiry, VALUE_MAX_BYTES};
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(super) const STRINGS: &'static [Self] = &[
+        spec("GET", 2, FAST_READ, Keys::FIRST)
+            .syntax("key")
+            .summary("returns the key's value, or _ if there is none")
+            .parser(|args| Ok(A::query(Query::Get(args.owned(1))))),
+        spec("MGET", -2, FAST_READ, Keys::ALL)
+            .syntax("key …")
+            .summary("returns the values of several keys, read atomically")
+            .parser(|args| Ok(A::query(Query::MultiGet(args.rest(1))))),
+        spec("EXISTS", -2, FAST_READ, Keys::ALL)
+            .syntax("key …")
+            .summary("returns how many of the keys exist")
+            .parser(|args| Ok(A::query(Query::Exists(args.rest(1))))),
+        spec("STRLEN", 2, FAST_READ, Keys::FIRST)
+            .syntax("key")
+            .summary("returns the value's length in bytes, or 0 if there is no such key")
+            .parser(|args| Ok(A::query(Query::Length(args.owned(1))))),
+        spec("GETRANGE", 4, READ, Keys::FIRST)
+            .syntax("key start end")
+            .summary("returns a substring of the value, both ends included; -1 is the last byte")
+            .parser(get_range),
+        spec("SUBSTR", 4, READ, Keys::FIRST)
+            .syntax("key start end")
+            .summary("the same as GETRANGE")
+            .parser(get_range),
+        spec("TYPE", 2, FAST_READ, Keys::FIRST)
+            .syntax("key")
+            .summary("returns string, hash, list, set or zset; none if there is no such key")
+            .parser(|args| Ok(A::query(Query::Type(args.owned(1))))),
+        spec("REV", 2, FAST_READ, Keys::FIRST)
+            .syntax("key")
+            .summary("returns the revision of the key's last write, or 0 if there is no such key")
+            .parser(|args| Ok(A::query(Query::Revision(args.owned(1))))),
+        spec("SET", -3, WRITE, Keys::FIRST)
+            .syntax("key value [NX|XX|IFEQ old|IFREV n] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL|LEASE id] [GET]")
+            .summary("returns +OK, or _ if the condition fails; with GET, the old value")
+            .parser(set),
+        spec("SETNX", 3, FAST_WRITE, Keys::FIRST)
+            .syntax("key value")
+            .summary("sets the key if it is absent; returns 1 if it was set, otherwise 0")
+            .parser(|args| set_variant(args, Condition::IfAbsent, SetAnswer::Count)),
+        spec("SETEX", 4, WRITE, Keys::FIRST)
+            .syntax("key seconds value")
+            .summary("sets the key with a TTL in seconds")
+            .parser(|args| set_with_expiry(args, b"EX")),
+        spec("PSETEX", 4, WRITE, Keys::FIRST)
+            .syntax("key milliseconds value")
+            .summary("sets the key with a TTL in milliseconds")
+            .parser(|args| set_with_expiry(args, b"PX")),
+        spec("GETSET", 3, FAST_WRITE, Keys::FIRST)
+            .syntax("key value")
+            .summary("sets the key; returns the old value, or _")
+            .parser(|args| set_variant(args, Condition::Always, SetAnswer::OldValue)),
+        spec("MSET", -3, WRITE, Keys::PAIRS)
+            .syntax("key value …")
+            .summary("sets several keys atomically")
+            .parser(|args| Ok(A::write(Command::MultiSet { pairs: pairs(args)? }))),
+        spec("MSETNX", -3, WRITE, Keys::PAIRS)
+            .syntax("key value …")
+            .summary("sets several keys if none of them exists; returns 1 if they were set, otherwise 0")
+            .parser(|args| Ok(A::write(Command::MultiSetIfAbsent { pairs: pairs(args)? }))),
+        spec("APPEND", 3, FAST_WRITE, Keys::FIRST)
+            .syntax("key value")
+            .summary("appends to the value; returns the new length")
+            .parser(|args| {
+                let (key, value) = (args.owned(1), args.owned(2));
+                Ok(A::write(Command::Append { key, value }))
+            }),
+        spec("SETRANGE", 4, WRITE, Keys::FIRST)
+            .syntax("key offset value")
+            .summary("overwrites part of the value, padding with zero bytes; returns the new length")
+            .parser(set_range),
+    ];
+}
+
+operations! {
+    writes {
+        1 => BASE Set { key: Bytes, value: Bytes, condition: Condition, expiry: SetExpiry, answer: SetAnswer }
+            in set_scope(key, *expiry);
+        6 => BASE Append { key: Bytes, value: Bytes } in Scope::Key(key);
+        7 => BASE MultiSet { pairs: Vec<(Bytes, Bytes)> } in Scope::Pairs(pairs);
+        22 => BASE MultiSetIfAbsent { pairs: Vec<(Bytes, Bytes)> } in Scope::Pairs(pairs);
+        23 => BASE SetRange { key: Bytes, value: Bytes, offset: u64 } in Scope::Key(key);
+    }
+    reads {
+        1 => BASE Get(key: Bytes) in Scope::Key(key);
+        2 => BASE MultiGet(keys: Vec<Bytes>) in Scope::Keys(keys);
+        3 => BASE Exists(keys: Vec<Bytes>) in Scope::Keys(keys);
+        4 => BASE Length(key: Bytes) in Scope::Key(key);
+        5 => BASE Type(key: Bytes) in Scope::Key(key);
+        7 => BASE Revision(key: Bytes) in Scope::Key(key);
+        9 => BASE Slice { key: Bytes, start: i64, end: i64 } in Scope::Key(key);
+    }
+}
+
+impl ReadOp for Get<'_> {
+    #[inline]
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        copy_or_nil(store.get(self.key))
+    }
+}
+
+impl ReadOp for MultiGet<'_> {
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        // As in Redis, a collection reads as absent.
+        let string = |key: &Bytes| store.get(key)?.value.string().cloned().map(Reply::Value);
+        Reply::List(
+            self.keys
+                .iter()
+                .map(|key| string(key).unwrap_or(Reply::Nil))
+                .collect(),
+        )
+    }
+}
+
+impl ReadOp for Exists<'_> {
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        integer(self.keys.iter().filter(|key| store.get(key).is_some()).count())
+    }
+}
+
+impl ReadOp for Length<'_> {
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        string_of(store.get(self.key)).map_or_else(Reply::Error, |value| integer(value.map_or(0, Bytes::len)))
+    }
+}
+
+impl ReadOp for Type<'_> {
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        Reply::Text(
+            store
+                .get(self.key)
+                .map_or("none", |record| record.value.kind().name())
+                .into(),
+        )
+    }
+}
+
+impl ReadOp for Revision<'_> {
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        integer(store.revision(self.key))
+    }
+}
+
+fn get_range<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let (start, end) = (args.integer(2)?, args.integer(3)?);
+    let key = args.owned(1);
+    Ok(A::query(Query::Slice { key, start, end }))
+}
+
+impl ReadOp for Slice<'_> {
+    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+        match string_of(store.get(self.key)) {
+            Ok(value) => Reply::Value(slice(value.cloned().unwrap_or_default(), *self.start, *self.end)),
+            Err(error) => error.into(),
+        }
+    }
+}
+
+/// The substring that `GETRANGE` returns. As in Redis, both ends are inclusive and are clamped to the value.
+pub(crate) fn slice(value: Bytes, start: i64, end: i64) -> Bytes {
+    let length = value.len() as i64;
+    let from_start = |at: i64| {
+        if at < 0 {
+            at.saturating_add(length).max(0)
+        } else {
+            at
+        }
+    };
+    let (first, last) = (from_start(start), from_start(end).min(length - 1));
+    // Reversed negative indexes give an empty string, even if both are clamped to 0.
+    if first > last || (start < 0 && end < 0 && start > end) {
+        return Bytes::new();
+    }
+    value.slice(first as usize..=last as usize)
+}
+
+#[derive(Default)]
+struct SetOptions {
+    condition: Condition,
+    expiry: SetExpiry,
+    answer: SetAnswer,
+}
+
+impl SetOptions {
+    #[inline]
+    fn finish<A: Parsed>(self, args: &Args<'_>, value_at: usize) -> A {
+        A::write(Command::Set {
+            key: args.owned(1),
+            value: args.owned(value_at),
+            condition: self.condition,
+            expiry: self.expiry,
+            answer: self.answer,
+        })
+    }
+}
+
+fn set<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let mut set = SetOptions::default();
+    let mut at = 3;
+    while at < args.len() {
+        let used = match set_condition(args, at)? {
+            Some((condition, used)) if set.condition == Condition::Always || set.condition == condition => {
+                set.condition = condition;
+                used
+            }
+            Some(_) => return Err(args.syntax(at)),
+            None => set_option(args, at, &mut set)?,
+        };
+        at += used;
+    }
+    Ok(set.finish(args, 2))
+}
+
+/// Parses the condition at this position, if there is one. Also returns its number of arguments.
+fn set_condition(args: &Args<'_>, at: usize) -> Result<Option<(Condition, usize)>, Error> {
+    Ok(match args.bytes(at).to_ascii_uppercase().as_slice() {
+        b"NX" => Some((Condition::IfAbsent, 1)),
+        b"XX" => Some((Condition::IfPresent, 1)),
+        b"IFEQ" => Some((Condition::IfEqual(args.owned(args.value_at(at)?)), 2)),
+        b"IFREV" => {
+            let message = "a revision must be a non-negative integer; see REV";
+            let revision = args.integer_in(args.value_at(at)?, .., message)?;
+            Some((Condition::IfRevision(revision), 2))
+        }
+        _ => None,
+    })
+}
+
+/// Parses an option other than a condition. Returns its number of arguments.
+fn set_option(args: &Args<'_>, at: usize, set: &mut SetOptions) -> Result<usize, Error> {
+    if args.is(at, "GET") {
+        set.answer = SetAnswer::OldValue;
+        return Ok(1);
+    }
+    let (expiry, used) = match new_expiry(args, at)? {
+        _ if args.is(at, "KEEPTTL") => (SetExpiry::Keep, 1),
+        _ if args.is(at, "LEASE") => (SetExpiry::Lease(lease_id(args, args.value_at(at)?)?), 2),
+        Some(moment) => (SetExpiry::At(moment), 2),
+        None => return Err(args.syntax(at)),
+    };
+    if set.expiry != SetExpiry::Clear {
+        return Err(args.syntax(at));
+    }
+    set.expiry = expiry;
+    Ok(used)
+}
+
+fn set_variant<A: Parsed>(args: &Args<'_>, condition: Condition, answer: SetAnswer) -> Result<A, Error> {
+    let options = SetOptions {
+        condition,
+        answer,
+        expiry: SetExpiry::Clear,
+    };
+    Ok(options.finish(args, 2))
+}
+
+fn set_with_expiry<A: Parsed>(args: &Args<'_>, unit: &[u8]) -> Result<A, Error> {
+    let number = args.integer(2)?;
+    let moment = positive_moment(args, expiry_unit(unit).and_then(|unit| unit(number)))?;
+    let options = SetOptions {
+        expiry: SetExpiry::At(moment),
+        ..SetOptions::default()
+    };
+    Ok(options.finish(args, 3))
+}
+
+fn set_scope(key: &Bytes, expiry: SetExpiry) -> Scope<'_> {
+    match expiry {
+        SetExpiry::Lease(id) => Scope::LeasedKey(key, id),
+        SetExpiry::Clear | SetExpiry::Keep | SetExpiry::At(_) => Scope::Key(key),
+    }
+}
+
+impl WriteOp for Set<'_> {
+    #[inline]
+    fn cost(&self, store: &Store, is_next: bool) -> Cost {
+        let length = self.value.len();
+        Cost::new(store.put_growth(self.key, length, is_next), length)
+    }
+
+    #[inline]
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let (expiry, answer) = (*self.expiry, *self.answer);
+        let (key, value, condition) = (self.key, self.value, self.condition);
+        let end = match set_end(store, key, expiry) {
+            Ok(end) => end,
+            Err(error) => return error,
+        };
+        // A plain SET, the common case, needs no lookup before the write.
+        let plain =
+            *condition == Condition::Always && expiry != SetExpiry::Keep && answer != SetAnswer::OldValue;
+        let old = if plain { None } else { store.get_for_write(key) };
+        if old.is_some_and(|old| old.value.string().is_none())
+            && (answer == SetAnswer::OldValue || matches!(condition, Condition::IfEqual(_)))
+        {
+            return wrong_type().into();
+        }
+        let holds = condition.holds(old);
+        let kept = old.map(|record| record.lifetime).unwrap_or_default();
+        let reply = match (answer, holds) {
+            (SetAnswer::OldValue, _) => value_or_nil(old),
+            (SetAnswer::Status, true) => Reply::Ok,
+            (SetAnswer::Status, false) => Reply::Nil,
+            (SetAnswer::Count, _) => Reply::Integer(holds.into()),
+        };
+        if holds {
+            match end {
+                SetEnd::Kept => store.keys.put(key, value, store.applied, kept),
+                SetEnd::Given(lifetime) => store.keys.put(key, value, store.applied, lifetime),
+                SetEnd::Passed => {
+                    store.delete(key);
+                    return reply;
+                }
+            }
+            store.notify(EventClass::String, "set", key);
+            if let SetExpiry::At(_) = expiry {
+                store.notify(EventClass::Generic, "expire", key);
+            }
+        }
+        reply
+    }
+
+    #[inline]
+    fn validation_error(&self) -> Option<Reply> {
+        (self.value.len() > VALUE_MAX_BYTES).then(value_too_long)
+    }
+
+    #[inline]
+    fn returned_key(&self) -> Option<&Bytes> {
+        (*self.answer == SetAnswer::OldValue).then_some(self.key)
+    }
+}
+
+/// The expiry and lease of the key after a `SET`.
+enum SetEnd {
+    Kept,
+    Given(Lifetime),
+    /// The expiry is in the past.
+    Passed,
+}
+
+#[inline]
+fn set_end(store: &Store, key: &[u8], expiry: SetExpiry) -> Result<SetEnd, Reply> {
+    Ok(match expiry {
+        SetExpiry::Clear => SetEnd::Given(Lifetime::default()),
+        SetExpiry::Keep => SetEnd::Kept,
+        SetExpiry::Lease(lease) => SetEnd::Given(store.on_lease(key, lease)?),
+        SetExpiry::At(moment) => match store.resolve(moment) {
+            Some(at_ms) => match store.future_expiry(at_ms) {
+                Some(at) => SetEnd::Given(Lifetime::until(Some(at))),
+                None => SetEnd::Passed,
+            },
+            None => {
+                return Err(Reply::error(Code::Err, "invalid expire time in 'set' command"));
+            }
+        },
+    })
+}
+
+impl Condition {
+    /// Whether a `SET` overwrites this record.
+    fn holds(&self, old: Option<&Record>) -> bool {
+        match self {
+            Condition::Always => true,
+            Condition::IfAbsent => old.is_none(),
+            Condition::IfPresent => old.is_some(),
+            Condition::IfEqual(value) => old.is_some_and(|record| record.value.string() == Some(value)),
+            Condition::IfRevision(revision) => old.map_or(0, |record| record.revision) == *revision,
+        }
+    }
+}
+
+enum_field!(Condition, "unknown condition";
+    0 => Always, 1 => IfAbsent, 2 => IfPresent, 3 => IfEqual(old), 4 => IfRevision(revision));
+enum_field!(SetExpiry, "unknown kind of expiry";
+    0 => Clear, 1 => Keep, 2 => At(moment), 3 => Lease(id));
+enum_field!(SetAnswer, "unknown kind of reply";
+    0 => Status, 1 => OldValue, 2 => Count);
+
+fn pairs(args: &Args<'_>) -> Result<Vec<(Bytes, Bytes)>, Error> {
+    let arguments = args.rest(1);
+    let (pairs, rest) = arguments.as_chunks::<2>();
+    if !rest.is_empty() {
+        return Err(args.wrong_arity());
+    }
+    let pairs = pairs.iter().map(|[key, value]| (key.clone(), value.clone()));
+    Ok(pairs.collect())
+}
+
+impl WriteOp for MultiSet<'_> {
+    fn cost(&self, store: &Store, is_next: bool) -> Cost {
+        let growth = |(key, value): &(Bytes, Bytes)| store.put_growth(key, value.len(), is_next);
+        let processed = self.pairs.iter().map(|(_, value)| value.len()).sum();
+        Cost::new(self.pairs.iter().map(growth).sum(), processed)
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        for (key, value) in self.pairs {
+            store.keys.put(key, value, store.applied, Lifetime::default());
+            store.notify(EventClass::String, "set", key);
+        }
+        Reply::Ok
+    }
+
+    fn validation_error(&self) -> Option<Reply> {
+        let is_too_long = self.pairs.iter().any(|(_, value)| value.len() > VALUE_MAX_BYTES);
+        is_too_long.then(value_too_long)
+    }
+}
+
+impl WriteOp for MultiSetIfAbsent<'_> {
+    fn cost(&self, store: &Store, is_next: bool) -> Cost {
+        MultiSet { pairs: self.pairs }.cost(store, is_next)
+    }
+
+    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+        let pairs = self.pairs;
+        let absent = pairs.iter().all(|(key, _)| store.get_for_write(key).is_none());
+        if absent {
+            MultiSet { pairs }.execute(store, context);
+        }
+        Reply::Integer(absent.into())
+    }
+
+    fn validation_error(&self) -> Option<Reply> {
+        MultiSet { pairs: self.pairs }.validation_error()
+    }
+}
+
+impl WriteOp for Append<'_> {
+    fn cost(&self, store: &Store, is_next: bool) -> Cost {
+        let exists = store.overwritten(self.key, is_next).is_some();
+        let growth = self.value.len() + if exists { 0 } else { self.key.len() };
+        Cost::new(growth, store.length(self.key) + self.value.len())
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let (key, value) = (self.key, self.value);
+        let Some((old, kept)) = store.string_for_write(key) else {
+            return wrong_type().into();
+        };
+        let old = old.map_or(&[][..], Bytes::as_ref);
+        let length = old.len() + value.len();
+        if length > VALUE_MAX_BYTES {
+            return value_too_long();
+        }
+        let whole = Bytes::from([old, value].concat());
+        store.keys.put(key, &whole, store.applied, kept);
+        store.notify(EventClass::String, "append", key);
+        integer(length)
+    }
+}
+
+fn set_range<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let offset = u64::try_from(args.integer(2)?).map_err(|_| err("offset is out of range"))?;
+    let (key, value) = (args.owned(1), args.owned(3));
+    Ok(A::write(Command::SetRange { key, offset, value }))
+}
+
+impl WriteOp for SetRange<'_> {
+    fn cost(&self, store: &Store, is_next: bool) -> Cost {
+        let start = usize::try_from(*self.offset).unwrap_or(usize::MAX);
+        let end = start.saturating_add(self.value.len());
+        let processed = store.length(self.key).max(end.min(VALUE_MAX_BYTES));
+        if end > VALUE_MAX_BYTES {
+            // The command fails and writes nothing.
+            return Cost::new(0, processed);
+        }
+        Cost::new(store.put_growth(self.key, end, is_next), processed)
+    }
+
+    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+        let (key, value, offset) = (self.key, self.value, *self.offset);
+        let Some((old, kept)) = store.string_for_write(key) else {
+            return wrong_type().into();
+        };
+        let old = old.map_or(&[][..], Bytes::as_ref);
+        if value.is_empty() {
+            return integer(old.len());
+        }
+        let start = usize::try_from(offset).unwrap_or(usize::MAX);
+        let end = start.saturating_add(value.len());
+        if end > VALUE_MAX_BYTES {
+            return value_too_long();
+        }
+        let mut whole = old.to_vec();
+        whole.resize(old.len().max(end), 0);
+        if let Some(part) = whole.get_mut(start..end) {
+            part.copy_from_slice(value);
+        }
+        let length = whole.len();
+        store.keys.put(key, &Bytes::from(whole), store.applied, kept);
+        store.notify(EventClass::String, "setrange", key);
+        integer(length)
+    }
+}
+
+impl Store {
+    /// The key's string, and the expiry and lease that a change keeps. Returns `None` if the key holds another type.
+    pub(super) fn string_for_write(&mut self, key: &[u8]) -> Option<(Option<&Bytes>, Lifetime)> {
+        match self.get_for_write(key) {
+            Some(record) => Some((Some(record.value.string()?), record.lifetime)),
+            None => Some((None, Lifetime::default())),
+        }
+    }
+}
+
+fn value_too_long() -> Reply {
+    let text = format!("string exceeds maximum allowed size ({VALUE_MAX_BYTES} bytes)");
+    Reply::error(Code::Err, text)
+}

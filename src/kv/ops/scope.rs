@@ -1,0 +1,91 @@
+//! The part of the state that an operation can reach.
+
+use bytes::Bytes;
+
+use crate::kv::state::ownership::Access;
+use crate::kv::{Code, KEY_MAX_BYTES, Reply};
+
+/// What an operation can reach. The client layer checks keys against the user's ACL, and the store checks ownership.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Scope<'a> {
+    Key(&'a Bytes),
+    /// A key, and the lease to which it is attached.
+    LeasedKey(&'a Bytes, u64),
+    TwoKeys(&'a Bytes, &'a Bytes),
+    Keys(&'a [Bytes]),
+    /// Keys with their values.
+    Pairs(&'a [(Bytes, Bytes)]),
+    Prefix(&'a Bytes),
+    AllKeys,
+    /// The channel to which it publishes, and the message, which may name a key.
+    Channel {
+        name: &'a Bytes,
+        payload: &'a Bytes,
+        is_sharded: bool,
+    },
+    /// A lease or a session.
+    Owned(Access),
+    /// All leases or sessions that the user controls.
+    Listing,
+    /// Never the result of parsing: a leader's own entry, or a wrapper around other operations.
+    Internal,
+}
+
+impl<'a> Scope<'a> {
+    /// The keys that it names, in order.
+    #[inline]
+    pub(crate) fn keys(self) -> impl Iterator<Item = &'a Bytes> {
+        let (first, rest, pairs): (_, &[Bytes], &[(Bytes, Bytes)]) = match self {
+            Scope::Key(key) | Scope::LeasedKey(key, _) => (Some(key), &[], &[]),
+            Scope::TwoKeys(first, second) => (Some(first), std::slice::from_ref(second), &[]),
+            Scope::Keys(keys) => (None, keys, &[]),
+            Scope::Pairs(pairs) => (None, &[], pairs),
+            Scope::Prefix(_)
+            | Scope::AllKeys
+            | Scope::Channel { .. }
+            | Scope::Owned(_)
+            | Scope::Listing
+            | Scope::Internal => (None, &[], &[]),
+        };
+        first
+            .into_iter()
+            .chain(rest)
+            .chain(pairs.iter().map(|(key, _)| key))
+    }
+
+    /// Its use of a lease or a session.
+    pub(in crate::kv) fn access(self) -> Option<Access> {
+        match self {
+            Scope::Owned(access) => Some(access),
+            Scope::LeasedKey(_, id) => Some(Access::UseLease(id)),
+            Scope::Key(_) | Scope::TwoKeys(..) | Scope::Keys(_) | Scope::Pairs(_) => None,
+            Scope::Prefix(_) | Scope::AllKeys | Scope::Channel { .. } | Scope::Listing | Scope::Internal => {
+                None
+            }
+        }
+    }
+
+    /// The error if a key or the prefix is empty or too long.
+    #[inline(always)]
+    pub(in crate::kv) fn key_error(self) -> Option<Reply> {
+        match self {
+            Scope::Key(key) | Scope::LeasedKey(key, _) | Scope::Prefix(key) => invalid_key(key),
+            scope => scope.keys().find_map(invalid_key),
+        }
+    }
+
+    /// Whether a write with this scope may be a step of a transaction. The id of a lease or a session is its entry's
+    /// index, so an entry creates at most one.
+    pub(in crate::kv) fn allows_step(self) -> bool {
+        !matches!(
+            self,
+            Scope::Internal | Scope::Owned(Access::Create | Access::UseSession(_))
+        )
+    }
+}
+
+#[inline]
+pub(in crate::kv) fn invalid_key(key: &Bytes) -> Option<Reply> {
+    let is_invalid = key.is_empty() || key.len() > KEY_MAX_BYTES;
+    is_invalid.then(|| Reply::error(Code::Err, format!("a key is 1 to {KEY_MAX_BYTES} bytes long")))
+}

@@ -1,0 +1,209 @@
+//! The RESP3 types, represented as [`Reply`] values.
+//!
+//! [`Reply`] is a closed public enum with the types of RESP2. The other types are marked by a tag: a status text that
+//! starts with a line feed. A scalar is its tag followed by its text, and an aggregate is a list whose first element
+//! is its tag. Transactions, forwarding and the reply caches therefore carry them like any other reply.
+//!
+//! Users cannot forge a tag. Their data is either a [`Reply::Value`] or passes through [`Reply::status`], which
+//! replaces line breaks. Only this module knows the tags; other code uses the constructors and [`Reply::shape`].
+//! Release 0.1.0 does not know them, so commands of the base level never use these types.
+
+use std::iter::once;
+
+use bytes::Bytes;
+
+use super::{Error, Reply, single_line};
+
+/// The maximum nesting of aggregates in a command's reply.
+pub(crate) const REPLY_DEPTH_MAX: usize = 128;
+
+const TAG_BYTES: usize = 2;
+const NULL_ARRAY: &str = "\n_";
+const TRUE: &str = "\nt";
+const FALSE: &str = "\nf";
+const DOUBLE: &str = "\n,";
+const BIG_NUMBER: &str = "\n(";
+const VERBATIM: &str = "\n=";
+const SET: &str = "\n~";
+const MAP: &str = "\n%";
+const PAIRS: &str = "\n2";
+
+/// A reply by its RESP3 type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Shape<'a> {
+    Status(&'a str),
+    Error(&'a Error),
+    Integer(i64),
+    Bulk(&'a Bytes),
+    Null,
+    /// RESP2 distinguishes it from the null string.
+    NullArray,
+    Boolean(bool),
+    /// As written by [`format_double`].
+    Double(&'a str),
+    BigNumber(&'a str),
+    /// Text with a format of three bytes, such as `txt`.
+    Verbatim {
+        format: &'a [u8],
+        text: &'a Bytes,
+    },
+    Array(&'a [Reply]),
+    Set(&'a [Reply]),
+    /// Alternating keys and values.
+    Map(&'a [Reply]),
+    /// Alternating first and second elements: a flat array in RESP2, an array of pairs in RESP3.
+    Pairs(&'a [Reply]),
+}
+
+impl Reply {
+    /// A status with text from a user. As in Redis, line breaks become spaces.
+    pub(crate) fn status(text: &str) -> Reply {
+        match text {
+            "OK" => Reply::Ok,
+            text => Reply::Text(single_line(text).into()),
+        }
+    }
+
+    pub(crate) fn null_array() -> Reply {
+        Reply::Text(NULL_ARRAY.into())
+    }
+
+    pub(crate) fn boolean(value: bool) -> Reply {
+        Reply::Text(if value { TRUE } else { FALSE }.into())
+    }
+
+    pub(crate) fn double(value: f64) -> Reply {
+        Reply::Text([DOUBLE, &format_double(value)].concat().into())
+    }
+
+    pub(crate) fn big_number(digits: &str) -> Reply {
+        Reply::Text([BIG_NUMBER, &single_line(digits)].concat().into())
+    }
+
+    /// Truncates or pads `format` to three bytes.
+    pub(crate) fn verbatim(format: &[u8], text: Bytes) -> Reply {
+        let format = format.iter().chain(b"   ").take(3).copied().collect();
+        tagged(VERBATIM, [format, text].map(Reply::Value))
+    }
+
+    pub(crate) fn set(members: impl IntoIterator<Item = Reply>) -> Reply {
+        tagged(SET, members)
+    }
+
+    pub(crate) fn map(entries: impl IntoIterator<Item = (Reply, Reply)>) -> Reply {
+        tagged(MAP, entries.into_iter().flat_map(<[Reply; 2]>::from))
+    }
+
+    pub(crate) fn pairs(pairs: impl IntoIterator<Item = (Reply, Reply)>) -> Reply {
+        tagged(PAIRS, pairs.into_iter().flat_map(<[Reply; 2]>::from))
+    }
+
+    #[inline]
+    pub(crate) fn shape(&self) -> Shape<'_> {
+        match self {
+            Reply::Ok => Shape::Status("OK"),
+            Reply::Text(text) => scalar(text),
+            Reply::Integer(number) => Shape::Integer(*number),
+            Reply::Value(value) => Shape::Bulk(value),
+            Reply::Nil => Shape::Null,
+            Reply::List(elements) => aggregate(elements),
+            Reply::Error(error) => Shape::Error(error),
+        }
+    }
+}
+
+fn tagged(tag: &'static str, elements: impl IntoIterator<Item = Reply>) -> Reply {
+    Reply::List(once(Reply::Text(tag.into())).chain(elements).collect())
+}
+
+fn scalar(text: &str) -> Shape<'_> {
+    match text.split_at_checked(TAG_BYTES) {
+        Some((NULL_ARRAY, "")) => Shape::NullArray,
+        Some((TRUE, "")) => Shape::Boolean(true),
+        Some((FALSE, "")) => Shape::Boolean(false),
+        Some((DOUBLE, digits)) => Shape::Double(digits),
+        Some((BIG_NUMBER, digits)) => Shape::BigNumber(digits),
+        _ => Shape::Status(text),
+    }
+}
+
+fn aggregate(list: &[Reply]) -> Shape<'_> {
+    let [Reply::Text(tag), elements @ ..] = list else {
+        return Shape::Array(list);
+    };
+    match (&**tag, elements) {
+        (SET, _) => Shape::Set(elements),
+        (MAP, _) if elements.len() % 2 == 0 => Shape::Map(elements),
+        (PAIRS, _) if elements.len() % 2 == 0 => Shape::Pairs(elements),
+        (VERBATIM, [Reply::Value(format), Reply::Value(text)]) => Shape::Verbatim { format, text },
+        _ => Shape::Array(list),
+    }
+}
+
+/// Formats a number like Redis 7.0, which uses C's `%.17g`.
+pub(crate) fn format_double(value: f64) -> String {
+    if value.fract() == 0.0 && value.abs() < 1e15 {
+        return value.to_string();
+    }
+    let scientific = format!("{value:.16e}");
+    let parts = scientific.split_once('e');
+    let trim = |digits: &str| digits.trim_end_matches('0').trim_end_matches('.').to_owned();
+    match parts.and_then(|(digits, exponent)| Some((digits, exponent.parse::<isize>().ok()?))) {
+        None => scientific.to_lowercase(),
+        Some((_, 16)) => format!("{value:.0}"),
+        Some((_, exponent @ -4..16)) => trim(&format!("{value:.*}", exponent.abs_diff(16))),
+        Some((digits, exponent)) => format!("{}e{exponent:+03}", trim(digits)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::Code;
+
+    #[test]
+    fn user_text_cannot_forge_a_tag() {
+        for tag in [
+            NULL_ARRAY, TRUE, FALSE, DOUBLE, BIG_NUMBER, VERBATIM, SET, MAP, PAIRS,
+        ] {
+            assert_eq!(Reply::status(tag).shape(), Shape::Status(&tag.replace('\n', " ")));
+            for first in [
+                Reply::status(tag),
+                Reply::Value(tag.into()),
+                Reply::big_number(tag),
+            ] {
+                let list = [first, Reply::Value("txt".into()), Reply::Value("v".into())];
+                assert_eq!(Reply::List(list.to_vec()).shape(), Shape::Array(&list));
+            }
+        }
+    }
+
+    #[test]
+    fn a_custom_error_is_never_retryable() {
+        let error = Error::custom("TRYAGAIN a\nb");
+        assert_eq!(
+            (error.code, error.to_string()),
+            (Code::Err, "TRYAGAIN a b".into())
+        );
+        assert_eq!(Error::custom("ERR no"), Error::new(Code::Err, "no"));
+    }
+
+    #[test]
+    fn doubles_are_formatted_like_redis() {
+        for (value, text) in [
+            (100.0, "100"),
+            (-0.0, "-0"),
+            (1.5, "1.5"),
+            (0.1, "0.10000000000000001"),
+            (1e-4, "0.0001"),
+            (1e-5, "1.0000000000000001e-05"),
+            (1e15, "1000000000000000"),
+            (1e16, "10000000000000000"),
+            (1e17, "1e+17"),
+            (f64::NEG_INFINITY, "-inf"),
+            (f64::NAN, "nan"),
+        ] {
+            assert_eq!(format_double(value), text);
+        }
+    }
+}

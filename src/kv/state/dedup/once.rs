@@ -1,0 +1,198 @@
+//! `ONCE`: a command with a token runs at most once, however often and through whichever node it is sent.
+//!
+//! The token and the reply are part of the state. A retry is an ordinary entry, even if it is proposed before the first
+//! attempt is applied: whichever is applied second gets the cached reply. A token is kept for its whole window in log
+//! time. When the cache is full, new tokens are rejected.
+//!
+//! Each user has its own tokens. An ownerless token counts for every user, so a retry is still recognized after the
+//! feature level was raised. A user with access to all keys can also retry another user's command under its token.
+
+use bytes::Bytes;
+
+use crate::kv::keyspace::hash_words;
+use crate::kv::keyspace::key::Key;
+use crate::kv::ops::Context;
+use crate::kv::state::dedup::cached_reply::{CachedReply, ONCE, cache_full};
+use crate::kv::state::ownership::Access;
+use crate::kv::state::quota::Resource;
+use crate::kv::state::timed::{Table, Timed};
+use crate::kv::{ANSWERS_MAX_BYTES, Mutation, Reply, Store, User};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::base::tree::Headed;
+
+/// A token has 1 to this many bytes.
+pub const TOKEN_MAX_BYTES: usize = 256;
+
+/// The tokens of all users.
+pub(in crate::kv) type Tokens = Table<TokenId, Token>;
+
+/// Ordered by token first, so that one lookup finds all users of a token.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::kv) struct TokenId {
+    pub(in crate::kv) token: Key,
+    pub(in crate::kv) owner: User,
+}
+
+impl Headed for TokenId {
+    fn head(&self, from: usize) -> u64 {
+        self.token.head(from)
+    }
+
+    fn common(&self, other: &TokenId, most: usize) -> usize {
+        self.token.common(&other.token, most)
+    }
+}
+
+/// A token that has been used.
+#[derive(Clone, Debug)]
+pub(in crate::kv) struct Token {
+    /// When it expires, in log time.
+    pub(in crate::kv) deadline_ms: u64,
+    pub(in crate::kv) cached: CachedReply,
+}
+
+impl Timed<TokenId> for Token {
+    fn deadline_ms(&self) -> u64 {
+        self.deadline_ms
+    }
+
+    fn owner<'a>(&'a self, id: &'a TokenId) -> &'a User {
+        &id.owner
+    }
+
+    fn weight(&self, id: &TokenId) -> u64 {
+        let words = [
+            xxh3_64(id.token.as_slice()),
+            self.deadline_ms,
+            self.cached.weight(),
+        ];
+        id.owner.mix_into(hash_words(words))
+    }
+
+    fn bytes(&self, id: &TokenId) -> u64 {
+        id.token.as_slice().len() as u64 + self.cached.bytes()
+    }
+}
+
+impl Store {
+    /// The cached reply that decides this use of a token. The user's own takes precedence.
+    pub(in crate::kv) fn cached_reply(
+        &self,
+        token: &[u8],
+        user: &User,
+        mutation: &Mutation,
+        time_ms: u64,
+    ) -> Option<&CachedReply> {
+        let first = TokenId {
+            token: Key::new(token),
+            owner: User::ANONYMOUS,
+        };
+        let uses = self
+            .tokens
+            .map()
+            .iter_from(&first)
+            .take_while(|(id, _)| id.token == first.token);
+        let mut found = None;
+        for (id, known) in uses.filter(|(_, known)| known.deadline_ms > time_ms) {
+            if id.owner.name() == user.name() {
+                return Some(&known.cached);
+            }
+            // A restricted user must not be able to hand its own lease or session to an administrator.
+            let is_shared = id.owner.has_all_keys()
+                || !mutation.accesses().any(|access| matches!(access, Access::Create));
+            if id.owner.is_anonymous() || user.has_all_keys() && is_shared && known.cached.is_for(mutation) {
+                found = found.or(Some(&known.cached));
+            }
+        }
+        found
+    }
+
+    pub(in crate::kv) fn once(
+        &mut self,
+        token: &Bytes,
+        window_ms: u64,
+        mutation: &Mutation,
+        context: &mut Context<'_>,
+    ) -> Reply {
+        let user = context.user;
+        if let Some(cached) = self.cached_reply(token, user, mutation, self.time_ms) {
+            return cached.replay(mutation);
+        }
+        if self.tokens.bytes() >= ANSWERS_MAX_BYTES {
+            return cache_full(ONCE);
+        }
+        if let Some(error) = Resource::OnceReplies.quota_error(self.tokens.ledger(), user, user) {
+            return error;
+        }
+        let (reply, cached) = match self.execute_and_cache(mutation, context) {
+            Ok(done) => done,
+            Err(error) => return error,
+        };
+        let deadline_ms = self.time_ms.saturating_add(window_ms);
+        let id = TokenId {
+            token: Key::new(token),
+            owner: self.tokens.ledger().intern(user),
+        };
+        self.tokens.put(id, Token { deadline_ms, cached });
+        reply
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{Code, Command, Control, Error, FeatureLevel, Write};
+
+    #[test]
+    fn an_administrator_does_not_get_the_lease_of_a_restricted_user_with_the_same_token() {
+        let mut store = Store::new();
+        store.apply_control(1, 0, &Control::RaiseLevel(FeatureLevel::V2));
+        let command = Box::new(Command::GrantLease { ttl_ms: 1000 });
+        let grant = Write::from(Command::Once {
+            token: "t".into(),
+            window_ms: 1000,
+            command,
+        });
+        for (index, user) in [(2, User::new("app", false)), (3, User::new("ops", true))] {
+            assert_eq!(
+                store.apply_write(index, 0, &grant.clone().by(&user)),
+                Reply::Integer(index as i64)
+            );
+        }
+    }
+
+    #[test]
+    fn cached_replies_are_bounded_and_no_token_is_evicted_early() {
+        let mut store = Store::new();
+        let once = |token: u64| Command::Once {
+            token: Bytes::from(format!("{token:0>256}")),
+            window_ms: 1000,
+            command: Box::new(Command::Increment {
+                key: Bytes::from_static(b"k"),
+                by: 1,
+            }),
+        };
+        let apply = |store: &mut Store, time_ms, command: &Command| {
+            let index = store.applied() + 1;
+            store.apply(index, time_ms, command)
+        };
+        // Leave space for about ten more tokens.
+        store.tokens.fill(ANSWERS_MAX_BYTES - 10 * 458);
+        let is_busy = |reply: &Reply| matches!(reply, Reply::Error(Error { code: Code::Busy, .. }));
+        let done = (0..20)
+            .take_while(|n| !is_busy(&apply(&mut store, 1, &once(*n))))
+            .count();
+        assert!((9..=11).contains(&done), "{done}");
+        assert_eq!(apply(&mut store, 1, &once(0)), Reply::Integer(1), "remembered");
+        assert_eq!(
+            apply(&mut store, 1001, &Command::ExpireDue { limit: 100 }),
+            Reply::Integer(done as i64)
+        );
+        assert_eq!(
+            apply(&mut store, 1001, &once(0)),
+            Reply::Integer(done as i64 + 1),
+            "forgotten"
+        );
+    }
+}

@@ -1,0 +1,393 @@
+//! The change feed: a bounded history of key changes, in log order.
+//!
+//! The keyspace records each change in [`Changes`], and [`Store::record_changes`] moves them into a [`History`] after
+//! each entry. An event's revision is its entry's index. Each reader has a [`Cursor`] and reads in batches.
+//!
+//! **Resuming.** A revision is complete once the reader has seen its mark or a later revision. A mark follows each
+//! revision with several events for that reader. Resuming from the last complete revision misses nothing, and repeats
+//! only events of the next one.
+//!
+//! **Bounds.** A revision is dropped when the later ones reach [`EVENTS_MAX`] or [`HISTORY_MAX_BYTES`], so readers also
+//! have time to read a large one. One entry can write 64 MiB. A value of 64 KiB or more is a slice of its entry, and
+//! may keep 16 times its size alive. A FLUSHALL of more keys than fit resets the history.
+
+mod pages;
+mod saved;
+
+use std::fmt;
+
+use bytes::Bytes;
+
+use crate::base::tree::Tree;
+use crate::kv::keyspace::Record;
+use crate::kv::keyspace::key::Key;
+use crate::kv::{Code, Error, Store};
+use pages::{Kind, Pages, Recorded};
+
+/// The number of events kept, not counting the oldest revision.
+pub const EVENTS_MAX: usize = 100_000;
+
+/// The bytes of keys, values and overhead kept, not counting the oldest revision.
+pub const HISTORY_MAX_BYTES: usize = 16 << 20;
+
+/// The maximum number of events scanned per batch, which takes less than 100 µs.
+const SCAN_EVENTS: usize = 4096;
+
+/// A batch ends at this number of events, or of key and value bytes.
+const BATCH_EVENTS: usize = 512;
+const BATCH_BYTES: usize = 64 << 10;
+
+/// The capacity for changes that is retained between entries.
+const KEPT_CAPACITY: usize = 1024;
+const KEPT_VALUE_BYTES: usize = 64 << 10;
+
+/// The key changes of the current entry, in order.
+#[derive(Clone, Debug, Default)]
+pub(in crate::kv) struct Changes {
+    list: Vec<Change>,
+    /// The small values, concatenated. Sharing one with the map would cost an allocation.
+    values: Vec<u8>,
+}
+
+#[derive(Clone, Debug)]
+enum Change {
+    /// With the length of the value, which is the next one in `values`.
+    Set(Key, usize),
+    SetLarge(Key, Bytes),
+    Collection(Key),
+    Delete(Key),
+    Expire(Key),
+    /// FLUSHALL: these keys are gone.
+    Clear(Tree<Key, Record>),
+}
+
+impl Changes {
+    /// Records a new value, by sharing it with the map or else by copying it.
+    pub(in crate::kv) fn set(&mut self, key: Key, value: &Bytes, is_shared: bool) {
+        let change = if is_shared {
+            Change::SetLarge(key, value.clone())
+        } else {
+            self.values.extend_from_slice(value);
+            Change::Set(key, value.len())
+        };
+        self.list.push(change);
+    }
+
+    /// Records a change that keeps the value. Only a tiny value is copied, since a transaction can repeat this 100,000
+    /// times.
+    pub(in crate::kv) fn keep(&mut self, key: Key, value: &Bytes) {
+        const TINY_BYTES: usize = 256;
+        self.set(key, value, value.len() >= TINY_BYTES);
+    }
+
+    /// The key holds a collection that was created or changed. The elements are not recorded.
+    pub(in crate::kv) fn collection(&mut self, key: Key) {
+        self.list.push(Change::Collection(key));
+    }
+
+    pub(in crate::kv) fn delete(&mut self, key: Key) {
+        self.list.push(Change::Delete(key));
+    }
+
+    pub(in crate::kv) fn expire(&mut self, key: Key) {
+        self.list.push(Change::Expire(key));
+    }
+
+    pub(in crate::kv) fn clear(&mut self, keys: Tree<Key, Record>) {
+        self.list.push(Change::Clear(keys));
+    }
+
+    /// Discards the unrecorded changes.
+    pub(in crate::kv) fn forget(&mut self) {
+        self.list.clear();
+        self.list.shrink_to(KEPT_CAPACITY);
+        self.values.clear();
+        self.values.shrink_to(KEPT_VALUE_BYTES);
+    }
+}
+
+impl Store {
+    /// Moves the last entry's changes into the history. Call it after each entry, before [`Store::take_garbage`].
+    pub fn record_changes(&mut self, history: &mut History) {
+        history.extend(self.applied, self.keys.changes());
+        self.keys.changes().forget();
+    }
+}
+
+/// An event of a feed.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Event {
+    revision: u64,
+    what: What,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+enum What {
+    Set(Key, Bytes),
+    Collection(Key),
+    Delete(Key),
+    Expire(Key),
+    Mark,
+}
+
+impl Event {
+    /// An event that marks this revision as complete.
+    pub fn mark(revision: u64) -> Event {
+        let what = What::Mark;
+        Event { revision, what }
+    }
+
+    /// The index of the entry that made the change, or the revision that a mark completes.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// `set`, `change` (of a collection), `del`, `expire` or `mark`.
+    pub fn kind(&self) -> &'static str {
+        match self.what {
+            What::Set(..) => "set",
+            What::Collection(_) => "change",
+            What::Delete(_) => "del",
+            What::Expire(_) => "expire",
+            What::Mark => "mark",
+        }
+    }
+
+    /// The key, or `None` for a mark.
+    pub fn key(&self) -> Option<&[u8]> {
+        match &self.what {
+            What::Set(key, _) | What::Collection(key) | What::Delete(key) | What::Expire(key) => {
+                Some(key.as_slice())
+            }
+            What::Mark => None,
+        }
+    }
+
+    /// The key's new value, where it has one.
+    pub fn value(&self) -> Option<&Bytes> {
+        match &self.what {
+            What::Set(_, value) => Some(value),
+            What::Collection(_) | What::Delete(_) | What::Expire(_) | What::Mark => None,
+        }
+    }
+}
+
+impl From<Recorded<'_>> for Event {
+    fn from(recorded: Recorded<'_>) -> Event {
+        let key = Key::new(recorded.key);
+        let what = match recorded.kind {
+            Kind::Set(value) => What::Set(key, Bytes::copy_from_slice(value)),
+            Kind::SetLarge(value) => What::Set(key, value.clone()),
+            Kind::Collection => What::Collection(key),
+            Kind::Delete => What::Delete(key),
+            Kind::Expire => What::Expire(key),
+        };
+        Event {
+            revision: recorded.revision,
+            what,
+        }
+    }
+}
+
+impl fmt::Debug for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.revision, self.kind())?;
+        let mut fields = self.key().into_iter().chain(self.value().map(Bytes::as_ref));
+        fields.try_for_each(|field| write!(f, " {}", field.escape_ascii()))
+    }
+}
+
+/// The last changes of a state: all of the revisions above `oldest` up to `newest`. A clone shares the events.
+#[derive(Clone, Debug)]
+pub struct History {
+    events: Pages,
+    oldest: u64,
+    newest: u64,
+}
+
+/// How far a reader has read.
+#[derive(Clone, Copy, Debug)]
+pub struct Cursor {
+    /// The sequence number of the next event to scan.
+    sequence: u64,
+    /// All matching events up to this revision have been returned.
+    complete: u64,
+    /// The revision being read, and the number of its events returned so far.
+    revision: u64,
+    shown: usize,
+}
+
+impl Cursor {
+    /// The last complete revision, from which a reader can resume.
+    pub fn complete(&self) -> u64 {
+        self.complete
+    }
+
+    /// Skips to this event. The caller must know that no earlier event matches.
+    pub fn skip_to(&mut self, sequence: u64, revision: u64) {
+        self.sequence = self.sequence.max(sequence);
+        self.complete = self.complete.max(revision.saturating_sub(1));
+    }
+
+    /// Completes the revision being read.
+    fn finish_revision(&mut self, out: &mut Vec<Event>) {
+        if self.shown > 1 {
+            out.push(Event::mark(self.revision));
+        }
+        self.shown = 0;
+    }
+}
+
+impl History {
+    /// An empty history that starts at this applied index.
+    pub fn new(applied: u64) -> History {
+        History {
+            events: Pages::default(),
+            oldest: applied,
+            newest: applied,
+        }
+    }
+
+    /// The oldest revision from which a reader can resume.
+    pub fn oldest(&self) -> u64 {
+        self.oldest
+    }
+
+    /// The index of the last recorded entry.
+    pub fn newest(&self) -> u64 {
+        self.newest
+    }
+
+    /// The sequence number of the next event.
+    pub fn end(&self) -> u64 {
+        self.events.end()
+    }
+
+    /// Resets the history to this index, because the changes before it are unknown.
+    pub fn jump(&mut self, index: u64) {
+        self.reset(index);
+        self.newest = index;
+    }
+
+    fn extend(&mut self, revision: u64, changes: &Changes) {
+        self.newest = revision;
+        let mut values = changes.values.as_slice();
+        for change in &changes.list {
+            let (key, kind) = match change {
+                Change::Set(key, length) => {
+                    let (value, rest) = values.split_at_checked(*length).unwrap_or_default();
+                    values = rest;
+                    (key, Kind::Set(value))
+                }
+                Change::SetLarge(key, value) => (key, Kind::SetLarge(value)),
+                Change::Collection(key) => (key, Kind::Collection),
+                Change::Delete(key) => (key, Kind::Delete),
+                Change::Expire(key) => (key, Kind::Expire),
+                Change::Clear(keys) => {
+                    self.clear(revision, keys);
+                    continue;
+                }
+            };
+            self.push(revision, key, kind);
+        }
+        while let Some(gone) = self.events.drop_first(EVENTS_MAX, HISTORY_MAX_BYTES) {
+            self.oldest = gone;
+        }
+    }
+
+    fn push(&mut self, revision: u64, key: &Key, kind: Kind<'_>) {
+        let key = key.as_slice();
+        self.events.push(Recorded { revision, key, kind });
+    }
+
+    fn clear(&mut self, revision: u64, keys: &Tree<Key, Record>) {
+        let lengths = keys.iter().map(|(key, _)| key.as_slice().len());
+        if keys.len() > EVENTS_MAX || lengths.sum::<usize>() > HISTORY_MAX_BYTES {
+            return self.reset(revision);
+        }
+        for (key, _) in keys {
+            self.push(revision, key, Kind::Delete);
+        }
+    }
+
+    fn reset(&mut self, index: u64) {
+        self.events.reset();
+        self.oldest = index;
+    }
+
+    /// The retained events from this sequence number on, with their numbers.
+    pub fn since(&self, sequence: u64) -> impl Iterator<Item = (u64, Recorded<'_>)> {
+        self.events.since(sequence)
+    }
+
+    /// A cursor after this revision, or after the newest one for `None`.
+    ///
+    /// # Errors
+    /// COMPACTED if the revision is too old, ERR if it is in the future.
+    pub fn cursor(&self, from: Option<u64>) -> Result<Cursor, Error> {
+        let complete = from.unwrap_or(self.newest);
+        if complete > self.newest {
+            let text = format!(
+                "there is no revision {complete} yet (the latest is {}): it may belong to another cluster",
+                self.newest
+            );
+            return Err(Error::new(Code::Err, text));
+        }
+        if complete < self.oldest {
+            return Err(self.compacted(complete));
+        }
+        Ok(Cursor {
+            sequence: self.events.after(complete),
+            complete,
+            revision: 0,
+            shown: 0,
+        })
+    }
+
+    /// Appends the next batch of events for keys with this prefix. Returns whether more are available.
+    ///
+    /// # Errors
+    /// COMPACTED if the next event was dropped. Nothing is appended then.
+    pub fn read(&self, cursor: &mut Cursor, prefix: &[u8], out: &mut Vec<Event>) -> Result<bool, Error> {
+        let first = self.events.first();
+        if cursor.sequence < first && cursor.complete < self.oldest {
+            return Err(self.compacted(cursor.complete));
+        }
+        // Sequence numbers can have gaps.
+        cursor.skip_to(first, 0);
+        let (mut bytes, full) = (0, out.len() + BATCH_EVENTS);
+        for (sequence, event) in self.since(cursor.sequence).take(SCAN_EVENTS) {
+            if out.len() >= full || bytes >= BATCH_BYTES {
+                break;
+            }
+            if event.revision != cursor.revision {
+                cursor.finish_revision(out);
+                cursor.revision = event.revision;
+            }
+            cursor.skip_to(sequence + 1, event.revision);
+            if event.key.starts_with(prefix) {
+                bytes += event.bytes();
+                cursor.shown += 1;
+                out.push(event.into());
+            }
+        }
+        if cursor.sequence < self.end() {
+            return Ok(true);
+        }
+        cursor.finish_revision(out);
+        cursor.skip_to(self.end(), self.newest + 1);
+        Ok(false)
+    }
+
+    fn compacted(&self, complete: u64) -> Error {
+        let text = format!(
+            "the changes after revision {complete} are no longer kept on this node: the oldest revision to \
+             start FROM is {}; start a new feed, read the keys again, and continue from there",
+            self.oldest
+        );
+        Error::new(Code::Compacted, text)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,353 @@
+//! Point-in-time copies, on which long reads run without blocking writes.
+
+mod pinned;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::num::NonZeroU64;
+
+use bytes::Bytes;
+
+use crate::base::tree::Tree;
+use crate::kv::apply::control::Settings;
+use crate::kv::keyspace::key::Key;
+use crate::kv::keyspace::notify::EventFilter;
+use crate::kv::keyspace::{Keyspace, Record};
+use crate::kv::state::dedup::once::{Token, TokenId};
+use crate::kv::state::dedup::session::Session;
+use crate::kv::state::lease::Lease;
+use crate::kv::state::script_cache::CachedScript;
+use crate::kv::state::store::state_hash;
+use crate::kv::state::timed::{Timed, weigh};
+use crate::kv::{FeatureLevel, Scan, Store, ValueType};
+
+/// An O(1) copy of the state after one entry. It keeps overwritten data alive, so drop it promptly, and drop a large
+/// one in the background.
+#[derive(Clone)]
+pub struct View {
+    map: Tree<Key, Record>,
+    pub(in crate::kv) leases: Tree<NonZeroU64, Lease>,
+    pub(in crate::kv) sessions: Tree<u64, Session>,
+    pub(in crate::kv) tokens: Tree<TokenId, Token>,
+    scripts: Tree<Key, CachedScript>,
+    settings: Settings,
+    time_ms: u64,
+    applied: u64,
+    cluster_id: Option<[u8; 16]>,
+    bytes: u64,
+    hash: u64,
+    pub(in crate::kv) has_collections: bool,
+}
+
+impl View {
+    pub(in crate::kv) fn new(store: &Store) -> View {
+        View {
+            map: store.keys.map().clone(),
+            leases: store.leases.map().clone(),
+            sessions: store.sessions.map().clone(),
+            tokens: store.tokens.map().clone(),
+            scripts: store.scripts.map().clone(),
+            settings: store.settings,
+            time_ms: store.time_ms,
+            applied: store.applied,
+            cluster_id: store.cluster_id,
+            bytes: store.bytes(),
+            hash: store.hash(),
+            has_collections: store.keys.collections_len() > 0,
+        }
+    }
+
+    /// Lazily iterates over the unexpired keys of a scan and their values, in byte order. A collection appears as an
+    /// empty value.
+    pub fn scan<'a>(&'a self, scan: &Scan) -> impl Iterator<Item = (Bytes, Bytes)> + use<'a> {
+        let limit = scan.limit.and_then(|limit| limit.try_into().ok());
+        self.records(scan)
+            .filter(|(_, record)| !record.is_expired(self.time_ms))
+            .map(|(key, record)| {
+                (
+                    Bytes::copy_from_slice(key.as_slice()),
+                    record.value.string().cloned().unwrap_or_default(),
+                )
+            })
+            .take(limit.unwrap_or(usize::MAX))
+    }
+
+    /// Calls `visit` for each key and value until it returns `false` or `keys_max` keys (at least one) were scanned.
+    /// Expired keys are skipped but counted. Returns the rest of the scan, if any; resuming costs O(log n). A
+    /// collection appears as an empty value.
+    pub fn visit(
+        &self,
+        scan: &Scan,
+        keys_max: usize,
+        mut visit: impl FnMut(&[u8], &Bytes) -> bool,
+    ) -> Option<Scan> {
+        let empty = Bytes::new();
+        self.visit_typed(scan, keys_max, |key, _, string| {
+            visit(key, string.unwrap_or(&empty))
+        })
+    }
+
+    /// Like [`View::visit`], with each key's type, and its value only if that is a string.
+    pub(crate) fn visit_typed(
+        &self,
+        scan: &Scan,
+        keys_max: usize,
+        mut visit: impl FnMut(&[u8], ValueType, Option<&Bytes>) -> bool,
+    ) -> Option<Scan> {
+        let mut left = scan.limit;
+        let mut on = true;
+        for (count, (key, record)) in self.records(scan).enumerate() {
+            if left == Some(0) {
+                return None;
+            }
+            if !on || count == keys_max.max(1) {
+                return Some(Scan {
+                    from: Bytes::copy_from_slice(key.as_slice()),
+                    to: scan.to.clone(),
+                    limit: left,
+                });
+            }
+            if record.is_expired(self.time_ms) {
+                continue;
+            }
+            on = visit(key.as_slice(), record.value.kind(), record.value.string());
+            left = left.map(|left| left - 1);
+        }
+        None
+    }
+
+    /// The keys in the range of a scan, including expired ones that have not been removed yet. Ignores the limit.
+    pub(crate) fn stored_keys<'a>(&'a self, scan: &Scan) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.records(scan).map(|(key, _)| key.as_slice())
+    }
+
+    /// How many keys there are, expired ones that were not removed included.
+    pub fn len(&self) -> usize {
+        self.map.len()
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.map.is_empty()
+    }
+
+    /// The store's time when the view was taken.
+    pub fn time_ms(&self) -> u64 {
+        self.time_ms
+    }
+
+    /// The index of the last applied entry.
+    pub fn applied(&self) -> u64 {
+        self.applied
+    }
+
+    /// [`Store::cluster_id`] when the view was taken.
+    pub fn cluster_id(&self) -> Option<[u8; 16]> {
+        self.cluster_id
+    }
+
+    /// [`Store::level`] when the view was taken.
+    pub fn level(&self) -> FeatureLevel {
+        self.settings.level
+    }
+
+    /// [`Store::clock_offset_ms`] when the view was taken.
+    pub fn clock_offset_ms(&self) -> i64 {
+        self.settings.clock_offset_ms
+    }
+
+    pub(in crate::kv) fn event_filter(&self) -> EventFilter {
+        self.settings.events
+    }
+
+    /// [`Store::bytes`] when the view was taken.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// [`Store::hash`] when the view was taken.
+    pub fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    /// Recomputes the hash from every byte. A difference from [`View::hash`] indicates memory corruption or a bug.
+    pub fn recompute_hash(&self) -> u64 {
+        let mut sum = weigh(&self.leases)
+            .wrapping_add(weigh(&self.tokens))
+            .wrapping_add(weigh(&self.scripts));
+        for (id, session) in &self.sessions {
+            sum = sum.wrapping_add(session.recounted().weight(id));
+        }
+        for (key, record) in &self.map {
+            let counted = Record {
+                digest: record.value.recompute_digest(key.as_slice()),
+                ..record.clone()
+            };
+            sum = sum.wrapping_add(counted.weight());
+        }
+        sum = sum.wrapping_add(self.settings.weight());
+        state_hash(sum, self.time_ms, self.cluster_id)
+    }
+
+    /// All keys in byte order, expired ones that were not removed included.
+    pub(in crate::kv) fn all(&self) -> impl Iterator<Item = (&Key, &Record)> + Send {
+        self.map.iter()
+    }
+
+    /// A store in which to look up keys. It lacks the indexes and counters that writes need.
+    pub(in crate::kv) fn keys_only(&self) -> Store {
+        let keys = Keyspace::for_lookups(self.map.clone());
+        Store {
+            keys,
+            time_ms: self.time_ms,
+            ..Store::default()
+        }
+    }
+
+    /// The number of keys of each type that occurs, by its name. Visits every key.
+    pub(crate) fn count_types(&self) -> BTreeMap<&'static str, u64> {
+        let mut counts = BTreeMap::new();
+        for (_, record) in &self.map {
+            *counts.entry(record.value.kind().name()).or_default() += 1;
+        }
+        counts
+    }
+
+    pub(in crate::kv) fn scripts(&self) -> impl Iterator<Item = &CachedScript> + Send {
+        self.scripts.iter().map(|(_, script)| script)
+    }
+
+    fn records<'a>(&'a self, scan: &Scan) -> impl Iterator<Item = (&'a Key, &'a Record)> + use<'a> {
+        let to = scan.to.clone();
+        self.map
+            .iter_from(&Key::new(&scan.from))
+            .take_while(move |(key, _)| to.as_ref().is_none_or(|to| key.as_slice() < &to[..]))
+    }
+}
+
+impl fmt::Debug for View {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("View")
+            .field("applied", &self.applied)
+            .field("time_ms", &self.time_ms)
+            .field("len", &self.len())
+            .finish_non_exhaustive()
+    }
+}
+
+/// The exclusive upper bound of the keys with this prefix, or `None` if it is empty or all bytes are 255.
+pub fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
+    let last = prefix.iter().rposition(|byte| *byte < 255)?;
+    let mut end = prefix.get(..=last)?.to_vec();
+    *end.last_mut()? += 1;
+    Some(end.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{Command, Condition, Moment, SetAnswer, SetExpiry};
+
+    fn store(keys: &[(&'static str, Option<i64>)]) -> Store {
+        let mut store = Store::new();
+        for (key, at_ms) in keys {
+            let command = Command::Set {
+                key: Bytes::from(*key),
+                value: Bytes::from(key.to_uppercase()),
+                condition: Condition::Always,
+                expiry: at_ms.map_or(SetExpiry::Clear, |at_ms| SetExpiry::At(Moment::At(at_ms))),
+                answer: SetAnswer::Status,
+            };
+            store.apply(store.applied() + 1, 0, &command);
+        }
+        store
+    }
+
+    fn scan(from: &'static str, to: Option<&'static str>, limit: Option<u64>) -> Scan {
+        Scan {
+            from: Bytes::from(from),
+            to: to.map(Bytes::from),
+            limit,
+        }
+    }
+
+    fn keys(view: &View, scan: &Scan) -> String {
+        let keys: Vec<String> = view
+            .scan(scan)
+            .map(|(key, _)| String::from_utf8_lossy(&key).into_owned())
+            .collect();
+        keys.join(" ")
+    }
+
+    #[test]
+    fn ranges() {
+        let view = store(&[("b", None), ("a", None), ("c", None), ("ab", None)]).view();
+        for (from, to, limit, expected) in [
+            ("", None, None, "a ab b c"),
+            ("a", Some("b"), None, "a ab"),
+            ("aa", Some("c"), None, "ab b"),
+            ("a", None, Some(2), "a ab"),
+            ("a", None, Some(0), ""),
+            ("b", Some("b"), None, ""),
+            ("c", Some("a"), None, ""),
+            ("d", None, None, ""),
+            ("", Some(""), None, ""),
+        ] {
+            assert_eq!(
+                keys(&view, &scan(from, to, limit)),
+                expected,
+                "{from} {to:?} {limit:?}"
+            );
+        }
+        let empty = Store::new().view();
+        assert_eq!(keys(&empty, &scan("c", Some("a"), None)), "");
+    }
+
+    #[test]
+    fn chunks_make_up_the_whole() {
+        let mut store = store(&[
+            ("a", None),
+            ("b", Some(5)),
+            ("c", None),
+            ("d", None),
+            ("e", Some(9)),
+        ]);
+        store.apply(6, 5, &Command::ExpireDue { limit: 0 });
+        let view = store.view();
+        for (limit, expected) in [(None, "acde"), (Some(3), "acd"), (Some(0), "")] {
+            for keys_max in 1..7 {
+                let (mut rest, mut seen) = (Some(scan("", None, limit)), Vec::new());
+                while let Some(scan) = rest {
+                    rest = view.visit(&scan, keys_max, |key, value| {
+                        assert_eq!(key.to_ascii_uppercase(), *value);
+                        seen.extend_from_slice(key);
+                        key != b"c"
+                    });
+                }
+                assert_eq!(String::from_utf8(seen).unwrap(), expected);
+            }
+        }
+    }
+
+    #[test]
+    fn a_view_is_unaffected_by_later_writes() {
+        let mut store = store(&[("a", None), ("b", Some(5))]);
+        let view = store.view();
+        store.apply(3, 100, &Command::ExpireDue { limit: 9 });
+        store.apply(4, 100, &Command::FlushAll);
+        assert!(store.is_empty());
+        assert_eq!(keys(&view, &scan("", None, None)), "a b");
+        assert_eq!((view.len(), view.applied(), view.time_ms()), (2, 2, 0));
+        assert_eq!(view.hash(), view.recompute_hash());
+        assert_ne!(view.hash(), store.hash());
+    }
+
+    #[test]
+    fn the_end_of_a_prefix() {
+        assert_eq!(prefix_end(b"user:"), Some(Bytes::from("user;")));
+        assert_eq!(prefix_end(b"a\xff\xff"), Some(Bytes::from("b")));
+        assert_eq!(prefix_end(b"a\xfe"), Some(Bytes::from_static(b"a\xff")));
+        assert_eq!(prefix_end(b"\xff\xff"), None);
+        assert_eq!(prefix_end(b""), None);
+    }
+}

@@ -1,0 +1,34 @@
+//! Measures the memory that an old view keeps alive.
+
+use super::View;
+use crate::base::tree::{Headed, Tree};
+use crate::kv::state::timed::Timed;
+
+impl View {
+    /// Returns the bytes that this view holds and `newer` does not: replaced and removed keys, values and cached
+    /// replies, and the tree nodes around them. Takes time in proportion to the difference.
+    pub(crate) fn unshared_bytes(&self, newer: &View) -> usize {
+        let keys = self.map.unshared_bytes(&newer.map, |key, old, new| {
+            let is_unchanged = new.is_some_and(|new| new.revision == old.revision);
+            let value_bytes = old.value.unshared_bytes(new.map(|new| &new.value));
+            // A key that was written may have been deleted and allocated again in between.
+            let key_bytes = if is_unchanged && value_bytes == 0 {
+                0
+            } else {
+                key.as_slice().len()
+            };
+            key_bytes + value_bytes
+        });
+        keys + unshared(&self.leases, &newer.leases)
+            + unshared(&self.sessions, &newer.sessions)
+            + unshared(&self.tokens, &newer.tokens)
+    }
+}
+
+/// An entry that changed counts in full.
+fn unshared<K: Headed, V: Timed<K>>(old: &Tree<K, V>, new: &Tree<K, V>) -> usize {
+    old.unshared_bytes(new, |key, old, new| match new {
+        Some(new) if new.weight(key) == old.weight(key) => 0,
+        _ => old.bytes(key) as usize,
+    })
+}

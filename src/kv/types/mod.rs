@@ -1,0 +1,170 @@
+//! Hashes, lists, sets and sorted sets as persistent values.
+//!
+//! All are built on [`Sequence`]. Replies, sizes and digests depend only on the items and their order, never on the
+//! shape of the tree, which differs on a node that was restored from a snapshot.
+
+pub(super) mod decimal;
+mod list;
+mod score;
+mod sorted_set;
+mod summary;
+mod table;
+pub(super) mod value;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::base::sequence::Sequence;
+use crate::kv::VALUE_MAX_BYTES;
+use summary::Summary;
+
+pub(super) use list::List;
+pub(crate) use score::Score;
+pub(super) use sorted_set::{Scored, SortedSet};
+pub(super) use summary::ELEMENT_BYTES;
+pub(super) use table::{Entry, Table};
+
+/// The type of a key's value. The discriminants are part of snapshots and of the state hash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ValueType {
+    String = 0,
+    Hash = 1,
+    List = 2,
+    Set = 3,
+    SortedSet = 4,
+}
+
+impl ValueType {
+    /// In the order of the discriminants.
+    pub(crate) const ALL: [ValueType; 5] = [Self::String, Self::Hash, Self::List, Self::Set, Self::SortedSet];
+
+    /// The name that `TYPE` returns.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            ValueType::String => "string",
+            ValueType::Hash => "hash",
+            ValueType::List => "list",
+            ValueType::Set => "set",
+            ValueType::SortedSet => "zset",
+        }
+    }
+
+    /// Looks up a type by its name, ignoring case.
+    pub(crate) fn parse(name: &[u8]) -> Option<ValueType> {
+        ValueType::ALL
+            .into_iter()
+            .find(|kind| name.eq_ignore_ascii_case(kind.name().as_bytes()))
+    }
+}
+
+/// A value with elements. Cloning is O(1). The keyspace never holds an empty one.
+#[derive(Clone, Debug)]
+pub(super) enum Collection {
+    Hash(Table),
+    List(List),
+    /// All values are empty.
+    Set(Table),
+    SortedSet(SortedSet),
+}
+
+impl Collection {
+    /// The maximum length of an encoded element: a name, its length and a value.
+    pub(super) const ENCODED_MAX_BYTES: usize = 2 * VALUE_MAX_BYTES + 5;
+
+    /// Returns `None` for the string type.
+    pub(super) fn empty(kind: ValueType) -> Option<Collection> {
+        match kind {
+            ValueType::String => None,
+            ValueType::Hash => Some(Collection::Hash(Table::default())),
+            ValueType::List => Some(Collection::List(List::default())),
+            ValueType::Set => Some(Collection::Set(Table::default())),
+            ValueType::SortedSet => Some(Collection::SortedSet(SortedSet::default())),
+        }
+    }
+
+    pub(super) fn kind(&self) -> ValueType {
+        match self {
+            Collection::Hash(_) => ValueType::Hash,
+            Collection::List(_) => ValueType::List,
+            Collection::Set(_) => ValueType::Set,
+            Collection::SortedSet(_) => ValueType::SortedSet,
+        }
+    }
+
+    fn parts(&self) -> (&Sequence, Summary) {
+        match self {
+            Collection::Hash(table) | Collection::Set(table) => table.parts(),
+            Collection::List(list) => list.parts(),
+            Collection::SortedSet(set) => set.table().parts(),
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.parts().0.len()
+    }
+
+    /// Its size for `max_memory`.
+    pub(super) fn bytes(&self) -> usize {
+        self.parts().1.bytes
+    }
+
+    /// A hash of the key, the type and the elements, in O(1).
+    pub(super) fn digest(&self, key: &[u8]) -> u64 {
+        xxh3_64_with_seed(key, self.parts().1.digest.wrapping_add(self.kind() as u64))
+    }
+
+    /// The elements as a snapshot stores them.
+    pub(super) fn encoded(&self) -> impl Iterator<Item = &[u8]> {
+        let skipped = if self.kind() == ValueType::List {
+            0
+        } else {
+            table::HASH_BYTES
+        };
+        self.parts().0.iter().filter_map(move |item| item.get(skipped..))
+    }
+
+    /// Appends an element of [`Collection::encoded`]. Returns `false` if it is malformed or a duplicate.
+    pub(super) fn push_encoded(&mut self, element: &[u8]) -> bool {
+        let entry = table::decode_entry(element)
+            .filter(|(name, value)| name.len().max(value.len()) <= VALUE_MAX_BYTES);
+        match (self, entry) {
+            (Collection::List(list), _) => {
+                list.insert(list.len(), element);
+                element.len() <= VALUE_MAX_BYTES
+            }
+            (_, None) => false,
+            (Collection::Hash(table), Some((name, value))) => table.insert(name, value),
+            (Collection::Set(table), Some((name, value))) => value.is_empty() && table.insert(name, value),
+            (Collection::SortedSet(set), Some((name, value))) => {
+                Score::from_bytes(value).is_some_and(|score| set.insert(name, score))
+            }
+        }
+    }
+
+    /// A copy whose size and digest are computed from the elements, or `None` if they are corrupt.
+    pub(super) fn rebuilt(&self) -> Option<Collection> {
+        let mut copy = Collection::empty(self.kind())?;
+        let is_valid = self.encoded().all(|element| copy.push_encoded(element));
+        let is_same = self
+            .sequences()
+            .zip(copy.sequences())
+            .all(|(old, new)| old.iter().eq(new.iter()));
+        (is_valid && is_same).then_some(copy)
+    }
+
+    /// The memory that this version does not share with a newer one.
+    pub(super) fn unshared_bytes(&self, newer: &Collection) -> usize {
+        self.sequences()
+            .zip(newer.sequences())
+            .map(|(old, new)| old.unshared_bytes(new))
+            .sum()
+    }
+
+    fn sequences(&self) -> impl Iterator<Item = &Sequence> {
+        let order = if let Collection::SortedSet(set) = self {
+            Some(set.order())
+        } else {
+            None
+        };
+        [self.parts().0].into_iter().chain(order)
+    }
+}
