@@ -16,6 +16,7 @@ use super::parts::{Reassembly, ReassemblyTooLong};
 use crate::wire::checksum::{self, Mismatch};
 use crate::wire::packet::{Framing, Packet, VERSION_3};
 use crate::wire::peer::{BadFrame, Frame, FrameTooLarge, HANDSHAKE_MAX_BYTES, LENGTH_BYTES};
+use crate::wire::split::Split;
 
 /// The buffer space offered to a read once the handshake is complete.
 const READ_BYTES: usize = 64 * 1024;
@@ -79,6 +80,14 @@ impl FrameEncoder {
             max_bytes,
             has_checksum: version >= VERSION_3,
         })
+    }
+
+    /// Encodes a frame without copying its payload, if that is possible.
+    pub(super) fn split(&self, outgoing: &Outgoing) -> Option<Split> {
+        match &outgoing.packet {
+            Packet::Frame(frame) => Split::encode(outgoing.request_id, frame, self.0),
+            _ => None,
+        }
     }
 }
 

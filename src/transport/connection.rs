@@ -341,10 +341,15 @@ impl Connection {
         stream: &mut (impl AsyncWrite + Unpin),
         long: Outgoing,
     ) -> io::Result<()> {
-        let mut buffer = BytesMut::with_capacity(long.packet.size_bytes());
-        let mut batch = vec![long];
-        self.encode(&mut batch, &mut buffer);
-        let mut fragments = Fragments::new(buffer.split().freeze(), self.link.peer.version);
+        let (mut batch, mut buffer, version) = (Vec::new(), BytesMut::new(), self.link.peer.version);
+        let mut fragments = if let Some(split) = self.link.encoder().split(&long) {
+            self.shared.counters.frames_out.add(1);
+            Fragments::of_split(split, version)
+        } else {
+            batch.push(long);
+            self.encode(&mut batch, &mut buffer);
+            Fragments::new(std::mem::take(&mut buffer).freeze(), version)
+        };
         while fragments.put_next(&mut buffer) {
             self.write_whole(stream, &buffer).await?;
             buffer.clear();

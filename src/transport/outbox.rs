@@ -62,19 +62,16 @@ impl Lane {
     }
 
     fn push(&mut self, outgoing: Outgoing) -> bool {
-        let bytes = self.bytes + outgoing.packet.size_bytes();
-        // Replies are never resent, and the peer's pending calls bound them. A small write must not overtake a large
-        // one that was rejected, so the last write in the lane may have any size.
+        // Replies are never resent, and the peer's pending calls bound them.
         let max_bytes = match outgoing.packet {
             Packet::Frame(Frame::ForwardResponse { .. }) => self.max_bytes.saturating_mul(REPLY_LIMIT_FACTOR),
-            Packet::Frame(Frame::Forward { .. }) if self.bytes < self.max_bytes => usize::MAX,
             _ => self.max_bytes,
         };
-        // An empty lane accepts a frame of any size.
-        if self.frames.len() >= self.max_frames || (bytes > max_bytes && !self.frames.is_empty()) {
+        // The last frame may have any size. Otherwise small frames would overtake a large one, or keep it out for good.
+        if self.frames.len() >= self.max_frames || (self.bytes >= max_bytes && !self.frames.is_empty()) {
             return false;
         }
-        self.bytes = bytes;
+        self.bytes += outgoing.packet.size_bytes();
         self.frames.push_back(outgoing);
         true
     }
@@ -215,7 +212,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::raft::{NodeId, Term};
+    use crate::raft::{AppendEntries, Entry, EntryId, Index, NodeId, Payload, Term};
 
     fn outbox(queue_max_bytes: usize, queue_max_frames: usize) -> Outbox {
         let options = Options {
@@ -287,6 +284,36 @@ mod tests {
             outbox.push(reply(3, 999_999)),
             "larger than the lane, and alone in it"
         );
+    }
+
+    #[test]
+    fn a_small_frame_does_not_keep_a_large_entry_or_reply_out() {
+        let payload = Payload::Command(vec![7; 10_000].into());
+        let message = Message::AppendEntries(AppendEntries {
+            session: 1,
+            sequence: 1,
+            prev_log: EntryId::default(),
+            entries: vec![Entry {
+                id: EntryId::default(),
+                payload,
+            }],
+            leader_commit: Index(0),
+            read_round: 0,
+        });
+        for large in [
+            Outgoing::new(
+                2,
+                Frame::Raft {
+                    term: Term(1),
+                    message,
+                },
+            ),
+            reply(2, 10_000),
+        ] {
+            let mut outbox = outbox(1000, 100);
+            assert!(outbox.push(forward(1, 10)) && outbox.push(large));
+            assert!(!outbox.push(forward(3, 10)) && !outbox.push(reply(3, 5000)));
+        }
     }
 
     #[test]

@@ -4,7 +4,8 @@
 //! Each fragment is a frame of its own (`Part`), and urgent frames are sent before each one. Nothing else is
 //! interleaved, so the receiver reassembles at most one frame at a time.
 
-use bytes::{Bytes, BytesMut};
+use bytes::buf::Chain;
+use bytes::{Buf, Bytes, BytesMut};
 use tokio_util::codec::Encoder;
 
 use super::codec::{FrameEncoder, Outgoing};
@@ -12,6 +13,7 @@ use super::outbox::BATCH_BYTES;
 use crate::wire::checksum;
 use crate::wire::packet::Packet;
 use crate::wire::peer::{Frame, LENGTH_BYTES};
+use crate::wire::split::Split;
 
 /// The size of a fragment.
 const PART_BYTES: usize = BATCH_BYTES;
@@ -33,14 +35,19 @@ pub(super) fn is_long(packet: &Packet, version: u32) -> bool {
 /// The remaining fragments of an encoded frame.
 #[derive(Debug)]
 pub(super) struct Fragments {
-    rest: Bytes,
+    rest: Chain<Bytes, Bytes>,
     encoder: FrameEncoder,
 }
 
 impl Fragments {
     pub(super) fn new(encoded: Bytes, version: u32) -> Fragments {
+        let frame = encoded.slice(LENGTH_BYTES.min(encoded.len())..);
+        Fragments::of_split(Split::of(&frame), version)
+    }
+
+    pub(super) fn of_split(split: Split, version: u32) -> Fragments {
         Fragments {
-            rest: encoded.slice(LENGTH_BYTES.min(encoded.len())..),
+            rest: split.head.chain(split.payload),
             // A peer that accepts the whole frame accepts a part of it.
             encoder: FrameEncoder::new(version, usize::MAX),
         }
@@ -48,13 +55,13 @@ impl Fragments {
 
     /// Appends the next fragment to `out`. Returns `false` if there is none.
     pub(super) fn put_next(&mut self, out: &mut BytesMut) -> bool {
-        if self.rest.is_empty() {
+        if !self.rest.has_remaining() {
             return false;
         }
-        let data = self.rest.split_to(PART_BYTES.min(self.rest.len()));
+        let data = self.rest.copy_to_bytes(PART_BYTES.min(self.rest.remaining()));
         let part = Frame::Part {
             data,
-            is_last: self.rest.is_empty(),
+            is_last: !self.rest.has_remaining(),
         };
         self.encoder.encode(&Outgoing::new(0, part), out).is_ok()
     }

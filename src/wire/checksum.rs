@@ -26,9 +26,20 @@ fn length_check(len_bytes: usize) -> [u8; 6] {
 }
 
 fn header_for(fields: &[u8]) -> [u8; HEADER_BYTES] {
+    header_of(fields.len(), crc32c::crc32c(fields))
+}
+
+/// The header of a frame whose other fields are in two buffers.
+pub(super) fn header_for_parts(first: &[u8], second: &[u8]) -> [u8; HEADER_BYTES] {
+    let crc = crc32c::crc32c_append(crc32c::crc32c(first), second);
+    header_of(first.len() + second.len(), crc)
+}
+
+#[inline]
+fn header_of(fields_bytes: usize, crc: u32) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
-    header[..6].copy_from_slice(&length_check(HEADER_BYTES + fields.len()));
-    header[6..].copy_from_slice(&crc32c::crc32c(fields).to_be_bytes());
+    header[..6].copy_from_slice(&length_check(HEADER_BYTES + fields_bytes));
+    header[6..].copy_from_slice(&crc.to_be_bytes());
     header
 }
 

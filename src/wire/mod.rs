@@ -7,6 +7,7 @@ mod limits;
 pub(crate) mod member;
 pub(crate) mod packet;
 pub mod peer;
+pub(crate) mod split;
 
 #[allow(missing_docs, clippy::all)]
 mod proto {

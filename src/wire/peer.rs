@@ -492,7 +492,7 @@ fn vote_response_to_proto(vote: &VoteResponse) -> proto::VoteResponse {
 }
 
 /// Converts all fields except the entries.
-fn append_entries_head(append: &AppendEntries) -> proto::AppendEntries {
+pub(super) fn append_entries_head(append: &AppendEntries) -> proto::AppendEntries {
     proto::AppendEntries {
         session: append.session,
         sequence: append.sequence,
