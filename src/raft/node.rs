@@ -26,6 +26,9 @@ use super::types::{
 };
 use crate::base::rng::Rng;
 
+/// The assumed minimum speed of a disk. A write gets the time for its size at this speed before it counts as stalled.
+const SLOW_DISK_BYTES_PER_MS: u64 = 8 << 10;
+
 /// The persistent state from which a server starts.
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
@@ -127,6 +130,8 @@ pub struct Raft {
     pub(super) promise: Promise,
     /// When the batch in flight was submitted to the disk.
     pub(super) disk_busy_since: Option<Ticks>,
+    /// The size of its entries.
+    disk_busy_bytes: u64,
     /// See [`Raft::set_peer_health`].
     pub(super) peer_health: BTreeMap<NodeId, Health>,
     pub(super) append_policy: AppendPolicy,
@@ -199,6 +204,7 @@ impl Raft {
                 until: now.after(options.election_timeout_ms),
             },
             disk_busy_since: None,
+            disk_busy_bytes: 0,
             peer_health: BTreeMap::new(),
             append_policy: AppendPolicy::All,
             journal: Vec::new(),
@@ -347,7 +353,9 @@ impl Raft {
     pub(super) fn disk_stall_at(&self) -> Ticks {
         match (self.disk_busy_since, self.options.disk_stall_timeout_ms) {
             (None, _) | (_, 0) => Ticks(u64::MAX),
-            (Some(since), timeout_ms) => since.after(timeout_ms),
+            (Some(since), timeout_ms) => since
+                .after(timeout_ms)
+                .after(self.disk_busy_bytes / SLOW_DISK_BYTES_PER_MS),
         }
     }
 
@@ -423,8 +431,13 @@ impl Raft {
         let batch = self
             .durability
             .take_batch(self.hard_state, &self.log, self.options.max_batch_bytes);
-        if batch.is_some() {
+        if let Some(batch) = &batch {
             self.disk_busy_since = Some(self.now);
+            let after = batch
+                .entries
+                .first()
+                .map_or(Index(u64::MAX), |entry| entry.id.index.prev());
+            self.disk_busy_bytes = self.log.size_bytes(after, self.durability.log_submitted()) as u64;
         }
         Ready {
             batch,

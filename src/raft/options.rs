@@ -31,7 +31,7 @@ pub struct Options {
     /// How much faster one clock may run than another. Leases are shortened by this percentage.
     pub max_clock_drift_percent: u64,
     /// If a disk write takes this long, a leader steps down, and the server does not campaign until the write
-    /// completes. 0 disables the check.
+    /// completes. A write gets another millisecond for each 8 KiB. 0 disables the check.
     pub disk_stall_timeout_ms: u64,
     /// Maximum size of the committed log, in memory or after the newest snapshot. Beyond it, leaders reject proposals
     /// and followers reject entries, so it must allow for slow snapshots. Uncommitted entries count only toward

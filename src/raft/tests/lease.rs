@@ -286,6 +286,17 @@ fn a_leader_with_a_stalled_disk_lets_its_successor_catch_up_before_it_steps_down
 }
 
 #[test]
+fn a_large_write_may_take_longer_before_the_disk_counts_as_stalled() {
+    let mut world = World::with_leader(3);
+    world.server(1).disk.is_held = true;
+    world.propose(1, &"x".repeat(8 << 20)).unwrap();
+    world.pass(2900);
+    assert!(world.raft(1).is_leader() && !world.raft(1).is_disk_stalled());
+    world.pass(300);
+    assert!(!world.raft(1).is_leader());
+}
+
+#[test]
 fn a_sole_voter_with_a_stalled_disk_keeps_serving_reads() {
     let mut world = World::with_leader(1);
     world.server(1).disk.is_held = true;
