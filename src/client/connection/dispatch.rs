@@ -23,7 +23,7 @@ use crate::client::introspection::{administration, event_config::EventConfig};
 use crate::client::protocol::codec::{Frame, Protocol};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::scan::Cursor;
-use crate::client::service::{Service, audit, quantum::Quantum};
+use crate::client::service::{Service, audit, large::LARGE_BYTES, quantum::Quantum};
 use crate::kv::{Argv, Code, Dedup, Error, Mutation, Query, Read, Reply, TRANSACTION_MAX_BYTES, User, Write};
 use crate::node::{Answer, Operation, Outcome, ReadMode, Stage, Stamp, Task, stopping};
 
@@ -82,6 +82,13 @@ impl<'a> Dispatcher<'a> {
 
     pub(super) fn memory_bytes(&self) -> usize {
         self.transaction.memory_bytes()
+    }
+
+    /// The memory of the transaction, between MULTI and EXEC.
+    pub(super) fn open_transaction_bytes(&self) -> Option<usize> {
+        self.transaction
+            .is_open()
+            .then(|| self.transaction.memory_bytes())
     }
 
     pub(super) fn discard_transaction(&mut self) {
@@ -178,7 +185,7 @@ impl<'a> Dispatcher<'a> {
         let (protocol, action, text) = loop {
             break match input.decode().transpose()? {
                 Ok(Frame::Request(protocol, mut argv)) => {
-                    if self.transaction.is_open() {
+                    if self.transaction.is_open() && argv.text.len() <= LARGE_BYTES {
                         // A queued command lives long, and a slice would keep the whole buffer alive.
                         argv.text = Bytes::copy_from_slice(&argv.text);
                     }

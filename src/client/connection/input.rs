@@ -12,7 +12,7 @@ use super::read_ahead::ReadAhead;
 use super::request::Request;
 use crate::client::Options;
 use crate::client::acl::auth::Access;
-use crate::client::protocol::codec::{Codec, Frame, Limits, Protocol, ProtocolError};
+use crate::client::protocol::codec::{Codec, Frame, Limits, Oversized, Protocol, ProtocolError};
 
 const ARGUMENTS_MAX: usize = 1 << 20;
 
@@ -168,6 +168,14 @@ impl Input {
         if request_bytes > READ_MAX_BYTES {
             self.buffer = BytesMut::from(self.buffer.as_ref());
         }
+    }
+
+    /// Discards an incomplete request, and the rest of it as it arrives.
+    pub(super) fn skip_incomplete(&mut self) -> Option<Box<Oversized>> {
+        let before = self.buffer.len();
+        let skipped = self.codec.skip_incomplete(&mut self.buffer);
+        self.on_decoded(before);
+        skipped
     }
 
     /// Discards an incomplete request and returns its protocol. Input stops: the start of the next request is unknown.

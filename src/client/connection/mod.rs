@@ -10,6 +10,7 @@ mod deferred;
 mod dispatch;
 mod input;
 mod large_read;
+mod large_request;
 mod login;
 mod messages;
 mod monitor;
@@ -44,10 +45,12 @@ use crate::client::introspection::event_config::EventConfig;
 use crate::client::protocol::reply::Encoding;
 use crate::client::service::Service;
 use crate::client::service::budget::{ALLOWANCE_BYTES, Share};
+use crate::client::service::large::LARGE_BYTES;
 use crate::kv::{Code, Error};
 use blocking::Wait;
 use dispatch::Dispatcher;
 use input::{Input, Phase};
+use large_request::{Admission, LargeShare};
 use monitor::Monitor;
 use output::Output;
 use pinning::Pinning;
@@ -117,6 +120,8 @@ struct Connection<'a, S> {
     blocked: Option<Wait>,
     pinning: Pinning<'a>,
     share: Share<'a>,
+    large: Option<Box<LargeShare<'a>>>,
+    admission: Option<Box<Admission<'a>>>,
     /// Whether the buffers have outgrown the connection's allowance.
     has_grown: bool,
 }
@@ -136,6 +141,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             is_exclusive: false,
             blocked: None,
             share: service.budget.share(),
+            large: None,
+            admission: None,
             has_grown: false,
         }
     }
@@ -154,6 +161,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 // No EXEC can follow, but a feed may keep the connection open for a long time.
                 self.dispatcher.discard_transaction();
             }
+            self.release_admission();
             let replies = self.write_ready().await?;
             self.update_budget();
             // A spent quantum may have left complete requests in the buffer, which come before the next read.
@@ -163,7 +171,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 last_active = self.dispatcher.on_written();
                 continue;
             }
-            if self.input.has_deferred() && self.hash_deferred_login().await {
+            if self.input.has_deferred() && (self.hash_deferred_login().await || self.admit_deferred().await)
+            {
                 continue;
             }
             if self.is_done() {
@@ -202,7 +211,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let may_read = phase == Phase::Open
             && (self.pipeline.has_capacity() && !self.input.has_deferred() || self.reads_while_blocked());
         let wanted = may_read.then(|| self.input.read_size(service.node.piece_bytes()));
-        let read_bytes = wanted.map_or(0, |wanted| self.share.may_read(wanted));
+        let read_bytes = wanted.map_or(0, |wanted| self.may_read(wanted));
         self.input.reserve(read_bytes, is_idle);
         self.has_grown |= self.buffers_bytes() > ALLOWANCE_BYTES;
         let may_shrink = self.has_grown && is_idle && self.input.buffered_bytes() == 0;
@@ -220,12 +229,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 *last_active = self.dispatcher.on_read(bytes);
                 self.input.on_read(bytes);
             }
-            () = service.budget.available(), if is_starved => {}
-            () = elapsed(starved_since, service.options.stall_timeout), if is_starved => {
-                let protocol = self.input.abandon();
-                let request = Request::invalid(protocol, self.on_over_budget(), self.dispatcher.now());
-                self.start(request);
+            overdraft = large_request::capacity(service, self.large.is_some(), is_idle), if is_starved => {
+                self.set_overdraft(overdraft);
             }
+            () = elapsed(starved_since, service.options.stall_timeout), if is_starved => self.reject_starved(),
             _ = cancelled, if matches!(phase, Phase::Open | Phase::HalfClosed) => self.input.drain(),
             () = self.push.due(), if self.push.is_active() && phase != Phase::Closing => self.write_events().await?,
             () = Subscriber::ready(self.subscriber.as_deref()), if self.subscriber.is_some() => {}
@@ -255,7 +262,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     fn update_budget(&mut self) {
         let requests = self.input.memory_bytes() + self.dispatcher.memory_bytes();
         let replies = self.pipeline.memory_bytes() + self.output.unsent().len();
-        self.share.set(requests + replies);
+        match requests + replies {
+            held if held <= LARGE_BYTES && self.large.is_none() => self.share.set(held),
+            held => self.update_large_budget(held),
+        }
     }
 
     /// Starts buffered requests while the pipeline and the quantum allow, and submits them to the node as one batch.
@@ -273,6 +283,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             let must_wait = |action| self.dispatcher.must_wait(action, &self.pipeline, &self.push);
             if ((is_exclusive || self.is_exclusive) && !self.pipeline.is_empty())
                 || request.action.as_ref().is_ok_and(must_wait)
+                || (is_exclusive && !self.use_admission(&request))
             {
                 self.input.defer(request);
                 break;
@@ -304,7 +315,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         must_yield
     }
 
-    /// Whether the request must neither overlap with earlier nor with later ones, whose meaning it can change.
+    /// Whether the request must neither overlap with earlier nor with later ones, whose meaning it can change. A large
+    /// one needs an admission of its own.
     #[inline]
     fn needs_exclusion(&self, request: &Request) -> bool {
         match &request.action {
@@ -314,10 +326,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 | Action::Block(_)
                 | Action::Page(Page::Wait { .. } | Page::Discovery(_)),
             ) => true,
-            Ok(Action::Transaction(_)) => self.dispatcher.has_deferred_steps(),
+            Ok(Action::Transaction(_)) => {
+                self.dispatcher.has_deferred_steps() || self.dispatcher.memory_bytes() > LARGE_BYTES
+            }
             Ok(Action::Connection(_)) => self.subscriber.is_some(),
             Ok(Action::Administer(command)) => EventConfig::is_in(command),
-            _ => false,
+            _ => request.bytes > LARGE_BYTES,
         }
     }
 
@@ -342,7 +356,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             Ok(Action::Subscription(ref change)) if !change.subscribes => false,
             // A view pins data that is being overwritten, which may include large values.
             Ok(Action::Range(_) | Action::Scan(_) | Action::Backup) => self.service.budget.is_over(),
-            Ok(_) => !self.share.is_within_budget(),
+            // A large request was received within its own budget.
+            Ok(_) => !self.share.is_within_budget() && self.large.is_none(),
         };
         if is_rejected {
             request.action = Err(self.on_over_budget());

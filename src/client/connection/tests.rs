@@ -1,5 +1,6 @@
 //! Whole connections against a fake node.
 
+mod large;
 mod pubsub;
 
 use std::future::poll_fn;

@@ -96,7 +96,7 @@ fn memory(status: &Status, service: &Service) -> Vec<String> {
         format!("used_memory:{}", status.bytes),
         format!("used_memory_human:{}", human(status.bytes)),
         format!("used_memory_dataset:{}", status.bytes),
-        format!("mem_clients_normal:{}", service.budget.used()),
+        format!("mem_clients_normal:{}", service.budgeted_bytes()),
         format!("maxmemory:{}", service.options().max_memory_bytes),
         format!("maxmemory_human:{}", human(service.options().max_memory_bytes)),
         "maxmemory_policy:noeviction".into(),

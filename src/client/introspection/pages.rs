@@ -123,7 +123,7 @@ fn memory_stats(status: &Status, service: &Service) -> Response {
         ("keys.count", integer(status.keys)),
         ("keys.bytes-per-key", integer(per_key)),
         ("dataset.bytes", integer(status.bytes)),
-        ("clients.normal", integer(service.budget.used() as u64)),
+        ("clients.normal", integer(service.budgeted_bytes())),
     ];
     if let Some(memory) = Memory::of_this_process() {
         stats.push(("resident.bytes", integer(memory.resident_bytes)));

@@ -164,6 +164,18 @@ impl Codec {
         argv.text
     }
 
+    /// Skips the incomplete request at the start of `buffer`, which `decode` has seen. Returns `None` if it cannot.
+    pub(crate) fn skip_incomplete(&mut self, buffer: &mut BytesMut) -> Option<Box<Oversized>> {
+        let frame = match buffer.first()? {
+            b'*' => self.skip_resp(buffer, String::new()),
+            _ => self.skip_line(buffer, None).map(Some),
+        };
+        match frame {
+            Ok(Some(Frame::Oversized(request))) => Some(request),
+            _ => None,
+        }
+    }
+
     /// Rejects the RESP request at the start of `buffer`, as soon as its command name has arrived.
     #[cold]
     fn skip_resp(&mut self, buffer: &mut BytesMut, message: String) -> Result<Option<Frame>, ProtocolError> {

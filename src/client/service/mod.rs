@@ -3,6 +3,7 @@
 pub(super) mod audit;
 pub(super) mod budget;
 pub(super) mod counters;
+pub(super) mod large;
 mod monitors;
 pub(super) mod options;
 pub(super) mod pins;
@@ -38,6 +39,7 @@ pub struct Service {
     slowlog: Mutex<slowlog::Slowlog>,
     pub(super) snapshots: saves::BackgroundSaves,
     pub(super) budget: budget::Budget,
+    pub(super) large: large::LargeRequests,
     pub(super) contenders: quantum::Contenders,
     pub(super) users: Arc<Users>,
     failed_logins: audit::FailedLogins,
@@ -56,6 +58,7 @@ impl Service {
             node,
             settings: settings::Settings::new(&options),
             budget: budget::Budget::new(options.buffered_max_bytes),
+            large: large::LargeRequests::new(options.buffered_max_bytes / 2),
             contenders: quantum::Contenders::default(),
             options,
             counters: Counters::default(),
@@ -83,7 +86,12 @@ impl Service {
 
     /// The bytes of requests and replies that connections hold beyond their allowances, including pinned memory.
     pub fn buffered_bytes(&self) -> u64 {
-        self.budget.used() as u64 + self.pinned_bytes()
+        self.budgeted_bytes() + self.pinned_bytes()
+    }
+
+    /// Like [`Service::buffered_bytes`], without pinned memory.
+    pub(super) fn budgeted_bytes(&self) -> u64 {
+        (self.budget.used() + self.large.budget.used()) as u64
     }
 
     /// The bytes of old views and shared values that unread replies keep alive.

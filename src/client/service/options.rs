@@ -38,8 +38,9 @@ pub struct Options {
     pub request_timeout: Duration,
     /// `storage.fsync`.
     pub fsync: bool,
-    /// The limit on requests and replies that all connections hold, beyond a small allowance for each. Slow readers may
-    /// also pin half as much old data, plus one copy of the data set.
+    /// The limit on requests and replies that all connections hold, beyond a small allowance for each. Requests over
+    /// 1 MiB may take half as much again, plus one request. Slow readers may also pin half as much old data, plus one
+    /// copy of the data set.
     pub buffered_max_bytes: usize,
     /// `[auth]`: the users; `None` disables access control.
     pub users: Option<Vec<User>>,

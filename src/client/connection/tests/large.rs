@@ -1,0 +1,82 @@
+//! Requests over 1 MiB, which have a budget of their own and enter the node a few at a time.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::io::AsyncWriteExt;
+use tokio::time::timeout;
+
+use super::read_line;
+use crate::client::Options;
+use crate::client::testing::fake::Fake;
+
+const SOON: Duration = Duration::from_secs(20);
+
+fn options() -> Options {
+    Options {
+        max_request_bytes: 64 << 20,
+        ..Options::default()
+    }
+}
+
+fn set(len: usize) -> String {
+    format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${len}\r\n{}\r\n", "x".repeat(len))
+}
+
+#[tokio::test]
+async fn large_requests_that_exceed_their_budget_together_all_complete() {
+    let options = Options {
+        buffered_max_bytes: 10 << 20,
+        ..options()
+    };
+    let (fake, request) = (Fake::start(options, Duration::ZERO), set(4 << 20));
+    let input = format!("{request}MULTI\n{request}EXEC\n");
+    let outputs = timeout(SOON, join_all((0..5).map(|_| fake.talk(&input)))).await;
+    assert_eq!(outputs.unwrap(), ["+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n"; 5]);
+    assert_eq!(fake.service.budgeted_bytes(), 0);
+}
+
+#[tokio::test]
+async fn a_stalled_upload_delays_only_large_requests_which_then_keep_their_connections() {
+    let options = Options {
+        buffered_max_bytes: 4 << 20,
+        stall_timeout: Duration::from_millis(200),
+        ..options()
+    };
+    let (fake, request) = (Fake::start(options, Duration::ZERO), set(4 << 20));
+    let (start, end) = request.as_bytes().split_at(7 << 19);
+    let mut stalled = fake.connect();
+    stalled.write_all(start).await.unwrap();
+    assert_eq!(fake.talk(set(500_000)).await, "+OK\r\n");
+    let output = fake.talk(format!("{request}PING\n")).await;
+    assert!(
+        output.starts_with("-BUSY") && output.ends_with("\r\n+PONG\r\n"),
+        "{output}"
+    );
+    stalled.write_all(end).await.unwrap();
+    assert_eq!(read_line(&mut stalled).await, "+OK");
+}
+
+#[tokio::test]
+async fn large_writes_wait_for_admission_while_other_requests_proceed() {
+    let options = Options {
+        request_timeout: Duration::from_secs(600),
+        ..options()
+    };
+    let (mut fake, request) = (Fake::start(options, Duration::ZERO), set(2 << 20));
+    let service = fake.service.clone();
+    let in_flight = service.large.admit(usize::MAX).await;
+    let (mut single, mut transaction) = (fake.connect(), fake.connect());
+    single.write_all(request.as_bytes()).await.unwrap();
+    let queued = format!("MULTI\n{request}EXEC\n");
+    transaction.write_all(queued.as_bytes()).await.unwrap();
+    for reply in ["+OK", "+QUEUED"] {
+        assert_eq!(read_line(&mut transaction).await, reply);
+    }
+    assert_eq!(fake.talk("INCR n\nSTRLEN k\n").await, ":1\r\n:0\r\n");
+    assert_eq!(std::iter::from_fn(|| fake.batches.try_recv().ok()).count(), 2);
+    drop(in_flight);
+    assert_eq!(read_line(&mut single).await, "+OK");
+    assert_eq!(read_line(&mut transaction).await, "*1");
+    assert!(timeout(SOON, service.large.admit(usize::MAX)).await.is_ok());
+}
