@@ -144,3 +144,34 @@ impl Block {
         }
     }
 }
+
+/// Packs consecutive items into full blocks.
+#[derive(Debug, Default)]
+pub(super) struct Packer {
+    items: Vec<u8>,
+    offsets: Vec<u8>,
+    len: usize,
+}
+
+impl Packer {
+    /// Returns the items so far if the new one does not fit beside them.
+    pub(super) fn push(&mut self, item: &[u8]) -> Option<Block> {
+        let bytes = self.items.len() + self.offsets.len() + item.len() + 2;
+        let full = (bytes > MAX_BYTES || self.len == MAX_ITEMS).then(|| self.take());
+        if self.len > 0 {
+            self.offsets.extend((self.items.len() as u16).to_le_bytes());
+        }
+        self.items.extend_from_slice(item);
+        self.len += 1;
+        full.flatten()
+    }
+
+    /// Returns the items so far, if there are any.
+    pub(super) fn take(&mut self) -> Option<Block> {
+        let len = std::mem::take(&mut self.len);
+        let data = [self.items.as_slice(), &self.offsets].concat().into();
+        self.items.clear();
+        self.offsets.clear();
+        (len > 0).then_some(Block { data, len })
+    }
+}

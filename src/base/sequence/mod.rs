@@ -8,12 +8,14 @@
 //! for its content. Redis 7.0 stores a million 8-byte list elements in 10.1 MB, which only packing can match.
 
 mod block;
+mod builder;
 mod node;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use block::Block;
+pub(crate) use builder::Builder;
 use node::Node;
 
 #[derive(Clone, Debug, Default)]
@@ -199,6 +201,28 @@ mod tests {
                     assert_eq!(sequence.rank(probe), model.partition_point(|item| item < probe));
                 }
             }
+        }
+    }
+
+    #[test]
+    fn a_built_sequence_has_its_items_and_can_be_changed() {
+        for (len, longest) in [(0, 1), (1, 1), (300, 1), (9000, 20), (1100, 3000)] {
+            let rng = &mut Rng::new(len);
+            let mut model: Vec<_> = (0..len).map(|_| any_item(rng, longest)).collect();
+            let mut builder = Builder::default();
+            model.iter().for_each(|item| builder.push(item));
+            let mut sequence = builder.finish();
+            assert!(sequence.iter().eq(&model));
+            for _ in 0..300 {
+                let (at, item) = (below(rng, model.len() + 1), any_item(rng, longest));
+                sequence.insert(at, item.clone());
+                model.insert(at, item);
+                let at = below(rng, model.len());
+                let range = at..model.len().min(at + below(rng, 8));
+                sequence.remove(range.clone());
+                model.drain(range);
+            }
+            assert!(sequence.iter().eq(&model));
         }
     }
 

@@ -65,12 +65,23 @@ impl Node {
         Node { len, head, body }
     }
 
-    fn leaf(block: Block) -> Node {
+    pub(super) fn leaf(block: Block) -> Node {
         Node::new(Body::Leaf(block))
     }
 
     fn branch(children: Vec<Node>) -> Node {
         Node::new(Body::Branch(Arc::new(children)))
+    }
+
+    /// The root of a tree with these nodes, which must have the same depth.
+    pub(super) fn root(mut nodes: Vec<Node>) -> Node {
+        while nodes.len() > 1 {
+            nodes = nodes
+                .chunks(CHILDREN_MAX)
+                .map(|children| Node::branch(children.to_vec()))
+                .collect();
+        }
+        nodes.pop().unwrap_or_default()
     }
 
     pub(super) fn len(&self) -> usize {
