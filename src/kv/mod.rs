@@ -64,6 +64,7 @@ pub use state::view::{View, prefix_end};
 pub(crate) use apply::encoding::entry::OriginTag;
 pub(crate) use apply::impact::{Impact, TrialBudget};
 pub(crate) use apply::mutation::{Mutation, Statement};
+pub(crate) use apply::pace::Pace;
 pub(crate) use apply::read::Read;
 pub(crate) use apply::scripts::draft::Draft;
 pub(crate) use apply::scripts::request::{ScriptAction, ScriptRequest};

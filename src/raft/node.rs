@@ -102,6 +102,8 @@ pub struct Raft {
     pub(super) commit_index: Index,
     /// `lastApplied`: the last entry given to the driver to apply; at most `commit_index`.
     pub(super) last_applied: Index,
+    /// See [`hold_committed`](Raft::hold_committed).
+    holds_committed: bool,
     /// The newest snapshot.
     pub(super) snapshot: SnapshotHeader,
     /// Where it ends in the log: [`Log::end`].
@@ -186,6 +188,7 @@ impl Raft {
             peer_incarnations: BTreeMap::new(),
             commit_index: applied.index,
             last_applied: applied.index,
+            holds_committed: false,
             snapshot,
             snapshot_end: 0,
             extra_log_bytes: 0,
@@ -454,12 +457,15 @@ impl Raft {
     /// Whether [`ready`](Raft::ready) has more work at once: committed entries beyond the size limit, or effects of
     /// applying the previous ones.
     pub fn has_more(&self) -> bool {
-        self.last_applied < self.commit_index
+        (self.last_applied < self.commit_index && !self.holds_committed)
             || !self.ready_reads.is_empty()
             || self.durability.has_more(&self.log)
     }
 
     fn take_committed(&mut self) -> Vec<Entry> {
+        if self.holds_committed {
+            return Vec::new();
+        }
         let committed = self.log.slice(
             self.last_applied.next(),
             self.commit_index,
@@ -477,6 +483,11 @@ impl Raft {
     /// the rest again.
     pub fn applied_only(&mut self, upto: Index) {
         self.last_applied = self.last_applied.min(upto);
+    }
+
+    /// Stops or resumes the delivery of committed entries, while the driver is busy with one.
+    pub(crate) fn hold_committed(&mut self, holds: bool) {
+        self.holds_committed = holds;
     }
 
     /// Advances the commit index, which never decreases.

@@ -61,6 +61,8 @@ pub struct Report {
     pub read_only: bool,
     /// The sender is low on space and has used half of what remained.
     pub reserve_depleted: bool,
+    /// The member has been applying one entry for long.
+    pub(crate) apply_stalled: bool,
 }
 
 impl Report {
@@ -74,6 +76,7 @@ impl Report {
             diverged: self.diverged,
             read_only: self.read_only,
             reserve_depleted: self.reserve_depleted,
+            apply_stalled: self.apply_stalled,
         }
     }
 
@@ -87,6 +90,7 @@ impl Report {
             diverged: report.diverged,
             read_only: report.read_only,
             reserve_depleted: report.reserve_depleted,
+            apply_stalled: report.apply_stalled,
         }
     }
 }

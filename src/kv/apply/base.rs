@@ -242,7 +242,7 @@ impl Store {
 
     /// The number of value bytes that would be cached for retries of this command.
     pub fn remembered_bytes(&self, command: &Command) -> usize {
-        self.cached_bytes(&command.clone().into())
+        self.cached_bytes(&command.clone().into(), &crate::kv::TrialBudget::default())
     }
 
     /// The error with which a leader rejects a transaction that would revoke more than

@@ -34,11 +34,11 @@ pub(crate) enum Impact {
 pub(crate) struct TrialBudget(AtomicUsize);
 
 impl TrialBudget {
-    fn left(&self) -> usize {
+    pub(in crate::kv) fn left(&self) -> usize {
         TRIAL_WORK_BYTES - self.0.load(Relaxed)
     }
 
-    fn leave(&self, work: usize) {
+    pub(in crate::kv) fn leave(&self, work: usize) {
         self.0.store(TRIAL_WORK_BYTES - work, Relaxed);
     }
 }
@@ -121,13 +121,13 @@ impl Store {
         }
         let mut copy = self.clone();
         copy.begin_entry(self.applied + 1, self.time_ms);
-        let context = &mut Context::new(&User::ANONYMOUS, false);
+        let context = &mut Context::new(&User::ANONYMOUS, false, self.work_limit(None));
         context.budget = Budget::new(work, usize::MAX, 0);
         // Any other command that names no key adds no data, and may delete more than the budget allows.
         for part in parts.iter().filter(|part| part.scope().keys().next().is_some()) {
             part.execute(&mut copy, context);
         }
-        budget.leave(context.budget.work_left());
+        budget.leave(work - context.budget.work_done() as usize);
         let growth = copy.bytes().cast_signed() - self.bytes().cast_signed();
         (!context.budget.is_exceeded()).then_some(growth)
     }
@@ -135,28 +135,13 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
     use crate::kv::Write;
-
-    /// Commands that are separated by `; ` form a transaction.
-    fn parse(line: &str) -> Mutation {
-        let step = |line: &str| {
-            let argv = line.split(' ').map(|argument| Bytes::from(argument.to_owned()));
-            Statement::parse(&argv.collect()).unwrap().unwrap()
-        };
-        let (watched, steps) = (Vec::new(), line.split("; ").map(step).collect::<Vec<_>>());
-        match &steps[..] {
-            [Statement::Write(mutation)] => mutation.clone(),
-            _ => Mutation::Transaction { watched, steps },
-        }
-    }
 
     fn store() -> Store {
         let mut store = Store::at_latest_level();
         let data = "RPUSH list a b c; SADD set a b; ZADD zset 1 a 2 b; HSET hash f 10; SET string value";
-        store.apply_write(1, 1000, &Write::new(parse(data), None));
+        store.apply_write(1, 1000, &Write::new(Mutation::parse(data), None));
         store
     }
 
@@ -185,7 +170,7 @@ mod tests {
             ("SORT list BY nosort GET s* STORE new", Impact::Adds),
         ] {
             assert_eq!(
-                store.impact(&parse(line), true, &TrialBudget::default()),
+                store.impact(&Mutation::parse(line), true, &TrialBudget::default()),
                 impact,
                 "{line}"
             );
@@ -194,7 +179,11 @@ mod tests {
 
     #[test]
     fn trials_share_their_budget() {
-        let (store, budget, write) = (store(), TrialBudget::default(), parse("SINTERSTORE set set"));
+        let (store, budget, write) = (
+            store(),
+            TrialBudget::default(),
+            Mutation::parse("SINTERSTORE set set"),
+        );
         let is_tried = |_: &u32| store.impact(&write, true, &budget) == Impact::Replaces;
         let tried = (0..10_000).take_while(is_tried).count();
         assert!((100..4096).contains(&tried), "{tried}");
@@ -205,17 +194,17 @@ mod tests {
         let store = store();
         for line in ["SETRANGE string 1 x", "SINTERSTORE set set"] {
             assert_eq!(
-                store.impact(&parse(line), true, &TrialBudget::default()),
+                store.impact(&Mutation::parse(line), true, &TrialBudget::default()),
                 Impact::Replaces
             );
             assert_eq!(
-                store.impact(&parse(line), false, &TrialBudget::default()),
+                store.impact(&Mutation::parse(line), false, &TrialBudget::default()),
                 Impact::Adds
             );
         }
         let large = format!("SADD set{}", " a".repeat(5000));
         assert_eq!(
-            store.impact(&parse(&large), true, &TrialBudget::default()),
+            store.impact(&Mutation::parse(&large), true, &TrialBudget::default()),
             Impact::Adds
         );
     }

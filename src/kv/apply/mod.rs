@@ -6,6 +6,7 @@ pub(super) mod encoding;
 pub(super) mod entry;
 pub(super) mod impact;
 pub(super) mod mutation;
+pub(super) mod pace;
 pub(super) mod read;
 pub(super) mod scripts;
 pub(super) mod transaction;

@@ -187,3 +187,19 @@ impl From<Read> for Statement {
         Statement::Read(read)
     }
 }
+
+#[cfg(test)]
+impl Mutation {
+    /// Commands that are separated by `; ` form a transaction.
+    pub(crate) fn parse(line: &str) -> Mutation {
+        let step = |line: &str| {
+            let argv = line.split(' ').map(|argument| Bytes::from(argument.to_owned()));
+            Statement::parse(&argv.collect()).unwrap().unwrap()
+        };
+        let (watched, steps) = (Vec::new(), line.split("; ").map(step).collect::<Vec<_>>());
+        match &steps[..] {
+            [Statement::Write(mutation)] => mutation.clone(),
+            _ => Mutation::Transaction { watched, steps },
+        }
+    }
+}

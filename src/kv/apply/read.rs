@@ -59,7 +59,7 @@ impl Read {
 impl Store {
     #[cfg(test)]
     pub(crate) fn read(&self, read: &Read, user: &User, now_ms: u64) -> Reply {
-        self.read_within(read, user, now_ms, &mut Budget::for_reads())
+        self.read_within(read, user, now_ms, &mut Budget::for_reads(self.work_limit(None)))
     }
 
     /// Replies to a user's read. `now_ms` is as for [`Store::query`]. Several reads may share the budget.

@@ -14,7 +14,7 @@ use crate::kv::ops::scope::invalid_key;
 use crate::kv::ops::{Context, Cost, Source, WriteOp};
 use crate::kv::{
     Budget, Code, Command, LEASE_KEYS_MAX, Mutation, Query, REMEMBERED_MAX_BYTES, Read, Reply, Shape,
-    Statement, Store, VALUE_MAX_BYTES, Write,
+    Statement, Store, TrialBudget, VALUE_MAX_BYTES, Write,
 };
 
 /// The maximum number of steps in a transaction. Clients send pipelines as transactions, and this many short steps
@@ -108,10 +108,13 @@ impl WriteOp for Exec<'_> {
             returned,
             processed: PROCESSED_MAX_BYTES,
             read,
-            collection_reads: Budget::for_reads(),
+            collection_reads: Budget::for_reads(context.budget.limit()),
         };
         let execute = |step| store.step(step, &mut allowance, context);
-        Reply::List(self.steps.iter().map(execute).collect())
+        let replies = self.steps.iter().map(execute).collect();
+        store.keys.count_work(allowance.collection_reads.work_done());
+        context.budget.include(&allowance.collection_reads);
+        Reply::List(replies)
     }
 
     fn validation_error(&self) -> Option<Reply> {
@@ -211,17 +214,21 @@ impl Store {
         )
     }
 
-    /// The number of value bytes that would be cached for retries of this write.
-    pub(crate) fn cached_bytes(&self, write: &Write) -> usize {
+    /// The number of value bytes that would be cached for retries of this write. Reads of collections count only if
+    /// they fit in `trials`; the others fail when the entry is applied.
+    pub(crate) fn cached_bytes(&self, write: &Write, trials: &TrialBudget) -> usize {
         if write.dedup.is_none() {
             return 0;
         }
-        let budget = &mut Budget::for_reads();
+        let work = trials.left();
+        let budget = &mut Budget::for_reads(self.work_limit(Some(work as u64)));
         let of_steps = write.mutation.steps().iter().map(|step| match step {
             Statement::Write(mutation) => mutation.reply_bytes(self),
             Statement::Read(read) => length(&self.read_within(read, &write.user, self.time_ms, budget)),
         });
-        write.mutation.reply_bytes(self) + of_steps.sum::<usize>()
+        let bytes = write.mutation.reply_bytes(self) + of_steps.sum::<usize>();
+        trials.leave(work - budget.work_done() as usize);
+        bytes
     }
 
     /// The error if a transaction revokes more keys than one lease may have, which would stall other clients. Only the

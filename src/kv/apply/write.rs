@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::kv::apply::control::level_too_low;
 use crate::kv::keyspace::hash_words;
+use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::{Context, Feature, Source};
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::{Code, Error, FeatureLevel, Mutation, Reply, Store, TOKEN_MAX_BYTES, User};
@@ -128,6 +129,13 @@ impl Write {
         }))
     }
 
+    #[inline]
+    pub(super) fn context(&self, limit: WorkLimit) -> Context<'_> {
+        let mut context = Context::new(&self.user, self.dedup.is_some(), limit);
+        context.budget.limit_memory(self.memory_limit);
+        context
+    }
+
     /// The error for a write that is invalid in any state.
     fn validation_error(&self) -> Option<Reply> {
         let text = match self.dedup() {
@@ -149,6 +157,11 @@ impl Store {
     /// Applies a write. `index` and `time_ms` are as for [`Store::apply`].
     pub(crate) fn apply_write(&mut self, index: u64, time_ms: u64, write: &Write) -> Reply {
         self.begin_entry(index, time_ms);
+        self.run_write(write, &mut write.context(self.work_limit(None)))
+    }
+
+    #[inline]
+    pub(super) fn run_write(&mut self, write: &Write, context: &mut Context<'_>) -> Reply {
         if self.level() < FeatureLevel::LATEST && self.level() < write.level() {
             return level_too_low(write.level());
         }
@@ -158,8 +171,6 @@ impl Store {
         if let Err(error) = self.authorize(write) {
             return Reply::Error(error);
         }
-        let context = &mut Context::new(&write.user, write.dedup.is_some());
-        context.budget.limit_memory(write.memory_limit);
         match write.dedup() {
             None => write.mutation.execute(self, context),
             Some(Dedup::Once { token, window_ms }) => self.once(token, *window_ms, &write.mutation, context),

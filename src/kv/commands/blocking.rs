@@ -204,6 +204,10 @@ impl WriteOp for BlockingPop {
         self.inner().validation_error()
     }
 
+    fn reach(&self) -> u64 {
+        self.count()
+    }
+
     fn returns_values(&self) -> bool {
         true
     }

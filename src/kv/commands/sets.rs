@@ -138,6 +138,10 @@ impl CollectionWrite for SetPop {
     const RETURNS_ELEMENTS: bool = true;
     const ONLY_REMOVES: bool = true;
 
+    fn reach(&self) -> u64 {
+        self.count.unwrap_or(1)
+    }
+
     fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
         let set = store.collection::<Sets>(&self.key)?;
         // The seed is replicated state, so all nodes pick the same members.
@@ -220,10 +224,7 @@ impl CollectionWrite for SetStore {
         members
             .iter()
             .try_for_each(|(member, _)| budget.insert(member, &[]))?;
-        let mut set = Table::default();
-        for (member, _) in members {
-            set.insert(member, &[]);
-        }
+        let set = Table::from_distinct(members.into_iter().map(|(member, _)| (member, b"")));
         let event = match self.operator {
             Operator::Union => "sunionstore",
             Operator::Intersection => "sinterstore",

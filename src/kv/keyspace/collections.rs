@@ -103,7 +103,7 @@ impl Keyspace {
     }
 
     /// Adds work on collections to [`Keyspace::written_bytes`].
-    pub(in crate::kv) fn count_work(&mut self, bytes: usize) {
-        self.written_bytes += bytes as u64;
+    pub(in crate::kv) fn count_work(&mut self, bytes: u64) {
+        self.written_bytes += bytes;
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A command pays before it changes anything. Work is measured in bytes, with fixed equivalents for visiting and for
 //! looking up an element. Every node must reject the same commands, so the prices and the limits of an entry are part
-//! of feature level 2. Rejected commands pay for the work that they did.
+//! of the feature level. Rejected commands pay for the work that they did.
 
 use std::num::NonZeroU64;
 
@@ -10,11 +10,20 @@ use bytes::Bytes;
 
 use crate::base::rng::Rng;
 use crate::kv::types::Score;
-use crate::kv::{Code, Error, REMEMBERED_MAX_BYTES, Reply, Store, VALUE_MAX_BYTES};
+use crate::kv::{Code, Error, FeatureLevel, REMEMBERED_MAX_BYTES, Reply, Store, VALUE_MAX_BYTES};
 
 const VISIT_BYTES: usize = 64;
-const LOOKUP_BYTES: usize = 1024;
-const ENTRY_WORK_BYTES: usize = 256 << 20;
+pub(in crate::kv) const LOOKUP_BYTES: u64 = 1024;
+
+/// The work of all reads of an entry, and up to level 2 also of all its writes.
+const BASE_WORK_BYTES: u64 = 256 << 20;
+
+/// The work of all writes of an entry from level 3: enough to store a million members that come from several sets.
+const WRITE_WORK_BYTES: u64 = 8 << 30;
+
+/// The content of all elements that an entry stores. A result is built before its size can be checked against the
+/// memory limit.
+const STORED_MAX_BYTES: usize = 1 << 30;
 
 /// The size of a reply's element besides its content. It keeps a forwarded reply within the decoder's item limit.
 const REPLY_ELEMENT_BYTES: usize = 24;
@@ -25,10 +34,34 @@ const TOO_LONG: &str = "reply too large; request fewer elements at once; nothing
 const TOO_LONG_TO_CACHE: &str = "the reply is too long to be remembered; nothing was done";
 const OUT_OF_MEMORY: &str = "the result would exceed limits.max_memory; nothing was written";
 
+/// How much work the commands of an entry may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WorkLimit {
+    Level2,
+    /// Trimming has an allowance of its own: see [`Budget::trim`].
+    Level3,
+    /// For an attempt whose result is discarded if it needs more than this.
+    Slice(u64),
+}
+
+impl WorkLimit {
+    pub(in crate::kv) fn at(level: FeatureLevel) -> WorkLimit {
+        if level >= FeatureLevel::V3 {
+            WorkLimit::Level3
+        } else {
+            WorkLimit::Level2
+        }
+    }
+}
+
 /// The work and the reply bytes that remain for one or more commands.
 #[derive(Clone, Debug)]
 pub(crate) struct Budget {
-    work: usize,
+    limit: WorkLimit,
+    work_max: u64,
+    work: u64,
+    trimmed: u64,
+    stored_bytes: usize,
     reply: usize,
     is_cached: bool,
     is_exceeded: bool,
@@ -40,7 +73,11 @@ pub(crate) struct Budget {
 impl Budget {
     pub(crate) const fn new(work: usize, reply: usize, seed: u64) -> Budget {
         Budget {
-            work,
+            limit: WorkLimit::Slice(work as u64),
+            work_max: work as u64,
+            work: 0,
+            trimmed: 0,
+            stored_bytes: 0,
             reply,
             is_cached: false,
             is_exceeded: false,
@@ -50,17 +87,39 @@ impl Budget {
     }
 
     /// For all writes of an entry. `is_cached` is true under `ONCE` and `SEQ`.
-    pub(crate) const fn for_entry(is_cached: bool) -> Budget {
+    #[inline]
+    pub(in crate::kv) const fn for_entry(is_cached: bool, limit: WorkLimit) -> Budget {
         let reply = if is_cached { REMEMBERED_MAX_BYTES } else { 5 << 20 };
+        let work_max = match limit {
+            WorkLimit::Level2 => BASE_WORK_BYTES,
+            WorkLimit::Level3 => WRITE_WORK_BYTES,
+            WorkLimit::Slice(work) => work,
+        };
         Budget {
+            limit,
+            work_max,
             is_cached,
-            ..Budget::new(ENTRY_WORK_BYTES, reply, 0)
+            ..Budget::new(0, reply, 0)
         }
     }
 
     /// For all reads of a transaction or script.
-    pub(crate) const fn for_reads() -> Budget {
-        Budget::new(ENTRY_WORK_BYTES, 11 << 20, 0)
+    pub(in crate::kv) fn for_reads(limit: WorkLimit) -> Budget {
+        let writes = Budget::for_entry(false, limit);
+        Budget {
+            work_max: writes.work_max.min(BASE_WORK_BYTES),
+            reply: 11 << 20,
+            ..writes
+        }
+    }
+
+    pub(in crate::kv) fn limit(&self) -> WorkLimit {
+        self.limit
+    }
+
+    /// Counts as exceeded if `other`, which covered other commands of the same entry, is.
+    pub(in crate::kv) fn include(&mut self, other: &Budget) {
+        self.is_exceeded |= other.is_exceeded;
     }
 
     pub(in crate::kv) fn limit_memory(&mut self, limit: Option<NonZeroU64>) {
@@ -83,8 +142,8 @@ impl Budget {
         self.is_exceeded
     }
 
-    pub(crate) fn work_left(&self) -> usize {
-        self.work
+    pub(crate) fn work_done(&self) -> u64 {
+        self.work + self.trimmed
     }
 
     /// The reply bytes that remain. A transaction shares them with its other steps.
@@ -99,11 +158,41 @@ impl Budget {
     }
 
     pub(in crate::kv) fn spend(&mut self, bytes: usize) -> Result<(), Error> {
-        self.work = self
-            .work
-            .checked_sub(bytes)
-            .ok_or_else(|| self.exceeded(TOO_MUCH_WORK))?;
+        self.pay(bytes as u64)
+    }
+
+    fn pay(&mut self, work: u64) -> Result<(), Error> {
+        if work > self.work_max - self.work {
+            return Err(self.exceeded(TOO_MUCH_WORK));
+        }
+        self.work += work;
         Ok(())
+    }
+
+    /// Lets `pay` pay for removing a range. From level 3 a range of any size is accepted, so that a cleanup that has
+    /// fallen behind recovers, unless the entry has already removed as much as its other writes may process.
+    pub(in crate::kv) fn trim(
+        &mut self,
+        pay: impl FnOnce(&mut Budget) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        if self.limit != WorkLimit::Level3 {
+            return pay(self);
+        }
+        if self.trimmed > WRITE_WORK_BYTES {
+            return Err(self.exceeded(TOO_MUCH_WORK));
+        }
+        let mut unlimited = Budget::for_entry(false, WorkLimit::Slice(u64::MAX));
+        pay(&mut unlimited)?;
+        self.trimmed += unlimited.work;
+        Ok(())
+    }
+
+    /// Pays for changing keys, which counts only towards a slice: entries have other limits on keys.
+    pub(in crate::kv) fn check_slice(&mut self, keys: usize) -> Result<(), Error> {
+        match self.limit {
+            WorkLimit::Slice(_) => self.lookups(keys),
+            WorkLimit::Level2 | WorkLimit::Level3 => Ok(()),
+        }
     }
 
     /// Pays for an element that an iteration passes.
@@ -113,12 +202,12 @@ impl Budget {
 
     /// Pays for searches by index.
     pub(in crate::kv) fn lookups(&mut self, count: usize) -> Result<(), Error> {
-        self.spend(LOOKUP_BYTES.saturating_mul(count))
+        self.pay(LOOKUP_BYTES.saturating_mul(count as u64))
     }
 
     /// Pays for finding, sorting or removing an element.
     pub(in crate::kv) fn lookup(&mut self, element: &[u8]) -> Result<(), Error> {
-        self.spend(LOOKUP_BYTES + element.len())
+        self.pay(LOOKUP_BYTES + element.len() as u64)
     }
 
     /// Pays for storing an element, and checks its length.
@@ -127,7 +216,13 @@ impl Budget {
             let text = format!("element exceeds maximum allowed size ({VALUE_MAX_BYTES} bytes)");
             return Err(Error::new(Code::Err, text));
         }
-        self.spend(LOOKUP_BYTES + name.len() + value.len())
+        let bytes = name.len() + value.len();
+        if bytes > STORED_MAX_BYTES - self.stored_bytes {
+            return Err(self.exceeded(TOO_MUCH_WORK));
+        }
+        self.pay(LOOKUP_BYTES + bytes as u64)?;
+        self.stored_bytes += bytes;
+        Ok(())
     }
 
     /// Pays for an element of a reply.
@@ -173,5 +268,35 @@ impl Budget {
     fn exceeded(&mut self, text: &'static str) -> Error {
         self.is_exceeded = true;
         Error::new(Code::Err, text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_union_of_two_sets_can_store_a_million_members() {
+        let (mut budget, member) = (Budget::for_entry(false, WorkLimit::Level3), [0; 100]);
+        for _ in 0..1_000_000 {
+            (0..3).try_for_each(|_| budget.lookup(&member)).unwrap();
+            budget.insert(&member, &[]).unwrap();
+        }
+        assert!(budget.lookups(5_000_000).is_err());
+    }
+
+    #[test]
+    fn one_trim_may_have_any_size_and_leaves_the_budget_to_other_commands() {
+        let mut budget = Budget::for_entry(false, WorkLimit::Level3);
+        assert_eq!(budget.trim(|budget| budget.lookups(1 << 30)), Ok(()));
+        assert_eq!(budget.lookups(1 << 20), Ok(()));
+        assert!(budget.trim(|budget| budget.lookups(1)).is_err());
+    }
+
+    #[test]
+    fn the_stored_bytes_have_a_lower_limit_than_the_work() {
+        let (mut budget, element) = (Budget::for_entry(false, WorkLimit::Level3), vec![0; 1 << 20]);
+        let stored = (0..).take_while(|_| budget.insert(&element, &[]).is_ok());
+        assert_eq!(stored.count(), 1024);
     }
 }

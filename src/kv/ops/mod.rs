@@ -18,6 +18,7 @@ use bytes::Bytes;
 use crate::kv::apply::scripts::effects::Effects;
 use crate::kv::codec::fields::Reader;
 use crate::kv::commands::generic::keys::Visited;
+use crate::kv::ops::budget::WorkLimit;
 use crate::kv::{BlockingPop, Budget, FeatureLevel, Malformed, Query, Reply, Scope, Store, User};
 
 /// What reads and writes have in common. Implemented by `operations!`.
@@ -45,6 +46,12 @@ pub(crate) trait WriteOp: Operation {
     /// The error if it is invalid in any state. The keys of its scope have already been checked.
     fn validation_error(&self) -> Option<Reply> {
         None
+    }
+
+    /// The most stored elements or keys that it processes besides those that it names. It must pay the budget for
+    /// them. A write that copies need not say. See [`Store::pace`].
+    fn reach(&self) -> u64 {
+        0
     }
 
     /// The key whose value it replies with, which counts towards the limits on reply size.
@@ -92,7 +99,12 @@ pub(crate) trait ReadOp: Operation {
         None
     }
 
-    /// Like `execute`. A read whose work depends on the data overrides this and pays the budget.
+    /// Whether its work depends on the data.
+    fn pays_budget(&self) -> bool {
+        false
+    }
+
+    /// Like `execute`. A read that pays the budget overrides this.
     fn execute_within(&self, store: &Store, user: &User, now_ms: u64, _: &mut Budget) -> Reply {
         self.execute(store, user, now_ms)
     }
@@ -120,12 +132,12 @@ pub(crate) struct Context<'a> {
 
 impl<'a> Context<'a> {
     #[inline]
-    pub(super) fn new(user: &'a User, is_cached: bool) -> Context<'a> {
+    pub(super) fn new(user: &'a User, is_cached: bool, limit: WorkLimit) -> Context<'a> {
         Context {
             user,
             is_cached,
             visited: Visited::default(),
-            budget: Budget::for_entry(is_cached),
+            budget: Budget::for_entry(is_cached, limit),
         }
     }
 }

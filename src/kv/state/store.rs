@@ -75,7 +75,7 @@ impl Store {
             return self.apply_write(index, time_ms, &command.clone().into());
         }
         self.begin_entry(index, time_ms);
-        let context = &mut Context::new(&User::ANONYMOUS, false);
+        let context = &mut Context::new(&User::ANONYMOUS, false, self.work_limit(None));
         with_command!(command, op => {
             let error = op.scope().key_error().or_else(|| op.validation_error());
             error.unwrap_or_else(|| op.execute(self, context))

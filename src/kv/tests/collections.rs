@@ -7,7 +7,7 @@ use support::collection_commands::Generator;
 
 use crate::kv::commands::generic::describe::{Describe, Property};
 use crate::kv::{
-    Dedup, FeatureLevel, History, LogEntry, Mutation, Reply, Restore, Statement, Store, User, Write,
+    Control, Dedup, FeatureLevel, History, LogEntry, Mutation, Reply, Restore, Statement, Store, User, Write,
 };
 
 fn parse(words: Vec<String>) -> Option<Statement> {
@@ -42,7 +42,12 @@ fn run(store: &mut Store, line: &str) -> Reply {
 }
 
 fn store_with(lines: &str) -> Store {
-    let mut store = Store::at_latest_level();
+    store_at(FeatureLevel::LATEST, lines)
+}
+
+fn store_at(level: FeatureLevel, lines: &str) -> Store {
+    let mut store = Store::new();
+    store.settings.level = level;
     apply(
         &mut store,
         &transaction(lines.split("; ").map(statement).collect()),
@@ -199,7 +204,10 @@ fn random_picks_are_distinct_and_reach_every_member() {
 #[test]
 fn the_steps_of_an_entry_share_the_limits_and_an_excess_changes_nothing() {
     let large = "x".repeat(3 << 20);
-    let mut store = store_with(&format!("RPUSH l {large} {large}; SADD s {large}"));
+    let mut store = store_at(
+        FeatureLevel::V2,
+        &format!("RPUSH l {large} {large}; SADD s {large}"),
+    );
     let hash = store.hash();
     assert!(strings(run(&mut store, "LPOP l 2"))[0].contains("reply too large"));
     assert!(
@@ -225,6 +233,33 @@ fn the_steps_of_an_entry_share_the_limits_and_an_excess_changes_nothing() {
         &transaction(vec![statement("SDIFFSTORE d s s"); 44]),
     ));
     assert_eq!(replies.len(), 2);
+}
+
+#[test]
+fn from_level_3_a_range_of_any_size_can_be_removed_or_stored() {
+    let mut store = store_at(FeatureLevel::V2, "SET k v");
+    for third in 0..3 {
+        let members: String = (0..90_000).map(|n| format!(" {third} {third}/{n}")).collect();
+        run(&mut store, &format!("ZADD z{members}"));
+        run(
+            &mut store,
+            &format!("RPUSH l{}", format!(" {}", "x".repeat(1 << 20)).repeat(87)),
+        );
+    }
+    let lines = [
+        "ZRANGESTORE y z 0 139999",
+        "ZREMRANGEBYRANK z 0 -2",
+        "LTRIM l 0 0",
+    ];
+    for line in lines {
+        assert!(strings(run(&mut store, line))[0].contains("work limit"), "{line}");
+    }
+    store.apply_control(store.applied() + 1, 0, &Control::RaiseLevel(FeatureLevel::V3));
+    let replies = vec![Reply::Integer(140_000), Reply::Integer(269_999), Reply::Ok];
+    assert_eq!(
+        apply(&mut store, &transaction(lines.map(statement).into())),
+        Reply::List(replies)
+    );
 }
 
 #[test]

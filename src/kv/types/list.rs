@@ -8,7 +8,7 @@ use std::ops::Range;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::summary::Summary;
-use crate::base::sequence::{Iter, Sequence};
+use crate::base::sequence::{Builder, Iter, Sequence};
 
 /// A link covers this many bytes of both elements, so that a large neighbour does not slow down a change.
 const LINK_BYTES: usize = 128;
@@ -20,6 +20,14 @@ pub(in crate::kv) struct List {
 }
 
 impl List {
+    pub(in crate::kv) fn from_elements(elements: &[&[u8]]) -> List {
+        let summary = List::default().contribution(0..0, elements.iter().copied());
+        let mut items = Builder::default();
+        elements.iter().for_each(|element| items.push(element));
+        let items = items.finish();
+        List { items, summary }
+    }
+
     pub(in crate::kv) fn len(&self) -> usize {
         self.items.len()
     }

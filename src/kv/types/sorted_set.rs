@@ -4,7 +4,10 @@ use std::ops::Range;
 
 use super::score::Score;
 use super::table::Table;
-use crate::base::sequence::Sequence;
+use crate::base::sequence::{Builder, Sequence};
+
+/// Removing one member by its name costs about as much as passing this many.
+const REMOVAL_PASSES: usize = 24;
 
 /// A member and its score.
 pub(in crate::kv) type Scored<'a> = (&'a [u8], Score);
@@ -17,6 +20,18 @@ pub(in crate::kv) struct SortedSet {
 }
 
 impl SortedSet {
+    /// The set that results from inserting these members in order. They must differ.
+    pub(in crate::kv) fn from_distinct(mut members: Vec<Scored<'_>>) -> SortedSet {
+        let scores = Table::from_distinct(members.iter().map(|(member, score)| (*member, score.to_bytes())));
+        members.sort_unstable_by_key(|&(member, score)| (score.to_bytes(), member));
+        let mut order = Builder::default();
+        members
+            .into_iter()
+            .for_each(|(member, score)| order.push(&item(member, score)));
+        let order = order.finish();
+        SortedSet { scores, order }
+    }
+
     pub(in crate::kv) fn len(&self) -> usize {
         self.order.len()
     }
@@ -63,8 +78,15 @@ impl SortedSet {
     }
 
     pub(in crate::kv) fn remove_range(&mut self, ranks: Range<usize>) {
-        for (member, _) in self.order.range(ranks.clone()).filter_map(scored) {
-            self.scores.remove(member);
+        let mut removed = self.order.range(ranks.clone());
+        if removed.len() <= 1 + self.len() / REMOVAL_PASSES {
+            for (member, _) in removed.filter_map(scored) {
+                self.scores.remove(member);
+            }
+        } else if let (Some(first), Some(last)) = (removed.next(), removed.next_back()) {
+            let range = first.split_at(Score::BYTES)..=last.split_at(Score::BYTES);
+            self.scores
+                .remove_where(|(member, score)| range.contains(&(score, member)));
         }
         self.order.remove(ranks);
     }
@@ -84,4 +106,49 @@ fn item(member: &[u8], score: Score) -> Vec<u8> {
 fn scored(item: &[u8]) -> Option<Scored<'_>> {
     let (score, member) = item.split_at_checked(Score::BYTES)?;
     Some((member, Score::from_bytes(score)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::rng::Rng;
+
+    fn assert_same(left: &SortedSet, right: &SortedSet) {
+        let ((left_items, left_summary), (right_items, right_summary)) =
+            (left.scores.parts(), right.scores.parts());
+        assert!(left.order.iter().eq(right.order.iter()) && left_items.iter().eq(right_items.iter()));
+        assert_eq!(left_summary, right_summary);
+    }
+
+    /// Released versions change one member at a time, and every node must reach the same order and digest.
+    #[test]
+    fn changes_in_bulk_equal_changes_of_single_members() {
+        for len in [0, 1, 2, 128, 129, 130, 2000] {
+            let rng = &mut Rng::new(len);
+            let name = |n: u64| {
+                format!(
+                    "{n}{}",
+                    "x".repeat([0, 3, 254, 2500][(n % 23).min(n % 4) as usize])
+                )
+            };
+            let names: Vec<_> = (0..len).rev().map(name).collect();
+            let mut score = || Score::new(rng.below(9) as f64 - 4.0).unwrap();
+            let members: Vec<_> = names.iter().map(|name| (name.as_bytes(), score())).collect();
+            let mut single = SortedSet::default();
+            for (member, score) in &members {
+                single.insert(member, *score);
+            }
+            let mut bulk = SortedSet::from_distinct(members);
+            assert_same(&bulk, &single);
+            while bulk.len() > 1 {
+                let start = rng.below(bulk.len() as u64 / 2) as usize;
+                let ranks = start..start + 1 + rng.below(bulk.len() as u64 / 2) as usize;
+                for (member, _) in bulk.range(ranks.clone()) {
+                    single.remove(member);
+                }
+                bulk.remove_range(ranks);
+                assert_same(&bulk, &single);
+            }
+        }
+    }
 }

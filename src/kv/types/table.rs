@@ -11,7 +11,7 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::summary::Summary;
-use crate::base::sequence::Sequence;
+use crate::base::sequence::{Builder, Sequence};
 
 const SMALL_MAX: usize = 128;
 pub(super) const HASH_BYTES: usize = 4;
@@ -27,6 +27,27 @@ pub(in crate::kv) struct Table {
 }
 
 impl Table {
+    /// The table that results from inserting these entries in order. Their names must differ.
+    pub(in crate::kv) fn from_distinct<'a, V: AsRef<[u8]>>(
+        entries: impl Iterator<Item = (&'a [u8], V)>,
+    ) -> Table {
+        let mut entries: Vec<_> = entries
+            .map(|(name, value)| (xxh3_64(name) as u32, name, value))
+            .collect();
+        if entries.len() > SMALL_MAX {
+            entries.sort_unstable_by_key(|&(hash, name, _)| (hash, name.len(), name));
+        }
+        let (mut items, mut summary) = (Builder::default(), Summary::default());
+        for (_, name, value) in entries {
+            let mut item = prefix(name, value.as_ref().len());
+            item.extend_from_slice(value.as_ref());
+            summary += summarize(&item);
+            items.push(&item);
+        }
+        let items = items.finish();
+        Table { items, summary }
+    }
+
     pub(in crate::kv) fn len(&self) -> usize {
         self.items.len()
     }
@@ -91,6 +112,19 @@ impl Table {
         self.summary -= old;
         self.items.remove(index..index + 1);
         true
+    }
+
+    /// Removes the entries that meet a condition, in one pass over all.
+    pub(super) fn remove_where(&mut self, is_removed: impl Fn(Entry<'_>) -> bool) {
+        let mut kept = Builder::default();
+        for item in self.items.iter() {
+            if is_removed(entry(item)) {
+                self.summary -= summarize(item);
+            } else {
+                kept.push(item);
+            }
+        }
+        self.items = kept.finish();
     }
 
     pub(super) fn parts(&self) -> (&Sequence, Summary) {

@@ -94,8 +94,8 @@ impl HealthMonitor {
         cx.raft.set_peer_health(health.collect());
     }
 
-    /// A leader that is low on space transfers leadership to a member that is not.
-    pub fn yield_for_space(&mut self, cx: &mut Context) {
+    /// A leader with a defect transfers leadership to a member that has none.
+    pub fn yield_leadership(&mut self, cx: &mut Context, defect: &str) {
         let (term, now) = (cx.raft.term(), cx.now.ticks);
         if cx.raft.is_transferring() || (term, now) < self.transfer_at {
             return;
@@ -113,7 +113,7 @@ impl HealthMonitor {
         let retry_ms = TRANSFER_RETRY_TIMEOUTS * cx.raft.election_timeout_ms();
         self.transfer_at = (term, now.after(retry_ms));
         if cx.raft.transfer(Some(successor)).is_ok() {
-            tracing::warn!(%successor, "this leader is low on disk space; transferring leadership");
+            tracing::warn!(%successor, "this leader {defect}; transferring leadership");
         }
     }
 }
@@ -123,6 +123,7 @@ fn defect(report: &Report) -> Option<&'static str> {
     let defects = [
         (report.low_on_space, "is low on disk space"),
         (report.disk_stalled, "has a stalled disk"),
+        (report.apply_stalled, "is stalled applying an entry"),
         (report.diverged, "has diverged from the other members"),
     ];
     defects

@@ -55,6 +55,12 @@ pub trait Host {
         job();
     }
 
+    /// Applies a slow entry in the background. The replica polls for the result, and applies the entry itself if the
+    /// job is dropped. The default runs it before returning.
+    fn run_entry(&mut self, job: Box<dyn FnOnce() + Send>) {
+        job();
+    }
+
     /// Frees a replaced or flushed state in the background.
     fn discard(&mut self, garbage: Garbage);
 

@@ -27,7 +27,8 @@ pub struct Options {
     pub snapshot_timeout_ms: u64,
     /// The minimum size of the log after the last snapshot that triggers the next one.
     pub snapshot_log_bytes: u64,
-    /// The bytes of values after which applying pauses until the next iteration. See [`APPLY_WRITTEN_BYTES`].
+    /// The bytes of values after which applying pauses until the next iteration. An entry that needs more work than
+    /// that is applied in the background. See [`APPLY_WRITTEN_BYTES`].
     pub apply_written_bytes: u64,
 }
 

@@ -3,7 +3,7 @@
 use arrayvec::ArrayVec;
 
 use super::{Replica, UnreadableEntry};
-use crate::kv::{self, Command, LOOKUP_BATCH_SIZE, LogEntry, Mutation, OriginTag, Write};
+use crate::kv::{self, Command, LOOKUP_BATCH_SIZE, LogEntry, Mutation, OriginTag, Pace, Reply, Store, Write};
 use crate::node::api::Stage;
 use crate::node::context::{Founding, Host, Origin, Received};
 use crate::node::requests::StreamResponse;
@@ -59,11 +59,11 @@ impl<C> Replica<C> {
         }
         let began = host.stamp();
         let limit_bytes = self.cx.store.written_bytes() + self.cx.options.apply_written_bytes;
-        let mut result = Ok(());
         let mut entries = committed.into_iter();
+        let mut result = self.finish_slow_entry(&mut entries, host);
         // Reused and never moved, because it takes several kilobytes even if it holds one entry.
         let mut batch = ArrayVec::<Decoded, LOOKUP_BATCH_SIZE>::new();
-        while entries.len() > 0 && result.is_ok() && self.cx.store.written_bytes() < limit_bytes {
+        while entries.len() > 0 && result.is_ok() && self.may_apply(limit_bytes) {
             batch.clear();
             batch.extend(entries.by_ref().take(LOOKUP_BATCH_SIZE).map(Decoded::from));
             result = self.apply_batch(&batch, limit_bytes, host);
@@ -79,6 +79,26 @@ impl<C> Replica<C> {
         result
     }
 
+    fn may_apply(&self, limit_bytes: u64) -> bool {
+        self.cx.store.written_bytes() < limit_bytes && !self.slow_entry.is_started()
+    }
+
+    /// Completes the first entry if it was applied in the background.
+    fn finish_slow_entry(
+        &mut self,
+        entries: &mut impl Iterator<Item = Entry>,
+        host: &mut impl Host<CallId = C>,
+    ) -> Result<(), UnreadableEntry> {
+        if self.slow_entry.is_started()
+            && let Some(entry) = entries.next()
+        {
+            let (applied, previous) = (self.slow_entry.finish(), self.cx.store.clone());
+            self.apply(&Decoded::from(entry), applied.map(Box::new), host)?;
+            host.discard(previous.into());
+        }
+        Ok(())
+    }
+
     /// Prefetches the keys of all entries, then applies them within the budget.
     fn apply_batch(
         &mut self,
@@ -91,15 +111,32 @@ impl<C> Replica<C> {
             .store
             .prefetch(mutations.flat_map(|mutation| mutation.scope().keys()));
         for entry in entries {
-            if self.cx.store.written_bytes() >= limit_bytes {
+            if !self.may_apply(limit_bytes) {
                 break;
             }
-            self.apply(entry, host)?;
+            let slice = self.cx.options.apply_written_bytes;
+            let Some(Ok((time_ms, content))) = &entry.command else {
+                self.apply(entry, None, host)?;
+                continue;
+            };
+            match self.cx.store.pace(*time_ms, content, slice) {
+                Pace::Quick => self.apply(entry, None, host)?,
+                Pace::Applied(applied) => self.apply(entry, Some(applied), host)?,
+                Pace::Slow => self
+                    .slow_entry
+                    .start(&mut self.cx, *time_ms, content.clone(), host),
+            }
         }
         Ok(())
     }
 
-    fn apply(&mut self, entry: &Decoded, host: &mut impl Host<CallId = C>) -> Result<(), UnreadableEntry> {
+    /// `applied` is the state after the entry and its reply, if the entry was applied to a copy.
+    fn apply(
+        &mut self,
+        entry: &Decoded,
+        applied: Option<Box<(Store, Reply)>>,
+        host: &mut impl Host<CallId = C>,
+    ) -> Result<(), UnreadableEntry> {
         let index = entry.id.index;
         if self.cx.enter_applied_term(entry.id.term) {
             self.expiry.served_at(self.cx.store.time_ms());
@@ -115,7 +152,14 @@ impl<C> Replica<C> {
                     index,
                     reason: error.to_string(),
                 })?;
-                let reply = self.cx.store.apply_entry(index.0, *time_ms, content);
+                let reply = match applied {
+                    None => self.cx.store.apply_entry(index.0, *time_ms, content),
+                    Some(applied) => {
+                        let reply;
+                        (self.cx.store, reply) = *applied;
+                        reply
+                    }
+                };
                 self.on_internal_command(entry, host);
                 self.reads.feeds().record(&mut self.cx.store);
                 if let Some(garbage) = self.cx.store.take_garbage() {
@@ -172,6 +216,7 @@ impl<C> Replica<C> {
             return;
         }
         tracing::info!(%last, keys = store.len(), "replacing the local state with the leader's snapshot");
+        self.slow_entry.cancel(&mut self.cx, host);
         let old = std::mem::replace(&mut self.cx.store, store);
         self.reads.views().on_replaced();
         host.discard(old.into());

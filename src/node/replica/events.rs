@@ -191,7 +191,10 @@ impl<C> Replica<C> {
             self.clocks.review(&mut self.cx);
         }
         if self.needs_space() {
-            self.health.yield_for_space(&mut self.cx);
+            self.health.yield_leadership(&mut self.cx, "is low on disk space");
+        } else if self.slow_entry.is_overdue(&self.cx) {
+            self.health
+                .yield_leadership(&mut self.cx, "is stalled applying an entry");
         }
     }
 
@@ -200,6 +203,7 @@ impl<C> Replica<C> {
             allowed_level: allowed_level(&self.cx).0,
             low_on_space: self.needs_space(),
             disk_stalled: self.cx.raft.is_disk_stalled(),
+            apply_stalled: self.slow_entry.is_stalled(&self.cx),
             diverged: self.is_diverged(),
             read_only: self.space.is_read_only(&self.cx),
             reserve_depleted: self.space.has_used_half_of_reserve(),

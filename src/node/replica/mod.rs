@@ -9,6 +9,7 @@ mod dispatch;
 mod events;
 mod founding;
 mod scripts;
+mod slow_entry;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -31,6 +32,7 @@ use crate::node::requests::{
 use crate::node::scripts::Scripts;
 use crate::node::snapshot::{Compaction, Conditions};
 use crate::raft::{Entry, Envelope, Index, Raft, ReadReady, Ready, Ticks};
+use slow_entry::SlowEntry;
 
 /// A committed entry that this version cannot decode. Skipping it would make the states diverge.
 #[derive(Debug, thiserror::Error)]
@@ -55,6 +57,7 @@ pub struct Replica<C> {
     paused: ParkedWrites<Proposal<C>>,
     reserved: ReservedMemory,
     scripts: Scripts<C>,
+    slow_entry: SlowEntry,
     reads: Reads,
     blocked: Blocked,
     transfers: Transfers<C>,
@@ -96,6 +99,7 @@ impl<C> Replica<C> {
             inbound: InboundStreams::default(),
             paused: ParkedWrites::new(),
             scripts: Scripts::new(),
+            slow_entry: SlowEntry::default(),
             reserved: ReservedMemory::default(),
             reads: Reads::new(&cx, Feeds::new(cx.store.applied())),
             transfers: Transfers::new(),
@@ -161,6 +165,7 @@ impl<C> Replica<C> {
             self.scripts.deadline(cx).or_else(|| self.expiry.deadline(cx)),
             self.compaction.deadline(cx, self.conditions()),
             self.transfers.deadline(),
+            self.slow_entry.deadline(cx),
             Some(self.space.deadline(cx)),
             Some(self.health.deadline()),
         ];
@@ -176,6 +181,7 @@ impl<C> Replica<C> {
         self.run_timers(host);
         let (committed, confirmed) = self.flush_ready(host);
         self.apply_all(committed, host)?;
+        self.slow_entry.poll(&mut self.cx);
         self.reads.feeds().tell();
         self.advance_writes(host);
         self.reads.serve_ready(
@@ -303,6 +309,11 @@ impl<C> Replica<C> {
 
     pub(in crate::node) fn context(&self) -> &Context {
         &self.cx
+    }
+
+    /// Whether an entry has taken so long that a watchdog should restart the process.
+    pub(in crate::node) fn hangs(&self) -> bool {
+        self.slow_entry.hangs(&self.cx)
     }
 
     /// Whether this node leads.

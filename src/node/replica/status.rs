@@ -152,6 +152,7 @@ impl<C> Replica<C> {
             ));
         }
         self.disk_problems(&mut problems);
+        problems.extend(self.slow_entry.problem(&self.cx));
         let (bytes, limit) = (self.cx.store.bytes(), self.cx.options.max_memory_bytes);
         if limit > 0 && bytes >= limit - limit / 20 {
             problems.push(format!(

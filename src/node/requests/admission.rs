@@ -96,7 +96,7 @@ impl ReservedMemory {
     /// The error if there is no memory for the write or for its cached reply. A retry needs none.
     #[inline]
     fn memory_error(&self, cx: &Context, write: &Write, exceeded: Option<&'static str>) -> Option<Reply> {
-        let remembered = cx.store.cached_bytes(write);
+        let remembered = cx.store.cached_bytes(write, &cx.trials);
         if exceeded.is_none() && remembered <= REMEMBERED_MAX_BYTES || cx.store.is_retry(write, cx.time_ms())
         {
             return None;

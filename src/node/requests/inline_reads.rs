@@ -36,7 +36,7 @@ impl InlineReads {
         self.count += 1;
         let mut budget = Budget::new(work, REPLY_BYTES, self.count);
         let reply = store.read_within(read, user, now_ms, &mut budget);
-        self.work += work - budget.work_left();
+        self.work += budget.work_done() as usize;
         (!budget.is_exceeded()).then_some(reply)
     }
 }

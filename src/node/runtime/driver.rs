@@ -265,7 +265,9 @@ impl Driver {
         if let Some(pulse) = &mut self.pulse
             && self.next_pulse <= Instant::now()
         {
-            (pulse.beat)();
+            if !self.replica.hangs() {
+                (pulse.beat)();
+            }
             self.next_pulse = Instant::now() + pulse.interval;
         }
     }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::clock::Clock;
 use super::persist::{Disk, Job};
-use super::script_worker::ScriptWorker;
 use super::snapshot_workers::SnapshotThreads;
+use super::worker::Worker;
 use crate::kv::{self, Code, Garbage, History, Reply, View};
 use crate::node::api::{Stamp, discard};
 use crate::node::context::Host;
@@ -21,7 +21,8 @@ pub struct Io {
     pub clock: Clock,
     pub transport: Arc<Transport>,
     pub disk: Disk,
-    pub scripts: ScriptWorker,
+    pub scripts: Worker,
+    pub entries: Worker,
     pub snapshots: SnapshotThreads,
 }
 
@@ -73,6 +74,10 @@ impl Host for Io {
 
     fn run_script(&mut self, job: Box<dyn FnOnce() + Send>) {
         self.scripts.submit(job);
+    }
+
+    fn run_entry(&mut self, job: Box<dyn FnOnce() + Send>) {
+        self.entries.submit(job);
     }
 
     fn discard(&mut self, garbage: Garbage) {

@@ -9,9 +9,9 @@ mod memory;
 mod persist;
 mod pressure;
 mod replay;
-mod script_worker;
 mod snapshot_workers;
 mod startup;
+mod worker;
 
 use std::fmt;
 use std::time::Duration;

@@ -11,8 +11,8 @@ use super::handle::{Queue, reply_loading};
 use super::io::{Io, random_bytes};
 use super::persist::{Disk, Job};
 use super::replay::Replayed;
-use super::script_worker::ScriptWorker;
 use super::snapshot_workers::SnapshotThreads;
+use super::worker::Worker;
 use super::{NodeError, Options};
 use crate::kv::{History, Store};
 use crate::node::context::{Founding, Settings};
@@ -82,7 +82,8 @@ pub async fn run_with(
         clock,
         transport,
         disk,
-        scripts: ScriptWorker::start().map_err(no_thread)?,
+        scripts: Worker::start("scripts").map_err(no_thread)?,
+        entries: Worker::start("entries").map_err(no_thread)?,
         snapshots,
     };
     let driver = Driver::new(replica, io, queue, events, done, snapshot_events, options.pulse);

@@ -46,7 +46,7 @@ impl Calls<'_, '_> {
 
     fn execute(&mut self, statement: Statement) -> Result<Reply, Error> {
         let Scope::Channel { name, is_sharded, .. } = statement.scope() else {
-            return self.draft.execute(statement);
+            return self.timer.command(|| self.draft.execute(statement));
         };
         // The store knows no subscribers. Counting them can take long, so it is subject to the script's time limits.
         let mut count = self.broker.receivers(name, is_sharded);

@@ -34,7 +34,7 @@ fn run(store: &mut Store, request: &Write, broker: &Broker, timer: &mut Timer) -
             .first_script()
             .and_then(|script| script.grants.as_deref()),
         broker,
-        draft: Draft::begin(store, request, timer.time_ms())?,
+        draft: Draft::begin(store, request, timer.time_ms(), timer.slice_work())?,
         timer,
     };
     let reply = match request.mutation() {
@@ -75,7 +75,7 @@ impl Run<'_> {
                 Err(Failure::Rejected(error)) => Reply::Error(error),
                 Err(Failure::Aborted(error)) => return Err(error),
             },
-            step => self.draft.execute(step.clone())?,
+            step => self.timer.command(|| self.draft.execute(step.clone()))?,
         };
         self.draft.charge_reply(&reply)?;
         Ok(reply)
@@ -152,7 +152,7 @@ pub fn not_busy() -> Error {
 /// [`evaluate`] for a test that has no replica.
 #[cfg(test)]
 pub fn effects_of(store: &Store, request: &Write, time_ms: u64) -> Result<Write, Error> {
-    let timer = Timer::new(time_ms, Default::default(), Default::default());
+    let timer = Timer::new(time_ms, Default::default(), Default::default(), 0);
     evaluate(
         &mut store.clone(),
         request,

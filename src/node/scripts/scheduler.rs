@@ -3,12 +3,11 @@
 //! A script gets a short slice of the event loop. If it needs more, it starts again on the worker thread, while
 //! heartbeats and reads continue. Its result is valid only if the log has not grown, so other writes wait here.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use super::evaluate::{evaluate, not_busy};
 use super::speculation::Speculation;
-use super::timer::{LatestTime, SLICE_MICROS, Timer};
+use super::timer::{LatestTime, Progress, SLICE_MICROS, Timer};
 use crate::kv::{Code, Error, Mutation, Reply, ScriptAction, Store, Write, err};
 use crate::node::context::{Context, Host};
 use crate::node::feeds::Broker;
@@ -42,7 +41,9 @@ struct Job {
     after: EntryId,
     time_ms: u64,
     deadline: Ticks,
-    cancelled: Arc<AtomicBool>,
+    progress: Arc<Progress>,
+    /// When the scheduler last looked, and the command that was running.
+    seen: (Ticks, Option<u64>),
     result: Arc<Mutex<Option<Result<Write, Error>>>>,
 }
 
@@ -147,7 +148,14 @@ impl<C> Scripts<C> {
         if (is_slow || self.queue.len() > 1) && first.deadline < cx.now.ticks.after(needed_ms) {
             return Some(Verdict::Reject(busy()));
         }
-        let new_timer = |started| Timer::new(cx.time_ms(), self.latest_time.clone(), started);
+        let new_timer = |started| {
+            Timer::new(
+                cx.time_ms(),
+                self.latest_time.clone(),
+                started,
+                cx.options.apply_written_bytes,
+            )
+        };
         let mut timer = new_timer(host.stamp());
         let store = self.speculation.catch_up(cx, &mut timer, host);
         self.used_micros += timer.elapsed_micros();
@@ -174,7 +182,7 @@ impl<C> Scripts<C> {
     }
 
     fn poll_job(&mut self, cx: &Context) -> Option<Verdict> {
-        let Phase::Running(job) = &self.phase else {
+        let Phase::Running(job) = &mut self.phase else {
             return None;
         };
         if job.after != cx.raft.log().last() {
@@ -187,6 +195,7 @@ impl<C> Scripts<C> {
                 result.map_or_else(Verdict::Reject, |effects| Verdict::Replace(effects, job.time_ms)),
             );
         }
+        job.excuse_slow_command(cx.now.ticks);
         (job.deadline <= cx.now.ticks).then(|| {
             Verdict::Reject(err(format!(
                 "the script exceeded the time limit of {} ms, a quarter of limits.request_timeout; nothing was \
@@ -201,7 +210,7 @@ impl<C> Scripts<C> {
     pub fn end_iteration(&mut self, cx: &Context, host: &mut impl Host) -> bool {
         self.used_micros = 0;
         self.speculation.discard_if_old(cx, host);
-        self.has_backlog() && !self.is_running()
+        self.has_backlog() && !self.is_running() && !self.speculation.is_waiting(cx)
     }
 }
 
@@ -218,10 +227,11 @@ impl Job {
             after: cx.raft.log().last(),
             time_ms: timer.time_ms(),
             deadline: cx.now.ticks.after(time_limit_ms(cx)),
-            cancelled: Arc::default(),
+            progress: Arc::default(),
+            seen: (cx.now.ticks, None),
             result: Arc::default(),
         };
-        let (mut timer, slot) = (timer.until(Arc::clone(&job.cancelled)), Arc::clone(&job.result));
+        let (mut timer, slot) = (timer.until(Arc::clone(&job.progress)), Arc::clone(&job.result));
         host.run_script(Box::new(move || {
             let result = evaluate(&mut store, &write, &broker, &mut timer);
             if let Ok(mut slot) = slot.lock() {
@@ -230,11 +240,21 @@ impl Job {
         }));
         job
     }
+
+    /// The time of a command that spans several polls does not count, so that a script can trim or store whatever a
+    /// single command can. The limits on work and the request's timeout bound that time.
+    fn excuse_slow_command(&mut self, now: Ticks) {
+        let command = self.progress.command();
+        let (seen_at, seen_command) = std::mem::replace(&mut self.seen, (now, command));
+        if command.is_some() && command == seen_command {
+            self.deadline = self.deadline.after(now.since(seen_at));
+        }
+    }
 }
 
 impl Drop for Job {
     fn drop(&mut self) {
-        self.cancelled.store(true, Relaxed);
+        self.progress.cancel();
     }
 }
 
@@ -247,4 +267,27 @@ fn busy() -> Error {
         Code::Busy,
         "the leader is busy with slow scripts; nothing was written, try again later",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_time_within_one_command_extends_the_deadline() {
+        let mut job = Job {
+            after: EntryId::default(),
+            time_ms: 0,
+            deadline: Ticks(1000),
+            progress: Arc::default(),
+            seen: (Ticks(0), None),
+            result: Arc::default(),
+        };
+        let timer = Timer::new(0, Default::default(), Default::default(), 0).until(Arc::clone(&job.progress));
+        job.excuse_slow_command(Ticks(100));
+        timer.command(|| job.excuse_slow_command(Ticks(200)));
+        timer.command(|| [300, 700].map(|at| job.excuse_slow_command(Ticks(at))));
+        job.excuse_slow_command(Ticks(900));
+        assert_eq!(job.deadline, Ticks(1400));
+    }
 }

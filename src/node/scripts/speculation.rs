@@ -3,7 +3,7 @@
 //! The copy reads those entries from the log only when a script needs it, so other writes do no work for it.
 
 use super::timer::Timer;
-use crate::kv::Store;
+use crate::kv::{LogEntry, Pace, Store};
 use crate::node::context::{Context, Host};
 use crate::raft::{Index, Payload, Term, Ticks};
 
@@ -20,16 +20,23 @@ pub struct Speculation {
     /// A leader never truncates its log, so the copy is valid for this whole term.
     term: Term,
     expires: Ticks,
+    /// An entry of this term's log that is too slow for the event loop. The copy is made after the node has applied it.
+    awaited: u64,
 }
 
 impl Speculation {
-    /// Returns the state after the last entry, or `None` if the timer expired first. The next call then continues.
+    /// Returns the state after the last entry, or `None` if the timer expired first or a slow entry is in the
+    /// way. A later call then continues.
     pub fn catch_up(&mut self, cx: &Context, timer: &mut Timer, host: &mut impl Host) -> Option<&mut Store> {
-        let log = cx.raft.log();
+        if self.is_waiting(cx) {
+            return None;
+        }
+        let (log, slice) = (cx.raft.log(), cx.options.apply_written_bytes);
         let oldest = cx.store.applied().saturating_sub(MAX_LAG).max(log.base().index.0);
         if self.term != cx.raft.term() || self.store.as_ref().is_none_or(|store| store.applied() < oldest) {
             self.discard(host);
             (self.term, self.expires) = (cx.raft.term(), cx.now.ticks.after(MAX_AGE_MS));
+            self.awaited = 0;
         }
         let store = self.store.get_or_insert_with(|| cx.store.clone());
         loop {
@@ -38,13 +45,28 @@ impl Speculation {
             }
             let index = store.applied() + 1;
             match log.entry(Index(index)).map(|entry| &entry.payload) {
-                None => return Some(store),
+                None => return self.store.as_mut(),
                 Some(_) if timer.poll().is_err() => return None,
-                // The node stops when it has to apply an entry that it cannot decode.
-                Some(Payload::Command(bytes)) => drop(store.replay(index, bytes.clone()).ok()?),
+                Some(Payload::Command(bytes)) => {
+                    // The node stops when it has to apply an entry that it cannot decode.
+                    let (time_ms, entry) = LogEntry::decode(bytes.clone()).ok()?;
+                    match store.pace(time_ms, &entry, slice) {
+                        Pace::Quick => drop(store.apply_entry(index, time_ms, &entry)),
+                        Pace::Applied(applied) => *store = applied.0,
+                        Pace::Slow => break,
+                    }
+                }
                 Some(Payload::Noop | Payload::Membership(_)) => store.advance(index),
             }
         }
+        self.awaited = store.applied() + 1;
+        self.discard(host);
+        None
+    }
+
+    /// Whether the node has to apply a slow entry first.
+    pub fn is_waiting(&self, cx: &Context) -> bool {
+        self.term == cx.raft.term() && cx.store.applied() < self.awaited
     }
 
     /// Discards the copy if it holds the effects of a script that did not get into the log.

@@ -24,6 +24,25 @@ const WORKER_STEPS: u64 = 1 << 36;
 #[derive(Clone, Debug, Default)]
 pub struct LatestTime(Arc<AtomicU64>);
 
+/// What the scheduler shares with a run on the worker thread.
+#[derive(Debug, Default)]
+pub struct Progress {
+    is_cancelled: AtomicBool,
+    /// Incremented before and after each command.
+    commands: AtomicU64,
+}
+
+impl Progress {
+    pub fn cancel(&self) {
+        self.is_cancelled.store(true, Relaxed);
+    }
+
+    /// Identifies the command that is running, if any.
+    pub fn command(&self) -> Option<u64> {
+        Some(self.commands.load(Relaxed)).filter(|count| count % 2 == 1)
+    }
+}
+
 /// Measures one run of a script.
 #[derive(Debug)]
 pub struct Timer {
@@ -33,25 +52,28 @@ pub struct Timer {
     started: Stamp,
     /// The time until the first poll, in which an interpreter may have been created. It is not part of the slice.
     setup_micros: Option<u64>,
-    /// Without this flag, the run ends after [`SLICE_MICROS`].
-    cancelled: Option<Arc<AtomicBool>>,
+    /// The work that the commands of a slice may do.
+    slice_work: u64,
+    /// Without this, the run is a slice and ends after [`SLICE_MICROS`].
+    progress: Option<Arc<Progress>>,
 }
 
 impl Timer {
-    pub fn new(time_ms: u64, latest: LatestTime, started: Stamp) -> Timer {
+    pub fn new(time_ms: u64, latest: LatestTime, started: Stamp, slice_work: u64) -> Timer {
         Timer {
             time_ms,
             latest,
             started,
             setup_micros: None,
-            cancelled: None,
+            slice_work,
+            progress: None,
         }
     }
 
-    /// Lets the script run until the flag is set.
-    pub fn until(self, cancelled: Arc<AtomicBool>) -> Timer {
+    /// Lets the script run until it is cancelled.
+    pub fn until(self, progress: Arc<Progress>) -> Timer {
         Timer {
-            cancelled: Some(cancelled),
+            progress: Some(progress),
             ..self
         }
     }
@@ -76,7 +98,24 @@ impl Timer {
     }
 
     pub fn is_slice(&self) -> bool {
-        self.cancelled.is_none()
+        self.progress.is_none()
+    }
+
+    pub fn slice_work(&self) -> Option<u64> {
+        self.is_slice().then_some(self.slice_work)
+    }
+
+    /// Runs a command, and lets the scheduler see that it does.
+    pub fn command<T>(&self, run: impl FnOnce() -> T) -> T {
+        let count = || {
+            self.progress
+                .as_ref()
+                .map(|progress| progress.commands.fetch_add(1, Relaxed))
+        };
+        count();
+        let result = run();
+        count();
+        result
     }
 
     pub fn budget(&self) -> Budget {
@@ -96,8 +135,8 @@ impl Timer {
 
     /// Fails if the run must end. No client sees the error: the scheduler runs the script again, or has replied.
     pub fn poll(&mut self) -> Result<(), Error> {
-        let must_end = match &self.cancelled {
-            Some(cancelled) => cancelled.load(Relaxed),
+        let must_end = match &self.progress {
+            Some(progress) => progress.is_cancelled.load(Relaxed),
             None => {
                 let elapsed = self.elapsed_micros();
                 elapsed >= *self.setup_micros.get_or_insert(elapsed) + SLICE_MICROS

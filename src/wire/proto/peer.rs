@@ -368,6 +368,9 @@ pub struct Report {
     /// The sender is low on space and has used half of what remained.
     #[prost(bool, tag = "8")]
     pub reserve_depleted: bool,
+    /// The sender has been applying one entry for long.
+    #[prost(bool, tag = "9")]
+    pub apply_stalled: bool,
 }
 /// The sender has learned its cluster's id since the handshake. It may travel in either direction and gets no response.
 /// Since version 3.

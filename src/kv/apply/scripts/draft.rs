@@ -15,7 +15,7 @@ use crate::kv::{
 /// The maximum number of items in the reply, which other nodes must be able to decode.
 const REPLY_MAX_ITEMS: usize = 1 << 20;
 
-/// The maximum number of keys in all write commands. Every node applies them in one iteration of its event loop.
+/// The maximum number of keys in all write commands.
 const WRITTEN_KEYS_MAX: usize = 2 * STEPS_MAX;
 
 /// The next entry of a store, while it is being made. It has the limits of a transaction.
@@ -35,15 +35,22 @@ pub(crate) struct Draft<'a> {
 }
 
 impl<'a> Draft<'a> {
-    pub(crate) fn begin(store: &'a mut Store, request: &'a Write, time_ms: u64) -> Result<Draft<'a>, Error> {
+    /// With a `slice`, the commands fail after that much work.
+    pub(crate) fn begin(
+        store: &'a mut Store,
+        request: &'a Write,
+        time_ms: u64,
+        slice: Option<u64>,
+    ) -> Result<Draft<'a>, Error> {
+        let limit = store.work_limit(slice);
         store.begin_entry(store.applied + 1, time_ms);
         store.authorize(request)?;
         Ok(Draft {
             initial_bytes: store.bytes(),
             store,
             request,
-            context: Context::new(&request.user, false),
-            reads: Budget::for_reads(),
+            context: Context::new(&request.user, false, limit),
+            reads: Budget::for_reads(limit),
             writes: Vec::new(),
             entry_bytes: 0,
             processed_bytes: 0,
@@ -91,8 +98,10 @@ impl<'a> Draft<'a> {
     }
 
     fn charge(&mut self, write: &Mutation) -> Result<(), Error> {
-        self.revoked_keys += self.store.revoked_keys(write);
-        self.written_keys += write.scope().keys().count();
+        let (revoked, written) = (self.store.revoked_keys(write), write.scope().keys().count());
+        self.context.budget.check_slice(revoked + written)?;
+        self.revoked_keys += revoked;
+        self.written_keys += written;
         self.entry_bytes += write.size_hint();
         self.processed_bytes = self
             .processed_bytes

@@ -93,10 +93,11 @@ impl WriteOp for Effects {
 
     fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
         // The replies of the writes are not cached, even if the script's is.
-        let context = &mut Context::new(context.user, false);
+        let inner = &mut Context::new(context.user, false, context.budget.limit());
         for write in &self.writes {
-            write.execute(store, context);
+            write.execute(store, inner);
         }
+        context.budget.include(&inner.budget);
         let text = "the script ran, but its reply cannot be decoded";
         decode_reply(self.reply.clone()).unwrap_or_else(|_| Reply::error(Code::UnknownResult, text))
     }

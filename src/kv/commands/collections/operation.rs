@@ -32,6 +32,11 @@ pub(in crate::kv::commands) trait CollectionWrite: Operation {
         Cost::NONE
     }
 
+    /// See [`WriteOp::reach`].
+    fn reach(&self) -> u64 {
+        0
+    }
+
     /// Must not fail after its first change.
     fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error>;
 }
@@ -53,7 +58,16 @@ fn refunding(budget: &mut Budget, run: impl FnOnce(&mut Budget) -> Result<Reply,
 
 impl<T: CollectionRead> ReadOp for T {
     fn execute(&self, store: &Store, user: &User, now_ms: u64) -> Reply {
-        self.execute_within(store, user, now_ms, &mut Budget::for_reads())
+        self.execute_within(
+            store,
+            user,
+            now_ms,
+            &mut Budget::for_reads(store.work_limit(None)),
+        )
+    }
+
+    fn pays_budget(&self) -> bool {
+        true
     }
 
     fn execute_within(&self, store: &Store, _: &User, _: u64, budget: &mut Budget) -> Reply {
@@ -67,10 +81,14 @@ impl<T: CollectionWrite> WriteOp for T {
     }
 
     fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
-        let before = context.budget.work_left();
+        let before = context.budget.work_done();
         let reply = refunding(&mut context.budget, |budget| self.run(store, budget));
-        store.keys.count_work(before - context.budget.work_left());
+        store.keys.count_work(context.budget.work_done() - before);
         reply
+    }
+
+    fn reach(&self) -> u64 {
+        CollectionWrite::reach(self)
     }
 
     fn returns_values(&self) -> bool {

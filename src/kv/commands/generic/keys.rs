@@ -155,8 +155,8 @@ impl WriteOp for Copy<'_> {
     }
 }
 
-/// The maximum number of keys that the `DELPREFIX` commands of one entry may visit. The cost is linear and an entry
-/// cannot be interrupted, so this bound keeps it from delaying heartbeats. It is part of feature level 2.
+/// The maximum number of keys that the `DELPREFIX` commands of one entry may visit. It bounds how long later
+/// entries wait, and is part of feature level 2.
 const PREFIX_KEYS_MAX: u64 = 100_000;
 
 /// The maximum total length of those keys.
@@ -196,6 +196,9 @@ impl WriteOp for DeletePrefix {
             );
             return Reply::error(Code::Err, text);
         };
+        if let Err(error) = context.budget.check_slice(keys.len()) {
+            return Reply::Error(error);
+        }
         for (key, is_live) in &keys {
             if *is_live {
                 store.delete(key.as_slice());
@@ -208,6 +211,11 @@ impl WriteOp for DeletePrefix {
 
     fn only_removes(&self) -> bool {
         true
+    }
+
+    fn reach(&self) -> u64 {
+        // Expired keys do not count towards `LIMIT`.
+        PREFIX_KEYS_MAX
     }
 
     fn finds_keys(&self, store: &Store) -> bool {

@@ -206,11 +206,12 @@ impl CollectionWrite for SortStore {
         if let Some(error) = Scope::Key(&self.to).key_error() {
             return Ok(error);
         }
-        let mut list = List::default();
-        for result in self.options.evaluate(store, &self.key, budget)? {
-            budget.insert(result.unwrap_or_default(), &[])?;
-            list.insert(list.len(), result.unwrap_or_default());
-        }
+        let results = self.options.evaluate(store, &self.key, budget)?.into_iter();
+        let elements: Vec<_> = results.map(Option::unwrap_or_default).collect();
+        elements
+            .iter()
+            .try_for_each(|element| budget.insert(element, &[]))?;
+        let list = List::from_elements(&elements);
         store.put_result::<Lists>(&self.to, "sortstore", list, budget)
     }
 }

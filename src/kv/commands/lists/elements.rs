@@ -209,6 +209,10 @@ impl CollectionWrite for ListInsert {
         growth(&self.key, [self.element.len()])
     }
 
+    fn reach(&self) -> u64 {
+        u64::MAX
+    }
+
     fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
         let list = store.collection::<Lists>(&self.key)?;
         let len = list.len();
@@ -226,6 +230,10 @@ impl CollectionWrite for ListInsert {
 
 impl CollectionWrite for ListRemove {
     const ONLY_REMOVES: bool = true;
+
+    fn reach(&self) -> u64 {
+        u64::MAX
+    }
 
     fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
         let list = store.collection::<Lists>(&self.key)?;
@@ -246,6 +254,10 @@ impl CollectionWrite for ListRemove {
 impl CollectionWrite for ListTrim {
     const ONLY_REMOVES: bool = true;
 
+    fn reach(&self) -> u64 {
+        u64::MAX
+    }
+
     fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
         let list = store.collection::<Lists>(&self.key)?;
         let kept = index_range(self.start, self.stop, list.len());
@@ -254,9 +266,8 @@ impl CollectionWrite for ListTrim {
             return Ok(Reply::Ok);
         }
         let (front, back) = (0..kept.start, kept.end..list.len());
-        list.range(front.clone())
-            .chain(list.range(back.clone()))
-            .try_for_each(|element| budget.visit(element))?;
+        let mut removed = list.range(front.clone()).chain(list.range(back.clone()));
+        budget.trim(|budget| removed.try_for_each(|element| budget.visit(element)))?;
         // As in Redis, this is a write even if it removes nothing.
         store.edit::<Lists>(&self.key, "ltrim", |list| {
             list.remove(back);

@@ -128,6 +128,10 @@ impl CollectionWrite for ListPop {
     const RETURNS_ELEMENTS: bool = true;
     const ONLY_REMOVES: bool = true;
 
+    fn reach(&self) -> u64 {
+        self.count.unwrap_or(1)
+    }
+
     fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
         match self.count {
             None => Ok(take(store, &self.key, self.end, 1, budget)?
@@ -149,6 +153,10 @@ impl ListMultiPop {
 impl CollectionWrite for ListMultiPop {
     const RETURNS_ELEMENTS: bool = true;
     const ONLY_REMOVES: bool = true;
+
+    fn reach(&self) -> u64 {
+        self.count
+    }
 
     fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
         let Some(key) = self.keys.iter().find(|key| store.get(key).is_some()) else {

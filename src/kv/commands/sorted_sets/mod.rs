@@ -244,6 +244,10 @@ impl CollectionWrite for SortedPop {
     const RETURNS_ELEMENTS: bool = true;
     const ONLY_REMOVES: bool = true;
 
+    fn reach(&self) -> u64 {
+        self.count.unwrap_or(1)
+    }
+
     fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
         let members = take(store, &self.key, self.end, self.count.unwrap_or(1), budget)?;
         Ok(match self.count {
@@ -263,6 +267,10 @@ impl SortedMultiPop {
 impl CollectionWrite for SortedMultiPop {
     const RETURNS_ELEMENTS: bool = true;
     const ONLY_REMOVES: bool = true;
+
+    fn reach(&self) -> u64 {
+        self.count
+    }
 
     fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
         let Some(key) = self.keys.iter().find(|key| store.get(key).is_some()) else {
@@ -302,8 +310,10 @@ pub(in crate::kv::commands) fn remove_ranks(
         store.clear::<SortedSets>(key, event);
         return Ok(());
     }
-    set.range(ranks.clone())
-        .try_for_each(|(member, _)| budget.lookup(member))?;
+    budget.trim(|budget| {
+        set.range(ranks.clone())
+            .try_for_each(|(member, _)| budget.lookup(member))
+    })?;
     store.edit::<SortedSets>(key, event, |set| {
         set.remove_range(ranks.clone());
         ranks.len()
@@ -311,6 +321,7 @@ pub(in crate::kv::commands) fn remove_ranks(
     Ok(())
 }
 
+/// The members must differ.
 pub(in crate::kv::commands) fn build<'a>(
     members: impl IntoIterator<Item = Scored<'a>>,
     budget: &mut Budget,
@@ -318,11 +329,7 @@ pub(in crate::kv::commands) fn build<'a>(
     let paid = members
         .into_iter()
         .map(|scored| pay(scored.0, budget).map(|()| scored));
-    let mut set = SortedSet::default();
-    for (member, score) in paid.collect::<Result<Vec<_>, _>>()? {
-        set.insert(member, score);
-    }
-    Ok(set)
+    paid.collect::<Result<_, _>>().map(SortedSet::from_distinct)
 }
 
 fn scored_replies<'a>(

@@ -196,6 +196,10 @@ fn remove<A: Parsed>(args: &Args<'_>, by: By) -> Result<A, Error> {
 impl CollectionWrite for SortedRemoveRange {
     const ONLY_REMOVES: bool = true;
 
+    fn reach(&self) -> u64 {
+        u64::MAX
+    }
+
     fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
         let ranks = self
             .interval

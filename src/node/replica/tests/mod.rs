@@ -10,6 +10,7 @@ mod once;
 mod reads;
 mod round_trips;
 mod scripts;
+mod slow_entries;
 mod snapshots;
 mod space;
 mod streams;
@@ -72,6 +73,8 @@ struct Effects {
     persisting: bool,
     /// Slow scripts, which run when the test decides.
     scripts: Vec<Box<dyn FnOnce() + Send>>,
+    /// The slow entries, if the test runs them itself.
+    entries: Option<Vec<Box<dyn FnOnce() + Send>>>,
     /// Snapshot events not yet delivered to the replica.
     snapshots: Vec<SnapshotEvent>,
     /// The log on the disk begins after this entry, or a little earlier.
@@ -113,6 +116,7 @@ impl Effects {
             sent: Vec::new(),
             persisting: false,
             scripts: Vec::new(),
+            entries: None,
             snapshots: Vec::new(),
             dropped_upto: EntryId::default(),
             holds_snapshots: false,
@@ -201,6 +205,12 @@ impl Host for Effects {
     }
     fn run_script(&mut self, job: Box<dyn FnOnce() + Send>) {
         self.scripts.push(job);
+    }
+    fn run_entry(&mut self, job: Box<dyn FnOnce() + Send>) {
+        match &mut self.entries {
+            Some(held) => held.push(job),
+            None => job(),
+        }
     }
     fn discard(&mut self, _: Garbage) {}
     fn call(&mut self, to: NodeId, term: Term, sequence: u64, order: Bytes, _: Ticks) -> bool {

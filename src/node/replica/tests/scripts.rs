@@ -8,36 +8,36 @@ type Inbox = mpsc::UnboundedReceiver<Answer>;
 const INCREMENT: &str = "local n = (redis.call('GET', 'n') or 0) + 1 redis.call('SET', 'n', n) return n";
 const SLOW: &str = "local n = redis.call('INCR', 'n') for _ = 1, 1e6 do end return n";
 
-fn command(args: &[&str]) -> AnyOperation {
+pub(super) fn command(args: &[&str]) -> AnyOperation {
     AnyOperation::parse(args, ReadMode::Quorum).unwrap()
 }
 
-fn eval(source: &str) -> AnyOperation {
+pub(super) fn eval(source: &str) -> AnyOperation {
     command(&["EVAL", source, "0"])
 }
 
-fn submit(world: &mut World, id: u64, operation: AnyOperation) -> Inbox {
+pub(super) fn submit(world: &mut World, id: u64, operation: AnyOperation) -> Inbox {
     let (answers, inbox) = mpsc::unbounded_channel();
     let (replica, effects) = world.nodes.get_mut(&id).unwrap();
     replica.submit_any(vec![(7, operation)], answers, effects);
     inbox
 }
 
-fn call(world: &mut World, id: u64, operation: AnyOperation) -> Reply {
+pub(super) fn call(world: &mut World, id: u64, operation: AnyOperation) -> Reply {
     let mut inbox = submit(world, id, operation);
     world.pass(50);
     answer(&mut inbox).unwrap()
 }
 
 /// Node 1 leads.
-fn cluster(change: impl Fn(&mut Options) + 'static) -> World {
+pub(super) fn cluster(change: impl Fn(&mut Options) + 'static) -> World {
     let (mut world, _) = World::with_leader(3, change);
     world.transfer_to(1);
     world.pass(100);
     world
 }
 
-fn run_worker(world: &mut World, id: u64) {
+pub(super) fn run_worker(world: &mut World, id: u64) {
     world.pass(10);
     let jobs = std::mem::take(&mut world.nodes.get_mut(&id).unwrap().1.scripts);
     assert!(!jobs.is_empty());

@@ -1,0 +1,244 @@
+//! Tells entries that take long to apply from the others, so that a node can apply them in the background.
+//!
+//! The result only decides where an entry runs, so it may change between releases without a feature level. Work is in
+//! the unit of [`Budget`](crate::kv::Budget).
+
+use crate::kv::keyspace::Record;
+use crate::kv::ops::Source;
+use crate::kv::ops::budget::{LOOKUP_BYTES, WorkLimit};
+use crate::kv::{Command, LogEntry, Mutation, Reply, Scope, Statement, Store, Write};
+
+/// The estimate is an upper bound and usually far too high, so it may exceed the slice by this factor.
+const ESTIMATE_FACTOR: u64 = 4;
+
+/// The most work for one stored element: a sorted set has two indexes.
+const ELEMENT_WORK: u64 = 2 * LOOKUP_BYTES;
+
+/// The most work for one byte of a command on a collection, whose arguments take at least two bytes each.
+const ARGUMENT_BYTE_WORK: u64 = LOOKUP_BYTES / 2;
+
+/// The most work for one byte of a stored collection, whose elements count at least eight bytes each.
+const STORED_BYTE_WORK: u64 = ELEMENT_WORK / 8;
+
+/// How much work an entry needs, compared with a slice of the event loop.
+#[derive(Debug)]
+pub(crate) enum Pace {
+    Quick,
+    /// Only an attempt could show that it is quick. This is the state after the entry, and its reply.
+    Applied(Box<(Store, Reply)>),
+    Slow,
+}
+
+/// An upper bound on the work of the steps so far.
+#[derive(Default)]
+struct Estimate {
+    /// The work that no budget can interrupt.
+    fixed: u64,
+    budgeted: u64,
+    /// The work of processing all that the steps have put into collections.
+    added: u64,
+}
+
+impl Estimate {
+    fn add_write(&mut self, store: &Store, write: &Mutation) {
+        if let Some(effects) = write.effects() {
+            return effects
+                .writes
+                .iter()
+                .for_each(|write| self.add_write(store, write));
+        }
+        let cost = write.cost(store, false);
+        self.add_keys(write.scope().keys().count() + store.revoked_keys(write));
+        self.fixed = self.fixed.saturating_add(cost.processed as u64);
+        let arguments = match write {
+            Mutation::Extension(op) => op.size_hint() as u64 * ARGUMENT_BYTE_WORK,
+            _ => 0,
+        };
+        let (work, added) = match (cost.source, write) {
+            (Source::Copied(_), Mutation::Extension(_)) => (u64::MAX, u64::MAX),
+            (_, Mutation::Extension(op)) if op.reach() > 0 => (self.scan(store, op.scope(), op.reach()), 0),
+            _ => (0, (cost.source_bytes as u64).saturating_mul(STORED_BYTE_WORK)),
+        };
+        self.budgeted = self.budgeted.saturating_add(arguments).saturating_add(work);
+        self.added = self.added.saturating_add(arguments).saturating_add(added);
+    }
+
+    fn add_step(&mut self, store: &Store, step: &Statement) {
+        match step {
+            Statement::Write(write) => self.add_write(store, write),
+            Statement::Read(read) => {
+                self.add_keys(read.scope().keys().count());
+                if read.with_op(|op| op.pays_budget()) {
+                    let arguments = read.with_op(|op| op.size_hint()) as u64 * ARGUMENT_BYTE_WORK;
+                    let work = self.scan(store, read.scope(), u64::MAX);
+                    self.budgeted = self.budgeted.saturating_add(arguments).saturating_add(work);
+                }
+            }
+        }
+    }
+
+    fn add_keys(&mut self, keys: usize) {
+        self.fixed = self.fixed.saturating_add(keys.max(1) as u64 * LOOKUP_BYTES);
+    }
+
+    /// The work of processing up to `reach` of the elements in `scope`.
+    fn scan(&self, store: &Store, scope: Scope<'_>, reach: u64) -> u64 {
+        let of_record =
+            |record: &Record| record.value.elements() as u64 * ELEMENT_WORK + record.value.bytes() as u64;
+        let stored = scope.keys().map(|key| store.get(key).map_or(0, of_record));
+        // A command that names no key finds its keys by a prefix or a pattern.
+        let stored = stored.reduce(u64::saturating_add).unwrap_or(u64::MAX);
+        stored
+            .saturating_add(self.added)
+            .min(reach.saturating_mul(ELEMENT_WORK))
+    }
+}
+
+impl Store {
+    /// Finds out whether the next entry needs much more work than `slice`, and does at most that much to find out.
+    #[inline]
+    pub(crate) fn pace(&self, time_ms: u64, entry: &LogEntry, slice: u64) -> Pace {
+        let is_single = |write: &&Write| {
+            matches!(
+                write.mutation().base(),
+                Some(Command::Set { .. } | Command::Increment { .. })
+            )
+        };
+        match entry.write().filter(|write| !is_single(write)) {
+            None => Pace::Quick,
+            Some(write) => self.pace_of_write(time_ms, write, slice),
+        }
+    }
+
+    fn pace_of_write(&self, time_ms: u64, write: &Write, slice: u64) -> Pace {
+        let limit = slice.saturating_mul(ESTIMATE_FACTOR);
+        let mut estimate = Estimate::default();
+        match write.mutation() {
+            Mutation::Transaction { watched, steps } => {
+                estimate.add_keys(watched.len());
+                for step in steps {
+                    if estimate.fixed > limit {
+                        break;
+                    }
+                    estimate.add_step(self, step);
+                }
+            }
+            mutation => estimate.add_write(self, mutation),
+        }
+        match estimate {
+            Estimate { fixed, .. } if fixed > limit => Pace::Slow,
+            Estimate { budgeted, .. } if budgeted > limit => self.attempt(time_ms, write, slice),
+            Estimate { .. } => Pace::Quick,
+        }
+    }
+
+    /// Applies a write to a copy. That is slower than in place, because it copies the tree nodes that it changes.
+    fn attempt(&self, time_ms: u64, write: &Write, slice: u64) -> Pace {
+        let mut next = self.clone();
+        next.begin_entry(self.applied + 1, time_ms);
+        let mut context = write.context(self.work_limit(Some(slice)));
+        let reply = next.run_write(write, &mut context);
+        if context.budget.is_exceeded() {
+            Pace::Slow
+        } else {
+            Pace::Applied(Box::new((next, reply)))
+        }
+    }
+
+    /// The limit on the work of the next entry, or of an attempt that must end after `slice`.
+    #[inline]
+    pub(in crate::kv) fn work_limit(&self, slice: Option<u64>) -> WorkLimit {
+        slice.map_or_else(|| WorkLimit::at(self.level()), WorkLimit::Slice)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SLICE: u64 = 256 << 10;
+
+    fn entry(line: &str) -> LogEntry {
+        LogEntry::Write(Write::new(Mutation::parse(line), None))
+    }
+
+    fn store() -> Store {
+        let mut store = Store::at_latest_level();
+        let members: String = (0..3000).map(|n| format!(" {n} {n}")).collect();
+        let keys: String = (0..500).map(|n| format!(" k/{n} v")).collect();
+        let data = format!("ZADD z{members}; SADD s{members}; RPUSH l{members}; ZADD small 1 a; MSET{keys}");
+        store.apply_entry(1, 1000, &entry(&data));
+        store
+    }
+
+    #[test]
+    fn commands_on_a_few_elements_of_a_large_collection_are_quick() {
+        let store = store();
+        for line in [
+            "ZADD z 1 a",
+            "LPOP l 10",
+            "BLMOVE l m LEFT RIGHT 0",
+            "COPY z y",
+            "DEL z l s",
+            "ZPOPMIN z; SPOP s; RPUSH l a; ZREMRANGEBYSCORE small 0 5; ZCARD small",
+        ] {
+            assert!(
+                matches!(store.pace(1000, &entry(line), SLICE), Pace::Quick),
+                "{line}"
+            );
+        }
+    }
+
+    #[test]
+    fn no_command_does_more_than_a_slice_of_work_on_the_event_loop() {
+        let store = store();
+        let many = |text: &str| text.repeat(2000);
+        for line in [
+            "ZREMRANGEBYSCORE z 1 +inf",
+            "ZPOPMAX z 2000",
+            "ZMPOP 1 z MIN COUNT 2000",
+            "BZMPOP 0 1 z MIN COUNT 2000",
+            "SPOP s 2000",
+            "LPOP l 5000",
+            "LMPOP 1 l LEFT COUNT 5000",
+            "LTRIM l 0 0",
+            "LREM l 0 absent",
+            "LINSERT l BEFORE absent a",
+            "ZRANGESTORE y z 0 -1",
+            "ZUNIONSTORE y 2 z s",
+            "SINTERSTORE t s s",
+            "SORT l STORE m",
+            "DELPREFIX k/",
+            "SET a b; ZRANGE z 0 -1",
+            "SET a b; KEYS *a*b*c*d*e*f*g*h*i*j*k*l*m*n*o*p*",
+            "COPY z y; ZREMRANGEBYRANK y 1 -1",
+            "RENAME l m; LTRIM m 0 0",
+            &format!("SADD t{}", many(" a")),
+            &format!("DEL{}", many(" a")),
+            &format!("SET a b{}", many("; GET a")),
+        ] {
+            assert!(
+                matches!(store.pace(1000, &entry(line), SLICE), Pace::Slow),
+                "{line:.60}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_attempt_that_succeeds_equals_the_entry() {
+        let store = store();
+        for line in [
+            "ZREMRANGEBYSCORE z 1 5",
+            "LREM l 1 2; ZRANGE z 0 3",
+            "DELPREFIX k/49",
+        ] {
+            let (entry, mut expected) = (entry(line), store.clone());
+            let Pace::Applied(applied) = store.pace(2000, &entry, SLICE) else {
+                panic!("{line}")
+            };
+            let (next, reply) = *applied;
+            assert_eq!(reply, expected.apply_entry(2, 2000, &entry));
+            assert_eq!((next.applied(), next.hash()), (2, expected.hash()));
+        }
+    }
+}

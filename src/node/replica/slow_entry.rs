@@ -1,0 +1,106 @@
+//! Applies an entry that would stall the event loop to a copy of the state, in the background.
+//!
+//! The node meanwhile sends heartbeats, votes, appends to its log and serves the previous state. Later entries wait.
+
+use std::sync::{Arc, Mutex};
+
+use crate::base::lock;
+use crate::kv::{LogEntry, Reply, Store};
+use crate::node::context::{Context, Host};
+use crate::raft::{Index, Ticks};
+
+/// An entry that takes this long is taken for a hang. The slowest permitted ones take seconds.
+const HANG_MS: u64 = 60_000;
+
+/// The entry that is being applied in the background, if any.
+#[derive(Debug, Default)]
+pub(super) struct SlowEntry(Option<Job>);
+
+#[derive(Debug)]
+struct Job {
+    index: Index,
+    started: Ticks,
+    result: Arc<Mutex<Option<(Store, Reply)>>>,
+}
+
+impl SlowEntry {
+    /// Starts to apply the next entry.
+    pub(super) fn start(&mut self, cx: &mut Context, time_ms: u64, entry: LogEntry, host: &mut impl Host) {
+        let job = self.0.insert(Job {
+            index: Index(cx.store.applied() + 1),
+            started: cx.now.ticks,
+            result: Arc::default(),
+        });
+        cx.raft.hold_committed(true);
+        let (mut store, index, slot) = (cx.store.clone(), job.index, Arc::clone(&job.result));
+        host.run_entry(Box::new(move || {
+            let reply = store.apply_entry(index.0, time_ms, &entry);
+            *lock(&slot) = Some((store, reply));
+        }));
+    }
+
+    /// Has the Raft core deliver the entry again once the host is done with it.
+    #[inline]
+    pub(super) fn poll(&self, cx: &mut Context) {
+        if self
+            .0
+            .as_ref()
+            .is_some_and(|job| Arc::strong_count(&job.result) == 1)
+        {
+            cx.raft.hold_committed(false);
+        }
+    }
+
+    pub(super) fn is_started(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Returns the state after the entry and its reply, or `None` if the host dropped the job or it panicked.
+    pub(super) fn finish(&mut self) -> Option<(Store, Reply)> {
+        lock(&self.0.take()?.result).take()
+    }
+
+    /// Abandons the entry, because a snapshot has replaced the state.
+    pub(super) fn cancel(&mut self, cx: &mut Context, host: &mut impl Host) {
+        cx.raft.hold_committed(false);
+        if let Some((store, _)) = self.finish() {
+            host.discard(store.into());
+        }
+    }
+
+    /// The replica polls for the result.
+    pub(super) fn deadline(&self, cx: &Context) -> Option<Ticks> {
+        self.is_started().then(|| cx.now.ticks.after(1))
+    }
+
+    fn elapsed_ms(&self, cx: &Context) -> Option<u64> {
+        self.0.as_ref().map(|job| cx.now.ticks.since(job.started))
+    }
+
+    /// Whether the node reports that it should not become the leader.
+    pub(super) fn is_stalled(&self, cx: &Context) -> bool {
+        self.elapsed_ms(cx)
+            .is_some_and(|ms| ms >= cx.options.request_timeout_ms / 2)
+    }
+
+    /// Whether a leader makes way for a member that is not stalled. If the entry is slow everywhere, the other members
+    /// have reported that by now.
+    pub(super) fn is_overdue(&self, cx: &Context) -> bool {
+        self.elapsed_ms(cx)
+            .is_some_and(|ms| ms >= cx.options.request_timeout_ms)
+    }
+
+    pub(super) fn hangs(&self, cx: &Context) -> bool {
+        self.elapsed_ms(cx).is_some_and(|ms| ms >= HANG_MS)
+    }
+
+    pub(super) fn problem(&self, cx: &Context) -> Option<String> {
+        let job = self.0.as_ref().filter(|_| self.is_stalled(cx))?;
+        Some(format!(
+            "applying log entry {} has taken {} s so far, and requests wait for it: split very large commands; if \
+             the other nodes have finished, check this machine's CPU and memory, and restart the node",
+            job.index,
+            cx.now.ticks.since(job.started) / 1000
+        ))
+    }
+}
