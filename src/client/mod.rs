@@ -39,3 +39,5 @@ pub use service::{Service, counters::Counters, options::Options};
 pub use testing::fuzzing;
 #[cfg(feature = "measuring")]
 pub use testing::measuring;
+#[doc(hidden)]
+pub use testing::simulation::deterministic_service;

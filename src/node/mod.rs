@@ -21,12 +21,12 @@ mod snapshot;
 
 #[cfg(test)]
 pub(crate) use self::{api::Views, feeds::Feeds, runtime::reply_loading, scripts::effects_of};
-#[doc(hidden)]
-pub use api::AnyOperation;
 pub use api::{
     Answer, Answers, HeldView, Member, MemberProgress, MembershipChange, Operation, Outcome, ReadMode,
     Request, Role, Stage, Stages, Stamp, Status, Submission, Versions,
 };
+#[doc(hidden)]
+pub use api::{AnyBatch, AnyOperation};
 pub(crate) use api::{Cursor, Cursors, Inspection};
 pub(crate) use api::{InFlight, Task, Tasks};
 pub(crate) use cluster::{Replication, SWITCH_MASTER};

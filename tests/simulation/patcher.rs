@@ -25,6 +25,7 @@ const DEFINITIONS: &[&str] = &[
     include_str!("../mutants/raft.txt"),
     include_str!("../mutants/node.txt"),
     include_str!("../mutants/requests.txt"),
+    include_str!("../mutants/connection.txt"),
 ];
 const COPIED: [&str; 10] = [
     "Cargo.toml",

@@ -27,9 +27,13 @@ const OUTPUT_BYTE_NS: u64 = 2;
 /// The charge for one of the [`Steps`](crate::base::glob::Steps) of pub/sub.
 const STEP_NS: u64 = 5;
 
-/// The number of connections that have spent their quantum and wait for the next.
+/// The connections that share a node's threads.
 #[derive(Debug, Default)]
-pub(crate) struct Contenders(AtomicU64);
+pub(crate) struct Contenders {
+    /// The number of those that have spent their quantum and wait for the next.
+    waiting: AtomicU64,
+    ignores_time: bool,
+}
 
 /// The work that one connection has done since it last yielded.
 #[derive(Debug)]
@@ -42,6 +46,14 @@ pub(crate) struct Quantum<'a> {
 struct Waiting<'a>(&'a Contenders);
 
 impl Contenders {
+    /// Charges every request the minimum, so that a connection yields at the same points in every run.
+    pub(crate) fn ignoring_time() -> Contenders {
+        Contenders {
+            ignores_time: true,
+            ..Contenders::default()
+        }
+    }
+
     pub(crate) fn quantum(&self) -> Quantum<'_> {
         Quantum {
             contenders: self,
@@ -50,21 +62,22 @@ impl Contenders {
     }
 
     fn join(&self) -> Waiting<'_> {
-        self.0.fetch_add(1, Ordering::Relaxed);
+        self.waiting.fetch_add(1, Ordering::Relaxed);
         Waiting(self)
     }
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Ordering::Relaxed);
+        self.0.waiting.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Quantum<'_> {
     /// Charges a request that the connection has executed itself.
     pub(crate) fn on_request(&mut self, took: Duration) {
-        self.used_ns += (took.as_nanos().min(MAX_NS.into()) as u64).max(REQUEST_NS);
+        let most_ns = if self.contenders.ignores_time { 0 } else { MAX_NS };
+        self.used_ns += (took.as_nanos().min(most_ns.into()) as u64).max(REQUEST_NS);
     }
 
     pub(crate) fn on_input(&mut self, bytes: usize) {
@@ -99,7 +112,7 @@ impl Quantum<'_> {
 
     #[inline]
     pub(crate) fn is_spent(&self) -> bool {
-        let share_ns = || ROUND_NS / (self.contenders.0.load(Ordering::Relaxed) + 1);
+        let share_ns = || ROUND_NS / (self.contenders.waiting.load(Ordering::Relaxed) + 1);
         self.used_ns >= MIN_NS && self.used_ns >= share_ns().min(MAX_NS)
     }
 

@@ -1,4 +1,4 @@
-//! Support for tests, fuzzers and benchmarks.
+//! Support for tests, the simulator, fuzzers and benchmarks.
 
 #[cfg(test)]
 pub(super) mod fake;
@@ -6,5 +6,6 @@ pub(super) mod fake;
 pub mod fuzzing;
 #[cfg(feature = "measuring")]
 pub mod measuring;
+pub(super) mod simulation;
 #[cfg(test)]
 mod transcripts;

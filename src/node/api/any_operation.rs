@@ -1,9 +1,10 @@
-//! Lets the simulator submit the commands that the frozen [`Operation`] cannot express.
+//! Lets the simulator submit the commands that the frozen [`Operation`] cannot express, and the batches of real
+//! connections.
 
 use bytes::Bytes;
 
-use super::request::{Operation, ReadMode};
-use super::task::Task;
+use super::request::{Answers, Operation, ReadMode};
+use super::task::{Task, Tasks};
 use crate::kv::{Dedup, Error, Mutation, Statement, User, Write, err};
 
 /// An operation of any feature level. For tests only; not part of the stable API.
@@ -65,6 +66,18 @@ impl AnyOperation {
 impl From<Operation> for AnyOperation {
     fn from(operation: Operation) -> AnyOperation {
         AnyOperation(operation.into())
+    }
+}
+
+/// The requests that a connection has submitted together. For tests only; not part of the stable API.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct AnyBatch(pub(in crate::node) Tasks);
+
+impl AnyBatch {
+    /// Makes the node reply to `answers`. Returns where the connection expects the replies.
+    pub fn redirect(&mut self, answers: Answers) -> Answers {
+        std::mem::replace(&mut self.0.answers, answers)
     }
 }
 

@@ -8,7 +8,7 @@ mod status;
 mod task;
 mod views;
 
-pub use any_operation::AnyOperation;
+pub use any_operation::{AnyBatch, AnyOperation};
 pub(crate) use inspection::{Cursor, Cursors, Inspection};
 pub use request::{Answer, Answers, MembershipChange, Operation, Outcome, ReadMode, Request, Submission};
 pub use stages::{Stage, Stages, Stamp, WriteTimings};

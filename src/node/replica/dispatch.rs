@@ -7,7 +7,8 @@ use bytes::Bytes;
 use super::Replica;
 use crate::kv::{self, Code, Reply, User};
 use crate::node::api::{
-    Answers, AnyOperation, InFlight, Operation, Outcome, ReadMode, Stage, Stamp, Submission, Task, Tasks,
+    Answers, AnyBatch, AnyOperation, InFlight, Operation, Outcome, ReadMode, Stage, Stamp, Submission, Task,
+    Tasks,
 };
 use crate::node::cluster::Replication;
 use crate::node::context::{Host, Local, Origin, PeerRequest, is_for_any_member, is_write};
@@ -25,17 +26,10 @@ impl<C> Replica<C> {
         self.submit_tasks(submission.into(), host);
     }
 
-    /// Like [`Replica::submit_any`], for a connection that has reads and writes in flight. For tests only.
+    /// Like [`Replica::submit`], for what a real connection has submitted. For tests only.
     #[doc(hidden)]
-    pub fn submit_pipelined(
-        &mut self,
-        requests: Vec<(u64, AnyOperation)>,
-        answers: Answers,
-        host: &mut impl Host<CallId = C>,
-    ) {
-        let mut tasks = into_tasks(requests, answers);
-        (tasks.in_flight.reads, tasks.in_flight.writes) = (true, true);
-        self.submit_tasks(tasks, host);
+    pub fn submit_batch(&mut self, batch: AnyBatch, host: &mut impl Host<CallId = C>) {
+        self.submit_tasks(batch.0, host);
     }
 
     /// Whether a connection may have reads and writes in flight together. This needs feature level 2. It is also false
@@ -53,7 +47,8 @@ impl<C> Replica<C> {
         answers: Answers,
         host: &mut impl Host<CallId = C>,
     ) {
-        self.submit_tasks(into_tasks(requests, answers), host);
+        let requests = requests.into_iter().map(|(ticket, any)| (ticket, any.0));
+        self.submit_tasks(Tasks::new(requests.collect(), answers, Stamp::default()), host);
     }
 
     pub(in crate::node) fn submit_tasks(&mut self, submission: Tasks, host: &mut impl Host<CallId = C>) {
@@ -304,9 +299,4 @@ impl<C> Replica<C> {
             }
         }
     }
-}
-
-fn into_tasks(requests: Vec<(u64, AnyOperation)>, answers: Answers) -> Tasks {
-    let requests = requests.into_iter().map(|(ticket, any)| (ticket, any.0));
-    Tasks::new(requests.collect(), answers, Stamp::default())
 }

@@ -11,7 +11,7 @@ use super::pressure::Pressure;
 use crate::base::lock;
 use crate::kv::{Code, Error, Reply};
 use crate::node::api::{
-    Answer, Inspection, Operation, Outcome, Stages, Stamp, Submission, Task, Tasks, Versions,
+    Answer, AnyBatch, Inspection, Operation, Outcome, Stages, Stamp, Submission, Task, Tasks, Versions,
 };
 use crate::node::cluster::HostCheck;
 use crate::node::feeds::Broker;
@@ -57,6 +57,23 @@ impl Queue {
         let tasks = self.submissions.recv().await?;
         self.shared.pressure.taken(tasks.requests.len());
         Some(tasks)
+    }
+
+    /// The next submission, if there is one, without its time. For tests only.
+    #[doc(hidden)]
+    pub fn try_recv_any(&mut self) -> Option<AnyBatch> {
+        let mut tasks = self.submissions.try_recv().ok()?;
+        self.shared.pressure.taken(tasks.requests.len());
+        tasks.at = Stamp::default();
+        Some(AnyBatch(tasks))
+    }
+
+    /// Publishes [`Replica::orders_pipelines`](crate::node::Replica::orders_pipelines). For tests only.
+    #[doc(hidden)]
+    pub fn set_orders_pipelines(&self, orders_pipelines: bool) {
+        self.shared
+            .orders_pipelines
+            .store(orders_pipelines, Ordering::Relaxed);
     }
 
     pub(super) fn publish(&self, versions: Versions) {

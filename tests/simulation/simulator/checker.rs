@@ -254,7 +254,9 @@ impl Checker {
 
     /// Checks that one connection's writes are in the log in request order.
     pub fn check_order(&self, values: &[u64]) {
-        let places: Vec<Index> = values.iter().map(|value| self.written_at[value].0).collect();
+        let places: Option<Vec<Index>> = values.iter().map(|value| self.index_of(*value)).collect();
+        let places =
+            places.unwrap_or_else(|| panic!("acknowledged writes are committed: not all of {values:?} are"));
         assert!(
             places.is_sorted(),
             "a connection's writes keep their order: {values:?} are in the log at {places:?}"

@@ -1,5 +1,5 @@
 //! Simulated clients. Each sends a few requests at a time to one node, records the replies, and retries on another node
-//! after an error.
+//! after an error. A pipeline goes through a real connection; other requests go straight to the replica.
 //!
 //! Each value is written by only one request and its retries, so the log can be compared with the replies. Writes with
 //! a token or a session sequence number are retried until they get a reply, and count as one operation.
@@ -14,6 +14,7 @@ use raftline::raft::{Index, NodeId};
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
 use crate::simulator::checker::certainly_written;
+use crate::simulator::connection::{Arguments, Connection, Port, arguments};
 use crate::simulator::node::Requests;
 use crate::simulator::pipeline::Pipeline;
 use crate::simulator::scripts::{self, Pace};
@@ -26,8 +27,11 @@ pub struct Waiting {
     pub node: u64,
     pub boot: u64,
     pub since: u64,
-    /// When the last of the requests goes out.
+    /// When the last of the requests goes out, or was submitted by the connection.
     pub all_sent: u64,
+    /// After this time, the client closes its connection when it next hears from it. Otherwise each part of a pipeline
+    /// that waits for the one before could take a whole timeout.
+    pub gives_up_at: u64,
     /// How long the node had been paused when the requests were made.
     pub paused_us: u64,
     /// The commit index when the requests were made.
@@ -40,14 +44,34 @@ pub struct Waiting {
     /// The values written by requests that were never retried, by ticket.
     written: BTreeMap<u64, u64>,
     pipeline: Pipeline,
-    /// The applied index at which each read was served, by ticket. `None` unless the requests are a pipeline.
-    served_at: Option<BTreeMap<u64, Index>>,
+    /// Set if the requests are a pipeline.
+    connection: Option<Connection>,
+    /// The applied index at which each read of a pipeline was served, by ticket.
+    served_at: BTreeMap<u64, Index>,
 }
 
 impl Waiting {
     /// Whether any replies are waiting to be collected.
     pub fn has_answers(&self) -> bool {
-        !self.inbox.is_empty() || !self.heard.is_empty()
+        let has_replies = self
+            .connection
+            .as_ref()
+            .is_some_and(|open| !open.replies.is_empty());
+        has_replies || !self.inbox.is_empty() || !self.heard.is_empty()
+    }
+
+    /// The number of requests without a reply.
+    pub fn pending(&self) -> usize {
+        self.asked.len()
+    }
+
+    /// Passes the node's answers through the connection, if any, so that `heard` holds what the client sees.
+    fn receive(&mut self, port: &mut Port, rng: &mut Rng) {
+        if let Some(connection) = &mut self.connection {
+            let unheard = std::iter::from_fn(|| self.inbox.try_recv().ok());
+            connection.deliver(self.heard.drain(..).chain(unheard).collect(), port, rng);
+            self.heard.append(&mut connection.replies);
+        }
     }
 
     /// Checks the replies that the node has just sent from its state at `applied`. A read must reflect everything
@@ -59,10 +83,10 @@ impl Waiting {
             let is_read = matches!(
                 asked,
                 Some(Asked::Register(wish)) if wish.action == Action::Get && wish.script.is_none()
-            );
+            ) || matches!(asked, Some(Asked::StreamRead(_)));
             let is_shown = matches!(
                 &answer.outcome,
-                node::Outcome::Reply(Reply::Value(_) | Reply::Nil)
+                node::Outcome::Reply(Reply::Value(_) | Reply::Nil) | node::Outcome::View(_)
             );
             assert!(
                 !is_read || !is_shown || applied >= self.committed,
@@ -71,8 +95,8 @@ impl Waiting {
                 self.node,
                 self.committed
             );
-            let is_ordered = is_shown && (is_read || matches!(asked, Some(Asked::StreamRead(_))));
-            if let Some(served_at) = self.served_at.as_mut().filter(|_| is_ordered) {
+            if is_read && is_shown && self.connection.is_some() {
+                let served_at = &mut self.served_at;
                 served_at.insert(answer.ticket, applied);
                 assert!(
                     served_at.values().is_sorted(),
@@ -134,7 +158,7 @@ enum Asked {
     Session,
     /// A write of this value in a stream, of which only the order is checked.
     Stream(u64),
-    /// A read that follows the write of this value.
+    /// A read of the stream's key. Later writes have higher values than this.
     StreamRead(u64),
     /// A request that only adds variety to the state.
     Other,
@@ -165,6 +189,8 @@ pub struct Client {
     pub waiting: Option<Waiting>,
     /// Operations to retry, which failed or have an unknown outcome.
     again: Vec<Wish>,
+    /// Whether the last requests were a pipeline. A retry takes the same path, so that its command is identical.
+    is_pipelined: bool,
     /// The last lease granted, and the session with its last sequence number.
     lease: u64,
     session: Option<(u64, u64)>,
@@ -204,8 +230,7 @@ pub struct Clients {
     pub in_order: Vec<u64>,
     /// The results of the stream that has just ended.
     pub pipeline: Pipeline,
-    /// Whether the next node to be used orders reads with writes.
-    pub may_pipeline: bool,
+    pub port: Port,
 }
 
 impl Clients {
@@ -245,7 +270,7 @@ impl Clients {
             neglected: None,
             in_order: Vec::new(),
             pipeline: Pipeline::default(),
-            may_pipeline: false,
+            port: Port::new(WINDOW_MS, rng),
         }
     }
 
@@ -271,96 +296,136 @@ impl Clients {
         self.list[n].node = 0;
     }
 
-    /// Generates client `n`'s next requests and marks them as pending. `committed` is the current commit index.
-    pub fn ask(&mut self, n: usize, nodes: &[u64], now: u64, committed: Index, rng: &mut Rng) -> Requests {
+    /// Generates client `n`'s next requests and marks them as pending. `committed` is the current commit index. Returns
+    /// `None` for a pipeline, which [`Clients::send`] sends.
+    pub fn ask(
+        &mut self,
+        n: usize,
+        nodes: &[u64],
+        now: u64,
+        committed: Index,
+        rng: &mut Rng,
+    ) -> Option<Requests> {
+        let drawn = self.any_requests(n, nodes, now, rng);
         let (answers, inbox) = mpsc::unbounded_channel();
-        let (mut requests, mut asked) = (Vec::new(), BTreeMap::new());
-        let again = std::mem::take(&mut self.list[n].again);
-        let streams = again.is_empty() && rng.one_in(self.streams_one_in);
-        let is_pipelined = self.may_pipeline && rng.one_in(2);
-        for (operation, what) in if streams {
-            self.any_stream(n, is_pipelined, rng)
-        } else {
-            Vec::new()
-        } {
-            requests.push(operation.into());
-            asked.insert(requests.len() as u64, what);
-        }
-        let fresh = if streams {
-            0
-        } else if again.is_empty() {
-            1 + rng.below(self.burst)
-        } else {
-            0
-        };
-        for wish in again {
-            requests.push(request(&wish, rng));
-            asked.insert(requests.len() as u64, Asked::Register(wish));
-        }
-        for _ in 0..fresh {
-            let draw = if rng.one_in(self.others_one_in) {
-                5
-            } else {
-                rng.below(36)
-            };
-            let (operation, what) = match draw {
-                0 | 1 => lease(self.list[n].lease, rng),
-                2 if self.list[n].session.is_none() => (
-                    // Longer than any clock jump.
-                    node::Operation::Write(Command::OpenSession { life_ms: WINDOW_MS }),
-                    Asked::Session,
-                ),
-                2..6 => match other(nodes, self.long_one_in, rng) {
-                    node::Operation::Transfer(_) if self.spare_leader => {
-                        (node::Operation::Snapshot, Asked::Other)
-                    }
-                    operation => (operation, Asked::Other),
-                },
-                _ => {
-                    let wish = self.any_wish(n, now, rng);
-                    requests.push(request(&wish, rng));
-                    asked.insert(requests.len() as u64, Asked::Register(wish));
-                    continue;
-                }
-            };
-            requests.push(operation.into());
-            asked.insert(requests.len() as u64, what);
-        }
         let client = &mut self.list[n];
+        let mut connection = client
+            .is_pipelined
+            .then(|| Connection::open(&self.port, answers.clone(), rng));
+        let (mut requests, mut asked) = (Vec::new(), BTreeMap::new());
+        for (what, operation) in drawn {
+            if let Some(connection) = &mut connection {
+                asked.insert(push(connection, n, &what, rng), what);
+                continue;
+            }
+            let operation = match &what {
+                Asked::Register(wish) => request(wish, rng),
+                Asked::Stream(value) => node::Operation::Write(stream(n, *value)).into(),
+                _ => operation.expect("it was drawn with its operation").into(),
+            };
+            let ticket = requests.len() as u64;
+            requests.push((ticket, operation));
+            asked.insert(ticket, what);
+        }
         client.waiting = Some(Waiting {
             node: client.node,
             boot: 0,
             since: now,
             all_sent: now,
+            gives_up_at: u64::MAX,
             paused_us: 0,
             committed,
             inbox,
             heard: VecDeque::new(),
-            served_at: is_pipelined.then(BTreeMap::new),
+            connection,
+            served_at: BTreeMap::new(),
             asked,
             written: BTreeMap::new(),
             pipeline: Pipeline::default(),
         });
-        Requests {
-            requests: (1..).zip(requests).collect(),
-            is_pipelined,
-            answers,
-        }
+        (!client.is_pipelined).then_some(Requests { requests, answers })
     }
 
-    /// Many writes to client `n`'s own key, optionally with reads between them.
-    fn any_stream(&mut self, n: usize, has_reads: bool, rng: &mut Rng) -> Vec<(node::Operation, Asked)> {
+    /// Sends the next `count` requests of client `n`'s pipeline.
+    pub fn send(&mut self, n: usize, count: usize) {
+        let waiting = self.list[n].waiting.as_mut();
+        let connection = waiting.and_then(|waiting| waiting.connection.as_mut());
+        connection.expect("a pipeline").send(count, &mut self.port);
+    }
+
+    /// Draws client `n`'s next requests, and decides whether they are a pipeline. Those that cannot be part of one come
+    /// with their operation.
+    fn any_requests(
+        &mut self,
+        n: usize,
+        nodes: &[u64],
+        now: u64,
+        rng: &mut Rng,
+    ) -> Vec<(Asked, Option<node::Operation>)> {
+        let again = std::mem::take(&mut self.list[n].again);
+        if !again.is_empty() {
+            return again
+                .into_iter()
+                .map(|wish| (Asked::Register(wish), None))
+                .collect();
+        }
+        if rng.one_in(20) {
+            // Only with no write in between can a lease read overtake one that waits for a quorum.
+            self.list[n].is_pipelined = true;
+            return vec![(Asked::StreamRead(self.values * 1_000_000), None); READS_LEN];
+        }
+        let is_pipelined = rng.one_in(2);
+        if rng.one_in(self.streams_one_in) {
+            self.list[n].is_pipelined = is_pipelined;
+            let stream = self.any_stream(is_pipelined, rng);
+            return stream.into_iter().map(|asked| (asked, None)).collect();
+        }
+        let count = 1 + rng.below(self.burst);
+        let drawn: Vec<_> = (0..count).map(|_| self.any_request(n, nodes, now, rng)).collect();
+        self.list[n].is_pipelined =
+            is_pipelined && count > 1 && drawn.iter().all(|(_, operation)| operation.is_none());
+        drawn
+    }
+
+    fn any_request(
+        &mut self,
+        n: usize,
+        nodes: &[u64],
+        now: u64,
+        rng: &mut Rng,
+    ) -> (Asked, Option<node::Operation>) {
+        let draw = if rng.one_in(self.others_one_in) {
+            5
+        } else {
+            rng.below(36)
+        };
+        let (operation, asked) = match draw {
+            0 | 1 => lease(self.list[n].lease, rng),
+            2 if self.list[n].session.is_none() => (
+                // Longer than any clock jump.
+                node::Operation::Write(Command::OpenSession { life_ms: WINDOW_MS }),
+                Asked::Session,
+            ),
+            2..6 => match other(nodes, self.long_one_in, rng) {
+                node::Operation::Transfer(_) if self.spare_leader => {
+                    (node::Operation::Snapshot, Asked::Other)
+                }
+                operation => (operation, Asked::Other),
+            },
+            _ => return (Asked::Register(self.any_wish(n, now, rng)), None),
+        };
+        (asked, Some(operation))
+    }
+
+    /// Many writes to a client's own key, optionally with reads between them.
+    fn any_stream(&mut self, has_reads: bool, rng: &mut Rng) -> Vec<Asked> {
         let mut requests = Vec::new();
         for _ in 0..STREAM_LEN {
             self.values += 1;
             let value = self.values * 1_000_000;
-            requests.push((node::Operation::Write(stream(n, value)), Asked::Stream(value)));
-            if has_reads && rng.one_in(2) {
-                let get = Query::Get(format!("stream{n}").into());
-                requests.push((
-                    node::Operation::Query(get, read_mode(rng)),
-                    Asked::StreamRead(value),
-                ));
+            requests.push(Asked::Stream(value));
+            while has_reads && rng.one_in(3) {
+                requests.push(Asked::StreamRead(value));
             }
         }
         requests
@@ -424,13 +489,14 @@ impl Clients {
         (key, action)
     }
 
-    /// Collects client `n`'s replies. Returns `true` if none is pending any more. `alive` is whether the process that
-    /// received the requests is still running.
+    /// Collects client `n`'s replies. Returns `true` if none is pending any more. `alive` is whether more replies can
+    /// follow: the process that received the requests is still running, and the client has not given up.
     pub fn collect(&mut self, n: usize, now: u64, alive: bool, rng: &mut Rng) -> bool {
         let client = &mut self.list[n];
         let Some(waiting) = &mut client.waiting else {
             return true;
         };
+        waiting.receive(&mut self.port, rng);
         let mut ended = Vec::new();
         loop {
             match waiting
@@ -532,6 +598,13 @@ impl Client {
 }
 
 impl Wish {
+    fn keys(&self) -> Vec<&str> {
+        match self.key.as_str() {
+            PAIR => vec!["left", "right"],
+            key => vec![key],
+        }
+    }
+
     fn wrapped(&self, command: Command) -> Command {
         match self.once {
             None => command,
@@ -567,6 +640,9 @@ const PAIR: &str = "pair";
 
 /// The number of writes that a stream sends without waiting for replies.
 const STREAM_LEN: usize = 20;
+
+/// The length of a pipeline that only reads.
+const READS_LEN: usize = 8;
 
 /// A write by client `n` that is not recorded in the history.
 fn stream(n: usize, value: u64) -> Command {
@@ -614,14 +690,62 @@ fn number(value: u64) -> Bytes {
     Bytes::from(value.to_string())
 }
 
+/// Appends client `n`'s request to a pipeline, and returns its ticket.
+fn push(connection: &mut Connection, n: usize, asked: &Asked, rng: &mut Rng) -> u64 {
+    let key = format!("stream{n}");
+    let (command, mode) = match asked {
+        Asked::Register(wish) => return push_wish(connection, wish, rng),
+        Asked::Stream(value) => (register_command(Action::Set(*value), &key), None),
+        Asked::StreamRead(_) => match rng.below(8) {
+            // The connection reads a view, and orders it with the writes itself.
+            0 => (
+                arguments(&["RANGE", &key, &format!("{key}!")]),
+                Some(read_mode(rng)),
+            ),
+            _ => (register_command(Action::Get, &key), Some(read_mode(rng))),
+        },
+        Asked::Lease | Asked::Session | Asked::Other => unreachable!("{asked:?} is never pipelined"),
+    };
+    connection.push(vec![command], Vec::new(), mode)
+}
+
+fn push_wish(connection: &mut Connection, wish: &Wish, rng: &mut Rng) -> u64 {
+    let is_read = wish.action == Action::Get && wish.script.is_none();
+    let command = |key| match wish.script {
+        Some(pace) => scripts::command(wish.action, key, pace),
+        None => register_command(wish.action, key),
+    };
+    let commands = match wish.keys()[..] {
+        [left, right] if is_read && rng.one_in(2) => vec![arguments(&["MGET", left, right])],
+        ref keys => keys.iter().copied().map(command).collect(),
+    };
+    let wrapper = match wish.once {
+        None => Vec::new(),
+        Some(Once::Token(token)) => arguments(&["ONCE", &token.to_string()]),
+        Some(Once::Seq { session, n }) => arguments(&["SEQ", &session.to_string(), &n.to_string()]),
+    };
+    connection.push(commands, wrapper, is_read.then(|| read_mode(rng)))
+}
+
+fn register_command(action: Action, key: &str) -> Arguments {
+    let line = match action {
+        Action::Get => format!("GET {key}"),
+        Action::Set(value) => format!("SET {key} {value}"),
+        Action::Swap { old, new } => format!("SET {key} {new} IFEQ {old}"),
+        Action::Create(value) => format!("SET {key} {value} NX"),
+        Action::Exchange(value) => format!("GETSET {key} {value}"),
+        Action::Incr => format!("INCR {key}"),
+        Action::Delete => format!("DEL {key}"),
+        Action::DeleteIf(old) => format!("DELIFEQ {key} {old}"),
+    };
+    line.split(' ').map(String::from).collect()
+}
+
 fn request(wish: &Wish, rng: &mut Rng) -> AnyOperation {
     let Some(pace) = wish.script else {
         return plain_request(wish, rng).into();
     };
-    let script = match wish.key.as_str() {
-        PAIR => scripts::operation(wish.action, &["left", "right"], pace),
-        key => scripts::operation(wish.action, &[key], pace),
-    };
+    let script = scripts::operation(wish.action, &wish.keys(), pace);
     match wish.once {
         None => script,
         Some(Once::Token(token)) => script.once(number(token), WINDOW_MS),

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use raftline::base::rng::Rng;
 use raftline::kv::{Garbage, View};
 use raftline::node::{
-    APPLY_WRITTEN_BYTES, Answers, AnyOperation, Host, Loaded, Machine, MachineOptions, Now, Settings, Stamp,
-    Submission,
+    APPLY_WRITTEN_BYTES, Answers, AnyBatch, AnyOperation, Host, Loaded, Machine, MachineOptions, Now,
+    Settings, Stamp, Submission,
 };
 use raftline::raft::{
     self, Addresses, Batch, EntryId, Envelope, Index, Membership, NodeId, Raft, SnapshotHeader, Term, Ticks,
@@ -190,8 +190,6 @@ pub struct Requests {
     /// Each with its ticket.
     pub requests: Vec<(u64, AnyOperation)>,
     pub answers: Answers,
-    /// Whether reads must stay in order with the writes.
-    pub is_pipelined: bool,
 }
 
 impl From<Submission> for Requests {
@@ -204,11 +202,7 @@ impl From<Submission> for Requests {
             .into_iter()
             .map(|request| (request.ticket, request.operation.into()))
             .collect();
-        Requests {
-            requests,
-            answers,
-            is_pipelined: false,
-        }
+        Requests { requests, answers }
     }
 }
 
@@ -294,6 +288,8 @@ pub struct Process {
     pub done: Vec<Done>,
     pub inputs: Vec<Input>,
     pub submissions: Vec<Requests>,
+    /// What connections have submitted.
+    pub batches: Vec<AnyBatch>,
     /// When the next event loop iteration runs.
     pub turn_at: u64,
 }
@@ -471,6 +467,7 @@ impl Node {
             done: vec![Done::FreeSpace(self.free_bytes_max)],
             inputs: Vec::new(),
             submissions: Vec::new(),
+            batches: Vec::new(),
             turn_at: u64::MAX,
         });
         Ok(())
@@ -575,10 +572,10 @@ impl Node {
             }
         }
         for submission in process.submissions.drain(..) {
-            match submission.is_pipelined {
-                true => machine.submit_pipelined(submission.requests, submission.answers, effects),
-                false => machine.submit_any(submission.requests, submission.answers, effects),
-            }
+            machine.submit_any(submission.requests, submission.answers, effects);
+        }
+        for batch in process.batches.drain(..) {
+            machine.submit_batch(batch, effects);
         }
         Ok(machine.work(effects).expect("an entry that can be read"))
     }

@@ -27,25 +27,31 @@ impl Pipeline {
         let seen = match outcome {
             Outcome::Reply(Reply::Ok) => Seen::Written(value),
             Outcome::Reply(Reply::Error(error)) if error.code != Code::UnknownResult => Seen::Rejected(value),
-            _ => return,
+            Outcome::Reply(Reply::Error(_)) => return,
+            other => panic!("fitting answers: the write of {value} was answered {other:?}"),
         };
         self.0.insert(ticket, seen);
     }
 
     pub fn on_read(&mut self, ticket: u64, at_most: u64, outcome: &Outcome) {
-        let value = match outcome {
-            Outcome::Reply(Reply::Value(value)) => {
-                Some(String::from_utf8_lossy(value).parse().expect("a number"))
-            }
-            Outcome::Reply(Reply::Nil) => None,
-            _ => return,
+        let reply = match outcome {
+            // The key and the value that `RANGE` has found, if any.
+            Outcome::Reply(Reply::List(pair)) => pair.last().unwrap_or(&Reply::Nil),
+            Outcome::Reply(reply) => reply,
+            other => panic!("fitting answers: a read was answered {other:?}"),
+        };
+        let value = match reply {
+            Reply::Value(value) => Some(String::from_utf8_lossy(value).parse().expect("a number")),
+            Reply::Nil => None,
+            Reply::Error(_) => return,
+            other => panic!("fitting answers: a read was answered {other:?}"),
         };
         self.0.insert(ticket, Seen::Read { value, at_most });
     }
 
     pub fn check(&self, checker: &Checker) {
         // A write of an earlier pipeline that timed out may take effect at any time, so log indexes are compared.
-        let mut last_write = None;
+        let (mut last_write, mut last_read) = (None, None);
         for (ticket, seen) in &self.0 {
             match *seen {
                 Seen::Written(value) => {
@@ -69,6 +75,11 @@ impl Pipeline {
                         value <= Some(at_most),
                         "a read sees no write after it: {ticket} of {self:?}"
                     );
+                    assert!(
+                        index >= last_read,
+                        "a connection's reads keep their order: {ticket} of {self:?}"
+                    );
+                    last_read = index;
                 }
             }
         }

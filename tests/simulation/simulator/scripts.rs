@@ -4,6 +4,7 @@
 use raftline::base::rng::Rng;
 use raftline::node::{AnyOperation, ReadMode};
 
+use crate::simulator::connection::{Arguments, arguments};
 use support::linearizable::Action;
 
 /// A conditional write that fails stores its value elsewhere, because the checker looks for every value in the log.
@@ -40,8 +41,8 @@ impl Pace {
     }
 }
 
-/// A script for one key, or a transaction with a script for each of several keys.
-pub fn operation(action: Action, keys: &[&str], pace: Pace) -> AnyOperation {
+/// The script for one key.
+pub fn command(action: Action, key: &str, pace: Pace) -> Arguments {
     let (name, new, expected) = match action {
         Action::Get => ("get", 0, "any".into()),
         Action::Incr => ("incr", 0, "any".into()),
@@ -58,9 +59,15 @@ pub fn operation(action: Action, keys: &[&str], pace: Pace) -> AnyOperation {
         Pace::Slow => "2100",
     };
     let new = new.to_string();
-    let commands: Vec<[&str; 8]> = keys
+    arguments(&[eval, REGISTER, "1", key, name, &new, &expected, kibibytes])
+}
+
+/// A script for one key, or a transaction with a script for each of several keys.
+pub fn operation(action: Action, keys: &[&str], pace: Pace) -> AnyOperation {
+    let commands: Vec<Arguments> = keys.iter().map(|key| command(action, key, pace)).collect();
+    let commands: Vec<Vec<&str>> = commands
         .iter()
-        .map(|key| [eval, REGISTER, "1", key, name, &new, &expected, kibibytes])
+        .map(|args| args.iter().map(String::as_str).collect())
         .collect();
     let commands: Vec<&[&str]> = commands.iter().map(|args| &args[..]).collect();
     let parsed = match commands[..] {

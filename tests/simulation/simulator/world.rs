@@ -84,6 +84,13 @@ enum Event {
         boot: u64,
         submission: Requests,
     },
+    /// The next requests of a client's pipeline reach its connection.
+    Send {
+        client: usize,
+        node: u64,
+        boot: u64,
+        count: usize,
+    },
     /// A client receives replies, or sees its connection close.
     Collect(usize),
     /// A producer or a consumer sends a request.
@@ -406,6 +413,16 @@ impl World {
                     let process = self.node(node).process.as_mut().expect("it runs");
                     process.submissions.push(submission);
                     self.wake_soon(node);
+                }
+            }
+            Event::Send {
+                client,
+                node,
+                boot,
+                count,
+            } => {
+                if self.is_running(node, boot) {
+                    self.on_send(client, count);
                 }
             }
             Event::Collect(n) => self.on_collect(n),
@@ -1018,10 +1035,6 @@ impl World {
         };
         let committed = self.checker.invariants.commit_index();
         self.clients.has_level_2 |= self.nodes[&id].required_level > 1;
-        self.clients.may_pipeline = self.nodes[&id]
-            .process
-            .iter()
-            .any(|process| process.machine.orders_pipelines());
         let submission = self.clients.ask(n, &nodes, now, committed, &mut self.rng);
         let node = &self.nodes[&id];
         // Exclude the part of the current pause that has not elapsed yet.
@@ -1038,39 +1051,77 @@ impl World {
                 waiting.map(|w| w.describe()).unwrap_or_default()
             )
         });
-        // Send the requests together, or one at a time without waiting for replies.
-        let Requests {
-            requests,
-            answers,
-            is_pipelined,
-        } = submission;
-        let most = if self.rng.one_in(2) {
-            requests.len().max(1)
-        } else {
-            1
-        };
-        let (mut time, pause_us) = (now + 50, [100, 2 * MS, 50 * MS][self.rng.below(3) as usize]);
-        let mut requests = requests.into_iter().peekable();
-        while requests.peek().is_some() {
-            let submission = Requests {
-                requests: requests.by_ref().take(most).collect(),
-                answers: answers.clone(),
-                is_pipelined,
-            };
-            time += self.rng.below(pause_us);
-            let node = id;
-            self.at(
-                time,
-                Event::Submit {
+        self.schedule_requests(n, submission);
+    }
+
+    /// Sends client `n`'s requests together, or one at a time without waiting for replies. `direct` holds them unless
+    /// they are a pipeline.
+    fn schedule_requests(&mut self, n: usize, mut direct: Option<Requests>) {
+        let waiting = self.clients.list[n].waiting.as_ref().expect("it has asked");
+        let (node, boot, all) = (waiting.node, waiting.boot, waiting.pending());
+        let count = if self.rng.one_in(2) { all } else { 1 };
+        let (mut time, pause_us) = (self.now + 50, [100, 2 * MS, 50 * MS][self.rng.below(3) as usize]);
+        for _ in 0..all / count {
+            let event = match &mut direct {
+                Some(Requests { requests, answers }) => Event::Submit {
                     node,
                     boot,
-                    submission,
+                    submission: Requests {
+                        requests: requests.drain(..count).collect(),
+                        answers: answers.clone(),
+                    },
                 },
-            );
+                None => Event::Send {
+                    client: n,
+                    node,
+                    boot,
+                    count,
+                },
+            };
+            time += self.rng.below(pause_us);
+            self.at(time, event);
         }
         if let Some(waiting) = &mut self.clients.list[n].waiting {
             waiting.all_sent = time;
+            if direct.is_none() {
+                waiting.gives_up_at = time + self.setup.request_timeout_ms * MS;
+            }
         }
+    }
+
+    fn on_send(&mut self, n: usize, count: usize) {
+        self.run_connection(n, |world| world.clients.send(n, count));
+        let waiting = self.clients.list[n].waiting.as_ref();
+        if waiting.is_some_and(|waiting| waiting.has_answers()) {
+            self.after(50, 2 * MS, Event::Collect(n));
+        }
+    }
+
+    /// Calls `poll`, which may poll client `n`'s connection, and passes what that submits to its node.
+    fn run_connection<T>(&mut self, n: usize, poll: impl FnOnce(&mut World) -> T) -> T {
+        let waiting = self.clients.list[n].waiting.as_ref().expect("it has asked");
+        let (id, boot) = (waiting.node, waiting.boot);
+        if let Some(process) = &self.nodes[&id].process {
+            self.clients
+                .port
+                .set_orders_pipelines(process.machine.orders_pipelines());
+        }
+        let result = poll(self);
+        let batches = std::mem::take(&mut self.clients.port.submitted);
+        if !batches.is_empty() && self.is_running(id, boot) {
+            self.node(id)
+                .process
+                .as_mut()
+                .expect("it runs")
+                .batches
+                .extend(batches);
+            self.wake_soon(id);
+            // A request that has waited for earlier ones has its whole timeout on the node.
+            if let Some(waiting) = &mut self.clients.list[n].waiting {
+                waiting.all_sent = waiting.all_sent.max(self.now);
+            }
+        }
+        result
     }
 
     /// The nodes that clients may use: usually the members, occasionally all nodes.
@@ -1112,9 +1163,11 @@ impl World {
         let Some(waiting) = &self.clients.list[n].waiting else {
             return;
         };
-        let alive = self.is_running(waiting.node, waiting.boot);
+        let alive = self.is_running(waiting.node, waiting.boot) && self.now <= waiting.gives_up_at;
         let before = self.clients.history.len();
-        let is_done = self.clients.collect(n, self.now, alive, &mut self.rng);
+        let is_done = self.run_connection(n, |world| {
+            world.clients.collect(n, world.now, alive, &mut world.rng)
+        });
         for operation in self.clients.history.iter().skip(before) {
             self.say(Mark::Client, |_| {
                 format!(

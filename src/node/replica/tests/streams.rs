@@ -1,8 +1,8 @@
 //! Writes and mixed pipelines across leader changes, lost connections and snapshots.
 
 use super::*;
-use crate::node::AnyOperation;
 use crate::node::context::PeerRequest;
+use crate::node::{AnyOperation, Stamp, Tasks};
 
 pub(super) type Inbox = mpsc::UnboundedReceiver<Answer>;
 
@@ -45,7 +45,9 @@ impl World {
         let (answers, inbox) = mpsc::unbounded_channel();
         let requests = (0..).zip(operations.into_iter().map(Into::into)).collect();
         let (machine, effects) = self.nodes.get_mut(&id).unwrap();
-        machine.submit_pipelined(requests, answers, effects);
+        let mut tasks = Tasks::new(requests, answers, Stamp::default());
+        (tasks.in_flight.reads, tasks.in_flight.writes) = (true, true);
+        machine.submit_tasks(tasks, effects);
         inbox
     }
 

@@ -95,14 +95,7 @@ impl World {
             let (answers, inbox) = mpsc::unbounded_channel();
             requests.push(Request { node, is_push, inbox });
             let requests = vec![(0, parse(&command, number).blocking(number as u64))];
-            let (boot, submission) = (
-                self.nodes[&node].boot,
-                Requests {
-                    requests,
-                    answers,
-                    is_pipelined: false,
-                },
-            );
+            let (boot, submission) = (self.nodes[&node].boot, Requests { requests, answers });
             self.at(
                 self.now,
                 Event::Submit {
