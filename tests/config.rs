@@ -71,8 +71,11 @@ fn max_resident_memory_is_a_size_or_auto_and_needs_a_restart() {
             ["limits.max_resident_memory"]
         );
     }
-    let error = parse("'80%'").unwrap_err().to_string();
-    assert!(error.contains("limits.max_resident_memory: found"), "{error}");
+    for value in ["'80%'", "'Auto'", "'2000TiB'"] {
+        let error = parse(value).unwrap_err().to_string();
+        assert!(error.contains("limits.max_resident_memory: found"), "{error}");
+        assert!(error.contains("expected \"auto\" or a size"), "{error}");
+    }
 }
 
 #[test]

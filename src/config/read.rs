@@ -222,7 +222,7 @@ fn limits(source: &mut Source, extensions: &mut Extensions) -> Limits {
     extensions.max_resident_memory = source
         .take(table, "max_resident_memory")
         .filter(|item| item.string() != Some("auto"))
-        .and_then(|item| size_in(source, &item, 0..=SIZE_MAX));
+        .and_then(|item| size_or(source, &item, 0..=SIZE_MAX, "\"auto\" or "));
     let idle_timeout = span(source, table, "idle_timeout", Duration::ZERO..=365 * DAY, ms(0));
     Limits {
         max_request: size(source, table, "max_request", 64..=REQUEST_MAX_BYTES, MIB),
@@ -419,6 +419,11 @@ fn size(source: &mut Source, table: &mut Table, key: &str, range: RangeInclusive
 
 /// The size that an item holds, or `None` after reporting it.
 fn size_in(source: &mut Source, item: &Item, range: RangeInclusive<u64>) -> Option<u64> {
+    size_or(source, item, range, "")
+}
+
+/// Like [`size_in`]. In the error, `alternatives` precedes the description of a size.
+fn size_or(source: &mut Source, item: &Item, range: RangeInclusive<u64>, alternatives: &str) -> Option<u64> {
     let expected = match item.integer().or_else(|| units::parse_size(item.string()?)) {
         Some(value) if range.contains(&value) => return Some(value),
         Some(_) => format!(
@@ -428,7 +433,7 @@ fn size_in(source: &mut Source, item: &Item, range: RangeInclusive<u64>) -> Opti
         ),
         None => units::SIZE_SYNTAX.into(),
     };
-    source.reject(item, &expected);
+    source.reject(item, &format!("{alternatives}{expected}"));
     None
 }
 
