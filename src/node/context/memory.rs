@@ -3,6 +3,9 @@
 //! Deleting keys seldom shrinks the process at once: the allocator keeps the gaps, and fills them with later writes. So
 //! at the limit, the data may still grow back to the largest size that this memory has held. If the process grows all
 //! the same, that allowance shrinks, and it is gone an eighth above the limit.
+//!
+//! A copy shares memory with its source until either changes or the state is loaded again. The process therefore counts
+//! as at least as large as its state.
 
 use crate::base::units;
 use crate::kv::Store;
@@ -29,8 +32,9 @@ struct Peak {
 impl ResidentMemory {
     pub fn record(&mut self, resident_bytes: u64, limit_bytes: u64, store: &Store) {
         let was_near = self.is_near_limit();
-        (self.resident_bytes, self.limit_bytes) = (resident_bytes, Some(limit_bytes));
         let state_bytes = footprint(store);
+        let resident_bytes = resident_bytes.max(state_bytes);
+        (self.resident_bytes, self.limit_bytes) = (resident_bytes, Some(limit_bytes));
         if resident_bytes < limit_bytes - limit_bytes / 10 {
             self.peak = None;
         } else if self.peak.is_none_or(|peak| {
@@ -63,7 +67,7 @@ impl ResidentMemory {
     /// Whether the state may grow by this much.
     pub fn has_capacity(&self, store: &Store, bytes: u64) -> bool {
         self.limit_bytes.is_none_or(|limit| {
-            self.resident_bytes.saturating_add(bytes) <= limit
+            self.resident_bytes.max(footprint(store)).saturating_add(bytes) <= limit
                 || footprint(store).saturating_add(bytes) <= self.reusable_bytes(ceiling(limit))
         })
     }
@@ -80,7 +84,7 @@ impl ResidentMemory {
         let limit = self.limit_bytes.filter(|_| self.is_near_limit())?;
         let [resident, limit] = [self.resident_bytes, limit].map(|bytes| units::size(bytes >> 20 << 20));
         Some(format!(
-            "this process uses {resident} of memory, and limits.max_resident_memory allows {limit}: at the \
+            "this process needs {resident} of memory, and limits.max_resident_memory allows {limit}: at the \
              leader's limit, writes that add data fail with OOM; delete keys, or give all nodes more memory"
         ))
     }

@@ -137,10 +137,14 @@ impl ReservedMemory {
 }
 
 /// Whether a write is checked against the limit on resident memory. Far from that limit, most are not: what a command
-/// carries is in memory already, and the estimate for a copy can be many times its real size.
+/// carries is in memory already, and the estimate for a stored result can be many times its real size.
 #[inline]
 fn threatens_resident_limit(cx: &Context, mutation: &Mutation) -> bool {
-    cx.memory.is_near_limit() || matches!(mutation.base(), Some(Command::SetRange { .. }))
+    cx.memory.is_near_limit()
+        || matches!(
+            mutation.base(),
+            Some(Command::SetRange { .. } | Command::Copy { .. })
+        )
 }
 
 /// Whether an entry that is proposed now is applied next.

@@ -363,3 +363,34 @@ fn estimates_for_copies_reject_nothing_far_from_the_resident_limit() {
         assert_eq!(answer(&mut inbox), Some(Reply::Integer(1)));
     }
 }
+
+#[test]
+fn copies_count_in_full_although_they_share_memory() {
+    let mut world = with_jobs();
+    assert_eq!(
+        call(&mut world, 1, "SETRANGE big 99999 x"),
+        Reply::Integer(100_000)
+    );
+    let measure = |world: &mut World| world.machine(1).on_resident_memory(1000, 1 << 20);
+    measure(&mut world);
+    let mut inboxes: Vec<_> = (0..20)
+        .map(|n| submit(&mut world, 1, &format!("COPY big copy{n}")))
+        .collect();
+    world.pass(100);
+    let replies: Vec<_> = inboxes.iter_mut().map(|inbox| answer(inbox).unwrap()).collect();
+    assert_eq!(replies[..9], [const { Reply::Integer(1) }; 9]);
+    assert!(
+        replies[9..]
+            .iter()
+            .all(|reply| code(Some(reply.clone())) == Some(Code::Oom))
+    );
+    assert_rejected(
+        &call(&mut world, 1, "COPY big late"),
+        "limits.max_resident_memory",
+    );
+    measure(&mut world);
+    assert!(world.has_problem(1, "max_resident_memory"));
+    assert_eq!(call(&mut world, 1, "DEL copy0 copy1"), Reply::Integer(2));
+    measure(&mut world);
+    assert_eq!(call(&mut world, 1, "COPY big late"), Reply::Integer(1));
+}
