@@ -63,6 +63,8 @@ pub struct Report {
     pub reserve_depleted: bool,
     /// The member has been applying one entry for long.
     pub(crate) apply_stalled: bool,
+    /// The member has reached its limit on resident memory.
+    pub(crate) memory_full: bool,
 }
 
 impl Report {
@@ -77,6 +79,7 @@ impl Report {
             read_only: self.read_only,
             reserve_depleted: self.reserve_depleted,
             apply_stalled: self.apply_stalled,
+            memory_full: self.memory_full,
         }
     }
 
@@ -91,6 +94,7 @@ impl Report {
             read_only: report.read_only,
             reserve_depleted: report.reserve_depleted,
             apply_stalled: report.apply_stalled,
+            memory_full: report.memory_full,
         }
     }
 }

@@ -20,6 +20,10 @@ pub struct ResidentMemory {
     resident_bytes: u64,
     /// Set while the process is near its limit.
     peak: Option<Peak>,
+    /// Whether this node leads, and every quorum includes a follower that has reached its own limit.
+    are_followers_full: bool,
+    /// Whether either of the two is set. Every write checks it.
+    is_scarce: bool,
 }
 
 /// The largest state since the process came near its limit, and the resident memory at that time.
@@ -46,6 +50,7 @@ impl ResidentMemory {
                 resident_bytes,
             });
         }
+        self.is_scarce = self.is_near_limit() || self.are_followers_full;
         if self.is_near_limit() && !was_near {
             tracing::warn!(
                 resident_bytes,
@@ -60,8 +65,22 @@ impl ResidentMemory {
     }
 
     /// Whether the process has reached nine tenths of its limit.
-    pub fn is_near_limit(&self) -> bool {
+    fn is_near_limit(&self) -> bool {
         self.peak.is_some()
+    }
+
+    pub fn set_followers_full(&mut self, are_full: bool) {
+        self.are_followers_full = are_full;
+        self.is_scarce = self.is_near_limit() || are_full;
+    }
+
+    pub fn are_followers_full(&self) -> bool {
+        self.are_followers_full
+    }
+
+    /// Whether the process is near its limit, or the followers are full.
+    pub fn is_scarce(&self) -> bool {
+        self.is_scarce
     }
 
     /// Whether the state may grow by this much.
@@ -85,7 +104,7 @@ impl ResidentMemory {
         let [resident, limit] = [self.resident_bytes, limit].map(|bytes| units::size(bytes >> 20 << 20));
         Some(format!(
             "this process needs {resident} of memory, and limits.max_resident_memory allows {limit}: at the \
-             leader's limit, writes that add data fail with OOM; delete keys, or give all nodes more memory"
+             limit, writes that add data can fail with OOM; delete keys, or give all nodes more memory"
         ))
     }
 }

@@ -4,6 +4,7 @@ use super::Replica;
 use crate::node::api::Stamp;
 use crate::node::cluster::{allowed_level, learn_time_from, raise_level};
 use crate::node::context::{Host, SnapshotEvent};
+use crate::node::requests::needs_full_followers;
 use crate::raft::{Envelope, Index, Message, NodeId, Payload};
 use crate::transport::{Refusal, Release, Report};
 
@@ -185,6 +186,8 @@ impl<C> Replica<C> {
         self.clocks.review(&mut self.cx);
         let needs_space = self.needs_space();
         self.space.review(&mut self.cx, needs_space);
+        let are_full = needs_full_followers(&self.cx);
+        self.cx.memory.set_followers_full(are_full);
         self.compaction.shortcut_backlogs(&self.cx);
         if raise_level(&mut self.cx) {
             // The new level may allow a correction, which must precede the next write.
@@ -207,6 +210,7 @@ impl<C> Replica<C> {
             diverged: self.is_diverged(),
             read_only: self.space.is_read_only(&self.cx),
             reserve_depleted: self.space.has_used_half_of_reserve(),
+            memory_full: !self.cx.memory.has_capacity(&self.cx.store, 1),
             ..Report::default()
         }
     }

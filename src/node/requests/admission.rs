@@ -69,6 +69,9 @@ impl ReservedMemory {
             "keys and values have reached limits.max_memory; nothing was written; delete keys first"
         } else if threatens_resident_limit(cx, mutation) && !cx.memory.has_capacity(&cx.store, needed) {
             "the leader has reached limits.max_resident_memory; nothing was written; delete keys first"
+        } else if cx.memory.are_followers_full() {
+            "a follower that the quorum needs has reached limits.max_resident_memory; nothing was written; delete \
+             keys first"
         } else {
             self.full_at_bytes = None;
             return None;
@@ -136,11 +139,20 @@ impl ReservedMemory {
     }
 }
 
+/// Whether this node leads, and has a quorum only with followers that have reached their limit on resident memory.
+pub fn needs_full_followers(cx: &Context) -> bool {
+    let is_active = |id| id == cx.raft.id() || cx.raft.is_active(id);
+    let is_full = |id| cx.peers.report(id).is_some_and(|report| report.memory_full);
+    cx.raft.is_leader()
+        && !cx.raft.has_quorum(|id| is_active(id) && !is_full(id))
+        && cx.raft.has_quorum(is_active)
+}
+
 /// Whether a write is checked against the limit on resident memory. Far from that limit, most are not: what a command
 /// carries is in memory already, and the estimate for a stored result can be many times its real size.
 #[inline]
 fn threatens_resident_limit(cx: &Context, mutation: &Mutation) -> bool {
-    cx.memory.is_near_limit()
+    cx.memory.is_scarce()
         || matches!(
             mutation.base(),
             Some(Command::SetRange { .. } | Command::Copy { .. })

@@ -11,7 +11,7 @@ mod transfers;
 mod waiters;
 mod writes;
 
-pub use admission::{ReservedMemory, unavailable};
+pub use admission::{ReservedMemory, needs_full_followers, unavailable};
 pub use blocked::Blocked;
 pub use errors::{not_leader, too_many_parked, undecodable};
 pub use read_queue::{Read, ReadKind};

@@ -24,6 +24,7 @@ fn the_release_precedes_the_connection_and_reports_travel_both_ways() {
             wall_ms: 7,
             log_time_ms: Some(0),
             disk_stalled: true,
+            memory_full: true,
             ..Report::default()
         };
         assert!(a.transport.report(peer, report));

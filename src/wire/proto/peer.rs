@@ -371,6 +371,9 @@ pub struct Report {
     /// The sender has been applying one entry for long.
     #[prost(bool, tag = "9")]
     pub apply_stalled: bool,
+    /// The sender has reached its limit on resident memory.
+    #[prost(bool, tag = "10")]
+    pub memory_full: bool,
 }
 /// The sender has learned its cluster's id since the handshake. It may travel in either direction and gets no response.
 /// Since version 3.

@@ -394,3 +394,24 @@ fn copies_count_in_full_although_they_share_memory() {
     measure(&mut world);
     assert_eq!(call(&mut world, 1, "COPY big late"), Reply::Integer(1));
 }
+
+#[test]
+fn growth_stops_when_the_quorum_needs_a_follower_at_its_resident_limit() {
+    let mut world = with_jobs();
+    let measure = |world: &mut World, id, mebibytes: u64| {
+        world
+            .machine(id)
+            .on_resident_memory(mebibytes << 20, RESIDENT_LIMIT);
+        world.pass(200);
+    };
+    measure(&mut world, 2, 120);
+    assert_eq!(call(&mut world, 1, "SET first v"), Reply::Ok);
+    measure(&mut world, 3, 120);
+    assert_rejected(
+        &call(&mut world, 1, "SET second v"),
+        "a follower that the quorum needs",
+    );
+    assert_only_moves_succeed(&mut world, Code::Oom);
+    measure(&mut world, 3, 50);
+    assert_eq!(call(&mut world, 1, "SET second v"), Reply::Ok);
+}
