@@ -144,7 +144,9 @@ impl Queue {
             Action::Range(range) if range.pattern.is_some() => self
                 .steps
                 .extend(range.pattern.map(|pattern| KeyListing::Matching(pattern).into())),
-            Action::Scan(step) => self.steps.push(KeyListing::Scan(step).into()),
+            Action::Scan(step) => self
+                .steps
+                .push(Mutation::Script(Box::new(step.into_script())).into()),
             Action::RandomKey => self.steps.push(KeyListing::Random.into()),
             Action::Page(page) => self.defer(position, Local::Page(page))?,
             Action::Topics(query) => self.defer(position, Local::Topics(query))?,

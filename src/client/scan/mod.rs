@@ -4,7 +4,7 @@
 //! clients keep it in a double. It therefore holds a fingerprint of the *anchor*, the first key of the next step. No
 //! cursor state is replicated, and nothing is stored per key. A node finds the anchor in one of three places:
 //!
-//! 1. In its cache, if it issued the cursor itself (`cursor`).
+//! 1. In its cache, if it issued the cursor itself (`node::scan_cursor`).
 //! 2. Among the keys (`search`). The search starts where this node last saw the same scan, so a scan that moves between
 //!    nodes costs each of them about one pass over the keys in total.
 //! 3. In the feed history, if the anchor has been deleted.
@@ -15,7 +15,6 @@
 //!
 //! Another key is mistaken for the anchor with a probability of 2^-44 for each key that the search examines.
 
-mod cursor;
 pub(super) mod range;
 mod search;
 #[cfg(test)]
@@ -30,8 +29,8 @@ use crate::base::lock;
 use crate::client::commands::{RangeRead, ScanStep};
 use crate::kv::{Scan, prefix_end};
 use crate::node::HeldView;
-pub(super) use cursor::{Cursor, Cursors};
-use range::nth_key;
+pub(super) use crate::node::scan_cursor::{Cursor, Cursors};
+use range::{nth_key, random};
 use search::Search;
 
 /// Plans one step. Returns the next cursor, which is 0 at the end, and the keys to reply with.
@@ -49,7 +48,7 @@ pub(super) async fn plan(
         limit: step.nothing.then_some(0),
     };
     let progress = match cursor {
-        None => lock(cursors).start(),
+        None => lock(cursors).start(random()),
         Some(cursor) => match find_anchor(cursors, view, cursor, &scan.from).await {
             Some(anchor) => {
                 scan.from = scan.from.max(anchor);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tokio::task::yield_now;
 
-use super::cursor::Cursor;
+use super::Cursor;
 use crate::client::scan::range::CHUNK_KEYS;
 use crate::kv::{Scan, prefix_end};
 use crate::node::HeldView;

@@ -3,6 +3,7 @@
 mod any_operation;
 mod inspection;
 mod request;
+pub(crate) mod scan_cursor;
 mod stages;
 mod status;
 mod task;

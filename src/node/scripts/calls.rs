@@ -1,9 +1,12 @@
 //! Serves `redis.call`: parses a command, checks the caller's permissions, and runs it on the draft.
 
+use std::sync::Mutex;
 use std::task::Poll;
 
+use super::scan::scan;
 use super::timer::Timer;
-use crate::kv::{Args, Argv, CommandSpec, Draft, Error, Grants, Reply, Scope, Statement, err};
+use crate::kv::{Args, Argv, CommandSpec, Draft, Error, Grants, Reply, ScanStep, Scope, Statement, err};
+use crate::node::api::scan_cursor::Cursors;
 use crate::node::feeds::Broker;
 use crate::script;
 
@@ -13,6 +16,7 @@ pub struct Calls<'a, 'd> {
     pub timer: &'a mut Timer,
     pub grants: Option<&'a Grants>,
     pub broker: &'a Broker,
+    pub cursors: &'a Mutex<Cursors>,
     pub is_read_only: bool,
 }
 
@@ -87,6 +91,10 @@ impl script::Host for Calls<'_, '_> {
             return Ok(self.stateless(&argv).unwrap_or_else(unknown));
         };
         match self.parse(spec, &argv) {
+            Ok(_) if spec.name == "SCAN" => {
+                let step = ScanStep::parse(&Args::new(spec, &argv)?)?;
+                scan(&self.draft.store().view(), &step, self.cursors, self.timer)
+            }
             Ok(statement) => self.execute(statement),
             Err(error) => Ok(Reply::Error(error)),
         }

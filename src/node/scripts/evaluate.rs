@@ -1,12 +1,22 @@
 //! Turns a write with scripts into the entry that holds its effects.
 
+use std::sync::{Arc, Mutex};
+
 use super::calls::Calls;
 use super::timer::Timer;
 use crate::kv::{
     Draft, Error, Grants, Mutation, Reply, ScriptAction, ScriptRequest, Statement, Store, Write, err,
 };
+use crate::node::api::scan_cursor::Cursors;
 use crate::node::feeds::Broker;
 use crate::script::{self, Flags, Invocation, Outcome};
+
+/// What scripts use besides the state.
+#[derive(Clone, Debug, Default)]
+pub struct Services {
+    pub broker: Broker,
+    pub cursors: Arc<Mutex<Cursors>>,
+}
 
 /// Returns the write to append after the entries that `store` reflects, or the limit that was exceeded.
 ///
@@ -14,26 +24,26 @@ use crate::script::{self, Flags, Invocation, Outcome};
 pub fn evaluate(
     store: &mut Store,
     request: &Write,
-    broker: &Broker,
+    services: &Services,
     timer: &mut Timer,
 ) -> Result<Write, Error> {
     if request.retry_id().is_none() {
-        return run(store, request, broker, timer);
+        return run(store, request, services, timer);
     }
     match store.script_retry(request, timer.time_ms()) {
         Some(retry) => Ok(retry),
         // Applying the entry also updates the reply cache, which may reject it. The store learns that from the log.
-        None => run(&mut store.clone(), request, broker, timer),
+        None => run(&mut store.clone(), request, services, timer),
     }
 }
 
-fn run(store: &mut Store, request: &Write, broker: &Broker, timer: &mut Timer) -> Result<Write, Error> {
+fn run(store: &mut Store, request: &Write, services: &Services, timer: &mut Timer) -> Result<Write, Error> {
     let mut run = Run {
         grants: request
             .mutation()
             .first_script()
             .and_then(|script| script.grants.as_deref()),
-        broker,
+        services,
         draft: Draft::begin(store, request, timer.time_ms(), timer.slice_work())?,
         timer,
     };
@@ -63,7 +73,7 @@ struct Run<'a> {
     draft: Draft<'a>,
     timer: &'a mut Timer,
     grants: Option<&'a Grants>,
-    broker: &'a Broker,
+    services: &'a Services,
 }
 
 impl Run<'_> {
@@ -115,7 +125,8 @@ impl Run<'_> {
             draft: &mut self.draft,
             timer: self.timer,
             grants: self.grants,
-            broker: self.broker,
+            broker: &self.services.broker,
+            cursors: &self.services.cursors,
             is_read_only: is_read_only || flags.no_writes,
         };
         let (sha, budget) = (request.id, calls.timer.budget());
@@ -156,7 +167,7 @@ pub fn effects_of(store: &Store, request: &Write, time_ms: u64) -> Result<Write,
     evaluate(
         &mut store.clone(),
         request,
-        &Broker::default(),
+        &Services::default(),
         &mut timer.until(Default::default()),
     )
 }

@@ -9,6 +9,7 @@
 
 mod calls;
 mod evaluate;
+mod scan;
 mod scheduler;
 mod speculation;
 mod timer;

@@ -5,10 +5,11 @@
 
 use std::sync::{Arc, Mutex};
 
-use super::evaluate::{evaluate, not_busy};
+use super::evaluate::{Services, evaluate, not_busy};
 use super::speculation::Speculation;
 use super::timer::{LatestTime, Progress, SLICE_MICROS, Timer};
 use crate::kv::{Code, Error, Mutation, Reply, ScriptAction, Store, Write, err};
+use crate::node::api::scan_cursor::Cursors;
 use crate::node::context::{Context, Host};
 use crate::node::feeds::Broker;
 use crate::node::requests::{ParkedWrites, Proposal, Proposer};
@@ -21,6 +22,7 @@ pub struct Scripts<C> {
     phase: Phase,
     speculation: Speculation,
     latest_time: LatestTime,
+    cursors: Arc<Mutex<Cursors>>,
     /// The time that scripts have taken in this iteration.
     used_micros: u64,
 }
@@ -64,6 +66,7 @@ impl<C> Scripts<C> {
             phase: Phase::New,
             speculation: Speculation::default(),
             latest_time: LatestTime::default(),
+            cursors: Arc::default(),
             used_micros: 0,
         }
     }
@@ -160,18 +163,22 @@ impl<C> Scripts<C> {
         let store = self.speculation.catch_up(cx, &mut timer, host);
         self.used_micros += timer.elapsed_micros();
         let (store, mut timer) = (store?, new_timer(host.stamp()));
+        let services = Services {
+            broker: broker.clone(),
+            cursors: Arc::clone(&self.cursors),
+        };
         if is_slow {
             self.phase = Phase::Running(Job::start(
                 cx,
                 store.clone(),
                 Arc::clone(&first.write),
-                broker.clone(),
+                services,
                 timer,
                 host,
             ));
             return None;
         }
-        let Ok(effects) = evaluate(store, &first.write, broker, &mut timer) else {
+        let Ok(effects) = evaluate(store, &first.write, &services, &mut timer) else {
             self.speculation.discard_if_ahead(cx, host);
             // The job starts in the next iteration, so that expiry gets its turn between two slow scripts.
             (self.phase, self.used_micros) = (Phase::Slow, SLICE_MICROS);
@@ -219,7 +226,7 @@ impl Job {
         cx: &Context,
         mut store: Store,
         write: Arc<Write>,
-        broker: Broker,
+        services: Services,
         timer: Timer,
         host: &mut impl Host,
     ) -> Job {
@@ -233,7 +240,7 @@ impl Job {
         };
         let (mut timer, slot) = (timer.until(Arc::clone(&job.progress)), Arc::clone(&job.result));
         host.run_script(Box::new(move || {
-            let result = evaluate(&mut store, &write, &broker, &mut timer);
+            let result = evaluate(&mut store, &write, &services, &mut timer);
             if let Ok(mut slot) = slot.lock() {
                 *slot = Some(result);
             }

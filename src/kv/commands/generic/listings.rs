@@ -3,14 +3,14 @@
 //! A connection streams their replies from a view. The first three can also be steps of a transaction or script, and
 //! then run here.
 //!
-//! The state machine keeps no cursors, so `SCAN` ignores its cursor and `COUNT` and finishes in one step. That meets
-//! Redis's guarantees: a scan may repeat keys, and `COUNT` is a hint.
+//! The state machine keeps no cursors, so the leader serves `SCAN` in a script, and a connection queues it as a script.
+//! The `SCAN` that earlier releases logged ignores its cursor and `COUNT`, and finishes in one step.
 
 use crate::base::glob::Glob;
 use crate::kv::commands::collections::arguments::INVALID_COUNT;
 use crate::kv::commands::collections::prelude::*;
 use crate::kv::keyspace::key::Key;
-use crate::kv::{KEY_MAX_BYTES, Scan, Statement, ValueType, prefix_end};
+use crate::kv::{KEY_MAX_BYTES, Scan, ScriptRequest, Sha, Statement, ValueType, prefix_end};
 
 /// `RANDOMKEY` picks among this many keys at the start of the keyspace, because the tree cannot seek by rank.
 const CANDIDATES_MAX: usize = 16 << 10;
@@ -147,7 +147,35 @@ pub(crate) struct ScanStep {
 }
 
 impl ScanStep {
-    fn parse(args: &Args<'_>) -> Result<ScanStep, Error> {
+    /// A script that performs this step.
+    pub(crate) fn into_script(self) -> ScriptRequest {
+        const SOURCE: &[u8] = b"return redis.pcall('SCAN', unpack(ARGV))";
+        let (cursor, count) = (self.cursor.to_string(), self.count.to_string());
+        let mut args = vec![cursor.into(), "COUNT".into(), count.into()];
+        args.extend(
+            self.type_name()
+                .into_iter()
+                .flat_map(|name| ["TYPE".into(), name]),
+        );
+        args.extend(
+            self.pattern
+                .into_iter()
+                .flat_map(|pattern| ["MATCH".into(), pattern]),
+        );
+        ScriptRequest {
+            id: Sha::of(SOURCE),
+            source: Some(SOURCE.into()),
+            args,
+            ..ScriptRequest::default()
+        }
+    }
+
+    fn type_name(&self) -> Option<Bytes> {
+        let name = self.kind.map(ValueType::name).or(self.nothing.then_some("none"));
+        name.map(Bytes::from)
+    }
+
+    pub(crate) fn parse(args: &Args<'_>) -> Result<ScanStep, Error> {
         let mut step = ScanStep {
             cursor: args.text(1).parse().map_err(|_| err("invalid cursor"))?,
             pattern: None,
@@ -186,9 +214,8 @@ impl ListKeys {
 
 impl From<ScanStep> for ListKeys {
     fn from(step: ScanStep) -> ListKeys {
-        let type_name = step.kind.map(ValueType::name).or(step.nothing.then_some("none"));
         ListKeys {
-            type_name: type_name.map(Bytes::from),
+            type_name: step.type_name(),
             has_cursor: true,
             ..ListKeys::matching(step.pattern.unwrap_or_else(|| "*".into()))
         }

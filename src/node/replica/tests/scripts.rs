@@ -238,3 +238,54 @@ fn scripts_need_feature_level_2() {
         assert_rejected(&call(&mut world, 2, eval(SLOW)), "upgrade node 3");
     }
 }
+
+/// Returns the next cursor and the keys.
+fn scan_step(world: &mut World, id: u64, cursor: &str) -> (String, Vec<Reply>) {
+    let source = "return redis.call('SCAN', ARGV[1], 'MATCH', '*:user:*1', 'COUNT', 100)";
+    let reply = call(world, id, command(&["EVAL", source, "0", cursor]));
+    let Reply::List(parts) = &reply else {
+        panic!("{reply:?}")
+    };
+    let [Reply::Value(next), Reply::List(keys)] = &parts[..] else {
+        panic!("{reply:?}")
+    };
+    (String::from_utf8(next.to_vec()).unwrap(), keys.clone())
+}
+
+#[test]
+fn scan_covers_count_keys_per_step_across_deletions_and_leader_changes() {
+    let mut world = cluster(|_| {});
+    let key = |n: usize| format!("app:user:{n:03}");
+    let pairs = (0..1000).map(|n| (key(n).into(), "v".into())).collect();
+    world.reply(1, Operation::Write(Command::MultiSet { pairs }));
+    let mut cursor = String::from("0");
+    for step in 0..10 {
+        let keys;
+        (cursor, keys) = scan_step(&mut world, 2, &cursor);
+        let expected = (0..10).map(|n| Reply::Value(key(100 * step + 10 * n + 1).into()));
+        assert_eq!(keys, expected.collect::<Vec<_>>());
+        assert_eq!(cursor == "0", step == 9);
+        match step {
+            2 => assert_eq!(
+                call(&mut world, 1, command(&["RENAME", &key(300), "app:user:300x"])),
+                Reply::Ok
+            ),
+            5 => world.transfer_to(3),
+            _ => {}
+        }
+    }
+}
+
+#[test]
+fn a_scan_restarts_if_a_new_leader_cannot_find_its_cursor() {
+    let mut world = cluster(|_| {});
+    let pairs = (0..300)
+        .map(|n| (format!("app:user:{n:03}").into(), "v".into()))
+        .collect();
+    world.reply(1, Operation::Write(Command::MultiSet { pairs }));
+    let (cursor, _) = scan_step(&mut world, 1, "0");
+    call(&mut world, 1, command(&["DEL", "app:user:100"]));
+    world.transfer_to(2);
+    let (cursor, keys) = scan_step(&mut world, 1, &cursor);
+    assert_eq!((cursor.as_str(), keys.len()), ("0", 30));
+}

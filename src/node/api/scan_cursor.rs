@@ -11,9 +11,8 @@ use std::collections::{HashMap, VecDeque};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::client::commands::err;
-use crate::client::scan::range::random;
-use crate::kv::{Error, View};
+use crate::base::rng::Rng;
+use crate::kv::{Error, View, err};
 
 const FINGERPRINT_BITS: u32 = 44;
 const RESTARTS_SHIFT: u32 = 50;
@@ -33,20 +32,20 @@ pub(crate) struct Cursor(u64);
 
 /// What a scan carries from one cursor to the next.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     /// Distinguishes concurrent scans. Scans with the same tag are correct, but search longer.
     tag: u64,
     restarts: usize,
 }
 
 impl Progress {
-    pub(super) fn restarted(mut self) -> Progress {
+    pub(crate) fn restarted(mut self) -> Progress {
         self.restarts += 1;
         self
     }
 
     /// The number of keys that a step with this COUNT covers.
-    pub(super) fn step_keys(self, count: u64) -> u64 {
+    pub(crate) fn step_keys(self, count: u64) -> u64 {
         COUNT_FACTORS
             .get(self.restarts)
             .map_or(u64::MAX, |factor| count.saturating_mul(*factor))
@@ -54,7 +53,7 @@ impl Progress {
 }
 
 impl Cursor {
-    pub(super) fn new(progress: Progress, view: &View, anchor: &[u8]) -> Cursor {
+    pub(crate) fn new(progress: Progress, view: &View, anchor: &[u8]) -> Cursor {
         let Progress { tag, restarts } = progress;
         // The seed keeps two keys from colliding in every scan and in every cluster.
         let seed = view.cluster_id().map_or(0, u128::from_le_bytes) as u64 ^ tag;
@@ -78,19 +77,19 @@ impl Cursor {
         }
     }
 
-    pub(super) fn progress(self) -> Progress {
+    pub(crate) fn progress(self) -> Progress {
         Progress {
             tag: (self.0 >> FINGERPRINT_BITS) % TAGS,
             restarts: (self.0 >> RESTARTS_SHIFT) as usize % COUNT_FACTORS.len(),
         }
     }
 
-    pub(super) fn points_to(self, view: &View, key: &[u8]) -> bool {
+    pub(crate) fn points_to(self, view: &View, key: &[u8]) -> bool {
         Cursor::new(self.progress(), view, key) == self
     }
 }
 
-/// The cursors that this node issued most recently, shared by all connections.
+/// The cursors that this node issued most recently. Its connections share one cache, and its scripts another.
 #[derive(Debug, Default)]
 pub(crate) struct Cursors {
     anchors: HashMap<Cursor, Bytes>,
@@ -105,8 +104,11 @@ pub(crate) struct Cursors {
 impl Cursors {
     /// Starts a scan with the least recently used of a few random tags. Without the randomness, nodes that have seen
     /// the same scans would all choose the same tag.
-    pub(super) fn start(&self) -> Progress {
-        let candidates = random().to_le_bytes().map(|byte| u64::from(byte) % TAGS);
+    pub(crate) fn start(&self, seed: u64) -> Progress {
+        let candidates = Rng::new(seed ^ self.issued)
+            .next_u64()
+            .to_le_bytes()
+            .map(|byte| u64::from(byte) % TAGS);
         let last_use = |tag: &u64| self.latest.get(tag).map(|(issued, _)| *issued);
         Progress {
             tag: candidates.into_iter().min_by_key(last_use).unwrap_or_default(),
@@ -115,7 +117,7 @@ impl Cursors {
     }
 
     /// Caches a cursor and returns its number.
-    pub(super) fn issue(&mut self, cursor: Cursor, anchor: Bytes) -> u64 {
+    pub(crate) fn issue(&mut self, cursor: Cursor, anchor: Bytes) -> u64 {
         self.issued += 1;
         self.latest
             .insert(cursor.progress().tag, (self.issued, anchor.clone()));
@@ -132,12 +134,12 @@ impl Cursors {
         cursor.0
     }
 
-    pub(super) fn anchor(&self, cursor: Cursor) -> Option<Bytes> {
+    pub(crate) fn anchor(&self, cursor: Cursor) -> Option<Bytes> {
         self.anchors.get(&cursor).cloned()
     }
 
     /// Returns a key that probably comes shortly before the cursor's anchor.
-    pub(super) fn hint(&self, cursor: Cursor) -> Option<Bytes> {
+    pub(crate) fn hint(&self, cursor: Cursor) -> Option<Bytes> {
         self.latest
             .get(&cursor.progress().tag)
             .map(|(_, anchor)| anchor.clone())
