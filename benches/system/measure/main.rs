@@ -16,6 +16,7 @@
 //! cargo run --release --example measure -- scale-10m    # ten million keys: some 15 GB of memory in all
 //! cargo run --release --example measure -- values       # large values beside the disk alone
 //! cargo run --release --example measure -- tails        # the slowest writes at half the best rate, DURATION=10m
+//! cargo run --release --example measure -- pauses       # pauses and elections while commands run at their limits
 //! cargo run --release --example measure -- costs        # what a write takes: time, system calls, wake-ups, bytes
 //! cargo run --release --example measure -- growth       # rates, times and memory as all of it grows, and growth.svg
 //! cargo run --release --example measure -- distance     # catch-up rates at round trips of 0 and 20 ms
@@ -58,6 +59,7 @@ mod feeds;
 mod growth;
 mod members;
 mod overload;
+mod pauses;
 mod scale;
 mod snapshots;
 mod tails;
@@ -66,7 +68,7 @@ const VALUE_BYTES: usize = 128;
 
 fn main() {
     build();
-    let measurements: [(&str, fn()); 20] = [
+    let measurements: [(&str, fn()); 21] = [
         ("failover", failover),
         ("latency", latency),
         ("throughput", throughput),
@@ -82,6 +84,7 @@ fn main() {
         ("scale-10m", scale::scale_10m),
         ("values", scale::values),
         ("tails", tails::tails),
+        ("pauses", pauses::pauses),
         ("costs", costs::costs),
         ("growth", growth::growth),
         ("amplification", snapshots::amplification),
