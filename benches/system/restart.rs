@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raftline::base::rng::Rng;
-use raftline::kv::{Command, Restore, Store};
+use raftline::kv::{Command, LogEntry, Restore, Store};
 use raftline::raft::{
     Batch, Entry, EntryId, HardState, Index, Membership, NodeId, Payload, SnapshotHeader, Term,
 };
@@ -60,7 +60,7 @@ fn make(options: &Options) -> Result<(), Box<dyn Error>> {
     let mut rng = Rng::new(1);
     let mut store = Store::new();
     for index in 1..=KEYS / KEYS_AT_ONCE {
-        store.apply(index, index, &some_pairs(&mut rng));
+        store.apply_entry(index, index, &LogEntry::Write(some_pairs(&mut rng).into()));
     }
     let (mut storage, _) = Storage::open(RealFs, options, 1)?;
     let last = id(store.applied());

@@ -1,4 +1,5 @@
 //! Fuzz targets for the state machine's inputs.
+#![allow(deprecated, reason = "the released decoders are fuzzed too")]
 
 use bytes::Bytes;
 

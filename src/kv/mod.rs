@@ -21,14 +21,14 @@
 //! take or return a Unix time convert it with [`Store::clock_offset_ms`]. [`Command`] and [`Query`] are the closed sets
 //! of release 0.1.0. A node works with their extensible counterparts, [`Write`] and `Read`.
 //!
-//! **Modules.** `store` holds the state: `keyspace`, `lease` and `dedup` (the last two in `timed` tables). `commands`
-//! has one file per family and explains how to add a command. `ops` is how the store runs them, and `access` decides
-//! who may. `encoding` frames log entries, `snapshot` streams a state in chunks, and `feed` records changes.
-//! `collection` has the data structures of hashes, lists, sets and sorted sets.
+//! **Modules.** Each uses only those before it: `reply`, `codec`, `types`, `keyspace`, `state`, `ops`, `commands`,
+//! `apply`, `snapshot`, `compat`. `docs/internals/architecture.md` describes them, and `commands` explains how to add a
+//! command.
 
 mod apply;
 mod codec;
 mod commands;
+mod compat;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod keyspace;
@@ -40,34 +40,31 @@ mod state;
 mod types;
 
 pub use apply::control::Control;
-pub use apply::encoding::{
-    EntryEncoder, decode_command, decode_control, decode_entry, decode_time, encode_command, encode_entry,
-};
+pub use apply::encoding::{EntryEncoder, decode_control, decode_time};
 pub use apply::entry::LogEntry;
 pub use apply::transaction::{REPLY_MAX_BYTES, STEPS_MAX, TRANSACTION_MAX_BYTES};
 pub use apply::write::Write;
 pub use codec::{Malformed, decode_reply, encode_reply};
-pub(crate) use commands::BlockingPop;
 pub use commands::strings::counters::{is_float, parse_integer};
+#[allow(deprecated)]
+pub use compat::{TOGETHER, decode_command, decode_entry, encode_command, encode_entry};
 pub use level::FeatureLevel;
-pub use ops::base::{Command, Condition, ExpireCondition, Moment, Query, Scan, SetAnswer, SetExpiry, Step};
+pub use ops::base::{Command, Condition, ExpireCondition, Moment, Query, SetAnswer, SetExpiry, Step};
 pub use reply::{Code, Error, Reply};
 pub use snapshot::{CHUNK_MAX_BYTES, Restore, RestoreError};
 pub use state::dedup::cached_reply::{ANSWERS_MAX_BYTES, REMEMBERED_MAX_BYTES, answer_too_long};
 pub use state::dedup::once::TOKEN_MAX_BYTES;
 pub use state::dedup::session::{SEQ_WINDOW, SESSIONS_MAX};
 pub use state::feed::{Cursor, EVENTS_MAX, Event, HISTORY_MAX_BYTES, History};
+pub use state::garbage::Garbage;
 pub use state::lease::{LEASE_KEYS_MAX, LEASES_MAX, LIFE_MAX_MS};
-pub use state::store::{Garbage, Store};
-pub use state::view::{View, prefix_end};
+pub use state::store::Store;
+pub use state::view::{Scan, View, prefix_end};
 
 pub(crate) use apply::encoding::entry::OriginTag;
 pub(crate) use apply::impact::{Impact, TrialBudget};
-pub(crate) use apply::mutation::{Mutation, Statement};
 pub(crate) use apply::pace::Pace;
-pub(crate) use apply::read::Read;
 pub(crate) use apply::scripts::draft::Draft;
-pub(crate) use apply::scripts::request::{ScriptAction, ScriptRequest};
 pub(crate) use apply::write::{Dedup, Unsupported};
 pub(crate) use commands::args::{Args, Argv, err};
 pub(crate) use commands::generic::describe::Describe;
@@ -76,10 +73,14 @@ pub(crate) use commands::spec::{CommandSpec, Flag, Keys, Parsed, Subcommand, spe
 pub(crate) use commands::strings::slice;
 pub(crate) use commands::{KeyListing, RangeRead, ScanStep, specs};
 pub(crate) use keyspace::notify::{EventFilter, Message};
+pub(crate) use ops::blocking::{Blocking, Consumption, Pool};
 pub(crate) use ops::budget::Budget;
 pub(crate) use ops::grants::Grants;
 pub(crate) use ops::scope::Scope;
+pub(crate) use ops::script::{ScriptAction, ScriptRequest};
+pub(crate) use ops::statement::{Mutation, Read, Statement};
 pub(crate) use reply::shape::{REPLY_DEPTH_MAX, Shape, format_double};
+pub(crate) use state::db::{Db, DbMut};
 pub(crate) use state::sha::Sha;
 pub(crate) use state::user::User;
 pub(crate) use types::{Score, ValueType};
@@ -93,14 +94,13 @@ pub const VALUE_MAX_BYTES: usize = 4 << 20;
 /// The number of keys that are looked up in one batch.
 pub const LOOKUP_BATCH_SIZE: usize = 32;
 
-/// The name of [`LOOKUP_BATCH_SIZE`] in release 0.1.0.
-pub const TOGETHER: usize = LOOKUP_BATCH_SIZE;
-
 /// `GET` replies with a copy of a value up to this length. Sharing is slower: a shared value needs a reference count
 /// and cannot be overwritten in place.
 pub const COPIED_MAX_BYTES: usize = 512;
 
 #[cfg(test)]
 pub(crate) use commands::generic::keys::DeletePrefix;
+#[cfg(test)]
+pub(crate) use tests::waiting_read::AwaitLength;
 #[cfg(test)]
 mod tests;

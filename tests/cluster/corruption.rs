@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raftline::kv::{Command, LogEntry, encode_entry};
+use raftline::kv::{Command, LogEntry};
 use raftline::raft::{Batch, NodeId, Payload};
 use raftline::storage::fs::RealFs;
 use raftline::storage::{Options, Storage};
@@ -257,7 +257,7 @@ fn falsify(cluster: &Cluster, id: u64) {
         let wrong = Command::MultiSet {
             pairs: vec![("one:99".into(), "not what it was".into())],
         };
-        *bytes = encode_entry(time_ms, &wrong);
+        *bytes = LogEntry::Write(wrong.into()).encode(time_ms);
         Some(())
     });
     falsified.expect("a write");

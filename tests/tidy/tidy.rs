@@ -269,7 +269,7 @@ fn retain_cycles<T>(edges: &mut BTreeMap<(String, String), T>) {
 #[test]
 fn subdirectories_have_no_import_cycles() {
     let (sources, mut problems) = (sources(), vec![]);
-    for module in ["node", "client", "storage"] {
+    for module in ["kv", "node", "client", "storage"] {
         let origins = reexports(module);
         let is_directory = |name: &str| root().join("src").join(module).join(name).is_dir();
         let mut edges = BTreeMap::new();

@@ -7,7 +7,7 @@ mod disk;
 mod state;
 
 use bytes::Bytes;
-use raftline::kv::{Command, Condition, SetAnswer, SetExpiry, encode_entry};
+use raftline::kv::{Command, Condition, LogEntry, SetAnswer, SetExpiry};
 
 /// Requests per round.
 pub const BATCH: u64 = 16;
@@ -50,5 +50,7 @@ fn entries(count: u64) -> Vec<Bytes> {
         expiry: SetExpiry::Clear,
         answer: SetAnswer::Status,
     };
-    (0..count).map(|number| encode_entry(1, &set(number))).collect()
+    (0..count)
+        .map(|number| LogEntry::Write(set(number).into()).encode(1))
+        .collect()
 }

@@ -215,7 +215,7 @@ impl Permissions {
         match action {
             Action::Write(mutation) => self.grants.check_scope(mutation.scope()),
             Action::Retryable(_, mutation) => self.grants.check_scope(mutation.scope()),
-            Action::Block(pop) => self.grants.check_scope(Scope::Keys(&pop.keys)),
+            Action::Block(command) => self.grants.check_scope(command.scope()),
             Action::Read(read) => self.grants.check_scope(read.scope()),
             Action::Describe(describe) => self.grants.check_scope(Scope::Key(&describe.key)),
             Action::RandomKey | Action::Backup => self.grants.check_scope(Scope::AllKeys),

@@ -1,20 +1,22 @@
 //! The result of parsing a request.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::administration::Administration;
 use super::discovery::Discovery;
 use super::login::Login;
 use crate::client::protocol::reply::Response;
-use crate::kv::{BlockingPop, Describe, KeyListing, Mutation, RangeRead, Read, ScanStep};
+use crate::kv::{Blocking, Describe, KeyListing, Mutation, RangeRead, Read, ScanStep};
 use crate::node::{Operation, ReadMode, Task, TopicKind};
 
 /// A parsed request. No variant is larger than a write, because every request is moved several times.
 #[derive(Debug)]
 pub(crate) enum Action {
     Write(Mutation),
-    /// A write that waits for an element.
-    Block(Box<BlockingPop>),
+    /// A command that waits for an element.
+    Block(Arc<dyn Blocking>),
     /// A write under ONCE or SEQ.
     Retryable(RetryId, Box<Mutation>),
     /// A read of a few keys.
@@ -223,7 +225,7 @@ impl From<Mutation> for Action {
     #[inline]
     fn from(mutation: Mutation) -> Action {
         match mutation.blocking() {
-            Some(pop) => Action::Block(Box::new(pop.clone())),
+            Some(command) => Action::Block(command),
             None => Action::Write(mutation),
         }
     }

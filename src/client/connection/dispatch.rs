@@ -359,9 +359,9 @@ impl<'a> Dispatcher<'a> {
             Action::Transaction(action) => self.route_transaction(action)?,
             Action::Write(write) => self.route_write(RetryId::None, write),
             Action::Retryable(id, write) => self.route_write(id, *write),
-            Action::Block(pop) => {
+            Action::Block(command) => {
                 let client = self.session.client().id;
-                (Continuation::Block, Task::Block { client, pop })
+                (Continuation::Block, Task::Block { client, command })
             }
             Action::Operate(task) => (Continuation::Write, task),
             Action::Read(Read::Base(Query::Slice { key, start, end })) => (

@@ -129,7 +129,7 @@ impl Queue {
             Action::Transaction(TransactionAction::Unwatch) => {
                 self.locals.push((position, Local::Reply(Reply::Ok)));
             }
-            Action::Block(pop) => self.steps.push(Statement::Write((*pop).into())),
+            Action::Block(command) => self.steps.push(command.attempt(None)),
             Action::Administer(Administration::ConfigGet(patterns))
                 if patterns == [event_config::NAME.as_bytes()] =>
             {

@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::kv::{History, Reply, Store, Write};
+use crate::kv::{History, Reply, Statement, Store, Write};
 use crate::node::{
     Answer, Feeds, Member, MemberProgress, Node, Operation, Outcome, Queue, ReadMode, Role, Stamp, Status,
     Task, Tasks, Views,
@@ -98,7 +98,12 @@ async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Dura
                 Task::Write(write) => apply(&mut store, &feeds, &write),
                 Task::Read(read, user, _) => Outcome::Reply(store.read(&read, &user, NOW_MS)),
                 Task::Inspect(_) | Task::Replication(_) | Task::SyncTime => Outcome::Reply(Reply::Ok),
-                Task::Block { pop, .. } => apply(&mut store, &feeds, &Write::new((*pop).into(), None)),
+                Task::Block { command, .. } => {
+                    let Statement::Write(pop) = command.attempt(None) else {
+                        unreachable!("only pops block")
+                    };
+                    apply(&mut store, &feeds, &Write::new(pop, None))
+                }
                 Task::Unblock { .. } => Outcome::Reply(Reply::Integer(0)),
                 Task::Base(operation) => outcome(&mut store, &feeds, *operation),
             },

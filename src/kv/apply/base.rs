@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::kv::apply::write::not_wrapped;
 use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
-use crate::kv::{Command, Dedup, Mutation, Query, Read, Reply, Scope, Statement, Step, Store, Write};
+use crate::kv::{Command, Db, DbMut, Dedup, Mutation, Query, Read, Reply, Scope, Statement, Step, Write};
 
 /// Evaluates `$body` with `$op` bound to the command's operation. The dispatch is static and copies no field.
 macro_rules! with_command {
@@ -44,9 +44,8 @@ macro_rules! with_query {
             database: Size {};
             expiry: TimeToLive { key, milliseconds }, ExpireTime { key, milliseconds };
             leases: Lease(id);
-            strings: Get(key), MultiGet(keys), Exists(keys), Length(key), Type(key), Revision(key),
-                Slice { key, start, end };
-            metadata: Revisions(keys);
+            strings: Get(key), MultiGet(keys), Length(key), Slice { key, start, end };
+            metadata: Exists(keys), Type(key), Revision(key), Revisions(keys);
         )
     };
     ($query:expr, $op:ident => $body:expr;
@@ -93,11 +92,11 @@ impl Operation for Wrapper<'_> {
 }
 
 impl WriteOp for Wrapper<'_> {
-    fn cost(&self, store: &Store, is_next: bool) -> Cost {
-        Write::from(self.0.clone()).mutation.cost(store, is_next)
+    fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
+        Write::from(self.0.clone()).mutation.cost(db, is_next)
     }
 
-    fn execute(&self, _: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, _: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         not_wrapped()
     }
 }
@@ -106,11 +105,6 @@ impl Command {
     #[inline]
     pub(in crate::kv) fn scope(&self) -> Scope<'_> {
         with_command!(self, op => op.into_scope())
-    }
-
-    /// Whether it may be a step of a transaction.
-    pub fn may_be_step(&self) -> bool {
-        self.scope().allows_step()
     }
 
     /// The keys that it names, in order. A transaction names its watched keys, then those of its steps.
@@ -226,28 +220,5 @@ impl Mutation {
             }
             _ => None,
         }
-    }
-}
-
-impl Store {
-    /// Whether a reply to this command is cached at `time_ms`, so that it would change nothing.
-    pub fn is_repeat(&self, command: &Command, time_ms: u64) -> bool {
-        self.is_retry(&command.clone().into(), time_ms)
-    }
-
-    /// A hash that a command under `ONCE` or `SEQ` shares with its retries; `None` for other commands.
-    pub fn repeat_of(command: &Command) -> Option<u64> {
-        Write::from(command.clone()).retry_id()
-    }
-
-    /// The number of value bytes that would be cached for retries of this command.
-    pub fn remembered_bytes(&self, command: &Command) -> usize {
-        self.cached_bytes(&command.clone().into(), &crate::kv::TrialBudget::default())
-    }
-
-    /// The error with which a leader rejects a transaction that would revoke more than
-    /// [`LEASE_KEYS_MAX`](crate::kv::LEASE_KEYS_MAX) keys.
-    pub fn refusal_to_revoke(&self, command: &Command) -> Option<Reply> {
-        self.revocation_error(&command.clone().into())
     }
 }

@@ -1,9 +1,8 @@
-//! Log entries that only a leader proposes, and the cluster-wide settings that they change.
+//! Log entries that only a leader proposes.
 
-use crate::kv::keyspace::hash_words;
 use crate::kv::reply::integer;
 use crate::kv::state::lease;
-use crate::kv::{Code, EventFilter, FeatureLevel, Reply, Store};
+use crate::kv::{Code, FeatureLevel, Reply, Store};
 
 /// A log entry that a leader proposes itself. It has no encoding as a request, so it cannot be forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,44 +21,8 @@ pub enum Control {
     },
 }
 
-/// The replicated settings of the cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::kv) struct Settings {
-    pub(in crate::kv) level: FeatureLevel,
-    /// Unix time minus log time. Always 0 at the base level.
-    pub(in crate::kv) clock_offset_ms: i64,
-    /// The enabled keyspace notifications. None at the base level.
-    pub(in crate::kv) events: EventFilter,
-}
-
-impl Settings {
-    /// The contribution to the state hash. It is 0 at the base level, where hashes must match those of 0.1.0.
-    pub(in crate::kv) fn weight(self) -> u64 {
-        if self.level == FeatureLevel::BASE {
-            return 0;
-        }
-        let tag = u64::from_le_bytes(*b"settings");
-        hash_words([
-            tag,
-            self.level.0.into(),
-            self.clock_offset_ms.cast_unsigned(),
-            self.events.bits(),
-        ])
-    }
-}
-
 impl Store {
-    /// The feature level at which the next entry is applied.
-    pub fn level(&self) -> FeatureLevel {
-        self.settings.level
-    }
-
-    /// Unix time minus log time ([`Store::time_ms`]), in milliseconds.
-    pub fn clock_offset_ms(&self) -> i64 {
-        self.settings.clock_offset_ms
-    }
-
-    /// Applies a control entry. `index` and `time_ms` are as for [`Store::apply`].
+    /// Applies a control entry. `index` and `time_ms` are as for [`Store::apply_entry`].
     pub fn apply_control(&mut self, index: u64, time_ms: u64, control: &Control) -> Reply {
         self.begin_entry(index, time_ms);
         match *control {
@@ -83,16 +46,6 @@ impl Store {
                 integer(self.leases.len())
             }
         }
-    }
-}
-
-#[cfg(test)]
-impl Store {
-    /// An empty store whose level was raised without using a log index.
-    pub(crate) fn at_latest_level() -> Store {
-        let mut store = Store::new();
-        store.settings.level = FeatureLevel::LATEST;
-        store
     }
 }
 

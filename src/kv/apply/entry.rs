@@ -44,7 +44,8 @@ impl LogEntry {
 }
 
 impl Store {
-    /// Applies an entry of any kind. `index` and `time_ms` are as for [`Store::apply`].
+    /// Applies an entry of any kind. `time_ms` is the leader's stamp. Panics unless `index` follows
+    /// [`Store::applied`].
     #[inline]
     pub fn apply_entry(&mut self, index: u64, time_ms: u64, entry: &LogEntry) -> Reply {
         match entry {

@@ -57,8 +57,8 @@ impl Mutation {
 }
 
 impl Store {
-    /// Classifies a write. `is_next` is as for [`Store::growth`]. Without it, writes in flight can change the outcome,
-    /// but by no more than the bytes that this write carries.
+    /// Classifies a write. `is_next` is as for [`Mutation::growth`]. Without it, writes in flight can change the
+    /// outcome, but by no more than the bytes that this write carries.
     pub(crate) fn impact(&self, mutation: &Mutation, is_next: bool, budget: &TrialBudget) -> Impact {
         // A script is judged later, by its effects.
         if mutation.has_script() {
@@ -79,7 +79,7 @@ impl Store {
         // A move can also be spelled as a pop and a push.
         let takes_data = parts
             .iter()
-            .any(|part| part.adds_no_data() && part.finds_keys(self));
+            .any(|part| part.adds_no_data() && part.finds_keys(self.db()));
         match name_bytes {
             _ if takes_data && name_bytes <= self.new_name_bytes(&parts) => Impact::Rearranges { name_bytes },
             0 => Impact::Replaces,
@@ -101,7 +101,7 @@ impl Store {
     fn new_name_bytes(&self, parts: &[&Mutation]) -> u64 {
         let creators = parts.iter().filter(|part| !part.only_removes());
         let keys = creators.flat_map(|part| part.scope().keys());
-        let absent: BTreeSet<_> = keys.filter(|key| self.get(key).is_none()).collect();
+        let absent: BTreeSet<_> = keys.filter(|key| self.db().get(key).is_none()).collect();
         absent.iter().map(|key| key.len() as u64).sum()
     }
 
@@ -109,7 +109,7 @@ impl Store {
     fn trial_growth(&self, parts: &[&Mutation], is_next: bool, budget: &TrialBudget) -> Option<i64> {
         let mut work = budget.left();
         for part in parts {
-            let cost = part.cost(self, false);
+            let cost = part.cost(self.db(), false);
             let writes_more_than_it_carries = matches!(cost.source, Source::Copied(_))
                 || matches!(part.base(), Some(Command::SetRange { .. }));
             let keys = part.scope().keys().count();
@@ -125,7 +125,7 @@ impl Store {
         context.budget = Budget::new(work, usize::MAX, 0);
         // Any other command that names no key adds no data, and may delete more than the budget allows.
         for part in parts.iter().filter(|part| part.scope().keys().next().is_some()) {
-            part.execute(&mut copy, context);
+            part.execute(&mut copy.db_mut(), context);
         }
         budget.leave(work - context.budget.work_done() as usize);
         let growth = copy.bytes().cast_signed() - self.bytes().cast_signed();

@@ -1,7 +1,9 @@
 //! Decodes log entries and runs them.
 
+mod authorize;
 pub(super) mod base;
 pub(super) mod control;
+pub(super) mod dedup;
 pub(super) mod encoding;
 pub(super) mod entry;
 pub(super) mod impact;

@@ -1,37 +1,10 @@
-//! What a write does: the extensible counterpart of [`Command`].
-
-use std::sync::Arc;
-
-use bytes::Bytes;
+//! Dispatches a [`Mutation`] to its operation.
 
 use crate::kv::apply::base::with_command;
 use crate::kv::apply::encoding::{COMMAND_VERSION, FIXED_FIELDS_BYTES};
 use crate::kv::apply::transaction::Exec;
 use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
-use crate::kv::{BlockingPop, Command, Read, Reply, Scope, ScriptRequest, Store};
-
-/// A change to the state.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Mutation {
-    /// A single command of release 0.1.0: neither a transaction, `ONCE` nor `SEQ`.
-    Base(Command),
-    /// `EXEC`, as [`Command::Transaction`], with steps of any feature level.
-    Transaction {
-        watched: Vec<(Bytes, u64)>,
-        steps: Vec<Statement>,
-    },
-    /// An operation of a later feature level.
-    Extension(Arc<dyn WriteOp>),
-    /// A script, which the leader replaces with its effects.
-    Script(Box<ScriptRequest>),
-}
-
-/// A parsed command, such as a step of a transaction.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Statement {
-    Write(Mutation),
-    Read(Read),
-}
+use crate::kv::{Command, Db, DbMut, Mutation, Reply, Scope, Statement};
 
 /// Evaluates `$body` with `$op` bound to the mutation's [`WriteOp`].
 macro_rules! with_op {
@@ -88,16 +61,8 @@ impl Mutation {
         with_op!(self, op => op.adds_no_data())
     }
 
-    pub(crate) fn finds_keys(&self, store: &Store) -> bool {
-        with_op!(self, op => op.finds_keys(store))
-    }
-
-    #[inline]
-    pub(crate) fn blocking(&self) -> Option<&BlockingPop> {
-        match self {
-            Mutation::Extension(op) => op.blocking(),
-            _ => None,
-        }
+    pub(crate) fn finds_keys(&self, db: Db<'_>) -> bool {
+        with_op!(self, op => op.finds_keys(db))
     }
 
     /// Whether it is a transaction without writes.
@@ -106,45 +71,28 @@ impl Mutation {
             && self.steps().iter().all(|step| step.mutation().is_none())
     }
 
-    /// The command, if it is a single one of release 0.1.0.
-    pub(crate) fn base(&self) -> Option<&Command> {
-        if let Mutation::Base(command) = self {
-            Some(command)
-        } else {
-            None
-        }
-    }
-
-    /// The steps, if it is a transaction.
-    pub(crate) fn steps(&self) -> &[Statement] {
-        if let Mutation::Transaction { steps, .. } = self {
-            steps
-        } else {
-            &[]
-        }
-    }
-
     /// The error for a mutation that is invalid in any state.
     pub(in crate::kv) fn validation_error(&self) -> Option<Reply> {
         with_op!(self, op => op.scope().key_error().or_else(|| op.validation_error()))
     }
 
-    pub(in crate::kv) fn cost(&self, store: &Store, is_next: bool) -> Cost {
-        with_op!(self, op => op.cost(store, is_next))
+    pub(in crate::kv) fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
+        with_op!(self, op => op.cost(db, is_next))
     }
 
-    /// The maximum growth of the state, as defined by [`Store::growth`].
-    pub(crate) fn growth(&self, store: &Store, is_next: bool) -> u64 {
-        self.cost(store, is_next).growth as u64
+    /// The maximum growth of the state, which the leader checks before proposing it. `is_next` is as for
+    /// [`WriteOp::cost`].
+    pub(crate) fn growth(&self, db: Db<'_>, is_next: bool) -> u64 {
+        self.cost(db, is_next).growth as u64
     }
 
     /// The maximum number of value bytes in its reply. A transaction accounts for each step instead.
-    pub(in crate::kv) fn reply_bytes(&self, store: &Store) -> usize {
-        with_op!(self, op => op.returned_key().map_or(0, |key| store.length(key)))
+    pub(in crate::kv) fn reply_bytes(&self, db: Db<'_>) -> usize {
+        with_op!(self, op => op.returned_key().map_or(0, |key| db.length(key)))
     }
 
-    pub(in crate::kv) fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
-        with_op!(self, op => op.execute(store, context))
+    pub(in crate::kv) fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+        with_op!(self, op => op.execute(db, context))
     }
 
     /// The approximate length of the encoding.
@@ -167,25 +115,6 @@ impl Statement {
             Statement::Read(read) => read.scope(),
         }
     }
-
-    pub(in crate::kv) fn mutation(&self) -> Option<&Mutation> {
-        match self {
-            Statement::Write(mutation) => Some(mutation),
-            Statement::Read(_) => None,
-        }
-    }
-}
-
-impl From<Mutation> for Statement {
-    fn from(mutation: Mutation) -> Statement {
-        Statement::Write(mutation)
-    }
-}
-
-impl From<Read> for Statement {
-    fn from(read: Read) -> Statement {
-        Statement::Read(read)
-    }
 }
 
 #[cfg(test)]
@@ -193,7 +122,9 @@ impl Mutation {
     /// Commands that are separated by `; ` form a transaction.
     pub(crate) fn parse(line: &str) -> Mutation {
         let step = |line: &str| {
-            let argv = line.split(' ').map(|argument| Bytes::from(argument.to_owned()));
+            let argv = line
+                .split(' ')
+                .map(|argument| bytes::Bytes::from(argument.to_owned()));
             Statement::parse(&argv.collect()).unwrap().unwrap()
         };
         let (watched, steps) = (Vec::new(), line.split("; ").map(step).collect::<Vec<_>>());

@@ -5,8 +5,8 @@
 
 use crate::kv::keyspace::Record;
 use crate::kv::ops::Source;
-use crate::kv::ops::budget::{LOOKUP_BYTES, WorkLimit};
-use crate::kv::{Command, LogEntry, Mutation, Reply, Scope, Statement, Store, Write};
+use crate::kv::ops::budget::LOOKUP_BYTES;
+use crate::kv::{Command, Db, LogEntry, Mutation, Reply, Scope, Statement, Store, Write};
 
 /// The estimate is an upper bound and usually far too high, so it may exceed the slice by this factor.
 const ESTIMATE_FACTOR: u64 = 4;
@@ -40,15 +40,12 @@ struct Estimate {
 }
 
 impl Estimate {
-    fn add_write(&mut self, store: &Store, write: &Mutation) {
+    fn add_write(&mut self, db: Db<'_>, write: &Mutation) {
         if let Some(effects) = write.effects() {
-            return effects
-                .writes
-                .iter()
-                .for_each(|write| self.add_write(store, write));
+            return effects.writes.iter().for_each(|write| self.add_write(db, write));
         }
-        let cost = write.cost(store, false);
-        self.add_keys(write.scope().keys().count() + store.revoked_keys(write));
+        let cost = write.cost(db, false);
+        self.add_keys(write.scope().keys().count() + db.store().revoked_keys(write));
         self.fixed = self.fixed.saturating_add(cost.processed as u64);
         let arguments = match write {
             Mutation::Extension(op) => op.size_hint() as u64 * ARGUMENT_BYTE_WORK,
@@ -56,21 +53,21 @@ impl Estimate {
         };
         let (work, added) = match (cost.source, write) {
             (Source::Copied(_), Mutation::Extension(_)) => (u64::MAX, u64::MAX),
-            (_, Mutation::Extension(op)) if op.reach() > 0 => (self.scan(store, op.scope(), op.reach()), 0),
+            (_, Mutation::Extension(op)) if op.reach() > 0 => (self.scan(db, op.scope(), op.reach()), 0),
             _ => (0, (cost.source_bytes as u64).saturating_mul(STORED_BYTE_WORK)),
         };
         self.budgeted = self.budgeted.saturating_add(arguments).saturating_add(work);
         self.added = self.added.saturating_add(arguments).saturating_add(added);
     }
 
-    fn add_step(&mut self, store: &Store, step: &Statement) {
+    fn add_step(&mut self, db: Db<'_>, step: &Statement) {
         match step {
-            Statement::Write(write) => self.add_write(store, write),
+            Statement::Write(write) => self.add_write(db, write),
             Statement::Read(read) => {
                 self.add_keys(read.scope().keys().count());
                 if read.with_op(|op| op.pays_budget()) {
                     let arguments = read.with_op(|op| op.size_hint()) as u64 * ARGUMENT_BYTE_WORK;
-                    let work = self.scan(store, read.scope(), u64::MAX);
+                    let work = self.scan(db, read.scope(), u64::MAX);
                     self.budgeted = self.budgeted.saturating_add(arguments).saturating_add(work);
                 }
             }
@@ -82,10 +79,9 @@ impl Estimate {
     }
 
     /// The work of processing up to `reach` of the elements in `scope`.
-    fn scan(&self, store: &Store, scope: Scope<'_>, reach: u64) -> u64 {
-        let of_record =
-            |record: &Record| record.value.elements() as u64 * ELEMENT_WORK + record.value.bytes() as u64;
-        let stored = scope.keys().map(|key| store.get(key).map_or(0, of_record));
+    fn scan(&self, db: Db<'_>, scope: Scope<'_>, reach: u64) -> u64 {
+        let of_record = |record: &Record| record.elements() as u64 * ELEMENT_WORK + record.bytes() as u64;
+        let stored = scope.keys().map(|key| db.get(key).map_or(0, of_record));
         // A command that names no key finds its keys by a prefix or a pattern.
         let stored = stored.reduce(u64::saturating_add).unwrap_or(u64::MAX);
         stored
@@ -120,10 +116,10 @@ impl Store {
                     if estimate.fixed > limit {
                         break;
                     }
-                    estimate.add_step(self, step);
+                    estimate.add_step(self.db(), step);
                 }
             }
-            mutation => estimate.add_write(self, mutation),
+            mutation => estimate.add_write(self.db(), mutation),
         }
         match estimate {
             Estimate { fixed, .. } if fixed > limit => Pace::Slow,
@@ -143,12 +139,6 @@ impl Store {
         } else {
             Pace::Applied(Box::new((next, reply)))
         }
-    }
-
-    /// The limit on the work of the next entry, or of an attempt that must end after `slice`.
-    #[inline]
-    pub(in crate::kv) fn work_limit(&self, slice: Option<u64>) -> WorkLimit {
-        slice.map_or_else(|| WorkLimit::at(self.level()), WorkLimit::Slice)
     }
 }
 

@@ -1,19 +1,8 @@
-//! Reads of any feature level: the extensible counterpart of [`Query`].
-
-use std::sync::Arc;
+//! Dispatches a [`Read`] to its operation.
 
 use crate::kv::apply::base::with_query;
 use crate::kv::ops::ReadOp;
-use crate::kv::{Budget, Query, Reply, Scope, Store, User, View};
-
-/// A read that the store serves at once.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Read {
-    /// A read of release 0.1.0.
-    Base(Query),
-    /// An operation of a later feature level.
-    Extension(Arc<dyn ReadOp>),
-}
+use crate::kv::{Budget, Db, Query, Read, Reply, Scope, Store, User, View};
 
 impl Read {
     #[inline]
@@ -57,23 +46,33 @@ impl Read {
 }
 
 impl Store {
+    /// Executes a read. `now_ms` is the local clock. It affects remaining TTLs, but not whether a key exists.
+    pub fn query(&self, query: &Query, now_ms: u64) -> Reply {
+        self.db().query(query, now_ms)
+    }
+
     #[cfg(test)]
     pub(crate) fn read(&self, read: &Read, user: &User, now_ms: u64) -> Reply {
-        self.read_within(read, user, now_ms, &mut Budget::for_reads(self.work_limit(None)))
+        self.db()
+            .read_within(read, user, now_ms, &mut Budget::for_reads(self.work_limit(None)))
+    }
+}
+
+impl Db<'_> {
+    fn query(self, query: &Query, now_ms: u64) -> Reply {
+        // The clock may be behind the leader's, but a TTL never counts from before the store's time.
+        with_query!(query, op => op.execute(self, &User::ANONYMOUS, now_ms.max(self.time_ms())))
     }
 
     /// Replies to a user's read. `now_ms` is as for [`Store::query`]. Several reads may share the budget.
-    pub(crate) fn read_within(&self, read: &Read, user: &User, now_ms: u64, budget: &mut Budget) -> Reply {
-        if let Some(Err(error)) = read
-            .scope()
-            .access()
-            .map(|access| self.check_access(access, user))
-        {
+    pub(crate) fn read_within(self, read: &Read, user: &User, now_ms: u64, budget: &mut Budget) -> Reply {
+        let access = read.scope().access();
+        if let Some(Err(error)) = access.map(|access| self.store().check_access(access, user)) {
             return Reply::Error(error);
         }
         match read {
             Read::Base(query) => self.query(query, now_ms),
-            Read::Extension(op) => op.execute_within(self, user, now_ms.max(self.time_ms), budget),
+            Read::Extension(op) => op.execute_within(self, user, now_ms.max(self.time_ms()), budget),
         }
     }
 }
@@ -81,6 +80,8 @@ impl Store {
 impl View {
     /// Executes a read that depends only on keys and values.
     pub(crate) fn read_keys(&self, read: &Read, budget: &mut Budget) -> Reply {
-        self.keys_only().read_within(read, &User::ANONYMOUS, 0, budget)
+        self.keys_only()
+            .db()
+            .read_within(read, &User::ANONYMOUS, 0, budget)
     }
 }

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use crate::kv::ops::scope::invalid_key;
 use crate::kv::ops::{Context, Cost, Source, WriteOp};
 use crate::kv::{
-    Budget, Code, Command, LEASE_KEYS_MAX, Mutation, Query, REMEMBERED_MAX_BYTES, Read, Reply, Shape,
-    Statement, Store, TrialBudget, VALUE_MAX_BYTES, Write,
+    Budget, Code, Command, Db, DbMut, LEASE_KEYS_MAX, Mutation, Query, REMEMBERED_MAX_BYTES, Read, Reply,
+    Shape, Statement, Store, TrialBudget, VALUE_MAX_BYTES, Write,
 };
 
 /// The maximum number of steps in a transaction. Clients send pipelines as transactions, and this many short steps
@@ -64,10 +64,10 @@ impl Exec<'_> {
 }
 
 impl WriteOp for Exec<'_> {
-    fn cost(&self, store: &Store, mut is_next: bool) -> Cost {
+    fn cost(&self, db: Db<'_>, mut is_next: bool) -> Cost {
         // Bounds the value that a step copies. Earlier steps may have lengthened it, though not by copying.
         let mut longest = 0;
-        let costs: Vec<Cost> = self.writes().map(|step| step.cost(store, false)).collect();
+        let costs: Vec<Cost> = self.writes().map(|step| step.cost(db, false)).collect();
         for cost in &costs {
             // The value that a step would overwrite may have moved to another key by then.
             is_next &= cost.source != Source::Moved;
@@ -85,7 +85,7 @@ impl WriteOp for Exec<'_> {
         let growth = self.writes().zip(costs).fold(0, |sum: usize, (step, cost)| {
             let growth = match cost.source {
                 Source::Copied(key) => return sum.saturating_add(key + longest.min(largest)),
-                Source::Arguments if is_next => step.cost(store, true).growth,
+                Source::Arguments if is_next => step.cost(db, true).growth,
                 Source::Arguments | Source::Computed | Source::Moved => cost.growth,
             };
             longest = longest.saturating_add(growth);
@@ -95,8 +95,8 @@ impl WriteOp for Exec<'_> {
         Cost::new(growth, 0)
     }
 
-    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
-        if store.has_changed(self.watched) {
+    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+        if db.read().has_changed(self.watched) {
             return Reply::Nil;
         }
         let (returned, read) = if context.is_cached {
@@ -110,9 +110,9 @@ impl WriteOp for Exec<'_> {
             read,
             collection_reads: Budget::for_reads(context.budget.limit()),
         };
-        let execute = |step| store.step(step, &mut allowance, context);
+        let execute = |step| db.step(step, &mut allowance, context);
         let replies = self.steps.iter().map(execute).collect();
-        store.keys.count_work(allowance.collection_reads.work_done());
+        db.count_work(allowance.collection_reads.work_done());
         context.budget.include(&allowance.collection_reads);
         Reply::List(replies)
     }
@@ -133,8 +133,8 @@ impl WriteOp for Exec<'_> {
         self.writes().all(Mutation::only_removes)
     }
 
-    fn finds_keys(&self, store: &Store) -> bool {
-        self.writes().any(|step| step.finds_keys(store))
+    fn finds_keys(&self, db: Db<'_>) -> bool {
+        self.writes().any(|step| step.finds_keys(db))
     }
 }
 
@@ -164,28 +164,23 @@ impl Allowance {
     }
 }
 
-impl Store {
+impl Db<'_> {
     /// Whether a watched key no longer has the revision that `WATCH` found.
-    pub(crate) fn has_changed(&self, watched: &[(Bytes, u64)]) -> bool {
+    pub(crate) fn has_changed(self, watched: &[(Bytes, u64)]) -> bool {
         watched
             .iter()
             .any(|(key, revision)| self.revision(key) != *revision)
     }
+}
 
-    /// The number of keys that a write deletes by revoking their lease.
-    pub(in crate::kv) fn revoked_keys(&self, mutation: &Mutation) -> usize {
-        match mutation.base() {
-            Some(Command::RevokeLease { id }) => {
-                NonZeroU64::new(*id).map_or(0, |id| self.keys.leased_len(id))
-            }
-            _ => 0,
-        }
-    }
-
+impl DbMut<'_> {
     fn step(&mut self, step: &Statement, allowance: &mut Allowance, context: &mut Context<'_>) -> Reply {
         match step {
             Statement::Write(mutation) => {
-                if allowance.take(mutation.cost(self, false).processed, mutation.reply_bytes(self)) {
+                if allowance.take(
+                    mutation.cost(self.read(), false).processed,
+                    mutation.reply_bytes(self.read()),
+                ) {
                     *context.budget.reply_left() = allowance.returned;
                     let reply = mutation
                         .validation_error()
@@ -195,8 +190,9 @@ impl Store {
                 }
             }
             Statement::Read(read) => {
-                let reply =
-                    self.read_within(read, context.user, self.time_ms, &mut allowance.collection_reads);
+                let reply = self
+                    .read()
+                    .read_within(read, context.user, 0, &mut allowance.collection_reads);
                 if allowance.take(0, length(&reply)) || allowance.take_for_read(length(&reply)) {
                     return match (read, reply) {
                         // A substring would keep the whole value alive until the client reads it.
@@ -213,6 +209,16 @@ impl Store {
             "too many bytes for one transaction; this step was not done",
         )
     }
+}
+
+impl Store {
+    /// The number of keys that a write deletes by revoking their lease.
+    pub(in crate::kv) fn revoked_keys(&self, mutation: &Mutation) -> usize {
+        match mutation.base() {
+            Some(Command::RevokeLease { id }) => NonZeroU64::new(*id).map_or(0, |id| self.leased_len(id)),
+            _ => 0,
+        }
+    }
 
     /// The number of value bytes that would be cached for retries of this write. Reads of collections count only if
     /// they fit in `trials`; the others fail when the entry is applied.
@@ -223,10 +229,10 @@ impl Store {
         let work = trials.left();
         let budget = &mut Budget::for_reads(self.work_limit(Some(work as u64)));
         let of_steps = write.mutation.steps().iter().map(|step| match step {
-            Statement::Write(mutation) => mutation.reply_bytes(self),
-            Statement::Read(read) => length(&self.read_within(read, &write.user, self.time_ms, budget)),
+            Statement::Write(mutation) => mutation.reply_bytes(self.db()),
+            Statement::Read(read) => length(&self.db().read_within(read, &write.user, self.time_ms, budget)),
         });
-        let bytes = write.mutation.reply_bytes(self) + of_steps.sum::<usize>();
+        let bytes = write.mutation.reply_bytes(self.db()) + of_steps.sum::<usize>();
         trials.leave(work - budget.work_done() as usize);
         bytes
     }
@@ -317,7 +323,7 @@ mod tests {
         store.apply(1, 0, &transaction(vec![append(VALUE_MAX_BYTES - 100)]));
         let reply = store.apply(2, 0, &transaction(vec![append(1); 50]));
         let done = 50 - rejected(&reply);
-        assert_eq!(store.length(b"k"), VALUE_MAX_BYTES - 100 + done);
+        assert_eq!(store.db().length(b"k"), VALUE_MAX_BYTES - 100 + done);
         assert!((10..20).contains(&done), "{done}");
     }
 

@@ -71,7 +71,8 @@ impl Write {
     #[inline]
     pub(crate) fn with_memory_limit(&self, bytes: u64, store: &Store, level: FeatureLevel) -> Option<Write> {
         let limit = NonZeroU64::new(bytes).filter(|_| level >= FeatureLevel::V2)?;
-        let copies = |mutation: &Mutation| matches!(mutation.cost(store, false).source, Source::Copied(_));
+        let copies =
+            |mutation: &Mutation| matches!(mutation.cost(store.db(), false).source, Source::Copied(_));
         let has_copy = match self.mutation.steps() {
             [] => copies(&self.mutation),
             steps => steps.iter().filter_map(|step| step.mutation()).any(copies),
@@ -154,7 +155,7 @@ impl Write {
 }
 
 impl Store {
-    /// Applies a write. `index` and `time_ms` are as for [`Store::apply`].
+    /// Applies a write. `index` and `time_ms` are as for [`Store::apply_entry`].
     pub(crate) fn apply_write(&mut self, index: u64, time_ms: u64, write: &Write) -> Reply {
         self.begin_entry(index, time_ms);
         self.run_write(write, &mut write.context(self.work_limit(None)))
@@ -172,7 +173,7 @@ impl Store {
             return Reply::Error(error);
         }
         match write.dedup() {
-            None => write.mutation.execute(self, context),
+            None => write.mutation.execute(&mut self.db_mut(), context),
             Some(Dedup::Once { token, window_ms }) => self.once(token, *window_ms, &write.mutation, context),
             Some(Dedup::Seq { session, n }) => self.seq(*session, *n, &write.mutation, context),
         }

@@ -1,14 +1,13 @@
 //! The blocking pops of lists and sorted sets.
-//!
-//! The operation itself never waits, which is how it runs in a transaction or a script. For a plain request, the node
-//! holds it back until there is an element.
+
+use std::sync::Arc;
 
 use super::collections::position::End;
 use super::lists::{ListMove, ListMultiPop};
 use super::sorted_sets::SortedMultiPop;
 use crate::kv::commands::prelude::*;
 use crate::kv::types::Score;
-use crate::kv::{Shape, ValueType};
+use crate::kv::{Blocking, Consumption, FeatureLevel, Pool, Shape, Statement, ValueType};
 
 const FLAGS: &[Flag] = &[Flag::Write, Flag::Blocking];
 const BEFORE_TIMEOUT: Keys = Keys::new(1, -2, 1);
@@ -61,7 +60,7 @@ impl<A: Parsed> CommandSpec<A> {
 
 operations! {
     writes {
-        87 => V2("a blocking pop") #[derive(Clone, PartialEq, Eq)]
+        87 => V2("a blocking pop") #[derive(Clone)]
             BlockingPop { keys: Vec<Bytes>, form: Form, end: End, timeout_ms: u64 } in Scope::Keys(keys);
     }
     reads {}
@@ -126,15 +125,7 @@ fn timeout_ms(text: &[u8]) -> Result<u64, Error> {
 }
 
 impl BlockingPop {
-    /// The keys that it pops from.
-    pub(crate) fn sources(&self) -> &[Bytes] {
-        match self.form {
-            Form::Move(_) => self.keys.get(..1).unwrap_or_default(),
-            _ => &self.keys,
-        }
-    }
-
-    pub(crate) fn kind(&self) -> ValueType {
+    fn kind(&self) -> ValueType {
         match self.form {
             Form::List | Form::ListBatch(_) | Form::Move(_) => ValueType::List,
             Form::Sorted | Form::SortedBatch(_) => ValueType::SortedSet,
@@ -142,58 +133,75 @@ impl BlockingPop {
     }
 
     /// The maximum number of elements that it takes.
-    pub(crate) fn count(&self) -> u64 {
+    fn count(&self) -> u64 {
         match self.form {
             Form::ListBatch(count) | Form::SortedBatch(count) => count,
             Form::List | Form::Sorted | Form::Move(_) => 1,
         }
     }
 
-    pub(crate) fn has_wrong_type(&self, store: &Store) -> bool {
-        self.sources()
-            .iter()
-            .filter_map(|key| store.get(key))
-            .any(|record| record.value.kind() != self.kind())
-    }
-
-    /// The same pop, restricted to one of its sources.
-    pub(crate) fn only_from(&self, source: &Bytes) -> BlockingPop {
-        match self.form {
-            Form::Move(_) => self.clone(),
-            _ => BlockingPop {
-                keys: vec![source.clone()],
-                ..*self
-            },
-        }
-    }
-
     /// The non-blocking operation that does the work.
-    fn inner(&self) -> Mutation {
+    fn inner(&self) -> Box<dyn WriteOp> {
         let (keys, end, count) = (self.keys.clone(), self.end, self.count());
         match self.form {
-            Form::List | Form::ListBatch(_) => ListMultiPop { keys, end, count }.into(),
-            Form::Sorted | Form::SortedBatch(_) => SortedMultiPop { keys, end, count }.into(),
+            Form::List | Form::ListBatch(_) => Box::new(ListMultiPop { keys, end, count }),
+            Form::Sorted | Form::SortedBatch(_) => Box::new(SortedMultiPop { keys, end, count }),
             Form::Move(to_end) => {
                 let [from, to] = keys.try_into().unwrap_or_default();
-                ListMove {
+                Box::new(ListMove {
                     from,
                     to,
                     from_end: end,
                     to_end,
-                }
-                .into()
+                })
             }
         }
     }
 }
 
-impl WriteOp for BlockingPop {
-    fn cost(&self, store: &Store, is_next: bool) -> Cost {
-        self.inner().cost(store, is_next)
+impl Blocking for BlockingPop {
+    fn sources(&self) -> &[Bytes] {
+        match self.form {
+            Form::Move(_) => self.keys.get(..1).unwrap_or_default(),
+            _ => &self.keys,
+        }
     }
 
-    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
-        let reply = self.inner().execute(store, context);
+    fn timeout_ms(&self) -> u64 {
+        self.timeout_ms
+    }
+
+    fn available(&self, db: Db<'_>, key: &[u8]) -> u64 {
+        let record = db.get(key).filter(|record| record.kind() == self.kind());
+        record.map_or(0, |record| record.elements() as u64)
+    }
+
+    fn consumes(&self) -> Option<Consumption> {
+        let (pool, count) = (Pool::Elements(self.kind()), self.count());
+        Some(Consumption { pool, count })
+    }
+
+    fn would_fail(&self, db: Db<'_>) -> bool {
+        let mut records = self.sources().iter().filter_map(|key| db.get(key));
+        db.store().level() < FeatureLevel::V2 || records.any(|record| record.kind() != self.kind())
+    }
+
+    fn attempt(&self, source: Option<&Bytes>) -> Statement {
+        let keys = match source {
+            Some(source) if !matches!(self.form, Form::Move(_)) => vec![source.clone()],
+            _ => self.keys.clone(),
+        };
+        Statement::Write(BlockingPop { keys, ..*self }.into())
+    }
+}
+
+impl WriteOp for BlockingPop {
+    fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
+        self.inner().cost(db, is_next)
+    }
+
+    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+        let reply = self.inner().execute(db, context);
         match (self.form, reply.shape()) {
             (Form::List | Form::Sorted, Shape::Array(_)) => Reply::List(flatten(reply)),
             _ => reply,
@@ -201,7 +209,8 @@ impl WriteOp for BlockingPop {
     }
 
     fn validation_error(&self) -> Option<Reply> {
-        self.inner().validation_error()
+        let inner = self.inner();
+        inner.scope().key_error().or_else(|| inner.validation_error())
     }
 
     fn reach(&self) -> u64 {
@@ -220,12 +229,12 @@ impl WriteOp for BlockingPop {
         true
     }
 
-    fn finds_keys(&self, store: &Store) -> bool {
-        self.inner().finds_keys(store)
+    fn finds_keys(&self, db: Db<'_>) -> bool {
+        self.inner().finds_keys(db)
     }
 
-    fn blocking(&self) -> Option<&BlockingPop> {
-        Some(self)
+    fn blocking(&self) -> Option<Arc<dyn Blocking>> {
+        Some(Arc::new(self.clone()))
     }
 }
 
@@ -234,14 +243,5 @@ fn flatten(reply: Reply) -> Vec<Reply> {
     match reply {
         Reply::List(items) => items.into_iter().flat_map(flatten).collect(),
         item => vec![item],
-    }
-}
-
-impl Store {
-    /// The number of elements in a key, or 0 if it has another type.
-    pub(crate) fn elements_of(&self, key: &[u8], kind: ValueType) -> u64 {
-        self.get(key)
-            .filter(|record| record.value.kind() == kind)
-            .map_or(0, |record| record.value.elements() as u64)
     }
 }

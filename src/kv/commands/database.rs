@@ -1,7 +1,6 @@
 //! Commands on the whole database: `DBSIZE`, `FLUSHALL`, and the entry that sets the cluster id.
 
 use super::prelude::*;
-use crate::kv::Garbage;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const DATABASE: &'static [Self] = &[
@@ -30,8 +29,8 @@ operations! {
 }
 
 impl ReadOp for Size {
-    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
-        integer(store.len())
+    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
+        integer(db.len())
     }
 }
 
@@ -44,14 +43,12 @@ fn flush<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 }
 
 impl WriteOp for FlushAll {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
-        let keys = store.keys.clear();
-        // Only the first flush of an entry can remove enough to be worth dropping on another thread.
-        store.garbage.get_or_insert(Garbage { keys, rest: None });
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        db.flush();
         Reply::Ok
     }
 
@@ -59,18 +56,18 @@ impl WriteOp for FlushAll {
         true
     }
 
-    fn finds_keys(&self, store: &Store) -> bool {
-        !store.is_empty()
+    fn finds_keys(&self, db: Db<'_>) -> bool {
+        db.len() > 0
     }
 }
 
 impl WriteOp for Bootstrap<'_> {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
-        store.cluster_id.get_or_insert(*self.cluster_id);
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        db.store_mut().cluster_id.get_or_insert(*self.cluster_id);
         Reply::Ok
     }
 }

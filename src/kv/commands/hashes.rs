@@ -121,22 +121,22 @@ fn set<A: Parsed>(args: &Args<'_>, counts: bool) -> Result<A, Error> {
 }
 
 impl CollectionWrite for HashSet {
-    fn growth(&self, _: &Store) -> Cost {
+    fn growth(&self, _: Db<'_>) -> Cost {
         growth(
             &self.key,
             self.pairs.iter().map(|(field, value)| field.len() + value.len()),
         )
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let hash = store.collection::<Hashes>(&self.key)?;
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let hash = db.collection::<Hashes>(&self.key)?;
         for (field, value) in &self.pairs {
             budget.insert(field, value)?;
             // The old value is hashed to remove it from the digest.
             budget.spend(hash.get(field).map_or(0, <[u8]>::len))?;
         }
         let mut added = 0;
-        store.edit::<Hashes>(&self.key, "hset", |hash| {
+        db.edit::<Hashes>(&self.key, "hset", |hash| {
             added = self
                 .pairs
                 .iter()
@@ -149,14 +149,14 @@ impl CollectionWrite for HashSet {
 }
 
 fn put(
-    store: &mut Store,
+    db: &mut DbMut<'_>,
     key: &[u8],
     event: &'static str,
     (field, value): Entry<'_>,
     budget: &mut Budget,
 ) -> Result<(), Error> {
     budget.insert(field, value)?;
-    store.edit::<Hashes>(key, event, |hash| {
+    db.edit::<Hashes>(key, event, |hash| {
         hash.insert(field, value);
         1
     });
@@ -164,14 +164,14 @@ fn put(
 }
 
 impl CollectionWrite for HashSetIfAbsent {
-    fn growth(&self, _: &Store) -> Cost {
+    fn growth(&self, _: Db<'_>) -> Cost {
         growth(&self.key, [self.field.len() + self.value.len()])
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let is_absent = store.collection::<Hashes>(&self.key)?.get(&self.field).is_none();
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let is_absent = db.collection::<Hashes>(&self.key)?.get(&self.field).is_none();
         if is_absent {
-            put(store, &self.key, "hset", (&self.field, &self.value), budget)?;
+            put(db, &self.key, "hset", (&self.field, &self.value), budget)?;
         }
         Ok(integer(is_absent))
     }
@@ -180,8 +180,8 @@ impl CollectionWrite for HashSetIfAbsent {
 impl CollectionWrite for HashDelete {
     const ONLY_REMOVES: bool = true;
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        tables::remove::<Hashes>(store, &self.key, "hdel", &self.fields, budget)
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        tables::remove::<Hashes>(db, &self.key, "hdel", &self.fields, budget)
     }
 }
 
@@ -189,12 +189,12 @@ impl CollectionWrite for HashDelete {
 const NUMBER_MAX_BYTES: usize = 40;
 
 impl CollectionWrite for HashIncrement {
-    fn growth(&self, _: &Store) -> Cost {
+    fn growth(&self, _: Db<'_>) -> Cost {
         growth(&self.key, [self.field.len() + NUMBER_MAX_BYTES])
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let old = store.collection::<Hashes>(&self.key)?.get(&self.field);
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let old = db.collection::<Hashes>(&self.key)?.get(&self.field);
         let old = old
             .map_or(Some(0), parse_integer)
             .ok_or_else(|| err("hash value is not an integer"))?;
@@ -202,7 +202,7 @@ impl CollectionWrite for HashIncrement {
             .checked_add(self.by)
             .ok_or_else(|| err("increment or decrement would overflow"))?;
         put(
-            store,
+            db,
             &self.key,
             "hincrby",
             (&self.field, sum.to_string().as_bytes()),
@@ -213,16 +213,16 @@ impl CollectionWrite for HashIncrement {
 }
 
 impl CollectionWrite for HashIncrementFloat {
-    fn growth(&self, _: &Store) -> Cost {
+    fn growth(&self, _: Db<'_>) -> Cost {
         growth(&self.key, [self.field.len() + NUMBER_MAX_BYTES])
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         let by = parse_float(&self.by).map_err(|problem| match problem {
             DecimalError::Infinite => err("value is NaN or Infinity"),
             problem => err(problem.text()),
         })?;
-        let old = store.collection::<Hashes>(&self.key)?.get(&self.field);
+        let old = db.collection::<Hashes>(&self.key)?.get(&self.field);
         budget.visit(old.unwrap_or_default())?;
         let sum = match old
             .map_or(Ok(Decimal::ZERO), parse_float)
@@ -232,44 +232,44 @@ impl CollectionWrite for HashIncrementFloat {
             Err(DecimalError::Malformed) => return Err(err("hash value is not a float")),
             Err(problem) => return Err(err(problem.text())),
         };
-        put(store, &self.key, "hincrbyfloat", (&self.field, &sum), budget)?;
+        put(db, &self.key, "hincrbyfloat", (&self.field, &sum), budget)?;
         Ok(Reply::Value(sum))
     }
 }
 
 impl CollectionRead for HashExists {
-    fn run(&self, store: &Store, _: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: Db<'_>, _: &mut Budget) -> Result<Reply, Error> {
         Ok(integer(
-            store.collection::<Hashes>(&self.key)?.get(&self.field).is_some(),
+            db.collection::<Hashes>(&self.key)?.get(&self.field).is_some(),
         ))
     }
 }
 
 impl CollectionRead for HashValueLength {
-    fn run(&self, store: &Store, _: &mut Budget) -> Result<Reply, Error> {
-        let value = store.collection::<Hashes>(&self.key)?.get(&self.field);
+    fn run(&self, db: Db<'_>, _: &mut Budget) -> Result<Reply, Error> {
+        let value = db.collection::<Hashes>(&self.key)?.get(&self.field);
         Ok(integer(value.map_or(0, <[u8]>::len)))
     }
 }
 
 impl CollectionRead for HashEntries {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let entries = store.collection::<Hashes>(&self.key)?.iter();
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let entries = db.collection::<Hashes>(&self.key)?.iter();
         let entries = entries.map(|(field, value)| Ok((budget.value(field)?, budget.value(value)?)));
         entries.collect::<Result<Vec<_>, _>>().map(Reply::map)
     }
 }
 
 impl CollectionRead for HashFields {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let entries = store.collection::<Hashes>(&self.key)?.iter();
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let entries = db.collection::<Hashes>(&self.key)?.iter();
         budget.values(entries.map(|(field, _)| field)).map(Reply::List)
     }
 }
 
 impl CollectionRead for HashValues {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let entries = store.collection::<Hashes>(&self.key)?.iter();
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let entries = db.collection::<Hashes>(&self.key)?.iter();
         budget.values(entries.map(|(_, value)| value)).map(Reply::List)
     }
 }

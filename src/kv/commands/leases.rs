@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 
 use super::prelude::*;
-use crate::kv::keyspace::key::Key;
+
 use crate::kv::state::lease::{self, find, no_lease};
 use crate::kv::state::ownership::Access;
 use crate::kv::state::quota::Resource;
@@ -103,12 +103,13 @@ pub(super) fn ttl_error(ttl_ms: u64) -> Option<Reply> {
 }
 
 impl WriteOp for GrantLease<'_> {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         // Leases have their own limit and do not count towards `max_memory`.
         Cost::NONE
     }
 
-    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+        let store = db.store_mut();
         let (ttl_ms, user) = (*self.ttl_ms, context.user);
         if store.leases.len() >= LEASES_MAX {
             let text = format!("there are {LEASES_MAX} leases, the most there may be; nothing was done");
@@ -133,11 +134,12 @@ impl WriteOp for GrantLease<'_> {
 }
 
 impl WriteOp for RenewLease<'_> {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        let store = db.store_mut();
         let id = *self.id;
         let Some((id, lease)) = find(&store.leases, id) else {
             return no_lease(id);
@@ -154,11 +156,12 @@ impl WriteOp for RenewLease<'_> {
 }
 
 impl WriteOp for RenewLeases {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        let store = db.store_mut();
         let renewed = |(id, lease): (&NonZeroU64, &lease::Lease)| (*id, lease.renewed(store.time_ms));
         store.leases = store.leases.map().iter().map(renewed).collect();
         integer(store.leases.len())
@@ -166,11 +169,12 @@ impl WriteOp for RenewLeases {
 }
 
 impl WriteOp for RevokeLease<'_> {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        let store = db.store_mut();
         let id = *self.id;
         match find(&store.leases, id) {
             Some((id, _)) => integer(store.end_lease(id, false)),
@@ -182,20 +186,20 @@ impl WriteOp for RevokeLease<'_> {
         true
     }
 
-    fn finds_keys(&self, store: &Store) -> bool {
-        find(&store.leases, *self.id).is_some()
+    fn finds_keys(&self, db: Db<'_>) -> bool {
+        find(&db.store().leases, *self.id).is_some()
     }
 }
 
 impl ReadOp for Lease<'_> {
-    fn execute(&self, store: &Store, _: &User, now_ms: u64) -> Reply {
+    fn execute(&self, db: Db<'_>, _: &User, now_ms: u64) -> Reply {
+        let store = db.store();
         let id = *self.id;
         let name = |name: &'static str| Reply::Value(name.into());
         let Some((id, lease)) = find(&store.leases, id) else {
             return no_lease(id);
         };
-        let keys = store.keys.leased(id).map(Key::as_slice);
-        let live = keys.filter(|key| store.get(key).is_some());
+        let live = db.leased(id).filter(|key| db.get(key).is_some());
         let names = live.map(|key| Reply::Value(Bytes::copy_from_slice(key)));
         Reply::List(vec![
             name("ttl"),
@@ -209,12 +213,13 @@ impl ReadOp for Lease<'_> {
 }
 
 impl ReadOp for ListLeases {
-    fn execute(&self, store: &Store, user: &User, now_ms: u64) -> Reply {
+    fn execute(&self, db: Db<'_>, user: &User, now_ms: u64) -> Reply {
+        let store = db.store();
         let leases = store.leases.map().iter_from(&self.range.first());
         let visible = leases.filter(|(_, lease)| user.controls(&lease.owner));
         self.range.reply(visible.map(|(id, lease)| {
             let remaining_ms = lease.deadline_ms.saturating_sub(now_ms);
-            let keys = store.keys.leased_len(*id) as u64;
+            let keys = store.leased_len(*id) as u64;
             (id.get(), &lease.owner, [lease.ttl_ms, remaining_ms, keys])
         }))
     }

@@ -8,7 +8,7 @@
 //! 3. An implementation of `WriteOp` (cost and execution) or `ReadOp`.
 //!
 //! `HELP`, `COMMAND`, `MULTI`, `ONCE`, `SEQ`, forwarding, ACLs, `max_memory` and feature gating then need no change.
-//! `DELPREFIX` in `keys` is an example of a write, and `LEASE LIST` in `leases` of a read.
+//! `DELPREFIX` in `generic::keys` is an example of a write, and `LEASE LIST` in `leases` of a read.
 
 pub(super) mod args;
 mod blocking;
@@ -18,6 +18,7 @@ pub(super) mod generic;
 mod hashes;
 pub(super) mod leases;
 mod lists;
+mod permissions;
 mod prelude;
 pub(super) mod pubsub;
 pub(super) mod scripts;
@@ -32,7 +33,7 @@ use std::sync::LazyLock;
 
 use crate::kv::ops::Decoder;
 use crate::kv::{Args, Argv, CommandSpec, Error, Mutation, Parsed, Read, Statement};
-pub(crate) use blocking::BlockingPop;
+
 pub(crate) use generic::listings::{KeyListing, RangeRead, ScanStep};
 
 /// The families that have operations of the base feature level.
@@ -46,11 +47,12 @@ pub(super) mod base {
 macro_rules! decoders {
     ($($($family:ident)::+,)*) => {
         /// The decoder of each write, by log tag.
-        pub(super) static WRITES: [Option<Decoder<Mutation>>; 256] =
-            by_tag(&[$($($family)::+::WRITES,)* crate::kv::apply::encoding::RESERVED_TAGS]);
+        pub(super) const WRITES: [Option<Decoder<Mutation>>; 256] =
+            with_tags([None; 256], &[$($($family)::+::WRITES),*]);
 
         /// The decoder of each read, by its tag as a step of a transaction.
-        pub(super) static READS: [Option<Decoder<Read>>; 256] = by_tag(&[$($($family)::+::READS),*]);
+        pub(super) static READS: [Option<Decoder<Read>>; 256] =
+            with_tags([None; 256], &[$($($family)::+::READS),*]);
     };
 }
 
@@ -86,6 +88,7 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
         ("string", CommandSpec::<A>::STRINGS),
         ("string", CommandSpec::COUNTERS),
         ("string", CommandSpec::DELETION),
+        ("generic", CommandSpec::METADATA),
         ("generic", CommandSpec::EXPIRY),
         ("generic", CommandSpec::KEYS),
         ("generic", CommandSpec::RANDOM_KEY),
@@ -126,9 +129,12 @@ impl Statement {
     }
 }
 
+/// Adds decoders to a table.
 #[expect(clippy::indexing_slicing, reason = "evaluated at compile time")]
-const fn by_tag<T>(mut families: &[&[(u8, Decoder<T>)]]) -> [Option<Decoder<T>>; 256] {
-    let mut table: [Option<Decoder<T>>; 256] = [None; 256];
+pub(super) const fn with_tags<T>(
+    mut table: [Option<Decoder<T>>; 256],
+    mut families: &[&[(u8, Decoder<T>)]],
+) -> [Option<Decoder<T>>; 256] {
     while let [mut family, ref others @ ..] = *families {
         while let [(tag, decoder), ref rest @ ..] = *family {
             assert!(
@@ -179,7 +185,7 @@ mod tests {
         let watched = vec![];
         let write = Write::new(Mutation::Transaction { watched, steps }, None);
         let mut store = Store::at_latest_level();
-        let growth = write.mutation().growth(&store, true);
+        let growth = write.mutation().growth(store.db(), true);
         assert_eq!(
             store.replay(1, LogEntry::Write(write).encode(1000)),
             Ok(Reply::List(expected))

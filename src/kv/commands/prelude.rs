@@ -5,13 +5,13 @@ pub(super) use bytes::Bytes;
 pub(super) use crate::kv::codec::fields::Reader;
 pub(super) use crate::kv::codec::{Field, enum_field, struct_field};
 pub(super) use crate::kv::keyspace::notify::EventClass;
-pub(super) use crate::kv::keyspace::{Lifetime, Record};
+pub(super) use crate::kv::keyspace::{Lifetime, Record, string_of, value_or_nil};
 pub(super) use crate::kv::ops::declare::operations;
 pub(super) use crate::kv::ops::{Context, Cost, ReadOp, Source, WriteOp};
-pub(super) use crate::kv::reply::{integer, string_of, value_or_nil, wrong_type};
+pub(super) use crate::kv::reply::{integer, wrong_type};
 pub(super) use crate::kv::{
-    Args, Code, Command, CommandSpec, Error, Flag, Keys, Malformed, Mutation, Parsed, Query, Read, Reply,
-    Scope, Store, Subcommand, User, err, spec,
+    Args, Code, Command, CommandSpec, Db, DbMut, Error, Flag, Keys, Malformed, Mutation, Parsed, Query, Read,
+    Reply, Scope, Subcommand, User, err, spec,
 };
 
 pub(super) const READ: &[Flag] = &[Flag::Read];

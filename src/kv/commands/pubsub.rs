@@ -65,13 +65,13 @@ fn publish<A: Parsed>(args: &Args<'_>, is_sharded: bool) -> Result<A, Error> {
 }
 
 impl WriteOp for Publish {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::new(0, self.payload.len())
     }
 
     /// Replies 0, because the store knows no subscribers. The connection substitutes the number on its node.
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
-        store.keys.outbox().publish(Message {
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        db.publish(Message {
             channel: self.channel.clone(),
             payload: self.payload.clone(),
             is_sharded: self.is_sharded,
@@ -82,20 +82,19 @@ impl WriteOp for Publish {
 }
 
 impl WriteOp for SetEventFilter {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
-        store.settings.events = self.filter;
-        store.keys.outbox().set_filter(self.filter);
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        db.store_mut().set_event_filter(self.filter);
         Reply::Ok
     }
 }
 
 impl ReadOp for GetEventFilter {
-    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
-        let value = Reply::Value(store.settings.events.to_string().into());
+    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
+        let value = Reply::Value(db.store().settings.events.to_string().into());
         Reply::map([(Reply::Value("notify-keyspace-events".into()), value)])
     }
 }

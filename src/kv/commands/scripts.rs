@@ -111,20 +111,20 @@ fn script<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 }
 
 impl ReadOp for ScriptsExist {
-    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
-        let exists = |hex: &Bytes| Sha::parse(hex).is_some_and(|id| store.script(&id).is_some());
+    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
+        let exists = |hex: &Bytes| Sha::parse(hex).is_some_and(|id| db.store().script(&id).is_some());
         Reply::List(self.ids.iter().map(|hex| integer(exists(hex))).collect())
     }
 }
 
 impl WriteOp for AddScript {
     /// The cache has its own bound, and does not count towards `max_memory`.
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::new(0, self.source.len())
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
-        store.add_script(&self.source, self.is_loaded);
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        db.store_mut().add_script(&self.source, self.is_loaded);
         Reply::Ok
     }
 
@@ -139,12 +139,12 @@ impl WriteOp for AddScript {
 }
 
 impl WriteOp for FlushScripts {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
-        store.scripts = Scripts::default();
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        db.store_mut().scripts = Scripts::default();
         Reply::Ok
     }
 

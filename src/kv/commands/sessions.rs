@@ -65,12 +65,13 @@ fn session<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 }
 
 impl WriteOp for OpenSession<'_> {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         // Sessions have their own limits and do not count towards `max_memory`.
         Cost::NONE
     }
 
-    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+        let store = db.store_mut();
         let (ttl_ms, user) = (*self.life_ms, context.user);
         if store.sessions.len() >= SESSIONS_MAX {
             let text = format!("there are {SESSIONS_MAX} sessions, the most there may be; nothing was done");
@@ -96,11 +97,12 @@ impl WriteOp for OpenSession<'_> {
 }
 
 impl WriteOp for CloseSession<'_> {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        let store = db.store_mut();
         let id = *self.id;
         match store.sessions.remove(&id) {
             Some(session) if session.deadline_ms > store.time_ms => Reply::Ok,
@@ -114,7 +116,8 @@ impl WriteOp for CloseSession<'_> {
 }
 
 impl ReadOp for ListSessions {
-    fn execute(&self, store: &Store, user: &User, now_ms: u64) -> Reply {
+    fn execute(&self, db: Db<'_>, user: &User, now_ms: u64) -> Reply {
+        let store = db.store();
         let sessions = store.sessions.map().iter_from(&self.range.first().get());
         let open = sessions.filter(|(_, session)| session.deadline_ms > store.time_ms);
         let visible = open.filter(|(_, session)| user.controls(&session.owner));

@@ -107,12 +107,12 @@ operations! {
 }
 
 impl CollectionWrite for SetAdd {
-    fn growth(&self, _: &Store) -> Cost {
+    fn growth(&self, _: Db<'_>) -> Cost {
         growth(&self.key, self.members.iter().map(Bytes::len))
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        store.collection::<Sets>(&self.key)?;
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        db.collection::<Sets>(&self.key)?;
         self.members
             .iter()
             .try_for_each(|member| budget.insert(member, &[]))?;
@@ -122,15 +122,15 @@ impl CollectionWrite for SetAdd {
                 .filter(|member| set.insert(member, &[]))
                 .count()
         };
-        Ok(integer(store.edit::<Sets>(&self.key, "sadd", add)))
+        Ok(integer(db.edit::<Sets>(&self.key, "sadd", add)))
     }
 }
 
 impl CollectionWrite for SetRemove {
     const ONLY_REMOVES: bool = true;
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        tables::remove::<Sets>(store, &self.key, "srem", &self.members, budget)
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        tables::remove::<Sets>(db, &self.key, "srem", &self.members, budget)
     }
 }
 
@@ -142,16 +142,16 @@ impl CollectionWrite for SetPop {
         self.count.unwrap_or(1)
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let set = store.collection::<Sets>(&self.key)?;
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let set = db.collection::<Sets>(&self.key)?;
         // The seed is replicated state, so all nodes pick the same members.
-        let rng = Rng::new(store.get(&self.key).map_or(0, Record::weight) ^ store.time_ms);
+        let rng = Rng::new(db.get(&self.key).map_or(0, Record::weight) ^ db.read().time_ms());
         let mut members = Vec::new();
         for (member, _) in tables::pick_distinct(set, self.count.map_or(1, to_usize), rng, budget)? {
             budget.output(member.len())?;
             members.push(Bytes::copy_from_slice(member));
         }
-        tables::remove::<Sets>(store, &self.key, "spop", &members, budget)?;
+        tables::remove::<Sets>(db, &self.key, "spop", &members, budget)?;
         let mut members = members.into_iter().map(Reply::Value);
         Ok(if self.count.is_some() {
             Reply::set(members)
@@ -162,20 +162,20 @@ impl CollectionWrite for SetPop {
 }
 
 impl CollectionWrite for SetMove {
-    fn growth(&self, _: &Store) -> Cost {
+    fn growth(&self, _: Db<'_>) -> Cost {
         growth(&self.to, [self.member.len()])
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let source = store.collection::<Sets>(&self.from)?;
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let source = db.collection::<Sets>(&self.from)?;
         if source.len() > 0 {
-            store.collection::<Sets>(&self.to)?;
+            db.collection::<Sets>(&self.to)?;
         }
         let is_member = source.get(&self.member).is_some();
         if is_member && self.from != self.to {
             budget.insert(&self.member, &[])?;
-            store.edit::<Sets>(&self.from, "srem", |set| set.remove(&self.member).into());
-            store.edit::<Sets>(&self.to, "sadd", |set| set.insert(&self.member, &[]).into());
+            db.edit::<Sets>(&self.from, "srem", |set| set.remove(&self.member).into());
+            db.edit::<Sets>(&self.to, "sadd", |set| set.insert(&self.member, &[]).into());
         }
         Ok(integer(is_member))
     }
@@ -193,10 +193,10 @@ fn combine<A: Parsed>(args: &Args<'_>, operator: Operator) -> Result<A, Error> {
 }
 
 impl CollectionRead for SetCombine {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         /// Redis returns a set of this many integers in ascending order, and some programs rely on it.
         const ORDERED_MAX: usize = 512;
-        let mut members = Operands::sets(store, &self.keys)?.combine(self.operator, budget)?;
+        let mut members = Operands::sets(db, &self.keys)?.combine(self.operator, budget)?;
         if members.len() <= ORDERED_MAX && members.iter().all(|(member, _)| parse_integer(member).is_some()) {
             members.sort_by_cached_key(|(member, _)| parse_integer(member));
         }
@@ -214,13 +214,13 @@ fn store<A: Parsed>(args: &Args<'_>, operator: Operator) -> Result<A, Error> {
 }
 
 impl CollectionWrite for SetStore {
-    fn growth(&self, store: &Store) -> Cost {
-        self.operator.cost(&self.keys, |key| store.size(key))
+    fn growth(&self, db: Db<'_>) -> Cost {
+        self.operator.cost(&self.keys, |key| db.size(key))
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         let (destination, sources) = split_destination(&self.keys)?;
-        let members = Operands::sets(store, sources)?.combine(self.operator, budget)?;
+        let members = Operands::sets(db.read(), sources)?.combine(self.operator, budget)?;
         members
             .iter()
             .try_for_each(|(member, _)| budget.insert(member, &[]))?;
@@ -230,7 +230,7 @@ impl CollectionWrite for SetStore {
             Operator::Intersection => "sinterstore",
             Operator::Difference => "sdiffstore",
         };
-        store.put_result::<Sets>(destination, event, set, budget)
+        db.put_result::<Sets>(destination, event, set, budget)
     }
 }
 
@@ -245,7 +245,7 @@ fn count_common<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 }
 
 impl CollectionRead for SetCountCommon {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
-        Operands::sets(store, &self.keys)?.count_common(self.limit, budget)
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        Operands::sets(db, &self.keys)?.count_common(self.limit, budget)
     }
 }

@@ -3,7 +3,7 @@
 use triomphe::Arc;
 
 use super::key::Key;
-use super::{Keyspace, Lifetime, Record};
+use super::{KeyspaceMut, Lifetime, Record};
 use crate::kv::keyspace::notify::EventClass;
 use crate::kv::types::Collection;
 use crate::kv::types::value::Value;
@@ -11,16 +11,16 @@ use crate::kv::types::value::Value;
 /// A removed collection of this size is freed in the background.
 const RETIRE_FROM_BYTES: usize = 32 << 10;
 
-impl Keyspace {
+impl KeyspaceMut<'_> {
     /// Writes a value of any type, replacing the key's old value.
     pub(in crate::kv) fn put_value(&mut self, key: &[u8], value: Value, revision: u64, lifetime: Lifetime) {
         match value {
             Value::String(string) => self.put(key, &string, revision, lifetime),
             Value::Collection(collection) => {
-                if self.get(key).is_none() {
-                    self.outbox.notify(EventClass::New, "new", key);
+                if self.keys.get(key).is_none() {
+                    self.journal.outbox.notify(EventClass::New, "new", key);
                 }
-                self.changes.collection(Key::new(key));
+                self.journal.changes.collection(Key::new(key));
                 self.insert_collection(key, collection, revision, lifetime);
             }
         }
@@ -40,13 +40,13 @@ impl Keyspace {
             revision,
             lifetime,
         };
-        self.sum = self.sum.wrapping_add(record.weight());
-        self.bytes += (key.len() + record.value.bytes()) as u64;
-        self.collections += 1;
+        self.keys.sum = self.keys.sum.wrapping_add(record.weight());
+        self.keys.bytes += (key.len() + record.value.bytes()) as u64;
+        self.keys.collections += 1;
         let key = Key::new(key);
         self.take(&key);
-        self.index_lifetime(&key, Lifetime::default(), lifetime);
-        self.map.insert(key, record);
+        self.keys.index_lifetime(&key, Lifetime::default(), lifetime);
+        self.keys.map.insert(key, record);
     }
 
     /// Runs `edit` on the key's collection, if it has one. `edit` returns its number of changes, and 0 leaves the key's
@@ -58,7 +58,7 @@ impl Keyspace {
         edit: impl FnOnce(&mut Collection) -> usize,
     ) -> Option<(usize, bool)> {
         let key = Key::new(name);
-        let record = self.map.get_mut(&key)?;
+        let record = self.keys.map.get_mut(&key)?;
         let (old_weight, old_bytes) = (record.weight(), record.value.bytes());
         let Value::Collection(collection) = &mut record.value else {
             return None;
@@ -68,13 +68,17 @@ impl Keyspace {
             return Some((0, false));
         }
         (record.digest, record.revision) = (collection.digest(name), revision);
-        self.sum = self.sum.wrapping_sub(old_weight).wrapping_add(record.weight());
-        self.bytes = self.bytes - old_bytes as u64 + record.value.bytes() as u64;
+        self.keys.sum = self
+            .keys
+            .sum
+            .wrapping_sub(old_weight)
+            .wrapping_add(record.weight());
+        self.keys.bytes = self.keys.bytes - old_bytes as u64 + record.value.bytes() as u64;
         let is_empty = record.value.elements() == 0;
         if is_empty {
             self.remove(name);
         } else {
-            self.changes.collection(key);
+            self.journal.changes.collection(key);
         }
         Some((changes, is_empty))
     }
@@ -82,28 +86,9 @@ impl Keyspace {
     /// Accounts for a collection that has left the map.
     #[cold]
     pub(super) fn retire(&mut self, collection: Arc<Collection>) {
-        self.collections -= 1;
+        self.keys.collections -= 1;
         if collection.bytes() >= RETIRE_FROM_BYTES {
-            self.retired.push(Value::Collection(collection));
+            self.journal.retired.push(Value::Collection(collection));
         }
-    }
-
-    /// The large collections that the current entry has removed.
-    pub(in crate::kv) fn retired(&mut self) -> &mut Vec<Value> {
-        &mut self.retired
-    }
-
-    pub(in crate::kv) fn has_retired(&self) -> bool {
-        !self.retired.is_empty()
-    }
-
-    /// The number of keys that hold collections.
-    pub(in crate::kv) fn collections_len(&self) -> usize {
-        self.collections
-    }
-
-    /// Adds work on collections to [`Keyspace::written_bytes`].
-    pub(in crate::kv) fn count_work(&mut self, bytes: u64) {
-        self.written_bytes += bytes;
     }
 }

@@ -5,9 +5,12 @@
 //! - `leased` has exactly the keys attached to each lease, and no empty sets.
 //! - `sum` is the wrapping sum of all [`Record::weight`]s, so it is updated in O(1) and independent of order.
 
+pub(super) mod changes;
 mod collections;
+pub(super) mod journal;
 pub(super) mod key;
 pub(super) mod notify;
+mod record;
 
 use std::num::NonZeroU64;
 
@@ -18,10 +21,13 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::LOOKUP_BATCH_SIZE;
 use crate::base::tree::{Tree, fetch};
-use crate::kv::keyspace::notify::{EventClass, Outbox};
-use crate::kv::state::feed::Changes;
 use crate::kv::types::value::{Value, string_digest};
+use journal::Journal;
 use key::Key;
+use notify::EventClass;
+use record::weight;
+
+pub(super) use record::{Lifetime, Record, copy_or_nil, string_of, value_or_nil};
 
 /// A shorter value is copied out of its entry. A slice would keep a whole frame of entries alive, so small values could
 /// retain hundreds of times their size.
@@ -29,70 +35,6 @@ const COPY_BELOW_BYTES: usize = 64 << 10;
 
 /// From this length, the map and the change history share a new value. Copying a shorter one is cheaper.
 pub(super) const SHARE_FROM_BYTES: usize = 4 << 10;
-
-/// A key's value and metadata.
-#[derive(Clone, Debug)]
-pub(super) struct Record {
-    pub(super) value: Value,
-    /// The index of the last write, at least 1.
-    pub(super) revision: u64,
-    pub(super) lifetime: Lifetime,
-    /// A hash of key and value, kept so that deleting a large value needs no second pass over it.
-    pub(super) digest: u64,
-}
-
-/// A key is removed at its expiry or with its lease, whichever comes first.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Lifetime {
-    /// Unix time in milliseconds.
-    pub(super) expiry: Option<NonZeroU64>,
-    pub(super) lease: Option<NonZeroU64>,
-}
-
-impl Lifetime {
-    /// A lifetime without a lease.
-    pub(super) fn until(expiry: Option<NonZeroU64>) -> Lifetime {
-        Lifetime { expiry, lease: None }
-    }
-}
-
-impl Record {
-    /// Whether the expiry has passed. An overdue lease does not count, since it may still be renewed.
-    pub(super) fn is_expired(&self, time_ms: u64) -> bool {
-        self.lifetime.expiry.is_some_and(|at| at.get() <= time_ms)
-    }
-
-    /// Reads from each cache line of the record, to prefetch it.
-    fn sample(&self) -> u64 {
-        self.value.string().map_or(0, Bytes::len) as u64
-            ^ self.revision
-            ^ self.digest
-            ^ self.lifetime.lease.map_or(0, NonZeroU64::get)
-    }
-
-    /// Prefetches the start of the value.
-    fn sample_value(&self) -> u64 {
-        let Some(value) = self.value.string() else {
-            return 0;
-        };
-        let lines = (0..LINES_MAX).map_while(|line| value.get(line * LINE_BYTES));
-        let last = value.last().copied().unwrap_or(0);
-        lines.fold(last, |all, byte| all ^ byte).into()
-    }
-
-    /// What the key adds to the state's hash.
-    pub(super) fn weight(&self) -> u64 {
-        weight(self.digest, self.revision, self.lifetime)
-    }
-}
-
-fn weight(digest: u64, revision: u64, lifetime: Lifetime) -> u64 {
-    let expiry = lifetime.expiry.map_or(0, NonZeroU64::get);
-    match lifetime.lease {
-        None => hash_words([digest, revision, expiry]),
-        Some(lease) => hash_words([digest, revision, expiry, lease.get()]),
-    }
-}
 
 /// A hash of a few numbers.
 pub(super) fn hash_words<const N: usize>(words: [u64; N]) -> u64 {
@@ -102,15 +44,8 @@ pub(super) fn hash_words<const N: usize>(words: [u64; N]) -> u64 {
 /// A map of fewer keys is in the processor's caches anyway.
 pub(super) const COLD_FROM: usize = 1000;
 
-/// The size of a cache line, and the lines prefetched per value. The hardware prefetches the rest.
-const LINE_BYTES: usize = 64;
-const LINES_MAX: usize = 8;
-
 /// The cost of removing a key, as an equivalent number of written bytes.
 const REMOVED_AS_BYTES: u64 = 2048;
-
-/// The same for visiting a key in a scan.
-const VISITED_AS_BYTES: u64 = 128;
 
 /// The map and its counters.
 #[derive(Clone, Debug, Default)]
@@ -120,15 +55,7 @@ pub(super) struct Keyspace {
     leased: OrdMap<NonZeroU64, OrdSet<Key>>,
     bytes: u64,
     sum: u64,
-    /// See [`Store::written_bytes`](super::Store::written_bytes).
-    written_bytes: u64,
-    /// The number of keys that have expired since this keyspace was created.
-    expired: u64,
-    /// The changes of the current entry.
-    changes: Changes,
-    outbox: Outbox,
     collections: usize,
-    retired: Vec<Value>,
 }
 
 impl Keyspace {
@@ -160,158 +87,6 @@ impl Keyspace {
         records
     }
 
-    /// Inserts or overwrites a key.
-    pub(super) fn put(&mut self, key: &[u8], value: &Bytes, revision: u64, lifetime: Lifetime) {
-        let key = Key::new(key);
-        let shared = (value.len() >= SHARE_FROM_BYTES).then(|| compact(value));
-        let recorded = shared.as_ref().unwrap_or(value);
-        self.changes.set(key.clone(), recorded, shared.is_some());
-        let own = |value: &Bytes| shared.unwrap_or_else(|| compact(value));
-        self.insert_string(key, value, own, revision, lifetime);
-    }
-
-    /// Inserts a key from a snapshot, without recording a change or retaining the chunk's buffer.
-    pub(super) fn restore(&mut self, key: &[u8], value: &Bytes, revision: u64, lifetime: Lifetime) {
-        let own = |value: &Bytes| {
-            if value.len() >= COPY_BELOW_BYTES && value.is_unique() {
-                value.clone()
-            } else {
-                Bytes::copy_from_slice(value)
-            }
-        };
-        self.insert_string(Key::new(key), value, own, revision, lifetime);
-    }
-
-    /// `own` converts the value into the one to store.
-    fn insert_string(
-        &mut self,
-        key: Key,
-        value: &Bytes,
-        own: impl FnOnce(&Bytes) -> Bytes,
-        revision: u64,
-        lifetime: Lifetime,
-    ) {
-        let digest = string_digest(key.as_slice(), value);
-        self.sum = self.sum.wrapping_add(weight(digest, revision, lifetime));
-        self.bytes += value.len() as u64;
-        self.written_bytes += value.len() as u64;
-        let old_lifetime = match self.map.get_mut(&key) {
-            Some(slot) => {
-                self.sum = self.sum.wrapping_sub(slot.weight());
-                self.bytes -= slot.value.bytes() as u64;
-                let old_lifetime = std::mem::replace(&mut slot.lifetime, lifetime);
-                (slot.revision, slot.digest) = (revision, digest);
-                match &mut slot.value {
-                    Value::String(old) => {
-                        *old = overwrite(std::mem::take(old), value).unwrap_or_else(|| own(value))
-                    }
-                    Value::Collection(old) => {
-                        let old = old.clone();
-                        slot.value = Value::String(own(value));
-                        self.retire(old);
-                    }
-                }
-                old_lifetime
-            }
-            None => {
-                self.bytes += key.as_slice().len() as u64;
-                let record = Record {
-                    value: Value::String(own(value)),
-                    revision,
-                    lifetime,
-                    digest,
-                };
-                self.map.insert(key.clone(), record);
-                self.outbox.notify(EventClass::New, "new", key.as_slice());
-                Lifetime::default()
-            }
-        };
-        self.index_lifetime(&key, old_lifetime, lifetime);
-    }
-
-    /// Sets the expiry of an existing key, keeping its lease.
-    pub(super) fn set_expiry(&mut self, key: &[u8], revision: u64, expiry: Option<NonZeroU64>) {
-        let key = Key::new(key);
-        let Some(record) = self.map.get_mut(&key) else {
-            return;
-        };
-        self.sum = self.sum.wrapping_sub(record.weight());
-        let old_lifetime = record.lifetime;
-        let lifetime = Lifetime {
-            expiry,
-            ..old_lifetime
-        };
-        (record.lifetime, record.revision) = (lifetime, revision);
-        self.sum = self.sum.wrapping_add(record.weight());
-        match &record.value {
-            Value::String(value) => self.changes.keep(key.clone(), value),
-            Value::Collection(_) => self.changes.collection(key.clone()),
-        }
-        self.index_lifetime(&key, old_lifetime, lifetime);
-    }
-
-    /// Removes a key and returns its value.
-    pub(super) fn remove(&mut self, key: &[u8]) -> Option<Value> {
-        let key = Key::new(key);
-        let value = self.take(&key)?;
-        self.changes.delete(key);
-        Some(value)
-    }
-
-    /// Removes an expired key.
-    pub(super) fn expire(&mut self, key: &[u8]) {
-        let key = Key::new(key);
-        if self.take(&key).is_some() {
-            self.expired += 1;
-            self.outbox.notify(EventClass::Expired, "expired", key.as_slice());
-            self.changes.expire(key);
-        }
-    }
-
-    /// Removes and returns all keys.
-    pub(super) fn clear(&mut self) -> Keyspace {
-        let mut changes = std::mem::take(&mut self.changes);
-        changes.clear(self.map.clone());
-        let outbox = std::mem::take(&mut self.outbox);
-        let retired = std::mem::take(&mut self.retired);
-        let (written_bytes, expired) = (self.written_bytes, self.expired);
-        std::mem::replace(
-            self,
-            Keyspace {
-                changes,
-                outbox,
-                retired,
-                written_bytes,
-                expired,
-                ..Keyspace::default()
-            },
-        )
-    }
-
-    fn take(&mut self, key: &Key) -> Option<Value> {
-        let old = self.map.remove(key)?;
-        self.sum = self.sum.wrapping_sub(old.weight());
-        self.bytes -= (key.as_slice().len() + old.value.bytes()) as u64;
-        if let Value::Collection(collection) = &old.value {
-            self.retire(collection.clone());
-        }
-        self.written_bytes += REMOVED_AS_BYTES;
-        self.index_lifetime(key, old.lifetime, Lifetime::default());
-        Some(old.value)
-    }
-
-    /// Removes the first key by (expiry, key) whose expiry is at or before this time.
-    pub(super) fn remove_first_due(&mut self, time_ms: u64) -> bool {
-        match self.expiries.get_min() {
-            Some((at, key)) if at.get() <= time_ms => {
-                let key = key.clone();
-                self.expire(key.as_slice());
-                true
-            }
-            _ => false,
-        }
-    }
-
     /// The keys attached to this lease, in order.
     pub(super) fn leased(&self, lease: NonZeroU64) -> impl Iterator<Item = &Key> {
         self.leased.get(&lease).into_iter().flatten()
@@ -325,15 +100,6 @@ impl Keyspace {
         self.expiries.get_min().map(|(at, _)| at.get())
     }
 
-    /// The changes of the current entry.
-    pub(super) fn changes(&mut self) -> &mut Changes {
-        &mut self.changes
-    }
-
-    pub(super) fn outbox(&mut self) -> &mut Outbox {
-        &mut self.outbox
-    }
-
     pub(super) fn map(&self) -> &Tree<Key, Record> {
         &self.map
     }
@@ -342,25 +108,17 @@ impl Keyspace {
         self.map.len()
     }
 
+    /// The number of keys that hold collections.
+    pub(super) fn collections_len(&self) -> usize {
+        self.collections
+    }
+
     pub(super) fn expiring_len(&self) -> usize {
         self.expiries.len()
     }
 
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
-    }
-
-    /// Adds the cost of a scan that changed nothing to [`Keyspace::written_bytes`].
-    pub(super) fn count_visits(&mut self, keys: u64) {
-        self.written_bytes += keys * VISITED_AS_BYTES;
-    }
-
-    pub(super) fn written_bytes(&self) -> u64 {
-        self.written_bytes
-    }
-
-    pub(super) fn expired(&self) -> u64 {
-        self.expired
     }
 
     pub(super) fn sum(&self) -> u64 {
@@ -395,6 +153,154 @@ impl Keyspace {
     }
 }
 
+/// A keyspace, and the journal in which its writes are recorded.
+pub(super) struct KeyspaceMut<'a> {
+    pub(super) keys: &'a mut Keyspace,
+    pub(super) journal: &'a mut Journal,
+}
+
+impl KeyspaceMut<'_> {
+    /// Inserts or overwrites a key.
+    pub(super) fn put(&mut self, key: &[u8], value: &Bytes, revision: u64, lifetime: Lifetime) {
+        let key = Key::new(key);
+        let shared = (value.len() >= SHARE_FROM_BYTES).then(|| compact(value));
+        let recorded = shared.as_ref().unwrap_or(value);
+        self.journal.changes.set(key.clone(), recorded, shared.is_some());
+        let own = |value: &Bytes| shared.unwrap_or_else(|| compact(value));
+        self.insert_string(key, value, own, revision, lifetime);
+    }
+
+    /// Inserts a key from a snapshot, without recording a change or retaining the chunk's buffer.
+    pub(super) fn restore(&mut self, key: &[u8], value: &Bytes, revision: u64, lifetime: Lifetime) {
+        let own = |value: &Bytes| {
+            if value.len() >= COPY_BELOW_BYTES && value.is_unique() {
+                value.clone()
+            } else {
+                Bytes::copy_from_slice(value)
+            }
+        };
+        self.insert_string(Key::new(key), value, own, revision, lifetime);
+    }
+
+    /// `own` converts the value into the one to store.
+    fn insert_string(
+        &mut self,
+        key: Key,
+        value: &Bytes,
+        own: impl FnOnce(&Bytes) -> Bytes,
+        revision: u64,
+        lifetime: Lifetime,
+    ) {
+        let digest = string_digest(key.as_slice(), value);
+        self.keys.sum = self.keys.sum.wrapping_add(weight(digest, revision, lifetime));
+        self.keys.bytes += value.len() as u64;
+        self.journal.written_bytes += value.len() as u64;
+        let old_lifetime = match self.keys.map.get_mut(&key) {
+            Some(slot) => {
+                self.keys.sum = self.keys.sum.wrapping_sub(slot.weight());
+                self.keys.bytes -= slot.value.bytes() as u64;
+                let old_lifetime = std::mem::replace(&mut slot.lifetime, lifetime);
+                (slot.revision, slot.digest) = (revision, digest);
+                match &mut slot.value {
+                    Value::String(old) => {
+                        *old = overwrite(std::mem::take(old), value).unwrap_or_else(|| own(value))
+                    }
+                    Value::Collection(old) => {
+                        let old = old.clone();
+                        slot.value = Value::String(own(value));
+                        self.retire(old);
+                    }
+                }
+                old_lifetime
+            }
+            None => {
+                self.keys.bytes += key.as_slice().len() as u64;
+                let record = Record {
+                    value: Value::String(own(value)),
+                    revision,
+                    lifetime,
+                    digest,
+                };
+                self.keys.map.insert(key.clone(), record);
+                self.journal.outbox.notify(EventClass::New, "new", key.as_slice());
+                Lifetime::default()
+            }
+        };
+        self.keys.index_lifetime(&key, old_lifetime, lifetime);
+    }
+
+    /// Sets the expiry of an existing key, keeping its lease.
+    pub(super) fn set_expiry(&mut self, key: &[u8], revision: u64, expiry: Option<NonZeroU64>) {
+        let key = Key::new(key);
+        let Some(record) = self.keys.map.get_mut(&key) else {
+            return;
+        };
+        self.keys.sum = self.keys.sum.wrapping_sub(record.weight());
+        let old_lifetime = record.lifetime;
+        let lifetime = Lifetime {
+            expiry,
+            ..old_lifetime
+        };
+        (record.lifetime, record.revision) = (lifetime, revision);
+        self.keys.sum = self.keys.sum.wrapping_add(record.weight());
+        match &record.value {
+            Value::String(value) => self.journal.changes.keep(key.clone(), value),
+            Value::Collection(_) => self.journal.changes.collection(key.clone()),
+        }
+        self.keys.index_lifetime(&key, old_lifetime, lifetime);
+    }
+
+    /// Removes a key and returns its value.
+    pub(super) fn remove(&mut self, key: &[u8]) -> Option<Value> {
+        let key = Key::new(key);
+        let value = self.take(&key)?;
+        self.journal.changes.delete(key);
+        Some(value)
+    }
+
+    /// Removes an expired key.
+    pub(super) fn expire(&mut self, key: &[u8]) {
+        let key = Key::new(key);
+        if self.take(&key).is_some() {
+            self.journal.expired += 1;
+            self.journal
+                .outbox
+                .notify(EventClass::Expired, "expired", key.as_slice());
+            self.journal.changes.expire(key);
+        }
+    }
+
+    /// Removes and returns all keys.
+    pub(super) fn clear(&mut self) -> Keyspace {
+        self.journal.changes.clear(self.keys.map.clone());
+        std::mem::take(self.keys)
+    }
+
+    fn take(&mut self, key: &Key) -> Option<Value> {
+        let old = self.keys.map.remove(key)?;
+        self.keys.sum = self.keys.sum.wrapping_sub(old.weight());
+        self.keys.bytes -= (key.as_slice().len() + old.value.bytes()) as u64;
+        if let Value::Collection(collection) = &old.value {
+            self.retire(collection.clone());
+        }
+        self.journal.written_bytes += REMOVED_AS_BYTES;
+        self.keys.index_lifetime(key, old.lifetime, Lifetime::default());
+        Some(old.value)
+    }
+
+    /// Removes the first key by (expiry, key) whose expiry is at or before this time.
+    pub(super) fn remove_first_due(&mut self, time_ms: u64) -> bool {
+        match self.keys.expiries.get_min() {
+            Some((at, key)) if at.get() <= time_ms => {
+                let key = key.clone();
+                self.expire(key.as_slice());
+                true
+            }
+            _ => false,
+        }
+    }
+}
+
 /// Reuses the old value's allocation if it is short, unshared and of the same length. That is common, and a new
 /// allocation would rarely be in the CPU cache.
 fn overwrite(old: Bytes, value: &Bytes) -> Option<Bytes> {
@@ -418,10 +324,14 @@ fn compact(value: &Bytes) -> Bytes {
 impl Keyspace {
     /// Recomputes and checks the counters and indexes.
     pub(super) fn check(&self) {
-        let mut again = Keyspace::default();
+        let (mut again, journal) = (Keyspace::default(), &mut Journal::default());
         for (key, record) in &self.map {
             assert_eq!(record.digest, record.value.recompute_digest(key.as_slice()));
-            again.put_value(
+            KeyspaceMut {
+                keys: &mut again,
+                journal,
+            }
+            .put_value(
                 key.as_slice(),
                 record.value.clone(),
                 record.revision,
@@ -439,13 +349,22 @@ impl Keyspace {
 mod tests {
     use super::*;
 
+    fn writer<'a>(keys: &'a mut Keyspace, journal: &'a mut Journal) -> KeyspaceMut<'a> {
+        KeyspaceMut { keys, journal }
+    }
+
     #[test]
     fn a_small_value_does_not_keep_its_entry_alive() {
         let entry = Bytes::from(vec![7; 1 << 20]);
         let mut keys = Keyspace::default();
-        keys.put(b"small", &entry.slice(..100), 1, Lifetime::default());
+        writer(&mut keys, &mut Journal::default()).put(b"small", &entry.slice(..100), 1, Lifetime::default());
         assert!(entry.is_unique());
-        keys.put(b"large", &entry.slice(..100_000), 2, Lifetime::default());
+        writer(&mut keys, &mut Journal::default()).put(
+            b"large",
+            &entry.slice(..100_000),
+            2,
+            Lifetime::default(),
+        );
         assert!(!entry.is_unique());
         keys.check();
     }
@@ -455,7 +374,12 @@ mod tests {
         let mut keys = Keyspace::default();
         let mut put = |value: &'static str, revision| {
             let _before = keys.clone();
-            keys.put(b"k", &Bytes::from(value), revision, Lifetime::default());
+            writer(&mut keys, &mut Journal::default()).put(
+                b"k",
+                &Bytes::from(value),
+                revision,
+                Lifetime::default(),
+            );
             keys.get(b"k")
                 .map(|record| record.value.string().unwrap().clone())
         };
@@ -467,17 +391,17 @@ mod tests {
             keys.get(b"k")
                 .map(|record| record.value.string().unwrap().as_ptr()),
         );
-        keys.put(b"k", &Bytes::from("ten"), 4, Lifetime::default());
+        writer(&mut keys, &mut Journal::default()).put(b"k", &Bytes::from("ten"), 4, Lifetime::default());
         assert_eq!(
             before.get(b"k").map(|record| &record.value.string().unwrap()[..]),
             Some(&b"six"[..])
         );
         drop(before);
-        keys.put(b"k", &Bytes::from("one"), 5, Lifetime::default());
+        writer(&mut keys, &mut Journal::default()).put(b"k", &Bytes::from("one"), 5, Lifetime::default());
         let now = keys
             .get(b"k")
             .map(|record| record.value.string().unwrap().as_ptr());
-        keys.put(b"k", &Bytes::from("two"), 6, Lifetime::default());
+        writer(&mut keys, &mut Journal::default()).put(b"k", &Bytes::from("two"), 6, Lifetime::default());
         assert_eq!(
             keys.get(b"k")
                 .map(|record| record.value.string().unwrap().as_ptr()),
@@ -502,10 +426,15 @@ mod tests {
             ("ab", "c", 9, stays),
         ] {
             let mut keys = Keyspace::default();
-            keys.put(key.as_bytes(), &Bytes::from(value), revision, lifetime);
+            writer(&mut keys, &mut Journal::default()).put(
+                key.as_bytes(),
+                &Bytes::from(value),
+                revision,
+                lifetime,
+            );
             keys.check();
             sums.push(keys.sum());
-            keys.remove(key.as_bytes());
+            writer(&mut keys, &mut Journal::default()).remove(key.as_bytes());
             assert_eq!((keys.sum(), keys.bytes(), keys.expiring_len()), (0, 0, 0));
             assert_eq!(keys.leased.len(), 0);
         }

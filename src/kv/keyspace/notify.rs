@@ -7,9 +7,9 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use crate::kv::Malformed;
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::Reader;
-use crate::kv::{Malformed, Store};
 
 /// The letters of `notify-keyspace-events`, in the order in which Redis prints them. A letter's position is its bit in
 /// the log and in snapshots.
@@ -111,6 +111,11 @@ impl Outbox {
         }
     }
 
+    #[inline]
+    pub(in crate::kv) fn messages(&self) -> &[Message] {
+        &self.messages
+    }
+
     pub(in crate::kv) fn set_filter(&mut self, filter: EventFilter) {
         self.filter = filter;
     }
@@ -142,27 +147,6 @@ impl Outbox {
                 });
             }
         }
-    }
-}
-
-impl Store {
-    /// Reports a change to a key under Redis's name for the event, if its class is enabled.
-    #[inline]
-    pub(in crate::kv) fn notify(&mut self, class: EventClass, event: &'static str, key: &[u8]) {
-        self.keys.outbox().notify(class, event, key);
-    }
-
-    /// Removes a key, if it exists, and reports `del`.
-    pub(in crate::kv) fn delete(&mut self, key: &[u8]) {
-        if self.keys.remove(key).is_some() {
-            self.notify(EventClass::Generic, "del", key);
-        }
-    }
-
-    /// The messages of the last entry.
-    #[inline]
-    pub(crate) fn messages(&mut self) -> &[Message] {
-        &self.keys.outbox().messages
     }
 }
 

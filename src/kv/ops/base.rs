@@ -309,28 +309,6 @@ pub enum Query {
     Lease(u64),
 }
 
-/// A range read, performed in chunks over a [`View`](crate::kv::View) so that it stalls no other client.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Scan {
-    /// The first key, included.
-    pub from: Bytes,
-    /// The end, not included; `None` is the end of the keys.
-    pub to: Option<Bytes>,
-    /// The maximum number of keys.
-    pub limit: Option<u64>,
-}
-
-impl Scan {
-    /// A range without a limit.
-    pub(crate) fn new(from: Bytes, to: Option<Bytes>) -> Scan {
-        Scan {
-            from,
-            to,
-            limit: None,
-        }
-    }
-}
-
 impl Command {
     /// Whether it may run under ONCE or SEQ. Those two and the leader's own commands may not.
     pub fn may_be_wrapped(&self) -> bool {
@@ -350,20 +328,5 @@ impl Command {
             Command::Once { command, .. } | Command::Seq { command, .. } => command,
             command => command,
         }
-    }
-
-    /// The key whose previous value it returns, if any.
-    pub fn answered_key(&self) -> Option<&Bytes> {
-        match self {
-            Command::Set { key, answer, .. } if *answer == SetAnswer::OldValue => Some(key),
-            Command::GetDelete { key } | Command::GetExpire { key, .. } => Some(key),
-            _ => None,
-        }
-    }
-
-    /// Whether its reply may contain values.
-    pub fn answers_values(&self) -> bool {
-        let command = self.unwrapped();
-        matches!(command, Command::Transaction { .. }) || command.answered_key().is_some()
     }
 }

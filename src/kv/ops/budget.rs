@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::base::rng::Rng;
 use crate::kv::types::Score;
-use crate::kv::{Code, Error, FeatureLevel, REMEMBERED_MAX_BYTES, Reply, Store, VALUE_MAX_BYTES};
+use crate::kv::{Code, Db, Error, FeatureLevel, REMEMBERED_MAX_BYTES, Reply, Store, VALUE_MAX_BYTES};
 
 const VISIT_BYTES: usize = 64;
 pub(in crate::kv) const LOOKUP_BYTES: u64 = 1024;
@@ -51,6 +51,14 @@ impl WorkLimit {
         } else {
             WorkLimit::Level2
         }
+    }
+}
+
+impl Store {
+    /// The limit on the work of the next entry, or of an attempt that must end after `slice`.
+    #[inline]
+    pub(crate) fn work_limit(&self, slice: Option<u64>) -> WorkLimit {
+        slice.map_or_else(|| WorkLimit::at(self.level()), WorkLimit::Slice)
     }
 }
 
@@ -104,7 +112,7 @@ impl Budget {
     }
 
     /// For all reads of a transaction or script.
-    pub(in crate::kv) fn for_reads(limit: WorkLimit) -> Budget {
+    pub(crate) fn for_reads(limit: WorkLimit) -> Budget {
         let writes = Budget::for_entry(false, limit);
         Budget {
             work_max: writes.work_max.min(BASE_WORK_BYTES),
@@ -127,10 +135,10 @@ impl Budget {
     }
 
     /// Fails if storing a value of this size would grow the state beyond the entry's memory limit.
-    pub(in crate::kv) fn check_memory(&self, store: &Store, key: &[u8], bytes: usize) -> Result<(), Error> {
-        let available = |limit: NonZeroU64| limit.get().saturating_sub(store.bytes());
+    pub(in crate::kv) fn check_memory(&self, db: Db<'_>, key: &[u8], bytes: usize) -> Result<(), Error> {
+        let available = |limit: NonZeroU64| limit.get().saturating_sub(db.store().bytes());
         match self.memory_limit.map(available) {
-            Some(available) if store.put_growth(key, bytes, true) as u64 > available => {
+            Some(available) if db.put_growth(key, bytes, true) as u64 > available => {
                 Err(Error::new(Code::Oom, OUT_OF_MEMORY))
             }
             _ => Ok(()),

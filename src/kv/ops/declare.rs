@@ -19,7 +19,7 @@ macro_rules! operations {
     (@list $list:ident $kind:ident $base:ident
         $($tag:literal => $level:ident $(($title:literal))? $(#[$attr:meta])? $name:ident $fields:tt in $scope:expr;)*
     ) => {
-        pub(in $crate::kv::commands) const $list: &[(u8, $crate::kv::ops::Decoder<$crate::kv::$kind>)] =
+        pub(in $crate::kv) const $list: &[(u8, $crate::kv::ops::Decoder<$crate::kv::$kind>)] =
             &[$(($tag, operations!(@decoder $level $kind $base $name $fields))),*];
         $(operations!(@define $level $($title)? $kind $tag $(#[$attr])? $name $fields $scope);)*
     };

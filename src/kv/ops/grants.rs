@@ -2,17 +2,15 @@
 //!
 //! Users are configured per node, so a script carries its caller's grants to the leader.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::reserved::{Subject, notification_subject};
 use crate::base::escape;
 use crate::base::glob::Glob;
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::{Reader, put_bytes};
-use crate::kv::{Error, Flag, Malformed, Scope, Statement, User, prefix_end, specs};
+use crate::kv::{Error, Malformed, User, prefix_end};
 
 #[derive(Debug)]
 pub(crate) struct Grants {
@@ -60,31 +58,19 @@ impl Grants {
         &self.user
     }
 
+    /// The names of the allowed commands.
+    pub(in crate::kv) fn commands(&self) -> impl Iterator<Item = &[u8]> {
+        self.commands.split(|byte| *byte == b' ')
+    }
+
     /// `name` is in upper case.
     pub(crate) fn check_command(&self, name: &str) -> Result<(), Error> {
-        if self
-            .commands
-            .split(|byte| *byte == b' ')
-            .any(|allowed| allowed == name.as_bytes())
-        {
+        if self.commands().any(|allowed| allowed == name.as_bytes()) {
             return Ok(());
         }
         Err(self
             .user
             .denied(&format!("run the '{}' command", name.to_ascii_lowercase())))
-    }
-
-    pub(crate) fn check_scope(&self, scope: Scope<'_>) -> Result<(), Error> {
-        match scope {
-            Scope::Key(_) | Scope::LeasedKey(..) | Scope::TwoKeys(..) | Scope::Keys(_) | Scope::Pairs(_) => {
-                scope.keys().try_for_each(|key| self.check_key(key))
-            }
-            Scope::Prefix(prefix) => self.check_prefix(prefix),
-            Scope::Channel { name, payload, .. } => self.check_message(name, payload),
-            Scope::AllKeys | Scope::Internal => self.check_range(b"", None),
-            // The store checks ownership.
-            Scope::Owned(_) | Scope::Listing => Ok(()),
-        }
     }
 
     pub(crate) fn check_key(&self, key: &[u8]) -> Result<(), Error> {
@@ -101,36 +87,6 @@ impl Grants {
         is_granted
             .then_some(())
             .ok_or_else(|| self.denied_channel(channel))
-    }
-
-    /// A user may publish a keyspace notification only if it could also cause one, by writing the key.
-    fn check_message(&self, channel: &[u8], payload: &[u8]) -> Result<(), Error> {
-        self.check_channel(channel)?;
-        let (has_key, subject) = match notification_subject(channel, payload) {
-            None => return Ok(()),
-            Some(Subject::Key(key)) => (self.check_key(key).is_ok(), Some(key)),
-            Some(Subject::AnyKey) => (self.user.has_all_keys(), None),
-        };
-        if has_key && self.writes_keys() {
-            return Ok(());
-        }
-        let subject = subject.map_or("keys".into(), |key| {
-            format!("the key '{}'", escape::excerpt(key, 128))
-        });
-        Err(self.user.denied(&format!(
-            "publish a notification about {subject}, which it may not write"
-        )))
-    }
-
-    /// Whether any command that writes keys is allowed.
-    fn writes_keys(&self) -> bool {
-        static WRITES: LazyLock<BTreeSet<&[u8]>> = LazyLock::new(|| {
-            let writes =
-                specs::<Statement>().filter(|spec| spec.flags.contains(&Flag::Write) && spec.keys.first > 0);
-            writes.map(|spec| spec.name.as_bytes()).collect()
-        });
-        let mut names = self.commands.split(|byte| *byte == b' ');
-        names.any(|name| WRITES.contains(name))
     }
 
     /// Allows a granted pattern, and one that narrows a granted `prefix*`.

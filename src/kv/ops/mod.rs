@@ -1,25 +1,28 @@
-//! Operations: parsed reads and writes, and the traits through which the store runs them.
+//! The traits that commands implement, and the types in which parsed commands travel.
+//! No concrete command is named here.
 //!
-//! `base` has the frozen public enums of release 0.1.0. `mutation` and `read` extend them with later operations, and
-//! `write` adds the user and the retry identity. `entry` is the content of a log entry: a write or a `control`.
+//! `base` has the frozen public enums of release 0.1.0, and `statement` extends them with later operations.
 
 pub(super) mod base;
+pub(super) mod blocking;
 pub(super) mod budget;
 pub(super) mod declare;
 pub(super) mod grants;
 pub(super) mod reserved;
 pub(super) mod scope;
+pub(super) mod script;
+pub(super) mod statement;
 
 use std::fmt::Debug;
 use std::panic::RefUnwindSafe;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::kv::apply::scripts::effects::Effects;
 use crate::kv::codec::fields::Reader;
-use crate::kv::commands::generic::keys::Visited;
 use crate::kv::ops::budget::WorkLimit;
-use crate::kv::{BlockingPop, Budget, FeatureLevel, Malformed, Query, Reply, Scope, Store, User};
+use crate::kv::ops::script::Effects;
+use crate::kv::{Blocking, Budget, Db, DbMut, FeatureLevel, Malformed, Query, Reply, Scope, User};
 
 /// What reads and writes have in common. Implemented by `operations!`.
 pub(crate) trait Operation: Debug + Send + Sync + RefUnwindSafe {
@@ -37,11 +40,12 @@ pub(crate) trait Operation: Debug + Send + Sync + RefUnwindSafe {
 
 /// A change to the state.
 pub(crate) trait WriteOp: Operation {
-    /// Upper bounds on the resources that it uses. `is_next` is as for [`Store::growth`].
-    fn cost(&self, store: &Store, is_next: bool) -> Cost;
+    /// Upper bounds on the resources that it uses. An overwritten value is subtracted only if the write is
+    /// applied next (`is_next`), since it might otherwise be gone by then.
+    fn cost(&self, db: Db<'_>, is_next: bool) -> Cost;
 
     /// Runs after validation and authorization.
-    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply;
+    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply;
 
     /// The error if it is invalid in any state. The keys of its scope have already been checked.
     fn validation_error(&self) -> Option<Reply> {
@@ -65,7 +69,7 @@ pub(crate) trait WriteOp: Operation {
     }
 
     /// The operation itself, if a plain request for it waits for an element.
-    fn blocking(&self) -> Option<&BlockingPop> {
+    fn blocking(&self) -> Option<Arc<dyn Blocking>> {
         None
     }
 
@@ -74,14 +78,14 @@ pub(crate) trait WriteOp: Operation {
         false
     }
 
-    /// Whether it at most removes or moves data, or changes its expiry, in any state. See [`Store::impact`].
+    /// Whether it at most removes or moves data, or changes its expiry, in any state. See `Store::impact`.
     fn adds_no_data(&self) -> bool {
         self.only_removes()
     }
 
     /// Whether a write that adds no data finds keys to delete, or to move data out of, at once.
-    fn finds_keys(&self, store: &Store) -> bool {
-        self.scope().keys().any(|key| store.get(key).is_some())
+    fn finds_keys(&self, db: Db<'_>) -> bool {
+        self.scope().keys().any(|key| db.get(key).is_some())
     }
 
     fn as_effects(&self) -> Option<&Effects> {
@@ -91,8 +95,8 @@ pub(crate) trait WriteOp: Operation {
 
 /// A read that the store serves at once.
 pub(crate) trait ReadOp: Operation {
-    /// Runs after authorization. `now_ms` is as for [`Store::query`], but never before the store's time.
-    fn execute(&self, store: &Store, user: &User, now_ms: u64) -> Reply;
+    /// Runs after authorization. `now_ms` is as for `Store::query`, but never before the store's time.
+    fn execute(&self, db: Db<'_>, user: &User, now_ms: u64) -> Reply;
 
     /// A read of release 0.1.0 whose reply the caller also accepts.
     fn base_substitute(&self) -> Option<Query> {
@@ -105,8 +109,8 @@ pub(crate) trait ReadOp: Operation {
     }
 
     /// Like `execute`. A read that pays the budget overrides this.
-    fn execute_within(&self, store: &Store, user: &User, now_ms: u64, _: &mut Budget) -> Reply {
-        self.execute(store, user, now_ms)
+    fn execute_within(&self, db: Db<'_>, user: &User, now_ms: u64, _: &mut Budget) -> Reply {
+        self.execute(db, user, now_ms)
     }
 }
 
@@ -142,10 +146,17 @@ impl<'a> Context<'a> {
     }
 }
 
+/// The keys that one entry has visited by prefix. A rejected command counts too, since it also takes time.
+#[derive(Debug, Default)]
+pub(super) struct Visited {
+    pub(super) keys: u64,
+    pub(super) bytes: usize,
+}
+
 /// Upper bounds on the resources that a write uses, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cost {
-    /// The growth of [`Store::bytes`], which the leader checks against `max_memory`.
+    /// The growth of `Store::bytes`, which the leader checks against `max_memory`.
     pub(super) growth: usize,
     /// The values read or written. This decides which steps of a transaction run, so it is frozen once released.
     pub(super) processed: usize,
@@ -213,5 +224,12 @@ impl PartialEq for dyn ReadOp {
     }
 }
 
+impl PartialEq for dyn Blocking {
+    fn eq(&self, other: &Self) -> bool {
+        encoded(self) == encoded(other)
+    }
+}
+
+impl Eq for dyn Blocking {}
 impl Eq for dyn WriteOp {}
 impl Eq for dyn ReadOp {}

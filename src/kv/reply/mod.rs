@@ -7,9 +7,6 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::kv::COPIED_MAX_BYTES;
-use crate::kv::keyspace::Record;
-
 /// A reply from the state machine or the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
@@ -169,27 +166,6 @@ impl Reply {
 #[cold]
 pub(super) fn wrong_type() -> Error {
     Error::custom("WRONGTYPE Operation against a key holding the wrong kind of value")
-}
-
-/// The string in a record, or `WRONGTYPE`.
-pub(super) fn string_of(record: Option<&Record>) -> Result<Option<&Bytes>, Error> {
-    record
-        .map(|record| record.value.string().ok_or_else(wrong_type))
-        .transpose()
-}
-
-pub(super) fn value_or_nil(record: Option<&Record>) -> Reply {
-    string_of(record).map_or_else(Reply::Error, |value| {
-        value.cloned().map_or(Reply::Nil, Reply::Value)
-    })
-}
-
-#[inline]
-pub(super) fn copy_or_nil(record: Option<&Record>) -> Reply {
-    match record.and_then(|record| record.value.string()) {
-        Some(value) if value.len() <= COPIED_MAX_BYTES => Reply::Value(Bytes::copy_from_slice(value)),
-        _ => value_or_nil(record),
-    }
 }
 
 /// Counts, lengths and indexes are far below 2^63.

@@ -1,10 +1,10 @@
 //! Restores a collection, whose elements follow its record and may span any number of chunks.
 
 use bytes::Bytes;
-use triomphe::Arc;
 
+use crate::kv::DbMut;
 use crate::kv::codec::fields::{Malformed, Reader};
-use crate::kv::keyspace::{Keyspace, Lifetime};
+use crate::kv::keyspace::Lifetime;
 use crate::kv::types::{Collection, ValueType};
 
 /// A collection that still lacks elements.
@@ -44,11 +44,11 @@ impl PartialCollection {
         }))
     }
 
-    /// Adds an element. After the last one, moves the collection into `keys` and returns `None`.
+    /// Adds an element. After the last one, moves the collection into `db` and returns `None`.
     pub(super) fn push(
         mut self,
         element: &[u8],
-        keys: &mut Keyspace,
+        db: &mut DbMut<'_>,
         reader: &Reader,
     ) -> Result<Option<Self>, Malformed> {
         if !self.collection.push_encoded(element) {
@@ -57,7 +57,7 @@ impl PartialCollection {
         if (self.collection.len() as u64) < self.len {
             return Ok(Some(self));
         }
-        keys.insert_collection(&self.key, Arc::new(self.collection), self.revision, self.lifetime);
+        db.restore_collection(&self.key, self.collection, self.revision, self.lifetime);
         Ok(None)
     }
 }

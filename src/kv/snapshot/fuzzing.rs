@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Head, Restore};
+use super::restore::{Head, Restore};
 use crate::base::fuzzing::parts;
 use crate::kv::fuzzing::same_from_snapshot;
 use crate::kv::{Command, FeatureLevel, LogEntry};
@@ -49,10 +49,7 @@ fn chunks_at(level: FeatureLevel, data: &[u8]) {
     for (time_ms, entry) in taken {
         store.apply_entry(store.applied() + 1, time_ms, &entry);
     }
-    store.apply(
-        store.applied() + 1,
-        u64::MAX >> 1,
-        &Command::ExpireDue { limit: 1000 },
-    );
+    let expire = Command::ExpireDue { limit: 1000 };
+    store.apply_write(store.applied() + 1, u64::MAX >> 1, &expire.into());
     same_from_snapshot(&store);
 }

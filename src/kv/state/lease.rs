@@ -16,7 +16,7 @@ use std::num::NonZeroU64;
 use crate::kv::keyspace::key::Key;
 use crate::kv::keyspace::{Lifetime, hash_words};
 use crate::kv::state::timed::{Table, Timed};
-use crate::kv::{Code, Reply, Store, User};
+use crate::kv::{Code, Db, Reply, Store, User};
 
 /// The maximum number of leases. A new leader updates them all in one entry.
 pub const LEASES_MAX: usize = 100_000;
@@ -99,26 +99,33 @@ impl Store {
     /// Returns the number of deleted keys.
     pub(in crate::kv) fn end_lease(&mut self, id: NonZeroU64, is_due: bool) -> usize {
         let keys: Vec<Key> = self.keys.leased(id).cloned().collect();
-        let mut count = 0;
+        let (mut db, mut count) = (self.db_mut(), 0);
         for key in keys.iter().map(Key::as_slice) {
             // A key that has already expired is removed but not counted.
-            if self.get_for_write(key).is_none() {
+            if db.get_for_write(key).is_none() {
                 continue;
             }
             count += 1;
             if is_due {
-                self.keys.expire(key);
+                db.expire(key);
             } else {
-                self.delete(key);
+                db.delete(key);
             }
         }
         self.leases.remove(&id);
         count
     }
 
+    /// The number of keys that are attached to a lease.
+    pub(in crate::kv) fn leased_len(&self, id: NonZeroU64) -> usize {
+        self.keys.leased_len(id)
+    }
+}
+
+impl<'a> Db<'a> {
     /// The lifetime of a key attached to this lease, or the error if it cannot be attached.
-    pub(in crate::kv) fn on_lease(&self, key: &[u8], id: u64) -> Result<Lifetime, Reply> {
-        let Some((id, _)) = find(&self.leases, id) else {
+    pub(in crate::kv) fn on_lease(self, key: &[u8], id: u64) -> Result<Lifetime, Reply> {
+        let Some((id, _)) = find(&self.store().leases, id) else {
             return Err(no_lease(id));
         };
         let lifetime = Lifetime {
@@ -128,14 +135,19 @@ impl Store {
         let is_new = self
             .keys
             .get(key)
-            .is_none_or(|record| record.lifetime.lease != lifetime.lease);
-        if is_new && self.keys.leased_len(id) >= LEASE_KEYS_MAX {
+            .is_none_or(|record| record.lifetime().lease != lifetime.lease);
+        if is_new && self.store().leased_len(id) >= LEASE_KEYS_MAX {
             let text = format!(
                 "{LEASE_KEYS_MAX} keys hang on lease {id}, the most there may be; nothing was written"
             );
             return Err(Reply::error(Code::Busy, text));
         }
         Ok(lifetime)
+    }
+
+    /// The keys of this database that are attached to a lease, in order, including expired ones.
+    pub(in crate::kv) fn leased(self, id: NonZeroU64) -> impl Iterator<Item = &'a [u8]> {
+        self.keys.leased(id).map(Key::as_slice)
     }
 }
 

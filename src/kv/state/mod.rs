@@ -1,11 +1,14 @@
 //! The replicated state: the keys, and the tables of leases, sessions, tokens and scripts.
 
+pub(super) mod db;
 pub(super) mod dedup;
 pub(super) mod feed;
+pub(super) mod garbage;
 pub(super) mod lease;
 pub(super) mod ownership;
 pub(super) mod quota;
 pub(super) mod script_cache;
+pub(super) mod settings;
 pub(super) mod sha;
 pub(super) mod store;
 pub(super) mod timed;

@@ -5,21 +5,20 @@ use std::fmt;
 use arrayvec::ArrayVec;
 use bytes::Bytes;
 
-use crate::kv::apply::base::{with_command, with_query};
-use crate::kv::apply::control::Settings;
-use crate::kv::keyspace::{COLD_FROM, Keyspace, Record, hash_words};
-use crate::kv::ops::{Context, Operation, ReadOp, WriteOp};
-use crate::kv::reply::copy_or_nil;
+use super::settings::Settings;
+use crate::kv::keyspace::journal::Journal;
+use crate::kv::keyspace::{COLD_FROM, Keyspace, Record, copy_or_nil, hash_words};
 use crate::kv::state::dedup::once::Tokens;
 use crate::kv::state::dedup::session::Sessions;
 use crate::kv::state::lease::Leases;
 use crate::kv::state::script_cache::Scripts;
-use crate::kv::{Command, LOOKUP_BATCH_SIZE, Query, Reply, User, View};
+use crate::kv::{Garbage, LOOKUP_BATCH_SIZE, Message, Reply, View};
 
 /// The replicated state. A clone shares its memory, so cloning does not take longer for more keys.
 #[derive(Clone, Default)]
 pub struct Store {
-    pub(in crate::kv) keys: Keyspace,
+    pub(super) keys: Keyspace,
+    pub(super) journal: Journal,
     pub(in crate::kv) leases: Leases,
     pub(in crate::kv) sessions: Sessions,
     pub(in crate::kv) tokens: Tokens,
@@ -29,37 +28,10 @@ pub struct Store {
     pub(in crate::kv) time_ms: u64,
     /// `lastApplied` (Raft figure 2): 0 before the first entry.
     pub(in crate::kv) applied: u64,
-    /// Set once, by the first [`Command::Bootstrap`].
+    /// Set once, by the first [`Command::Bootstrap`](crate::kv::Command::Bootstrap).
     pub(in crate::kv) cluster_id: Option<[u8; 16]>,
     /// The keys that a `FLUSHALL` removed, kept until the next entry.
-    pub(in crate::kv) garbage: Option<Garbage>,
-}
-
-/// Flushed keys, large collections or a replaced state. Dropping a million keys takes a large part of a second.
-#[derive(Clone)]
-pub struct Garbage {
-    pub(in crate::kv) keys: Keyspace,
-    pub(in crate::kv) rest: Option<(Leases, Sessions, Tokens)>,
-}
-
-impl Garbage {
-    /// Whether dropping it is cheaper than starting a thread to do so.
-    pub fn is_small(&self) -> bool {
-        self.rest.is_none()
-            && !self.keys.has_retired()
-            && self.keys.len() < 1000
-            && self.keys.bytes() < 1 << 20
-    }
-}
-
-impl From<Store> for Garbage {
-    /// Wraps a state that has been replaced.
-    fn from(store: Store) -> Garbage {
-        Garbage {
-            keys: store.keys,
-            rest: Some((store.leases, store.sessions, store.tokens)),
-        }
-    }
+    pub(super) garbage: Option<Garbage>,
 }
 
 impl Store {
@@ -68,26 +40,13 @@ impl Store {
         Store::default()
     }
 
-    /// Applies the entry at `index`, stamped with `time_ms`. Panics unless it follows [`Store::applied`], because a
-    /// skipped or repeated index makes replicas diverge (as in etcd's 3.5 incident).
-    pub fn apply(&mut self, index: u64, time_ms: u64, command: &Command) -> Reply {
-        if let Command::Once { .. } | Command::Seq { .. } | Command::Transaction { .. } = command {
-            return self.apply_write(index, time_ms, &command.clone().into());
-        }
-        self.begin_entry(index, time_ms);
-        let context = &mut Context::new(&User::ANONYMOUS, false, self.work_limit(None));
-        with_command!(command, op => {
-            let error = op.scope().key_error().or_else(|| op.validation_error());
-            error.unwrap_or_else(|| op.execute(self, context))
-        })
-    }
-
     pub(in crate::kv) fn begin_entry(&mut self, index: u64, time_ms: u64) {
         self.advance(index);
         self.time_ms = self.time_ms.max(time_ms);
     }
 
-    /// Skips an entry without a command, such as a no-op or a membership. `index` is as for [`Store::apply`].
+    /// Skips an entry without a command, such as a no-op or a membership. Panics unless `index` follows
+    /// [`Store::applied`], because a skipped or repeated index makes replicas diverge (as in etcd's 3.5 incident).
     pub fn advance(&mut self, index: u64) {
         assert_eq!(
             index,
@@ -96,18 +55,10 @@ impl Store {
         );
         self.applied = index;
         self.garbage = None;
-        self.keys.retired().clear();
-        self.keys.changes().forget();
-        self.keys.outbox().reset(self.settings.events);
+        self.journal.begin_entry(self.settings.events);
     }
 
-    /// Executes a read. `now_ms` is the local clock. It affects remaining TTLs, but not whether a key exists.
-    pub fn query(&self, query: &Query, now_ms: u64) -> Reply {
-        // The clock may be behind the leader's, but a TTL never counts from before the store's time.
-        with_query!(query, op => op.execute(self, &User::ANONYMOUS, now_ms.max(self.time_ms)))
-    }
-
-    /// Executes [`Query::Get`] for up to [`LOOKUP_BATCH_SIZE`] keys, faster than one by one.
+    /// Executes `GET` for up to [`LOOKUP_BATCH_SIZE`] keys, faster than one by one.
     pub fn get_many<'k>(&self, keys: impl Iterator<Item = &'k Bytes>) -> ArrayVec<Reply, LOOKUP_BATCH_SIZE> {
         let is_there = |record: &&Record| !record.is_expired(self.time_ms);
         let records = self.keys.get_many(keys).into_iter();
@@ -155,6 +106,12 @@ impl Store {
         ends.into_iter().flatten().min()
     }
 
+    /// Removes the first key by (expiry, key) if it has expired.
+    pub(in crate::kv) fn expire_first_due_key(&mut self) -> bool {
+        let time_ms = self.time_ms;
+        self.db_mut().keys().remove_first_due(time_ms)
+    }
+
     /// How many keys there are; expired ones count until they are removed, as in Redis.
     pub fn len(&self) -> usize {
         self.keys.len()
@@ -173,12 +130,12 @@ impl Store {
     /// The value bytes written since this store was created, plus a fixed amount per removed key. It approximates the
     /// time spent applying entries.
     pub fn written_bytes(&self) -> u64 {
-        self.keys.written_bytes()
+        self.journal.written_bytes
     }
 
     /// The number of keys that have expired since this store was created.
     pub fn expired(&self) -> u64 {
-        self.keys.expired()
+        self.journal.expired
     }
 
     /// How many keys have an expiry.
@@ -206,11 +163,21 @@ impl Store {
         self.cluster_id
     }
 
-    /// The maximum growth of [`Store::bytes`] from this command, which the leader checks before proposing it. An
-    /// overwritten value is subtracted only if the command is applied next (`is_next`), since it might otherwise be
-    /// gone by then. A copy counts the current size of its source.
-    pub fn growth(&self, command: &Command, is_next: bool) -> u64 {
-        with_command!(command.unwrapped(), op => op.cost(self, is_next)).growth as u64
+    /// The messages of the last entry.
+    #[inline]
+    pub(crate) fn messages(&self) -> &[Message] {
+        self.journal.outbox.messages()
+    }
+
+    /// Recomputes and checks the counters and indexes of the keys.
+    #[cfg(test)]
+    pub(in crate::kv) fn check_keys(&self) {
+        self.keys.check();
+    }
+
+    #[cfg(test)]
+    pub(in crate::kv) fn keys_sum(&self) -> u64 {
+        self.keys.sum()
     }
 
     /// Returns this state as the initial state of a new cluster. `generation` numbers the clusters restored from it,
@@ -230,27 +197,12 @@ impl Store {
         }
     }
 
-    /// The same state, ready to take its id from the next [`Command::Bootstrap`].
+    /// The same state, ready to take its id from the next [`Command::Bootstrap`](crate::kv::Command::Bootstrap).
     pub(crate) fn without_cluster_id(self) -> Store {
         Store {
             cluster_id: None,
             ..self
         }
-    }
-
-    /// Takes what the last entry removed, so that the caller can drop it in the background. Otherwise the next entry
-    /// drops it.
-    pub fn take_garbage(&mut self) -> Option<Garbage> {
-        if !self.keys.retired().is_empty() {
-            let garbage = self.garbage.get_or_insert_with(|| Garbage {
-                keys: Keyspace::default(),
-                rest: None,
-            });
-            garbage.keys.retired().append(self.keys.retired());
-        }
-        // The usual case returns early, because `take` copies the whole value even if it is `None`.
-        self.garbage.as_ref()?;
-        self.garbage.take()
     }
 
     /// The contribution to the hash of everything but the time and the cluster id.
@@ -264,50 +216,6 @@ impl Store {
         ];
         sums.into_iter().fold(self.keys.sum(), u64::wrapping_add)
     }
-
-    /// Returns the record of a key that has not expired.
-    pub(in crate::kv) fn get(&self, key: &[u8]) -> Option<&Record> {
-        self.keys
-            .get(key)
-            .filter(|record| !record.is_expired(self.time_ms))
-    }
-
-    /// Returns the key's record, after removing the key if it has expired.
-    pub(in crate::kv) fn get_for_write(&mut self, key: &[u8]) -> Option<&Record> {
-        if self.keys.get(key)?.is_expired(self.time_ms) {
-            self.keys.expire(key);
-        }
-        self.keys.get(key)
-    }
-
-    /// The record that a write is certain to replace. `is_next` is as for [`Store::growth`].
-    #[inline]
-    pub(in crate::kv) fn overwritten(&self, key: &[u8], is_next: bool) -> Option<&Record> {
-        if is_next { self.keys.get(key) } else { None }
-    }
-
-    /// The maximum growth from writing a value of this length.
-    #[inline]
-    pub(in crate::kv) fn put_growth(&self, key: &[u8], length: usize, is_next: bool) -> usize {
-        let old = self.overwritten(key, is_next);
-        (key.len() + length).saturating_sub(old.map_or(0, |old| key.len() + old.value.bytes()))
-    }
-
-    /// The size of a value of any type.
-    pub(in crate::kv) fn size(&self, key: &[u8]) -> usize {
-        self.get(key).map_or(0, |record| record.value.bytes())
-    }
-
-    /// The length of a string; 0 for other types.
-    pub(in crate::kv) fn length(&self, key: &[u8]) -> usize {
-        self.get(key)
-            .and_then(|record| record.value.string())
-            .map_or(0, Bytes::len)
-    }
-
-    pub(crate) fn revision(&self, key: &[u8]) -> u64 {
-        self.get(key).map_or(0, |record| record.revision)
-    }
 }
 
 impl fmt::Debug for Store {
@@ -317,12 +225,6 @@ impl fmt::Debug for Store {
             .field("time_ms", &self.time_ms)
             .field("len", &self.len())
             .finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for Garbage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Garbage").finish_non_exhaustive()
     }
 }
 
@@ -338,6 +240,7 @@ pub(in crate::kv) fn state_hash(sum: u64, time_ms: u64, cluster_id: Option<[u8; 
 mod tests {
     use super::*;
     use crate::kv::Moment;
+    use crate::kv::{Command, Query};
 
     fn set(key: &'static str) -> Command {
         let pairs = vec![(Bytes::from(key), Bytes::from("1"))];

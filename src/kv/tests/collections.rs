@@ -92,7 +92,7 @@ fn a_replica_built_from_snapshots_and_the_log_agrees_on_every_reply() {
         }));
         for (index, step) in (1..).zip(commands.into_iter().filter_map(parse)) {
             let (write, time_ms) = (transaction(vec![step]), index * 20_000);
-            let (before, growth) = (leader.view(), write.mutation().growth(&leader, false));
+            let (before, growth) = (leader.view(), write.mutation().growth(leader.db(), false));
             let reply = leader.apply_write(index, time_ms, &write);
             let context = format!("seed {seed}: {write:?}");
             assert!(
@@ -102,7 +102,7 @@ fn a_replica_built_from_snapshots_and_the_log_agrees_on_every_reply() {
             if matches!(&reply, Reply::List(replies) if matches!(replies[0], Reply::Error(_))) {
                 let live = before.all().filter(|(_, record)| !record.is_expired(time_ms));
                 live.for_each(|(key, old)| {
-                    assert_eq!(leader.revision(key.as_slice()), old.revision, "{context}")
+                    assert_eq!(leader.db().revision(key.as_slice()), old.revision(), "{context}")
                 });
             }
             assert_eq!(
@@ -112,7 +112,7 @@ fn a_replica_built_from_snapshots_and_the_log_agrees_on_every_reply() {
             );
             assert_eq!(replica.hash(), leader.hash(), "{context}");
             if index % 30 == 0 {
-                leader.keys.check();
+                leader.check_keys();
                 assert_eq!(before.recompute_hash(), before.hash(), "{context}");
                 replica = restored(&replica, 3 + 17 * seed as usize);
                 assert!(replica.view().chunks().eq(leader.view().chunks()), "{context}");
@@ -312,7 +312,7 @@ fn a_large_collection_is_freed_by_the_caller_however_it_is_removed() {
             store.take_garbage().is_some_and(|garbage| !garbage.is_small()),
             "{line}"
         );
-        store.keys.check();
+        store.check_keys();
     }
 }
 
@@ -387,5 +387,5 @@ fn golden() {
     let expected = b"\x01\x08\x01h\x01\0\0\x01\x01\x03\x01fv\x01l\x01\0\0\x02\x02\x01a\x01b\
         \x01s\x01\0\0\x03\x01\x02\x01m\x01z\x01\0\0\x04\x01\x0a\x01m\xbf\xf0\0\0\0\0\0\0";
     assert_eq!(store.view().chunks().nth(1).unwrap(), expected[..]);
-    assert_eq!((store.bytes(), store.keys.sum()), (58, 0xf902_63f0_6b8d_d545));
+    assert_eq!((store.bytes(), store.keys_sum()), (58, 0xf902_63f0_6b8d_d545));
 }

@@ -3,3 +3,4 @@
 mod collections;
 pub(super) mod reference_model;
 pub(super) mod scripts;
+pub(super) mod waiting_read;

@@ -891,7 +891,7 @@ fn run(seed: u64, steps: u64) {
             "seed {seed}, index {index}, {query:?}"
         );
         if index % 32 == 0 {
-            store.keys.check();
+            store.check_keys();
             assert_eq!(store.hash(), store.view().recompute_hash());
             let (mut bytes, mut expiries) = (0, Vec::new());
             for (key, row) in &model.rows {
@@ -941,7 +941,7 @@ fn agrees_with_a_map_of_many_keys() {
             views.push((store.view(), live_rows(&model)));
         }
     }
-    store.keys.check();
+    store.check_keys();
     for (view, then) in views {
         assert_eq!(rows(&view), then);
         assert_eq!(view.hash(), view.recompute_hash());

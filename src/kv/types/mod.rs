@@ -24,7 +24,7 @@ pub(super) use summary::ELEMENT_BYTES;
 pub(super) use table::{Entry, Table};
 
 /// The type of a key's value. The discriminants are part of snapshots and of the state hash.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ValueType {
     String = 0,
     Hash = 1,

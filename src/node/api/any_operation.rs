@@ -35,12 +35,9 @@ impl AnyOperation {
     /// Makes a blocking command wait, as it does when this client sends it outside a transaction.
     pub fn blocking(self, client: u64) -> AnyOperation {
         if let Task::Write(write) = &self.0
-            && let Some(pop) = write.mutation().blocking()
+            && let Some(command) = write.mutation().blocking()
         {
-            return AnyOperation(Task::Block {
-                client,
-                pop: Box::new(pop.clone()),
-            });
+            return AnyOperation(Task::Block { client, command });
         }
         self
     }

@@ -1,6 +1,7 @@
 //! The types that callers exchange with a node: requests, outcomes, status and latency metrics.
 
 mod any_operation;
+mod compat;
 mod inspection;
 mod request;
 pub(crate) mod scan_cursor;

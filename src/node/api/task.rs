@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::inspection::Inspection;
-use super::request::{Answer, Answers, Operation, Outcome, ReadMode, Request, Submission};
+use super::request::{Answers, Operation, ReadMode, Request, Submission};
 use super::stages::Stamp;
-use crate::kv::{BlockingPop, Code, Error, Read, Reply, User, Write};
+use crate::kv::{Blocking, Error, Read, User, Write};
 use crate::raft::Index;
 
 /// What a node is asked to do. Large variants are behind a pointer, because every request is moved several times.
@@ -17,7 +17,7 @@ pub(crate) enum Task {
     /// A blocking command. `client` identifies the connection.
     Block {
         client: u64,
-        pop: Box<BlockingPop>,
+        command: Arc<dyn Blocking>,
     },
     /// Ends the wait of a client with an error, or like a timeout. Replies 1 if it was waiting.
     Unblock {
@@ -36,7 +36,7 @@ pub(crate) enum Task {
 /// Tasks that arrived together from one caller, in order.
 #[derive(Debug)]
 pub(crate) struct Tasks {
-    /// Each with the ticket that its [`Answer`] repeats.
+    /// Each with the ticket that its `Answer` repeats.
     pub(crate) requests: Vec<(u64, Task)>,
     pub(crate) answers: Answers,
     /// The time of submission, if there are writes.
@@ -69,30 +69,6 @@ impl Task {
             Task::Base(operation) => operation.is_write(),
             other => matches!(other, Task::Write(_)),
         }
-    }
-
-    /// The equivalent operation under the rules of the base feature level, or the error reply.
-    fn into_operation(self) -> Result<Operation, Reply> {
-        let operation = match self {
-            Task::Base(operation) => Some(*operation),
-            Task::Block { .. } => None,
-            Task::Unblock { .. } => return Err(Reply::Integer(0)),
-            Task::Write(write) => {
-                write.check_ownerless().map_err(Reply::Error)?;
-                Arc::unwrap_or_clone(write).into_command().map(Operation::Write)
-            }
-            Task::Read(read, user, mode) => {
-                read.check_ownerless(&user).map_err(Reply::Error)?;
-                read.to_query().map(|query| Operation::Query(query, mode))
-            }
-            Task::SyncTime | Task::Replication(_) | Task::Inspect(_) => None,
-        };
-        operation.ok_or_else(|| {
-            Reply::error(
-                Code::Err,
-                "this node does not support the command; nothing was done",
-            )
-        })
     }
 }
 
@@ -129,24 +105,6 @@ impl Tasks {
             .iter()
             .any(|(_, task)| matches!(task, Task::Base(operation) if **operation == Operation::Status))
     }
-
-    /// Converts for a program that reads the queue itself. Replies with an error to what no [`Operation`] expresses.
-    pub(crate) fn into_submission(self) -> Submission {
-        let convert = |(ticket, task): (u64, Task)| match task.into_operation() {
-            Ok(operation) => Some(Request { ticket, operation }),
-            Err(error) => {
-                let (outcome, at) = (Outcome::Reply(error), Stamp::default());
-                // The caller may have disconnected.
-                let _ = self.answers.send(Answer { ticket, outcome, at });
-                None
-            }
-        };
-        Submission {
-            requests: self.requests.into_iter().filter_map(convert).collect(),
-            answers: self.answers,
-            at: self.at,
-        }
-    }
 }
 
 impl From<Submission> for Tasks {
@@ -160,7 +118,9 @@ impl From<Submission> for Tasks {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::{Code, Reply};
     use crate::kv::{Command, Query};
+    use crate::node::api::Outcome;
 
     #[test]
     fn a_custom_queue_reader_gets_only_what_the_first_release_allowed() {

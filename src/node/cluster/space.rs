@@ -142,7 +142,7 @@ impl Space {
         let is_admitted = match mutation.base() {
             // What is left is kept for elections, and for the deletes that end the shortage and the moves before them.
             _ if !self.is_gone && self.is_reserve_depleted(cx) => {
-                mutation.finds_keys(&cx.store) && adds_nothing()
+                mutation.finds_keys(cx.store.db()) && adds_nothing()
             }
             // The holder of a lock must be able to keep it.
             Some(Command::RenewLease { .. }) => true,

@@ -138,8 +138,8 @@ impl Context {
 
     /// Appends a command, stamped with log time so that all nodes apply it with the same, never decreasing time.
     pub fn propose(&mut self, command: &Command) -> Result<EntryId, ProposeError> {
-        let time_ms = self.time_ms();
-        self.raft.propose(self.entries.encode(time_ms, command))
+        let (time_ms, write) = (self.time_ms(), command.clone().into());
+        self.raft.propose(self.entries.encode_write(time_ms, &write))
     }
 
     #[inline]

@@ -83,9 +83,9 @@ impl<C> Replica<C> {
                     self.diagnostics
                         .inspect(&mut self.cx, status, inspection, local, host);
                 }
-                Task::Block { client, pop } => {
+                Task::Block { client, command } => {
                     self.blocked
-                        .admit(&self.cx.store, self.cx.now.ticks, client, *pop, local)
+                        .admit(&self.cx.store, self.cx.now.ticks, client, command, local)
                 }
                 Task::Unblock { client, error } => {
                     local.reply(Reply::Integer(self.blocked.unblock(client, error).into()))

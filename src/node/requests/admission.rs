@@ -51,8 +51,8 @@ impl ReservedMemory {
         let mutation = write.mutation();
         let growth = match cx.options.max_memory_bytes {
             0 if !threatens_resident_limit(cx, mutation) => 0,
-            0 => mutation.growth(&cx.store, true),
-            _ => mutation.growth(&cx.store, is_next(cx)),
+            0 => mutation.growth(cx.store.db(), true),
+            _ => mutation.growth(cx.store.db(), is_next(cx)),
         };
         let exceeded = if growth > 0 {
             self.exceeded_limit(cx, mutation, growth)
@@ -85,7 +85,7 @@ impl ReservedMemory {
         // Until then, the entries of earlier leaders may still add to the state.
         self.full_at_bytes = cx.has_applied_in_term().then_some(full_at);
         if carries_all(mutation) {
-            return mutation.growth(&cx.store, true) > 0;
+            return mutation.growth(cx.store.db(), true) > 0;
         }
         match cx.store.impact(mutation, is_next(cx), &cx.trials) {
             Impact::Rearranges { name_bytes: 0 } | Impact::Replaces => false,
@@ -115,7 +115,7 @@ impl ReservedMemory {
         Some(kv::answer_too_long(remembered))
     }
 
-    /// See [`kv::Store::refusal_to_revoke`]. A retry already has a cached reply.
+    /// See [`kv::Store::revocation_error`]. A retry already has a cached reply.
     #[inline]
     fn revocation_error(&self, cx: &Context, write: &Write) -> Option<Reply> {
         let error = cx.store.revocation_error(write)?;

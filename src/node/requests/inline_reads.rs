@@ -35,7 +35,7 @@ impl InlineReads {
         };
         self.count += 1;
         let mut budget = Budget::new(work, REPLY_BYTES, self.count);
-        let reply = store.read_within(read, user, now_ms, &mut budget);
+        let reply = store.db().read_within(read, user, now_ms, &mut budget);
         self.work += budget.work_done() as usize;
         (!budget.is_exceeded()).then_some(reply)
     }

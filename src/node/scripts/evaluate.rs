@@ -53,7 +53,7 @@ fn run(store: &mut Store, request: &Write, services: &Services, timer: &mut Time
             Err(Failure::Rejected(error)) => return Ok(request.rejected(error)),
             Err(Failure::Aborted(error)) => return Err(error),
         },
-        Mutation::Transaction { watched, .. } if run.draft.store().has_changed(watched) => Reply::Nil,
+        Mutation::Transaction { watched, .. } if run.draft.store().db().has_changed(watched) => Reply::Nil,
         transaction => {
             let replies = transaction.steps().iter().map(|step| run.step(step));
             Reply::List(replies.collect::<Result<_, _>>()?)

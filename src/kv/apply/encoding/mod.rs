@@ -17,12 +17,11 @@
 
 use bytes::Bytes;
 
-use crate::kv::apply::base::with_command;
-use crate::kv::apply::scripts::effects::Effects;
 use crate::kv::codec::fields::{Malformed, Reader};
-use crate::kv::codec::put_tag_and_number;
-use crate::kv::ops::{Decoder, Operation};
-use crate::kv::{Command, Mutation, ScriptRequest};
+use crate::kv::commands::{self, with_tags};
+use crate::kv::ops::Decoder;
+use crate::kv::ops::script::Effects;
+use crate::kv::{Mutation, ScriptRequest};
 
 use crate::base::copies::ByteArena;
 
@@ -32,15 +31,15 @@ pub(in crate::kv) mod write;
 
 pub use entry::{decode_control, decode_time};
 
-const ENTRY_VERSION: u8 = 1;
+pub(in crate::kv) const ENTRY_VERSION: u8 = 1;
 pub(in crate::kv) const COMMAND_VERSION: u8 = 1;
 
 /// The allowance in a size hint for the version, the tag and fields of bounded length.
 pub(in crate::kv) const FIXED_FIELDS_BYTES: usize = 24;
 
-const TRANSACTION: u8 = 30;
-const ONCE: u8 = 44;
-const SEQ: u8 = 46;
+pub(in crate::kv) const TRANSACTION: u8 = 30;
+pub(in crate::kv) const ONCE: u8 = 44;
+pub(in crate::kv) const SEQ: u8 = 46;
 /// Since feature level 2.
 const BY_USER: u8 = 48;
 const MEMORY_LIMIT: u8 = 50;
@@ -48,7 +47,7 @@ pub(in crate::kv) const SCRIPT_REQUEST: u8 = 60;
 pub(in crate::kv) const SCRIPT_EFFECTS: u8 = 61;
 
 /// The tags that no family may use. The last four are valid only as prefixes of a write.
-pub(in crate::kv) const RESERVED_TAGS: &[(u8, Decoder<Mutation>)] = &[
+const RESERVED_TAGS: &[(u8, Decoder<Mutation>)] = &[
     (TRANSACTION, step::transaction),
     (SCRIPT_REQUEST, ScriptRequest::decode),
     (SCRIPT_EFFECTS, Effects::decode),
@@ -57,6 +56,9 @@ pub(in crate::kv) const RESERVED_TAGS: &[(u8, Decoder<Mutation>)] = &[
     (BY_USER, unknown),
     (MEMORY_LIMIT, unknown),
 ];
+
+/// The decoder of each write, by log tag.
+static WRITES: [Option<Decoder<Mutation>>; 256] = with_tags(commands::WRITES, &[RESERVED_TAGS]);
 
 /// Encodes log entries. Small ones share buffers, since the log drops them in order.
 #[derive(Debug, Default)]
@@ -67,13 +69,6 @@ pub struct EntryEncoder {
 }
 
 impl EntryEncoder {
-    /// The command and the leader's time.
-    pub fn encode(&mut self, time_ms: u64, command: &Command) -> Bytes {
-        self.out.clear();
-        put_entry(&mut self.out, time_ms, command);
-        self.finish()
-    }
-
     fn finish(&mut self) -> Bytes {
         const KEPT_BYTES: usize = 64 << 10;
         if self.out.len() > KEPT_BYTES {
@@ -83,74 +78,7 @@ impl EntryEncoder {
     }
 }
 
-/// Encodes a single entry in a buffer of its own.
-pub fn encode_entry(time_ms: u64, command: &Command) -> Bytes {
-    let mut out = Vec::new();
-    put_entry(&mut out, time_ms, command);
-    out.into()
-}
-
-fn put_entry(out: &mut Vec<u8>, time_ms: u64, command: &Command) {
-    out.reserve(11 + size_hint(command));
-    put_tag_and_number(out, ENTRY_VERSION, time_ms);
-    put_command(out, command);
-}
-
-/// The time and the command of a log entry; keys and values are slices of the input.
-///
-/// # Errors
-/// For all bytes that [`encode_entry`] does not make, which includes entries above the base feature level.
-/// [`LogEntry::decode`](crate::kv::LogEntry::decode) reads entries of any level.
-pub fn decode_entry(input: Bytes) -> Result<(u64, Command), Malformed> {
-    let mut reader = Reader::new(input);
-    reader.version(ENTRY_VERSION)?;
-    let time_ms = reader.number()?;
-    let command = command(&mut reader)?;
-    reader.end()?;
-    Ok((time_ms, command))
-}
-
-/// A command without a time, for the leader.
-pub fn encode_command(command: &Command) -> Bytes {
-    let mut out = Vec::with_capacity(size_hint(command));
-    put_command(&mut out, command);
-    out.into()
-}
-
-/// The command in these bytes; keys and values are slices of them.
-///
-/// # Errors
-/// If the input is not an output of [`encode_command`].
-pub fn decode_command(input: Bytes) -> Result<Command, Malformed> {
-    let mut reader = Reader::new(input);
-    let command = command(&mut reader)?;
-    reader.end()?;
-    Ok(command)
-}
-
-/// The approximate length of a command's encoding, to allocate once.
-fn size_hint(command: &Command) -> usize {
-    FIXED_FIELDS_BYTES + with_command!(command, op => op.size_hint())
-}
-
-fn put_command(out: &mut Vec<u8>, command: &Command) {
-    out.push(COMMAND_VERSION);
-    with_command!(command, op => op.encode(out));
-}
-
-fn command(reader: &mut Reader) -> Result<Command, Malformed> {
-    if matches!(reader.peek(1), Some(ONCE | SEQ | TRANSACTION)) {
-        let command = write::write(reader)?.into_command();
-        return command.ok_or_else(|| reader.malformed("a command above the base feature level"));
-    }
-    let tag = write::next_tag(reader)?;
-    match write::mutation(reader, tag)? {
-        Mutation::Base(command) => Ok(command),
-        Mutation::Transaction { .. } | Mutation::Extension(_) | Mutation::Script(_) => unknown(reader),
-    }
-}
-
-fn unknown<T>(reader: &mut Reader) -> Result<T, Malformed> {
+pub(in crate::kv) fn unknown<T>(reader: &mut Reader) -> Result<T, Malformed> {
     Err(reader.malformed("unknown command"))
 }
 
@@ -161,6 +89,7 @@ mod tests {
     use super::*;
     use crate::base::rng::Rng;
     use crate::kv::tests::reference_model::any_command;
+    use crate::kv::{Command, decode_command, decode_entry, encode_command, encode_entry};
     use crate::kv::{Condition, ExpireCondition, Moment, SetAnswer, SetExpiry, Write};
 
     const FLUSH_ALL: u8 = 10;

@@ -90,9 +90,9 @@ mod tests {
     use crate::base::rng::Rng;
     use crate::kv::Query;
     use crate::kv::apply::encoding::COMMAND_VERSION;
-    use crate::kv::apply::encoding::{decode_command, encode_command};
     use crate::kv::tests::reference_model::any_command;
     use crate::kv::{Command, Step};
+    use crate::kv::{decode_command, encode_command};
 
     #[test]
     fn only_commands_allowed_in_a_transaction_decode_as_steps() {

@@ -11,11 +11,11 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
+use super::WRITES;
 use super::{BY_USER, MEMORY_LIMIT, ONCE, SEQ, unknown};
 use crate::kv::apply::encoding::COMMAND_VERSION;
 use crate::kv::codec::fields::{Reader, put_number};
 use crate::kv::codec::{put_tag_and_bytes, put_tag_and_number};
-use crate::kv::commands::WRITES;
 use crate::kv::{Dedup, Malformed, Mutation, User, Write};
 
 const ANONYMOUS: u8 = 0;
@@ -51,7 +51,7 @@ impl Write {
 
 /// Reads the fields of the mutation with this tag.
 #[inline]
-pub(super) fn mutation(reader: &mut Reader, tag: u8) -> Result<Mutation, Malformed> {
+pub(in crate::kv) fn mutation(reader: &mut Reader, tag: u8) -> Result<Mutation, Malformed> {
     match WRITES.get(usize::from(tag)) {
         Some(Some(decode)) => decode(reader),
         _ => unknown(reader),
@@ -59,7 +59,7 @@ pub(super) fn mutation(reader: &mut Reader, tag: u8) -> Result<Mutation, Malform
 }
 
 #[inline]
-pub(super) fn write(reader: &mut Reader) -> Result<Write, Malformed> {
+pub(in crate::kv) fn write(reader: &mut Reader) -> Result<Write, Malformed> {
     let (mut user, mut tag) = (User::ANONYMOUS, next_tag(reader)?);
     let mut memory_limit = None;
     if tag == MEMORY_LIMIT {
@@ -91,7 +91,7 @@ pub(super) fn write(reader: &mut Reader) -> Result<Write, Malformed> {
 }
 
 #[inline]
-pub(super) fn next_tag(reader: &mut Reader) -> Result<u8, Malformed> {
+pub(in crate::kv) fn next_tag(reader: &mut Reader) -> Result<u8, Malformed> {
     reader.version(COMMAND_VERSION)?;
     reader.byte()
 }

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 
-use super::effects::Effects;
 use crate::kv::apply::transaction::PROCESSED_MAX_BYTES;
 use crate::kv::commands::scripts::AddScript;
+use crate::kv::ops::script::Effects;
 use crate::kv::ops::{Context, Operation};
 use crate::kv::state::sha::Sha;
 use crate::kv::{
-    Budget, Error, Garbage, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply, STEPS_MAX, Statement,
-    Store, TRANSACTION_MAX_BYTES, Write, answer_too_long, decode_reply, encode_reply, err,
+    Budget, Error, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply, STEPS_MAX, Statement, Store,
+    TRANSACTION_MAX_BYTES, Write, answer_too_long, decode_reply, encode_reply, err,
 };
 
 /// The maximum number of items in the reply, which other nodes must be able to decode.
@@ -68,7 +68,7 @@ impl<'a> Draft<'a> {
         let write = match statement {
             Statement::Read(read) => {
                 let (user, now_ms) = (&self.request.user, self.store.time_ms);
-                let reply = self.store.read_within(&read, user, now_ms, &mut self.reads);
+                let reply = self.store.db().read_within(&read, user, now_ms, &mut self.reads);
                 return check_budget(&self.reads).map(|()| reply);
             }
             Statement::Write(write) => write,
@@ -82,7 +82,7 @@ impl<'a> Draft<'a> {
             return Ok(Reply::Error(error));
         }
         self.charge(&write)?;
-        let reply = write.execute(self.store, &mut self.context);
+        let reply = write.execute(&mut self.store.db_mut(), &mut self.context);
         check_budget(&self.context.budget)?;
         // A write that fails is logged too, because it may have removed an expired key.
         self.writes.push(write);
@@ -105,7 +105,7 @@ impl<'a> Draft<'a> {
         self.entry_bytes += write.size_hint();
         self.processed_bytes = self
             .processed_bytes
-            .saturating_add(write.cost(self.store, false).processed);
+            .saturating_add(write.cost(self.store.db(), false).processed);
         check_entry(self.entry_bytes)?;
         check(self.writes.len() + 1, STEPS_MAX, "write commands")?;
         check(
@@ -186,12 +186,6 @@ impl Store {
             ..Effects::default()
         });
         self.is_retry(&retry, time_ms.max(self.time_ms)).then_some(retry)
-    }
-
-    /// [`Store::take_garbage`] for a copy whose changes are not recorded. They would keep the flushed keys alive.
-    pub(crate) fn take_unrecorded_garbage(&mut self) -> Option<Garbage> {
-        self.keys.changes().forget();
-        self.take_garbage()
     }
 }
 

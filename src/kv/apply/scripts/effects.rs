@@ -3,26 +3,16 @@
 //! The entry follows exactly the log that the script saw, so the commands have the same results again. The leader has
 //! already checked them against the caller's permissions and the size limits.
 
-use bytes::Bytes;
-
 use crate::kv::apply::encoding::SCRIPT_EFFECTS;
 use crate::kv::apply::encoding::step::write_step;
 use crate::kv::apply::impact::RELEASE_MAX_BYTES;
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::Reader;
+use crate::kv::ops::script::Effects;
 use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
-use crate::kv::{Code, Command, FeatureLevel, Malformed, Mutation, Reply, Scope, Store, Write, decode_reply};
-
-#[derive(Debug, Default)]
-pub(crate) struct Effects {
-    /// The hash of the request if it came under `ONCE` or `SEQ`, otherwise 0.
-    pub(in crate::kv) fingerprint: u64,
-    /// The net growth of [`Store::bytes`], which may be negative.
-    pub(in crate::kv) growth: i64,
-    pub(in crate::kv) writes: Vec<Mutation>,
-    /// Encoded.
-    pub(super) reply: Bytes,
-}
+use crate::kv::{
+    Code, Command, Db, DbMut, FeatureLevel, Malformed, Mutation, Reply, Scope, Write, decode_reply,
+};
 
 impl Effects {
     pub(in crate::kv) fn decode(reader: &mut Reader) -> Result<Mutation, Malformed> {
@@ -39,15 +29,6 @@ impl Effects {
 impl From<Effects> for Mutation {
     fn from(effects: Effects) -> Mutation {
         Mutation::Extension(std::sync::Arc::new(effects))
-    }
-}
-
-impl Mutation {
-    pub(in crate::kv) fn effects(&self) -> Option<&Effects> {
-        match self {
-            Mutation::Extension(op) => op.as_effects(),
-            _ => None,
-        }
     }
 }
 
@@ -87,15 +68,15 @@ impl Operation for Effects {
 }
 
 impl WriteOp for Effects {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::new(self.growth.max(0) as usize, 0)
     }
 
-    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
         // The replies of the writes are not cached, even if the script's is.
         let inner = &mut Context::new(context.user, false, context.budget.limit());
         for write in &self.writes {
-            write.execute(store, inner);
+            write.execute(db, inner);
         }
         context.budget.include(&inner.budget);
         let text = "the script ran, but its reply cannot be decoded";
@@ -112,8 +93,8 @@ impl WriteOp for Effects {
             || self.writes.iter().all(Mutation::only_removes)
     }
 
-    fn finds_keys(&self, store: &Store) -> bool {
-        self.writes.iter().any(|write| write.finds_keys(store))
+    fn finds_keys(&self, db: Db<'_>) -> bool {
+        self.writes.iter().any(|write| write.finds_keys(db))
     }
 
     fn as_effects(&self) -> Option<&Effects> {
@@ -125,6 +106,7 @@ impl WriteOp for Effects {
 mod tests {
     use super::*;
     use crate::kv::{LogEntry, encode_reply};
+    use bytes::Bytes;
 
     /// These bytes are stored in logs and must never change.
     #[test]

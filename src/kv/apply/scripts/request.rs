@@ -1,40 +1,15 @@
 //! A request that needs the leader's interpreter. It is forwarded like any write, but never logged.
 
-use std::sync::Arc;
-
-use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::kv::apply::encoding::SCRIPT_REQUEST;
+use crate::kv::codec::Field;
 use crate::kv::codec::fields::Reader;
-use crate::kv::codec::{Field, enum_field};
 use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
-use crate::kv::state::sha::Sha;
-use crate::kv::{Code, FeatureLevel, Grants, Malformed, Mutation, Reply, Scope, Statement, Store};
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum ScriptAction {
-    #[default]
-    Eval,
-    EvalReadOnly,
-    Load,
-    Kill,
-}
-
-enum_field!(ScriptAction, "unknown script action"; 0 => Eval, 1 => EvalReadOnly, 2 => Load, 3 => Kill);
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ScriptRequest {
-    pub(crate) action: ScriptAction,
-    pub(crate) id: Sha,
-    /// `None` for `EVALSHA`.
-    pub(crate) source: Option<Bytes>,
-    pub(crate) keys: Vec<Bytes>,
-    pub(crate) args: Vec<Bytes>,
-    /// The caller's permissions; `None` on a node without `[auth]`. Those of a transaction's first script apply to
-    /// all, so that many short steps do not each repeat them.
-    pub(crate) grants: Option<Arc<Grants>>,
-}
+use crate::kv::{
+    Code, Db, DbMut, FeatureLevel, Malformed, Mutation, Reply, Scope, ScriptAction, ScriptRequest, Sha,
+    Statement,
+};
 
 impl ScriptRequest {
     pub(in crate::kv) fn decode(reader: &mut Reader) -> Result<Mutation, Malformed> {
@@ -89,11 +64,11 @@ impl Operation for ScriptRequest {
 
 /// The request passes the checks of memory and disk space. The leader applies them to its effects.
 impl WriteOp for ScriptRequest {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn execute(&self, _: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, _: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         Reply::error(Code::Err, "only a leader runs scripts; nothing was done")
     }
 
@@ -101,7 +76,7 @@ impl WriteOp for ScriptRequest {
         true
     }
 
-    fn finds_keys(&self, _: &Store) -> bool {
+    fn finds_keys(&self, _: Db<'_>) -> bool {
         true
     }
 }

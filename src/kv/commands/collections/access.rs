@@ -1,4 +1,4 @@
-//! Typed access to the collections in a store. As in Redis, an absent key and an empty collection are the same.
+//! Typed access to the collections in a database. As in Redis, an absent key and an empty collection are the same.
 
 use std::sync::LazyLock;
 
@@ -61,17 +61,23 @@ family!(Lists, List, List);
 family!(Sets, Set, Table);
 family!(SortedSets, SortedSet, SortedSet);
 
-impl Store {
-    pub(in crate::kv::commands) fn any_collection(&self, key: &[u8]) -> Result<Option<&Collection>, Error> {
+impl<'a> Db<'a> {
+    pub(in crate::kv::commands) fn any_collection(self, key: &[u8]) -> Result<Option<&'a Collection>, Error> {
         self.get(key)
-            .map(|record| record.value.collection().ok_or_else(wrong_type))
+            .map(|record| record.collection().ok_or_else(wrong_type))
             .transpose()
     }
 
-    pub(in crate::kv::commands) fn collection<F: Family>(&self, key: &[u8]) -> Result<&F::Data, Error> {
+    pub(in crate::kv::commands) fn collection<F: Family>(self, key: &[u8]) -> Result<&'a F::Data, Error> {
         self.any_collection(key)?
             .map_or(Some(F::empty()), F::get)
             .ok_or_else(wrong_type)
+    }
+}
+
+impl DbMut<'_> {
+    pub(in crate::kv::commands) fn collection<F: Family>(&self, key: &[u8]) -> Result<&F::Data, Error> {
+        self.read().collection::<F>(key)
     }
 
     /// Edits a collection whose type the caller has checked, creating or deleting its key as needed. Returns the result
@@ -89,10 +95,7 @@ impl Store {
             return changes;
         }
         let edit = |collection: &mut Collection| F::get_mut(collection).map_or(0, edit);
-        let (changes, is_removed) = self
-            .keys
-            .edit_collection(key, self.applied, edit)
-            .unwrap_or_default();
+        let (changes, is_removed) = self.edit_collection(key, edit).unwrap_or_default();
         if changes > 0 {
             self.notify(F::EVENTS, event, key);
         }
@@ -105,7 +108,7 @@ impl Store {
     /// Removes all elements of a collection whose type the caller has checked, in O(1).
     pub(in crate::kv::commands) fn clear<F: Family>(&mut self, key: &[u8], event: &'static str) {
         if self.get_for_write(key).is_some() {
-            self.keys.remove(key);
+            self.remove(key);
             self.notify(F::EVENTS, event, key);
             self.notify(EventClass::Generic, "del", key);
         }
@@ -121,7 +124,7 @@ impl Store {
     ) -> Result<Reply, Error> {
         let collection = F::wrap(data);
         if collection.len() > 0 {
-            budget.check_memory(self, key, collection.bytes())?;
+            budget.check_memory(self.read(), key, collection.bytes())?;
         }
         Ok(integer(self.replace::<F>(key, event, collection)))
     }
@@ -130,15 +133,10 @@ impl Store {
     fn replace<F: Family>(&mut self, key: &[u8], event: &'static str, collection: Collection) -> usize {
         let (len, exists) = (collection.len(), self.get_for_write(key).is_some());
         if len > 0 {
-            self.keys.put_value(
-                key,
-                Value::Collection(Arc::new(collection)),
-                self.applied,
-                Lifetime::default(),
-            );
+            self.put_value(key, Value::Collection(Arc::new(collection)), Lifetime::default());
             self.notify(F::EVENTS, event, key);
         } else if exists {
-            self.keys.remove(key);
+            self.remove(key);
             self.notify(EventClass::Generic, "del", key);
         }
         len

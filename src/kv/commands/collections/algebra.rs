@@ -69,17 +69,14 @@ pub(in crate::kv::commands) struct Operands<'a> {
 }
 
 impl<'a> Operands<'a> {
-    pub(in crate::kv::commands) fn sets(store: &'a Store, keys: &[Bytes]) -> Result<Self, Error> {
-        Operands::new(keys.iter().map(|key| store.collection::<Sets>(key)))
+    pub(in crate::kv::commands) fn sets(db: Db<'a>, keys: &[Bytes]) -> Result<Self, Error> {
+        Operands::new(keys.iter().map(|key| db.collection::<Sets>(key)))
     }
 
-    pub(in crate::kv::commands) fn sets_or_sorted_sets(
-        store: &'a Store,
-        keys: &[Bytes],
-    ) -> Result<Self, Error> {
-        Operands::new(keys.iter().map(|key| match store.any_collection(key)? {
+    pub(in crate::kv::commands) fn sets_or_sorted_sets(db: Db<'a>, keys: &[Bytes]) -> Result<Self, Error> {
+        Operands::new(keys.iter().map(|key| match db.any_collection(key)? {
             Some(Collection::SortedSet(set)) => Ok(set.table()),
-            _ => store.collection::<Sets>(key),
+            _ => db.collection::<Sets>(key),
         }))
     }
 

@@ -1,7 +1,7 @@
 //! Commands on hashes, sorted sets, lists and sets.
 //!
 //! A write has two phases. It first reads the collection, which checks the type, and pays the budget for all that it
-//! will do. It then makes its changes through `Store::edit`, which cannot fail. An error therefore changes nothing.
+//! will do. It then makes its changes through `DbMut::edit`, which cannot fail. An error therefore changes nothing.
 
 pub(super) mod access;
 pub(super) mod algebra;

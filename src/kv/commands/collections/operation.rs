@@ -6,7 +6,7 @@ use crate::kv::ops::Operation;
 use crate::kv::types::ELEMENT_BYTES;
 
 pub(in crate::kv::commands) trait CollectionRead: Operation {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error>;
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error>;
 }
 
 pub(in crate::kv::commands) trait CollectionWrite: Operation {
@@ -22,7 +22,7 @@ pub(in crate::kv::commands) trait CollectionWrite: Operation {
     }
 
     /// The maximum growth of the state.
-    fn growth(&self, _: &Store) -> Cost {
+    fn growth(&self, _: Db<'_>) -> Cost {
         const {
             assert!(
                 Self::ONLY_REMOVES,
@@ -38,7 +38,7 @@ pub(in crate::kv::commands) trait CollectionWrite: Operation {
     }
 
     /// Must not fail after its first change.
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error>;
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error>;
 }
 
 /// The cost of adding elements with these lengths to a key.
@@ -57,12 +57,12 @@ fn refunding(budget: &mut Budget, run: impl FnOnce(&mut Budget) -> Result<Reply,
 }
 
 impl<T: CollectionRead> ReadOp for T {
-    fn execute(&self, store: &Store, user: &User, now_ms: u64) -> Reply {
+    fn execute(&self, db: Db<'_>, user: &User, now_ms: u64) -> Reply {
         self.execute_within(
-            store,
+            db,
             user,
             now_ms,
-            &mut Budget::for_reads(store.work_limit(None)),
+            &mut Budget::for_reads(db.store().work_limit(None)),
         )
     }
 
@@ -70,20 +70,20 @@ impl<T: CollectionRead> ReadOp for T {
         true
     }
 
-    fn execute_within(&self, store: &Store, _: &User, _: u64, budget: &mut Budget) -> Reply {
-        refunding(budget, |budget| self.run(store, budget))
+    fn execute_within(&self, db: Db<'_>, _: &User, _: u64, budget: &mut Budget) -> Reply {
+        refunding(budget, |budget| self.run(db, budget))
     }
 }
 
 impl<T: CollectionWrite> WriteOp for T {
-    fn cost(&self, store: &Store, _: bool) -> Cost {
-        self.growth(store)
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
+        self.growth(db)
     }
 
-    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
         let before = context.budget.work_done();
-        let reply = refunding(&mut context.budget, |budget| self.run(store, budget));
-        store.keys.count_work(context.budget.work_done() - before);
+        let reply = refunding(&mut context.budget, |budget| self.run(db, budget));
+        db.count_work(context.budget.work_done() - before);
         reply
     }
 
@@ -103,10 +103,10 @@ impl<T: CollectionWrite> WriteOp for T {
         T::ONLY_REMOVES || self.moves().is_some()
     }
 
-    fn finds_keys(&self, store: &Store) -> bool {
+    fn finds_keys(&self, db: Db<'_>) -> bool {
         match self.moves() {
-            Some((from, to)) => from != to && store.get(from).is_some(),
-            None => self.scope().keys().any(|key| store.get(key).is_some()),
+            Some((from, to)) => from != to && db.get(from).is_some(),
+            None => self.scope().keys().any(|key| db.get(key).is_some()),
         }
     }
 }

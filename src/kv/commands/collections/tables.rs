@@ -33,11 +33,11 @@ pub(crate) enum Kind {
 enum_field!(Kind, "unknown collection type"; 0 => Hash, 1 => Set, 2 => SortedSet);
 
 impl Kind {
-    fn table<'a>(self, store: &'a Store, key: &[u8]) -> Result<&'a Table, Error> {
+    fn table<'a>(self, db: Db<'a>, key: &[u8]) -> Result<&'a Table, Error> {
         match self {
-            Kind::Hash => store.collection::<Hashes>(key),
-            Kind::Set => store.collection::<Sets>(key),
-            Kind::SortedSet => store.collection::<SortedSets>(key).map(SortedSet::table),
+            Kind::Hash => db.collection::<Hashes>(key),
+            Kind::Set => db.collection::<Sets>(key),
+            Kind::SortedSet => db.collection::<SortedSets>(key).map(SortedSet::table),
         }
     }
 
@@ -59,8 +59,8 @@ pub(in crate::kv::commands) fn length<A: Parsed>(args: &Args<'_>, kind: Kind) ->
 }
 
 impl CollectionRead for TableLength {
-    fn run(&self, store: &Store, _: &mut Budget) -> Result<Reply, Error> {
-        Ok(integer(self.kind.table(store, &self.key)?.len()))
+    fn run(&self, db: Db<'_>, _: &mut Budget) -> Result<Reply, Error> {
+        Ok(integer(self.kind.table(db, &self.key)?.len()))
     }
 }
 
@@ -70,9 +70,9 @@ pub(in crate::kv::commands) fn get<A: Parsed>(args: &Args<'_>, kind: Kind) -> Re
 }
 
 impl CollectionRead for TableGet {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         self.kind
-            .reply(self.kind.table(store, &self.key)?.get(&self.name), budget)
+            .reply(self.kind.table(db, &self.key)?.get(&self.name), budget)
     }
 }
 
@@ -82,8 +82,8 @@ pub(in crate::kv::commands) fn multi_get<A: Parsed>(args: &Args<'_>, kind: Kind)
 }
 
 impl CollectionRead for TableMultiGet {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let table = self.kind.table(store, &self.key)?;
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let table = self.kind.table(db, &self.key)?;
         budget.lookups(self.names.len())?;
         let replies = self
             .names
@@ -115,12 +115,12 @@ pub(in crate::kv::commands) fn scan<A: Parsed>(args: &Args<'_>, kind: Kind) -> R
 }
 
 impl CollectionRead for TableScan {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         /// The price of comparing one byte with one token of a pattern.
         const STEP_BYTES: usize = 4;
         let (cursor, entries) = self
             .kind
-            .table(store, &self.key)?
+            .table(db, &self.key)?
             .scan(self.cursor, to_usize(self.count));
         let pattern = self.pattern.as_deref().unwrap_or(b"*");
         budget.spend(STEP_BYTES * pattern.len())?;
@@ -173,9 +173,9 @@ pub(in crate::kv::commands) fn sample<A: Parsed>(args: &Args<'_>, kind: Kind) ->
 }
 
 impl CollectionRead for TableSample {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let table = self.kind.table(store, &self.key)?;
-        let mut rng = budget.rng(store.time_ms ^ store.applied.rotate_left(32));
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let table = self.kind.table(db, &self.key)?;
+        let mut rng = budget.rng(db.time_ms() ^ db.store().applied.rotate_left(32));
         let count = self.count.unwrap_or(1);
         let wanted = to_usize(count.unsigned_abs());
         let entries = if count < 0 && table.len() > 0 {
@@ -225,18 +225,18 @@ pub(in crate::kv::commands) fn pick_distinct<'a>(
 
 /// Executes `HDEL` or `SREM`.
 pub(in crate::kv::commands) fn remove<F: Family<Data = Table>>(
-    store: &mut Store,
+    db: &mut DbMut<'_>,
     key: &[u8],
     event: &'static str,
     names: &[Bytes],
     budget: &mut Budget,
 ) -> Result<Reply, Error> {
-    let table = store.collection::<F>(key)?;
+    let table = db.collection::<F>(key)?;
     for name in names {
         budget.lookup(name)?;
         budget.spend(table.get(name).map_or(0, <[u8]>::len))?;
     }
-    Ok(integer(store.edit::<F>(key, event, |table| {
+    Ok(integer(db.edit::<F>(key, event, |table| {
         names.iter().filter(|name| table.remove(name)).count()
     })))
 }

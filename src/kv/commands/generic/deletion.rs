@@ -43,15 +43,15 @@ operations! {
 }
 
 impl WriteOp for Delete<'_> {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         let mut count = 0usize;
         for key in self.keys {
-            if store.get_for_write(key).is_some() {
-                store.delete(key);
+            if db.get_for_write(key).is_some() {
+                db.delete(key);
                 count += 1;
             }
         }
@@ -64,17 +64,17 @@ impl WriteOp for Delete<'_> {
 }
 
 impl WriteOp for DeleteIfEqual<'_> {
-    fn cost(&self, store: &Store, _: bool) -> Cost {
-        Cost::new(0, store.length(self.key))
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
+        Cost::new(0, db.length(self.key))
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
-        let Some((value, _)) = store.string_for_write(self.key) else {
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        let Some((value, _)) = db.string_for_write(self.key) else {
             return wrong_type().into();
         };
         let equal = value == Some(self.old);
         if equal {
-            store.delete(self.key);
+            db.delete(self.key);
         }
         Reply::Integer(equal.into())
     }
@@ -83,24 +83,23 @@ impl WriteOp for DeleteIfEqual<'_> {
         true
     }
 
-    fn finds_keys(&self, store: &Store) -> bool {
-        store
-            .get(self.key)
-            .is_some_and(|record| record.value.string() == Some(self.old))
+    fn finds_keys(&self, db: Db<'_>) -> bool {
+        db.get(self.key)
+            .is_some_and(|record| record.string() == Some(self.old))
     }
 }
 
 impl WriteOp for GetDelete<'_> {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         let key = self.key;
         // An expired key is removed but not returned.
-        let value = value_or_nil(store.get_for_write(key));
+        let value = value_or_nil(db.get_for_write(key));
         if let Reply::Value(_) = value {
-            store.delete(key);
+            db.delete(key);
         }
         value
     }
@@ -132,21 +131,21 @@ fn get_expire<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 }
 
 impl WriteOp for GetExpire<'_> {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
         let (key, at) = (self.key, *self.at);
-        let at_ms = at.map(|moment| store.resolve(moment));
+        let at_ms = at.map(|moment| db.read().resolve(moment));
         if at_ms == Some(None) {
             return Reply::error(Code::Err, "invalid expire time in 'getex' command");
         }
-        let value = value_or_nil(store.get_for_write(key));
+        let value = value_or_nil(db.get_for_write(key));
         match at_ms.flatten() {
             _ if !matches!(value, Reply::Value(_)) => {}
-            Some(at_ms) => store.expire_at(key, at_ms),
-            None => drop(Persist { key }.execute(store, context)),
+            Some(at_ms) => db.expire_at(key, at_ms),
+            None => drop(Persist { key }.execute(db, context)),
         }
         value
     }
@@ -163,7 +162,7 @@ impl WriteOp for GetExpire<'_> {
         true
     }
 
-    fn finds_keys(&self, _: &Store) -> bool {
+    fn finds_keys(&self, _: Db<'_>) -> bool {
         false
     }
 }

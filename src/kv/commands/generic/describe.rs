@@ -4,7 +4,6 @@
 
 use crate::kv::ValueType;
 use crate::kv::commands::prelude::*;
-use crate::kv::types::value::Value;
 
 /// The approximate overhead of a key: its map node, its record and two allocation headers.
 const KEY_OVERHEAD_BYTES: usize = 112;
@@ -86,25 +85,27 @@ impl Describe {
     /// Converts the store's reply, or that of the `GET`, into the client's.
     pub(crate) fn finish(&self, reply: Reply) -> Reply {
         match reply {
-            Reply::Value(string) => self.of(&Value::String(string)),
+            Reply::Value(string) => self.of(ValueType::String, string.len()),
             Reply::List(mut description) => description.pop().unwrap_or(Reply::Nil),
             reply => reply,
         }
     }
 
-    fn of(&self, value: &Value) -> Reply {
+    fn of(&self, kind: ValueType, bytes: usize) -> Reply {
         // Tools expect Redis's names. A sorted set stores each member in two indexes.
-        let (encoding, copies) = match value.kind() {
+        let (encoding, copies) = match kind {
             ValueType::String => ("raw", 1),
             ValueType::Hash | ValueType::Set => ("hashtable", 1),
             ValueType::List => ("quicklist", 1),
             ValueType::SortedSet => ("skiplist", 2),
         };
-        let header = value.collection().map_or(0, |_| COLLECTION_OVERHEAD_BYTES);
+        let header = if kind == ValueType::String {
+            0
+        } else {
+            COLLECTION_OVERHEAD_BYTES
+        };
         match self.property {
-            Property::Memory => {
-                integer(KEY_OVERHEAD_BYTES + self.key.len() + header + copies * value.bytes())
-            }
+            Property::Memory => integer(KEY_OVERHEAD_BYTES + self.key.len() + header + copies * bytes),
             Property::Encoding => Reply::Value(encoding.into()),
             Property::References => Reply::Integer(1),
         }
@@ -112,11 +113,10 @@ impl Describe {
 }
 
 impl ReadOp for Describe {
-    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
         Reply::List(
-            store
-                .get(&self.key)
-                .map(|record| self.of(&record.value))
+            db.get(&self.key)
+                .map(|record| self.of(record.kind(), record.bytes()))
                 .into_iter()
                 .collect(),
         )

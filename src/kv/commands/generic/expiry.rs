@@ -98,22 +98,22 @@ fn expire_condition(args: &Args<'_>) -> Result<ExpireCondition, Error> {
 }
 
 impl WriteOp for Expire<'_> {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         let (key, at, condition) = (self.key, *self.at, self.condition);
-        let Some(at_ms) = store.resolve(at) else {
+        let Some(at_ms) = db.read().resolve(at) else {
             return Reply::error(Code::Err, "invalid expire time in 'expire' command");
         };
-        let Some(record) = store.get_for_write(key) else {
+        let Some(record) = db.get_for_write(key) else {
             return Reply::Integer(0);
         };
-        if !condition.holds(record.lifetime.expiry.map(NonZeroU64::get), at_ms) {
+        if !condition.holds(record.lifetime().expiry.map(NonZeroU64::get), at_ms) {
             return Reply::Integer(0);
         }
-        store.expire_at(key, at_ms);
+        db.expire_at(key, at_ms);
         Reply::Integer(1)
     }
 
@@ -121,7 +121,7 @@ impl WriteOp for Expire<'_> {
         true
     }
 
-    fn finds_keys(&self, _: &Store) -> bool {
+    fn finds_keys(&self, _: Db<'_>) -> bool {
         false
     }
 }
@@ -144,18 +144,18 @@ enum_field!(ExpireCondition, "unknown condition";
     0 => Always, 1 => IfNone, 2 => IfSome, 3 => IfLater, 4 => IfEarlier, 5 => IfSomeAndEarlier);
 
 impl WriteOp for Persist<'_> {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         let key = self.key;
-        let expiring = store
+        let expiring = db
             .get_for_write(key)
-            .is_some_and(|record| record.lifetime.expiry.is_some());
+            .is_some_and(|record| record.lifetime().expiry.is_some());
         if expiring {
-            store.keys.set_expiry(key, store.applied, None);
-            store.notify(EventClass::Generic, "persist", key);
+            db.set_expiry(key, None);
+            db.notify(EventClass::Generic, "persist", key);
         }
         Reply::Integer(expiring.into())
     }
@@ -164,21 +164,21 @@ impl WriteOp for Persist<'_> {
         true
     }
 
-    fn finds_keys(&self, _: &Store) -> bool {
+    fn finds_keys(&self, _: Db<'_>) -> bool {
         false
     }
 }
 
 impl WriteOp for ExpireDue<'_> {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         // Each table is visited in order of (deadline, key), so that all nodes stop at the same item.
-        let limit = *self.limit as usize;
+        let (store, limit) = (db.store_mut(), *self.limit as usize);
         let mut count = 0;
-        while count < limit && store.keys.remove_first_due(store.time_ms) {
+        while count < limit && store.expire_first_due_key() {
             count += 1;
         }
         while count < limit
@@ -206,10 +206,10 @@ fn time_to_live<A: Parsed>(args: &Args<'_>, milliseconds: bool) -> A {
 }
 
 impl ReadOp for TimeToLive<'_> {
-    fn execute(&self, store: &Store, _: &User, now_ms: u64) -> Reply {
+    fn execute(&self, db: Db<'_>, _: &User, now_ms: u64) -> Reply {
         // A key that exists has at least 1 ms left.
         let remaining = |at_ms: u64| at_ms.saturating_sub(now_ms).max(1);
-        expiry_reply(store.get(self.key), *self.milliseconds, remaining)
+        expiry_reply(db.get(self.key), *self.milliseconds, remaining)
     }
 }
 
@@ -219,15 +219,15 @@ fn expire_time<A: Parsed>(args: &Args<'_>, milliseconds: bool) -> A {
 }
 
 impl ReadOp for ExpireTime<'_> {
-    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
-        let unix_time = |at_ms: u64| at_ms.saturating_add_signed(store.clock_offset_ms());
-        expiry_reply(store.get(self.key), *self.milliseconds, unix_time)
+    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
+        let unix_time = |at_ms: u64| at_ms.saturating_add_signed(db.store().clock_offset_ms());
+        expiry_reply(db.get(self.key), *self.milliseconds, unix_time)
     }
 }
 
 /// Returns the converted expiry in milliseconds or rounded seconds; -1 without expiry, -2 without a key.
 fn expiry_reply(record: Option<&Record>, milliseconds: bool, convert: impl Fn(u64) -> u64) -> Reply {
-    match record.map(|record| record.lifetime.expiry) {
+    match record.map(|record| record.lifetime().expiry) {
         None => Reply::Integer(-2),
         Some(None) => Reply::Integer(-1),
         Some(Some(at)) if milliseconds => integer(convert(at.get())),
@@ -279,22 +279,24 @@ fn expiry_moment(args: &Args<'_>, moment: Option<Moment>) -> Result<Moment, Erro
 enum_field!(Moment, "unknown kind of timestamp";
     0 => In(ms), 1 => At(ms));
 
-impl Store {
+impl DbMut<'_> {
     /// Sets the expiry of an existing key, or deletes the key if that time has passed.
     pub(in crate::kv::commands) fn expire_at(&mut self, key: &[u8], at_ms: u64) {
-        let Some(at) = self.future_expiry(at_ms) else {
+        let Some(at) = self.read().future_expiry(at_ms) else {
             return self.delete(key);
         };
-        self.keys.set_expiry(key, self.applied, Some(at));
+        self.set_expiry(key, Some(at));
         self.notify(EventClass::Generic, "expire", key);
     }
+}
 
+impl Db<'_> {
     /// Converts a moment to log time, clamped at 0. Returns `None` if its Unix time exceeds `i64::MAX`.
-    pub(in crate::kv::commands) fn resolve(&self, moment: Moment) -> Option<u64> {
-        let offset_ms = i128::from(self.clock_offset_ms());
+    pub(in crate::kv::commands) fn resolve(self, moment: Moment) -> Option<u64> {
+        let offset_ms = i128::from(self.store().clock_offset_ms());
         let unix_ms = match moment {
             Moment::At(at_ms) => i128::from(at_ms),
-            Moment::In(ms) => i128::from(self.time_ms) + offset_ms + i128::from(ms),
+            Moment::In(ms) => i128::from(self.time_ms()) + offset_ms + i128::from(ms),
         };
         if unix_ms > i128::from(i64::MAX) {
             return None;
@@ -303,7 +305,7 @@ impl Store {
     }
 
     /// Returns the time as an expiry, unless it has passed.
-    pub(in crate::kv::commands) fn future_expiry(&self, at_ms: u64) -> Option<NonZeroU64> {
-        NonZeroU64::new(at_ms).filter(|at| at.get() > self.time_ms)
+    pub(in crate::kv::commands) fn future_expiry(self, at_ms: u64) -> Option<NonZeroU64> {
+        NonZeroU64::new(at_ms).filter(|at| at.get() > self.time_ms())
     }
 }

@@ -3,6 +3,8 @@
 use crate::kv::KEY_MAX_BYTES;
 use crate::kv::commands::prelude::*;
 use crate::kv::keyspace::key::Key;
+use crate::kv::ops::Visited;
+use crate::kv::types::value::Value;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const KEYS: &'static [Self] = &[
@@ -53,27 +55,27 @@ fn rename<A: Parsed>(args: &Args<'_>, if_absent: bool) -> A {
 }
 
 impl WriteOp for Rename<'_> {
-    fn cost(&self, store: &Store, _: bool) -> Cost {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
         let growth = self.to.len().saturating_sub(self.from.len());
-        Cost::new(growth, store.length(self.from))
+        Cost::new(growth, db.length(self.from))
             .with_source(Source::Moved)
-            .with_source_bytes(store.size(self.from))
+            .with_source_bytes(db.size(self.from))
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         let (from, to, if_absent) = (self.from, self.to, *self.if_absent);
-        if store.get_for_write(from).is_none() {
+        if db.get_for_write(from).is_none() {
             return Reply::error(Code::Err, "no such key");
         }
         // A key that keeps its name is not written.
-        let moves = from != to && !(if_absent && store.get_for_write(to).is_some());
-        if moves && let Some(Record { value, lifetime, .. }) = store.get_for_write(from).cloned() {
+        let moves = from != to && !(if_absent && db.get_for_write(to).is_some());
+        if moves && let Some((value, lifetime)) = contents(db, from) {
             // Remove first, so that the lease never exceeds its key limit.
-            store.keys.remove(from);
-            notify_if_replaced(store, to);
-            store.keys.put_value(to, value, store.applied, lifetime);
-            store.notify(EventClass::Generic, "rename_from", from);
-            store.notify(EventClass::Generic, "rename_to", to);
+            db.remove(from);
+            notify_if_replaced(db, to);
+            db.put_value(to, value, lifetime);
+            db.notify(EventClass::Generic, "rename_from", from);
+            db.notify(EventClass::Generic, "rename_to", to);
         }
         if if_absent {
             Reply::Integer(moves.into())
@@ -86,15 +88,21 @@ impl WriteOp for Rename<'_> {
         true
     }
 
-    fn finds_keys(&self, store: &Store) -> bool {
-        self.from != self.to && store.get(self.from).is_some()
+    fn finds_keys(&self, db: Db<'_>) -> bool {
+        self.from != self.to && db.get(self.from).is_some()
     }
 }
 
+/// What a key's copy consists of.
+fn contents(db: &mut DbMut<'_>, key: &[u8]) -> Option<(Value, Lifetime)> {
+    db.get_for_write(key)
+        .map(|record| (record.to_value(), record.lifetime()))
+}
+
 /// Redis reports the destination as a new key even if it existed.
-fn notify_if_replaced(store: &mut Store, key: &[u8]) {
-    if store.keys.get(key).is_some() {
-        store.notify(EventClass::New, "new", key);
+fn notify_if_replaced(db: &mut DbMut<'_>, key: &[u8]) {
+    if db.read().stored(key).is_some() {
+        db.notify(EventClass::New, "new", key);
     }
 }
 
@@ -122,34 +130,32 @@ fn copy<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 }
 
 impl WriteOp for Copy<'_> {
-    fn cost(&self, store: &Store, _: bool) -> Cost {
-        let length = store.get(self.from).map(|record| record.value.bytes());
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
+        let length = db.get(self.from).map(|record| record.bytes());
         let growth = length.map_or(0, |length| self.to.len() + length);
         Cost {
             growth,
-            processed: store.length(self.from),
+            processed: db.length(self.from),
             ..Cost::copy(self.to.len(), length.unwrap_or(0))
         }
     }
 
-    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
         let (from, to, replace) = (self.from, self.to, *self.replace);
         if from == to {
             return Reply::error(Code::Err, "source and destination objects are the same");
         }
-        let Some(Record { value, lifetime, .. }) = store.get_for_write(from).cloned() else {
+        let Some((value, lifetime)) = contents(db, from) else {
             return Reply::Integer(0);
         };
-        let copies = replace || store.get_for_write(to).is_none();
+        let copies = replace || db.get_for_write(to).is_none();
         if copies {
-            if let Err(error) = context.budget.check_memory(store, to, value.bytes()) {
+            if let Err(error) = context.budget.check_memory(db.read(), to, value.bytes()) {
                 return Reply::Error(error);
             }
-            notify_if_replaced(store, to);
-            store
-                .keys
-                .put_value(to, value, store.applied, Lifetime::until(lifetime.expiry));
-            store.notify(EventClass::Generic, "copy_to", to);
+            notify_if_replaced(db, to);
+            db.put_value(to, value, Lifetime::until(lifetime.expiry));
+            db.notify(EventClass::Generic, "copy_to", to);
         }
         Reply::Integer(copies.into())
     }
@@ -161,6 +167,9 @@ const PREFIX_KEYS_MAX: u64 = 100_000;
 
 /// The maximum total length of those keys.
 const PREFIX_KEYS_MAX_BYTES: usize = 16 << 20;
+
+/// The cost of visiting a key, as an equivalent number of written bytes.
+const VISIT_BYTES: u64 = 128;
 
 fn delete_prefix<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     let prefix = args.owned(1);
@@ -181,15 +190,15 @@ fn delete_prefix<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 }
 
 impl WriteOp for DeletePrefix {
-    fn cost(&self, _: &Store, _: bool) -> Cost {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         Cost::NONE
     }
 
-    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
         let visited = &mut context.visited;
         let visited_before = visited.keys;
-        let Some(keys) = self.select(store, visited) else {
-            store.keys.count_visits(visited.keys - visited_before);
+        let Some(keys) = self.select(db.read(), visited) else {
+            db.count_work((visited.keys - visited_before) * VISIT_BYTES);
             let text = format!(
                 "DELPREFIX exceeds {PREFIX_KEYS_MAX} keys or {} MiB of key names; use LIMIT; nothing was done",
                 PREFIX_KEYS_MAX_BYTES >> 20
@@ -201,9 +210,9 @@ impl WriteOp for DeletePrefix {
         }
         for (key, is_live) in &keys {
             if *is_live {
-                store.delete(key.as_slice());
+                db.delete(key.as_slice());
             } else {
-                store.keys.expire(key.as_slice());
+                db.expire(key.as_slice());
             }
         }
         integer(keys.iter().filter(|(_, is_live)| *is_live).count())
@@ -218,42 +227,34 @@ impl WriteOp for DeletePrefix {
         PREFIX_KEYS_MAX
     }
 
-    fn finds_keys(&self, store: &Store) -> bool {
-        let first = store.keys.map().iter_from(&Key::new(&self.prefix)).next();
-        first.is_some_and(|(key, _)| key.as_slice().starts_with(&self.prefix))
+    fn finds_keys(&self, db: Db<'_>) -> bool {
+        db.with_prefix(&self.prefix).next().is_some()
     }
 }
 
 impl DeletePrefix {
     /// Returns the keys to remove and whether each is still live, or `None` if they exceed the bounds.
-    fn select(&self, store: &Store, visited: &mut Visited) -> Option<Vec<(Key, bool)>> {
+    fn select(&self, db: Db<'_>, visited: &mut Visited) -> Option<Vec<(Key, bool)>> {
         let (mut keys, mut live) = (Vec::new(), 0);
-        for (key, record) in store.keys.map().iter_from(&Key::new(&self.prefix)) {
-            if Some(live) == self.limit || !key.as_slice().starts_with(&self.prefix) {
+        for (key, record) in db.with_prefix(&self.prefix) {
+            if Some(live) == self.limit {
                 break;
             }
             if !visited.admit(key) {
                 return None;
             }
-            let is_live = !record.is_expired(store.time_ms);
+            let is_live = !record.is_expired(db.time_ms());
             live += u64::from(is_live);
-            keys.push((key.clone(), is_live));
+            keys.push((Key::new(key), is_live));
         }
         Some(keys)
     }
 }
 
-/// The keys that one entry has visited. A rejected command counts too, since it also takes time.
-#[derive(Debug, Default)]
-pub(in crate::kv) struct Visited {
-    keys: u64,
-    bytes: usize,
-}
-
 impl Visited {
-    fn admit(&mut self, key: &Key) -> bool {
+    fn admit(&mut self, key: &[u8]) -> bool {
         self.keys += 1;
-        self.bytes += key.as_slice().len();
+        self.bytes += key.len();
         self.keys <= PREFIX_KEYS_MAX && self.bytes <= PREFIX_KEYS_MAX_BYTES
     }
 }
@@ -261,6 +262,7 @@ impl Visited {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::Store;
     use crate::kv::{Command, Control, FeatureLevel, KEY_MAX_BYTES, Mutation, Statement, Write};
 
     fn delete(limit: Option<u64>) -> Mutation {

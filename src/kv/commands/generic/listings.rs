@@ -9,7 +9,6 @@
 use crate::base::glob::Glob;
 use crate::kv::commands::collections::arguments::INVALID_COUNT;
 use crate::kv::commands::collections::prelude::*;
-use crate::kv::keyspace::key::Key;
 use crate::kv::{KEY_MAX_BYTES, Scan, ScriptRequest, Sha, Statement, ValueType, prefix_end};
 
 /// `RANDOMKEY` picks among this many keys at the start of the keyspace, because the tree cannot seek by rank.
@@ -223,23 +222,19 @@ impl From<ScanStep> for ListKeys {
 }
 
 impl CollectionRead for ListKeys {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         budget.spend(MATCH_BYTES * self.pattern.len())?;
         let (glob, mut keys) = (Glob::new(&self.pattern), Vec::new());
         // Matching never backtracks into the literal prefix.
         let passes = self.pattern.len().saturating_sub(self.prefix.len()).max(1);
-        for (key, record) in store.keys.map().iter_from(&Key::new(&self.prefix)) {
-            let key = key.as_slice();
-            if !key.starts_with(&self.prefix) {
-                break;
-            }
+        for (key, record) in db.with_prefix(&self.prefix) {
             budget.visit(key)?;
             budget.spend((MATCH_BYTES * key.len()).saturating_mul(passes))?;
             let has_type = self
                 .type_name
                 .as_ref()
-                .is_none_or(|name| name == record.value.kind().name());
-            if has_type && !record.is_expired(store.time_ms) && glob.matches(key) {
+                .is_none_or(|name| name == record.kind().name());
+            if has_type && !record.is_expired(db.time_ms()) && glob.matches(key) {
                 keys.push(budget.value(key)?);
             }
         }
@@ -251,18 +246,18 @@ impl CollectionRead for ListKeys {
 }
 
 impl CollectionRead for PickKey {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         let skipped = budget
-            .rng(store.time_ms)
-            .below(store.len().clamp(1, CANDIDATES_MAX) as u64);
+            .rng(db.time_ms())
+            .below(db.len().clamp(1, CANDIDATES_MAX) as u64);
         let mut picked = None;
-        for (position, (key, record)) in (0..).zip(store.keys.map().iter()) {
+        for (position, (key, record)) in (0..).zip(db.with_prefix(b"")) {
             if position > skipped && picked.is_some() {
                 break;
             }
             budget.visit(b"")?;
-            if !record.is_expired(store.time_ms) {
-                picked = Some(key.as_slice());
+            if !record.is_expired(db.time_ms()) {
+                picked = Some(key);
             }
         }
         budget.value_or_nil(picked)

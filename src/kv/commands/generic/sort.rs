@@ -82,11 +82,11 @@ impl Options {
 
     fn evaluate<'a>(
         &self,
-        store: &'a Store,
+        db: Db<'a>,
         key: &[u8],
         budget: &mut Budget,
     ) -> Result<Vec<Option<&'a [u8]>>, Error> {
-        let Some(collection) = store.any_collection(key)? else {
+        let Some(collection) = db.any_collection(key)? else {
             return Ok(Vec::new());
         };
         let elements: Box<dyn Iterator<Item = &[u8]>> = match collection {
@@ -96,7 +96,7 @@ impl Options {
             Collection::SortedSet(set) => Box::new(set.range(0..set.len()).map(|(member, _)| member)),
         };
         budget.lookups(collection.len())?;
-        let rows = elements.map(|element| Ok((self.sort_key(store, element, budget)?, element)));
+        let rows = elements.map(|element| Ok((self.sort_key(db, element, budget)?, element)));
         let mut rows = rows.collect::<Result<Vec<_>, Error>>()?;
         // A set has no order of its own to keep.
         if !self.unsorted || matches!(collection, Collection::Set(_)) {
@@ -116,22 +116,17 @@ impl Options {
                 results.push(Some(element));
             }
             for pattern in &self.gets {
-                results.push(look_up(store, pattern, element, budget)?);
+                results.push(look_up(db, pattern, element, budget)?);
             }
         }
         Ok(results)
     }
 
-    fn sort_key<'a>(
-        &self,
-        store: &'a Store,
-        element: &'a [u8],
-        budget: &mut Budget,
-    ) -> Result<SortKey<'a>, Error> {
+    fn sort_key<'a>(&self, db: Db<'a>, element: &'a [u8], budget: &mut Budget) -> Result<SortKey<'a>, Error> {
         budget.visit(element)?;
         let text = match &self.by {
             _ if self.unsorted => None,
-            Some(pattern) => look_up(store, pattern, element, budget)?,
+            Some(pattern) => look_up(db, pattern, element, budget)?,
             None => Some(element),
         };
         match text.unwrap_or_default() {
@@ -152,7 +147,7 @@ enum SortKey<'a> {
 
 /// Resolves `#` to the element, `a*b` to a string, and `a*b->field` to the field of a hash.
 fn look_up<'a>(
-    store: &'a Store,
+    db: Db<'a>,
     pattern: &[u8],
     element: &'a [u8],
     budget: &mut Budget,
@@ -167,22 +162,19 @@ fn look_up<'a>(
     let (suffix, field) = rest.split_at(arrow.unwrap_or(rest.len()));
     let key = [prefix, element, suffix].concat();
     let value = match field.strip_prefix(b"->") {
-        Some(field) => store
+        Some(field) => db
             .collection::<Hashes>(&key)
             .ok()
             .and_then(|hash| hash.get(field)),
-        None => store
-            .get(&key)
-            .and_then(|record| record.value.string())
-            .map(Bytes::as_ref),
+        None => db.get(&key).and_then(|record| record.string()).map(Bytes::as_ref),
     };
     budget.visit(value.unwrap_or_default())?;
     Ok(value)
 }
 
 impl CollectionRead for Sort {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let results = self.options.evaluate(store, &self.key, budget)?.into_iter();
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let results = self.options.evaluate(db, &self.key, budget)?.into_iter();
         results
             .map(|result| budget.value_or_nil(result))
             .collect::<Result<_, _>>()
@@ -192,26 +184,24 @@ impl CollectionRead for Sort {
 
 impl CollectionWrite for SortStore {
     /// The values that `GET` finds are estimated to be as long as the elements. `put_result` checks the real size.
-    fn growth(&self, store: &Store) -> Cost {
+    fn growth(&self, db: Db<'_>) -> Cost {
         Cost::copy(
             self.to.len(),
-            store
-                .size(&self.key)
-                .saturating_mul(self.options.gets.len().max(1)),
+            db.size(&self.key).saturating_mul(self.options.gets.len().max(1)),
         )
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         // With a pattern, the scope does not name the destination, so it has not been checked.
         if let Some(error) = Scope::Key(&self.to).key_error() {
             return Ok(error);
         }
-        let results = self.options.evaluate(store, &self.key, budget)?.into_iter();
+        let results = self.options.evaluate(db.read(), &self.key, budget)?.into_iter();
         let elements: Vec<_> = results.map(Option::unwrap_or_default).collect();
         elements
             .iter()
             .try_for_each(|element| budget.insert(element, &[]))?;
         let list = List::from_elements(&elements);
-        store.put_result::<Lists>(&self.to, "sortstore", list, budget)
+        db.put_result::<Lists>(&self.to, "sortstore", list, budget)
     }
 }

@@ -78,21 +78,21 @@ operations! {
 }
 
 impl CollectionRead for ListLength {
-    fn run(&self, store: &Store, _: &mut Budget) -> Result<Reply, Error> {
-        Ok(integer(store.collection::<Lists>(&self.key)?.len()))
+    fn run(&self, db: Db<'_>, _: &mut Budget) -> Result<Reply, Error> {
+        Ok(integer(db.collection::<Lists>(&self.key)?.len()))
     }
 }
 
 impl CollectionRead for ListGet {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let list = store.collection::<Lists>(&self.key)?;
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let list = db.collection::<Lists>(&self.key)?;
         budget.value_or_nil(list.range(index_range(self.index, self.index, list.len())).next())
     }
 }
 
 impl CollectionRead for ListRange {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let list = store.collection::<Lists>(&self.key)?;
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let list = db.collection::<Lists>(&self.key)?;
         budget
             .values(list.range(index_range(self.start, self.stop, list.len())))
             .map(Reply::List)
@@ -163,8 +163,8 @@ fn matches<'a>(
 }
 
 impl CollectionRead for ListFind {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let list = store.collection::<Lists>(&self.key)?;
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let list = db.collection::<Lists>(&self.key)?;
         let elements = indexed(list, self.rank).take(unlimited_if_zero(self.max_len));
         let skip = to_usize(self.rank.unsigned_abs().saturating_sub(1));
         let count = self.count.map_or(1, unlimited_if_zero).saturating_add(skip);
@@ -181,12 +181,12 @@ impl CollectionRead for ListFind {
 }
 
 impl CollectionWrite for ListSet {
-    fn growth(&self, _: &Store) -> Cost {
+    fn growth(&self, _: Db<'_>) -> Cost {
         Cost::new(self.element.len(), 0)
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let list = store.collection::<Lists>(&self.key)?;
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let list = db.collection::<Lists>(&self.key)?;
         let range = index_range(self.index, self.index, list.len());
         let problem = if list.len() == 0 {
             "no such key"
@@ -195,7 +195,7 @@ impl CollectionWrite for ListSet {
         };
         budget.visit(list.range(range.clone()).next().ok_or_else(|| err(problem))?)?;
         budget.insert(&self.element, &[])?;
-        store.edit::<Lists>(&self.key, "lset", |list| {
+        db.edit::<Lists>(&self.key, "lset", |list| {
             list.remove(range.clone());
             list.insert(range.start, &self.element);
             1
@@ -205,7 +205,7 @@ impl CollectionWrite for ListSet {
 }
 
 impl CollectionWrite for ListInsert {
-    fn growth(&self, _: &Store) -> Cost {
+    fn growth(&self, _: Db<'_>) -> Cost {
         growth(&self.key, [self.element.len()])
     }
 
@@ -213,14 +213,14 @@ impl CollectionWrite for ListInsert {
         u64::MAX
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let list = store.collection::<Lists>(&self.key)?;
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let list = db.collection::<Lists>(&self.key)?;
         let len = list.len();
         let Some(pivot) = matches(indexed(list, 1), &self.pivot, 1, budget)?.pop() else {
             return Ok(Reply::Integer(if len == 0 { 0 } else { -1 }));
         };
         budget.insert(&self.element, &[])?;
-        store.edit::<Lists>(&self.key, "linsert", |list| {
+        db.edit::<Lists>(&self.key, "linsert", |list| {
             list.insert(self.side.choose(pivot, pivot + 1), &self.element);
             1
         });
@@ -235,13 +235,13 @@ impl CollectionWrite for ListRemove {
         u64::MAX
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let list = store.collection::<Lists>(&self.key)?;
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let list = db.collection::<Lists>(&self.key)?;
         let count = unlimited_if_zero(self.count.unsigned_abs());
         let mut indexes = matches(indexed(list, self.count), &self.element, count, budget)?;
         budget.lookups(indexes.len())?;
         indexes.sort_unstable();
-        Ok(integer(store.edit::<Lists>(&self.key, "lrem", |list| {
+        Ok(integer(db.edit::<Lists>(&self.key, "lrem", |list| {
             indexes
                 .iter()
                 .rev()
@@ -258,18 +258,18 @@ impl CollectionWrite for ListTrim {
         u64::MAX
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let list = store.collection::<Lists>(&self.key)?;
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let list = db.collection::<Lists>(&self.key)?;
         let kept = index_range(self.start, self.stop, list.len());
         if kept.is_empty() {
-            store.clear::<Lists>(&self.key, "ltrim");
+            db.clear::<Lists>(&self.key, "ltrim");
             return Ok(Reply::Ok);
         }
         let (front, back) = (0..kept.start, kept.end..list.len());
         let mut removed = list.range(front.clone()).chain(list.range(back.clone()));
         budget.trim(|budget| removed.try_for_each(|element| budget.visit(element)))?;
         // As in Redis, this is a write even if it removes nothing.
-        store.edit::<Lists>(&self.key, "ltrim", |list| {
+        db.edit::<Lists>(&self.key, "ltrim", |list| {
             list.remove(back);
             list.remove(front);
             1

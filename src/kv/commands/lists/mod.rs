@@ -68,26 +68,24 @@ fn push<A: Parsed>(args: &Args<'_>, end: End, if_present: bool) -> Result<A, Err
 }
 
 impl CollectionWrite for ListPush {
-    fn growth(&self, _: &Store) -> Cost {
+    fn growth(&self, _: Db<'_>) -> Cost {
         growth(&self.key, self.elements.iter().map(Bytes::len))
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let len = store.collection::<Lists>(&self.key)?.len();
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let len = db.collection::<Lists>(&self.key)?.len();
         if self.if_present && len == 0 {
             return Ok(Reply::Integer(0));
         }
         self.elements
             .iter()
             .try_for_each(|element| budget.insert(element, &[]))?;
-        Ok(integer(
-            len + push_all(store, &self.key, self.end, &self.elements),
-        ))
+        Ok(integer(len + push_all(db, &self.key, self.end, &self.elements)))
     }
 }
 
-fn push_all(store: &mut Store, key: &[u8], end: End, elements: &[Bytes]) -> usize {
-    store.edit::<Lists>(key, end.choose("lpush", "rpush"), |list| {
+fn push_all(db: &mut DbMut<'_>, key: &[u8], end: End, elements: &[Bytes]) -> usize {
+    db.edit::<Lists>(key, end.choose("lpush", "rpush"), |list| {
         elements
             .iter()
             .for_each(|element| list.insert(end.choose(0, list.len()), element));
@@ -95,8 +93,8 @@ fn push_all(store: &mut Store, key: &[u8], end: End, elements: &[Bytes]) -> usiz
     })
 }
 
-fn discard(store: &mut Store, key: &[u8], end: End, count: usize) {
-    store.edit::<Lists>(key, end.choose("lpop", "rpop"), |list| {
+fn discard(db: &mut DbMut<'_>, key: &[u8], end: End, count: usize) {
+    db.edit::<Lists>(key, end.choose("lpop", "rpop"), |list| {
         list.remove(end.window(0..list.len(), 0, count));
         count
     });
@@ -104,15 +102,15 @@ fn discard(store: &mut Store, key: &[u8], end: End, count: usize) {
 
 /// Pops up to `count` elements.
 fn take(
-    store: &mut Store,
+    db: &mut DbMut<'_>,
     key: &[u8],
     end: End,
     count: u64,
     budget: &mut Budget,
 ) -> Result<Vec<Reply>, Error> {
-    let list = store.collection::<Lists>(key)?;
+    let list = db.collection::<Lists>(key)?;
     let elements = budget.values(end.iterate(list.range(0..list.len())).take(to_usize(count)))?;
-    discard(store, key, end, elements.len());
+    discard(db, key, end, elements.len());
     Ok(elements)
 }
 
@@ -132,13 +130,13 @@ impl CollectionWrite for ListPop {
         self.count.unwrap_or(1)
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         match self.count {
-            None => Ok(take(store, &self.key, self.end, 1, budget)?
+            None => Ok(take(db, &self.key, self.end, 1, budget)?
                 .pop()
                 .unwrap_or(Reply::Nil)),
-            Some(_) if store.get(&self.key).is_none() => Ok(Reply::null_array()),
-            Some(count) => take(store, &self.key, self.end, count, budget).map(Reply::List),
+            Some(_) if db.get(&self.key).is_none() => Ok(Reply::null_array()),
+            Some(count) => take(db, &self.key, self.end, count, budget).map(Reply::List),
         }
     }
 }
@@ -158,12 +156,12 @@ impl CollectionWrite for ListMultiPop {
         self.count
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let Some(key) = self.keys.iter().find(|key| store.get(key).is_some()) else {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let Some(key) = self.keys.iter().find(|key| db.get(key).is_some()) else {
             return Ok(Reply::null_array());
         };
         let name = budget.value(key)?;
-        let elements = take(store, key, self.end, self.count, budget)?;
+        let elements = take(db, key, self.end, self.count, budget)?;
         Ok(Reply::List(vec![name, Reply::List(elements)]))
     }
 }
@@ -186,24 +184,24 @@ impl ListMove {
 impl CollectionWrite for ListMove {
     const RETURNS_ELEMENTS: bool = true;
 
-    fn growth(&self, store: &Store) -> Cost {
+    fn growth(&self, db: Db<'_>) -> Cost {
         Cost::new(self.to.len(), 0)
             .with_source(Source::Moved)
-            .with_source_bytes(store.size(&self.from))
+            .with_source_bytes(db.size(&self.from))
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let list = store.collection::<Lists>(&self.from)?;
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let list = db.collection::<Lists>(&self.from)?;
         let Some(element) = self.from_end.iterate(list.range(0..list.len())).next() else {
             return Ok(Reply::Nil);
         };
-        store.collection::<Lists>(&self.to)?;
+        db.collection::<Lists>(&self.to)?;
         budget.insert(element, &[])?;
         budget.output(element.len())?;
         let element = Bytes::copy_from_slice(element);
         // Pushing first keeps the key and its expiry when a list of one element is rotated.
-        push_all(store, &self.to, self.to_end, std::slice::from_ref(&element));
-        discard(store, &self.from, self.from_end, 1);
+        push_all(db, &self.to, self.to_end, std::slice::from_ref(&element));
+        discard(db, &self.from, self.from_end, 1);
         Ok(Reply::Value(element))
     }
 

@@ -66,11 +66,11 @@ struct_field!(Formula: operator, weights, aggregate);
 impl Formula {
     fn evaluate<'a>(
         &self,
-        store: &'a Store,
+        db: Db<'a>,
         keys: &[Bytes],
         budget: &mut Budget,
     ) -> Result<Vec<Scored<'a>>, Error> {
-        Operands::sets_or_sorted_sets(store, keys)?
+        Operands::sets_or_sorted_sets(db, keys)?
             .weighted(&self.weights, self.aggregate)
             .combine(self.operator, budget)
     }
@@ -125,8 +125,8 @@ fn parse(args: &Args<'_>, operator: Operator, stores: bool) -> Result<SortedComb
 }
 
 impl CollectionRead for SortedCombine {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let mut members = self.formula.evaluate(store, &self.keys, budget)?;
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let mut members = self.formula.evaluate(db, &self.keys, budget)?;
         budget.lookups(members.len())?;
         members.sort_unstable_by_key(|&(member, score)| (score, member));
         members_reply(members.into_iter(), self.with_scores, budget)
@@ -142,27 +142,27 @@ fn store<A: Parsed>(args: &Args<'_>, operator: Operator) -> Result<A, Error> {
 }
 
 impl CollectionWrite for SortedStore {
-    fn growth(&self, store: &Store) -> Cost {
-        let added_scores = |key: &Bytes| Score::BYTES * store.collection::<Sets>(key).map_or(0, Table::len);
+    fn growth(&self, db: Db<'_>) -> Cost {
+        let added_scores = |key: &Bytes| Score::BYTES * db.collection::<Sets>(key).map_or(0, Table::len);
         self.formula
             .operator
-            .cost(&self.keys, |key| store.size(key) + added_scores(key))
+            .cost(&self.keys, |key| db.size(key) + added_scores(key))
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         let (destination, sources) = split_destination(&self.keys)?;
-        let set = build(self.formula.evaluate(store, sources, budget)?, budget)?;
+        let set = build(self.formula.evaluate(db.read(), sources, budget)?, budget)?;
         let event = match self.formula.operator {
             Operator::Union => "zunionstore",
             Operator::Intersection => "zinterstore",
             Operator::Difference => "zdiffstore",
         };
-        store.put_result::<SortedSets>(destination, event, set, budget)
+        db.put_result::<SortedSets>(destination, event, set, budget)
     }
 }
 
 impl CollectionRead for SortedCountCommon {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
-        Operands::sets_or_sorted_sets(store, &self.keys)?.count_common(self.limit, budget)
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        Operands::sets_or_sorted_sets(db, &self.keys)?.count_common(self.limit, budget)
     }
 }

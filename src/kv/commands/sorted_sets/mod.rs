@@ -161,20 +161,20 @@ fn pay(member: &[u8], budget: &mut Budget) -> Result<(), Error> {
 }
 
 impl CollectionWrite for SortedAdd {
-    fn growth(&self, _: &Store) -> Cost {
+    fn growth(&self, _: Db<'_>) -> Cost {
         growth(
             &self.key,
             self.members.iter().map(|(member, _)| member.len() + Score::BYTES),
         )
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        store.collection::<SortedSets>(&self.key)?;
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        db.collection::<SortedSets>(&self.key)?;
         self.members
             .iter()
             .try_for_each(|(member, _)| pay(member, budget))?;
         let (mut added, mut changed) = (0, 0);
-        store.edit::<SortedSets>(&self.key, "zadd", |set| {
+        db.edit::<SortedSets>(&self.key, "zadd", |set| {
             for (member, score) in &self.members {
                 let old = set.score(member);
                 if self.only.allow(old, *score) && old != Some(*score) {
@@ -189,19 +189,19 @@ impl CollectionWrite for SortedAdd {
 }
 
 impl CollectionWrite for SortedIncrement {
-    fn growth(&self, _: &Store) -> Cost {
+    fn growth(&self, _: Db<'_>) -> Cost {
         growth(&self.key, [self.member.len() + Score::BYTES])
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let old = store.collection::<SortedSets>(&self.key)?.score(&self.member);
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let old = db.collection::<SortedSets>(&self.key)?.score(&self.member);
         let score = match Score::new(old.unwrap_or_default().get() + self.by.get()) {
             None if !self.only.absent => return Err(err("resulting score is not a number (NaN)")),
             Some(score) if self.only.allow(old, score) => score,
             _ => return Ok(Reply::Nil),
         };
         pay(&self.member, budget)?;
-        store.edit::<SortedSets>(&self.key, "zincr", |set| {
+        db.edit::<SortedSets>(&self.key, "zincr", |set| {
             set.insert(&self.member, score);
             usize::from(old != Some(score))
         });
@@ -212,11 +212,11 @@ impl CollectionWrite for SortedIncrement {
 impl CollectionWrite for SortedRemove {
     const ONLY_REMOVES: bool = true;
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        store.collection::<SortedSets>(&self.key)?;
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        db.collection::<SortedSets>(&self.key)?;
         self.members.iter().try_for_each(|member| pay(member, budget))?;
         let remove = |set: &mut SortedSet| self.members.iter().filter(|member| set.remove(member)).count();
-        Ok(integer(store.edit::<SortedSets>(&self.key, "zrem", remove)))
+        Ok(integer(db.edit::<SortedSets>(&self.key, "zrem", remove)))
     }
 }
 
@@ -227,16 +227,16 @@ fn pop<A: Parsed>(args: &Args<'_>, end: End) -> Result<A, Error> {
 
 /// Pops up to `count` members with their scores.
 fn take(
-    store: &mut Store,
+    db: &mut DbMut<'_>,
     key: &[u8],
     end: End,
     count: u64,
     budget: &mut Budget,
 ) -> Result<Vec<(Reply, Reply)>, Error> {
-    let set = store.collection::<SortedSets>(key)?;
+    let set = db.collection::<SortedSets>(key)?;
     let ranks = end.window(0..set.len(), 0, to_usize(count));
     let members = scored_replies(end.iterate(set.range(ranks.clone())), budget)?;
-    remove_ranks(store, key, end.choose("zpopmin", "zpopmax"), ranks, budget)?;
+    remove_ranks(db, key, end.choose("zpopmin", "zpopmax"), ranks, budget)?;
     Ok(members)
 }
 
@@ -248,8 +248,8 @@ impl CollectionWrite for SortedPop {
         self.count.unwrap_or(1)
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let members = take(store, &self.key, self.end, self.count.unwrap_or(1), budget)?;
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let members = take(db, &self.key, self.end, self.count.unwrap_or(1), budget)?;
         Ok(match self.count {
             Some(_) => Reply::pairs(members),
             None => Reply::List(members.into_iter().flat_map(<[Reply; 2]>::from).collect()),
@@ -272,12 +272,12 @@ impl CollectionWrite for SortedMultiPop {
         self.count
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let Some(key) = self.keys.iter().find(|key| store.get(key).is_some()) else {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let Some(key) = self.keys.iter().find(|key| db.get(key).is_some()) else {
             return Ok(Reply::null_array());
         };
         let name = budget.value(key)?;
-        let members = take(store, key, self.end, self.count, budget)?.into_iter();
+        let members = take(db, key, self.end, self.count, budget)?.into_iter();
         let members = members.map(|(member, score)| Reply::List(vec![member, score]));
         Ok(Reply::List(vec![name, Reply::List(members.collect())]))
     }
@@ -289,8 +289,8 @@ fn rank<A: Parsed>(args: &Args<'_>, end: End) -> Result<A, Error> {
 }
 
 impl CollectionRead for SortedRank {
-    fn run(&self, store: &Store, _: &mut Budget) -> Result<Reply, Error> {
-        let set = store.collection::<SortedSets>(&self.key)?;
+    fn run(&self, db: Db<'_>, _: &mut Budget) -> Result<Reply, Error> {
+        let set = db.collection::<SortedSets>(&self.key)?;
         let rank = set.score(&self.member).map(|score| set.rank(&self.member, score));
         Ok(rank.map_or(Reply::Nil, |rank| {
             integer(self.end.choose(rank, set.len() - 1 - rank))
@@ -299,22 +299,22 @@ impl CollectionRead for SortedRank {
 }
 
 pub(in crate::kv::commands) fn remove_ranks(
-    store: &mut Store,
+    db: &mut DbMut<'_>,
     key: &[u8],
     event: &'static str,
     ranks: Range<usize>,
     budget: &mut Budget,
 ) -> Result<(), Error> {
-    let set = store.collection::<SortedSets>(key)?;
+    let set = db.collection::<SortedSets>(key)?;
     if ranks.len() == set.len() {
-        store.clear::<SortedSets>(key, event);
+        db.clear::<SortedSets>(key, event);
         return Ok(());
     }
     budget.trim(|budget| {
         set.range(ranks.clone())
             .try_for_each(|(member, _)| budget.lookup(member))
     })?;
-    store.edit::<SortedSets>(key, event, |set| {
+    db.edit::<SortedSets>(key, event, |set| {
         set.remove_range(ranks.clone());
         ranks.len()
     });

@@ -155,24 +155,24 @@ fn parse(args: &Args<'_>, stores: bool, fixed: Option<(By, End)>) -> Result<Sort
 }
 
 impl CollectionRead for SortedRange {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let set = store.collection::<SortedSets>(&self.key)?;
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let set = db.collection::<SortedSets>(&self.key)?;
         members_reply(self.selection.members(set, budget)?, self.with_scores, budget)
     }
 }
 
 impl CollectionWrite for SortedRangeStore {
-    fn growth(&self, store: &Store) -> Cost {
-        Cost::copy(self.to.len(), store.size(&self.key))
+    fn growth(&self, db: Db<'_>) -> Cost {
+        Cost::copy(self.to.len(), db.size(&self.key))
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         let set = build(
             self.selection
-                .members(store.collection::<SortedSets>(&self.key)?, budget)?,
+                .members(db.collection::<SortedSets>(&self.key)?, budget)?,
             budget,
         )?;
-        store.put_result::<SortedSets>(&self.to, "zrangestore", set, budget)
+        db.put_result::<SortedSets>(&self.to, "zrangestore", set, budget)
     }
 }
 
@@ -182,8 +182,8 @@ fn count<A: Parsed>(args: &Args<'_>, by: By) -> Result<A, Error> {
 }
 
 impl CollectionRead for SortedCount {
-    fn run(&self, store: &Store, budget: &mut Budget) -> Result<Reply, Error> {
-        let set = store.collection::<SortedSets>(&self.key)?;
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let set = db.collection::<SortedSets>(&self.key)?;
         Ok(integer(self.interval.ranks(set, End::Front, budget)?.len()))
     }
 }
@@ -200,16 +200,16 @@ impl CollectionWrite for SortedRemoveRange {
         u64::MAX
     }
 
-    fn run(&self, store: &mut Store, budget: &mut Budget) -> Result<Reply, Error> {
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         let ranks = self
             .interval
-            .ranks(store.collection::<SortedSets>(&self.key)?, End::Front, budget)?;
+            .ranks(db.collection::<SortedSets>(&self.key)?, End::Front, budget)?;
         let event = match self.interval {
             Interval::Ranks(_) => "zremrangebyrank",
             Interval::Scores(_) => "zremrangebyscore",
             Interval::Names(_) => "zremrangebylex",
         };
-        remove_ranks(store, &self.key, event, ranks.clone(), budget)?;
+        remove_ranks(db, &self.key, event, ranks.clone(), budget)?;
         Ok(integer(ranks.len()))
     }
 }

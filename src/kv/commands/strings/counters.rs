@@ -54,17 +54,17 @@ fn increment<A: Parsed>(args: &Args<'_>, by: i64) -> A {
 }
 
 impl WriteOp for Increment<'_> {
-    fn cost(&self, store: &Store, is_next: bool) -> Cost {
-        let old = store.overwritten(self.key, is_next);
-        let sum = old.and_then(|old| parse_integer(old.value.string()?)?.checked_add(*self.by));
+    fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
+        let old = db.overwritten(self.key, is_next);
+        let sum = old.and_then(|old| parse_integer(old.string()?)?.checked_add(*self.by));
         // The longest number is -9223372036854775808.
         let length = sum.map_or(20, |sum| sum.to_string().len());
-        Cost::new(store.put_growth(self.key, length, is_next), 0).with_source(Source::Computed)
+        Cost::new(db.put_growth(self.key, length, is_next), 0).with_source(Source::Computed)
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         let (key, by) = (self.key, *self.by);
-        let Some((old, kept)) = store.string_for_write(key) else {
+        let Some((old, kept)) = db.string_for_write(key) else {
             return wrong_type().into();
         };
         let Some(number) = old.map_or(Some(0), |old| parse_integer(old)) else {
@@ -73,30 +73,28 @@ impl WriteOp for Increment<'_> {
         let Some(sum) = number.checked_add(by) else {
             return Reply::error(Code::Err, "increment or decrement would overflow");
         };
-        store
-            .keys
-            .put(key, &Bytes::from(sum.to_string()), store.applied, kept);
-        store.notify(EventClass::String, "incrby", key);
+        db.put(key, &Bytes::from(sum.to_string()), kept);
+        db.notify(EventClass::String, "incrby", key);
         Reply::Integer(sum)
     }
 }
 
 impl WriteOp for IncrementFloat<'_> {
-    fn cost(&self, store: &Store, is_next: bool) -> Cost {
+    fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
         // A sign, 21 digits, a point and 17 digits.
-        Cost::new(store.put_growth(self.key, 40, is_next), store.length(self.key))
+        Cost::new(db.put_growth(self.key, 40, is_next), db.length(self.key))
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         let (key, by) = (self.key, self.by);
-        let Some((old, kept)) = store.string_for_write(key) else {
+        let Some((old, kept)) = db.string_for_write(key) else {
             return wrong_type().into();
         };
         match sum_of_floats(old, by) {
             Ok(sum) => {
                 let sum = Bytes::from(sum.to_string());
-                store.keys.put(key, &sum, store.applied, kept);
-                store.notify(EventClass::String, "incrbyfloat", key);
+                db.put(key, &sum, kept);
+                db.notify(EventClass::String, "incrbyfloat", key);
                 Reply::Value(sum)
             }
             Err(problem) => Reply::error(Code::Err, problem.text()),

@@ -5,7 +5,7 @@ pub(in crate::kv) mod counters;
 use super::prelude::*;
 use crate::kv::commands::generic::expiry::{expiry_unit, new_expiry, positive_moment};
 use crate::kv::commands::leases::lease_id;
-use crate::kv::reply::copy_or_nil;
+use crate::kv::keyspace::copy_or_nil;
 use crate::kv::{Condition, SetAnswer, SetExpiry, VALUE_MAX_BYTES};
 
 impl<A: Parsed> CommandSpec<A> {
@@ -18,10 +18,6 @@ impl<A: Parsed> CommandSpec<A> {
             .syntax("key …")
             .summary("returns the values of several keys, read atomically")
             .parser(|args| Ok(A::query(Query::MultiGet(args.rest(1))))),
-        spec("EXISTS", -2, FAST_READ, Keys::ALL)
-            .syntax("key …")
-            .summary("returns how many of the keys exist")
-            .parser(|args| Ok(A::query(Query::Exists(args.rest(1))))),
         spec("STRLEN", 2, FAST_READ, Keys::FIRST)
             .syntax("key")
             .summary("returns the value's length in bytes, or 0 if there is no such key")
@@ -34,14 +30,6 @@ impl<A: Parsed> CommandSpec<A> {
             .syntax("key start end")
             .summary("the same as GETRANGE")
             .parser(get_range),
-        spec("TYPE", 2, FAST_READ, Keys::FIRST)
-            .syntax("key")
-            .summary("returns string, hash, list, set or zset; none if there is no such key")
-            .parser(|args| Ok(A::query(Query::Type(args.owned(1))))),
-        spec("REV", 2, FAST_READ, Keys::FIRST)
-            .syntax("key")
-            .summary("returns the revision of the key's last write, or 0 if there is no such key")
-            .parser(|args| Ok(A::query(Query::Revision(args.owned(1))))),
         spec("SET", -3, WRITE, Keys::FIRST)
             .syntax("key value [NX|XX|IFEQ old|IFREV n] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL|LEASE id] [GET]")
             .summary("returns +OK, or _ if the condition fails; with GET, the old value")
@@ -96,25 +84,22 @@ operations! {
     reads {
         1 => BASE Get(key: Bytes) in Scope::Key(key);
         2 => BASE MultiGet(keys: Vec<Bytes>) in Scope::Keys(keys);
-        3 => BASE Exists(keys: Vec<Bytes>) in Scope::Keys(keys);
         4 => BASE Length(key: Bytes) in Scope::Key(key);
-        5 => BASE Type(key: Bytes) in Scope::Key(key);
-        7 => BASE Revision(key: Bytes) in Scope::Key(key);
         9 => BASE Slice { key: Bytes, start: i64, end: i64 } in Scope::Key(key);
     }
 }
 
 impl ReadOp for Get<'_> {
     #[inline]
-    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
-        copy_or_nil(store.get(self.key))
+    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
+        copy_or_nil(db.get(self.key))
     }
 }
 
 impl ReadOp for MultiGet<'_> {
-    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
+    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
         // As in Redis, a collection reads as absent.
-        let string = |key: &Bytes| store.get(key)?.value.string().cloned().map(Reply::Value);
+        let string = |key: &Bytes| db.get(key)?.string().cloned().map(Reply::Value);
         Reply::List(
             self.keys
                 .iter()
@@ -124,32 +109,9 @@ impl ReadOp for MultiGet<'_> {
     }
 }
 
-impl ReadOp for Exists<'_> {
-    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
-        integer(self.keys.iter().filter(|key| store.get(key).is_some()).count())
-    }
-}
-
 impl ReadOp for Length<'_> {
-    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
-        string_of(store.get(self.key)).map_or_else(Reply::Error, |value| integer(value.map_or(0, Bytes::len)))
-    }
-}
-
-impl ReadOp for Type<'_> {
-    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
-        Reply::Text(
-            store
-                .get(self.key)
-                .map_or("none", |record| record.value.kind().name())
-                .into(),
-        )
-    }
-}
-
-impl ReadOp for Revision<'_> {
-    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
-        integer(store.revision(self.key))
+    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
+        string_of(db.get(self.key)).map_or_else(Reply::Error, |value| integer(value.map_or(0, Bytes::len)))
     }
 }
 
@@ -160,8 +122,8 @@ fn get_range<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 }
 
 impl ReadOp for Slice<'_> {
-    fn execute(&self, store: &Store, _: &User, _: u64) -> Reply {
-        match string_of(store.get(self.key)) {
+    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
+        match string_of(db.get(self.key)) {
             Ok(value) => Reply::Value(slice(value.cloned().unwrap_or_default(), *self.start, *self.end)),
             Err(error) => error.into(),
         }
@@ -285,30 +247,30 @@ fn set_scope(key: &Bytes, expiry: SetExpiry) -> Scope<'_> {
 
 impl WriteOp for Set<'_> {
     #[inline]
-    fn cost(&self, store: &Store, is_next: bool) -> Cost {
+    fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
         let length = self.value.len();
-        Cost::new(store.put_growth(self.key, length, is_next), length)
+        Cost::new(db.put_growth(self.key, length, is_next), length)
     }
 
     #[inline]
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         let (expiry, answer) = (*self.expiry, *self.answer);
         let (key, value, condition) = (self.key, self.value, self.condition);
-        let end = match set_end(store, key, expiry) {
+        let end = match set_end(db.read(), key, expiry) {
             Ok(end) => end,
             Err(error) => return error,
         };
         // A plain SET, the common case, needs no lookup before the write.
         let plain =
             *condition == Condition::Always && expiry != SetExpiry::Keep && answer != SetAnswer::OldValue;
-        let old = if plain { None } else { store.get_for_write(key) };
-        if old.is_some_and(|old| old.value.string().is_none())
+        let old = if plain { None } else { db.get_for_write(key) };
+        if old.is_some_and(|old| old.string().is_none())
             && (answer == SetAnswer::OldValue || matches!(condition, Condition::IfEqual(_)))
         {
             return wrong_type().into();
         }
         let holds = condition.holds(old);
-        let kept = old.map(|record| record.lifetime).unwrap_or_default();
+        let kept = old.map(|record| record.lifetime()).unwrap_or_default();
         let reply = match (answer, holds) {
             (SetAnswer::OldValue, _) => value_or_nil(old),
             (SetAnswer::Status, true) => Reply::Ok,
@@ -317,16 +279,16 @@ impl WriteOp for Set<'_> {
         };
         if holds {
             match end {
-                SetEnd::Kept => store.keys.put(key, value, store.applied, kept),
-                SetEnd::Given(lifetime) => store.keys.put(key, value, store.applied, lifetime),
+                SetEnd::Kept => db.put(key, value, kept),
+                SetEnd::Given(lifetime) => db.put(key, value, lifetime),
                 SetEnd::Passed => {
-                    store.delete(key);
+                    db.delete(key);
                     return reply;
                 }
             }
-            store.notify(EventClass::String, "set", key);
+            db.notify(EventClass::String, "set", key);
             if let SetExpiry::At(_) = expiry {
-                store.notify(EventClass::Generic, "expire", key);
+                db.notify(EventClass::Generic, "expire", key);
             }
         }
         reply
@@ -352,13 +314,13 @@ enum SetEnd {
 }
 
 #[inline]
-fn set_end(store: &Store, key: &[u8], expiry: SetExpiry) -> Result<SetEnd, Reply> {
+fn set_end(db: Db<'_>, key: &[u8], expiry: SetExpiry) -> Result<SetEnd, Reply> {
     Ok(match expiry {
         SetExpiry::Clear => SetEnd::Given(Lifetime::default()),
         SetExpiry::Keep => SetEnd::Kept,
-        SetExpiry::Lease(lease) => SetEnd::Given(store.on_lease(key, lease)?),
-        SetExpiry::At(moment) => match store.resolve(moment) {
-            Some(at_ms) => match store.future_expiry(at_ms) {
+        SetExpiry::Lease(lease) => SetEnd::Given(db.on_lease(key, lease)?),
+        SetExpiry::At(moment) => match db.resolve(moment) {
+            Some(at_ms) => match db.future_expiry(at_ms) {
                 Some(at) => SetEnd::Given(Lifetime::until(Some(at))),
                 None => SetEnd::Passed,
             },
@@ -376,8 +338,8 @@ impl Condition {
             Condition::Always => true,
             Condition::IfAbsent => old.is_none(),
             Condition::IfPresent => old.is_some(),
-            Condition::IfEqual(value) => old.is_some_and(|record| record.value.string() == Some(value)),
-            Condition::IfRevision(revision) => old.map_or(0, |record| record.revision) == *revision,
+            Condition::IfEqual(value) => old.is_some_and(|record| record.string() == Some(value)),
+            Condition::IfRevision(revision) => old.map_or(0, |record| record.revision()) == *revision,
         }
     }
 }
@@ -400,16 +362,16 @@ fn pairs(args: &Args<'_>) -> Result<Vec<(Bytes, Bytes)>, Error> {
 }
 
 impl WriteOp for MultiSet<'_> {
-    fn cost(&self, store: &Store, is_next: bool) -> Cost {
-        let growth = |(key, value): &(Bytes, Bytes)| store.put_growth(key, value.len(), is_next);
+    fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
+        let growth = |(key, value): &(Bytes, Bytes)| db.put_growth(key, value.len(), is_next);
         let processed = self.pairs.iter().map(|(_, value)| value.len()).sum();
         Cost::new(self.pairs.iter().map(growth).sum(), processed)
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         for (key, value) in self.pairs {
-            store.keys.put(key, value, store.applied, Lifetime::default());
-            store.notify(EventClass::String, "set", key);
+            db.put(key, value, Lifetime::default());
+            db.notify(EventClass::String, "set", key);
         }
         Reply::Ok
     }
@@ -421,15 +383,15 @@ impl WriteOp for MultiSet<'_> {
 }
 
 impl WriteOp for MultiSetIfAbsent<'_> {
-    fn cost(&self, store: &Store, is_next: bool) -> Cost {
-        MultiSet { pairs: self.pairs }.cost(store, is_next)
+    fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
+        MultiSet { pairs: self.pairs }.cost(db, is_next)
     }
 
-    fn execute(&self, store: &mut Store, context: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
         let pairs = self.pairs;
-        let absent = pairs.iter().all(|(key, _)| store.get_for_write(key).is_none());
+        let absent = pairs.iter().all(|(key, _)| db.get_for_write(key).is_none());
         if absent {
-            MultiSet { pairs }.execute(store, context);
+            MultiSet { pairs }.execute(db, context);
         }
         Reply::Integer(absent.into())
     }
@@ -440,15 +402,15 @@ impl WriteOp for MultiSetIfAbsent<'_> {
 }
 
 impl WriteOp for Append<'_> {
-    fn cost(&self, store: &Store, is_next: bool) -> Cost {
-        let exists = store.overwritten(self.key, is_next).is_some();
+    fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
+        let exists = db.overwritten(self.key, is_next).is_some();
         let growth = self.value.len() + if exists { 0 } else { self.key.len() };
-        Cost::new(growth, store.length(self.key) + self.value.len())
+        Cost::new(growth, db.length(self.key) + self.value.len())
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         let (key, value) = (self.key, self.value);
-        let Some((old, kept)) = store.string_for_write(key) else {
+        let Some((old, kept)) = db.string_for_write(key) else {
             return wrong_type().into();
         };
         let old = old.map_or(&[][..], Bytes::as_ref);
@@ -457,8 +419,8 @@ impl WriteOp for Append<'_> {
             return value_too_long();
         }
         let whole = Bytes::from([old, value].concat());
-        store.keys.put(key, &whole, store.applied, kept);
-        store.notify(EventClass::String, "append", key);
+        db.put(key, &whole, kept);
+        db.notify(EventClass::String, "append", key);
         integer(length)
     }
 }
@@ -470,20 +432,20 @@ fn set_range<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 }
 
 impl WriteOp for SetRange<'_> {
-    fn cost(&self, store: &Store, is_next: bool) -> Cost {
+    fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
         let start = usize::try_from(*self.offset).unwrap_or(usize::MAX);
         let end = start.saturating_add(self.value.len());
-        let processed = store.length(self.key).max(end.min(VALUE_MAX_BYTES));
+        let processed = db.length(self.key).max(end.min(VALUE_MAX_BYTES));
         if end > VALUE_MAX_BYTES {
             // The command fails and writes nothing.
             return Cost::new(0, processed);
         }
-        Cost::new(store.put_growth(self.key, end, is_next), processed)
+        Cost::new(db.put_growth(self.key, end, is_next), processed)
     }
 
-    fn execute(&self, store: &mut Store, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         let (key, value, offset) = (self.key, self.value, *self.offset);
-        let Some((old, kept)) = store.string_for_write(key) else {
+        let Some((old, kept)) = db.string_for_write(key) else {
             return wrong_type().into();
         };
         let old = old.map_or(&[][..], Bytes::as_ref);
@@ -501,19 +463,9 @@ impl WriteOp for SetRange<'_> {
             part.copy_from_slice(value);
         }
         let length = whole.len();
-        store.keys.put(key, &Bytes::from(whole), store.applied, kept);
-        store.notify(EventClass::String, "setrange", key);
+        db.put(key, &Bytes::from(whole), kept);
+        db.notify(EventClass::String, "setrange", key);
         integer(length)
-    }
-}
-
-impl Store {
-    /// The key's string, and the expiry and lease that a change keeps. Returns `None` if the key holds another type.
-    pub(super) fn string_for_write(&mut self, key: &[u8]) -> Option<(Option<&Bytes>, Lifetime)> {
-        match self.get_for_write(key) {
-            Some(record) => Some((Some(record.value.string()?), record.lifetime)),
-            None => Some((None, Lifetime::default())),
-        }
     }
 }
 

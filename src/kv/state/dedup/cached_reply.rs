@@ -3,8 +3,7 @@
 use bytes::Bytes;
 
 use crate::kv::keyspace::hash_words;
-use crate::kv::ops::Context;
-use crate::kv::{Code, Error, Mutation, Reply, Store, decode_reply, encode_reply};
+use crate::kv::{Code, Error, Reply, Store, decode_reply, encode_reply};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The capacity of the reply caches of `ONCE` and of `SEQ`, each; the last reply may exceed it. A full cache rejects
@@ -33,20 +32,16 @@ pub(in crate::kv) struct CachedReply {
 }
 
 impl CachedReply {
-    pub(in crate::kv) fn new(mutation: &Mutation, reply: &Reply) -> CachedReply {
+    pub(in crate::kv) fn new(fingerprint: u64, reply: &Reply) -> CachedReply {
         CachedReply {
-            fingerprint: fingerprint(mutation),
+            fingerprint,
             reply: encode_reply(reply),
         }
     }
 
-    pub(in crate::kv) fn is_for(&self, mutation: &Mutation) -> bool {
-        fingerprint(mutation) == self.fingerprint
-    }
-
     /// Returns the cached reply, or an error if the client reused the token for another command.
-    pub(in crate::kv) fn replay(&self, mutation: &Mutation) -> Reply {
-        if !self.is_for(mutation) {
+    pub(in crate::kv) fn replay(&self, fingerprint: u64) -> Reply {
+        if fingerprint != self.fingerprint {
             let text = "this token or sequence number was already used for another command; nothing was done";
             return Reply::error(Code::Err, text);
         }
@@ -80,21 +75,6 @@ impl Store {
             None
         }
     }
-
-    /// Executes a write and prepares its reply for the cache. Fails without effect if the reply would be too long.
-    pub(in crate::kv) fn execute_and_cache(
-        &mut self,
-        mutation: &Mutation,
-        context: &mut Context<'_>,
-    ) -> Result<(Reply, CachedReply), Reply> {
-        let bytes = mutation.reply_bytes(self);
-        if bytes > REMEMBERED_MAX_BYTES {
-            return Err(answer_too_long(bytes));
-        }
-        let reply = mutation.execute(self, context);
-        let cached = CachedReply::new(mutation, &reply);
-        Ok((reply, cached))
-    }
 }
 
 /// Strips error texts from an encoded reply. They can differ between the releases in a rolling upgrade.
@@ -111,22 +91,6 @@ fn without_wording(reply: Reply) -> Reply {
         Reply::List(replies) => Reply::List(replies.into_iter().map(without_wording).collect()),
         reply => reply,
     }
-}
-
-/// Ignores watched keys, because a retry on another connection has watched other revisions, or none.
-fn fingerprint(mutation: &Mutation) -> u64 {
-    if let Some(effects) = mutation.effects() {
-        return effects.fingerprint;
-    }
-    let mut out = Vec::new();
-    match mutation {
-        Mutation::Transaction { watched, steps } if !watched.is_empty() => {
-            let (watched, steps) = (Vec::new(), steps.clone());
-            Mutation::Transaction { watched, steps }.encode(&mut out);
-        }
-        mutation => mutation.encode(&mut out),
-    }
-    xxh3_64(&out)
 }
 
 /// The error for a reply that is too large to cache. Installed CLIs match on "too long to be remembered".
@@ -149,6 +113,8 @@ pub(in crate::kv) fn cache_full(what: &str) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::Mutation;
+    use crate::kv::apply::dedup::fingerprint;
     use crate::kv::{Command, Query, Read, Statement, Step};
 
     #[test]
@@ -161,7 +127,7 @@ mod tests {
     #[test]
     fn the_byte_count_ignores_the_wording_of_errors() {
         let error = |text| Reply::error(Code::Err, text);
-        let bytes = |reply| CachedReply::new(&Command::FlushAll.into(), &reply).bytes();
+        let bytes = |reply| CachedReply::new(0, &reply).bytes();
         assert_eq!(bytes(error("no")), bytes(error("not that")));
         let nested = |text| bytes(Reply::List(vec![error(text)]));
         assert_eq!(nested("no"), nested("not that"));
@@ -197,7 +163,7 @@ mod tests {
 
     #[test]
     fn the_wording_of_errors_is_no_part_of_the_state() {
-        let weight = |reply: Reply| CachedReply::new(&Command::FlushAll.into(), &reply).weight();
+        let weight = |reply: Reply| CachedReply::new(0, &reply).weight();
         let error = |text| Reply::error(Code::Err, text);
         assert_eq!(weight(error("no")), weight(error("not that")));
         assert_ne!(weight(error("no")), weight(Reply::error(Code::Busy, "no")));
@@ -250,12 +216,12 @@ mod tests {
                 .collect(),
             steps: vec![Statement::Read(Read::Base(Query::Get(key.into())))],
         };
-        let cached = CachedReply::new(&transaction(Some(7), "k"), &Reply::Nil);
+        let cached = CachedReply::new(fingerprint(&transaction(Some(7), "k")), &Reply::Nil);
         for again in [Some(7), Some(8), None] {
-            assert_eq!(cached.replay(&transaction(again, "k")), Reply::Nil);
+            assert_eq!(cached.replay(fingerprint(&transaction(again, "k"))), Reply::Nil);
         }
         assert!(matches!(
-            cached.replay(&transaction(Some(7), "l")),
+            cached.replay(fingerprint(&transaction(Some(7), "l"))),
             Reply::Error(_)
         ));
     }

@@ -7,16 +7,11 @@
 //! Each user has its own tokens. An ownerless token counts for every user, so a retry is still recognized after the
 //! feature level was raised. A user with access to all keys can also retry another user's command under its token.
 
-use bytes::Bytes;
-
+use crate::kv::User;
 use crate::kv::keyspace::hash_words;
 use crate::kv::keyspace::key::Key;
-use crate::kv::ops::Context;
-use crate::kv::state::dedup::cached_reply::{CachedReply, ONCE, cache_full};
-use crate::kv::state::ownership::Access;
-use crate::kv::state::quota::Resource;
+use crate::kv::state::dedup::cached_reply::CachedReply;
 use crate::kv::state::timed::{Table, Timed};
-use crate::kv::{ANSWERS_MAX_BYTES, Mutation, Reply, Store, User};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::tree::Headed;
@@ -75,74 +70,12 @@ impl Timed<TokenId> for Token {
     }
 }
 
-impl Store {
-    /// The cached reply that decides this use of a token. The user's own takes precedence.
-    pub(in crate::kv) fn cached_reply(
-        &self,
-        token: &[u8],
-        user: &User,
-        mutation: &Mutation,
-        time_ms: u64,
-    ) -> Option<&CachedReply> {
-        let first = TokenId {
-            token: Key::new(token),
-            owner: User::ANONYMOUS,
-        };
-        let uses = self
-            .tokens
-            .map()
-            .iter_from(&first)
-            .take_while(|(id, _)| id.token == first.token);
-        let mut found = None;
-        for (id, known) in uses.filter(|(_, known)| known.deadline_ms > time_ms) {
-            if id.owner.name() == user.name() {
-                return Some(&known.cached);
-            }
-            // A restricted user must not be able to hand its own lease or session to an administrator.
-            let is_shared = id.owner.has_all_keys()
-                || !mutation.accesses().any(|access| matches!(access, Access::Create));
-            if id.owner.is_anonymous() || user.has_all_keys() && is_shared && known.cached.is_for(mutation) {
-                found = found.or(Some(&known.cached));
-            }
-        }
-        found
-    }
-
-    pub(in crate::kv) fn once(
-        &mut self,
-        token: &Bytes,
-        window_ms: u64,
-        mutation: &Mutation,
-        context: &mut Context<'_>,
-    ) -> Reply {
-        let user = context.user;
-        if let Some(cached) = self.cached_reply(token, user, mutation, self.time_ms) {
-            return cached.replay(mutation);
-        }
-        if self.tokens.bytes() >= ANSWERS_MAX_BYTES {
-            return cache_full(ONCE);
-        }
-        if let Some(error) = Resource::OnceReplies.quota_error(self.tokens.ledger(), user, user) {
-            return error;
-        }
-        let (reply, cached) = match self.execute_and_cache(mutation, context) {
-            Ok(done) => done,
-            Err(error) => return error,
-        };
-        let deadline_ms = self.time_ms.saturating_add(window_ms);
-        let id = TokenId {
-            token: Key::new(token),
-            owner: self.tokens.ledger().intern(user),
-        };
-        self.tokens.put(id, Token { deadline_ms, cached });
-        reply
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::{ANSWERS_MAX_BYTES, Reply, Store};
     use crate::kv::{Code, Command, Control, Error, FeatureLevel, Write};
+    use bytes::Bytes;
 
     #[test]
     fn an_administrator_does_not_get_the_lease_of_a_restricted_user_with_the_same_token() {

@@ -9,11 +9,9 @@
 use crate::base::tree::Tree;
 
 use crate::kv::keyspace::hash_words;
-use crate::kv::ops::Context;
-use crate::kv::state::dedup::cached_reply::{CachedReply, SEQ, cache_full};
-use crate::kv::state::quota::Resource;
+use crate::kv::state::dedup::cached_reply::CachedReply;
 use crate::kv::state::timed::{Table, Timed};
-use crate::kv::{ANSWERS_MAX_BYTES, Code, Mutation, Reply, Store, User};
+use crate::kv::{Code, Reply, User};
 
 /// The maximum number of sessions.
 pub const SESSIONS_MAX: usize = 10_000;
@@ -102,7 +100,7 @@ impl Session {
         }
     }
 
-    fn is_too_old(&self, n: u64) -> bool {
+    pub(in crate::kv) fn is_too_old(&self, n: u64) -> bool {
         self.newest.saturating_sub(n) >= SEQ_WINDOW
     }
 
@@ -120,55 +118,6 @@ fn weight(n: u64, cached: &CachedReply) -> u64 {
     hash_words([n, cached.weight()])
 }
 
-impl Store {
-    pub(in crate::kv) fn seq(
-        &mut self,
-        id: u64,
-        n: u64,
-        mutation: &Mutation,
-        context: &mut Context<'_>,
-    ) -> Reply {
-        let session = self.sessions.get(&id);
-        let Some(session) = session.filter(|session| session.deadline_ms > self.time_ms) else {
-            return no_session(id);
-        };
-        if let Some(cached) = session.replies.get(&n) {
-            let reply = cached.replay(mutation);
-            self.renew(id);
-            return reply;
-        }
-        if session.is_too_old(n) {
-            let text = format!(
-                "sequence number {n} of session {id} is {SEQ_WINDOW} or more behind the latest ({}): the \
-                 outcome of any earlier attempt is unknown; this time nothing was done",
-                session.newest
-            );
-            return Reply::error(Code::Err, text);
-        }
-        if self.sessions.bytes() >= ANSWERS_MAX_BYTES {
-            return cache_full(SEQ);
-        }
-        let ledger = self.sessions.ledger();
-        if let Some(error) = Resource::SeqReplies.quota_error(ledger, context.user, &session.owner) {
-            return error;
-        }
-        let (reply, cached) = match self.execute_and_cache(mutation, context) {
-            Ok(done) => done,
-            Err(error) => return error,
-        };
-        self.sessions.update(&id, |session| session.cache(n, cached));
-        self.renew(id);
-        reply
-    }
-
-    fn renew(&mut self, id: u64) {
-        let time_ms = self.time_ms;
-        self.sessions.update(&id, |session| {
-            session.deadline_ms = time_ms.saturating_add(session.ttl_ms);
-        });
-    }
-}
-
 pub(in crate::kv) fn no_session(id: u64) -> Reply {
     let text = format!("there is no session {id}: it has ended or was never opened; nothing was done");
     Reply::error(Code::NoSession, text)
@@ -182,12 +131,13 @@ mod tests {
 
     use super::*;
     use crate::base::rng::Rng;
+    use crate::kv::{ANSWERS_MAX_BYTES, Store};
     use crate::kv::{Command, Error};
 
     #[test]
     fn the_largest_sequence_number_is_cached_like_any_other() {
         let mut session = Session::new(1000, 1000, User::ANONYMOUS);
-        let cached = CachedReply::new(&Command::FlushAll.into(), &Reply::Ok);
+        let cached = CachedReply::new(0, &Reply::Ok);
         session.cache(u64::MAX, cached);
         assert_eq!(session.replies().len(), 1);
         assert_eq!(session.recounted().weight(&1), session.weight(&1));

@@ -9,7 +9,6 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 
 use crate::base::tree::Tree;
-use crate::kv::apply::control::Settings;
 use crate::kv::keyspace::key::Key;
 use crate::kv::keyspace::notify::EventFilter;
 use crate::kv::keyspace::{Keyspace, Record};
@@ -17,9 +16,10 @@ use crate::kv::state::dedup::once::{Token, TokenId};
 use crate::kv::state::dedup::session::Session;
 use crate::kv::state::lease::Lease;
 use crate::kv::state::script_cache::CachedScript;
+use crate::kv::state::settings::Settings;
 use crate::kv::state::store::state_hash;
 use crate::kv::state::timed::{Timed, weigh};
-use crate::kv::{FeatureLevel, Scan, Store, ValueType};
+use crate::kv::{FeatureLevel, Store, ValueType};
 
 /// An O(1) copy of the state after one entry. It keeps overwritten data alive, so drop it promptly, and drop a large
 /// one in the background.
@@ -37,6 +37,28 @@ pub struct View {
     bytes: u64,
     hash: u64,
     pub(in crate::kv) has_collections: bool,
+}
+
+/// A range read, performed in chunks over a [`View`] so that it stalls no other client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Scan {
+    /// The first key, included.
+    pub from: Bytes,
+    /// The end, not included; `None` is the end of the keys.
+    pub to: Option<Bytes>,
+    /// The maximum number of keys.
+    pub limit: Option<u64>,
+}
+
+impl Scan {
+    /// A range without a limit.
+    pub(crate) fn new(from: Bytes, to: Option<Bytes>) -> Scan {
+        Scan {
+            from,
+            to,
+            limit: None,
+        }
+    }
 }
 
 impl View {
@@ -66,7 +88,7 @@ impl View {
             .map(|(key, record)| {
                 (
                     Bytes::copy_from_slice(key.as_slice()),
-                    record.value.string().cloned().unwrap_or_default(),
+                    record.string().cloned().unwrap_or_default(),
                 )
             })
             .take(limit.unwrap_or(usize::MAX))
@@ -110,7 +132,7 @@ impl View {
             if record.is_expired(self.time_ms) {
                 continue;
             }
-            on = visit(key.as_slice(), record.value.kind(), record.value.string());
+            on = visit(key.as_slice(), record.kind(), record.string());
             left = left.map(|left| left - 1);
         }
         None
@@ -179,11 +201,7 @@ impl View {
             sum = sum.wrapping_add(session.recounted().weight(id));
         }
         for (key, record) in &self.map {
-            let counted = Record {
-                digest: record.value.recompute_digest(key.as_slice()),
-                ..record.clone()
-            };
-            sum = sum.wrapping_add(counted.weight());
+            sum = sum.wrapping_add(record.recompute_weight(key.as_slice()));
         }
         sum = sum.wrapping_add(self.settings.weight());
         state_hash(sum, self.time_ms, self.cluster_id)
@@ -208,7 +226,7 @@ impl View {
     pub(crate) fn count_types(&self) -> BTreeMap<&'static str, u64> {
         let mut counts = BTreeMap::new();
         for (_, record) in &self.map {
-            *counts.entry(record.value.kind().name()).or_default() += 1;
+            *counts.entry(record.kind().name()).or_default() += 1;
         }
         counts
     }

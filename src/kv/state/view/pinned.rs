@@ -9,15 +9,7 @@ impl View {
     /// replies, and the tree nodes around them. Takes time in proportion to the difference.
     pub(crate) fn unshared_bytes(&self, newer: &View) -> usize {
         let keys = self.map.unshared_bytes(&newer.map, |key, old, new| {
-            let is_unchanged = new.is_some_and(|new| new.revision == old.revision);
-            let value_bytes = old.value.unshared_bytes(new.map(|new| &new.value));
-            // A key that was written may have been deleted and allocated again in between.
-            let key_bytes = if is_unchanged && value_bytes == 0 {
-                0
-            } else {
-                key.as_slice().len()
-            };
-            key_bytes + value_bytes
+            old.unshared_bytes(key.as_slice(), new)
         });
         keys + unshared(&self.leases, &newer.leases)
             + unshared(&self.sessions, &newer.sessions)

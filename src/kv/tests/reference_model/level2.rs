@@ -149,7 +149,7 @@ fn run(seed: u64) -> usize {
         }
         assert_eq!(reply, expected, "seed {seed}, index {index}, {entry:?}");
         if index % 50 == 0 {
-            store.keys.check();
+            store.check_keys();
             store.leases.check();
             store.sessions.check();
             store.tokens.check();

@@ -1,8 +1,9 @@
-//! The clients of this node that wait in a blocking pop.
+//! The clients of this node that wait in a blocking command.
 //!
 //! Waiting is local and writes nothing. When the applied state shows an element, the longest-waiting client *claims* it
 //! and the node submits an ordinary pop for that client. The log decides: if another node's pop came first, this one
 //! finds nothing, and the client waits on in its old position. Claims keep one element from waking several clients.
+//! A command that only reads claims nothing, and runs on the local state after a sync.
 //!
 //! The local state may lag, so a client starts or resumes waiting only after a *sync*: a linearizable read. A timeout
 //! or an interruption takes effect only while no pop is in flight, so it never drops an element.
@@ -12,11 +13,12 @@ mod queues;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::kv::{BlockingPop, Code, Error, FeatureLevel, Query, Read, Reply, Shape, Store, User, Write};
+use crate::kv::{Blocking, Budget, Code, Error, Query, Read, Reply, Shape, Statement, Store, User, Write};
 use crate::node::api::{Answer, Answers, Outcome, ReadMode, Task};
 use crate::node::context::Local;
 use crate::node::feeds::Feeds;
@@ -50,8 +52,10 @@ pub struct Blocked {
 struct Waiter {
     client: u64,
     local: Local,
-    pop: BlockingPop,
+    command: Arc<dyn Blocking>,
     phase: Phase,
+    /// The read to run when the sync in flight completes.
+    read: Option<Read>,
     /// Whether the keys were found empty, and of the right type, after the request arrived.
     has_blocked: bool,
     deadline: Option<Ticks>,
@@ -99,20 +103,28 @@ impl Blocked {
         self.sender.clone()
     }
 
-    pub fn admit(&mut self, store: &Store, now: Ticks, client: u64, pop: BlockingPop, local: Local) {
+    pub fn admit(
+        &mut self,
+        store: &Store,
+        now: Ticks,
+        client: u64,
+        command: Arc<dyn Blocking>,
+        local: Local,
+    ) {
         self.last_id += 1;
         let id = self.last_id;
         // The current millisecond has partly passed.
-        let deadline = (pop.timeout_ms > 0).then(|| now.after(pop.timeout_ms + 1));
+        let deadline = (command.timeout_ms() > 0).then(|| now.after(command.timeout_ms() + 1));
         self.timeouts.extend(deadline.map(|at| (at, id)));
         self.by_client.insert(client, id);
-        self.queues.join(id, &pop);
-        let ready = self.queues.ready_key(store, id, &pop);
+        self.queues.join(id, &command);
+        let ready = self.queues.ready_key(store, id, &command);
         let waiter = Waiter {
             client,
             local,
-            pop,
+            command,
             phase: Phase::Syncing,
+            read: None,
             has_blocked: false,
             deadline,
             interruption: None,
@@ -189,6 +201,15 @@ impl Blocked {
             return self.queues.release(id);
         };
         let was_popping = std::mem::replace(&mut waiter.phase, Phase::Syncing) == Phase::Popping;
+        let reply = match waiter.read.take() {
+            Some(read) if !matches!(reply, Reply::Error(_)) => store.db().read_within(
+                &read,
+                &User::ANONYMOUS,
+                0,
+                &mut Budget::for_reads(store.work_limit(None)),
+            ),
+            _ => reply,
+        };
         let is_temporary =
             |error: &Error| matches!(error.code, Code::TryAgain | Code::ClusterDown | Code::Busy);
         match reply.shape() {
@@ -218,12 +239,16 @@ impl Blocked {
             return;
         };
         self.queues.release(id);
-        self.queues.join(id, &waiter.pop);
+        self.queues.join(id, &waiter.command);
         if !waiter.has_blocked {
             // The pop itself reports a wrong type or a feature level that is too low.
-            let would_fail = store.level() < FeatureLevel::V2 || waiter.pop.has_wrong_type(store);
-            let first_key = || waiter.pop.sources().first().filter(|_| would_fail).cloned();
-            if let Some(key) = self.queues.ready_key(store, id, &waiter.pop).or_else(first_key) {
+            let would_fail = waiter.command.would_fail(store.db());
+            let first_key = || waiter.command.sources().first().filter(|_| would_fail).cloned();
+            if let Some(key) = self
+                .queues
+                .ready_key(store, id, &waiter.command)
+                .or_else(first_key)
+            {
                 return self.start_pop(store, id, key);
             }
         }
@@ -264,13 +289,15 @@ impl Blocked {
         }
         waiter.phase = Phase::Popping;
         // As in Redis, a new request tries its keys in order, and a blocked one is served by the key that woke it.
-        let pop = if waiter.has_blocked {
-            waiter.pop.only_from(&key)
-        } else {
-            waiter.pop.clone()
-        };
-        self.queues.claim(store, id, &waiter.pop, key);
-        self.outgoing.push((id, Write::new(pop.into(), None).into()));
+        let attempt = waiter.command.attempt(waiter.has_blocked.then_some(&key));
+        self.queues.claim(store, id, &waiter.command, key);
+        match attempt {
+            Statement::Write(pop) => self.outgoing.push((id, Write::new(pop, None).into())),
+            Statement::Read(read) => {
+                waiter.read = Some(read);
+                self.start_sync(id);
+            }
+        }
     }
 
     /// Ends a wait as soon as that is safe. Returns `false` if the client is gone or is already being served.
@@ -299,7 +326,7 @@ impl Blocked {
             return;
         };
         self.by_client.remove(&waiter.client);
-        self.queues.leave(id, &waiter.pop);
+        self.queues.leave(id, &waiter.command);
         if let Some(at) = waiter.deadline {
             self.timeouts.remove(&(at, id));
         }

@@ -1,22 +1,38 @@
 //! For each key, the blocked clients in order of arrival and the elements that others have claimed.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::kv::{BlockingPop, History, Store, ValueType};
+use crate::kv::{Blocking, History, Pool, Store};
 
-/// A key, and the type that its waiters expect.
+/// Identifies a queue.
 #[derive(Clone, Debug)]
 pub(super) struct Source {
     pub(super) key: Bytes,
-    kind: ValueType,
+    line: Line,
+}
+
+/// Which of a key's queues a waiter is in.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Line {
+    Shared(Pool),
+    /// A waiter that consumes nothing competes with no other.
+    Own(u64),
+}
+
+impl Line {
+    fn of(id: u64, command: &Arc<dyn Blocking>) -> Line {
+        command
+            .consumes()
+            .map_or(Line::Own(id), |taken| Line::Shared(taken.pool))
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Queues {
-    /// A key has a queue for each expected type.
-    by_key: BTreeMap<Bytes, Vec<Queue>>,
+    by_key: BTreeMap<Bytes, BTreeMap<Line, Queue>>,
     claims: BTreeMap<u64, Claim>,
     /// The queues that may have a client to serve, in the order of their changes.
     changed: VecDeque<Source>,
@@ -24,11 +40,10 @@ pub(super) struct Queues {
     noticed: Option<(u64, u64)>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Queue {
-    kind: ValueType,
     /// The waiters without a claim.
-    waiting: BTreeSet<u64>,
+    waiting: BTreeMap<u64, Arc<dyn Blocking>>,
     claimed: u64,
 }
 
@@ -45,27 +60,28 @@ impl Queues {
         self.by_key.is_empty() && self.claims.is_empty()
     }
 
-    pub(super) fn join(&mut self, id: u64, pop: &BlockingPop) {
+    pub(super) fn join(&mut self, id: u64, command: &Arc<dyn Blocking>) {
         if self.is_empty() {
             // The history is not read while there are no queues.
             self.noticed = None;
         }
-        for source in sources(pop) {
-            self.update(source, |queue| _ = queue.waiting.insert(id));
+        for source in sources(id, command) {
+            self.update(source, |queue| _ = queue.waiting.insert(id, command.clone()));
         }
     }
 
-    pub(super) fn leave(&mut self, id: u64, pop: &BlockingPop) {
-        for source in sources(pop) {
+    pub(super) fn leave(&mut self, id: u64, command: &Arc<dyn Blocking>) {
+        for source in sources(id, command) {
             self.update(source, |queue| _ = queue.waiting.remove(&id));
         }
     }
 
     /// Takes a waiter out of its queues, and reserves the elements of `key` that it is about to pop.
-    pub(super) fn claim(&mut self, store: &Store, id: u64, pop: &BlockingPop, key: Bytes) {
-        let (kind, revision) = (pop.kind(), store.revision(&key));
-        let elements = pop.count().min(store.elements_of(&key, kind));
-        let source = Source { key, kind };
+    pub(super) fn claim(&mut self, store: &Store, id: u64, command: &Arc<dyn Blocking>, key: Bytes) {
+        let (line, revision) = (Line::of(id, command), store.db().revision(&key));
+        let wanted = command.consumes().map_or(0, |taken| taken.count);
+        let elements = wanted.min(command.available(store.db(), &key));
+        let source = Source { key, line };
         self.update(source.clone(), |queue| queue.claimed += elements);
         self.claims.insert(
             id,
@@ -75,7 +91,7 @@ impl Queues {
                 revision,
             },
         );
-        self.leave(id, pop);
+        self.leave(id, command);
     }
 
     pub(super) fn release(&mut self, id: u64) {
@@ -88,26 +104,19 @@ impl Queues {
     pub(super) fn is_claim_outdated(&self, store: &Store, id: u64) -> bool {
         self.claims
             .get(&id)
-            .is_none_or(|claim| store.revision(&claim.source.key) != claim.revision)
+            .is_none_or(|claim| store.db().revision(&claim.source.key) != claim.revision)
     }
 
     /// The first waiter of a queue, if there is an unclaimed element for it.
     pub(super) fn next_in_line(&self, store: &Store, source: &Source) -> Option<u64> {
-        let queue = self
-            .by_key
-            .get(&source.key)?
-            .iter()
-            .find(|queue| queue.kind == source.kind)?;
-        queue
-            .waiting
-            .first()
-            .copied()
-            .filter(|_| store.elements_of(&source.key, source.kind) > queue.claimed)
+        let queue = self.by_key.get(&source.key)?.get(&source.line)?;
+        let (id, command) = queue.waiting.first_key_value()?;
+        (command.available(store.db(), &source.key) > queue.claimed).then_some(*id)
     }
 
     /// The first key for which this waiter is next in line.
-    pub(super) fn ready_key(&self, store: &Store, id: u64, pop: &BlockingPop) -> Option<Bytes> {
-        sources(pop)
+    pub(super) fn ready_key(&self, store: &Store, id: u64, command: &Arc<dyn Blocking>) -> Option<Bytes> {
+        sources(id, command)
             .find(|source| self.next_in_line(store, source) == Some(id))
             .map(|source| source.key)
     }
@@ -118,10 +127,10 @@ impl Queues {
 
     /// Marks the queues whose keys have changed, or all if the history has a gap, as it does after a snapshot.
     pub(super) fn notice_changes(&mut self, history: &History) {
-        let mark = |(key, queues): (&Bytes, &Vec<Queue>)| {
-            self.changed.extend(queues.iter().map(|queue| Source {
+        let mark = |(key, queues): (&Bytes, &BTreeMap<Line, Queue>)| {
+            self.changed.extend(queues.keys().map(|line| Source {
                 key: key.clone(),
-                kind: queue.kind,
+                line: line.clone(),
             }));
         };
         match self.noticed.replace((history.newest(), history.end())) {
@@ -137,28 +146,22 @@ impl Queues {
 
     /// Changes a queue, which exists only while it has waiters or claims.
     fn update(&mut self, source: Source, change: impl FnOnce(&mut Queue)) {
-        let (queues, kind) = (self.by_key.entry(source.key.clone()).or_default(), source.kind);
-        let mut queue = match queues.iter().position(|queue| queue.kind == kind) {
-            Some(at) => queues.swap_remove(at),
-            None => Queue {
-                kind,
-                waiting: BTreeSet::new(),
-                claimed: 0,
-            },
-        };
-        change(&mut queue);
+        let queues = self.by_key.entry(source.key.clone()).or_default();
+        let queue = queues.entry(source.line.clone()).or_default();
+        change(queue);
         if queue.claimed > 0 || !queue.waiting.is_empty() {
-            queues.push(queue);
-            self.changed.push_back(source);
-        } else if queues.is_empty() {
+            return self.changed.push_back(source);
+        }
+        queues.remove(&source.line);
+        if queues.is_empty() {
             self.by_key.remove(&source.key);
         }
     }
 }
 
-fn sources(pop: &BlockingPop) -> impl Iterator<Item = Source> {
-    pop.sources().iter().map(|key| Source {
+fn sources(id: u64, command: &Arc<dyn Blocking>) -> impl Iterator<Item = Source> {
+    command.sources().iter().map(move |key| Source {
         key: key.clone(),
-        kind: pop.kind(),
+        line: Line::of(id, command),
     })
 }

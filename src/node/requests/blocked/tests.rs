@@ -1,7 +1,7 @@
 //! Drives [`Blocked`] against a store, with control over when its tasks complete.
 
 use super::*;
-use crate::kv::{Mutation, Statement};
+use crate::kv::{AwaitLength, Mutation, Statement};
 
 struct Node {
     store: Store,
@@ -48,13 +48,17 @@ impl Node {
     }
 
     fn admit(&mut self, line: &str) -> Client {
-        let ((answers, inbox), pop) = (mpsc::unbounded_channel(), parse(line).blocking().unwrap().clone());
+        self.admit_command(parse(line).blocking().unwrap())
+    }
+
+    fn admit_command(&mut self, command: Arc<dyn Blocking>) -> Client {
+        let (answers, inbox) = mpsc::unbounded_channel();
         self.clients += 1;
         self.blocked.admit(
             &self.store,
             self.now,
             self.clients,
-            pop,
+            command,
             Local { answers, ticket: 0 },
         );
         Client(inbox)
@@ -192,4 +196,18 @@ fn a_snapshot_wakes_the_first_connected_client_and_a_rejected_pop_is_retried() {
     assert_eq!(node.settle(), 0);
     node.now = node.blocked.deadline().unwrap();
     assert_eq!((node.settle(), client.reply()), (1, popped("q", "a")));
+}
+
+#[test]
+fn a_change_wakes_every_reader_that_is_ready_without_a_write() {
+    let mut node = Node::new();
+    let mut clients = [2, 1, 1].map(|length| node.admit_command(Arc::new(AwaitLength("k".into(), length))));
+    assert_eq!(node.settle(), 0);
+    let value = |text: &'static str| Some(Reply::Value(text.into()));
+    for expected in [[None, value("a"), value("a")], [value("aa"), None, None]] {
+        node.write("APPEND k a");
+        assert_eq!(node.settle(), 0);
+        assert_eq!(clients.each_mut().map(Client::reply), expected);
+    }
+    assert!(node.blocked.is_idle());
 }

@@ -147,7 +147,7 @@ impl World {
         }
         for entry in &append.entries {
             assert!(
-                !matches!(&entry.payload, Payload::Command(bytes) if kv::decode_entry(bytes.clone()).is_err()),
+                !matches!(&entry.payload, Payload::Command(bytes) if !is_base_entry(bytes)),
                 "feature level: node {} sends entry {} to node {}, which cannot read it",
                 envelope.from,
                 entry.id,
@@ -200,4 +200,9 @@ impl World {
             .iter()
             .all(|membership| membership.contains(NodeId(id)))
     }
+}
+
+#[expect(deprecated, reason = "it stands in for the decoder of release 0.1.0")]
+fn is_base_entry(entry: &bytes::Bytes) -> bool {
+    kv::decode_entry(entry.clone()).is_ok()
 }

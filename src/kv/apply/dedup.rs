@@ -1,0 +1,159 @@
+//! Runs a write under `ONCE` or `SEQ`, or returns its cached reply. The tables are in `state::dedup`.
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::kv::keyspace::key::Key;
+use crate::kv::ops::Context;
+use crate::kv::state::dedup::cached_reply::{CachedReply, ONCE, SEQ, cache_full};
+use crate::kv::state::dedup::once::{Token, TokenId};
+use crate::kv::state::dedup::session::no_session;
+use crate::kv::state::ownership::Access;
+use crate::kv::state::quota::Resource;
+use crate::kv::{
+    ANSWERS_MAX_BYTES, Code, Mutation, REMEMBERED_MAX_BYTES, Reply, SEQ_WINDOW, Store, User, answer_too_long,
+};
+
+impl Store {
+    /// The cached reply that decides this use of a token. The user's own takes precedence.
+    pub(in crate::kv) fn cached_reply(
+        &self,
+        token: &[u8],
+        user: &User,
+        mutation: &Mutation,
+        time_ms: u64,
+    ) -> Option<&CachedReply> {
+        let first = TokenId {
+            token: Key::new(token),
+            owner: User::ANONYMOUS,
+        };
+        let uses = self
+            .tokens
+            .map()
+            .iter_from(&first)
+            .take_while(|(id, _)| id.token == first.token);
+        let mut found = None;
+        for (id, known) in uses.filter(|(_, known)| known.deadline_ms > time_ms) {
+            if id.owner.name() == user.name() {
+                return Some(&known.cached);
+            }
+            // A restricted user must not be able to hand its own lease or session to an administrator.
+            let is_shared = id.owner.has_all_keys()
+                || !mutation.accesses().any(|access| matches!(access, Access::Create));
+            if id.owner.is_anonymous()
+                || user.has_all_keys() && is_shared && known.cached.fingerprint == fingerprint(mutation)
+            {
+                found = found.or(Some(&known.cached));
+            }
+        }
+        found
+    }
+
+    pub(in crate::kv) fn once(
+        &mut self,
+        token: &Bytes,
+        window_ms: u64,
+        mutation: &Mutation,
+        context: &mut Context<'_>,
+    ) -> Reply {
+        let user = context.user;
+        if let Some(cached) = self.cached_reply(token, user, mutation, self.time_ms) {
+            return cached.replay(fingerprint(mutation));
+        }
+        if self.tokens.bytes() >= ANSWERS_MAX_BYTES {
+            return cache_full(ONCE);
+        }
+        if let Some(error) = Resource::OnceReplies.quota_error(self.tokens.ledger(), user, user) {
+            return error;
+        }
+        let (reply, cached) = match self.execute_and_cache(mutation, context) {
+            Ok(done) => done,
+            Err(error) => return error,
+        };
+        let deadline_ms = self.time_ms.saturating_add(window_ms);
+        let id = TokenId {
+            token: Key::new(token),
+            owner: self.tokens.ledger().intern(user),
+        };
+        self.tokens.put(id, Token { deadline_ms, cached });
+        reply
+    }
+
+    pub(in crate::kv) fn seq(
+        &mut self,
+        id: u64,
+        n: u64,
+        mutation: &Mutation,
+        context: &mut Context<'_>,
+    ) -> Reply {
+        let session = self.sessions.get(&id);
+        let Some(session) = session.filter(|session| session.deadline_ms > self.time_ms) else {
+            return no_session(id);
+        };
+        if let Some(cached) = session.replies().get(&n) {
+            let reply = cached.replay(fingerprint(mutation));
+            self.renew_session(id);
+            return reply;
+        }
+        if session.is_too_old(n) {
+            let text = format!(
+                "sequence number {n} of session {id} is {SEQ_WINDOW} or more behind the latest ({}): the \
+                 outcome of any earlier attempt is unknown; this time nothing was done",
+                session.newest()
+            );
+            return Reply::error(Code::Err, text);
+        }
+        if self.sessions.bytes() >= ANSWERS_MAX_BYTES {
+            return cache_full(SEQ);
+        }
+        let ledger = self.sessions.ledger();
+        if let Some(error) = Resource::SeqReplies.quota_error(ledger, context.user, &session.owner) {
+            return error;
+        }
+        let (reply, cached) = match self.execute_and_cache(mutation, context) {
+            Ok(done) => done,
+            Err(error) => return error,
+        };
+        self.sessions.update(&id, |session| session.cache(n, cached));
+        self.renew_session(id);
+        reply
+    }
+
+    fn renew_session(&mut self, id: u64) {
+        let time_ms = self.time_ms;
+        self.sessions.update(&id, |session| {
+            session.deadline_ms = time_ms.saturating_add(session.ttl_ms);
+        });
+    }
+
+    /// Executes a write and prepares its reply for the cache. Fails without effect if the reply would be too long.
+    fn execute_and_cache(
+        &mut self,
+        mutation: &Mutation,
+        context: &mut Context<'_>,
+    ) -> Result<(Reply, CachedReply), Reply> {
+        let bytes = mutation.reply_bytes(self.db());
+        if bytes > REMEMBERED_MAX_BYTES {
+            return Err(answer_too_long(bytes));
+        }
+        let reply = mutation.execute(&mut self.db_mut(), context);
+        let cached = CachedReply::new(fingerprint(mutation), &reply);
+        Ok((reply, cached))
+    }
+}
+
+/// Ignores watched keys, because a retry on another connection has watched other revisions, or none.
+pub(in crate::kv) fn fingerprint(mutation: &Mutation) -> u64 {
+    if let Some(effects) = mutation.effects() {
+        return effects.fingerprint;
+    }
+    let mut out = Vec::new();
+    match mutation {
+        Mutation::Transaction { watched, steps } if !watched.is_empty() => {
+            let (watched, steps) = (Vec::new(), steps.clone());
+            Mutation::Transaction { watched, steps }.encode(&mut out);
+        }
+        mutation => mutation.encode(&mut out),
+    }
+    xxh3_64(&out)
+}

@@ -1,0 +1,83 @@
+//! The entry points that only programs written for release 0.1.0 use. They convert to the types of a node.
+#![allow(deprecated)]
+
+mod encoding;
+
+use bytes::Bytes;
+
+use crate::kv::{Command, LOOKUP_BATCH_SIZE, Mutation, Reply, SetAnswer, Store, TrialBudget, Write};
+
+pub use encoding::{decode_command, decode_entry, encode_command, encode_entry};
+
+/// The name of [`LOOKUP_BATCH_SIZE`] in release 0.1.0.
+#[deprecated(since = "0.1.2", note = "use `LOOKUP_BATCH_SIZE`")]
+pub const TOGETHER: usize = LOOKUP_BATCH_SIZE;
+
+impl Command {
+    /// Whether it may be a step of a transaction.
+    #[deprecated(since = "0.1.2", note = "a node no longer uses it")]
+    pub fn may_be_step(&self) -> bool {
+        self.scope().allows_step()
+    }
+
+    /// The key whose previous value it returns, if any.
+    #[deprecated(since = "0.1.2", note = "a node no longer uses it")]
+    pub fn answered_key(&self) -> Option<&Bytes> {
+        match self {
+            Command::Set { key, answer, .. } if *answer == SetAnswer::OldValue => Some(key),
+            Command::GetDelete { key } | Command::GetExpire { key, .. } => Some(key),
+            _ => None,
+        }
+    }
+
+    /// Whether its reply may contain values.
+    #[deprecated(since = "0.1.2", note = "a node no longer uses it")]
+    pub fn answers_values(&self) -> bool {
+        let command = self.unwrapped();
+        matches!(command, Command::Transaction { .. }) || command.answered_key().is_some()
+    }
+}
+
+impl Store {
+    /// Applies a command. `index` and `time_ms` are as for [`Store::apply_entry`].
+    #[deprecated(
+        since = "0.1.2",
+        note = "use `Store::apply_entry` with `LogEntry::Write(command.into())`"
+    )]
+    pub fn apply(&mut self, index: u64, time_ms: u64, command: &Command) -> Reply {
+        self.apply_write(index, time_ms, &command.clone().into())
+    }
+
+    /// The maximum growth of [`Store::bytes`] from this command. An overwritten value is subtracted only if the command
+    /// is applied next (`is_next`), since it might otherwise be gone by then. A copy counts the current size of its
+    /// source.
+    #[deprecated(since = "0.1.2", note = "a node no longer uses it")]
+    pub fn growth(&self, command: &Command, is_next: bool) -> u64 {
+        Mutation::from(command.unwrapped().clone()).growth(self.db(), is_next)
+    }
+
+    /// Whether a reply to this command is cached at `time_ms`, so that it would change nothing.
+    #[deprecated(since = "0.1.2", note = "a node no longer uses it")]
+    pub fn is_repeat(&self, command: &Command, time_ms: u64) -> bool {
+        self.is_retry(&command.clone().into(), time_ms)
+    }
+
+    /// A hash that a command under `ONCE` or `SEQ` shares with its retries; `None` for other commands.
+    #[deprecated(since = "0.1.2", note = "a node no longer uses it")]
+    pub fn repeat_of(command: &Command) -> Option<u64> {
+        Write::from(command.clone()).retry_id()
+    }
+
+    /// The number of value bytes that would be cached for retries of this command.
+    #[deprecated(since = "0.1.2", note = "a node no longer uses it")]
+    pub fn remembered_bytes(&self, command: &Command) -> usize {
+        self.cached_bytes(&command.clone().into(), &TrialBudget::default())
+    }
+
+    /// The error with which a leader rejects a transaction that would revoke more than
+    /// [`LEASE_KEYS_MAX`](crate::kv::LEASE_KEYS_MAX) keys.
+    #[deprecated(since = "0.1.2", note = "a node no longer uses it")]
+    pub fn refusal_to_revoke(&self, command: &Command) -> Option<Reply> {
+        self.revocation_error(&command.clone().into())
+    }
+}

@@ -1,0 +1,76 @@
+//! The key changes of the current entry, from which the change feed is made.
+
+use bytes::Bytes;
+
+use super::Record;
+use super::key::Key;
+use crate::base::tree::Tree;
+
+/// The capacity for changes that is retained between entries.
+const KEPT_CAPACITY: usize = 1024;
+const KEPT_VALUE_BYTES: usize = 64 << 10;
+
+/// The key changes of the current entry, in order.
+#[derive(Clone, Debug, Default)]
+pub(in crate::kv) struct Changes {
+    pub(in crate::kv) list: Vec<Change>,
+    /// The small values, concatenated. Sharing one with the map would cost an allocation.
+    pub(in crate::kv) values: Vec<u8>,
+}
+
+#[derive(Clone, Debug)]
+pub(in crate::kv) enum Change {
+    /// With the length of the value, which is the next one in `values`.
+    Set(Key, usize),
+    SetLarge(Key, Bytes),
+    Collection(Key),
+    Delete(Key),
+    Expire(Key),
+    /// FLUSHALL: these keys are gone.
+    Clear(Tree<Key, Record>),
+}
+
+impl Changes {
+    /// Records a new value, by sharing it with the map or else by copying it.
+    pub(in crate::kv) fn set(&mut self, key: Key, value: &Bytes, is_shared: bool) {
+        let change = if is_shared {
+            Change::SetLarge(key, value.clone())
+        } else {
+            self.values.extend_from_slice(value);
+            Change::Set(key, value.len())
+        };
+        self.list.push(change);
+    }
+
+    /// Records a change that keeps the value. Only a tiny value is copied, since a transaction can repeat this 100,000
+    /// times.
+    pub(in crate::kv) fn keep(&mut self, key: Key, value: &Bytes) {
+        const TINY_BYTES: usize = 256;
+        self.set(key, value, value.len() >= TINY_BYTES);
+    }
+
+    /// The key holds a collection that was created or changed. The elements are not recorded.
+    pub(in crate::kv) fn collection(&mut self, key: Key) {
+        self.list.push(Change::Collection(key));
+    }
+
+    pub(in crate::kv) fn delete(&mut self, key: Key) {
+        self.list.push(Change::Delete(key));
+    }
+
+    pub(in crate::kv) fn expire(&mut self, key: Key) {
+        self.list.push(Change::Expire(key));
+    }
+
+    pub(in crate::kv) fn clear(&mut self, keys: Tree<Key, Record>) {
+        self.list.push(Change::Clear(keys));
+    }
+
+    /// Discards the unrecorded changes.
+    pub(in crate::kv) fn forget(&mut self) {
+        self.list.clear();
+        self.list.shrink_to(KEPT_CAPACITY);
+        self.values.clear();
+        self.values.shrink_to(KEPT_VALUE_BYTES);
+    }
+}

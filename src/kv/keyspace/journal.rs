@@ -1,0 +1,28 @@
+//! What writes leave behind besides the keys. None of it is part of the replicated state.
+
+use super::changes::Changes;
+use super::notify::{EventFilter, Outbox};
+use crate::kv::types::value::Value;
+
+/// The side effects of the current entry, and the counters of all entries so far.
+#[derive(Clone, Debug, Default)]
+pub(in crate::kv) struct Journal {
+    pub(in crate::kv) changes: Changes,
+    pub(in crate::kv) outbox: Outbox,
+    /// The large collections that the entry has removed.
+    pub(in crate::kv) retired: Vec<Value>,
+    /// See [`Store::written_bytes`](crate::kv::Store::written_bytes).
+    pub(in crate::kv) written_bytes: u64,
+    /// The number of keys that have expired.
+    pub(in crate::kv) expired: u64,
+}
+
+impl Journal {
+    /// Prepares for the next entry.
+    #[inline]
+    pub(in crate::kv) fn begin_entry(&mut self, events: EventFilter) {
+        self.retired.clear();
+        self.changes.forget();
+        self.outbox.reset(events);
+    }
+}

@@ -1,0 +1,45 @@
+//! Commands that wait until a key has something for them.
+//!
+//! The operation itself never waits, which is how it runs in a transaction or a script. For a plain request, the node
+//! holds it back, watches its keys, and submits an attempt when one is ready. A null reply means that it waits on.
+
+use bytes::Bytes;
+
+use super::Operation;
+use crate::kv::{Db, Statement, ValueType};
+
+/// What a node needs to know about a command that waits.
+pub(crate) trait Blocking: Operation {
+    /// The keys that it waits for, in the order in which it tries them.
+    fn sources(&self) -> &[Bytes];
+
+    /// 0 means no limit.
+    fn timeout_ms(&self) -> u64;
+
+    /// The number of elements that this key has for it. The key is ready if there is any.
+    fn available(&self, db: Db<'_>, key: &[u8]) -> u64;
+
+    /// What it takes from the other waiters. `None` for a read, so that an element wakes all such waiters.
+    fn consumes(&self) -> Option<Consumption>;
+
+    /// Whether an attempt would fail, so that a new request gets that error instead of waiting.
+    fn would_fail(&self, db: Db<'_>) -> bool;
+
+    /// The operation to run: on the key that woke it, or on all its keys.
+    fn attempt(&self, source: Option<&Bytes>) -> Statement;
+}
+
+/// The elements that a waiter takes.
+#[derive(Debug)]
+pub(crate) struct Consumption {
+    pub(crate) pool: Pool,
+    /// The maximum number.
+    pub(crate) count: u64,
+}
+
+/// Waiters on one key compete for the same elements if their pools are equal.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Pool {
+    /// The elements of a collection of this type.
+    Elements(ValueType),
+}

@@ -1,0 +1,46 @@
+//! A script as a client requests it, and as the log records it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::kv::codec::fields::{Malformed, Reader};
+use crate::kv::codec::{Field, enum_field};
+use crate::kv::{Grants, Mutation, Sha};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ScriptAction {
+    #[default]
+    Eval,
+    EvalReadOnly,
+    Load,
+    Kill,
+}
+
+enum_field!(ScriptAction, "unknown script action"; 0 => Eval, 1 => EvalReadOnly, 2 => Load, 3 => Kill);
+
+/// A request that needs the leader's interpreter.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ScriptRequest {
+    pub(crate) action: ScriptAction,
+    pub(crate) id: Sha,
+    /// `None` for `EVALSHA`.
+    pub(crate) source: Option<Bytes>,
+    pub(crate) keys: Vec<Bytes>,
+    pub(crate) args: Vec<Bytes>,
+    /// The caller's permissions; `None` on a node without `[auth]`. Those of a transaction's first script apply to
+    /// all, so that many short steps do not each repeat them.
+    pub(crate) grants: Option<Arc<Grants>>,
+}
+
+/// The write commands that a script ran, and its reply.
+#[derive(Debug, Default)]
+pub(crate) struct Effects {
+    /// The hash of the request if it came under `ONCE` or `SEQ`, otherwise 0.
+    pub(in crate::kv) fingerprint: u64,
+    /// The net growth of [`Store::bytes`], which may be negative.
+    pub(in crate::kv) growth: i64,
+    pub(in crate::kv) writes: Vec<Mutation>,
+    /// Encoded.
+    pub(in crate::kv) reply: Bytes,
+}

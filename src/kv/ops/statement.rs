@@ -1,0 +1,98 @@
+//! Parsed commands of any feature level: the extensible counterparts of [`Command`] and [`Query`]. `apply` runs them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::script::Effects;
+use super::{ReadOp, WriteOp};
+use crate::kv::{Blocking, Command, Query, ScriptRequest};
+
+/// A change to the state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Mutation {
+    /// A single command of release 0.1.0: neither a transaction, `ONCE` nor `SEQ`.
+    Base(Command),
+    /// `EXEC`, as [`Command::Transaction`], with steps of any feature level.
+    Transaction {
+        watched: Vec<(Bytes, u64)>,
+        steps: Vec<Statement>,
+    },
+    /// An operation of a later feature level.
+    Extension(Arc<dyn WriteOp>),
+    /// A script, which the leader replaces with its effects.
+    Script(Box<ScriptRequest>),
+}
+
+/// A parsed command, such as a step of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Statement {
+    Write(Mutation),
+    Read(Read),
+}
+
+/// A read that the store serves at once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Read {
+    /// A read of release 0.1.0.
+    Base(Query),
+    /// An operation of a later feature level.
+    Extension(Arc<dyn ReadOp>),
+}
+
+impl Mutation {
+    /// The command, if it is a single one of release 0.1.0.
+    pub(crate) fn base(&self) -> Option<&Command> {
+        if let Mutation::Base(command) = self {
+            Some(command)
+        } else {
+            None
+        }
+    }
+
+    /// The steps, if it is a transaction.
+    pub(crate) fn steps(&self) -> &[Statement] {
+        if let Mutation::Transaction { steps, .. } = self {
+            steps
+        } else {
+            &[]
+        }
+    }
+
+    pub(in crate::kv) fn effects(&self) -> Option<&Effects> {
+        match self {
+            Mutation::Extension(op) => op.as_effects(),
+            _ => None,
+        }
+    }
+
+    /// What it waits for, if a plain request for it blocks.
+    #[inline]
+    pub(crate) fn blocking(&self) -> Option<Arc<dyn Blocking>> {
+        match self {
+            Mutation::Extension(op) => op.blocking(),
+            _ => None,
+        }
+    }
+}
+
+impl Statement {
+    pub(in crate::kv) fn mutation(&self) -> Option<&Mutation> {
+        match self {
+            Statement::Write(mutation) => Some(mutation),
+            Statement::Read(_) => None,
+        }
+    }
+}
+
+impl From<Mutation> for Statement {
+    fn from(mutation: Mutation) -> Statement {
+        Statement::Write(mutation)
+    }
+}
+
+impl From<Read> for Statement {
+    fn from(read: Read) -> Statement {
+        Statement::Read(read)
+    }
+}

@@ -1,0 +1,483 @@
+//! Builds a state from chunks, and validates them.
+
+use std::num::NonZeroU64;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::collections::PartialCollection;
+use super::{
+    CACHED_REPLIES, HEAD, LEASES, RECORDS, SCRIPTS, SESSIONS, TOKENS, TYPED_RECORDS, VERSION,
+    VERSION_WITH_LEVEL,
+};
+use crate::kv::apply::encoding::entry::level;
+use crate::kv::apply::encoding::write::read_user;
+use crate::kv::codec::fields::{Malformed, Reader};
+use crate::kv::keyspace::Lifetime;
+use crate::kv::keyspace::key::Key;
+use crate::kv::state::dedup::cached_reply::CachedReply;
+use crate::kv::state::dedup::once::{TOKEN_MAX_BYTES, Token, TokenId};
+use crate::kv::state::dedup::session::{SESSIONS_MAX, Session};
+use crate::kv::state::lease::{LEASES_MAX, Lease};
+use crate::kv::state::script_cache::SOURCE_MAX_BYTES;
+use crate::kv::state::timed::Ledger;
+use crate::kv::state::user::NAME_MAX_BYTES;
+use crate::kv::types::Collection;
+use crate::kv::{FeatureLevel, KEY_MAX_BYTES, Store, User, VALUE_MAX_BYTES, decode_reply};
+
+/// Why a restore failed. The [`Restore`] must then be discarded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RestoreError {
+    /// A chunk is invalid or out of order.
+    #[error("chunk {chunk} of the snapshot is {malformed}")]
+    Malformed {
+        /// Its number; the first is 1.
+        chunk: u64,
+        /// What is wrong with it.
+        malformed: Malformed,
+    },
+
+    /// The stream ended too early.
+    #[error("the snapshot ends after {found} of {expected} keys")]
+    Incomplete {
+        /// The number of complete keys received.
+        found: u64,
+        /// The number that the head declares, or 0 without a head.
+        expected: u64,
+    },
+
+    /// The restored state does not match the head's hash.
+    #[error("snapshot hash mismatch: the keys hash to {found:016x}, but the header records {expected:016x}")]
+    Hash {
+        /// The hash of the restored state.
+        found: u64,
+        /// The hash in the head.
+        expected: u64,
+    },
+}
+
+/// A state being built from its chunks.
+#[derive(Debug, Default)]
+pub struct Restore {
+    pub(super) head: Option<Head>,
+    pub(super) store: Store,
+    /// The last key read.
+    last_key: Bytes,
+    /// Every second key of the chunk that is being read, see [`Restore::insert`].
+    later: Vec<(Bytes, Bytes, u64, Lifetime)>,
+    is_later: bool,
+    pub(super) partial: Option<Partial>,
+    collection: Option<PartialCollection>,
+    chunks: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Head {
+    pub(super) count: u64,
+    pub(super) bytes: u64,
+    pub(super) hash: u64,
+}
+
+/// An item whose value is incomplete.
+#[derive(Debug)]
+pub(super) struct Partial {
+    start: Start,
+    pub(super) value: Vec<u8>,
+    /// The number of missing bytes.
+    rest: usize,
+}
+
+/// What comes before the value of an item.
+#[derive(Debug)]
+enum Start {
+    Element,
+    CachedReply {
+        session: u64,
+        n: u64,
+        fingerprint: u64,
+    },
+    Token {
+        token: TokenId,
+        deadline_ms: u64,
+        fingerprint: u64,
+    },
+    Script {
+        rank: u64,
+    },
+    Record {
+        kind: u8,
+        key: Bytes,
+        revision: u64,
+        lifetime: Lifetime,
+    },
+}
+
+impl Start {
+    /// The kind of chunk in which the value continues.
+    fn kind(&self) -> u8 {
+        match self {
+            Start::CachedReply { .. } => CACHED_REPLIES,
+            Start::Token { .. } => TOKENS,
+            Start::Script { .. } => SCRIPTS,
+            Start::Record { kind, .. } => *kind,
+            Start::Element => TYPED_RECORDS,
+        }
+    }
+}
+
+impl Restore {
+    /// Starts a restore.
+    pub fn new() -> Restore {
+        Restore::default()
+    }
+
+    /// Adds the next chunk. Values are copied out of it.
+    ///
+    /// # Errors
+    /// [`RestoreError::Malformed`].
+    pub fn push(&mut self, chunk: Bytes) -> Result<(), RestoreError> {
+        self.chunks += 1;
+        self.read(chunk).map_err(|malformed| RestoreError::Malformed {
+            chunk: self.chunks,
+            malformed,
+        })
+    }
+
+    /// The number of complete keys received.
+    pub fn len(&self) -> u64 {
+        (self.store.len() + self.later.len()) as u64
+    }
+
+    /// Whether no complete key has been received.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Verifies and returns the state.
+    ///
+    /// # Errors
+    /// [`RestoreError::Incomplete`], [`RestoreError::Hash`].
+    pub fn finish(self) -> Result<Store, RestoreError> {
+        let found = self.len();
+        let Some(head) = self.head else {
+            return Err(RestoreError::Incomplete { found, expected: 0 });
+        };
+        if found != head.count || self.partial.is_some() || self.collection.is_some() {
+            let expected = head.count;
+            return Err(RestoreError::Incomplete { found, expected });
+        }
+        let hash = self.store.hash();
+        if hash != head.hash || self.store.bytes() != head.bytes {
+            return Err(RestoreError::Hash {
+                found: hash,
+                expected: head.hash,
+            });
+        }
+        Ok(self.store)
+    }
+
+    fn read(&mut self, chunk: Bytes) -> Result<(), Malformed> {
+        let mut reader = Reader::new(chunk.clone());
+        let has_level = chunk.starts_with(&[VERSION_WITH_LEVEL, HEAD]);
+        reader.version(if has_level { VERSION_WITH_LEVEL } else { VERSION })?;
+        match (reader.byte()?, &self.head) {
+            (HEAD, None) => self.read_head(&chunk, has_level, &mut reader),
+            (HEAD, Some(_)) => Err(reader.malformed("duplicate header")),
+            (_, None) => Err(reader.malformed("chunk before the header")),
+            (TYPED_RECORDS, _) if self.store.level() < FeatureLevel::V2 => {
+                Err(reader.malformed("collections at the base feature level"))
+            }
+            (kind @ (RECORDS..=TYPED_RECORDS | SCRIPTS), Some(head)) => {
+                let keys_max = head.count;
+                self.read_items(&mut reader, kind, keys_max)
+            }
+            _ => Err(reader.malformed("unknown chunk kind")),
+        }
+    }
+
+    fn read_head(&mut self, chunk: &[u8], has_level: bool, reader: &mut Reader) -> Result<(), Malformed> {
+        let (bytes, check) = chunk
+            .split_last_chunk::<8>()
+            .ok_or_else(|| reader.malformed("truncated"))?;
+        if *check != xxh3_64(bytes).to_le_bytes() {
+            return Err(reader.malformed("header checksum mismatch"));
+        }
+        if has_level {
+            self.store.settings.level = level(reader)?;
+            if self.store.level() == FeatureLevel::BASE {
+                return Err(reader.malformed("version 2 header at the base feature level"));
+            }
+            self.store.settings.clock_offset_ms = reader.signed()?;
+            self.store.settings.events = reader.field()?;
+        }
+        self.store.applied = reader.number()?;
+        self.store.time_ms = reader.number()?;
+        self.store.cluster_id = match reader.byte()? {
+            0 => None,
+            1 => Some(reader.array()?),
+            _ => return Err(reader.malformed("invalid cluster id field")),
+        };
+        let head = Head {
+            count: reader.number()?,
+            bytes: reader.number()?,
+            hash: u64::from_le_bytes(reader.array()?),
+        };
+        reader.array::<8>()?;
+        reader.end()?;
+        self.head = Some(head);
+        Ok(())
+    }
+
+    fn read_items(&mut self, reader: &mut Reader, kind: u8, keys_max: u64) -> Result<(), Malformed> {
+        if reader.is_empty() {
+            return Err(reader.malformed("empty chunk"));
+        }
+        if let Some(partial) = self.partial.take() {
+            if partial.start.kind() != kind {
+                return Err(reader.malformed("wrong chunk kind for the continuation of a value"));
+            }
+            self.take_value(partial, reader)?;
+        }
+        while !reader.is_empty() {
+            let start = match kind {
+                TYPED_RECORDS if self.collection.is_some() => Start::Element,
+                _ if self.collection.is_some() => return Err(reader.malformed("incomplete collection")),
+                LEASES => {
+                    self.read_lease(reader)?;
+                    continue;
+                }
+                SESSIONS => {
+                    self.read_session(reader)?;
+                    continue;
+                }
+                CACHED_REPLIES => self.start_of_cached_reply(reader)?,
+                TOKENS => self.start_of_token(reader)?,
+                SCRIPTS => Start::Script {
+                    rank: reader.number()?,
+                },
+                _ if self.len() >= keys_max => {
+                    return Err(reader.malformed("more keys than the header declares"));
+                }
+                _ => match self.start_of_record(reader, kind)? {
+                    Some(start) => start,
+                    None => continue,
+                },
+            };
+            let rest = usize::try_from(reader.number()?).unwrap_or(usize::MAX);
+            if rest > VALUE_MAX_BYTES && matches!(start, Start::Record { .. }) {
+                return Err(reader.malformed("value too long"));
+            }
+            if rest > SOURCE_MAX_BYTES && kind == SCRIPTS {
+                return Err(reader.malformed("script too long"));
+            }
+            if rest > Collection::ENCODED_MAX_BYTES && matches!(start, Start::Element) {
+                return Err(reader.malformed("element too long"));
+            }
+            let value = Vec::new();
+            self.take_value(Partial { start, value, rest }, reader)?;
+        }
+        for (key, value, revision, lifetime) in self.later.drain(..) {
+            self.store.db_mut().restore(&key, &value, revision, lifetime);
+        }
+        // A slice would keep the chunk alive.
+        self.last_key = Bytes::copy_from_slice(&self.last_key);
+        Ok(())
+    }
+
+    /// Inserting in order would leave every tree node half empty after its split. Every second key is therefore
+    /// deferred to the end of its chunk, where it fills those nodes.
+    fn insert(&mut self, key: Bytes, value: Bytes, revision: u64, lifetime: Lifetime) {
+        if self.is_later {
+            self.later.push((key, value, revision, lifetime));
+        } else {
+            self.store.db_mut().restore(&key, &value, revision, lifetime);
+        }
+        self.is_later = !self.is_later;
+    }
+
+    fn read_owner(&self, reader: &mut Reader, ledger: &Ledger) -> Result<User, Malformed> {
+        if self.store.level() < FeatureLevel::V2 {
+            return Ok(User::ANONYMOUS);
+        }
+        let owner = read_user(reader)?;
+        if owner.name().is_some_and(|name| name.len() > NAME_MAX_BYTES) {
+            return Err(reader.malformed("a user name that is too long"));
+        }
+        Ok(ledger.intern(&owner))
+    }
+
+    fn read_lease(&mut self, reader: &mut Reader) -> Result<(), Malformed> {
+        let owner = self.read_owner(reader, self.store.leases.ledger())?;
+        let last = self.store.leases.last().map_or(0, |id| id.get());
+        let id = self.next_number(reader, last)?;
+        if self.store.leases.len() >= LEASES_MAX {
+            return Err(reader.malformed("too many leases"));
+        }
+        let lease = Lease {
+            ttl_ms: reader.number()?,
+            deadline_ms: reader.number()?,
+            grace_used: self.store.level() >= FeatureLevel::V2 && reader.flag()?,
+            owner,
+        };
+        self.store.leases.put(id, lease);
+        Ok(())
+    }
+
+    fn read_session(&mut self, reader: &mut Reader) -> Result<(), Malformed> {
+        let owner = self.read_owner(reader, self.store.sessions.ledger())?;
+        let last = self.store.sessions.last().copied().unwrap_or(0);
+        let id = self.next_number(reader, last)?;
+        if self.store.sessions.len() >= SESSIONS_MAX {
+            return Err(reader.malformed("too many sessions"));
+        }
+        let session = Session::new(reader.number()?, reader.number()?, owner);
+        self.store.sessions.put(id.get(), session);
+        Ok(())
+    }
+
+    /// Reads the id of a lease or session, which must be an applied index above `last`.
+    fn next_number(&self, reader: &mut Reader, last: u64) -> Result<NonZeroU64, Malformed> {
+        let number = reader.number()?;
+        let is_next = last < number && number <= self.store.applied;
+        NonZeroU64::new(number)
+            .filter(|_| is_next)
+            .ok_or_else(|| reader.malformed("id outside the log or out of order"))
+    }
+
+    fn start_of_cached_reply(&self, reader: &mut Reader) -> Result<Start, Malformed> {
+        let (session, n) = (reader.number()?, reader.number()?);
+        let known = self.store.sessions.get(&session);
+        let newest = known.map(|known| known.replies().last().map_or(0, |(n, _)| *n));
+        if newest.is_none_or(|newest| n <= newest) {
+            return Err(reader.malformed("cached reply without a session or out of order"));
+        }
+        let fingerprint = u64::from_le_bytes(reader.array()?);
+        Ok(Start::CachedReply {
+            session,
+            n,
+            fingerprint,
+        })
+    }
+
+    fn start_of_token(&self, reader: &mut Reader) -> Result<Start, Malformed> {
+        let owner = self.read_owner(reader, self.store.tokens.ledger())?;
+        let token = reader.bytes()?;
+        if !(1..=TOKEN_MAX_BYTES).contains(&token.len()) {
+            return Err(reader.malformed("token empty or too long"));
+        }
+        let token = TokenId {
+            token: Key::new(&token),
+            owner,
+        };
+        if self.store.tokens.last().is_some_and(|last| token <= *last) {
+            return Err(reader.malformed("token out of order"));
+        }
+        Ok(Start::Token {
+            token,
+            deadline_ms: reader.number()?,
+            fingerprint: u64::from_le_bytes(reader.array()?),
+        })
+    }
+
+    /// Returns `None` for a collection, whose elements are the next items.
+    fn start_of_record(&mut self, reader: &mut Reader, kind: u8) -> Result<Option<Start>, Malformed> {
+        let key = reader.bytes()?;
+        if key.len() > KEY_MAX_BYTES {
+            return Err(reader.malformed("key too long"));
+        }
+        if key <= self.last_key {
+            return Err(reader.malformed("key out of order"));
+        }
+        let revision = reader.number()?;
+        if revision == 0 || revision > self.store.applied {
+            return Err(reader.malformed("a revision outside the log"));
+        }
+        let expiry = NonZeroU64::new(reader.number()?);
+        let lease = match kind {
+            RECORDS => None,
+            _ => NonZeroU64::new(reader.number()?),
+        };
+        if lease.is_some_and(|id| self.store.leases.get(&id).is_none()) {
+            return Err(reader.malformed("key attached to an unknown lease"));
+        }
+        let lifetime = Lifetime { expiry, lease };
+        if kind == TYPED_RECORDS
+            && let Some(collection) = PartialCollection::read(reader, &key, revision, lifetime)?
+        {
+            (self.collection, self.last_key) = (Some(collection), key);
+            return Ok(None);
+        }
+        Ok(Some(Start::Record {
+            kind,
+            key,
+            revision,
+            lifetime,
+        }))
+    }
+
+    /// Reads the part of the value that is in this chunk.
+    fn take_value(&mut self, mut partial: Partial, reader: &mut Reader) -> Result<(), Malformed> {
+        let part = reader.up_to(partial.rest);
+        partial.rest -= part.len();
+        let value = if partial.rest > 0 {
+            partial.value.extend_from_slice(&part);
+            if let Start::Record { key, .. } = &mut partial.start {
+                *key = Bytes::copy_from_slice(key);
+                self.last_key = key.clone();
+            }
+            self.partial = Some(partial);
+            return Ok(());
+        } else if partial.value.is_empty() {
+            part
+        } else {
+            partial.value.extend_from_slice(&part);
+            // The value is stored, so drop its spare capacity.
+            partial.value.into_boxed_slice().into()
+        };
+        self.take_item(partial.start, value, reader)
+    }
+
+    fn take_item(&mut self, start: Start, value: Bytes, reader: &Reader) -> Result<(), Malformed> {
+        let cached_reply = |fingerprint| {
+            decode_reply(value.clone()).map_err(|_| reader.malformed("invalid cached reply"))?;
+            // A slice would keep the chunk alive.
+            let reply = Bytes::copy_from_slice(&value);
+            Ok(CachedReply { fingerprint, reply })
+        };
+        match start {
+            Start::CachedReply {
+                session,
+                n,
+                fingerprint,
+            } => {
+                let cached = cached_reply(fingerprint)?;
+                let sessions = &mut self.store.sessions;
+                sessions.update(&session, |session| session.cache(n, cached));
+            }
+            Start::Token {
+                token,
+                deadline_ms,
+                fingerprint,
+            } => {
+                let cached = cached_reply(fingerprint)?;
+                self.store.tokens.put(token, Token { deadline_ms, cached });
+            }
+            Start::Element => {
+                if let Some(collection) = self.collection.take() {
+                    self.collection = collection.push(&value, &mut self.store.db_mut(), reader)?;
+                }
+            }
+            Start::Script { rank } => self.store.put_script(&value, rank),
+            Start::Record {
+                key,
+                revision,
+                lifetime,
+                ..
+            } => {
+                self.last_key = key.clone();
+                self.insert(key, value, revision, lifetime);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,224 @@
+//! Encodes a view in chunks.
+
+use std::iter::Peekable;
+use std::num::NonZeroU64;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{
+    CACHED_REPLIES, CHUNK_BYTES, HEAD, LEASES, RECORD_HEAD_MAX_BYTES, RECORDS, RECORDS_AND_LEASES, SCRIPTS,
+    SESSIONS, TOKENS, TYPED_RECORDS, VERSION, VERSION_WITH_LEVEL,
+};
+use crate::kv::apply::encoding::write::put_user;
+use crate::kv::codec::Field;
+use crate::kv::codec::fields::{put_bytes, put_number, put_signed};
+use crate::kv::keyspace::Record;
+use crate::kv::keyspace::key::Key;
+use crate::kv::state::dedup::cached_reply::CachedReply;
+use crate::kv::state::dedup::once::{Token, TokenId};
+use crate::kv::state::dedup::session::Session;
+use crate::kv::state::lease::Lease;
+use crate::kv::state::script_cache::CachedScript;
+use crate::kv::types::Collection;
+use crate::kv::{FeatureLevel, User, View};
+
+impl View {
+    /// Lazily encodes the state in one or more chunks of about 128 KiB. Equal states yield equal chunks.
+    pub fn chunks(&self) -> impl Iterator<Item = Bytes> + Send + use<'_> {
+        self.chunks_of(CHUNK_BYTES)
+    }
+
+    /// Like [`View::chunks`], with a target size from 3 bytes to 128 KiB.
+    pub fn chunks_of(&self, bytes: usize) -> impl Iterator<Item = Bytes> + Send + use<'_> {
+        let kind = if self.has_collections {
+            TYPED_RECORDS
+        } else if self.leases.is_empty() {
+            RECORDS
+        } else {
+            RECORDS_AND_LEASES
+        };
+        let leases = self.leases.iter().map(|(id, lease)| Item::Lease(*id, lease));
+        let records = self.all().flat_map(move |(key, record)| {
+            let elements = record.collection().into_iter().flat_map(Collection::encoded);
+            std::iter::once(Item::Record(kind, key, record)).chain(elements.map(Item::Element))
+        });
+        let sessions = &self.sessions;
+        let replies = sessions.iter().flat_map(|(id, session)| {
+            let replies = session.replies().iter();
+            replies.map(|(n, cached)| Item::CachedReply(*id, *n, cached))
+        });
+        let sessions = sessions.iter().map(|(id, session)| Item::Session(*id, session));
+        let tokens = self.tokens.iter().map(|(id, token)| Item::Token(id, token));
+        let scripts = self.scripts().map(Item::Script);
+        let tables = leases.chain(sessions).chain(replies).chain(tokens).chain(scripts);
+        Chunks {
+            head: Some(head(self)),
+            level: self.level(),
+            items: tables.chain(records).peekable(),
+            kind,
+            value: &[],
+            full_bytes: bytes.clamp(3, CHUNK_BYTES),
+        }
+    }
+}
+
+fn head(view: &View) -> Bytes {
+    let mut out = Vec::new();
+    if view.level() == FeatureLevel::BASE {
+        out.extend([VERSION, HEAD]);
+    } else {
+        out.extend([VERSION_WITH_LEVEL, HEAD]);
+        put_number(&mut out, view.level().0.into());
+        put_signed(&mut out, view.clock_offset_ms());
+        put_number(&mut out, view.event_filter().bits());
+    }
+    put_number(&mut out, view.applied());
+    put_number(&mut out, view.time_ms());
+    view.cluster_id().encode(&mut out);
+    put_number(&mut out, view.len() as u64);
+    put_number(&mut out, view.bytes());
+    out.extend_from_slice(&view.hash().to_le_bytes());
+    let check = xxh3_64(&out);
+    out.extend_from_slice(&check.to_le_bytes());
+    out.into()
+}
+
+/// An item of a chunk.
+enum Item<'a> {
+    Lease(NonZeroU64, &'a Lease),
+    Session(u64, &'a Session),
+    CachedReply(u64, u64, &'a CachedReply),
+    Token(&'a TokenId, &'a Token),
+    Script(&'a CachedScript),
+    /// With the kind of its chunk.
+    Record(u8, &'a Key, &'a Record),
+    Element(&'a [u8]),
+}
+
+impl<'a> Item<'a> {
+    /// The kind of chunk that holds it.
+    fn kind(&self) -> u8 {
+        match self {
+            Item::Lease(..) => LEASES,
+            Item::Session(..) => SESSIONS,
+            Item::CachedReply(..) => CACHED_REPLIES,
+            Item::Token(..) => TOKENS,
+            Item::Script(_) => SCRIPTS,
+            Item::Record(kind, ..) => *kind,
+            Item::Element(_) => TYPED_RECORDS,
+        }
+    }
+
+    fn owner(&self) -> Option<&'a User> {
+        match self {
+            Item::Lease(_, lease) => Some(&lease.owner),
+            Item::Session(_, session) => Some(&session.owner),
+            Item::Token(id, _) => Some(&id.owner),
+            Item::CachedReply(..) | Item::Script(_) | Item::Record(..) | Item::Element(_) => None,
+        }
+    }
+
+    /// Encodes everything before the value's bytes, and returns those.
+    fn put(&self, out: &mut Vec<u8>, level: FeatureLevel) -> &'a [u8] {
+        if let Some(owner) = self.owner().filter(|_| level >= FeatureLevel::V2) {
+            put_user(out, owner);
+        }
+        match self {
+            Item::Lease(id, lease) => {
+                put_numbers(out, [id.get(), lease.ttl_ms, lease.deadline_ms]);
+                if level >= FeatureLevel::V2 {
+                    out.push(lease.grace_used.into());
+                }
+                &[]
+            }
+            Item::Session(id, session) => {
+                put_numbers(out, [*id, session.ttl_ms, session.deadline_ms]);
+                &[]
+            }
+            Item::CachedReply(session, n, cached) => {
+                put_numbers(out, [*session, *n]);
+                put_cached_reply(out, cached)
+            }
+            Item::Token(id, token) => {
+                put_bytes(out, id.token.as_slice());
+                put_number(out, token.deadline_ms);
+                put_cached_reply(out, &token.cached)
+            }
+            Item::Script(script) => {
+                put_numbers(out, [script.rank, script.source.len() as u64]);
+                &script.source
+            }
+            Item::Record(kind, key, record) => {
+                put_bytes(out, key.as_slice());
+                put_number(out, record.revision());
+                put_number(out, record.lifetime().expiry.map_or(0, NonZeroU64::get));
+                if *kind != RECORDS {
+                    put_number(out, record.lifetime().lease.map_or(0, NonZeroU64::get));
+                }
+                if *kind == TYPED_RECORDS {
+                    out.push(record.kind() as u8);
+                }
+                let bytes: &[u8] = record.string().map_or(&[], |string| string);
+                let length = record.collection().map_or(bytes.len(), Collection::len);
+                put_number(out, length as u64);
+                bytes
+            }
+            Item::Element(element) => {
+                put_number(out, element.len() as u64);
+                element
+            }
+        }
+    }
+}
+
+fn put_numbers<const N: usize>(out: &mut Vec<u8>, numbers: [u64; N]) {
+    numbers.into_iter().for_each(|number| put_number(out, number));
+}
+
+fn put_cached_reply<'a>(out: &mut Vec<u8>, cached: &'a CachedReply) -> &'a [u8] {
+    out.extend_from_slice(&cached.fingerprint.to_le_bytes());
+    put_number(out, cached.reply.len() as u64);
+    &cached.reply
+}
+
+struct Chunks<'a, I: Iterator> {
+    head: Option<Bytes>,
+    level: FeatureLevel,
+    items: Peekable<I>,
+    /// The kind of the last chunk.
+    kind: u8,
+    /// The part of a value that did not fit in it.
+    value: &'a [u8],
+    /// The target size of a chunk.
+    full_bytes: usize,
+}
+
+impl<'a, I: Iterator<Item = Item<'a>>> Iterator for Chunks<'a, I> {
+    type Item = Bytes;
+
+    fn next(&mut self) -> Option<Bytes> {
+        if let Some(head) = self.head.take() {
+            return Some(head);
+        }
+        if self.value.is_empty() {
+            self.kind = self.items.peek()?.kind();
+        }
+        let mut out = Vec::with_capacity(self.full_bytes + RECORD_HEAD_MAX_BYTES);
+        out.extend_from_slice(&[VERSION, self.kind]);
+        loop {
+            let free_bytes = self.full_bytes.saturating_sub(out.len());
+            let (part, rest) = self.value.split_at(self.value.len().min(free_bytes));
+            out.extend_from_slice(part);
+            self.value = rest;
+            if out.len() >= self.full_bytes {
+                break;
+            }
+            let Some(item) = self.items.next_if(|item| item.kind() == self.kind) else {
+                break;
+            };
+            self.value = item.put(&mut out, self.level);
+        }
+        Some(out.into())
+    }
+}

@@ -1,0 +1,232 @@
+//! The handles through which commands reach the keys of a database.
+//!
+//! They hide how records are stored, treat an expired key as absent, and give each write the entry's revision.
+
+use std::num::NonZeroU64;
+
+use bytes::Bytes;
+use triomphe::Arc;
+
+use crate::kv::keyspace::key::Key;
+use crate::kv::keyspace::notify::EventClass;
+use crate::kv::keyspace::{Keyspace, KeyspaceMut, Lifetime, Record};
+use crate::kv::types::Collection;
+use crate::kv::types::value::Value;
+use crate::kv::{Message, Store};
+
+/// Reads one database.
+#[derive(Clone, Copy)]
+pub(crate) struct Db<'a> {
+    store: &'a Store,
+    pub(super) keys: &'a Keyspace,
+}
+
+/// Writes one database as part of the current entry.
+pub(crate) struct DbMut<'a> {
+    store: &'a mut Store,
+}
+
+impl Store {
+    #[inline]
+    pub(crate) fn db(&self) -> Db<'_> {
+        Db {
+            store: self,
+            keys: &self.keys,
+        }
+    }
+
+    #[inline]
+    pub(in crate::kv) fn db_mut(&mut self) -> DbMut<'_> {
+        DbMut { store: self }
+    }
+}
+
+impl<'a> Db<'a> {
+    /// The state that belongs to no database: settings, leases, sessions and scripts.
+    pub(crate) fn store(self) -> &'a Store {
+        self.store
+    }
+
+    pub(in crate::kv) fn time_ms(self) -> u64 {
+        self.store.time_ms
+    }
+
+    /// The number of keys; expired ones count until they are removed.
+    pub(in crate::kv) fn len(self) -> usize {
+        self.keys.len()
+    }
+
+    /// Returns the record of a key that has not expired.
+    #[inline]
+    pub(in crate::kv) fn get(self, key: &[u8]) -> Option<&'a Record> {
+        self.stored(key)
+            .filter(|record| !record.is_expired(self.time_ms()))
+    }
+
+    /// Returns the key's record even if it has expired.
+    #[inline]
+    pub(in crate::kv) fn stored(self, key: &[u8]) -> Option<&'a Record> {
+        self.keys.get(key)
+    }
+
+    /// The records whose keys start with the prefix, in byte order, including expired ones.
+    pub(in crate::kv) fn with_prefix(self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a Record)> {
+        let records = self.keys.map().iter_from(&Key::new(prefix));
+        records
+            .map(|(key, record)| (key.as_slice(), record))
+            .take_while(move |(key, _)| key.starts_with(prefix))
+    }
+
+    /// The record that a write is certain to replace. `is_next` says that no other write is applied before it.
+    #[inline]
+    pub(in crate::kv) fn overwritten(self, key: &[u8], is_next: bool) -> Option<&'a Record> {
+        if is_next { self.stored(key) } else { None }
+    }
+
+    /// The maximum growth from writing a value of this length.
+    #[inline]
+    pub(in crate::kv) fn put_growth(self, key: &[u8], length: usize, is_next: bool) -> usize {
+        let old = self.overwritten(key, is_next);
+        (key.len() + length).saturating_sub(old.map_or(0, |old| key.len() + old.bytes()))
+    }
+
+    /// The size of a value of any type.
+    pub(in crate::kv) fn size(self, key: &[u8]) -> usize {
+        self.get(key).map_or(0, Record::bytes)
+    }
+
+    /// The length of a string; 0 for other types.
+    pub(in crate::kv) fn length(self, key: &[u8]) -> usize {
+        self.get(key).and_then(Record::string).map_or(0, Bytes::len)
+    }
+
+    /// The index of the key's last write, or 0 if it is absent.
+    pub(crate) fn revision(self, key: &[u8]) -> u64 {
+        self.get(key).map_or(0, Record::revision)
+    }
+}
+
+impl DbMut<'_> {
+    #[inline]
+    pub(in crate::kv) fn read(&self) -> Db<'_> {
+        self.store.db()
+    }
+
+    /// See [`Db::store`].
+    pub(in crate::kv) fn store_mut(&mut self) -> &mut Store {
+        self.store
+    }
+
+    #[inline]
+    pub(super) fn keys(&mut self) -> KeyspaceMut<'_> {
+        KeyspaceMut {
+            keys: &mut self.store.keys,
+            journal: &mut self.store.journal,
+        }
+    }
+
+    /// See [`Db::get`].
+    pub(in crate::kv) fn get(&self, key: &[u8]) -> Option<&Record> {
+        self.read().get(key)
+    }
+
+    /// Returns the key's record, after removing the key if it has expired.
+    pub(in crate::kv) fn get_for_write(&mut self, key: &[u8]) -> Option<&Record> {
+        if self.read().stored(key)?.is_expired(self.store.time_ms) {
+            self.expire(key);
+        }
+        self.read().stored(key)
+    }
+
+    /// The key's string, and the expiry and lease that a change keeps. Returns `None` if the key holds another type.
+    pub(in crate::kv) fn string_for_write(&mut self, key: &[u8]) -> Option<(Option<&Bytes>, Lifetime)> {
+        match self.get_for_write(key) {
+            Some(record) => Some((Some(record.string()?), record.lifetime())),
+            None => Some((None, Lifetime::default())),
+        }
+    }
+
+    /// Inserts or overwrites a key with a string.
+    #[inline]
+    pub(in crate::kv) fn put(&mut self, key: &[u8], value: &Bytes, lifetime: Lifetime) {
+        let revision = self.store.applied;
+        self.keys().put(key, value, revision, lifetime);
+    }
+
+    /// The same for a value of any type.
+    pub(in crate::kv) fn put_value(&mut self, key: &[u8], value: Value, lifetime: Lifetime) {
+        let revision = self.store.applied;
+        self.keys().put_value(key, value, revision, lifetime);
+    }
+
+    /// See [`KeyspaceMut::edit_collection`].
+    pub(in crate::kv) fn edit_collection(
+        &mut self,
+        key: &[u8],
+        edit: impl FnOnce(&mut Collection) -> usize,
+    ) -> Option<(usize, bool)> {
+        let revision = self.store.applied;
+        self.keys().edit_collection(key, revision, edit)
+    }
+
+    /// Sets the expiry of an existing key, keeping its lease.
+    pub(in crate::kv) fn set_expiry(&mut self, key: &[u8], expiry: Option<NonZeroU64>) {
+        let revision = self.store.applied;
+        self.keys().set_expiry(key, revision, expiry);
+    }
+
+    /// Removes a key without a notification.
+    pub(in crate::kv) fn remove(&mut self, key: &[u8]) {
+        self.keys().remove(key);
+    }
+
+    /// Removes a key, if it exists, and reports `del`.
+    pub(in crate::kv) fn delete(&mut self, key: &[u8]) {
+        if self.keys().remove(key).is_some() {
+            self.notify(EventClass::Generic, "del", key);
+        }
+    }
+
+    /// Removes a key, if it exists, and reports `expired`.
+    pub(in crate::kv) fn expire(&mut self, key: &[u8]) {
+        self.keys().expire(key);
+    }
+
+    /// Removes all keys.
+    pub(in crate::kv) fn flush(&mut self) {
+        let keys = self.keys().clear();
+        self.store.discard(keys);
+    }
+
+    /// Inserts a string from a snapshot.
+    pub(in crate::kv) fn restore(&mut self, key: &[u8], value: &Bytes, revision: u64, lifetime: Lifetime) {
+        self.keys().restore(key, value, revision, lifetime);
+    }
+
+    /// Inserts a collection from a snapshot.
+    pub(in crate::kv) fn restore_collection(
+        &mut self,
+        key: &[u8],
+        collection: Collection,
+        revision: u64,
+        lifetime: Lifetime,
+    ) {
+        self.keys()
+            .insert_collection(key, Arc::new(collection), revision, lifetime);
+    }
+
+    /// Reports a change to a key under Redis's name for the event, if its class is enabled.
+    #[inline]
+    pub(in crate::kv) fn notify(&mut self, class: EventClass, event: &'static str, key: &[u8]) {
+        self.store.journal.outbox.notify(class, event, key);
+    }
+
+    pub(in crate::kv) fn publish(&mut self, message: Message) {
+        self.store.journal.outbox.publish(message);
+    }
+
+    /// Adds work other than writing strings to [`Store::written_bytes`].
+    pub(in crate::kv) fn count_work(&mut self, bytes: u64) {
+        self.store.journal.written_bytes += bytes;
+    }
+}

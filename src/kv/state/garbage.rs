@@ -1,0 +1,70 @@
+//! Removed data that is too large to drop on the event loop.
+
+use std::fmt;
+
+use super::dedup::once::Tokens;
+use super::dedup::session::Sessions;
+use super::lease::Leases;
+use crate::kv::Store;
+use crate::kv::keyspace::Keyspace;
+use crate::kv::types::value::Value;
+
+/// Flushed keys, large collections or a replaced state. Dropping a million keys takes a large part of a second.
+#[derive(Clone, Default)]
+pub struct Garbage {
+    keyspaces: Vec<Keyspace>,
+    collections: Vec<Value>,
+    tables: Option<(Leases, Sessions, Tokens)>,
+}
+
+impl Garbage {
+    /// Whether dropping it is cheaper than starting a thread to do so.
+    pub fn is_small(&self) -> bool {
+        self.tables.is_none()
+            && self.collections.is_empty()
+            && self.keyspaces.iter().map(Keyspace::len).sum::<usize>() < 1000
+            && self.keyspaces.iter().map(Keyspace::bytes).sum::<u64>() < 1 << 20
+    }
+}
+
+impl From<Store> for Garbage {
+    /// Wraps a state that has been replaced.
+    fn from(store: Store) -> Garbage {
+        Garbage {
+            keyspaces: vec![store.keys],
+            collections: store.journal.retired,
+            tables: Some((store.leases, store.sessions, store.tokens)),
+        }
+    }
+}
+
+impl fmt::Debug for Garbage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Garbage").finish_non_exhaustive()
+    }
+}
+
+impl Store {
+    /// Keeps flushed keys until the next entry.
+    pub(super) fn discard(&mut self, keys: Keyspace) {
+        self.garbage.get_or_insert_default().keyspaces.push(keys);
+    }
+
+    /// Takes what the last entry removed, so that the caller can drop it in the background. Otherwise the next entry
+    /// drops it.
+    pub fn take_garbage(&mut self) -> Option<Garbage> {
+        if !self.journal.retired.is_empty() {
+            let garbage = self.garbage.get_or_insert_default();
+            garbage.collections.append(&mut self.journal.retired);
+        }
+        // The usual case returns early, because `take` copies the whole value even if it is `None`.
+        self.garbage.as_ref()?;
+        self.garbage.take()
+    }
+
+    /// [`Store::take_garbage`] for a copy whose changes are not recorded. They would keep the flushed keys alive.
+    pub(crate) fn take_unrecorded_garbage(&mut self) -> Option<Garbage> {
+        self.journal.changes.forget();
+        self.take_garbage()
+    }
+}

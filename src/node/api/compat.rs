@@ -1,0 +1,54 @@
+//! Converts tasks for a program that reads a node's queue itself, as release 0.1.0 allows.
+
+use std::sync::Arc;
+
+use super::request::{Answer, Operation, Outcome, Request, Submission};
+use super::stages::Stamp;
+use super::task::{Task, Tasks};
+use crate::kv::{Code, Reply};
+
+impl Task {
+    /// The equivalent operation under the rules of the base feature level, or the error reply.
+    fn into_operation(self) -> Result<Operation, Reply> {
+        let operation = match self {
+            Task::Base(operation) => Some(*operation),
+            Task::Block { .. } => None,
+            Task::Unblock { .. } => return Err(Reply::Integer(0)),
+            Task::Write(write) => {
+                write.check_ownerless().map_err(Reply::Error)?;
+                Arc::unwrap_or_clone(write).into_command().map(Operation::Write)
+            }
+            Task::Read(read, user, mode) => {
+                read.check_ownerless(&user).map_err(Reply::Error)?;
+                read.to_query().map(|query| Operation::Query(query, mode))
+            }
+            Task::SyncTime | Task::Replication(_) | Task::Inspect(_) => None,
+        };
+        operation.ok_or_else(|| {
+            Reply::error(
+                Code::Err,
+                "this node does not support the command; nothing was done",
+            )
+        })
+    }
+}
+
+impl Tasks {
+    /// Converts for a program that reads the queue itself. Replies with an error to what no [`Operation`] expresses.
+    pub(crate) fn into_submission(self) -> Submission {
+        let convert = |(ticket, task): (u64, Task)| match task.into_operation() {
+            Ok(operation) => Some(Request { ticket, operation }),
+            Err(error) => {
+                let (outcome, at) = (Outcome::Reply(error), Stamp::default());
+                // The caller may have disconnected.
+                let _ = self.answers.send(Answer { ticket, outcome, at });
+                None
+            }
+        };
+        Submission {
+            requests: self.requests.into_iter().filter_map(convert).collect(),
+            answers: self.answers,
+            at: self.at,
+        }
+    }
+}
