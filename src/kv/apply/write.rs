@@ -71,16 +71,20 @@ impl Write {
     #[inline]
     pub(crate) fn with_memory_limit(&self, bytes: u64, store: &Store, level: FeatureLevel) -> Option<Write> {
         let limit = NonZeroU64::new(bytes).filter(|_| level >= FeatureLevel::V2)?;
-        let copies =
-            |mutation: &Mutation| matches!(mutation.cost(store.db(), false).source, Source::Copied(_));
-        let has_copy = match self.mutation.steps() {
-            [] => copies(&self.mutation),
-            steps => steps.iter().filter_map(|step| step.mutation()).any(copies),
-        };
-        has_copy.then(|| Write {
+        self.copies(store).then(|| Write {
             memory_limit: Some(limit),
             ..self.clone()
         })
+    }
+
+    /// Whether it stores data that it does not carry.
+    pub(crate) fn copies(&self, store: &Store) -> bool {
+        let copies =
+            |mutation: &Mutation| matches!(mutation.cost(store.db(), false).source, Source::Copied(_));
+        match self.mutation.steps() {
+            [] => copies(&self.mutation),
+            steps => steps.iter().filter_map(|step| step.mutation()).any(copies),
+        }
     }
 
     pub(crate) fn mutation(&self) -> &Mutation {

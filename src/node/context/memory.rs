@@ -64,6 +64,12 @@ impl ResidentMemory {
         self.limit_bytes
     }
 
+    /// The memory that remains below the limit.
+    pub fn free_bytes(&self) -> u64 {
+        self.limit_bytes
+            .map_or(u64::MAX, |limit| limit.saturating_sub(self.resident_bytes))
+    }
+
     /// Whether the process has reached nine tenths of its limit.
     fn is_near_limit(&self) -> bool {
         self.peak.is_some()

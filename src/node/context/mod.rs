@@ -37,7 +37,7 @@ pub struct Context {
     /// Renewed in each iteration, so that a pipeline of rejected writes cannot delay heartbeats.
     pub trials: TrialBudget,
     pub founding: Founding,
-    /// A leader parks writes until then, to give a snapshot time to finish.
+    /// A leader parks writes until then, to give a snapshot or large copies time to finish.
     pub writes_paused_until: Ticks,
     /// Set when this node is elected.
     log_end: Option<LogEnd>,

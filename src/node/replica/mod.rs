@@ -27,7 +27,8 @@ use crate::node::feeds::{Broker, Feeds};
 use crate::node::integrity::{Divergence, Rebuilds, Verifications};
 use crate::node::membership::{Changes, LeaderTasks, Roster};
 use crate::node::requests::{
-    Blocked, InboundStreams, OwnWrites, ParkedWrites, Proposal, Reads, ReservedMemory, Router, Transfers,
+    Blocked, CopiesInFlight, InboundStreams, OwnWrites, ParkedWrites, Proposal, Reads, ReservedMemory,
+    Router, Transfers,
 };
 use crate::node::scripts::Scripts;
 use crate::node::snapshot::{Compaction, Conditions};
@@ -56,6 +57,7 @@ pub struct Replica<C> {
     inbound: InboundStreams,
     paused: ParkedWrites<Proposal<C>>,
     reserved: ReservedMemory,
+    copies: CopiesInFlight,
     scripts: Scripts<C>,
     slow_entry: SlowEntry,
     reads: Reads,
@@ -101,6 +103,7 @@ impl<C> Replica<C> {
             scripts: Scripts::new(),
             slow_entry: SlowEntry::default(),
             reserved: ReservedMemory::default(),
+            copies: CopiesInFlight::default(),
             reads: Reads::new(&cx, Feeds::new(cx.store.applied())),
             transfers: Transfers::new(),
             blocked: Blocked::new(),
@@ -215,6 +218,7 @@ impl<C> Replica<C> {
         self.divergence.advance(cx, feeds, host);
         let conditions = self.conditions();
         let more_to_drop = self.compaction.advance(&mut self.cx, conditions, feeds, host);
+        self.copies.advance(&mut self.cx);
         self.diagnostics.observe(&mut self.cx, &self.stages);
         let has_submitted = self.advance_blocked(host);
         let more_messages = self.reads.feeds().broker().is_behind();

@@ -196,6 +196,7 @@ impl<C> Replica<C> {
         match self.cx.propose_write(logged, time_ms, proposer.tag()) {
             Ok(id) => {
                 self.reserved.proposed(id.index, growth, write.retry_id());
+                self.copies.proposed(&mut self.cx, id.index, logged);
                 self.timings.proposed(id, self.cx.now.at);
                 Ok(Some(id))
             }

@@ -2,6 +2,7 @@
 
 mod admission;
 mod blocked;
+mod copies;
 mod errors;
 mod inline_reads;
 mod read_queue;
@@ -13,6 +14,7 @@ mod writes;
 
 pub use admission::{ReservedMemory, needs_full_followers, unavailable};
 pub use blocked::Blocked;
+pub use copies::CopiesInFlight;
 pub use errors::{not_leader, too_many_parked, undecodable};
 pub use read_queue::{Read, ReadKind};
 pub use reads::Reads;

@@ -396,6 +396,28 @@ fn copies_count_in_full_although_they_share_memory() {
 }
 
 #[test]
+fn a_pipeline_of_large_results_waits_for_measurements() {
+    let mut world = with_jobs();
+    assert_eq!(
+        call(&mut world, 1, &format!("SADD set {}", "x".repeat(100_000))),
+        Reply::Integer(1)
+    );
+    let mut inboxes: Vec<_> = (0..30)
+        .map(|n| submit(&mut world, 2, &format!("SUNIONSTORE union{n} set")))
+        .collect();
+    // The process takes five times the size of its state.
+    let resident_bytes = |world: &mut World| 5 * world.machine(1).status().bytes;
+    for _ in 0..200 {
+        let bytes = resident_bytes(&mut world);
+        world.machine(1).on_resident_memory(bytes, 5 << 20);
+        world.pass(10);
+    }
+    assert!((4 << 20..6 << 20).contains(&resident_bytes(&mut world)));
+    let codes: Vec<_> = inboxes.iter_mut().map(|inbox| code(answer(inbox))).collect();
+    assert_eq!((codes[0], codes[29]), (None, Some(Code::Oom)));
+}
+
+#[test]
 fn growth_stops_when_the_quorum_needs_a_follower_at_its_resident_limit() {
     let mut world = with_jobs();
     let measure = |world: &mut World, id, mebibytes: u64| {

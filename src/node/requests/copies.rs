@@ -1,0 +1,52 @@
+//! Holds back writes while the results of earlier ones could exhaust the leader's memory.
+//!
+//! A short command such as `SUNIONSTORE` can allocate hundreds of megabytes, and an entry in the log is applied on
+//! every node whatever it takes. Estimates are too rough to reject writes by. So when those in flight might not fit,
+//! later writes wait until the results exist and the memory has been measured.
+
+use crate::kv::Write;
+use crate::node::context::Context;
+use crate::raft::{Index, Ticks};
+
+/// The most memory that a result takes per byte of its size, including what is needed to build it.
+const MEMORY_FACTOR: u64 = 8;
+
+/// The least that a copy counts, because its sources may be in flight too.
+const COPY_MIN_BYTES: u64 = 64 << 10;
+
+/// Longer than the time between two measurements.
+const MEASURE_MS: u64 = 20;
+
+/// The proposed writes that copy data and have not all been applied.
+#[derive(Debug, Default)]
+pub struct CopiesInFlight {
+    last: Index,
+    total_bytes: u64,
+    /// A later copy may copy this result.
+    largest_bytes: u64,
+    paused_until: Ticks,
+}
+
+impl CopiesInFlight {
+    #[inline]
+    pub fn proposed(&mut self, cx: &mut Context, index: Index, write: &Write) {
+        // Admission has reserved the exact size of a single `COPY`.
+        if write.mutation().base().is_none() && write.copies(&cx.store) {
+            let bytes = write.mutation().growth(&cx.store, false);
+            self.largest_bytes = self.largest_bytes.max(bytes).max(COPY_MIN_BYTES);
+            self.total_bytes = self.total_bytes.saturating_add(self.largest_bytes);
+            self.last = index;
+            self.advance(cx);
+        }
+    }
+
+    /// Pauses writes if necessary. Call it after everything else that sets a pause.
+    pub fn advance(&mut self, cx: &mut Context) {
+        if self.last.0 <= cx.store.applied() || !cx.raft.is_leader() {
+            (self.total_bytes, self.largest_bytes) = (0, 0);
+        } else if self.total_bytes.saturating_mul(MEMORY_FACTOR) > cx.memory.free_bytes() {
+            self.paused_until = cx.now.ticks.after(MEASURE_MS);
+        }
+        cx.writes_paused_until = cx.writes_paused_until.max(self.paused_until);
+    }
+}
