@@ -257,7 +257,9 @@ fn observe(address: SocketAddr, stopped: &AtomicBool) -> Observed {
     let mut client = Client::connect(address, PATIENCE).unwrap();
     let (mut observed, mut last) = (Observed::default(), Instant::now());
     while !stopped.load(Ordering::Relaxed) {
-        let status = client.call("RAFT STATUS").unwrap().into_texts().concat();
+        let Reply::Text(status) = client.call("RAFT STATUS").unwrap() else {
+            panic!("no status")
+        };
         observed.pause = observed.pause.max(last.elapsed());
         last = Instant::now();
         let status: serde_json::Value = serde_json::from_str(&status).unwrap();

@@ -211,6 +211,19 @@ impl From<Submission> for Requests {
 pub struct Effects {
     list: Vec<Effect>,
     cluster_id: [u8; 16],
+    /// Slow entries, each with the number of event loop iterations until it is done. The replica polls every
+    /// millisecond meanwhile.
+    entries: Vec<(u64, Box<dyn FnOnce() + Send>)>,
+    entries_started: u64,
+}
+
+impl Effects {
+    fn advance_entries(&mut self) {
+        self.entries.iter_mut().for_each(|(left, _)| *left -= 1);
+        self.entries
+            .extract_if(.., |(left, _)| *left == 0)
+            .for_each(|(_, job)| job());
+    }
 }
 
 impl Host for Effects {
@@ -237,6 +250,15 @@ impl Host for Effects {
     }
     fn measure_free_space(&mut self) {
         self.list.push(Effect::Disk(Job::MeasureFreeSpace));
+    }
+    fn run_entry(&mut self, job: Box<dyn FnOnce() + Send>) {
+        self.entries_started += 1;
+        let mut rng = Rng::new(u128::from_be_bytes(self.cluster_id) as u64 ^ self.entries_started);
+        match rng.below(256) {
+            0 => self.entries.push((1 + rng.below(1000), job)),
+            1..32 => self.entries.push((1 + rng.below(30), job)),
+            _ => job(),
+        }
     }
     fn discard(&mut self, _: Garbage) {}
     fn call(&mut self, to: NodeId, term: Term, sequence: u64, order: Bytes, deadline: Ticks) -> bool {
@@ -451,8 +473,8 @@ impl Node {
             apply_written_bytes: setup.apply_written_bytes,
         };
         let effects = Effects {
-            list: Vec::new(),
             cluster_id: u128::from(rng.next_u64()).to_be_bytes(),
+            ..Effects::default()
         };
         let mut settings = Settings::default();
         settings.max_feature_level = (self.version != Version::Current)
@@ -545,6 +567,7 @@ impl Node {
         let process = self.process.as_mut().expect("a process");
         let Process { machine, effects, .. } = process;
         machine.tick(now);
+        effects.advance_entries();
         for done in process.done.drain(..) {
             match done {
                 Done::Persisted => machine.on_persisted(),
