@@ -34,11 +34,11 @@ pub(crate) enum Impact {
 pub(crate) struct TrialBudget(AtomicUsize);
 
 impl TrialBudget {
-    pub(in crate::kv) fn left(&self) -> usize {
+    fn left(&self) -> usize {
         TRIAL_WORK_BYTES - self.0.load(Relaxed)
     }
 
-    pub(in crate::kv) fn leave(&self, work: usize) {
+    fn leave(&self, work: usize) {
         self.0.store(TRIAL_WORK_BYTES - work, Relaxed);
     }
 }

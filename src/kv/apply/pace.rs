@@ -8,7 +8,7 @@ use crate::kv::ops::Source;
 use crate::kv::ops::budget::LOOKUP_BYTES;
 use crate::kv::{Command, Db, LogEntry, Mutation, Reply, Scope, Statement, Store, Write};
 
-/// The estimate is an upper bound and usually far too high, so it may exceed the slice by this factor.
+/// The estimate is usually far too high, so it may exceed the slice by this factor.
 const ESTIMATE_FACTOR: u64 = 4;
 
 /// The most work for one stored element: a sorted set has two indexes.
@@ -20,6 +20,9 @@ const ARGUMENT_BYTE_WORK: u64 = LOOKUP_BYTES / 2;
 /// The most work for one byte of a stored collection, whose elements count at least eight bytes each.
 const STORED_BYTE_WORK: u64 = ELEMENT_WORK / 8;
 
+/// In a smaller state, no command can replace enough bytes to matter.
+const LARGE_STATE_BYTES: u64 = 256 << 20;
+
 /// How much work an entry needs, compared with a slice of the event loop.
 #[derive(Debug)]
 pub(crate) enum Pace {
@@ -29,7 +32,7 @@ pub(crate) enum Pace {
     Slow,
 }
 
-/// An upper bound on the work of the steps so far.
+/// A pessimistic estimate of the work of the steps so far.
 #[derive(Default)]
 struct Estimate {
     /// The work that no budget can interrupt.
@@ -51,10 +54,12 @@ impl Estimate {
             Mutation::Extension(op) => op.size_hint() as u64 * ARGUMENT_BYTE_WORK,
             _ => 0,
         };
+        let moved = (cost.source_bytes as u64).saturating_mul(STORED_BYTE_WORK);
         let (work, added) = match (cost.source, write) {
             (Source::Copied(_), Mutation::Extension(_)) => (u64::MAX, u64::MAX),
             (_, Mutation::Extension(op)) if op.reach() > 0 => (self.scan(db, op.scope(), op.reach()), 0),
-            _ => (0, (cost.source_bytes as u64).saturating_mul(STORED_BYTE_WORK)),
+            (_, Mutation::Extension(op)) => (self.replace(db, op.scope(), op.size_hint()), moved),
+            _ => (0, moved),
         };
         self.budgeted = self.budgeted.saturating_add(arguments).saturating_add(work);
         self.added = self.added.saturating_add(arguments).saturating_add(added);
@@ -76,6 +81,17 @@ impl Estimate {
 
     fn add_keys(&mut self, keys: usize) {
         self.fixed = self.fixed.saturating_add(keys.max(1) as u64 * LOOKUP_BYTES);
+    }
+
+    /// The work of hashing the old values that a command of this size replaces or removes.
+    fn replace(&self, db: Db<'_>, scope: Scope<'_>, command_bytes: usize) -> u64 {
+        let of_record = |record: &Record| {
+            let (bytes, elements) = (record.bytes(), record.elements().max(1));
+            bytes.min((bytes / elements).saturating_mul(command_bytes / 2)) as u64
+        };
+        let keys = scope.keys().filter(|_| db.store().bytes() > LARGE_STATE_BYTES);
+        keys.map(|key| db.get(key).map_or(0, of_record))
+            .fold(self.added / STORED_BYTE_WORK, u64::saturating_add)
     }
 
     /// The work of processing up to `reach` of the elements in `scope`.
@@ -157,6 +173,7 @@ mod tests {
         let members: String = (0..3000).map(|n| format!(" {n} {n}")).collect();
         let keys: String = (0..500).map(|n| format!(" k/{n} v")).collect();
         let data = format!("ZADD z{members}; SADD s{members}; RPUSH l{members}; ZADD small 1 a; MSET{keys}");
+        let data = format!("{data}; HSET h f {}", "v".repeat(100_000));
         store.apply_entry(1, 1000, &entry(&data));
         store
     }
@@ -203,6 +220,7 @@ mod tests {
             "SET a b; KEYS *a*b*c*d*e*f*g*h*i*j*k*l*m*n*o*p*",
             "COPY z y; ZREMRANGEBYRANK y 1 -1",
             "RENAME l m; LTRIM m 0 0",
+            &format!("SET a b{}", "; COPY h c REPLACE; HDEL c f".repeat(20)),
             &format!("SADD t{}", many(" a")),
             &format!("DEL{}", many(" a")),
             &format!("SET a b{}", many("; GET a")),

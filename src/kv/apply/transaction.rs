@@ -3,7 +3,7 @@
 //! The watched revisions are compared when the entry is applied. If one has changed, no step runs. As in Redis, a
 //! failed step does not undo the others. All written keys get the entry's revision.
 //!
-//! An entry must not stall the node, and its reply must fit in one peer frame. A short step can be expensive (`APPEND`
+//! Later entries wait for this one, and its reply must fit in one peer frame. A short step can be expensive (`APPEND`
 //! or `GET` on a large value), so every node counts the same costs and rejects a step that would exceed the bounds.
 
 use std::num::NonZeroU64;
@@ -14,7 +14,7 @@ use crate::kv::ops::scope::invalid_key;
 use crate::kv::ops::{Context, Cost, Source, WriteOp};
 use crate::kv::{
     Budget, Code, Command, Db, DbMut, LEASE_KEYS_MAX, Mutation, Query, REMEMBERED_MAX_BYTES, Read, Reply,
-    Shape, Statement, Store, TrialBudget, VALUE_MAX_BYTES, Write,
+    Shape, Statement, Store, VALUE_MAX_BYTES, Write, answer_too_long,
 };
 
 /// The maximum number of steps in a transaction. Clients send pipelines as transactions, and this many short steps
@@ -36,6 +36,12 @@ fn read_max_bytes(steps: &[Statement]) -> usize {
     const REPLY_BYTES: usize = 96;
     (REPLY_MAX_BYTES - RETURNED_MAX_BYTES).saturating_sub(REPLY_BYTES * steps.len())
 }
+
+/// What the reads of a transaction under `ONCE` or `SEQ` may process, which takes about 50 ms on the leader.
+const CACHED_READS_WORK: usize = 64 << 20;
+
+/// More than the budget counts for any reply that can be cached.
+const CACHED_READS_BYTES: usize = 4 * REMEMBERED_MAX_BYTES;
 
 /// The maximum value bytes that a transaction reads or writes, which takes about 50 ms.
 pub(in crate::kv) const PROCESSED_MAX_BYTES: usize = 64 << 20;
@@ -220,21 +226,29 @@ impl Store {
         }
     }
 
-    /// The number of value bytes that would be cached for retries of this write. Reads of collections count only if
-    /// they fit in `trials`; the others fail when the entry is applied.
-    pub(crate) fn cached_bytes(&self, write: &Write, trials: &TrialBudget) -> usize {
-        if write.dedup.is_none() {
-            return 0;
-        }
-        let work = trials.left();
-        let budget = &mut Budget::for_reads(self.work_limit(Some(work as u64)));
+    /// The number of value bytes that would be cached for retries of this write, as far as `budget` reaches.
+    pub(crate) fn cached_bytes(&self, write: &Write, budget: &mut Budget) -> usize {
         let of_steps = write.mutation.steps().iter().map(|step| match step {
             Statement::Write(mutation) => mutation.reply_bytes(self.db()),
             Statement::Read(read) => length(&self.db().read_within(read, &write.user, self.time_ms, budget)),
         });
-        let bytes = write.mutation.reply_bytes(self.db()) + of_steps.sum::<usize>();
-        trials.leave(work - budget.work_done() as usize);
-        bytes
+        write.mutation.reply_bytes(self.db()) + of_steps.sum::<usize>()
+    }
+
+    /// The error if the reply to a write under `ONCE` or `SEQ` would be too long to cache. A leader checks this first,
+    /// because a transaction would still make its changes. Adds the work of its reads to `work`.
+    #[inline]
+    pub(crate) fn caching_error(&self, write: &Write, work: &mut u64) -> Option<Reply> {
+        write.dedup.as_ref()?;
+        let budget = &mut Budget::new(CACHED_READS_WORK, CACHED_READS_BYTES, 0);
+        let bytes = self.cached_bytes(write, budget);
+        *work += budget.work_done();
+        let text = "the reads are too large, or their reply is too long to be remembered; nothing was done";
+        match bytes {
+            _ if budget.is_exceeded() => Some(Reply::error(Code::Err, text)),
+            0..=REMEMBERED_MAX_BYTES => None,
+            _ => Some(answer_too_long(bytes)),
+        }
     }
 
     /// The error if a transaction revokes more keys than one lease may have, which would stall other clients. Only the

@@ -5,7 +5,7 @@ mod encoding;
 
 use bytes::Bytes;
 
-use crate::kv::{Command, LOOKUP_BATCH_SIZE, Mutation, Reply, SetAnswer, Store, TrialBudget, Write};
+use crate::kv::{Budget, Command, LOOKUP_BATCH_SIZE, Mutation, Reply, SetAnswer, Store, Write};
 
 pub use encoding::{decode_command, decode_entry, encode_command, encode_entry};
 
@@ -71,7 +71,10 @@ impl Store {
     /// The number of value bytes that would be cached for retries of this command.
     #[deprecated(since = "0.1.2", note = "a node no longer uses it")]
     pub fn remembered_bytes(&self, command: &Command) -> usize {
-        self.cached_bytes(&command.clone().into(), &TrialBudget::default())
+        let write = Write::from(command.clone());
+        write.dedup().map_or(0, |_| {
+            self.cached_bytes(&write, &mut Budget::for_reads(self.work_limit(None)))
+        })
     }
 
     /// The error with which a leader rejects a transaction that would revoke more than

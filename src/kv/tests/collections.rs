@@ -389,3 +389,28 @@ fn golden() {
     assert_eq!(store.view().chunks().nth(1).unwrap(), expected[..]);
     assert_eq!((store.bytes(), store.keys_sum()), (58, 0xf902_63f0_6b8d_d545));
 }
+
+#[test]
+fn a_leader_rejects_a_retryable_transaction_whose_reads_are_too_large() {
+    let store = store_with(&format!("RPUSH q {}", numbers(100_000)));
+    for (read, is_rejected) in [
+        ("LRANGE q 0 99", false),
+        ("LRANGE q 0 5999", true),
+        ("LRANGE q 0 -1", true),
+        ("SORT q LIMIT 0 1", true),
+    ] {
+        let once = Dedup::Once {
+            token: "t".into(),
+            window_ms: 9,
+        };
+        let error = store.caching_error(
+            &Write::new(Mutation::parse(&format!("{read}; DEL q")), Some(once)),
+            &mut 0,
+        );
+        assert_eq!(
+            error.is_some_and(|error| strings(error)[0].contains("too long to be remembered")),
+            is_rejected,
+            "{read}"
+        );
+    }
+}

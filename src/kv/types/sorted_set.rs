@@ -9,6 +9,9 @@ use crate::base::sequence::{Builder, Sequence};
 /// Removing one member by its name costs about as much as passing this many.
 const REMOVAL_PASSES: usize = 24;
 
+/// It also costs about as much as copying this many bytes.
+const REMOVAL_BYTES: usize = 4096;
+
 /// A member and its score.
 pub(in crate::kv) type Scored<'a> = (&'a [u8], Score);
 
@@ -79,7 +82,8 @@ impl SortedSet {
 
     pub(in crate::kv) fn remove_range(&mut self, ranks: Range<usize>) {
         let mut removed = self.order.range(ranks.clone());
-        if removed.len() <= 1 + self.len() / REMOVAL_PASSES {
+        let rebuild_cost = (self.len() / REMOVAL_PASSES).max(self.scores.parts().1.bytes / REMOVAL_BYTES);
+        if removed.len() <= 1 + rebuild_cost {
             for (member, _) in removed.filter_map(scored) {
                 self.scores.remove(member);
             }
@@ -118,6 +122,18 @@ mod tests {
             (left.scores.parts(), right.scores.parts());
         assert!(left.order.iter().eq(right.order.iter()) && left_items.iter().eq(right_items.iter()));
         assert_eq!(left_summary, right_summary);
+    }
+
+    #[test]
+    fn removing_short_members_copies_no_long_ones() {
+        let names: Vec<_> = (0..60)
+            .map(|n| vec![n; if n < 10 { 1 } else { 10_000 }])
+            .collect();
+        let before =
+            SortedSet::from_distinct(names.iter().map(|name| (&name[..], Score::default())).collect());
+        let mut after = before.clone();
+        after.remove_range(0..10);
+        assert!(before.scores.parts().0.unshared_bytes(after.scores.parts().0) < 10_000);
     }
 
     /// Released versions change one member at a time, and every node must reach the same order and digest.

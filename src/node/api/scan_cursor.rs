@@ -60,7 +60,7 @@ impl Cursor {
         let fingerprint = xxh3_64_with_seed(anchor, seed) >> (u64::BITS - FINGERPRINT_BITS);
         Cursor(
             (1 << MARKER_SHIFT)
-                | ((restarts as u64) << RESTARTS_SHIFT)
+                | ((restarts.min(COUNT_FACTORS.len() - 1) as u64) << RESTARTS_SHIFT)
                 | (tag << FINGERPRINT_BITS)
                 | fingerprint,
         )

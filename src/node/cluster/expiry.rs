@@ -50,11 +50,12 @@ impl Expiry {
         self.served_ms = self.served_ms.max(time_ms);
     }
 
-    pub fn advance(&mut self, cx: &mut Context) {
+    /// `is_busy` is true while slow entries keep renewals from being applied.
+    pub fn advance(&mut self, cx: &mut Context, is_busy: bool) {
         if !cx.raft.has_committed_in_term() {
             self.in_flight = None;
-        } else if cx.raft.is_log_blocked() {
-            // This leader cannot commit renewals, so the holders see an outage.
+        } else if is_busy || cx.raft.is_log_blocked() {
+            // This leader cannot complete renewals, so the holders see an outage.
             self.extended_in = None;
         } else {
             self.extend_leases(cx);
@@ -63,6 +64,7 @@ impl Expiry {
         let is_serving = cx.has_applied_in_term() && (!cx.raft.is_leader() || self.has_extended_leases(cx));
         if cx.store.leases_len() > 0
             && is_serving
+            && !is_busy
             && let (Some(time_ms), Some(contact)) = (cx.established_time_ms(), cx.raft.last_contact())
         {
             self.served_at(time_ms.saturating_sub(cx.now.ticks.since(contact)));

@@ -210,7 +210,7 @@ impl<C> Replica<C> {
             self.divergence.start_if_due(cx, feeds);
         }
         if !self.scripts.is_running() {
-            self.expiry.advance(cx);
+            self.expiry.advance(cx, self.slow_entry.is_outage(cx));
         }
         let more_scripts = self.scripts.end_iteration(cx, host);
         self.failovers.advance(cx, feeds.broker());

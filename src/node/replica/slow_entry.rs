@@ -9,12 +9,19 @@ use crate::kv::{LogEntry, Reply, Store};
 use crate::node::context::{Context, Host};
 use crate::raft::{Index, Ticks};
 
-/// An entry that takes this long is taken for a hang. The slowest permitted ones take seconds.
+/// An entry that takes this long counts as hung. The slowest permitted ones take seconds.
 const HANG_MS: u64 = 60_000;
+
+/// Slow entries that keep writes waiting for this long count as an outage.
+const OUTAGE_MS: u64 = 250;
 
 /// The entry that is being applied in the background, if any.
 #[derive(Debug, Default)]
-pub(super) struct SlowEntry(Option<Job>);
+pub(super) struct SlowEntry {
+    job: Option<Job>,
+    /// When the first slow entry started since the node last had applied all committed entries.
+    behind_since: Option<Ticks>,
+}
 
 #[derive(Debug)]
 struct Job {
@@ -26,11 +33,12 @@ struct Job {
 impl SlowEntry {
     /// Starts to apply the next entry.
     pub(super) fn start(&mut self, cx: &mut Context, time_ms: u64, entry: LogEntry, host: &mut impl Host) {
-        let job = self.0.insert(Job {
+        let job = self.job.insert(Job {
             index: Index(cx.store.applied() + 1),
             started: cx.now.ticks,
             result: Arc::default(),
         });
+        self.behind_since.get_or_insert(cx.now.ticks);
         cx.raft.hold_committed(true);
         let (mut store, index, slot) = (cx.store.clone(), job.index, Arc::clone(&job.result));
         host.run_entry(Box::new(move || {
@@ -41,23 +49,31 @@ impl SlowEntry {
 
     /// Has the Raft core deliver the entry again once the host is done with it.
     #[inline]
-    pub(super) fn poll(&self, cx: &mut Context) {
+    pub(super) fn poll(&mut self, cx: &mut Context) {
         if self
-            .0
+            .job
             .as_ref()
             .is_some_and(|job| Arc::strong_count(&job.result) == 1)
         {
             cx.raft.hold_committed(false);
         }
+        self.behind_since
+            .take_if(|_| cx.store.applied() >= cx.raft.commit_index().0);
+    }
+
+    /// Whether clients cannot renew their leases.
+    pub(super) fn is_outage(&self, cx: &Context) -> bool {
+        self.behind_since
+            .is_some_and(|since| cx.now.ticks.since(since) >= OUTAGE_MS)
     }
 
     pub(super) fn is_started(&self) -> bool {
-        self.0.is_some()
+        self.job.is_some()
     }
 
     /// Returns the state after the entry and its reply, or `None` if the host dropped the job or it panicked.
     pub(super) fn finish(&mut self) -> Option<(Store, Reply)> {
-        lock(&self.0.take()?.result).take()
+        lock(&self.job.take()?.result).take()
     }
 
     /// Abandons the entry, because a snapshot has replaced the state.
@@ -74,7 +90,7 @@ impl SlowEntry {
     }
 
     fn elapsed_ms(&self, cx: &Context) -> Option<u64> {
-        self.0.as_ref().map(|job| cx.now.ticks.since(job.started))
+        self.job.as_ref().map(|job| cx.now.ticks.since(job.started))
     }
 
     /// Whether the node reports that it should not become the leader.
@@ -83,8 +99,8 @@ impl SlowEntry {
             .is_some_and(|ms| ms >= cx.options.request_timeout_ms / 2)
     }
 
-    /// Whether a leader makes way for a member that is not stalled. If the entry is slow everywhere, the other members
-    /// have reported that by now.
+    /// Whether a leader transfers leadership to a member that is not stalled. If the entry is slow everywhere, the
+    /// other members have reported that by now.
     pub(super) fn is_overdue(&self, cx: &Context) -> bool {
         self.elapsed_ms(cx)
             .is_some_and(|ms| ms >= cx.options.request_timeout_ms)
@@ -95,7 +111,7 @@ impl SlowEntry {
     }
 
     pub(super) fn problem(&self, cx: &Context) -> Option<String> {
-        let job = self.0.as_ref().filter(|_| self.is_stalled(cx))?;
+        let job = self.job.as_ref().filter(|_| self.is_stalled(cx))?;
         Some(format!(
             "applying log entry {} has taken {} s so far, and requests wait for it: split very large commands; if \
              the other nodes have finished, check this machine's CPU and memory, and restart the node",

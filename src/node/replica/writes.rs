@@ -192,6 +192,7 @@ impl<C> Replica<C> {
         if let Some(error) = self.space.write_error(&self.cx, logged) {
             return Err(error);
         }
+        self.reserved.yield_if_due(&mut self.cx);
         let growth = self.reserved.admit(&self.cx, logged)?;
         match self.cx.propose_write(logged, time_ms, proposer.tag()) {
             Ok(id) => {

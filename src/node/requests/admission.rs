@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::kv::{self, Code, Command, Impact, Mutation, REMEMBERED_MAX_BYTES, Reply, Write};
+use crate::kv::{Code, Command, Impact, Mutation, Reply, Write};
 use crate::node::context::Context;
 use crate::raft::Index;
 
@@ -17,6 +17,8 @@ pub struct ReservedMemory {
     bytes: u64,
     /// The smallest size of the state since it was found full.
     full_at_bytes: Option<u64>,
+    /// The work of checking replies since the event loop last yielded for it.
+    read_work: u64,
 }
 
 impl ReservedMemory {
@@ -62,6 +64,15 @@ impl ReservedMemory {
         self.memory_error(cx, write, exceeded).map_or(Ok(growth), Err)
     }
 
+    /// Leaves further writes to the next iteration once the checks have done as much work as applying may.
+    #[inline]
+    pub fn yield_if_due(&mut self, cx: &mut Context) {
+        if self.read_work > cx.options.apply_written_bytes {
+            self.read_work = 0;
+            cx.writes_paused_until = cx.writes_paused_until.max(cx.now.ticks.after(1));
+        }
+    }
+
     /// The error text for the limit that rejects a write that may add up to `growth` bytes, if any does.
     fn exceeded_limit(&mut self, cx: &Context, mutation: &Mutation, growth: u64) -> Option<&'static str> {
         let (needed, limit) = (self.bytes.saturating_add(growth), cx.options.max_memory_bytes);
@@ -98,10 +109,9 @@ impl ReservedMemory {
 
     /// The error if there is no memory for the write or for its cached reply. A retry needs none.
     #[inline]
-    fn memory_error(&self, cx: &Context, write: &Write, exceeded: Option<&'static str>) -> Option<Reply> {
-        let remembered = cx.store.cached_bytes(write, &cx.trials);
-        if exceeded.is_none() && remembered <= REMEMBERED_MAX_BYTES || cx.store.is_retry(write, cx.time_ms())
-        {
+    fn memory_error(&mut self, cx: &Context, write: &Write, exceeded: Option<&'static str>) -> Option<Reply> {
+        let too_long = cx.store.caching_error(write, &mut self.read_work);
+        if exceeded.is_none() && too_long.is_none() || cx.store.is_retry(write, cx.time_ms()) {
             return None;
         }
         if self.may_be_in_flight(cx, write) {
@@ -109,10 +119,7 @@ impl ReservedMemory {
                 "there is no capacity for this write, but an earlier attempt may be in flight: retry it";
             return Some(Reply::error(Code::UnknownResult, text));
         }
-        if let Some(text) = exceeded {
-            return Some(Reply::error(Code::Oom, text));
-        }
-        Some(kv::answer_too_long(remembered))
+        exceeded.map(|text| Reply::error(Code::Oom, text)).or(too_long)
     }
 
     /// See [`kv::Store::revocation_error`]. A retry already has a cached reply.

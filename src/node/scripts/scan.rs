@@ -1,6 +1,6 @@
 //! `SCAN` in a script. It uses the cursors of a connection's `SCAN`, so either can continue the other's scan.
 //!
-//! The leader caches the cursors that it has issued, and searches the keys for any other. If the cursor's key is gone,
+//! The leader caches the cursors that it has issued, and searches the keys for any other. If it does not find the key,
 //! the scan restarts with larger steps.
 
 use std::sync::Mutex;
@@ -17,6 +17,9 @@ use crate::node::api::scan_cursor::{Cursor, Cursors};
 /// A step ends early once its keys are this long together, counting [`KEY_BYTES`] more for each.
 const REPLY_MAX_BYTES: usize = 8 << 20;
 const KEY_BYTES: usize = 64;
+
+/// A longer search for a cursor could exceed the time limit on every attempt.
+const SEARCH_KEYS_MAX: usize = 2 << 20;
 
 /// The work between two polls of the timer, in the steps of a pattern match. Passing a key costs [`KEY_BYTES`] steps.
 const POLL_STEPS: usize = 64 << 10;
@@ -83,7 +86,7 @@ fn find_anchor(
     if let Some(anchor) = lock(cursors).anchor(cursor) {
         return Ok(Some(anchor));
     }
-    for key in view.stored_keys(range) {
+    for key in view.stored_keys(range).take(SEARCH_KEYS_MAX) {
         work.spend(KEY_BYTES)?;
         if cursor.points_to(view, key) {
             return Ok(Some(Bytes::copy_from_slice(key)));

@@ -151,3 +151,22 @@ fn a_script_with_a_slow_command_leaves_the_event_loop() {
     assert_eq!(answer(&mut trim), Some(Reply::Integer(250)));
     assert_trimmed_everywhere(&mut world);
 }
+
+#[test]
+fn a_lease_outlasts_the_time_in_which_it_cannot_be_renewed() {
+    let mut world = with_sorted_set();
+    let Reply::Integer(lease) = world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 1000 })) else {
+        panic!("no lease")
+    };
+    let renew = || {
+        Operation::Write(Command::RenewLease {
+            id: lease.cast_unsigned(),
+        })
+    };
+    let _trim = submit(&mut world, 1, command(&TRIM));
+    world.pass(3000);
+    finish(&mut world, &[1, 2, 3]);
+    assert_eq!(world.reply(2, renew()), Reply::Integer(1000));
+    world.pass(1100);
+    assert_eq!(world.machine(1).status().leases, 0);
+}

@@ -358,7 +358,7 @@ fn estimates_for_copies_reject_nothing_far_from_the_resident_limit() {
     let inboxes: Vec<_> = (0..50)
         .map(|n| submit(&mut world, 1, &format!("ZRANGESTORE top{n} due 0 0")))
         .collect();
-    world.pass(100);
+    world.pass(1000);
     for mut inbox in inboxes {
         assert_eq!(answer(&mut inbox), Some(Reply::Integer(1)));
     }
@@ -413,8 +413,8 @@ fn a_pipeline_of_large_results_waits_for_measurements() {
         world.pass(10);
     }
     assert!((4 << 20..6 << 20).contains(&resident_bytes(&mut world)));
-    let codes: Vec<_> = inboxes.iter_mut().map(|inbox| code(answer(inbox))).collect();
-    assert_eq!((codes[0], codes[29]), (None, Some(Code::Oom)));
+    assert_eq!(answer(&mut inboxes[0]), Some(Reply::Integer(1)));
+    assert_eq!(code(answer(&mut inboxes[29])), Some(Code::Oom));
 }
 
 #[test]

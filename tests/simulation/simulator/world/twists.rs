@@ -74,8 +74,7 @@ impl Twists {
 
     /// The apply budget per event loop iteration. Runs with a twist use a small one, so that applying stops partway
     /// through the committed entries, and so that some entries are applied in the background.
-    /// Simulated backlogs never reach the default, and with minimal size limits entries
-    /// arrive one at a time anyway.
+    /// Simulated backlogs never reach the default, and with minimal size limits entries arrive one at a time anyway.
     pub fn apply_written_bytes(&self) -> u64 {
         let has_none =
             !self.is_careless && !self.has_pair && self.lasting.is_none() && self.put_back_one_in == 0;
