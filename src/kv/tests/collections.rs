@@ -260,6 +260,8 @@ fn from_level_3_a_range_of_any_size_can_be_removed_or_stored() {
         apply(&mut store, &transaction(lines.map(statement).into())),
         Reply::List(replies)
     );
+    assert_eq!(run(&mut store, "ZUNIONSTORE u 3 y z y"), Reply::Integer(140_001));
+    assert_eq!(strings(run(&mut store, "ZRANGEBYSCORE u 2 2")).len(), 50_001);
 }
 
 #[test]

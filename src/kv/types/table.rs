@@ -32,7 +32,7 @@ impl Table {
         entries: impl Iterator<Item = (&'a [u8], V)>,
     ) -> Table {
         let mut entries: Vec<_> = entries
-            .map(|(name, value)| (xxh3_64(name) as u32, name, value))
+            .map(|(name, value)| (Table::hash(name), name, value))
             .collect();
         if entries.len() > SMALL_MAX {
             entries.sort_unstable_by_key(|&(hash, name, _)| (hash, name.len(), name));
@@ -46,6 +46,11 @@ impl Table {
         }
         let items = items.finish();
         Table { items, summary }
+    }
+
+    /// A large table is sorted by this, then by the length of the name, and then by the name.
+    pub(in crate::kv) fn hash(name: &[u8]) -> u32 {
+        xxh3_64(name) as u32
     }
 
     pub(in crate::kv) fn len(&self) -> usize {
@@ -152,7 +157,7 @@ fn prefix(name: &[u8], value_bytes: usize) -> Vec<u8> {
     let long = (name.len() as u32).to_be_bytes();
     let long = if short == LONG_NAME { long.as_slice() } else { &[] };
     let mut item = Vec::with_capacity(HASH_BYTES + 1 + long.len() + name.len() + value_bytes);
-    item.extend((xxh3_64(name) as u32).to_be_bytes());
+    item.extend(Table::hash(name).to_be_bytes());
     item.push(short);
     item.extend_from_slice(long);
     item.extend_from_slice(name);

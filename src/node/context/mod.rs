@@ -91,6 +91,13 @@ impl Context {
         self.applied_term == self.raft.term()
     }
 
+    /// A longer entry is not even decoded on the event loop: it can have a million arguments.
+    pub fn quick_entry_max_bytes(&self) -> usize {
+        // The node reads its own commands, which are short, when it applies them.
+        const MIN_BYTES: usize = 256;
+        MIN_BYTES.max(self.options.apply_written_bytes as usize / 8)
+    }
+
     pub fn request_deadline(&self) -> Ticks {
         self.now.ticks.after(self.options.request_timeout_ms)
     }

@@ -14,29 +14,44 @@ use crate::raft::{Entry, EntryId, Index, Payload};
 struct Decoded {
     id: EntryId,
     tag: Option<OriginTag>,
-    /// The entry's time and content; `None` for a no-op or a membership.
-    command: Option<Result<(u64, LogEntry), kv::Malformed>>,
+    content: Content,
 }
 
-impl From<Entry> for Decoded {
-    #[inline]
-    fn from(entry: Entry) -> Decoded {
-        let bytes = match entry.payload {
-            Payload::Command(bytes) => Some(bytes),
-            Payload::Noop | Payload::Membership(_) => None,
-        };
-        Decoded {
-            id: entry.id,
-            tag: bytes.as_ref().and_then(OriginTag::of),
-            command: bytes.map(LogEntry::decode),
-        }
-    }
+enum Content {
+    /// A no-op or a membership.
+    None,
+    /// A command and its time.
+    Command(u64, LogEntry),
+    Malformed(kv::Malformed),
+    /// A command that is decoded in the background.
+    Long,
 }
 
 impl Decoded {
+    #[inline]
+    fn new(entry: Entry, max_bytes: usize) -> Decoded {
+        let (tag, content) = match entry.payload {
+            Payload::Noop | Payload::Membership(_) => (None, Content::None),
+            Payload::Command(bytes) if bytes.len() > max_bytes => (OriginTag::of(&bytes), Content::Long),
+            Payload::Command(bytes) => (
+                OriginTag::of(&bytes),
+                LogEntry::decode(bytes).map_or_else(Content::Malformed, |(time_ms, entry)| {
+                    Content::Command(time_ms, entry)
+                }),
+            ),
+        };
+        Decoded {
+            id: entry.id,
+            tag,
+            content,
+        }
+    }
+
     fn mutation(&self) -> Option<&Mutation> {
-        let (_, entry) = self.command.as_ref()?.as_ref().ok()?;
-        entry.write().map(Write::mutation)
+        match &self.content {
+            Content::Command(_, entry) => entry.write().map(Write::mutation),
+            Content::None | Content::Malformed(_) | Content::Long => None,
+        }
     }
 }
 
@@ -61,11 +76,13 @@ impl<C> Replica<C> {
         let limit_bytes = self.cx.store.written_bytes() + self.cx.options.apply_written_bytes;
         let mut entries = committed.into_iter();
         let mut result = self.finish_slow_entry(&mut entries, host);
+        let max_bytes = self.cx.quick_entry_max_bytes();
         // Reused and never moved, because it takes several kilobytes even if it holds one entry.
         let mut batch = ArrayVec::<Decoded, LOOKUP_BATCH_SIZE>::new();
         while entries.len() > 0 && result.is_ok() && self.may_apply(limit_bytes) {
             batch.clear();
-            batch.extend(entries.by_ref().take(LOOKUP_BATCH_SIZE).map(Decoded::from));
+            let next = entries.by_ref().take(LOOKUP_BATCH_SIZE);
+            batch.extend(next.map(|entry| Decoded::new(entry, max_bytes)));
             result = self.apply_batch(&batch, limit_bytes, host);
         }
         let ended = host.stamp();
@@ -93,7 +110,12 @@ impl<C> Replica<C> {
             && let Some(entry) = entries.next()
         {
             let (applied, previous) = (self.slow_entry.finish(), self.cx.store.clone());
-            self.apply(&Decoded::from(entry), applied.map(Box::new), host)?;
+            let max_bytes = if applied.is_some() {
+                self.cx.quick_entry_max_bytes()
+            } else {
+                usize::MAX
+            };
+            self.apply(&Decoded::new(entry, max_bytes), applied.map(Box::new), host)?;
             host.discard(previous.into());
         }
         Ok(())
@@ -114,17 +136,19 @@ impl<C> Replica<C> {
             if !self.may_apply(limit_bytes) {
                 break;
             }
-            let slice = self.cx.options.apply_written_bytes;
-            let Some(Ok((time_ms, content))) = &entry.command else {
-                self.apply(entry, None, host)?;
-                continue;
+            let pace = match &entry.content {
+                Content::Command(time_ms, content) => {
+                    self.cx
+                        .store
+                        .pace(*time_ms, content, self.cx.options.apply_written_bytes)
+                }
+                Content::Long => Pace::Slow,
+                Content::None | Content::Malformed(_) => Pace::Quick,
             };
-            match self.cx.store.pace(*time_ms, content, slice) {
+            match pace {
                 Pace::Quick => self.apply(entry, None, host)?,
                 Pace::Applied(applied) => self.apply(entry, Some(applied), host)?,
-                Pace::Slow => self
-                    .slow_entry
-                    .start(&mut self.cx, *time_ms, content.clone(), host),
+                Pace::Slow => self.slow_entry.start(&mut self.cx, host),
             }
         }
         Ok(())
@@ -146,34 +170,29 @@ impl<C> Replica<C> {
             self.reads.serve_before(&self.cx, self.is_diverged(), position);
         }
         let keys = self.cx.store.len();
-        let reply = match &entry.command {
-            Some(decoded) => {
-                let (time_ms, content) = decoded.as_ref().map_err(|error| UnreadableEntry {
-                    index,
-                    reason: error.to_string(),
-                })?;
-                let reply = match applied {
-                    None => self.cx.store.apply_entry(index.0, *time_ms, content),
-                    Some(applied) => {
-                        let reply;
-                        (self.cx.store, reply) = *applied;
-                        reply
-                    }
-                };
-                self.on_internal_command(entry, host);
-                self.reads.feeds().record(&mut self.cx.store);
-                if let Some(garbage) = self.cx.store.take_garbage() {
-                    host.discard(garbage);
-                }
-                Some(reply)
+        let reply = match (applied, &entry.content) {
+            (Some(applied), _) => {
+                self.cx.store = applied.0;
+                Some(applied.1)
             }
-            // A membership took effect when it was appended.
-            None => {
+            (None, Content::Command(time_ms, content)) => {
+                Some(self.cx.store.apply_entry(index.0, *time_ms, content))
+            }
+            (None, Content::Malformed(error)) => {
+                let reason = error.to_string();
+                return Err(UnreadableEntry { index, reason });
+            }
+            // A membership took effect when it was appended. A long command always comes with its result.
+            (None, Content::None | Content::Long) => {
                 self.cx.store.advance(index.0);
-                self.reads.feeds().record(&mut self.cx.store);
                 None
             }
         };
+        self.on_internal_command(entry, host);
+        self.reads.feeds().record(&mut self.cx.store);
+        if let Some(garbage) = self.cx.store.take_garbage() {
+            host.discard(garbage);
+        }
         self.reads.views().on_applied(keys.abs_diff(self.cx.store.len()));
         self.divergence.on_applied(index, self.cx.store.hash());
         self.reserved.applied(index);

@@ -5,12 +5,15 @@
 use std::sync::{Arc, Mutex};
 
 use crate::base::lock;
-use crate::kv::{LogEntry, Reply, Store};
+use crate::kv::{Reply, Store};
 use crate::node::context::{Context, Host};
-use crate::raft::{Index, Ticks};
+use crate::raft::{Index, Payload, Ticks};
 
 /// An entry that takes this long counts as hung. The slowest permitted ones take seconds.
 const HANG_MS: u64 = 60_000;
+
+/// A leader may be this many times slower than another member.
+const OVERDUE_FACTOR: u64 = 4;
 
 /// Slow entries that keep writes waiting for this long count as an outage.
 const OUTAGE_MS: u64 = 250;
@@ -27,24 +30,28 @@ pub(super) struct SlowEntry {
 struct Job {
     index: Index,
     started: Ticks,
+    /// The time for which no other member is known to have finished either.
+    shared_ms: u64,
     result: Arc<Mutex<Option<(Store, Reply)>>>,
 }
 
 impl SlowEntry {
-    /// Starts to apply the next entry.
-    pub(super) fn start(&mut self, cx: &mut Context, time_ms: u64, entry: LogEntry, host: &mut impl Host) {
+    /// Starts to apply the next entry, which is a command.
+    pub(super) fn start(&mut self, cx: &mut Context, host: &mut impl Host) {
         let job = self.job.insert(Job {
             index: Index(cx.store.applied() + 1),
             started: cx.now.ticks,
+            shared_ms: 0,
             result: Arc::default(),
         });
         self.behind_since.get_or_insert(cx.now.ticks);
         cx.raft.hold_committed(true);
         let (mut store, index, slot) = (cx.store.clone(), job.index, Arc::clone(&job.result));
-        host.run_entry(Box::new(move || {
-            let reply = store.apply_entry(index.0, time_ms, &entry);
-            *lock(&slot) = Some((store, reply));
-        }));
+        if let Some(Payload::Command(bytes)) = cx.raft.log().entry(index).map(|entry| entry.payload.clone()) {
+            host.run_entry(Box::new(move || {
+                *lock(&slot) = store.replay(index.0, bytes).ok().map(|reply| (store, reply));
+            }));
+        }
     }
 
     /// Has the Raft core deliver the entry again once the host is done with it.
@@ -71,7 +78,7 @@ impl SlowEntry {
         self.job.is_some()
     }
 
-    /// Returns the state after the entry and its reply, or `None` if the host dropped the job or it panicked.
+    /// Returns the state after the entry and its reply, or `None` if the job was dropped or has failed.
     pub(super) fn finish(&mut self) -> Option<(Store, Reply)> {
         lock(&self.job.take()?.result).take()
     }
@@ -99,11 +106,18 @@ impl SlowEntry {
             .is_some_and(|ms| ms >= cx.options.request_timeout_ms / 2)
     }
 
-    /// Whether a leader transfers leadership to a member that is not stalled. If the entry is slow everywhere, the
-    /// other members have reported that by now.
-    pub(super) fn is_overdue(&self, cx: &Context) -> bool {
-        self.elapsed_ms(cx)
-            .is_some_and(|ms| ms >= cx.options.request_timeout_ms)
+    /// Whether a leader transfers leadership, because the entry takes it far longer than it took another member. Call
+    /// it regularly.
+    pub(super) fn is_overdue(&mut self, cx: &Context) -> bool {
+        let Some(job) = &mut self.job else { return false };
+        let elapsed_ms = cx.now.ticks.since(job.started);
+        if cx
+            .member_reports()
+            .all(|(_, received)| received.report.apply_stalled)
+        {
+            job.shared_ms = elapsed_ms;
+        }
+        elapsed_ms >= OVERDUE_FACTOR * job.shared_ms.max(cx.options.request_timeout_ms / 2)
     }
 
     pub(super) fn hangs(&self, cx: &Context) -> bool {

@@ -47,6 +47,7 @@ impl Speculation {
             match log.entry(Index(index)).map(|entry| &entry.payload) {
                 None => return self.store.as_mut(),
                 Some(_) if timer.poll().is_err() => return None,
+                Some(Payload::Command(bytes)) if bytes.len() > cx.quick_entry_max_bytes() => break,
                 Some(Payload::Command(bytes)) => {
                     // The node stops when it has to apply an entry that it cannot decode.
                     let (time_ms, entry) = LogEntry::decode(bytes.clone()).ok()?;

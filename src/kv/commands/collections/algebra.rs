@@ -2,6 +2,9 @@
 
 use super::prelude::*;
 
+/// A union of up to this many members is in byte order. Level 2 depends on that, and allows no more.
+const SORTED_UNION_MAX: usize = 256 << 10;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operator {
     Union,
@@ -128,7 +131,11 @@ impl<'a> Operands<'a> {
             budget.lookup(member)?;
             members.push((member, score));
         }
-        members.sort_by_key(|&(member, _)| member);
+        if members.len() <= SORTED_UNION_MAX {
+            members.sort_by_key(|&(member, _)| member);
+        } else {
+            members = in_table_order(members);
+        }
         members.dedup_by(|(next, score), (member, total)| {
             let is_duplicate = next == member;
             if is_duplicate {
@@ -159,6 +166,16 @@ impl<'a> Operands<'a> {
         }
         Ok(members)
     }
+}
+
+/// Sorts members as a large table does, and keeps equal ones in order. Each operand is a sorted run already.
+fn in_table_order(members: Vec<Scored<'_>>) -> Vec<Scored<'_>> {
+    let mut hashed: Vec<_> = members
+        .into_iter()
+        .map(|scored| (Table::hash(scored.0), scored))
+        .collect();
+    hashed.sort_by_key(|&(hash, (member, _))| (hash, member.len(), member));
+    hashed.into_iter().map(|(_, scored)| scored).collect()
 }
 
 /// Splits the keys of a `…STORE` command into its destination and its sources.

@@ -63,7 +63,9 @@ fn an_entry_that_is_slow_everywhere_causes_no_election_and_keeps_its_order() {
     let _store = submit(&mut world, 2, command(&["ZUNIONSTORE", "y", "3", "z", "z", "z"]));
     world.pass(20_000);
     assert!((1..=3).all(|id| world.has_problem(id, "applying log entry")));
-    finish(&mut world, &[1, 2, 3]);
+    finish(&mut world, &[2, 3]);
+    world.pass(10_000);
+    finish(&mut world, &[1]);
     assert!((1..=3).all(|id| world.machine(id).status().problems.is_empty()));
     assert!((1..=3).all(|id| world.machine(id).status().term == term));
     assert_trimmed_everywhere(&mut world);
@@ -88,7 +90,7 @@ fn a_leader_that_is_stuck_alone_transfers_leadership_and_stops_its_watchdog_puls
     let _trim = submit(&mut world, 1, command(&TRIM));
     world.pass(100);
     finish(&mut world, &[2, 3]);
-    world.pass(4500);
+    world.pass(8500);
     assert!(!world.machine(1).is_leader() && !world.machine(1).hangs());
     assert!(world.has_problem(2, "node 1 is stalled applying an entry"));
     assert_eq!(call(&mut world, 2, command(&["INCR", "n"])), Reply::Integer(1));
