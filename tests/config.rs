@@ -578,6 +578,11 @@ fn wrong_users_are_named() {
             user(", commands = [\"+get\", \"-ping\"]"),
             "commands[2]: found \"-ping\", expected + or -",
         ),
+        (
+            user(", databases = [1, 16384]"),
+            "expected a database number from 0 to 16383",
+        ),
+        (user(", databases = []"), "at least one database number"),
     ] {
         let message = refused(&format!("[auth]\nusers = [\n{list}]"));
         assert!(

@@ -26,6 +26,7 @@ mod scan;
 mod service;
 mod testing;
 
+pub(crate) use acl::auth::LimitsByUser;
 pub use acl::auth::User;
 pub use acl::password::PasswordHash;
 pub use acl::permissions::Rule;

@@ -51,6 +51,8 @@ struct Summary {
     /// The state after the last entry, which need not be committed.
     keys: u64,
     keys_by_type: BTreeMap<&'static str, u64>,
+    /// Only databases that have keys.
+    keys_by_database: BTreeMap<u16, u64>,
     state_hash: String,
     /// The feature level of that state; absent if there is no state.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -176,6 +178,11 @@ impl Summary {
         self.feature_level = Some(store.level().0);
         self.keys = store.len() as u64;
         self.keys_by_type = store.view().count_types();
+        self.keys_by_database = store
+            .database_sizes()
+            .iter()
+            .map(|size| (size.db.get(), size.keys))
+            .collect();
         self.state_hash = format!("{:016x}", store.hash());
     }
 
@@ -233,6 +240,11 @@ impl fmt::Display for Summary {
         )?;
         for (name, count) in &self.keys_by_type {
             write!(f, "\n    {name:<8}{}", HumanCount(*count))?;
+        }
+        if self.keys_by_database.keys().any(|db| *db > 0) {
+            for (db, count) in &self.keys_by_database {
+                write!(f, "\n    db{db:<6}{}", HumanCount(*count))?;
+            }
         }
         if let Some(level) = self.feature_level {
             write!(f, "\n  features  level {level}")?;

@@ -6,9 +6,9 @@
 //!
 //! [`Config`]: super::Config
 
-use std::collections::BTreeMap;
-
 use std::time::Duration;
+
+use crate::client::LimitsByUser;
 
 /// The default of `auth.login_timeout`: long enough to type AUTH into netcat.
 pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -28,8 +28,8 @@ pub struct Extensions {
     pub allow_plaintext_peers: bool,
     /// `limits.max_resident_memory`: 0 is no limit, and `None` is `"auto"`.
     pub(crate) max_resident_memory: Option<u64>,
-    /// The `channels` of `auth.users`, by user name.
-    pub(crate) user_channels: BTreeMap<String, Vec<String>>,
+    /// The `channels` and `databases` of `auth.users`.
+    pub(crate) user_limits: LimitsByUser,
     /// `auth.login_timeout`; `None` without `[auth]`.
     pub(super) login_timeout: Option<Duration>,
     /// Set by `raftline dev` on the command line. It has no key, so that no configuration can enable faults.
@@ -51,7 +51,7 @@ impl Extensions {
             max_resident_memory,
             allow_unauthenticated_clients: _,
             allow_plaintext_peers: _,
-            user_channels: _,
+            user_limits: _,
             login_timeout: _,
             faults_from_stdin: _,
         } = newer;

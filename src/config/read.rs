@@ -9,6 +9,7 @@ use tracing_subscriber::EnvFilter;
 use crate::base::address::is_address;
 use crate::base::units;
 use crate::client::{PasswordHash, Rule, User};
+use crate::kv::{DATABASES_MAX, DbIndex};
 use crate::net::TlsFiles;
 use crate::raft::NodeId;
 use crate::storage::{is_inhabited, owner};
@@ -328,7 +329,17 @@ fn user(source: &mut Source, item: &Item, extensions: &mut Extensions) -> Option
     const KEY: &str = "a key pattern such as \"app/*\"";
     const COMMAND: &str = "+ or - followed by read, write, admin, connection, all or a command name; commands \
                            that every user may run cannot be denied";
-    let mut table = source.table(item, &["name", "password_hash", "keys", "commands", "channels"])?;
+    let mut table = source.table(
+        item,
+        &[
+            "name",
+            "password_hash",
+            "keys",
+            "commands",
+            "channels",
+            "databases",
+        ],
+    )?;
     let name = source.require(&mut table, "name", NAME, string_if(is_user_name));
     let password = source.require(&mut table, "password_hash", PASSWORD, |item| {
         PasswordHash::parse(item.string()?).filter(|hash| *hash != PasswordHash::of(b""))
@@ -341,7 +352,17 @@ fn user(source: &mut Source, item: &Item, extensions: &mut Extensions) -> Option
         let channels = elements(source, &item, "a channel pattern such as \"news.*\"", |item| {
             item.string().map(String::from)
         });
-        extensions.user_channels.insert(name.clone()?, channels);
+        extensions.user_limits.entry(name.clone()?).or_default().channels = Some(channels);
+    }
+    if let Some(item) = source.take(&mut table, "databases") {
+        let expected = format!("a database number from 0 to {}", DATABASES_MAX - 1);
+        let had_problems = source.has_problems();
+        let databases = elements(source, &item, &expected, |item| DbIndex::new(item.integer()?));
+        if databases.is_empty() && source.has_problems() == had_problems {
+            source.reject(&item, "a list of at least one database number");
+        }
+        extensions.user_limits.entry(name.clone()?).or_default().databases =
+            Some(databases.into_iter().collect());
     }
     Some(User {
         name: name?,

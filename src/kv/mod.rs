@@ -13,6 +13,9 @@
 //! **Revisions** are log indexes. A successful write gives its keys the index of its entry, even if the value is
 //! unchanged. A failed condition, an error or a `DEL` of an absent key leaves no trace.
 //!
+//! **Databases.** Each has its own keys. Leases, sessions, tokens, scripts, revisions and time belong to the whole
+//! state. The public methods that take a key use database 0.
+//!
 //! **Views.** [`Store::view`] is O(1), because the map is a copy-on-write tree. Scans and snapshots iterate over a
 //! [`View`] while writes continue.
 //!
@@ -67,19 +70,23 @@ pub(crate) use apply::pace::Pace;
 pub(crate) use apply::scripts::draft::Draft;
 pub(crate) use apply::write::{Dedup, Unsupported};
 pub(crate) use commands::args::{Args, Argv, err};
+pub(crate) use commands::database::{Select, SetDatabases, flush_after_rejected_select};
 pub(crate) use commands::generic::describe::Describe;
 pub(crate) use commands::pubsub::{GetEventFilter, SetEventFilter};
 pub(crate) use commands::spec::{CommandSpec, Flag, Keys, Parsed, Subcommand, spec};
 pub(crate) use commands::strings::slice;
 pub(crate) use commands::{KeyListing, RangeRead, ScanStep, specs};
 pub(crate) use keyspace::notify::{EventFilter, Message};
+pub(crate) use keyspace::number::{DATABASES_DEFAULT, DATABASES_MAX, DbIndex};
 pub(crate) use ops::blocking::{Blocking, Consumption, Pool};
 pub(crate) use ops::budget::Budget;
 pub(crate) use ops::grants::Grants;
+pub(crate) use ops::reserved::key_in_channel;
 pub(crate) use ops::scope::Scope;
 pub(crate) use ops::script::{ScriptAction, ScriptRequest};
-pub(crate) use ops::statement::{Mutation, Read, Statement};
+pub(crate) use ops::statement::{Mutation, Read, Statement, Watch};
 pub(crate) use reply::shape::{REPLY_DEPTH_MAX, Shape, format_double};
+pub(crate) use state::databases::DatabaseSize;
 pub(crate) use state::db::{Db, DbMut};
 pub(crate) use state::sha::Sha;
 pub(crate) use state::user::User;

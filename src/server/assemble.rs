@@ -75,7 +75,7 @@ pub(super) fn assemble(parts: Parts) -> Running {
     } = parts;
     let (node, queue) = Node::channel(SUBMISSIONS_MAX);
     let service = service(&node, &config, &client, budget.clients, tls.client.clone());
-    service.set_users_and_channels(config.users.clone(), &extensions.user_channels);
+    service.set_users_and_limits(config.users.clone(), &extensions.user_limits);
     service.set_login_timeout(extensions.login_timeout());
     let transport = Arc::new(OnceLock::new());
     let metrics = metrics(&node, &service, &transport, &tls);

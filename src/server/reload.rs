@@ -54,7 +54,7 @@ impl<'a> Reloader<'a> {
         self.tls
             .check_replacement(&tls, &config.tls, health.peer_address().as_deref())?;
         logging.set_level(&config.log.level)?;
-        service.set_users_and_channels(config.users.clone(), &settings.extensions.user_channels);
+        service.set_users_and_limits(config.users.clone(), &settings.extensions.user_limits);
         service.set_login_timeout(settings.extensions.login_timeout());
         let toggled = self.tls.replace(&tls);
         self.tls.log_warnings();

@@ -49,6 +49,7 @@ macro_rules! releases {
                 a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release,
                 each_release_catches_up_from_a_snapshot_of_the_other,
                 a_pinned_cluster_can_be_rolled_back,
+                an_old_leader_serves_the_commands_on_database_0,
                 a_log_rebuilt_during_a_rollback_is_not_mistaken_for_a_truncated_one
             );
         }
@@ -269,6 +270,24 @@ fn each_release_catches_up_from_a_snapshot_of_the_other(release: &Release, old: 
         cluster.whole();
     }
     state.check(&cluster);
+}
+
+fn an_old_leader_serves_the_commands_on_database_0(_: &Release, old: PathBuf) {
+    let mut cluster = Cluster::builder(3).steady().program(&old).start();
+    cluster.whole();
+    replace(&mut cluster, 1, &raftline());
+    cluster.make_leader(2);
+
+    let mut client = cluster.client(1);
+    put(&mut client, "SET a 1");
+    assert_eq!(client.call("COPY a b DB 0").unwrap(), Reply::Integer(1));
+    for request in ["SELECT 1", "MOVE a 1"] {
+        let reply = format!("{:?}", client.call(request).unwrap());
+        assert!(reply.contains("upgrade node 2"), "{reply}");
+    }
+    assert_eq!(client.call("FLUSHDB").unwrap().code(), Some("ERR"));
+    assert_eq!(client.call("FLUSHALL").unwrap(), Reply::ok());
+    assert_eq!(client.call("DBSIZE").unwrap(), Reply::Integer(0));
 }
 
 fn a_pinned_cluster_can_be_rolled_back(release: &Release, old: PathBuf) {

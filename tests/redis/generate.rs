@@ -113,8 +113,9 @@ impl Generator {
 
     fn step(&mut self) -> Step {
         let connection = usize::from(self.rng.one_in(4));
-        let commands = match self.rng.below(14) {
+        let commands = match self.rng.below(17) {
             0 | 1 => self.transaction(connection),
+            14..=16 => self.of_databases(connection),
             2 => vec![self.of_connection(connection)],
             3 => self.decimals(connection),
             // Redis counts what has expired until it looks at it.
@@ -168,6 +169,37 @@ impl Generator {
         }
     }
 
+    fn of_databases(&mut self, connection: usize) -> Vec<Vec<Vec<u8>>> {
+        let queueing = self.queueing[connection];
+        if !queueing && self.rng.one_in(10) {
+            // A successful SELECT follows, because only Redis would accept FLUSHDB without it.
+            let invalid = self.pick(&["abc", "16", "-1", "99999"]);
+            return vec![words(&["SELECT", invalid]), words(&["SELECT", "0"])];
+        }
+        vec![self.across_databases(queueing)]
+    }
+
+    fn across_databases(&mut self, queueing: bool) -> Vec<Vec<u8>> {
+        let valid = self.pick(&["0", "1", "15"]);
+        let db = match self.rng.one_in(8) {
+            true if queueing => "16",
+            true => self.pick(&["16", "-1", "x"]),
+            false => self.pick(&["0", "1", "15"]),
+        };
+        match self.rng.below(9) {
+            0..=2 => words(&["SELECT", valid]),
+            3 | 4 => vec![b"MOVE".to_vec(), self.key(), db.into()],
+            5 => [vec![b"COPY".to_vec(), self.key(), self.key()], words(&["DB", db])].concat(),
+            6 => [
+                vec![b"COPY".to_vec(), self.key(), self.key()],
+                words(&["REPLACE", "DB", db]),
+            ]
+            .concat(),
+            7 => words(&["SWAPDB", valid, db]),
+            _ => words(&["FLUSHDB"]),
+        }
+    }
+
     fn of_connection(&mut self, connection: usize) -> Vec<Vec<u8>> {
         let queueing = self.queueing[connection];
         match self.rng.below(if queueing { 4 } else { 15 }) {
@@ -175,8 +207,7 @@ impl Generator {
             1 => vec![b"PING".to_vec(), self.value()],
             2 => vec![b"ECHO".to_vec(), self.value()],
             3 => words(&["SELECT", "0"]),
-            4 => words(&["SELECT", "abc"]),
-            5 => words(&["SELECT", "99"]),
+            4 | 5 => words(&["SELECT", "1"]),
             6 => words(&["CLIENT", "GETNAME"]),
             7 => words(&["CLIENT", "SETNAME", NAMES[self.rng.below(4) as usize]]),
             8 => words(&["HELLO", "2"]),
@@ -226,7 +257,8 @@ impl Generator {
             end return replies";
         let mut script = words(&[if self.rng.one_in(8) { "EVAL_RO" } else { "EVAL" }, SOURCE, "0"]);
         for _ in 0..self.rng.below(5) {
-            let command = match self.rng.below(4) {
+            let command = match self.rng.below(5) {
+                4 => self.across_databases(true),
                 0 => self.write(true),
                 1 => self.set(true),
                 2 => self.many(),

@@ -3,12 +3,12 @@
 //! The configuration can be reloaded at any time. [`Users`] then gets a new version, and each connection's [`Access`]
 //! looks its user up again before the next request. Users whose entry is unchanged are not affected.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::channels::UserChannels;
-use crate::kv::{self, Argv, Code, Error};
+use crate::kv::{self, Argv, Code, DbIndex, Error};
 use crate::node::Delivery;
 
 use super::password::PasswordHash;
@@ -31,6 +31,18 @@ pub struct User {
     pub commands: Vec<Rule>,
 }
 
+/// The settings of a user that [`User`] cannot hold, because its fields are frozen.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct UserLimits {
+    /// The patterns of its channels. `None` gives it its key patterns.
+    pub(crate) channels: Option<Vec<String>>,
+    /// Its databases, at least one. `None` gives it all.
+    pub(crate) databases: Option<BTreeSet<DbIndex>>,
+}
+
+/// By user name. A user without an entry has the defaults.
+pub(crate) type LimitsByUser = BTreeMap<String, UserLimits>;
+
 /// The users of a node, shared by all connections.
 #[derive(Debug)]
 pub(crate) struct Users {
@@ -46,7 +58,7 @@ pub(crate) struct Users {
 struct Account {
     user: User,
     verifier: Arc<Verifier>,
-    channels: Option<Vec<String>>,
+    limits: UserLimits,
     permissions: Permissions,
 }
 
@@ -81,10 +93,11 @@ impl Users {
 
     /// Replaces all users.
     pub(crate) fn replace(&self, users: Option<Vec<User>>) {
-        self.replace_with(users, &UserChannels::new());
+        self.replace_with(users, &LimitsByUser::new());
     }
 
-    pub(crate) fn replace_with(&self, users: Option<Vec<User>>, channels: &UserChannels) {
+    pub(crate) fn replace_with(&self, users: Option<Vec<User>>, limits: &LimitsByUser) {
+        let limits_of = |user: &User| limits.get(&user.name).cloned().unwrap_or_default();
         let mut accounts = lock(&self.accounts);
         let before = accounts.take().unwrap_or_default();
         let verifier = |hash| match before.iter().find(|account| account.user.password == hash) {
@@ -93,13 +106,13 @@ impl Users {
         };
         let account = |user: User| match before
             .iter()
-            .find(|account| account.user == user && account.channels.as_ref() == channels.get(&user.name))
+            .find(|account| account.user == user && account.limits == limits_of(&user))
         {
             // Connections compare pointers to detect a change.
             Some(same) => Arc::clone(same),
             None => Arc::new(Account {
-                permissions: Permissions::new(&user, channels.get(&user.name)),
-                channels: channels.get(&user.name).cloned(),
+                permissions: Permissions::new(&user, &limits_of(&user)),
+                limits: limits_of(&user),
                 verifier: verifier(user.password),
                 user,
             }),
@@ -172,13 +185,19 @@ impl Account {
     fn line(&self) -> String {
         let keys = self.user.keys.iter().map(|key| format!(" ~{key}"));
         let channels = self
+            .limits
             .channels
             .iter()
             .flatten()
             .map(|channel| format!(" &{channel}"));
+        let databases = self.limits.databases.iter().map(|databases| {
+            let numbers: Vec<String> = databases.iter().map(DbIndex::to_string).collect();
+            format!(" db={}", numbers.join(","))
+        });
         let commands = self.user.commands.iter().map(|rule| format!(" {rule}"));
         let rules: String = keys
             .chain(channels)
+            .chain(databases)
             .chain([" -@all".into()])
             .chain(commands)
             .collect();

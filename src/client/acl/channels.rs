@@ -1,12 +1,7 @@
 //! The channels that a user may subscribe to.
 
-use std::collections::BTreeMap;
-
 use crate::kv::{Error, Grants};
 use crate::node::TopicKind;
-
-/// The channel patterns by user name. A user without an entry gets its key patterns.
-pub(crate) type UserChannels = BTreeMap<String, Vec<String>>;
 
 /// How the channels and patterns begin with which clients ask for keyspace notifications and Sentinel events.
 const OPEN_PREFIXES: [&[u8]; 4] = [b"__key", b"+", b"[-+]", b"switch-master"];

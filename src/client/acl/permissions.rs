@@ -11,14 +11,14 @@ use std::sync::Arc;
 use super::channels::check_topic;
 use crate::base::escape;
 use crate::base::glob::Glob;
-use crate::kv::{self, Argv, Error, Grants, Scope};
+use crate::kv::{self, Argv, DbIndex, Error, Grants, Query, Read, Scope, key_in_channel};
 use crate::node::{Delivery, SWITCH_MASTER, TopicKind};
 
-use super::auth::User;
+use super::auth::{User, UserLimits};
 use crate::client::commands::administration::Administration;
 use crate::client::commands::categories::{self, categories};
 use crate::client::commands::{
-    self, Action, CommandId, CommandSpec, ConnectionAction, Flag, RetryId, TransactionAction,
+    self, Action, CommandId, CommandSpec, ConnectionAction, Flag, RetryId, Selection, TransactionAction,
 };
 
 /// `+read`, `+@read`, `-flushall`: whether these commands are allowed.
@@ -76,9 +76,12 @@ impl Rule {
             RuleTarget::All => true,
             RuleTarget::Category(name) => categories(spec).any(|own| own == name),
             RuleTarget::Command(id) => commands::at(id).is_some_and(|one| {
-                // Rules written before DELPREFIX existed must not gain a way to delete.
-                let implies =
-                    !self.allows && spec.name == "DELPREFIX" && ["DEL", "FLUSHALL"].contains(&one.name);
+                // Rules written before DELPREFIX and SWAPDB existed must not gain a way to delete.
+                let implies = !self.allows
+                    && matches!(
+                        (spec.name, one.name),
+                        ("DELPREFIX", "DEL" | "FLUSHALL") | ("SWAPDB", "FLUSHDB" | "FLUSHALL")
+                    );
                 one.name == spec.name || implies
             }),
         }
@@ -108,7 +111,7 @@ fn is_unrestricted(spec: &CommandSpec) -> bool {
 
 impl Permissions {
     /// Compiles a user's configuration.
-    pub(crate) fn new(user: &User, channels: Option<&Vec<String>>) -> Permissions {
+    pub(crate) fn new(user: &User, limits: &UserLimits) -> Permissions {
         let is_allowed = |applies_to: &dyn Fn(&Rule) -> bool| {
             let last = user.commands.iter().rev().find(|rule| applies_to(rule));
             last.is_some_and(|rule| rule.allows)
@@ -121,7 +124,9 @@ impl Permissions {
             is_unrestricted(spec) || is_default || is_allowed(&|rule| rule.applies_to(spec))
         };
         let names: Vec<&str> = commands::specs().filter(may_use).map(|spec| spec.name).collect();
-        let channels = channels
+        let channels = limits
+            .channels
+            .as_ref()
             .unwrap_or(&user.keys)
             .iter()
             .map(|channel| channel.clone().into())
@@ -133,6 +138,7 @@ impl Permissions {
                 names.join(" ").into(),
                 patterns,
                 channels,
+                limits.databases.clone(),
             )),
             commands: commands::sorted().iter().map(may_use).collect(),
             reads_keys: commands::specs()
@@ -181,6 +187,41 @@ impl Permissions {
         Err(self.user().denied(&format!("run the '{command}' command")))
     }
 
+    /// Whether the user is limited to some databases.
+    #[inline]
+    pub(crate) fn limits_databases(&self) -> bool {
+        self.grants.databases().is_some()
+    }
+
+    /// Checks the database in which a request runs. [`Permissions::check`] has checked those that it names.
+    pub(crate) fn check_in(&self, db: DbIndex, action: &Action) -> Result<(), Error> {
+        let scope = match action {
+            Action::Write(mutation) => mutation.scope(),
+            Action::Retryable(_, mutation) => mutation.scope(),
+            Action::Block(command) => command.scope(),
+            // `LEASE INFO` lists keys.
+            Action::Read(Read::Base(Query::Lease(_))) => Scope::AllKeys,
+            Action::Read(read) => read.scope(),
+            Action::Describe(_)
+            | Action::RandomKey
+            | Action::Range(_)
+            | Action::Scan(_)
+            | Action::Feed { .. }
+            | Action::Transaction(TransactionAction::Watch(_)) => Scope::AllKeys,
+            Action::Backup
+            | Action::Transaction(_)
+            | Action::Unfeed
+            | Action::Subscription(_)
+            | Action::Topics(_)
+            | Action::Operate(_)
+            | Action::Page(_)
+            | Action::Administer(_)
+            | Action::Respond(_)
+            | Action::Connection(_) => return Ok(()),
+        };
+        self.grants.check_scope_in(db, scope)
+    }
+
     /// Whether the user may see a message. Fails if the user may no longer hold the subscription.
     pub(super) fn may_receive(&self, delivery: &Delivery) -> Result<bool, Error> {
         let ((kind, name), message) = (delivery.topic(), delivery.message());
@@ -194,21 +235,22 @@ impl Permissions {
         }
         check_topic(&self.grants, kind, name)?;
         Ok(match &message.key {
-            Some(key) => self.may_read(key),
+            Some(key) => self.may_read(&message.channel, key),
             None => self.grants.check_channel(&message.channel).is_ok() || message.channel == SWITCH_MASTER,
         })
     }
 
     /// Whether PUBSUB may show this channel.
     pub(crate) fn may_inspect(&self, channel: &[u8]) -> bool {
-        match channel.strip_prefix(b"__keyspace@0__:") {
-            Some(key) => self.may_read(key),
+        match key_in_channel(channel) {
+            Some(key) => self.may_read(channel, key),
             None => self.grants.check_channel(channel).is_ok(),
         }
     }
 
-    fn may_read(&self, key: &[u8]) -> bool {
-        self.reads_keys && self.grants.check_key(key).is_ok()
+    /// Whether the user may read the key that a notification on this channel is about.
+    fn may_read(&self, channel: &[u8], key: &[u8]) -> bool {
+        self.reads_keys && self.grants.covers_notifications_on(channel) && self.grants.check_key(key).is_ok()
     }
 
     fn check_keys(&self, action: &Action) -> Result<(), Error> {
@@ -218,7 +260,11 @@ impl Permissions {
             Action::Block(command) => self.grants.check_scope(command.scope()),
             Action::Read(read) => self.grants.check_scope(read.scope()),
             Action::Describe(describe) => self.grants.check_scope(Scope::Key(&describe.key)),
-            Action::RandomKey | Action::Backup => self.grants.check_scope(Scope::AllKeys),
+            Action::RandomKey => self.grants.check_scope(Scope::AllKeys),
+            Action::Backup => self.grants.check_scope(Scope::Everything),
+            Action::Connection(ConnectionAction::Select(Selection::Unchecked(db))) => {
+                self.grants.check_database(*db)
+            }
             Action::Range(range) => self
                 .grants
                 .check_range(&range.scan.from, range.scan.to.as_deref()),
@@ -236,7 +282,7 @@ impl Permissions {
                 .try_for_each(|name| check_topic(&self.grants, change.kind, name)),
             // These show other users' arguments.
             Action::Administer(Administration::SlowlogGet(_))
-            | Action::Connection(ConnectionAction::Monitor) => self.grants.check_range(b"", None),
+            | Action::Connection(ConnectionAction::Monitor) => self.grants.check_scope(Scope::Everything),
             // The steps of EXEC were checked when they were queued.
             Action::Transaction(_)
             | Action::Unfeed
@@ -266,7 +312,7 @@ mod tests {
                 keys: keys.iter().map(ToString::to_string).collect(),
                 commands: commands.iter().map(|rule| Rule::parse(rule).unwrap()).collect(),
             },
-            None,
+            &UserLimits::default(),
         )
     }
 

@@ -108,8 +108,8 @@ const FAMILIES: &[Family] = &[
         names: &["FAILOVER", "MIGRATE", "REPLICAOF", "SLAVEOF"],
     },
     Family {
-        instead: "only database 0 exists: use COPY to copy a key, and RANGE or PREFIX to read many",
-        names: &["DUMP", "MOVE", "RESTORE", "RESTORE-ASKING", "SWAPDB"],
+        instead: "use COPY to copy a key, and RANGE or PREFIX to read many",
+        names: &["DUMP", "RESTORE", "RESTORE-ASKING"],
     },
     Family {
         instead: "RDB files and Redis replicas are not supported: use raftline backup, or RAFT ADD",

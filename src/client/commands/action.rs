@@ -8,7 +8,7 @@ use super::administration::Administration;
 use super::discovery::Discovery;
 use super::login::Login;
 use crate::client::protocol::reply::Response;
-use crate::kv::{Blocking, Describe, KeyListing, Mutation, RangeRead, Read, ScanStep};
+use crate::kv::{Blocking, DbIndex, Describe, Error, KeyListing, Mutation, RangeRead, Read, ScanStep};
 use crate::node::{Operation, ReadMode, Task, TopicKind};
 
 /// A parsed request. No variant is larger than a write, because every request is moved several times.
@@ -144,6 +144,7 @@ pub(crate) enum ConnectionAction {
     },
     /// AUTH.
     Login(Login),
+    Select(Selection),
     /// ACL WHOAMI.
     WhoAmI,
     /// READ.
@@ -169,6 +170,15 @@ pub(crate) enum ConnectionAction {
     Time,
     Quit,
     Reset,
+}
+
+/// The argument of SELECT, and what is known about it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Selection {
+    /// The cluster may not have this database.
+    Unchecked(DbIndex),
+    Checked(DbIndex),
+    Rejected(Error),
 }
 
 /// The two attributes of CLIENT SETINFO.

@@ -38,7 +38,10 @@ fn is_keyspace(spec: &CommandSpec) -> bool {
 fn is_dangerous(spec: &CommandSpec) -> bool {
     spec.flags.contains(&Flag::Admin)
         || sorts(spec)
-        || matches!(spec.name, "KEYS" | "FLUSHALL" | "FLUSHDB" | "DELPREFIX")
+        || matches!(
+            spec.name,
+            "KEYS" | "FLUSHALL" | "FLUSHDB" | "SWAPDB" | "DELPREFIX"
+        )
 }
 
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {

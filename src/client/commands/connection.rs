@@ -6,7 +6,7 @@ use super::login::{DEFAULT_USER, Login, Password};
 use crate::kv::{Code, Error, Reply};
 use crate::node::ReadMode;
 
-use super::{Action, Args, CommandSpec, ConnectionAction, Flag, Keys, err, reply_with, spec};
+use super::{Action, Args, CommandSpec, ConnectionAction, Flag, Keys, Selection, err, reply_with, spec};
 
 const BEFORE_AUTH: &[Flag] = &[Flag::Connection, Flag::Fast, Flag::NoAuth];
 
@@ -37,11 +37,13 @@ pub(super) const SPECS: &[CommandSpec] = &[
         .summary("resets the connection to its initial state")
         .parser(|_| connection(ConnectionAction::Reset)),
     spec("SELECT", 2, &[Flag::Connection, Flag::Fast], Keys::NONE)
-        .syntax("0")
-        .summary("selects a database; only database 0 exists")
-        .parser(|args| match args.integer(1)? {
-            0 => reply_with(Reply::Ok),
-            _ => Err(err("DB index is out of range")),
+        .syntax("index")
+        .summary("selects the database of this connection")
+        .parser(|args| {
+            let selection = args
+                .database(1)
+                .map_or_else(Selection::Rejected, Selection::Unchecked);
+            connection(ConnectionAction::Select(selection))
         }),
     spec("HELLO", -1, BEFORE_AUTH, Keys::NONE)
         .syntax("[2|3 [AUTH user password] [SETNAME name]]")

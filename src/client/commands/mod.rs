@@ -31,7 +31,8 @@ use administration::Administration;
 
 pub(crate) use crate::kv::{Flag, RangeRead, ScanStep, err};
 pub(crate) use action::{
-    Action, ConnectionAction, Kind, LibraryField, Page, RetryId, TopicChange, TopicQuery, TransactionAction,
+    Action, ConnectionAction, Kind, LibraryField, Page, RetryId, Selection, TopicChange, TopicQuery,
+    TransactionAction,
 };
 
 pub(crate) type CommandSpec = kv::CommandSpec<Action>;

@@ -13,6 +13,7 @@ use super::pipeline::{Pipeline, Slot};
 use super::push::Push;
 use super::readonly::{HANDSHAKE_MAX, READY_CHECK};
 use super::request::{Continuation, Request, State, Trace};
+use super::select::{self, Database};
 use super::session::Session;
 use super::transaction::{NodeRequest, Transaction, count_receivers, with_locals};
 use crate::client::commands::administration::Administration;
@@ -31,6 +32,7 @@ pub(super) struct Dispatcher<'a> {
     service: &'a Arc<Service>,
     session: Session,
     transaction: Transaction,
+    database: Database,
     quantum: Quantum<'a>,
     /// The time of the last event. The clock is read once per batch.
     now: Instant,
@@ -50,6 +52,7 @@ impl<'a> Dispatcher<'a> {
             service,
             session,
             transaction: Transaction::new(service.options.max_request_bytes.max(TRANSACTION_MAX_BYTES)),
+            database: Database::default(),
             quantum: service.contenders.quantum(),
             now: Instant::now(),
             last_read: Stamp::default(),
@@ -78,6 +81,23 @@ impl<'a> Dispatcher<'a> {
 
     pub(super) fn has_deferred_steps(&self) -> bool {
         self.transaction.has_deferred()
+    }
+
+    /// Whether EXEC would change the connection's database.
+    pub(super) fn selects_in_transaction(&self) -> bool {
+        self.transaction.is_open() && self.database.depends_on_exec()
+    }
+
+    /// Rejects a request that may not run in its database. That is known only once all earlier requests have started.
+    #[inline]
+    pub(super) fn check_database(&self, request: &mut Request) {
+        let access = self.session.access();
+        if self.database.has_rules(access)
+            && let Ok(action) = &request.action
+            && let Err(error) = self.database.check(action, access, self.transaction.is_open())
+        {
+            request.action = Err(error);
+        }
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -143,6 +163,7 @@ impl<'a> Dispatcher<'a> {
         self.service.counters.on_commands(count, uptime);
         let mut details = self.session.client().details();
         details.commands += count;
+        details.db = self.database.current();
         details.input_bytes = input.buffered_bytes();
         details.command = self
             .last_command
@@ -161,9 +182,12 @@ impl<'a> Dispatcher<'a> {
     fn observe(&mut self, argv: &Argv) {
         let (service, client) = (self.service, self.session.client());
         if service.monitors.is_active() {
-            service
-                .monitors
-                .show(argv, &client.address, service.node.unix_time());
+            service.monitors.show(
+                argv,
+                self.database.current(),
+                &client.address,
+                service.node.unix_time(),
+            );
         }
         self.last_subcommand = commands::subcommand_of(argv);
         let previous = self.last_command.and_then(commands::at);
@@ -239,14 +263,16 @@ impl<'a> Dispatcher<'a> {
     #[inline]
     pub(super) fn must_wait(&self, action: &Action, pipeline: &Pipeline, push: &Push) -> bool {
         pipeline.blocks(action)
-            || matches!(action, Action::Connection(action) if self.needs_hash(action))
+            || matches!(action, Action::Connection(action) if self.needs_preparation(action))
             || (pipeline.conflicts_with(action, push.is_active()) && !self.transaction.queues(action))
     }
 
-    fn needs_hash(&self, action: &ConnectionAction) -> bool {
-        action
-            .login()
-            .is_some_and(|login| self.service.users.needs_hash(login))
+    /// Whether it is a login whose password must be hashed first, or a SELECT that the leader must confirm.
+    fn needs_preparation(&self, action: &ConnectionAction) -> bool {
+        select::needs_check(action, &self.service.node)
+            || action
+                .login()
+                .is_some_and(|login| self.service.users.needs_hash(login))
     }
 
     /// Appends a request to the pipeline, either complete or with a task for the node. Returns whether the
@@ -273,7 +299,9 @@ impl<'a> Dispatcher<'a> {
                 Err(feed_is_active().into())
             }
             Ok(action) if self.transaction.queues(&action) => {
-                Err(self.transaction.queue(action, request.bytes, arguments))
+                Err(self
+                    .transaction
+                    .queue(self.database.queue(action), request.bytes, arguments))
             }
             Ok(action) => self.route(action, input, pipeline),
         };
@@ -331,6 +359,7 @@ impl<'a> Dispatcher<'a> {
         match trace.command_name() {
             Some("EXEC") => return self.transaction.on_exec_rejected(error),
             Some("WATCH") if arguments > 1 => self.transaction.on_watch_rejected(),
+            Some("SELECT") => self.database.on_rejected(),
             _ => {}
         }
         error
@@ -344,11 +373,14 @@ impl<'a> Dispatcher<'a> {
         input: &mut Input,
         pipeline: &mut Pipeline,
     ) -> Result<Continuation, Response> {
-        let mode = self.session.mode();
-        let view = |mode| Task::from(Operation::View(mode));
+        let (mode, db) = (self.session.mode(), self.database.current());
+        let view = |mode| Task::in_database(db, Operation::View(mode));
         let (continuation, task) = match action {
             Action::Respond(response) => return Err(response),
             Action::Unfeed => return Err(Reply::Ok.into()),
+            Action::Connection(ConnectionAction::Select(selection)) => {
+                return Err(self.database.select(selection));
+            }
             Action::Connection(action) => return Err(self.update_session(action, input)),
             Action::Administer(command) => self.route_administration(command, input)?,
             Action::Topics(query) => return Ok(Continuation::Topics(Box::new(query))),
@@ -361,7 +393,7 @@ impl<'a> Dispatcher<'a> {
             Action::Retryable(id, write) => self.route_write(id, *write),
             Action::Block(command) => {
                 let client = self.session.client().id;
-                (Continuation::Block, Task::Block { client, command })
+                (Continuation::Block, Task::Block { client, db, command })
             }
             Action::Operate(task) => (Continuation::Write, task),
             Action::Read(Read::Base(Query::Slice { key, start, end })) => (
@@ -382,19 +414,29 @@ impl<'a> Dispatcher<'a> {
             Action::Backup => (Continuation::Backup, view(linearizable(mode))),
             Action::Feed { prefix, from } => (
                 Continuation::Feed(Box::new(self.session.access().clone())),
-                Operation::Feed { prefix, from, mode }.into(),
+                Task::in_database(db, Operation::Feed { prefix, from, mode }),
             ),
             Action::Page(page) => (Continuation::Page(page), Operation::Status.into()),
         };
         if let Some(error) = self.admission_error(&task, input.phase()) {
-            return Err(match continuation {
-                Continuation::Watch(keys) => self.transaction.on_watched(keys, Reply::Error(error)),
-                Continuation::Config(config) => config.finish(self.service, Reply::Error(error)),
-                _ => error.into(),
-            });
+            return Err(self.on_not_admitted(continuation, error));
         }
         pipeline.add_task(task, &continuation);
         Ok(continuation)
+    }
+
+    #[cold]
+    fn on_not_admitted(&mut self, continuation: Continuation, error: Error) -> Response {
+        match continuation {
+            Continuation::Watch(db, keys) => self.transaction.on_watched(db, keys, Reply::Error(error)),
+            Continuation::Config(config) => config.finish(self.service, Reply::Error(error)),
+            Continuation::Exec(_) => {
+                self.database
+                    .on_exec_outcome(&Outcome::Reply(error.clone().into()));
+                error.into()
+            }
+            _ => error.into(),
+        }
     }
 
     #[inline]
@@ -406,11 +448,18 @@ impl<'a> Dispatcher<'a> {
     }
 
     fn route_transaction(&mut self, action: TransactionAction) -> Result<(Continuation, Task), Response> {
-        let mode = self.session.mode();
-        Ok(match self.transaction.perform(action)? {
+        let (mode, db) = (self.session.mode(), self.database.current());
+        if !self.transaction.is_open() {
+            self.database.on_multi();
+        }
+        let request = self.transaction.perform(action)?;
+        if !matches!(request, NodeRequest::Watch(_)) {
+            self.database.on_exec_started();
+        }
+        Ok(match request {
             NodeRequest::Watch(keys) => {
                 let read = Read::Base(Query::Revisions(keys.clone()));
-                (Continuation::Watch(keys), self.read(read, linearizable(mode)))
+                (Continuation::Watch(db, keys), self.read(read, linearizable(mode)))
             }
             NodeRequest::Exec(retry_id, write, locals) => (
                 Continuation::Exec(count_receivers(
@@ -424,6 +473,7 @@ impl<'a> Dispatcher<'a> {
                 (Continuation::Exec(locals), Operation::Status.into())
             }
             NodeRequest::Local(locals) => {
+                self.database.on_executed();
                 let now = self.service.node.unix_time();
                 return Err(with_locals(Reply::List(vec![]), locals, now));
             }
@@ -458,7 +508,10 @@ impl<'a> Dispatcher<'a> {
         self.publish_stats(input);
         match action {
             ConnectionAction::Quit => input.stop(),
-            ConnectionAction::Reset => self.transaction.reset(),
+            ConnectionAction::Reset => {
+                self.transaction.reset();
+                self.database = Database::default();
+            }
             _ => {}
         }
         let user = action
@@ -507,6 +560,7 @@ impl<'a> Dispatcher<'a> {
             RetryId::Seq { session, n } => Some(Dedup::Seq { session, n }),
         };
         Write::new(mutation, dedup)
+            .in_database(self.database.current())
             .by(self.session.access().store_user())
             .into()
     }
@@ -518,7 +572,7 @@ impl<'a> Dispatcher<'a> {
         } else {
             User::ANONYMOUS
         };
-        Task::Read(read, user, mode)
+        Task::Read(read, self.database.current(), user, mode)
     }
 
     /// Submits the pipeline's batch to the node.
@@ -545,6 +599,9 @@ impl<'a> Dispatcher<'a> {
         let mut was_blocked = false;
         let resume = |next: Continuation| {
             was_blocked = matches!(next, Continuation::Block);
+            if let Continuation::Exec(_) = next {
+                self.database.on_exec_outcome(&answer.outcome);
+            }
             next.resume(answer.outcome, self.service, &mut self.transaction)
         };
         if let Some((trace, response)) = pipeline.complete(answer.ticket, answer.at, resume) {

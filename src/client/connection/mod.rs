@@ -23,6 +23,7 @@ mod read_ahead;
 mod readonly;
 mod receivers;
 mod request;
+mod select;
 mod session;
 mod subscriber;
 mod transaction;
@@ -171,7 +172,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 last_active = self.dispatcher.on_written();
                 continue;
             }
-            if self.input.has_deferred() && (self.hash_deferred_login().await || self.admit_deferred().await)
+            if self.input.has_deferred()
+                && (self.hash_deferred_login().await
+                    || self.check_deferred_select().await
+                    || self.admit_deferred().await)
             {
                 continue;
             }
@@ -308,7 +312,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
 
     /// Returns whether the connection must yield before it starts another request.
     #[inline]
-    fn start(&mut self, request: Request) -> bool {
+    fn start(&mut self, mut request: Request) -> bool {
+        self.dispatcher.check_database(&mut request);
         let (input, pipeline) = (&mut self.input, &mut self.pipeline);
         let must_yield = self.dispatcher.start(request, input, pipeline, &self.push);
         self.update_budget();
@@ -327,7 +332,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 | Action::Page(Page::Wait { .. } | Page::Discovery(_)),
             ) => true,
             Ok(Action::Transaction(_)) => {
-                self.dispatcher.has_deferred_steps() || self.dispatcher.memory_bytes() > LARGE_BYTES
+                self.dispatcher.has_deferred_steps()
+                    || self.dispatcher.selects_in_transaction()
+                    || self.dispatcher.memory_bytes() > LARGE_BYTES
             }
             Ok(Action::Connection(_)) => self.subscriber.is_some(),
             Ok(Action::Administer(command)) => EventConfig::is_in(command),

@@ -81,6 +81,7 @@ impl Overlap {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::DbIndex;
     use crate::kv::{Command, Query, Read, User, Write};
     use crate::node::ReadMode;
 
@@ -102,7 +103,7 @@ mod tests {
             );
             overlap.on_task(
                 2 * pair + 1,
-                &Task::Read(SIZE, User::ANONYMOUS, ReadMode::Quorum),
+                &Task::Read(SIZE, DbIndex::ZERO, User::ANONYMOUS, ReadMode::Quorum),
                 &Continuation::Read,
             );
         }

@@ -160,7 +160,7 @@ impl Pipeline {
         self.overlap.on_task(ticket, &task, continuation);
         self.batch.push((ticket, task));
         self.pending.feed |= matches!(continuation, Continuation::Feed(_));
-        self.pending.watch |= matches!(continuation, Continuation::Watch(_));
+        self.pending.watch |= matches!(continuation, Continuation::Watch(..));
         self.pending.exchanges += usize::from(continuation.is_exchange());
         *self.pending.count(continuation.is_write()) += 1;
     }
@@ -212,7 +212,7 @@ impl Pipeline {
         };
         let continuation = std::mem::replace(continuation, Continuation::Read);
         let is_write = continuation.is_write();
-        self.pending.watch &= !matches!(continuation, Continuation::Watch(_));
+        self.pending.watch &= !matches!(continuation, Continuation::Watch(..));
         self.pending.exchanges -= usize::from(continuation.is_exchange());
         let count = self.pending.count(is_write);
         *count = count.saturating_sub(1);

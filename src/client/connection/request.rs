@@ -14,7 +14,7 @@ use crate::client::protocol::codec::{Protocol, decode_arguments};
 use crate::client::protocol::reply::Response;
 use crate::client::scan::Cursor;
 use crate::client::service::{Service, quantum::Quantum, registry::Client, slowlog, stats::Completion};
-use crate::kv::{Code, Describe, Error, Mutation, Read, Reply, Scope};
+use crate::kv::{Code, DbIndex, Describe, Error, Mutation, Read, Reply, Scope};
 use crate::node::{Feed, HeldView, Outcome};
 
 pub(super) struct Request {
@@ -122,7 +122,7 @@ pub(super) enum Continuation {
     /// Merge these local replies with those of the transaction's steps.
     Exec(Vec<(usize, Local)>),
     /// Remember the revisions of these keys.
-    Watch(Vec<Bytes>),
+    Watch(DbIndex, Vec<Bytes>),
     Read,
     /// Reply with the substring between these offsets.
     Slice(i64, i64),
@@ -228,7 +228,9 @@ impl Continuation {
             (Self::MaybeLarge(read), Outcome::View(view)) => State::LargeRead(view, read),
             (Self::Exec(locals), Outcome::Reply(reply)) => executed(service, reply, locals),
             (Self::Exec(locals), Outcome::Status(_)) => executed(service, Reply::List(vec![]), locals),
-            (Self::Watch(keys), Outcome::Reply(reply)) => State::Ready(transaction.on_watched(keys, reply)),
+            (Self::Watch(db, keys), Outcome::Reply(reply)) => {
+                State::Ready(transaction.on_watched(db, keys, reply))
+            }
             (Self::Slice(start, end), Outcome::Reply(reply)) => sliced(service, reply, start, end),
             (Self::Read, Outcome::Reply(reply)) => {
                 count_lookups(service, &reply);

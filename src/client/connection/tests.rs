@@ -1,5 +1,6 @@
 //! Whole connections against a fake node.
 
+mod databases;
 mod large;
 mod pubsub;
 

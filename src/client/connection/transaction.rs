@@ -19,7 +19,8 @@ use bytes::Bytes;
 
 use crate::client::introspection::event_config::{self, EventConfig};
 use crate::kv::{
-    Code, Describe, Error, GetEventFilter, KeyListing, Mutation, Reply, STEPS_MAX, Scope, Statement,
+    Code, DbIndex, Describe, Error, GetEventFilter, KeyListing, Mutation, Reply, STEPS_MAX, Scope, Statement,
+    Watch,
 };
 use crate::node::Broker;
 
@@ -47,7 +48,7 @@ pub(crate) struct Transaction {
     /// Between MULTI and EXEC.
     queue: Option<Queue>,
     /// Keys, and the revisions that WATCH has found.
-    watched: Vec<(Bytes, u64)>,
+    watched: Vec<Watch>,
     /// A WATCH failed. EXEC must fail too, since the client may not have read that reply.
     is_unwatched: bool,
 }
@@ -307,7 +308,7 @@ impl Transaction {
     }
 
     /// Handles the node's reply to a WATCH.
-    pub(crate) fn on_watched(&mut self, keys: Vec<Bytes>, reply: Reply) -> Response {
+    pub(crate) fn on_watched(&mut self, db: DbIndex, keys: Vec<Bytes>, reply: Reply) -> Response {
         let revisions = match reply {
             Reply::List(revisions) if revisions.len() == keys.len() => revisions,
             error => {
@@ -320,7 +321,11 @@ impl Transaction {
                 Reply::Integer(revision) => {
                     // A slice would keep the whole buffer that the request came in.
                     let key = Bytes::copy_from_slice(&key);
-                    self.watched.push((key, revision.unsigned_abs()));
+                    self.watched.push(Watch {
+                        db,
+                        key,
+                        revision: revision.unsigned_abs(),
+                    });
                 }
                 _ => self.is_unwatched = true,
             }
@@ -335,7 +340,7 @@ impl Transaction {
             return Err(too_large(self.max_bytes).into());
         }
         self.bytes += bytes;
-        self.memory_bytes += bytes + keys.len() * size_of::<(Bytes, u64)>();
+        self.memory_bytes += bytes + keys.len() * size_of::<Watch>();
         Ok(NodeRequest::Watch(keys))
     }
 
@@ -499,7 +504,10 @@ mod tests {
             panic!("asks for revisions")
         };
         let error = Reply::error(Code::ClusterDown, "no leader");
-        assert_eq!(transaction.on_watched(keys, error.clone()), error.into());
+        assert_eq!(
+            transaction.on_watched(DbIndex::ZERO, keys, error.clone()),
+            error.into()
+        );
         let _ = request(&mut transaction, "MULTI");
         let _ = request(&mut transaction, "SET a 1");
         assert_eq!(

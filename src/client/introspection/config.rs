@@ -60,7 +60,7 @@ const SETTINGS: &[Setting] = &[
     fixed("appendfsync", |service| fsync(service, "always", "no")),
     fixed("appendonly", |_| "yes".into()),
     fixed("cluster-enabled", |_| "no".into()),
-    fixed("databases", |_| "1".into()),
+    fixed("databases", |service| service.node.databases().to_string()),
     fixed("latency-tracking", |_| "yes".into()),
     fixed("limits.client_threads", |service| {
         service.options.threads.to_string()

@@ -1,14 +1,20 @@
-//! CONFIG GET and SET with `notify-keyspace-events`. Unlike the other settings it is replicated, so the node serves it.
+//! CONFIG GET and SET with `notify-keyspace-events`, and CONFIG SET with `databases`. Unlike the other settings they
+//! are replicated, so the node serves them.
 
 use super::config;
 use crate::base::glob::Glob;
 use crate::client::commands::administration::Administration;
 use crate::client::protocol::reply::Response;
 use crate::client::service::Service;
-use crate::kv::{Error, EventFilter, GetEventFilter, Reply, SetEventFilter, Shape, Statement, User, Write};
+use crate::kv::{
+    DbIndex, Error, EventFilter, GetEventFilter, Mutation, Reply, SetDatabases, SetEventFilter, Shape,
+    Statement, User, Write,
+};
 use crate::node::{ReadMode, Task};
 
 pub(crate) const NAME: &str = "notify-keyspace-events";
+const DATABASES: &str = "databases";
+
 const INVALID: &str = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
 
 /// The local settings of a CONFIG request that waits for the node.
@@ -23,7 +29,7 @@ impl EventConfig {
             Administration::ConfigGet(patterns) => patterns
                 .iter()
                 .any(|pattern| Glob::new(pattern).matches(NAME.as_bytes())),
-            Administration::ConfigSet(pairs) => pairs.iter().any(|(name, _)| name == NAME),
+            Administration::ConfigSet(pairs) => pairs.iter().any(|(name, _)| is_replicated(name)),
             _ => false,
         }
     }
@@ -34,18 +40,22 @@ impl EventConfig {
         let mode = if local.is_empty() { mode } else { ReadMode::Stale };
         (
             EventConfig::Get(local),
-            Task::Read(GetEventFilter {}.into(), User::ANONYMOUS, mode),
+            Task::Read(GetEventFilter {}.into(), DbIndex::ZERO, User::ANONYMOUS, mode),
         )
     }
 
     pub(crate) fn set(service: &Service, pairs: &[(String, String)]) -> Result<(EventConfig, Task), Error> {
-        let (replicated, local): (Vec<_>, Vec<_>) = pairs.iter().cloned().partition(|(name, _)| name == NAME);
-        let [(_, text)] = replicated.as_slice() else {
-            return Err(config::failure(NAME, "duplicate parameter"));
+        let (replicated, local): (Vec<_>, Vec<_>) =
+            pairs.iter().cloned().partition(|(name, _)| is_replicated(name));
+        let write = match replicated.as_slice() {
+            [(name, text)] => parse(name, text)?,
+            [(first, _), (second, _), ..] if first == second => {
+                return Err(config::failure(first, "duplicate parameter"));
+            }
+            _ => return Err(config::failure(DATABASES, "it needs its own CONFIG SET")),
         };
-        let write = parse(text)?;
         config::check(service, &local)?;
-        Ok((EventConfig::Set(local), Write::new(write.into(), None).into()))
+        Ok((EventConfig::Set(local), Write::new(write, None).into()))
     }
 
     /// Combines the node's reply with the local settings.
@@ -68,15 +78,29 @@ impl EventConfig {
 /// CONFIG SET as a step of a transaction.
 pub(crate) fn set_step(pairs: &[(String, String)]) -> Result<Statement, Error> {
     match pairs {
-        [(_, text)] => Ok(Statement::Write(parse(text)?.into())),
+        [(name, text)] => Ok(Statement::Write(parse(name, text)?)),
         _ => Err(config::failure(
-            NAME,
+            pairs
+                .iter()
+                .map(|(name, _)| name.as_str())
+                .find(|name| is_replicated(name))
+                .unwrap_or(NAME),
             "inside a transaction it needs its own CONFIG SET",
         )),
     }
 }
 
-fn parse(text: &str) -> Result<SetEventFilter, Error> {
+fn is_replicated(name: &str) -> bool {
+    name == NAME || name == DATABASES
+}
+
+fn parse(name: &str, text: &str) -> Result<Mutation, Error> {
+    if name == DATABASES {
+        let count = text
+            .parse()
+            .map_err(|_| config::failure(name, "argument couldn't be parsed into an integer"))?;
+        return Ok(SetDatabases { count }.into());
+    }
     let filter = EventFilter::parse(text.as_bytes()).ok_or_else(|| config::failure(NAME, INVALID))?;
-    Ok(SetEventFilter { filter })
+    Ok(SetEventFilter { filter }.into())
 }

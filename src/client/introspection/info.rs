@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::kv::Code;
+use crate::kv::{Code, DatabaseSize, DbIndex};
 use crate::node::{Role, Status, TopicKind};
 
 use super::pages::{last_save, leader_address, replicas_online};
@@ -301,15 +301,21 @@ fn raft(status: &Status, _: &Service) -> Vec<String> {
     ]
 }
 
-fn keyspace(status: &Status, _: &Service) -> Vec<String> {
-    if status.keys == 0 {
-        return vec![];
-    }
-    vec![format!(
-        // Redis also reports an unknown average as 0.
-        "db0:keys={},expires={},avg_ttl=0",
-        status.keys, status.expiring_keys
-    )]
+fn keyspace(status: &Status, service: &Service) -> Vec<String> {
+    let total = DatabaseSize {
+        db: DbIndex::ZERO,
+        keys: status.keys,
+        expiring_keys: status.expiring_keys,
+    };
+    let sizes = service.node.database_sizes().unwrap_or_else(|| vec![total]);
+    // Redis also reports an unknown average as 0.
+    let line = |size: &DatabaseSize| {
+        format!(
+            "db{}:keys={},expires={},avg_ttl=0",
+            size.db, size.keys, size.expiring_keys
+        )
+    };
+    sizes.iter().filter(|size| size.keys > 0).map(line).collect()
 }
 
 #[cfg(test)]

@@ -136,7 +136,7 @@ pub(super) async fn nth_key(view: &View, mut range: Scan, skip: u64) -> Result<B
 /// Picks the key that `random` selects. The choice is uniform unless the view contains expired keys.
 pub(crate) async fn random_key(view: &View, random: u64) -> Option<Bytes> {
     let all = Scan::new(Bytes::new(), None);
-    let skip = random.checked_rem(view.len() as u64)?;
+    let skip = random.checked_rem(view.selected_len() as u64)?;
     match nth_key(view, all.clone(), skip).await {
         Ok(key) => Some(key),
         // The length included expired keys. Retry among the live ones.

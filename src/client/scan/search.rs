@@ -62,7 +62,9 @@ impl<'a> Search<'a> {
             let events = history.since(before.saturating_sub(CHUNK_KEYS as u64));
             let mut events = events.take_while(|(sequence, _)| *sequence < before).peekable();
             *end = events.peek().map(|(sequence, _)| *sequence);
-            let (_, event) = events.find(|(_, event)| event.is_removal() && self.is_anchor(event.key))?;
+            let db = self.view.selected();
+            let (_, event) = events
+                .find(|(_, event)| event.db == db && event.is_removal() && self.is_anchor(event.key))?;
             Some(Bytes::copy_from_slice(event.key))
         })
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::base::rng::Rng;
-use crate::kv::{Command, Moment, Store};
+use crate::kv::{Command, DbIndex, Moment, Store};
 use crate::node::{Feeds, Views};
 
 /// The replicated state, and one client's scan of it.
@@ -52,7 +52,7 @@ impl Fixture {
 
     /// Runs one step on a node. Returns whether the scan continues.
     async fn step(&mut self, node: &Mutex<Cursors>, count: u64) -> bool {
-        let view = Views::default().take(&self.store, &self.feeds);
+        let view = Views::default().take(&self.store, DbIndex::ZERO, &self.feeds);
         let step = ScanStep {
             cursor: self.cursor,
             pattern: self.pattern.clone(),

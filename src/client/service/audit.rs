@@ -8,7 +8,7 @@ use crate::base::escape::excerpt;
 use crate::client::commands::Action;
 use crate::client::commands::administration::Administration;
 use crate::client::commands::secrets::has_secret;
-use crate::kv::{Argv, Command, Mutation};
+use crate::kv::{Argv, Mutation};
 use crate::net::LogLimit;
 
 const TARGET: &str = "raftline::audit";
@@ -51,9 +51,7 @@ impl FailedLogins {
 /// Whether the action changes the cluster or the node, or copies or deletes all data.
 #[inline]
 pub(in crate::client) fn applies_to(action: &Action) -> bool {
-    let is_logged = |mutation: &Mutation| {
-        matches!(mutation.base(), Some(Command::FlushAll)) || mutation.administers_scripts()
-    };
+    let is_logged = |mutation: &Mutation| mutation.flushes() || mutation.administers_scripts();
     match action {
         Action::Write(mutation) => is_logged(mutation),
         Action::Retryable(_, mutation) => is_logged(mutation),

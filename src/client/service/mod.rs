@@ -19,8 +19,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use crate::base::lock;
+use crate::client::acl::auth::LimitsByUser;
 use crate::client::acl::auth::{User, Users};
-use crate::client::acl::channels::UserChannels;
 use crate::client::scan;
 use crate::node::Node;
 use counters::Counters;
@@ -109,9 +109,9 @@ impl Service {
         self.users.replace(users);
     }
 
-    /// Like [`Service::set_users`], with channel patterns that differ from the key patterns.
-    pub(crate) fn set_users_and_channels(&self, users: Option<Vec<User>>, channels: &UserChannels) {
-        self.users.replace_with(users, channels);
+    /// Like [`Service::set_users`], with their channels and databases.
+    pub(crate) fn set_users_and_limits(&self, users: Option<Vec<User>>, limits: &LimitsByUser) {
+        self.users.replace_with(users, limits);
     }
 
     /// Sets how long new connections have to log in. Zero, the initial value, means no limit.

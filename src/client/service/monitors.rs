@@ -12,7 +12,7 @@ use tokio::sync::broadcast::{self, Receiver, Sender};
 
 use crate::base::lock;
 use crate::client::commands::{self, Flag};
-use crate::kv::Argv;
+use crate::kv::{Argv, DbIndex};
 
 /// The capacity of the ring, and the length at which a line is truncated: about 64 MiB together.
 const LINES_MAX: usize = 16 << 10;
@@ -41,8 +41,8 @@ impl Monitors {
 
     /// Shows a request that was accepted. A rejected one could be a mistyped AUTH.
     #[cold]
-    pub(crate) fn show(&self, argv: &Argv, address: &str, now: Duration) {
-        let Some(line) = line(argv, address, now) else {
+    pub(crate) fn show(&self, argv: &Argv, db: DbIndex, address: &str, now: Duration) {
+        let Some(line) = line(argv, db, address, now) else {
             return;
         };
         let mut ring = lock(&self.ring);
@@ -53,14 +53,14 @@ impl Monitors {
 }
 
 /// Formats a request like Redis, which also omits administrative commands.
-fn line(argv: &Argv, address: &str, now: Duration) -> Option<Bytes> {
+fn line(argv: &Argv, db: DbIndex, address: &str, now: Duration) -> Option<Bytes> {
     let spec = commands::find(argv.get(0)?).filter(|spec| !spec.flags.contains(&Flag::Admin))?;
     let public = match spec.name {
         "AUTH" => 1,
         "HELLO" => 2,
         _ => argv.len(),
     };
-    let mut line = format!("+{}.{:06} [0 {address}]", now.as_secs(), now.subsec_micros());
+    let mut line = format!("+{}.{:06} [{db} {address}]", now.as_secs(), now.subsec_micros());
     for at in 0..argv.len() {
         if line.len() >= LINE_MAX_BYTES {
             let _ = write!(line, " \"... ({} more arguments)\"", argv.len() - at);
@@ -98,7 +98,7 @@ mod tests {
     }
 
     fn shown(request: &str) -> Option<String> {
-        let line = line(&argv(request), "h:1", Duration::from_millis(1002))?;
+        let line = line(&argv(request), DbIndex::ZERO, "h:1", Duration::from_millis(1002))?;
         Some(
             String::from_utf8_lossy(&line)
                 .strip_prefix("+1.002000 [0 h:1] ")
@@ -128,7 +128,7 @@ mod tests {
     fn the_ring_is_freed_after_the_last_monitor() {
         let monitors = Monitors::default();
         drop(monitors.subscribe());
-        monitors.show(&argv("PING"), "", Duration::ZERO);
+        monitors.show(&argv("PING"), DbIndex::ZERO, "", Duration::ZERO);
         assert!(!monitors.is_active() && lock(&monitors.ring).is_none());
     }
 }

@@ -10,6 +10,7 @@ use futures::future::AbortHandle;
 
 use crate::base::lock;
 use crate::client::commands::administration::Filter;
+use crate::kv::DbIndex;
 use crate::node::ReadMode;
 
 /// All connected clients by their id. Bounded by `limits.max_connections`.
@@ -51,6 +52,7 @@ pub(crate) struct Details {
     pub(crate) library_name: String,
     pub(crate) library_version: String,
     pub(crate) resp3: bool,
+    pub(crate) db: DbIndex,
     pub(crate) mode: ReadMode,
     /// The name of its last command.
     pub(crate) command: &'static str,
@@ -200,11 +202,12 @@ impl Client {
         // Writing to a string cannot fail.
         let _ = write!(
             line,
-            " name={} age={} idle={} flags={} db=0 qbuf={} cmd={} user={} lib-name={} lib-ver={} resp={}",
+            " name={} age={} idle={} flags={} db={} qbuf={} cmd={} user={} lib-name={} lib-ver={} resp={}",
             details.name,
             self.since.elapsed().as_secs(),
             details.last_input.unwrap_or(self.since).elapsed().as_secs(),
             details.flags(),
+            details.db,
             details.input_bytes,
             details.last_command(),
             details.user,

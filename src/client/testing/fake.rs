@@ -1,13 +1,14 @@
 //! A node for tests: a task that owns a `kv::Store` and answers submissions, without Raft, disk or peers.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::kv::{History, Reply, Statement, Store, Write};
+use crate::kv::{Budget, DATABASES_DEFAULT, DbIndex, History, Reply, Statement, Store, Write};
 use crate::node::{
     Answer, Feeds, Member, MemberProgress, Node, Operation, Outcome, Queue, ReadMode, Role, Stamp, Status,
     Task, Tasks, Views,
@@ -37,6 +38,7 @@ impl Fake {
         let (node, queue) = Node::channel(16);
         // Bounded by what one test sends.
         let (seen, batches) = mpsc::unbounded_channel();
+        queue.shared.databases.store(DATABASES_DEFAULT, Relaxed);
         tokio::spawn(drive(queue, seen, delay));
         let service = Service::new(node, options);
         Fake {
@@ -82,11 +84,13 @@ async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Dura
         Store::at_latest_level(),
         Feeds::from_history(History::new(0), queue.shared.broker.clone()),
     );
+    let databases = queue.shared.databases.clone();
     while let Some(submission) = next_submission(&mut queue, &feeds).await {
         seen.send(submission.requests.len()).ok();
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
+        queue.publish_sizes(&store);
         let answers = submission.requests.into_iter().map(|(ticket, task)| Answer {
             ticket,
             at: if task.is_write() {
@@ -96,19 +100,24 @@ async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Dura
             },
             outcome: match task {
                 Task::Write(write) => apply(&mut store, &feeds, &write),
-                Task::Read(read, user, _) => Outcome::Reply(store.read(&read, &user, NOW_MS)),
+                Task::Read(read, db, user, _) => {
+                    let budget = &mut Budget::for_reads(store.work_limit(None));
+                    Outcome::Reply(store.db(db).read_within(&read, &user, NOW_MS, budget))
+                }
                 Task::Inspect(_) | Task::Replication(_) | Task::SyncTime => Outcome::Reply(Reply::Ok),
-                Task::Block { command, .. } => {
+                Task::Block { db, command, .. } => {
                     let Statement::Write(pop) = command.attempt(None) else {
                         unreachable!("only pops block")
                     };
-                    apply(&mut store, &feeds, &Write::new(pop, None))
+                    apply(&mut store, &feeds, &Write::new(pop, None).in_database(db))
                 }
                 Task::Unblock { .. } => Outcome::Reply(Reply::Integer(0)),
-                Task::Base(operation) => outcome(&mut store, &feeds, *operation),
+                Task::Base(operation) => outcome(&mut store, &feeds, DbIndex::ZERO, *operation),
+                Task::InDatabase(db, operation) => outcome(&mut store, &feeds, db, *operation),
             },
         });
         let answers: Vec<Answer> = answers.collect();
+        databases.store(store.databases(), Relaxed);
         feeds.tell();
         for answer in answers.into_iter().rev() {
             submission.answers.send(answer).ok();
@@ -139,14 +148,14 @@ fn apply(store: &mut Store, feeds: &Feeds, write: &Write) -> Outcome {
     Outcome::Reply(reply)
 }
 
-fn outcome(store: &mut Store, feeds: &Feeds, operation: Operation) -> Outcome {
+fn outcome(store: &mut Store, feeds: &Feeds, db: DbIndex, operation: Operation) -> Outcome {
     match operation {
         Operation::Write(command) => apply(store, feeds, &command.into()),
         Operation::Query(query, _) => Outcome::Reply(store.query(&query, NOW_MS)),
         Operation::View(ReadMode::Quorum | ReadMode::Lease | ReadMode::Stale) => {
-            Outcome::View(Views::default().take(store, feeds))
+            Outcome::View(Views::default().take(store, db, feeds))
         }
-        Operation::Feed { prefix, from, .. } => match feeds.start(prefix, from) {
+        Operation::Feed { prefix, from, .. } => match feeds.start(db, prefix, from) {
             Ok(feed) => Outcome::Feed(feed),
             Err(error) => Outcome::Reply(Reply::Error(error)),
         },

@@ -6,7 +6,10 @@ use bytes::Bytes;
 
 use crate::kv::apply::write::not_wrapped;
 use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
-use crate::kv::{Command, Db, DbMut, Dedup, Mutation, Query, Read, Reply, Scope, Statement, Step, Write};
+use crate::kv::{
+    Command, Db, DbIndex, DbMut, Dedup, FeatureLevel, Mutation, Query, Read, Reply, Scope, Statement, Step,
+    Watch, Write,
+};
 
 /// Evaluates `$body` with `$op` bound to the command's operation. The dispatch is static and copies no field.
 macro_rules! with_command {
@@ -166,17 +169,26 @@ impl From<Command> for Mutation {
             Step::Write(command) => Statement::Write(command.into()),
             Step::Read(query) => Statement::Read(Read::Base(query)),
         });
+        let watch = |(key, revision)| Watch {
+            db: DbIndex::ZERO,
+            key,
+            revision,
+        };
         Mutation::Transaction {
-            watched,
+            watched: watched.into_iter().map(watch).collect(),
             steps: steps.collect(),
         }
     }
 }
 
 impl Write {
-    /// The write as a [`Command`], without its user. Returns `None` if it uses a command that 0.1.0 lacks.
+    /// The write as a [`Command`], without its user. Returns `None` if it uses a command or a database that
+    /// 0.1.0 lacks.
     pub fn into_command(self) -> Option<Command> {
-        let command = self.mutation.into_command()?;
+        let command = self
+            .mutation
+            .into_command()
+            .filter(|_| self.db == DbIndex::ZERO)?;
         let Some(dedup) = self.dedup else {
             return Some(command);
         };
@@ -190,20 +202,37 @@ impl Write {
             Dedup::Seq { session, n } => Command::Seq { session, n, command },
         })
     }
+
+    /// Like [`Write::into_command`], for a node that has only database 0.
+    pub(crate) fn into_base_command(mut self) -> Option<Command> {
+        self.mutation.substitute(FeatureLevel::BASE);
+        self.into_command()
+    }
 }
 
 impl Mutation {
-    /// Replaces the reads of a transaction that have a substitute in release 0.1.0.
-    pub(in crate::kv) fn substitute_base_reads(&mut self) {
-        let Mutation::Transaction { steps, .. } = self else {
-            return;
-        };
-        for step in steps {
-            if let Statement::Read(read) = step
-                && let Some(query) = read.to_query()
-            {
-                *read = Read::Base(query);
+    /// Replaces the operations above `level` that have a substitute in release 0.1.0.
+    pub(super) fn substitute(&mut self, level: FeatureLevel) {
+        match self {
+            Mutation::Extension(op) if op.feature().is_some_and(|feature| feature.level > level) => {
+                if let Some(command) = op.base_substitute() {
+                    *self = Mutation::Base(command);
+                }
             }
+            Mutation::Transaction { steps, .. } => {
+                for step in steps {
+                    match step {
+                        Statement::Write(write) => write.substitute(level),
+                        Statement::Read(read) if level < FeatureLevel::V2 => {
+                            if let Some(query) = read.to_query() {
+                                *read = Read::Base(query);
+                            }
+                        }
+                        Statement::Read(_) => {}
+                    }
+                }
+            }
+            _ => {}
         }
     }
 
@@ -216,6 +245,8 @@ impl Mutation {
                     Statement::Read(read) => read.to_query().map(Step::Read),
                 });
                 let steps = steps.collect::<Option<_>>()?;
+                let pair = |watch: Watch| (watch.db == DbIndex::ZERO).then_some((watch.key, watch.revision));
+                let watched = watched.into_iter().map(pair).collect::<Option<_>>()?;
                 Some(Command::Transaction { watched, steps })
             }
             _ => None,

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::kv::keyspace::hash_words;
 use crate::kv::keyspace::key::Key;
 use crate::kv::ops::Context;
 use crate::kv::state::dedup::cached_reply::{CachedReply, ONCE, SEQ, cache_full};
@@ -11,7 +12,8 @@ use crate::kv::state::dedup::session::no_session;
 use crate::kv::state::ownership::Access;
 use crate::kv::state::quota::Resource;
 use crate::kv::{
-    ANSWERS_MAX_BYTES, Code, Mutation, REMEMBERED_MAX_BYTES, Reply, SEQ_WINDOW, Store, User, answer_too_long,
+    ANSWERS_MAX_BYTES, Code, DbIndex, Mutation, REMEMBERED_MAX_BYTES, Reply, SEQ_WINDOW, Store, User, Write,
+    answer_too_long,
 };
 
 impl Store {
@@ -19,10 +21,10 @@ impl Store {
     pub(in crate::kv) fn cached_reply(
         &self,
         token: &[u8],
-        user: &User,
-        mutation: &Mutation,
+        write: &Write,
         time_ms: u64,
     ) -> Option<&CachedReply> {
+        let (user, mutation) = (&write.user, &write.mutation);
         let first = TokenId {
             token: Key::new(token),
             owner: User::ANONYMOUS,
@@ -41,7 +43,7 @@ impl Store {
             let is_shared = id.owner.has_all_keys()
                 || !mutation.accesses().any(|access| matches!(access, Access::Create));
             if id.owner.is_anonymous()
-                || user.has_all_keys() && is_shared && known.cached.fingerprint == fingerprint(mutation)
+                || user.has_all_keys() && is_shared && known.cached.fingerprint == write.fingerprint()
             {
                 found = found.or(Some(&known.cached));
             }
@@ -53,12 +55,12 @@ impl Store {
         &mut self,
         token: &Bytes,
         window_ms: u64,
-        mutation: &Mutation,
+        write: &Write,
         context: &mut Context<'_>,
     ) -> Reply {
         let user = context.user;
-        if let Some(cached) = self.cached_reply(token, user, mutation, self.time_ms) {
-            return cached.replay(fingerprint(mutation));
+        if let Some(cached) = self.cached_reply(token, write, self.time_ms) {
+            return cached.replay(write.fingerprint());
         }
         if self.tokens.bytes() >= ANSWERS_MAX_BYTES {
             return cache_full(ONCE);
@@ -66,7 +68,7 @@ impl Store {
         if let Some(error) = Resource::OnceReplies.quota_error(self.tokens.ledger(), user, user) {
             return error;
         }
-        let (reply, cached) = match self.execute_and_cache(mutation, context) {
+        let (reply, cached) = match self.execute_and_cache(write, context) {
             Ok(done) => done,
             Err(error) => return error,
         };
@@ -79,19 +81,13 @@ impl Store {
         reply
     }
 
-    pub(in crate::kv) fn seq(
-        &mut self,
-        id: u64,
-        n: u64,
-        mutation: &Mutation,
-        context: &mut Context<'_>,
-    ) -> Reply {
+    pub(in crate::kv) fn seq(&mut self, id: u64, n: u64, write: &Write, context: &mut Context<'_>) -> Reply {
         let session = self.sessions.get(&id);
         let Some(session) = session.filter(|session| session.deadline_ms > self.time_ms) else {
             return no_session(id);
         };
         if let Some(cached) = session.replies().get(&n) {
-            let reply = cached.replay(fingerprint(mutation));
+            let reply = cached.replay(write.fingerprint());
             self.renew_session(id);
             return reply;
         }
@@ -110,7 +106,7 @@ impl Store {
         if let Some(error) = Resource::SeqReplies.quota_error(ledger, context.user, &session.owner) {
             return error;
         }
-        let (reply, cached) = match self.execute_and_cache(mutation, context) {
+        let (reply, cached) = match self.execute_and_cache(write, context) {
             Ok(done) => done,
             Err(error) => return error,
         };
@@ -129,16 +125,26 @@ impl Store {
     /// Executes a write and prepares its reply for the cache. Fails without effect if the reply would be too long.
     fn execute_and_cache(
         &mut self,
-        mutation: &Mutation,
+        write: &Write,
         context: &mut Context<'_>,
     ) -> Result<(Reply, CachedReply), Reply> {
-        let bytes = mutation.reply_bytes(self.db());
+        let bytes = write.mutation.reply_bytes(write.db(self));
         if bytes > REMEMBERED_MAX_BYTES {
             return Err(answer_too_long(bytes));
         }
-        let reply = mutation.execute(&mut self.db_mut(), context);
-        let cached = CachedReply::new(fingerprint(mutation), &reply);
+        let reply = write.mutation.execute(&mut self.db_mut(write.db), context);
+        let cached = CachedReply::new(write.fingerprint(), &reply);
         Ok((reply, cached))
+    }
+}
+
+impl Write {
+    /// Includes the database, so that a token never returns a reply from another one.
+    fn fingerprint(&self) -> u64 {
+        match self.db {
+            DbIndex::ZERO => fingerprint(&self.mutation),
+            db => hash_words([fingerprint(&self.mutation), db.get().into()]),
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use crate::kv::ops::{Context, Source};
-use crate::kv::{Budget, Command, Mutation, Statement, Store, User};
+use crate::kv::{Budget, Command, Db, Mutation, Scope, Statement, User};
 
 /// The work of all trial runs that share a [`TrialBudget`], in the unit of [`Budget`]: about 4,000
 /// elements, or a few milliseconds.
@@ -56,17 +56,17 @@ impl Mutation {
     }
 }
 
-impl Store {
+impl Db<'_> {
     /// Classifies a write. `is_next` is as for [`Mutation::growth`]. Without it, writes in flight can change the
     /// outcome, but by no more than the bytes that this write carries.
-    pub(crate) fn impact(&self, mutation: &Mutation, is_next: bool, budget: &TrialBudget) -> Impact {
+    pub(crate) fn impact(self, mutation: &Mutation, is_next: bool, budget: &TrialBudget) -> Impact {
         // A script is judged later, by its effects.
         if mutation.has_script() {
             return Impact::Rearranges { name_bytes: 0 };
         }
-        let parts = mutation.parts();
-        if parts.iter().all(|part| part.adds_no_data()) {
-            let name_bytes = self.new_name_bytes(&parts);
+        let parts: Vec<_> = self.locate(mutation.parts()).collect();
+        if parts.iter().all(|(_, part)| part.adds_no_data()) {
+            let name_bytes = Db::new_name_bytes(&parts);
             return Impact::Rearranges { name_bytes };
         }
         let growth = match mutation.effects() {
@@ -79,56 +79,66 @@ impl Store {
         // A move can also be spelled as a pop and a push.
         let takes_data = parts
             .iter()
-            .any(|part| part.adds_no_data() && part.finds_keys(self.db()));
+            .any(|(db, part)| part.adds_no_data() && part.finds_keys(*db));
         match name_bytes {
-            _ if takes_data && name_bytes <= self.new_name_bytes(&parts) => Impact::Rearranges { name_bytes },
+            _ if takes_data && name_bytes <= Db::new_name_bytes(&parts) => Impact::Rearranges { name_bytes },
             0 => Impact::Replaces,
             _ => Impact::Adds,
         }
     }
 
     /// Whether a write removes or moves data, and needs little space in the log for anything else.
-    pub(crate) fn is_rearranged_by(&self, mutation: &Mutation, budget: &TrialBudget) -> bool {
-        let parts = mutation.parts();
-        let carriers = parts.iter().filter(|part| !part.adds_no_data());
+    pub(crate) fn is_rearranged_by(self, mutation: &Mutation, budget: &TrialBudget) -> bool {
+        let parts: Vec<_> = self.locate(mutation.parts()).collect();
+        let carriers = parts.iter().filter(|(_, part)| !part.adds_no_data());
         mutation.has_script()
-            || (parts.iter().any(|part| part.adds_no_data())
-                && carriers.map(|part| part.size_hint()).sum::<usize>() <= RELEASE_MAX_BYTES
+            || (parts.iter().any(|(_, part)| part.adds_no_data())
+                && carriers.map(|(_, part)| part.size_hint()).sum::<usize>() <= RELEASE_MAX_BYTES
                 && matches!(self.impact(mutation, false, budget), Impact::Rearranges { .. }))
     }
 
     /// The total length of the keys that these writes may create.
-    fn new_name_bytes(&self, parts: &[&Mutation]) -> u64 {
-        let creators = parts.iter().filter(|part| !part.only_removes());
-        let keys = creators.flat_map(|part| part.scope().keys());
-        let absent: BTreeSet<_> = keys.filter(|key| self.db().get(key).is_none()).collect();
-        absent.iter().map(|key| key.len() as u64).sum()
+    fn new_name_bytes(parts: &[(Db<'_>, &Mutation)]) -> u64 {
+        let creators = parts.iter().filter(|(_, part)| !part.only_removes());
+        let keys = creators.flat_map(|(db, part)| part.scope().keys().map(move |key| (db, key)));
+        let absent: BTreeSet<_> = keys
+            .filter(|(db, key)| db.get(key).is_none())
+            .map(|(db, key)| (db.index(), key))
+            .collect();
+        absent.iter().map(|(_, key)| key.len() as u64).sum()
     }
 
     /// Runs the writes on a copy of the state and returns its growth, or `None` if they cannot be tried.
-    fn trial_growth(&self, parts: &[&Mutation], is_next: bool, budget: &TrialBudget) -> Option<i64> {
-        let mut work = budget.left();
-        for part in parts {
-            let cost = part.cost(self.db(), false);
+    fn trial_growth(self, parts: &[(Db<'_>, &Mutation)], is_next: bool, budget: &TrialBudget) -> Option<i64> {
+        let (store, mut work) = (self.store(), budget.left());
+        for (db, part) in parts {
+            let cost = part.cost(*db, false);
             let writes_more_than_it_carries = matches!(cost.source, Source::Copied(_))
                 || matches!(part.base(), Some(Command::SetRange { .. }));
             let keys = part.scope().keys().count();
             work = work.checked_sub(cost.processed + keys.max(1) * KEY_WORK_BYTES)?;
+            // The trial would skip `SWAPDB`, which changes what the later steps find.
+            if matches!(part.scope(), Scope::Databases(..)) {
+                return None;
+            }
             // A copy names no key if it finds its sources by a pattern.
             if (writes_more_than_it_carries && (!is_next || keys == 0)) || part.validation_error().is_some() {
                 return None;
             }
         }
-        let mut copy = self.clone();
-        copy.begin_entry(self.applied + 1, self.time_ms);
-        let context = &mut Context::new(&User::ANONYMOUS, false, self.work_limit(None));
+        let mut copy = store.clone();
+        copy.begin_entry(store.applied + 1, store.time_ms);
+        let context = &mut Context::new(&User::ANONYMOUS, false, store.work_limit(None));
         context.budget = Budget::new(work, usize::MAX, 0);
         // Any other command that names no key adds no data, and may delete more than the budget allows.
-        for part in parts.iter().filter(|part| part.scope().keys().next().is_some()) {
-            part.execute(&mut copy.db_mut(), context);
+        for (db, part) in parts
+            .iter()
+            .filter(|(_, part)| part.scope().keys().next().is_some())
+        {
+            part.execute(&mut copy.db_mut(db.index()), context);
         }
         budget.leave(work - context.budget.work_done() as usize);
-        let growth = copy.bytes().cast_signed() - self.bytes().cast_signed();
+        let growth = copy.bytes().cast_signed() - store.bytes().cast_signed();
         (!context.budget.is_exceeded()).then_some(growth)
     }
 }
@@ -137,6 +147,7 @@ impl Store {
 mod tests {
     use super::*;
     use crate::kv::Write;
+    use crate::kv::{DbIndex, Store};
 
     fn store() -> Store {
         let mut store = Store::at_latest_level();
@@ -170,7 +181,9 @@ mod tests {
             ("SORT list BY nosort GET s* STORE new", Impact::Adds),
         ] {
             assert_eq!(
-                store.impact(&Mutation::parse(line), true, &TrialBudget::default()),
+                store
+                    .db(DbIndex::ZERO)
+                    .impact(&Mutation::parse(line), true, &TrialBudget::default()),
                 impact,
                 "{line}"
             );
@@ -184,7 +197,7 @@ mod tests {
             TrialBudget::default(),
             Mutation::parse("SINTERSTORE set set"),
         );
-        let is_tried = |_: &u32| store.impact(&write, true, &budget) == Impact::Replaces;
+        let is_tried = |_: &u32| store.db(DbIndex::ZERO).impact(&write, true, &budget) == Impact::Replaces;
         let tried = (0..10_000).take_while(is_tried).count();
         assert!((100..4096).contains(&tried), "{tried}");
     }
@@ -194,17 +207,23 @@ mod tests {
         let store = store();
         for line in ["SETRANGE string 1 x", "SINTERSTORE set set"] {
             assert_eq!(
-                store.impact(&Mutation::parse(line), true, &TrialBudget::default()),
+                store
+                    .db(DbIndex::ZERO)
+                    .impact(&Mutation::parse(line), true, &TrialBudget::default()),
                 Impact::Replaces
             );
             assert_eq!(
-                store.impact(&Mutation::parse(line), false, &TrialBudget::default()),
+                store
+                    .db(DbIndex::ZERO)
+                    .impact(&Mutation::parse(line), false, &TrialBudget::default()),
                 Impact::Adds
             );
         }
         let large = format!("SADD set{}", " a".repeat(5000));
         assert_eq!(
-            store.impact(&Mutation::parse(&large), true, &TrialBudget::default()),
+            store
+                .db(DbIndex::ZERO)
+                .impact(&Mutation::parse(&large), true, &TrialBudget::default()),
             Impact::Adds
         );
     }

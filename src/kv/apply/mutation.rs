@@ -68,7 +68,25 @@ impl Mutation {
     /// Whether it is a transaction without writes.
     pub(crate) fn only_reads(&self) -> bool {
         matches!(self, Mutation::Transaction { .. })
-            && self.steps().iter().all(|step| step.mutation().is_none())
+            && self
+                .steps()
+                .iter()
+                .all(|step| step.mutation().is_none_or(|write| write.selects().is_some()))
+    }
+
+    /// Whether it is `FLUSHDB` or `FLUSHALL`.
+    #[inline]
+    pub(crate) fn flushes(&self) -> bool {
+        match self {
+            Mutation::Base(command) => matches!(command, Command::FlushAll),
+            Mutation::Extension(op) => matches!(op.base_substitute(), Some(Command::FlushAll)),
+            Mutation::Transaction { .. } | Mutation::Script(_) => false,
+        }
+    }
+
+    /// Whether it is `FLUSHDB`.
+    pub(crate) fn flushes_current_database(&self) -> bool {
+        matches!(self, Mutation::Base(Command::FlushAll))
     }
 
     /// The error for a mutation that is invalid in any state.

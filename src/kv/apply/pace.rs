@@ -45,7 +45,9 @@ struct Estimate {
 impl Estimate {
     fn add_write(&mut self, db: Db<'_>, write: &Mutation) {
         if let Some(effects) = write.effects() {
-            return effects.writes.iter().for_each(|write| self.add_write(db, write));
+            return db
+                .locate(&effects.writes)
+                .for_each(|(db, write)| self.add_write(db, write));
         }
         let cost = write.cost(db, false);
         self.add_keys(write.scope().keys().count() + db.store().revoked_keys(write));
@@ -56,7 +58,10 @@ impl Estimate {
         };
         let moved = (cost.source_bytes as u64).saturating_mul(STORED_BYTE_WORK);
         let (work, added) = match (cost.source, write) {
-            (Source::Copied(_), Mutation::Extension(_)) => (u64::MAX, u64::MAX),
+            // `COPY` shares the value with its source.
+            (Source::Copied(_), Mutation::Extension(op)) if !matches!(op.scope(), Scope::KeysAcross(..)) => {
+                (u64::MAX, u64::MAX)
+            }
             (_, Mutation::Extension(op)) if op.reach() > 0 => (self.scan(db, op.scope(), op.reach()), 0),
             (_, Mutation::Extension(op)) => (self.replace(db, op.scope(), op.size_hint()), moved),
             _ => (0, moved),
@@ -124,7 +129,7 @@ impl Store {
 
     fn pace_of_write(&self, time_ms: u64, write: &Write, slice: u64) -> Pace {
         let limit = slice.saturating_mul(ESTIMATE_FACTOR);
-        let mut estimate = Estimate::default();
+        let (mut estimate, mut db) = (Estimate::default(), write.db(self));
         match write.mutation() {
             Mutation::Transaction { watched, steps } => {
                 estimate.add_keys(watched.len());
@@ -132,10 +137,11 @@ impl Store {
                     if estimate.fixed > limit {
                         break;
                     }
-                    estimate.add_step(self.db(), step);
+                    estimate.add_step(db, step);
+                    db = step.mutation().map_or(db, |write| db.after(write));
                 }
             }
-            mutation => estimate.add_write(self.db(), mutation),
+            mutation => estimate.add_write(db, mutation),
         }
         match estimate {
             Estimate { fixed, .. } if fixed > limit => Pace::Slow,

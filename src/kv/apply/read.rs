@@ -2,7 +2,7 @@
 
 use crate::kv::apply::base::with_query;
 use crate::kv::ops::ReadOp;
-use crate::kv::{Budget, Db, Query, Read, Reply, Scope, Store, User, View};
+use crate::kv::{Budget, Db, DbIndex, Query, Read, Reply, Scope, Store, User, View};
 
 impl Read {
     #[inline]
@@ -46,14 +46,15 @@ impl Read {
 }
 
 impl Store {
-    /// Executes a read. `now_ms` is the local clock. It affects remaining TTLs, but not whether a key exists.
+    /// Executes a read in database 0. `now_ms` is the local clock. It affects remaining TTLs, but not whether a key
+    /// exists.
     pub fn query(&self, query: &Query, now_ms: u64) -> Reply {
-        self.db().query(query, now_ms)
+        self.db(DbIndex::ZERO).query(query, now_ms)
     }
 
     #[cfg(test)]
     pub(crate) fn read(&self, read: &Read, user: &User, now_ms: u64) -> Reply {
-        self.db()
+        self.db(DbIndex::ZERO)
             .read_within(read, user, now_ms, &mut Budget::for_reads(self.work_limit(None)))
     }
 }
@@ -81,7 +82,7 @@ impl View {
     /// Executes a read that depends only on keys and values.
     pub(crate) fn read_keys(&self, read: &Read, budget: &mut Budget) -> Reply {
         self.keys_only()
-            .db()
+            .db(self.selected())
             .read_within(read, &User::ANONYMOUS, 0, budget)
     }
 }

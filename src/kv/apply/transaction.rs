@@ -14,7 +14,7 @@ use crate::kv::ops::scope::invalid_key;
 use crate::kv::ops::{Context, Cost, Source, WriteOp};
 use crate::kv::{
     Budget, Code, Command, Db, DbMut, LEASE_KEYS_MAX, Mutation, Query, REMEMBERED_MAX_BYTES, Read, Reply,
-    Shape, Statement, Store, VALUE_MAX_BYTES, Write, answer_too_long,
+    Shape, Statement, Store, VALUE_MAX_BYTES, Watch, Write, answer_too_long,
 };
 
 /// The maximum number of steps in a transaction. Clients send pipelines as transactions, and this many short steps
@@ -49,7 +49,7 @@ pub(in crate::kv) const PROCESSED_MAX_BYTES: usize = 64 << 20;
 /// `EXEC`: the fields of [`Mutation::Transaction`]. Its encoding is in `encoding::step`.
 #[derive(Debug)]
 pub(in crate::kv) struct Exec<'a> {
-    pub(in crate::kv) watched: &'a [(Bytes, u64)],
+    pub(in crate::kv) watched: &'a [Watch],
     pub(in crate::kv) steps: &'a [Statement],
 }
 
@@ -60,7 +60,7 @@ impl Exec<'_> {
             Statement::Write(Mutation::Transaction { watched, steps }) => Exec { watched, steps }.key_error(),
             step => step.scope().key_error(),
         };
-        let of_watch = self.watched.iter().find_map(|(key, _)| invalid_key(key));
+        let of_watch = self.watched.iter().find_map(|watch| invalid_key(&watch.key));
         of_watch.or_else(|| self.steps.iter().find_map(of_step))
     }
 
@@ -73,7 +73,10 @@ impl WriteOp for Exec<'_> {
     fn cost(&self, db: Db<'_>, mut is_next: bool) -> Cost {
         // Bounds the value that a step copies. Earlier steps may have lengthened it, though not by copying.
         let mut longest = 0;
-        let costs: Vec<Cost> = self.writes().map(|step| step.cost(db, false)).collect();
+        let costs: Vec<Cost> = db
+            .locate(self.writes())
+            .map(|(db, step)| step.cost(db, false))
+            .collect();
         for cost in &costs {
             // The value that a step would overwrite may have moved to another key by then.
             is_next &= cost.source != Source::Moved;
@@ -82,27 +85,30 @@ impl WriteOp for Exec<'_> {
             }
         }
         // Only a collection can outgrow the limit on values.
-        let only_strings = self.writes().all(|step| step.base().is_some());
+        let only_strings = db.locate(self.writes()).all(|(_, step)| step.base().is_some());
         let largest = if only_strings {
             longest.max(VALUE_MAX_BYTES)
         } else {
             usize::MAX
         };
-        let growth = self.writes().zip(costs).fold(0, |sum: usize, (step, cost)| {
-            let growth = match cost.source {
-                Source::Copied(key) => return sum.saturating_add(key + longest.min(largest)),
-                Source::Arguments if is_next => step.cost(db, true).growth,
-                Source::Arguments | Source::Computed | Source::Moved => cost.growth,
-            };
-            longest = longest.saturating_add(growth);
-            sum.saturating_add(growth)
-        });
+        let growth = db
+            .locate(self.writes())
+            .zip(costs)
+            .fold(0, |sum: usize, ((db, step), cost)| {
+                let growth = match cost.source {
+                    Source::Copied(key) => return sum.saturating_add(key + longest.min(largest)),
+                    Source::Arguments if is_next => step.cost(db, true).growth,
+                    Source::Arguments | Source::Computed | Source::Moved => cost.growth,
+                };
+                longest = longest.saturating_add(growth);
+                sum.saturating_add(growth)
+            });
         // Each step accounts for its own processed bytes when it runs.
         Cost::new(growth, 0)
     }
 
     fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
-        if db.read().has_changed(self.watched) {
+        if db.read().store().has_changed(self.watched) {
             return Reply::Nil;
         }
         let (returned, read) = if context.is_cached {
@@ -140,7 +146,7 @@ impl WriteOp for Exec<'_> {
     }
 
     fn finds_keys(&self, db: Db<'_>) -> bool {
-        self.writes().any(|step| step.finds_keys(db))
+        db.locate(self.writes()).any(|(db, step)| step.finds_keys(db))
     }
 }
 
@@ -167,15 +173,6 @@ impl Allowance {
         let left = self.read.checked_sub(returned);
         self.read = left.unwrap_or(self.read);
         left.is_some()
-    }
-}
-
-impl Db<'_> {
-    /// Whether a watched key no longer has the revision that `WATCH` found.
-    pub(crate) fn has_changed(self, watched: &[(Bytes, u64)]) -> bool {
-        watched
-            .iter()
-            .any(|(key, revision)| self.revision(key) != *revision)
     }
 }
 
@@ -218,6 +215,13 @@ impl DbMut<'_> {
 }
 
 impl Store {
+    /// Whether a watched key no longer has the revision that `WATCH` found.
+    pub(crate) fn has_changed(&self, watched: &[Watch]) -> bool {
+        watched
+            .iter()
+            .any(|watch| self.db(watch.db).revision(&watch.key) != watch.revision)
+    }
+
     /// The number of keys that a write deletes by revoking their lease.
     pub(in crate::kv) fn revoked_keys(&self, mutation: &Mutation) -> usize {
         match mutation.base() {
@@ -228,11 +232,15 @@ impl Store {
 
     /// The number of value bytes that would be cached for retries of this write, as far as `budget` reaches.
     pub(crate) fn cached_bytes(&self, write: &Write, budget: &mut Budget) -> usize {
+        let mut db = write.db(self);
         let of_steps = write.mutation.steps().iter().map(|step| match step {
-            Statement::Write(mutation) => mutation.reply_bytes(self.db()),
-            Statement::Read(read) => length(&self.db().read_within(read, &write.user, self.time_ms, budget)),
+            Statement::Write(mutation) => {
+                db = db.after(mutation);
+                mutation.reply_bytes(db)
+            }
+            Statement::Read(read) => length(&db.read_within(read, &write.user, self.time_ms, budget)),
         });
-        write.mutation.reply_bytes(self.db()) + of_steps.sum::<usize>()
+        write.mutation.reply_bytes(write.db(self)) + of_steps.sum::<usize>()
     }
 
     /// The error if the reply to a write under `ONCE` or `SEQ` would be too long to cache. A leader checks this first,
@@ -279,6 +287,7 @@ fn length(reply: &Reply) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::DbIndex;
     use crate::kv::Step;
     use crate::kv::encode_reply;
 
@@ -337,7 +346,7 @@ mod tests {
         store.apply(1, 0, &transaction(vec![append(VALUE_MAX_BYTES - 100)]));
         let reply = store.apply(2, 0, &transaction(vec![append(1); 50]));
         let done = 50 - rejected(&reply);
-        assert_eq!(store.db().length(b"k"), VALUE_MAX_BYTES - 100 + done);
+        assert_eq!(store.db(DbIndex::ZERO).length(b"k"), VALUE_MAX_BYTES - 100 + done);
         assert!((10..20).contains(&done), "{done}");
     }
 

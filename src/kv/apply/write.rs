@@ -9,7 +9,7 @@ use crate::kv::keyspace::hash_words;
 use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::{Context, Feature, Source};
 use crate::kv::state::user::NAME_MAX_BYTES;
-use crate::kv::{Code, Error, FeatureLevel, Mutation, Reply, Store, TOKEN_MAX_BYTES, User};
+use crate::kv::{Code, Db, DbIndex, Error, FeatureLevel, Mutation, Reply, Store, TOKEN_MAX_BYTES, User};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// A write of any feature level: what to change, for which user, and how to recognize a retry.
@@ -17,6 +17,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Every [`Command`](crate::kv::Command) converts into a `Write` with the same encoding and effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
+    /// The database in which it starts.
+    pub(in crate::kv) db: DbIndex,
     pub(in crate::kv) user: User,
     /// Boxed because most writes have none.
     pub(in crate::kv) dedup: Option<Box<Dedup>>,
@@ -44,6 +46,7 @@ impl Write {
     /// A write by the anonymous user.
     pub(crate) fn new(mutation: Mutation, dedup: Option<Dedup>) -> Write {
         Write {
+            db: DbIndex::ZERO,
             user: User::ANONYMOUS,
             dedup: dedup.map(Box::new),
             mutation,
@@ -64,6 +67,23 @@ impl Write {
         self
     }
 
+    /// The same write in this database.
+    #[inline]
+    pub(crate) fn in_database(mut self, db: DbIndex) -> Write {
+        self.db = db;
+        self
+    }
+
+    pub(crate) fn database(&self) -> DbIndex {
+        self.db
+    }
+
+    /// The database in which it starts.
+    #[inline]
+    pub(crate) fn db<'a>(&self, store: &'a Store) -> Db<'a> {
+        store.db(self.db)
+    }
+
     /// Returns this write with the leader's `max_memory`, or `None` if it needs no change at this level.
     ///
     /// The size of a copy depends on entries that the leader has not applied yet, so the check before proposing is only
@@ -80,7 +100,7 @@ impl Write {
     /// Whether it stores data that it does not carry.
     pub(crate) fn copies(&self, store: &Store) -> bool {
         let copies =
-            |mutation: &Mutation| matches!(mutation.cost(store.db(), false).source, Source::Copied(_));
+            |mutation: &Mutation| matches!(mutation.cost(self.db(store), false).source, Source::Copied(_));
         match self.mutation.steps() {
             [] => copies(&self.mutation),
             steps => steps.iter().filter_map(|step| step.mutation()).any(copies),
@@ -105,7 +125,9 @@ impl Write {
 
     /// The lowest feature level at which members can read and apply it.
     pub(in crate::kv) fn level(&self) -> FeatureLevel {
-        let of_prefixes = if self.user.is_anonymous() && self.memory_limit.is_none() {
+        let of_prefixes = if self.db != DbIndex::ZERO {
+            FeatureLevel::V3
+        } else if self.user.is_anonymous() && self.memory_limit.is_none() {
             FeatureLevel::BASE
         } else {
             FeatureLevel::V2
@@ -123,9 +145,15 @@ impl Write {
             return Ok(None);
         }
         let mut lowered = self.clone();
-        lowered.mutation.substitute_base_reads();
+        lowered.mutation.substitute(level);
+        if self.db != DbIndex::ZERO {
+            return Err(Unsupported::Needs(Feature::DATABASES));
+        }
         if let Some(feature) = lowered.mutation.feature().filter(|feature| feature.level > level) {
             return Err(Unsupported::Needs(feature));
+        }
+        if level >= FeatureLevel::V2 {
+            return Ok(Some(lowered));
         }
         self.check_ownerless().map_err(Unsupported::Denied)?;
         Ok(Some(Write {
@@ -173,13 +201,13 @@ impl Store {
         if let Some(error) = write.validation_error() {
             return error;
         }
-        if let Err(error) = self.authorize(write) {
+        if let Err(error) = self.check_database(write.db).and_then(|()| self.authorize(write)) {
             return Reply::Error(error);
         }
         match write.dedup() {
-            None => write.mutation.execute(&mut self.db_mut(), context),
-            Some(Dedup::Once { token, window_ms }) => self.once(token, *window_ms, &write.mutation, context),
-            Some(Dedup::Seq { session, n }) => self.seq(*session, *n, &write.mutation, context),
+            None => write.mutation.execute(&mut self.db_mut(write.db), context),
+            Some(Dedup::Once { token, window_ms }) => self.once(token, *window_ms, write, context),
+            Some(Dedup::Seq { session, n }) => self.seq(*session, *n, write, context),
         }
     }
 
@@ -187,9 +215,7 @@ impl Store {
     pub(crate) fn is_retry(&self, write: &Write, time_ms: u64) -> bool {
         match write.dedup() {
             None => false,
-            Some(Dedup::Once { token, .. }) => self
-                .cached_reply(token, &write.user, &write.mutation, time_ms)
-                .is_some(),
+            Some(Dedup::Once { token, .. }) => self.cached_reply(token, write, time_ms).is_some(),
             Some(Dedup::Seq { session, n }) => {
                 let session = self.sessions.get(session);
                 session.is_some_and(|session| session.replies().get(n).is_some())

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::base::escape;
 use crate::kv::commands::spec::CommandInfo;
-use crate::kv::{Code, Error, KEY_MAX_BYTES, parse_integer};
+use crate::kv::{Code, DbIndex, Error, KEY_MAX_BYTES, parse_integer};
 
 /// The arguments of a request, as ranges of its buffer. This avoids an allocation or reference count per argument.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -127,6 +127,11 @@ impl<'a> Args<'a> {
 
     pub(crate) fn positive(&self, at: usize, message: &'static str) -> Result<u64, Error> {
         self.integer_in(at, 1.., message)
+    }
+
+    /// Parses the number of a database. Whether the cluster has it is known only when the command runs.
+    pub(crate) fn database(&self, at: usize) -> Result<DbIndex, Error> {
+        DbIndex::new(self.integer(at)?).ok_or_else(DbIndex::out_of_range)
     }
 
     /// Parses an integer of at least `min`. `message` is the error both for a smaller integer and for other text.

@@ -1,20 +1,26 @@
-//! Commands on the whole database: `DBSIZE`, `FLUSHALL`, and the entry that sets the cluster id.
+//! Commands on whole databases, and the entry that sets the cluster id.
 
 use super::prelude::*;
+use crate::kv::DATABASES_DEFAULT;
+use crate::kv::DATABASES_MAX;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const DATABASE: &'static [Self] = &[
         spec("DBSIZE", 1, FAST_READ, Keys::NONE)
-            .summary("returns the number of keys")
+            .summary("returns the number of keys in the current database")
             .parser(|_| Ok(A::query(Query::Size))),
         spec("FLUSHALL", -1, WRITE, Keys::NONE)
             .syntax("[ASYNC|SYNC]")
-            .summary("deletes every key")
-            .parser(flush),
+            .summary("deletes every key of every database")
+            .parser(|args| flush(args, FlushDatabases {}.into())),
         spec("FLUSHDB", -1, WRITE, Keys::NONE)
             .syntax("[ASYNC|SYNC]")
-            .summary("the same as FLUSHALL")
-            .parser(flush),
+            .summary("deletes every key of the current database")
+            .parser(|args| flush(args, Mutation::Base(Command::FlushAll))),
+        spec("SWAPDB", 3, FAST_WRITE, Keys::NONE)
+            .syntax("index1 index2")
+            .summary("exchanges the keys of two databases")
+            .parser(swap),
     ];
 }
 
@@ -22,6 +28,10 @@ operations! {
     writes {
         10 => BASE FlushAll {} in Scope::AllKeys;
         12 => BASE Bootstrap { cluster_id: [u8; 16] } in Scope::Internal;
+        32 => V3("SELECT") Select { db: DbIndex } in Scope::Keys(&[]);
+        33 => V3("FLUSHALL") FlushDatabases {} in Scope::Everything;
+        34 => V3("SWAPDB") SwapDatabases { first: DbIndex, second: DbIndex } in Scope::Databases(*first, *second);
+        35 => V3("CONFIG SET databases") SetDatabases { count: u64 } in Scope::Everything;
     }
     reads {
         8 => BASE Size {} in Scope::AllKeys;
@@ -34,10 +44,18 @@ impl ReadOp for Size {
     }
 }
 
-fn flush<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+/// The error for `FLUSHDB` from a client that may have ignored the failure of its `SELECT`.
+pub(crate) fn flush_after_rejected_select() -> Error {
+    err(
+        "the last SELECT was rejected, so FLUSHDB could delete the keys of another database; nothing was done: \
+         select a database first",
+    )
+}
+
+fn flush<A: Parsed>(args: &Args<'_>, op: Mutation) -> Result<A, Error> {
     match args.len() {
-        1 => Ok(A::write(Command::FlushAll)),
-        2 if args.is(1, "ASYNC") || args.is(1, "SYNC") => Ok(A::write(Command::FlushAll)),
+        1 => write(op),
+        2 if args.is(1, "ASYNC") || args.is(1, "SYNC") => write(op),
         _ => Err(args.syntax(if args.len() == 2 { 1 } else { 2 })),
     }
 }
@@ -58,6 +76,101 @@ impl WriteOp for FlushAll {
 
     fn finds_keys(&self, db: Db<'_>) -> bool {
         db.len() > 0
+    }
+}
+
+impl WriteOp for FlushDatabases {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        db.flush_all();
+        Reply::Ok
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+
+    fn finds_keys(&self, db: Db<'_>) -> bool {
+        !db.store().is_empty()
+    }
+
+    fn base_substitute(&self) -> Option<Command> {
+        Some(Command::FlushAll)
+    }
+}
+
+/// A step of a transaction or of a script's effects. On its own it only reports whether the database exists.
+impl WriteOp for Select {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        db.select(self.db).map_or_else(Reply::Error, |()| Reply::Ok)
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+
+    fn selects(&self) -> Option<DbIndex> {
+        Some(self.db)
+    }
+}
+
+fn swap<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    for (at, position) in [(1, "first"), (2, "second")] {
+        if !args.integer(at).is_ok_and(|number| i32::try_from(number).is_ok()) {
+            return Err(err(format!("invalid {position} DB index")));
+        }
+    }
+    let (first, second) = (args.database(1)?, args.database(2)?);
+    write(SwapDatabases { first, second })
+}
+
+impl WriteOp for SwapDatabases {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
+        let bytes = db
+            .store()
+            .db(self.first)
+            .bytes()
+            .max(db.store().db(self.second).bytes());
+        Cost::NONE
+            .with_source(Source::Moved)
+            .with_source_bytes(bytes as usize)
+    }
+
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        let swapped = db.other(self.first).and_then(|mut first| first.swap(self.second));
+        swapped.map_or_else(Reply::Error, |()| Reply::Ok)
+    }
+
+    fn adds_no_data(&self) -> bool {
+        true
+    }
+}
+
+impl WriteOp for SetDatabases {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        // A connection may have selected any database that has ever existed.
+        let current = db.read().store().databases();
+        match u16::try_from(self.count) {
+            Ok(count) if (current..=DATABASES_MAX).contains(&count) => {
+                db.store_mut().settings.added_databases = count.saturating_sub(DATABASES_DEFAULT);
+                Reply::Ok
+            }
+            _ => err(format!(
+                "the number of databases must be between the current {current} and {DATABASES_MAX}; nothing was done"
+            ))
+            .into(),
+        }
     }
 }
 

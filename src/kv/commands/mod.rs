@@ -152,6 +152,7 @@ pub(super) const fn with_tags<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::DbIndex;
     use bytes::Bytes;
 
     use crate::kv::{LogEntry, Reply, Store, Write};
@@ -185,7 +186,7 @@ mod tests {
         let watched = vec![];
         let write = Write::new(Mutation::Transaction { watched, steps }, None);
         let mut store = Store::at_latest_level();
-        let growth = write.mutation().growth(store.db(), true);
+        let growth = write.mutation().growth(store.db(DbIndex::ZERO), true);
         assert_eq!(
             store.replay(1, LogEntry::Write(write).encode(1000)),
             Ok(Reply::List(expected))

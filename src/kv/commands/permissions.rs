@@ -15,7 +15,19 @@ impl Grants {
             }
             Scope::Prefix(prefix) => self.check_prefix(prefix),
             Scope::Channel { name, payload, .. } => self.check_message(name, payload),
-            Scope::AllKeys | Scope::Internal => self.check_range(b"", None),
+            Scope::KeysAcross(from, to, db) => {
+                self.check_database(db)?;
+                self.check_key(from).and_then(|()| self.check_key(to))
+            }
+            Scope::Databases(first, second) => {
+                self.check_database(first)?;
+                self.check_database(second)?;
+                self.check_range(b"", None)
+            }
+            Scope::Everything | Scope::Internal if self.databases().is_some() => {
+                Err(self.user().denied("access all databases"))
+            }
+            Scope::AllKeys | Scope::Everything | Scope::Internal => self.check_range(b"", None),
             // The store checks ownership.
             Scope::Owned(_) | Scope::Listing => Ok(()),
         }
@@ -29,7 +41,7 @@ impl Grants {
             Some(Subject::Key(key)) => (self.check_key(key).is_ok(), Some(key)),
             Some(Subject::AnyKey) => (self.user().has_all_keys(), None),
         };
-        if has_key && self.writes_keys() {
+        if has_key && self.covers_notifications_on(channel) && self.writes_keys() {
             return Ok(());
         }
         let subject = subject.map_or("keys".into(), |key| {

@@ -46,7 +46,7 @@ impl<A: Parsed> CommandSpec<A> {
 operations! {
     writes {
         62 => V2("SCRIPT") AddScript { source: Bytes, is_loaded: bool } in Scope::Keys(&[]);
-        63 => V2("SCRIPT") FlushScripts {} in Scope::AllKeys;
+        63 => V2("SCRIPT") FlushScripts {} in Scope::Everything;
     }
     reads {
         60 => V2("SCRIPT") ScriptsExist { ids: Vec<Bytes> } in Scope::Keys(&[]);

@@ -5,7 +5,7 @@ mod encoding;
 
 use bytes::Bytes;
 
-use crate::kv::{Budget, Command, LOOKUP_BATCH_SIZE, Mutation, Reply, SetAnswer, Store, Write};
+use crate::kv::{Budget, Command, DbIndex, LOOKUP_BATCH_SIZE, Mutation, Reply, SetAnswer, Store, Write};
 
 pub use encoding::{decode_command, decode_entry, encode_command, encode_entry};
 
@@ -53,7 +53,7 @@ impl Store {
     /// source.
     #[deprecated(since = "0.1.2", note = "a node no longer uses it")]
     pub fn growth(&self, command: &Command, is_next: bool) -> u64 {
-        Mutation::from(command.unwrapped().clone()).growth(self.db(), is_next)
+        Mutation::from(command.unwrapped().clone()).growth(self.db(DbIndex::ZERO), is_next)
     }
 
     /// Whether a reply to this command is cached at `time_ms`, so that it would change nothing.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::Record;
 use super::key::Key;
+use super::number::DbIndex;
 use crate::base::tree::Tree;
 
 /// The capacity for changes that is retained between entries.
@@ -16,6 +17,8 @@ pub(in crate::kv) struct Changes {
     pub(in crate::kv) list: Vec<Change>,
     /// The small values, concatenated. Sharing one with the map would cost an allocation.
     pub(in crate::kv) values: Vec<u8>,
+    /// The database of the last change.
+    db: DbIndex,
 }
 
 #[derive(Clone, Debug)]
@@ -26,11 +29,24 @@ pub(in crate::kv) enum Change {
     Collection(Key),
     Delete(Key),
     Expire(Key),
-    /// FLUSHALL: these keys are gone.
+    /// These keys are gone.
     Clear(Tree<Key, Record>),
+    /// These keys have arrived from another database.
+    Fill(Tree<Key, Record>),
+    /// The following changes are in this database. Those before the first such item are in database 0.
+    Database(DbIndex),
 }
 
 impl Changes {
+    /// Sets the database of the next changes.
+    #[inline]
+    pub(in crate::kv) fn enter(&mut self, db: DbIndex) {
+        if self.db != db {
+            self.db = db;
+            self.list.push(Change::Database(db));
+        }
+    }
+
     /// Records a new value, by sharing it with the map or else by copying it.
     pub(in crate::kv) fn set(&mut self, key: Key, value: &Bytes, is_shared: bool) {
         let change = if is_shared {
@@ -66,8 +82,13 @@ impl Changes {
         self.list.push(Change::Clear(keys));
     }
 
+    pub(in crate::kv) fn fill(&mut self, keys: Tree<Key, Record>) {
+        self.list.push(Change::Fill(keys));
+    }
+
     /// Discards the unrecorded changes.
     pub(in crate::kv) fn forget(&mut self) {
+        self.db = DbIndex::ZERO;
         self.list.clear();
         self.list.shrink_to(KEPT_CAPACITY);
         self.values.clear();

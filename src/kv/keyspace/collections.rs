@@ -18,7 +18,7 @@ impl KeyspaceMut<'_> {
             Value::String(string) => self.put(key, &string, revision, lifetime),
             Value::Collection(collection) => {
                 if self.keys.get(key).is_none() {
-                    self.journal.outbox.notify(EventClass::New, "new", key);
+                    self.journal.outbox.notify(self.db, EventClass::New, "new", key);
                 }
                 self.journal.changes.collection(Key::new(key));
                 self.insert_collection(key, collection, revision, lifetime);

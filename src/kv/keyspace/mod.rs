@@ -10,6 +10,7 @@ mod collections;
 pub(super) mod journal;
 pub(super) mod key;
 pub(super) mod notify;
+pub(super) mod number;
 mod record;
 
 use std::num::NonZeroU64;
@@ -25,6 +26,7 @@ use crate::kv::types::value::{Value, string_digest};
 use journal::Journal;
 use key::Key;
 use notify::EventClass;
+use number::DbIndex;
 use record::weight;
 
 pub(super) use record::{Lifetime, Record, copy_or_nil, string_of, value_or_nil};
@@ -56,13 +58,16 @@ pub(super) struct Keyspace {
     bytes: u64,
     sum: u64,
     collections: usize,
+    /// The index of the last `SWAPDB`, or 0. It counts as a write of every key, so no key has a lower revision.
+    pub(super) swapped_at: u64,
 }
 
 impl Keyspace {
     /// A keyspace without the indexes and counters that writes need.
-    pub(super) fn for_lookups(map: Tree<Key, Record>) -> Keyspace {
+    pub(super) fn for_lookups(map: Tree<Key, Record>, swapped_at: u64) -> Keyspace {
         Keyspace {
             map,
+            swapped_at,
             ..Keyspace::default()
         }
     }
@@ -155,6 +160,7 @@ impl Keyspace {
 
 /// A keyspace, and the journal in which its writes are recorded.
 pub(super) struct KeyspaceMut<'a> {
+    pub(super) db: DbIndex,
     pub(super) keys: &'a mut Keyspace,
     pub(super) journal: &'a mut Journal,
 }
@@ -222,7 +228,9 @@ impl KeyspaceMut<'_> {
                     digest,
                 };
                 self.keys.map.insert(key.clone(), record);
-                self.journal.outbox.notify(EventClass::New, "new", key.as_slice());
+                self.journal
+                    .outbox
+                    .notify(self.db, EventClass::New, "new", key.as_slice());
                 Lifetime::default()
             }
         };
@@ -265,7 +273,7 @@ impl KeyspaceMut<'_> {
             self.journal.expired += 1;
             self.journal
                 .outbox
-                .notify(EventClass::Expired, "expired", key.as_slice());
+                .notify(self.db, EventClass::Expired, "expired", key.as_slice());
             self.journal.changes.expire(key);
         }
     }
@@ -328,6 +336,7 @@ impl Keyspace {
         for (key, record) in &self.map {
             assert_eq!(record.digest, record.value.recompute_digest(key.as_slice()));
             KeyspaceMut {
+                db: DbIndex::ZERO,
                 keys: &mut again,
                 journal,
             }
@@ -350,7 +359,11 @@ mod tests {
     use super::*;
 
     fn writer<'a>(keys: &'a mut Keyspace, journal: &'a mut Journal) -> KeyspaceMut<'a> {
-        KeyspaceMut { keys, journal }
+        KeyspaceMut {
+            db: DbIndex::ZERO,
+            keys,
+            journal,
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use super::number::DbIndex;
 use crate::kv::Malformed;
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::Reader;
@@ -125,22 +126,22 @@ impl Outbox {
     }
 
     #[inline]
-    pub(in crate::kv) fn notify(&mut self, class: EventClass, event: &'static str, key: &[u8]) {
+    pub(in crate::kv) fn notify(&mut self, db: DbIndex, class: EventClass, event: &'static str, key: &[u8]) {
         if self.filter.has(1 << class as u32) {
-            self.publish_event(event, key);
+            self.publish_event(db, event, key);
         }
     }
 
     #[cold]
-    fn publish_event(&mut self, event: &'static str, key: &[u8]) {
+    fn publish_event(&mut self, db: DbIndex, event: &'static str, key: &[u8]) {
         let (event, key) = (Bytes::from(event), Bytes::copy_from_slice(key));
-        for (bit, prefix, suffix, payload) in [
-            (KEYSPACE, "__keyspace@0__:", &key, &event),
-            (KEYEVENT, "__keyevent@0__:", &event, &key),
+        for (bit, kind, suffix, payload) in [
+            (KEYSPACE, "keyspace", &key, &event),
+            (KEYEVENT, "keyevent", &event, &key),
         ] {
             if self.filter.has(bit) {
                 self.publish(Message {
-                    channel: [prefix.as_bytes(), suffix].concat().into(),
+                    channel: [format!("__{kind}@{db}__:").as_bytes(), suffix].concat().into(),
                     payload: payload.clone(),
                     is_sharded: false,
                     key: Some(key.clone()),

@@ -118,7 +118,7 @@ pub enum Command {
         /// The key.
         key: Bytes,
     },
-    /// FLUSHALL: returns `Ok`.
+    /// FLUSHDB: returns `Ok`. While database 0 is the only one, this is also FLUSHALL.
     FlushAll,
     /// EXEC: returns a list with the reply of each step, or `Nil` and does nothing when a watched key has changed.
     Transaction {

@@ -22,7 +22,9 @@ use bytes::Bytes;
 use crate::kv::codec::fields::Reader;
 use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::script::Effects;
-use crate::kv::{Blocking, Budget, Db, DbMut, FeatureLevel, Malformed, Query, Reply, Scope, User};
+use crate::kv::{
+    Blocking, Budget, Command, Db, DbIndex, DbMut, FeatureLevel, Malformed, Query, Reply, Scope, User,
+};
 
 /// What reads and writes have in common. Implemented by `operations!`.
 pub(crate) trait Operation: Debug + Send + Sync + RefUnwindSafe {
@@ -88,6 +90,16 @@ pub(crate) trait WriteOp: Operation {
         self.scope().keys().any(|key| db.get(key).is_some())
     }
 
+    /// The command that has the same effect while database 0 is the only one, for a cluster below its feature level.
+    fn base_substitute(&self) -> Option<Command> {
+        None
+    }
+
+    /// The database in which the later steps of its transaction run, if it is `SELECT`.
+    fn selects(&self) -> Option<DbIndex> {
+        None
+    }
+
     fn as_effects(&self) -> Option<&Effects> {
         None
     }
@@ -122,6 +134,13 @@ pub(super) type Decoder<T> = fn(&mut Reader) -> Result<T, Malformed>;
 pub(crate) struct Feature {
     pub(crate) level: FeatureLevel,
     pub(crate) name: &'static str,
+}
+
+impl Feature {
+    pub(super) const DATABASES: Feature = Feature {
+        level: FeatureLevel::V3,
+        name: "a database other than 0",
+    };
 }
 
 /// What the writes of one entry share.

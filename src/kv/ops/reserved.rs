@@ -1,5 +1,7 @@
 //! The channels on which a node makes announcements. Subscribers trust them, so `PUBLISH` must not forge one.
 
+use crate::kv::DbIndex;
+
 /// The events of Redis Sentinel whose channels begin with `+` or `-`.
 const SIGNED_EVENTS: &[&str] = &[
     "config-update-from",
@@ -75,6 +77,23 @@ pub(in crate::kv) fn notification_subject<'a>(channel: &'a [u8], payload: &'a [u
         Some(key) => Subject::Key(key),
         None => Subject::AnyKey,
     })
+}
+
+/// The database that a channel of keyspace notifications names.
+pub(super) fn notification_database(channel: &[u8]) -> Option<DbIndex> {
+    let rest = channel
+        .strip_prefix(b"__keyspace@")
+        .or_else(|| channel.strip_prefix(b"__keyevent@"))?;
+    let digits = rest.split(|byte| *byte == b'_').next()?;
+    DbIndex::new(std::str::from_utf8(digits).ok()?.parse::<u16>().ok()?)
+}
+
+/// The key that is part of a channel's name: `KEY` in `__keyspace@0__:KEY`.
+pub(crate) fn key_in_channel(channel: &[u8]) -> Option<&[u8]> {
+    match notification_subject(channel, b"") {
+        Some(Subject::Key(key)) if channel.starts_with(b"__keyspace@") => Some(key),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::kv::state::ownership::Access;
-use crate::kv::{Code, KEY_MAX_BYTES, Reply};
+use crate::kv::{Code, DbIndex, KEY_MAX_BYTES, Reply};
 
 /// What an operation can reach. The client layer checks keys against the user's ACL, and the store checks ownership.
 #[derive(Clone, Copy, Debug)]
@@ -16,7 +16,14 @@ pub(crate) enum Scope<'a> {
     /// Keys with their values.
     Pairs(&'a [(Bytes, Bytes)]),
     Prefix(&'a Bytes),
+    /// All keys of the current database.
     AllKeys,
+    /// A key of the current database, and a key of the given one.
+    KeysAcross(&'a Bytes, &'a Bytes, DbIndex),
+    /// All keys of these two databases.
+    Databases(DbIndex, DbIndex),
+    /// All keys of every database, or something else that all users share.
+    Everything,
     /// The channel to which it publishes, and the message, which may name a key.
     Channel {
         name: &'a Bytes,
@@ -37,11 +44,15 @@ impl<'a> Scope<'a> {
     pub(crate) fn keys(self) -> impl Iterator<Item = &'a Bytes> {
         let (first, rest, pairs): (_, &[Bytes], &[(Bytes, Bytes)]) = match self {
             Scope::Key(key) | Scope::LeasedKey(key, _) => (Some(key), &[], &[]),
-            Scope::TwoKeys(first, second) => (Some(first), std::slice::from_ref(second), &[]),
+            Scope::TwoKeys(first, second) | Scope::KeysAcross(first, second, _) => {
+                (Some(first), std::slice::from_ref(second), &[])
+            }
             Scope::Keys(keys) => (None, keys, &[]),
             Scope::Pairs(pairs) => (None, &[], pairs),
             Scope::Prefix(_)
             | Scope::AllKeys
+            | Scope::Databases(..)
+            | Scope::Everything
             | Scope::Channel { .. }
             | Scope::Owned(_)
             | Scope::Listing
@@ -53,15 +64,26 @@ impl<'a> Scope<'a> {
             .chain(pairs.iter().map(|(key, _)| key))
     }
 
+    /// Whether it reaches keys of the current database.
+    pub(in crate::kv) fn uses_database(self) -> bool {
+        matches!(self, Scope::Prefix(_) | Scope::AllKeys) || self.keys().next().is_some()
+    }
+
     /// Its use of a lease or a session.
     pub(in crate::kv) fn access(self) -> Option<Access> {
         match self {
             Scope::Owned(access) => Some(access),
             Scope::LeasedKey(_, id) => Some(Access::UseLease(id)),
-            Scope::Key(_) | Scope::TwoKeys(..) | Scope::Keys(_) | Scope::Pairs(_) => None,
-            Scope::Prefix(_) | Scope::AllKeys | Scope::Channel { .. } | Scope::Listing | Scope::Internal => {
+            Scope::Key(_) | Scope::TwoKeys(..) | Scope::KeysAcross(..) | Scope::Keys(_) | Scope::Pairs(_) => {
                 None
             }
+            Scope::Prefix(_)
+            | Scope::AllKeys
+            | Scope::Databases(..)
+            | Scope::Everything
+            | Scope::Channel { .. }
+            | Scope::Listing
+            | Scope::Internal => None,
         }
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::script::Effects;
 use super::{ReadOp, WriteOp};
-use crate::kv::{Blocking, Command, Query, ScriptRequest};
+use crate::kv::{Blocking, Command, Db, DbIndex, Query, ScriptRequest};
 
 /// A change to the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,13 +15,21 @@ pub(crate) enum Mutation {
     Base(Command),
     /// `EXEC`, as [`Command::Transaction`], with steps of any feature level.
     Transaction {
-        watched: Vec<(Bytes, u64)>,
+        watched: Vec<Watch>,
         steps: Vec<Statement>,
     },
     /// An operation of a later feature level.
     Extension(Arc<dyn WriteOp>),
     /// A script, which the leader replaces with its effects.
     Script(Box<ScriptRequest>),
+}
+
+/// A key, and the revision that it must still have; 0 is an absent key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Watch {
+    pub(crate) db: DbIndex,
+    pub(crate) key: Bytes,
+    pub(crate) revision: u64,
 }
 
 /// A parsed command, such as a step of a transaction.
@@ -66,6 +74,14 @@ impl Mutation {
         }
     }
 
+    /// See [`WriteOp::selects`].
+    pub(crate) fn selects(&self) -> Option<DbIndex> {
+        match self {
+            Mutation::Extension(op) => op.selects(),
+            _ => None,
+        }
+    }
+
     /// What it waits for, if a plain request for it blocks.
     #[inline]
     pub(crate) fn blocking(&self) -> Option<Arc<dyn Blocking>> {
@@ -94,5 +110,23 @@ impl From<Mutation> for Statement {
 impl From<Read> for Statement {
     fn from(read: Read) -> Statement {
         Statement::Read(read)
+    }
+}
+
+impl<'a> Db<'a> {
+    /// The database of the step that follows this one.
+    pub(in crate::kv) fn after(self, step: &Mutation) -> Db<'a> {
+        step.selects().map_or(self, |index| self.store().db(index))
+    }
+
+    /// Pairs consecutive writes with the databases that they run in, and omits each `SELECT`.
+    pub(in crate::kv) fn locate<'m>(
+        mut self,
+        writes: impl IntoIterator<Item = &'m Mutation>,
+    ) -> impl Iterator<Item = (Db<'a>, &'m Mutation)> {
+        writes.into_iter().filter_map(move |write| {
+            self = self.after(write);
+            write.selects().is_none().then_some((self, write))
+        })
     }
 }

@@ -25,6 +25,10 @@
 //! **Collections.** If there is any, all records are of kind 8, which is kind 3 with a type byte before the value. In
 //! place of its value, a collection has the number of its elements. Each element then follows as an item of its own.
 //!
+//! **Databases.** From level 3, a chunk of kind 21 precedes the records if the cluster has added databases to the
+//! default: `number added`. A chunk of kind 22 precedes the records of each database: `number │ index of its last swap,
+//! or 0`. It is omitted for a database 0 that has not been swapped.
+//!
 //! **Validation.** [`Restore`] checks each chunk on arrival and the whole state at the end. It allocates for the bytes
 //! received, never for a declared length.
 //!
@@ -52,6 +56,8 @@ const CACHED_REPLIES: u8 = 6;
 const TOKENS: u8 = 7;
 const TYPED_RECORDS: u8 = 8;
 const SCRIPTS: u8 = 20;
+const DATABASE_COUNT: u8 = 21;
+const DATABASE: u8 = 22;
 
 /// The target size of a chunk. It may be exceeded by one record without its value.
 const CHUNK_BYTES: usize = 128 << 10;

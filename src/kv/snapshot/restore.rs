@@ -7,8 +7,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::collections::PartialCollection;
 use super::{
-    CACHED_REPLIES, HEAD, LEASES, RECORDS, SCRIPTS, SESSIONS, TOKENS, TYPED_RECORDS, VERSION,
-    VERSION_WITH_LEVEL,
+    CACHED_REPLIES, DATABASE, DATABASE_COUNT, HEAD, LEASES, RECORDS, SCRIPTS, SESSIONS, TOKENS,
+    TYPED_RECORDS, VERSION, VERSION_WITH_LEVEL,
 };
 use crate::kv::apply::encoding::entry::level;
 use crate::kv::apply::encoding::write::read_user;
@@ -23,7 +23,10 @@ use crate::kv::state::script_cache::SOURCE_MAX_BYTES;
 use crate::kv::state::timed::Ledger;
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::types::Collection;
-use crate::kv::{FeatureLevel, KEY_MAX_BYTES, Store, User, VALUE_MAX_BYTES, decode_reply};
+use crate::kv::{
+    DATABASES_DEFAULT, DATABASES_MAX, DbIndex, FeatureLevel, KEY_MAX_BYTES, Store, User, VALUE_MAX_BYTES,
+    decode_reply,
+};
 
 /// Why a restore failed. The [`Restore`] must then be discarded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -61,7 +64,9 @@ pub enum RestoreError {
 pub struct Restore {
     pub(super) head: Option<Head>,
     pub(super) store: Store,
-    /// The last key read.
+    /// The database of the next records.
+    db: DbIndex,
+    /// The last key read in it.
     last_key: Bytes,
     /// Every second key of the chunk that is being read, see [`Restore::insert`].
     later: Vec<(Bytes, Bytes, u64, Lifetime)>,
@@ -187,6 +192,14 @@ impl Restore {
             (TYPED_RECORDS, _) if self.store.level() < FeatureLevel::V2 => {
                 Err(reader.malformed("collections at the base feature level"))
             }
+            (DATABASE_COUNT | DATABASE, _) if self.store.level() < FeatureLevel::V3 => {
+                Err(reader.malformed("databases below feature level 3"))
+            }
+            (DATABASE_COUNT | DATABASE, _) if self.partial.is_some() || self.collection.is_some() => {
+                Err(reader.malformed("incomplete value"))
+            }
+            (DATABASE_COUNT, _) => self.read_database_count(&mut reader),
+            (DATABASE, _) => self.read_databases(&mut reader),
             (kind @ (RECORDS..=TYPED_RECORDS | SCRIPTS), Some(head)) => {
                 let keys_max = head.count;
                 self.read_items(&mut reader, kind, keys_max)
@@ -226,6 +239,34 @@ impl Restore {
         reader.end()?;
         self.head = Some(head);
         Ok(())
+    }
+
+    fn read_database_count(&mut self, reader: &mut Reader) -> Result<(), Malformed> {
+        let added = u16::try_from(reader.number()?).unwrap_or(u16::MAX);
+        if added <= self.store.settings.added_databases || added > DATABASES_MAX - DATABASES_DEFAULT {
+            return Err(reader.malformed("invalid number of databases"));
+        }
+        self.store.settings.added_databases = added;
+        reader.end()
+    }
+
+    /// Reads the start of a database, and of any before it that have no keys.
+    fn read_databases(&mut self, reader: &mut Reader) -> Result<(), Malformed> {
+        loop {
+            let (db, swapped_at): (DbIndex, _) = (reader.field()?, reader.number()?);
+            let is_next = db > self.db || db == self.db && self.store.is_empty();
+            if !is_next || self.store.check_database(db).is_err() {
+                return Err(reader.malformed("database unknown or out of order"));
+            }
+            if swapped_at > self.store.applied {
+                return Err(reader.malformed("a revision outside the log"));
+            }
+            (self.db, self.last_key) = (db, Default::default());
+            self.store.db_mut(db).restore_swapped_at(swapped_at);
+            if reader.is_empty() {
+                return Ok(());
+            }
+        }
     }
 
     fn read_items(&mut self, reader: &mut Reader, kind: u8, keys_max: u64) -> Result<(), Malformed> {
@@ -277,7 +318,9 @@ impl Restore {
             self.take_value(Partial { start, value, rest }, reader)?;
         }
         for (key, value, revision, lifetime) in self.later.drain(..) {
-            self.store.db_mut().restore(&key, &value, revision, lifetime);
+            self.store
+                .db_mut(self.db)
+                .restore(&key, &value, revision, lifetime);
         }
         // A slice would keep the chunk alive.
         self.last_key = Bytes::copy_from_slice(&self.last_key);
@@ -290,7 +333,9 @@ impl Restore {
         if self.is_later {
             self.later.push((key, value, revision, lifetime));
         } else {
-            self.store.db_mut().restore(&key, &value, revision, lifetime);
+            self.store
+                .db_mut(self.db)
+                .restore(&key, &value, revision, lifetime);
         }
         self.is_later = !self.is_later;
     }
@@ -464,7 +509,7 @@ impl Restore {
             }
             Start::Element => {
                 if let Some(collection) = self.collection.take() {
-                    self.collection = collection.push(&value, &mut self.store.db_mut(), reader)?;
+                    self.collection = collection.push(&value, &mut self.store.db_mut(self.db), reader)?;
                 }
             }
             Start::Script { rank } => self.store.put_script(&value, rank),

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    CACHED_REPLIES, CHUNK_BYTES, HEAD, LEASES, RECORD_HEAD_MAX_BYTES, RECORDS, RECORDS_AND_LEASES, SCRIPTS,
-    SESSIONS, TOKENS, TYPED_RECORDS, VERSION, VERSION_WITH_LEVEL,
+    CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, HEAD, LEASES, RECORD_HEAD_MAX_BYTES, RECORDS,
+    RECORDS_AND_LEASES, SCRIPTS, SESSIONS, TOKENS, TYPED_RECORDS, VERSION, VERSION_WITH_LEVEL,
 };
 use crate::kv::apply::encoding::write::put_user;
 use crate::kv::codec::Field;
@@ -20,8 +20,9 @@ use crate::kv::state::dedup::once::{Token, TokenId};
 use crate::kv::state::dedup::session::Session;
 use crate::kv::state::lease::Lease;
 use crate::kv::state::script_cache::CachedScript;
+use crate::kv::state::view::Database;
 use crate::kv::types::Collection;
-use crate::kv::{FeatureLevel, User, View};
+use crate::kv::{DbIndex, FeatureLevel, User, View};
 
 impl View {
     /// Lazily encodes the state in one or more chunks of about 128 KiB. Equal states yield equal chunks.
@@ -39,10 +40,9 @@ impl View {
             RECORDS_AND_LEASES
         };
         let leases = self.leases.iter().map(|(id, lease)| Item::Lease(*id, lease));
-        let records = self.all().flat_map(move |(key, record)| {
-            let elements = record.collection().into_iter().flat_map(Collection::encoded);
-            std::iter::once(Item::Record(kind, key, record)).chain(elements.map(Item::Element))
-        });
+        let records = self.databases().iter().flat_map(move |db| database(db, kind));
+        let added = self.added_databases();
+        let count = (added > 0).then_some(Item::DatabaseCount(added));
         let sessions = &self.sessions;
         let replies = sessions.iter().flat_map(|(id, session)| {
             let replies = session.replies().iter();
@@ -55,12 +55,23 @@ impl View {
         Chunks {
             head: Some(head(self)),
             level: self.level(),
-            items: tables.chain(records).peekable(),
+            items: tables.chain(count).chain(records).peekable(),
             kind,
             value: &[],
             full_bytes: bytes.clamp(3, CHUNK_BYTES),
         }
     }
+}
+
+/// The items of one database. `kind` is that of the chunks with records.
+fn database(db: &Database, kind: u8) -> impl Iterator<Item = Item<'_>> + Send {
+    let start = (db.index != DbIndex::ZERO || db.swapped_at > 0).then_some(Item::Database(db));
+    start
+        .into_iter()
+        .chain(db.map.iter().flat_map(move |(key, record)| {
+            let elements = record.collection().into_iter().flat_map(Collection::encoded);
+            std::iter::once(Item::Record(kind, key, record)).chain(elements.map(Item::Element))
+        }))
 }
 
 fn head(view: &View) -> Bytes {
@@ -91,6 +102,8 @@ enum Item<'a> {
     CachedReply(u64, u64, &'a CachedReply),
     Token(&'a TokenId, &'a Token),
     Script(&'a CachedScript),
+    DatabaseCount(u16),
+    Database(&'a Database),
     /// With the kind of its chunk.
     Record(u8, &'a Key, &'a Record),
     Element(&'a [u8]),
@@ -105,6 +118,8 @@ impl<'a> Item<'a> {
             Item::CachedReply(..) => CACHED_REPLIES,
             Item::Token(..) => TOKENS,
             Item::Script(_) => SCRIPTS,
+            Item::DatabaseCount(_) => DATABASE_COUNT,
+            Item::Database(_) => DATABASE,
             Item::Record(kind, ..) => *kind,
             Item::Element(_) => TYPED_RECORDS,
         }
@@ -115,7 +130,7 @@ impl<'a> Item<'a> {
             Item::Lease(_, lease) => Some(&lease.owner),
             Item::Session(_, session) => Some(&session.owner),
             Item::Token(id, _) => Some(&id.owner),
-            Item::CachedReply(..) | Item::Script(_) | Item::Record(..) | Item::Element(_) => None,
+            _ => None,
         }
     }
 
@@ -149,20 +164,14 @@ impl<'a> Item<'a> {
                 put_numbers(out, [script.rank, script.source.len() as u64]);
                 &script.source
             }
-            Item::Record(kind, key, record) => {
-                put_bytes(out, key.as_slice());
-                put_number(out, record.revision());
-                put_number(out, record.lifetime().expiry.map_or(0, NonZeroU64::get));
-                if *kind != RECORDS {
-                    put_number(out, record.lifetime().lease.map_or(0, NonZeroU64::get));
-                }
-                if *kind == TYPED_RECORDS {
-                    out.push(record.kind() as u8);
-                }
-                let bytes: &[u8] = record.string().map_or(&[], |string| string);
-                let length = record.collection().map_or(bytes.len(), Collection::len);
-                put_number(out, length as u64);
-                bytes
+            Item::Record(kind, key, record) => put_record(out, *kind, key, record),
+            Item::DatabaseCount(added) => {
+                put_number(out, (*added).into());
+                &[]
+            }
+            Item::Database(db) => {
+                put_numbers(out, [db.index.get().into(), db.swapped_at]);
+                &[]
             }
             Item::Element(element) => {
                 put_number(out, element.len() as u64);
@@ -170,6 +179,22 @@ impl<'a> Item<'a> {
             }
         }
     }
+}
+
+fn put_record<'a>(out: &mut Vec<u8>, kind: u8, key: &Key, record: &'a Record) -> &'a [u8] {
+    put_bytes(out, key.as_slice());
+    put_number(out, record.revision());
+    put_number(out, record.lifetime().expiry.map_or(0, NonZeroU64::get));
+    if kind != RECORDS {
+        put_number(out, record.lifetime().lease.map_or(0, NonZeroU64::get));
+    }
+    if kind == TYPED_RECORDS {
+        out.push(record.kind() as u8);
+    }
+    let bytes: &[u8] = record.string().map_or(&[], |string| string);
+    let length = record.collection().map_or(bytes.len(), Collection::len);
+    put_number(out, length as u64);
+    bytes
 }
 
 fn put_numbers<const N: usize>(out: &mut Vec<u8>, numbers: [u64; N]) {

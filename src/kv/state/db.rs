@@ -12,32 +12,35 @@ use crate::kv::keyspace::notify::EventClass;
 use crate::kv::keyspace::{Keyspace, KeyspaceMut, Lifetime, Record};
 use crate::kv::types::Collection;
 use crate::kv::types::value::Value;
-use crate::kv::{Message, Store};
+use crate::kv::{DbIndex, Error, Message, Store};
 
 /// Reads one database.
 #[derive(Clone, Copy)]
 pub(crate) struct Db<'a> {
     store: &'a Store,
+    index: DbIndex,
     pub(super) keys: &'a Keyspace,
 }
 
 /// Writes one database as part of the current entry.
 pub(crate) struct DbMut<'a> {
     store: &'a mut Store,
+    index: DbIndex,
 }
 
 impl Store {
     #[inline]
-    pub(crate) fn db(&self) -> Db<'_> {
+    pub(crate) fn db(&self, index: DbIndex) -> Db<'_> {
         Db {
             store: self,
-            keys: &self.keys,
+            index,
+            keys: self.databases.get(index),
         }
     }
 
     #[inline]
-    pub(in crate::kv) fn db_mut(&mut self) -> DbMut<'_> {
-        DbMut { store: self }
+    pub(in crate::kv) fn db_mut(&mut self, index: DbIndex) -> DbMut<'_> {
+        DbMut { store: self, index }
     }
 }
 
@@ -49,6 +52,20 @@ impl<'a> Db<'a> {
 
     pub(in crate::kv) fn time_ms(self) -> u64 {
         self.store.time_ms
+    }
+
+    pub(in crate::kv) fn index(self) -> DbIndex {
+        self.index
+    }
+
+    /// The index of the last `SWAPDB` of this database, or 0. It counts as a write of every key.
+    pub(in crate::kv) fn swapped_at(self) -> u64 {
+        self.keys.swapped_at
+    }
+
+    /// The total size of the keys and values.
+    pub(in crate::kv) fn bytes(self) -> u64 {
+        self.keys.bytes()
     }
 
     /// The number of keys; expired ones count until they are removed.
@@ -102,14 +119,15 @@ impl<'a> Db<'a> {
 
     /// The index of the key's last write, or 0 if it is absent.
     pub(crate) fn revision(self, key: &[u8]) -> u64 {
-        self.get(key).map_or(0, Record::revision)
+        self.get(key)
+            .map_or(0, |record| record.revision().max(self.swapped_at()))
     }
 }
 
 impl DbMut<'_> {
     #[inline]
     pub(in crate::kv) fn read(&self) -> Db<'_> {
-        self.store.db()
+        self.store.db(self.index)
     }
 
     /// See [`Db::store`].
@@ -117,10 +135,25 @@ impl DbMut<'_> {
         self.store
     }
 
+    /// Switches this handle to another database, for the rest of a transaction or of a script's effects.
+    pub(in crate::kv) fn select(&mut self, index: DbIndex) -> Result<(), Error> {
+        self.store.check_database(index)?;
+        self.index = index;
+        Ok(())
+    }
+
+    /// A handle to another database, for a command that writes two.
+    pub(in crate::kv) fn other(&mut self, index: DbIndex) -> Result<DbMut<'_>, Error> {
+        self.store.check_database(index)?;
+        Ok(self.store.db_mut(index))
+    }
+
     #[inline]
     pub(super) fn keys(&mut self) -> KeyspaceMut<'_> {
+        self.store.journal.changes.enter(self.index);
         KeyspaceMut {
-            keys: &mut self.store.keys,
+            db: self.index,
+            keys: self.store.databases.get_mut(self.index),
             journal: &mut self.store.journal,
         }
     }
@@ -198,6 +231,35 @@ impl DbMut<'_> {
         self.store.discard(keys);
     }
 
+    /// Removes all keys of all databases.
+    pub(in crate::kv) fn flush_all(&mut self) {
+        let used: Vec<DbIndex> = self.store.databases.iter().map(|(db, _)| db).collect();
+        used.into_iter().for_each(|db| self.store.db_mut(db).flush());
+    }
+
+    /// Exchanges the keys with those of another database, without visiting them.
+    pub(in crate::kv) fn swap(&mut self, other: DbIndex) -> Result<(), Error> {
+        self.store.check_database(other)?;
+        if other == self.index {
+            return Ok(());
+        }
+        let own = self.keys().clear();
+        let others = self.store.db_mut(other).keys().clear();
+        for (db, mut keys) in [(self.index, others), (other, own)] {
+            keys.swapped_at = if keys.len() > 0 { self.store.applied } else { 0 };
+            let mut db = self.store.db_mut(db);
+            let target = db.keys();
+            target.journal.changes.fill(keys.map().clone());
+            *target.keys = keys;
+        }
+        Ok(())
+    }
+
+    /// Sets [`Db::swapped_at`] from a snapshot.
+    pub(in crate::kv) fn restore_swapped_at(&mut self, index: u64) {
+        self.keys().keys.swapped_at = index;
+    }
+
     /// Inserts a string from a snapshot.
     pub(in crate::kv) fn restore(&mut self, key: &[u8], value: &Bytes, revision: u64, lifetime: Lifetime) {
         self.keys().restore(key, value, revision, lifetime);
@@ -218,7 +280,7 @@ impl DbMut<'_> {
     /// Reports a change to a key under Redis's name for the event, if its class is enabled.
     #[inline]
     pub(in crate::kv) fn notify(&mut self, class: EventClass, event: &'static str, key: &[u8]) {
-        self.store.journal.outbox.notify(class, event, key);
+        self.store.journal.outbox.notify(self.index, class, event, key);
     }
 
     pub(in crate::kv) fn publish(&mut self, message: Message) {

@@ -31,7 +31,7 @@ impl From<Store> for Garbage {
     /// Wraps a state that has been replaced.
     fn from(store: Store) -> Garbage {
         Garbage {
-            keyspaces: vec![store.keys],
+            keyspaces: store.databases.into_keyspaces(),
             collections: store.journal.retired,
             tables: Some((store.leases, store.sessions, store.tokens)),
         }

@@ -16,7 +16,7 @@ use std::num::NonZeroU64;
 use crate::kv::keyspace::key::Key;
 use crate::kv::keyspace::{Lifetime, hash_words};
 use crate::kv::state::timed::{Table, Timed};
-use crate::kv::{Code, Db, Reply, Store, User};
+use crate::kv::{Code, Db, DbIndex, Reply, Store, User};
 
 /// The maximum number of leases. A new leader updates them all in one entry.
 pub const LEASES_MAX: usize = 100_000;
@@ -98,9 +98,13 @@ impl Store {
 
     /// Returns the number of deleted keys.
     pub(in crate::kv) fn end_lease(&mut self, id: NonZeroU64, is_due: bool) -> usize {
-        let keys: Vec<Key> = self.keys.leased(id).cloned().collect();
-        let (mut db, mut count) = (self.db_mut(), 0);
-        for key in keys.iter().map(Key::as_slice) {
+        let databases = self.databases.iter();
+        let keys: Vec<(DbIndex, Key)> = databases
+            .flat_map(|(db, keys)| keys.leased(id).map(move |key| (db, key.clone())))
+            .collect();
+        let mut count = 0;
+        for (db, key) in &keys {
+            let (mut db, key) = (self.db_mut(*db), key.as_slice());
             // A key that has already expired is removed but not counted.
             if db.get_for_write(key).is_none() {
                 continue;
@@ -116,9 +120,9 @@ impl Store {
         count
     }
 
-    /// The number of keys that are attached to a lease.
+    /// The number of keys in all databases that are attached to a lease.
     pub(in crate::kv) fn leased_len(&self, id: NonZeroU64) -> usize {
-        self.keys.leased_len(id)
+        self.databases.iter().map(|(_, keys)| keys.leased_len(id)).sum()
     }
 }
 

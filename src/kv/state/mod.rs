@@ -1,5 +1,6 @@
 //! The replicated state: the keys, and the tables of leases, sessions, tokens and scripts.
 
+pub(super) mod databases;
 pub(super) mod db;
 pub(super) mod dedup;
 pub(super) mod feed;

@@ -1,7 +1,7 @@
 //! The replicated settings of the cluster.
 
 use crate::kv::keyspace::hash_words;
-use crate::kv::{EventFilter, FeatureLevel, Store};
+use crate::kv::{DATABASES_DEFAULT, DbIndex, Error, EventFilter, FeatureLevel, Store};
 
 /// The replicated settings of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -11,6 +11,8 @@ pub(in crate::kv) struct Settings {
     pub(in crate::kv) clock_offset_ms: i64,
     /// The enabled keyspace notifications. None at the base level.
     pub(in crate::kv) events: EventFilter,
+    /// The number of databases beyond [`DATABASES_DEFAULT`]. It never decreases.
+    pub(in crate::kv) added_databases: u16,
 }
 
 impl Settings {
@@ -20,12 +22,16 @@ impl Settings {
             return 0;
         }
         let tag = u64::from_le_bytes(*b"settings");
-        hash_words([
+        let weight = hash_words([
             tag,
             self.level.0.into(),
             self.clock_offset_ms.cast_unsigned(),
             self.events.bits(),
-        ])
+        ]);
+        match self.added_databases {
+            0 => weight,
+            added => hash_words([weight, added.into()]),
+        }
     }
 }
 
@@ -38,6 +44,24 @@ impl Store {
     /// Unix time minus log time ([`Store::time_ms`]), in milliseconds.
     pub fn clock_offset_ms(&self) -> i64 {
         self.settings.clock_offset_ms
+    }
+
+    /// The number of databases. It never decreases.
+    pub(crate) fn databases(&self) -> u16 {
+        match self.level() >= FeatureLevel::V3 {
+            true => DATABASES_DEFAULT + self.settings.added_databases,
+            false => 1,
+        }
+    }
+
+    /// Fails unless the database exists.
+    #[inline]
+    pub(in crate::kv) fn check_database(&self, db: DbIndex) -> Result<(), Error> {
+        if db == DbIndex::ZERO || db.get() < self.databases() {
+            Ok(())
+        } else {
+            Err(DbIndex::out_of_range())
+        }
     }
 
     /// Changes `notify-keyspace-events`, also for the rest of the current entry.

@@ -5,19 +5,20 @@ use std::fmt;
 use arrayvec::ArrayVec;
 use bytes::Bytes;
 
+use super::databases::Databases;
 use super::settings::Settings;
 use crate::kv::keyspace::journal::Journal;
-use crate::kv::keyspace::{COLD_FROM, Keyspace, Record, copy_or_nil, hash_words};
+use crate::kv::keyspace::{COLD_FROM, Record, copy_or_nil, hash_words};
 use crate::kv::state::dedup::once::Tokens;
 use crate::kv::state::dedup::session::Sessions;
 use crate::kv::state::lease::Leases;
 use crate::kv::state::script_cache::Scripts;
-use crate::kv::{Garbage, LOOKUP_BATCH_SIZE, Message, Reply, View};
+use crate::kv::{DatabaseSize, DbIndex, Garbage, LOOKUP_BATCH_SIZE, Message, Reply, View};
 
 /// The replicated state. A clone shares its memory, so cloning does not take longer for more keys.
 #[derive(Clone, Default)]
 pub struct Store {
-    pub(super) keys: Keyspace,
+    pub(super) databases: Databases,
     pub(super) journal: Journal,
     pub(in crate::kv) leases: Leases,
     pub(in crate::kv) sessions: Sessions,
@@ -58,23 +59,23 @@ impl Store {
         self.journal.begin_entry(self.settings.events);
     }
 
-    /// Executes `GET` for up to [`LOOKUP_BATCH_SIZE`] keys, faster than one by one.
+    /// Executes `GET` for up to [`LOOKUP_BATCH_SIZE`] keys of database 0, faster than one by one.
     pub fn get_many<'k>(&self, keys: impl Iterator<Item = &'k Bytes>) -> ArrayVec<Reply, LOOKUP_BATCH_SIZE> {
         let is_there = |record: &&Record| !record.is_expired(self.time_ms);
-        let records = self.keys.get_many(keys).into_iter();
+        let records = self.databases.get(DbIndex::ZERO).get_many(keys).into_iter();
         records
             .map(|record| copy_or_nil(record.filter(is_there)))
             .collect()
     }
 
-    /// Loads up to [`LOOKUP_BATCH_SIZE`] keys into the CPU caches for the next commands. It changes no state.
+    /// Loads up to [`LOOKUP_BATCH_SIZE`] keys of database 0 into the CPU caches. It changes no state.
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k Bytes>) {
-        if self.len() >= COLD_FROM {
-            self.keys.get_many(keys);
+        if self.db(DbIndex::ZERO).len() >= COLD_FROM {
+            self.databases.get(DbIndex::ZERO).get_many(keys);
         }
     }
 
-    /// A copy of all keys as they are now, in O(1).
+    /// A copy of the state as it is now. It shares the keys, so the time does not depend on their number.
     pub fn view(&self) -> View {
         View::new(self)
     }
@@ -98,7 +99,7 @@ impl Store {
     /// The earliest deadline of any key, lease, session or token, in log time. It may have passed.
     pub fn next_expiry(&self) -> Option<u64> {
         let ends = [
-            self.keys.next_expiry(),
+            self.databases.next_expiry().map(|(at, _)| at),
             self.leases.next_deadline(),
             self.sessions.next_deadline(),
             self.tokens.next_deadline(),
@@ -106,15 +107,34 @@ impl Store {
         ends.into_iter().flatten().min()
     }
 
-    /// Removes the first key by (expiry, key) if it has expired.
-    pub(in crate::kv) fn expire_first_due_key(&mut self) -> bool {
-        let time_ms = self.time_ms;
-        self.db_mut().keys().remove_first_due(time_ms)
+    /// Removes up to `limit` expired keys, and returns their number. It takes the database with the earliest expiry
+    /// first, and within it goes by (expiry, key).
+    pub(in crate::kv) fn expire_due_keys(&mut self, limit: usize) -> usize {
+        let (time_ms, mut count) = (self.time_ms, 0);
+        while count < limit
+            && let Some((_, db)) = self.databases.next_expiry().filter(|(at, _)| *at <= time_ms)
+        {
+            while count < limit && self.db_mut(db).keys().remove_first_due(time_ms) {
+                count += 1;
+            }
+        }
+        count
     }
 
-    /// How many keys there are; expired ones count until they are removed, as in Redis.
+    /// The databases that have keys, in order.
+    pub(crate) fn database_sizes(&self) -> Vec<DatabaseSize> {
+        let sizes = self.databases.iter().map(|(db, keys)| DatabaseSize {
+            db,
+            keys: keys.len() as u64,
+            expiring_keys: keys.expiring_len() as u64,
+        });
+        sizes.filter(|size| size.keys > 0).collect()
+    }
+
+    /// How many keys there are in all databases; expired ones count until they are removed, as in Redis.
+    #[inline]
     pub fn len(&self) -> usize {
-        self.keys.len()
+        self.databases.totals().keys as usize
     }
 
     /// Whether there are none.
@@ -123,8 +143,9 @@ impl Store {
     }
 
     /// The total length of all keys and values, without the map's overhead (100 bytes or more per key).
+    #[inline]
     pub fn bytes(&self) -> u64 {
-        self.keys.bytes()
+        self.databases.totals().bytes
     }
 
     /// The value bytes written since this store was created, plus a fixed amount per removed key. It approximates the
@@ -140,7 +161,7 @@ impl Store {
 
     /// How many keys have an expiry.
     pub fn expiring_len(&self) -> usize {
-        self.keys.expiring_len()
+        self.databases.iter().map(|(_, keys)| keys.expiring_len()).sum()
     }
 
     /// How many leases there are.
@@ -172,12 +193,12 @@ impl Store {
     /// Recomputes and checks the counters and indexes of the keys.
     #[cfg(test)]
     pub(in crate::kv) fn check_keys(&self) {
-        self.keys.check();
+        self.databases.check();
     }
 
     #[cfg(test)]
     pub(in crate::kv) fn keys_sum(&self) -> u64 {
-        self.keys.sum()
+        self.databases.totals().weight
     }
 
     /// Returns this state as the initial state of a new cluster. `generation` numbers the clusters restored from it,
@@ -214,7 +235,8 @@ impl Store {
             self.scripts.sum(),
             self.settings.weight(),
         ];
-        sums.into_iter().fold(self.keys.sum(), u64::wrapping_add)
+        sums.into_iter()
+            .fold(self.databases.totals().weight, u64::wrapping_add)
     }
 }
 

@@ -7,7 +7,8 @@ use support::collection_commands::Generator;
 
 use crate::kv::commands::generic::describe::{Describe, Property};
 use crate::kv::{
-    Control, Dedup, FeatureLevel, History, LogEntry, Mutation, Reply, Restore, Statement, Store, User, Write,
+    Control, DbIndex, Dedup, FeatureLevel, History, LogEntry, Mutation, Reply, Restore, Statement, Store,
+    User, Write,
 };
 
 fn parse(words: Vec<String>) -> Option<Statement> {
@@ -92,7 +93,10 @@ fn a_replica_built_from_snapshots_and_the_log_agrees_on_every_reply() {
         }));
         for (index, step) in (1..).zip(commands.into_iter().filter_map(parse)) {
             let (write, time_ms) = (transaction(vec![step]), index * 20_000);
-            let (before, growth) = (leader.view(), write.mutation().growth(leader.db(), false));
+            let (before, growth) = (
+                leader.view(),
+                write.mutation().growth(leader.db(DbIndex::ZERO), false),
+            );
             let reply = leader.apply_write(index, time_ms, &write);
             let context = format!("seed {seed}: {write:?}");
             assert!(
@@ -102,7 +106,11 @@ fn a_replica_built_from_snapshots_and_the_log_agrees_on_every_reply() {
             if matches!(&reply, Reply::List(replies) if matches!(replies[0], Reply::Error(_))) {
                 let live = before.all().filter(|(_, record)| !record.is_expired(time_ms));
                 live.for_each(|(key, old)| {
-                    assert_eq!(leader.db().revision(key.as_slice()), old.revision(), "{context}")
+                    assert_eq!(
+                        leader.db(DbIndex::ZERO).revision(key.as_slice()),
+                        old.revision(),
+                        "{context}"
+                    )
                 });
             }
             assert_eq!(

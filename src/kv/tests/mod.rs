@@ -1,6 +1,7 @@
 //! Tests of the state machine as a whole.
 
 mod collections;
+mod databases;
 pub(super) mod reference_model;
 pub(super) mod scripts;
 pub(super) mod waiting_read;

@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::request::{Answers, Operation, ReadMode};
 use super::task::{Task, Tasks};
-use crate::kv::{Dedup, Error, Mutation, Statement, User, Write, err};
+use crate::kv::{DbIndex, Dedup, Error, Mutation, Statement, User, Write, err};
 
 /// An operation of any feature level. For tests only; not part of the stable API.
 #[doc(hidden)]
@@ -17,7 +17,7 @@ impl AnyOperation {
     pub fn parse(args: &[&str], mode: ReadMode) -> Result<AnyOperation, Error> {
         Ok(AnyOperation(match statement(args)? {
             Statement::Write(mutation) => Write::new(mutation, None).into(),
-            Statement::Read(read) => Task::Read(read, User::ANONYMOUS, mode),
+            Statement::Read(read) => Task::Read(read, DbIndex::ZERO, User::ANONYMOUS, mode),
         }))
     }
 
@@ -37,9 +37,24 @@ impl AnyOperation {
         if let Task::Write(write) = &self.0
             && let Some(command) = write.mutation().blocking()
         {
-            return AnyOperation(Task::Block { client, command });
+            return AnyOperation(Task::Block {
+                client,
+                db: write.database(),
+                command,
+            });
         }
         self
+    }
+
+    /// Runs a parsed command, or a transaction, in this database.
+    pub fn in_database(self, number: u16) -> Result<AnyOperation, Error> {
+        let db = DbIndex::new(number).ok_or_else(DbIndex::out_of_range)?;
+        Ok(AnyOperation(match self.0 {
+            Task::Write(write) => Write::clone(&write).in_database(db).into(),
+            Task::Read(read, _, user, mode) => Task::Read(read, db, user, mode),
+            Task::Block { client, command, .. } => Task::Block { client, db, command },
+            _ => return Err(err("only a parsed command has a database")),
+        }))
     }
 
     /// Puts a parsed write under `ONCE`.
@@ -54,7 +69,11 @@ impl AnyOperation {
 
     fn with_dedup(self, dedup: Dedup) -> AnyOperation {
         match &self.0 {
-            Task::Write(write) => AnyOperation(Write::new(write.mutation().clone(), Some(dedup)).into()),
+            Task::Write(write) => AnyOperation(
+                Write::new(write.mutation().clone(), Some(dedup))
+                    .in_database(write.database())
+                    .into(),
+            ),
             _ => self,
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::request::{Answer, Operation, Outcome, Request, Submission};
 use super::stages::Stamp;
 use super::task::{Task, Tasks};
-use crate::kv::{Code, Reply};
+use crate::kv::{Code, DbIndex, Reply};
 
 impl Task {
     /// The equivalent operation under the rules of the base feature level, or the error reply.
@@ -16,13 +16,19 @@ impl Task {
             Task::Unblock { .. } => return Err(Reply::Integer(0)),
             Task::Write(write) => {
                 write.check_ownerless().map_err(Reply::Error)?;
-                Arc::unwrap_or_clone(write).into_command().map(Operation::Write)
+                Arc::unwrap_or_clone(write)
+                    .into_base_command()
+                    .map(Operation::Write)
             }
-            Task::Read(read, user, mode) => {
+            Task::Read(read, DbIndex::ZERO, user, mode) => {
                 read.check_ownerless(&user).map_err(Reply::Error)?;
                 read.to_query().map(|query| Operation::Query(query, mode))
             }
-            Task::SyncTime | Task::Replication(_) | Task::Inspect(_) => None,
+            Task::Read(..)
+            | Task::InDatabase(..)
+            | Task::SyncTime
+            | Task::Replication(_)
+            | Task::Inspect(_) => None,
         };
         operation.ok_or_else(|| {
             Reply::error(

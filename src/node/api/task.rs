@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::inspection::Inspection;
 use super::request::{Answers, Operation, ReadMode, Request, Submission};
 use super::stages::Stamp;
-use crate::kv::{Blocking, Error, Read, User, Write};
+use crate::kv::{Blocking, DbIndex, Error, Read, User, Write};
 use crate::raft::Index;
 
 /// What a node is asked to do. Large variants are behind a pointer, because every request is moved several times.
@@ -13,10 +13,11 @@ use crate::raft::Index;
 pub(crate) enum Task {
     /// Shared, because the node keeps it for a retry while it is proposed.
     Write(Arc<Write>),
-    Read(Read, User, ReadMode),
+    Read(Read, DbIndex, User, ReadMode),
     /// A blocking command. `client` identifies the connection.
     Block {
         client: u64,
+        db: DbIndex,
         command: Arc<dyn Blocking>,
     },
     /// Ends the wait of a client with an error, or like a timeout. Replies 1 if it was waiting.
@@ -31,6 +32,8 @@ pub(crate) enum Task {
     Inspect(Inspection),
     /// An operation of release 0.1.0.
     Base(Box<Operation>),
+    /// A view or a feed of a database other than 0.
+    InDatabase(DbIndex, Box<Operation>),
 }
 
 /// Tasks that arrived together from one caller, in order.
@@ -53,12 +56,20 @@ pub(crate) struct InFlight {
 }
 
 impl Task {
+    /// A view or a feed of this database.
+    pub(crate) fn in_database(db: DbIndex, operation: Operation) -> Task {
+        match db {
+            DbIndex::ZERO => operation.into(),
+            db => Task::InDatabase(db, Box::new(operation)),
+        }
+    }
+
     /// See [`Operation::waits`].
     pub(crate) fn waits(&self) -> bool {
         match self {
             Task::Write(_) | Task::Read(..) | Task::SyncTime | Task::Replication(_) => true,
             Task::Inspect(_) => false,
-            Task::Base(operation) => operation.waits(),
+            Task::Base(operation) | Task::InDatabase(_, operation) => operation.waits(),
             Task::Block { .. } => true,
             Task::Unblock { .. } => false,
         }
@@ -128,7 +139,7 @@ mod tests {
         let tasks = [
             Task::from(Write::from(Command::RenewLease { id: 1 }).by(&app)),
             Task::from(Write::from(Command::RevokeLease { id: 1 }).by(&app)),
-            Task::Read(Read::Base(Query::Lease(1)), app, ReadMode::Quorum),
+            Task::Read(Read::Base(Query::Lease(1)), DbIndex::ZERO, app, ReadMode::Quorum),
             Task::SyncTime,
         ];
         let (answers, mut inbox) = tokio::sync::mpsc::unbounded_channel();

@@ -10,7 +10,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, LazyLock};
 use std::{fmt, thread};
 
-use crate::kv::{History, Store, View};
+use crate::kv::{DbIndex, History, Store, View};
 use crate::node::feeds::Feeds;
 
 /// A view this many changes old is freed in the background. Each change may have replaced dozens of adjacent records.
@@ -24,9 +24,9 @@ pub(crate) struct Views {
 }
 
 impl Views {
-    pub fn take(&self, store: &Store, feeds: &Feeds) -> HeldView {
+    pub fn take(&self, store: &Store, db: DbIndex, feeds: &Feeds) -> HeldView {
         HeldView {
-            view: Box::new(store.view()),
+            view: Box::new(store.view().select(db)),
             source: Arc::new(Source {
                 feeds: feeds.clone(),
                 age: Arc::clone(&self.age),
@@ -156,7 +156,7 @@ mod tests {
         };
         store.apply(1, 0, &set);
         drop(set);
-        let view = views.take(&store, &Feeds::new(0));
+        let view = views.take(&store, DbIndex::ZERO, &Feeds::new(0));
         store = Store::new();
         views.on_replaced();
         assert_eq!((view.len(), store.len()), (1, 0));

@@ -19,6 +19,15 @@ pub fn lower(cx: &Context, write: &Write, level: FeatureLevel) -> Result<Option<
     })
 }
 
+/// Like [`lower`], for a write that is forwarded in a stream. Such a leader reads at least level 2.
+#[inline]
+pub fn lower_for(cx: &Context, leader: NodeId, write: &Write) -> Result<Option<Write>, Reply> {
+    if cx.store.level() >= FeatureLevel::LATEST || cx.peers.release(leader).is_none() {
+        return Ok(None);
+    }
+    lower(cx, write, peer_level(cx, leader).max(FeatureLevel::V2))
+}
+
 /// Returns the request in a form that `leader` can read. A retry must start from the original, because the next leader
 /// may run a newer release.
 pub fn readable_by(cx: &Context, leader: NodeId, request: &Bytes) -> Result<Bytes, Reply> {

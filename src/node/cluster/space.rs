@@ -138,11 +138,12 @@ impl Space {
             return None;
         }
         let mutation = write.mutation();
-        let adds_nothing = || mutation.only_removes() || cx.store.is_rearranged_by(mutation, &cx.trials);
+        let adds_nothing =
+            || mutation.only_removes() || write.db(&cx.store).is_rearranged_by(mutation, &cx.trials);
         let is_admitted = match mutation.base() {
             // What is left is kept for elections, and for the deletes that end the shortage and the moves before them.
             _ if !self.is_gone && self.is_reserve_depleted(cx) => {
-                mutation.finds_keys(cx.store.db()) && adds_nothing()
+                mutation.finds_keys(write.db(&cx.store)) && adds_nothing()
             }
             // The holder of a lock must be able to keep it.
             Some(Command::RenewLease { .. }) => true,

@@ -27,7 +27,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use crate::base::lock;
-use crate::kv::{Code, Cursor, Error, Event, History, Store};
+use crate::kv::{Code, Cursor, DbIndex, Error, Event, History, Store};
 
 pub use archive::Archive;
 pub(crate) use broker::{Broker, Subscription};
@@ -60,7 +60,7 @@ struct Shared {
     /// The sequence number of the first event that readers have not been notified of.
     unnotified: u64,
     readers: BTreeMap<u64, Reader>,
-    by_prefix: BTreeMap<Bytes, BTreeSet<u64>>,
+    by_prefix: BTreeMap<DbIndex, BTreeMap<Bytes, BTreeSet<u64>>>,
     numbers: u64,
 }
 
@@ -128,11 +128,11 @@ impl Feeds {
     ///
     /// # Errors
     /// COMPACTED.
-    pub fn start(&self, prefix: Bytes, from: Option<u64>) -> Result<Feed, Error> {
+    pub fn start(&self, db: DbIndex, prefix: Bytes, from: Option<u64>) -> Result<Feed, Error> {
         let mut shared = lock(&self.shared);
         let wakeup = Arc::new(Notify::new());
         let reader = Reader {
-            cursor: shared.history.cursor(from)?,
+            cursor: shared.history.cursor(from)?.in_database(db),
             prefix: prefix.clone(),
             has_events: true,
             end: None,
@@ -142,7 +142,13 @@ impl Feeds {
         shared.numbers += 1;
         let number = shared.numbers;
         shared.readers.insert(number, reader);
-        shared.by_prefix.entry(prefix).or_default().insert(number);
+        shared
+            .by_prefix
+            .entry(db)
+            .or_default()
+            .entry(prefix)
+            .or_default()
+            .insert(number);
         Ok(Feed {
             shared: Arc::clone(&self.shared),
             number,
@@ -188,8 +194,11 @@ impl Shared {
         }
         let mut notified = BTreeSet::new();
         for (sequence, event) in self.history.since(unnotified) {
-            for (prefix, numbers) in matching(&self.by_prefix, event.key) {
-                if !notified.insert(prefix) {
+            let Some(by_prefix) = self.by_prefix.get(&event.db) else {
+                continue;
+            };
+            for (prefix, numbers) in matching(by_prefix, event.key) {
+                if !notified.insert((event.db, prefix)) {
                     continue;
                 }
                 for number in numbers {
@@ -281,11 +290,16 @@ impl Drop for Feed {
         let Some(reader) = shared.readers.remove(&self.number) else {
             return;
         };
-        if let Some(numbers) = shared.by_prefix.get_mut(&reader.prefix) {
+        let db = reader.cursor.database();
+        let by_prefix = shared.by_prefix.entry(db).or_default();
+        if let Some(numbers) = by_prefix.get_mut(&reader.prefix) {
             numbers.remove(&self.number);
             if numbers.is_empty() {
-                shared.by_prefix.remove(&reader.prefix);
+                by_prefix.remove(&reader.prefix);
             }
+        }
+        if by_prefix.is_empty() {
+            shared.by_prefix.remove(&db);
         }
     }
 }

@@ -34,7 +34,7 @@ impl World {
     fn start(&self, prefix: &str, from: Option<u64>) -> Feed {
         let feed = self
             .feeds
-            .start(Bytes::copy_from_slice(prefix.as_bytes()), from)
+            .start(DbIndex::ZERO, Bytes::copy_from_slice(prefix.as_bytes()), from)
             .unwrap();
         // What a new feed begins with.
         assert!(take_wakeup(&feed));
@@ -150,4 +150,20 @@ fn prefix_lookup_agrees_with_a_linear_search() {
         let expected: Vec<&Bytes> = table.keys().rev().filter(|p| key.starts_with(p)).collect();
         assert_eq!(found, expected, "{key:?} in {table:?}");
     }
+}
+
+#[test]
+fn a_reader_is_not_woken_by_another_database() {
+    let mut world = World::new();
+    let other = world
+        .feeds
+        .start(DbIndex::new(1).unwrap(), Bytes::new(), None)
+        .unwrap();
+    assert!(take_wakeup(&other));
+    assert_eq!(read(&other), "[]");
+    world.write(&["a"]);
+    world.feeds.tell();
+    assert!(!take_wakeup(&other));
+    drop(other);
+    assert!(lock(&world.feeds.shared).by_prefix.is_empty());
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Replica;
-use crate::kv::{self, Code, Reply, User};
+use crate::kv::{self, Code, DbIndex, Reply, User};
 use crate::node::api::{
     Answers, AnyBatch, AnyOperation, InFlight, Operation, Outcome, ReadMode, Stage, Stamp, Submission, Task,
     Tasks,
@@ -71,8 +71,8 @@ impl<C> Replica<C> {
             }
             match task {
                 Task::Write(write) => self.write(write, local, host),
-                Task::Read(read, user, mode) => {
-                    self.query(ReadKind::Read(read, user), mode, local, &mut in_flight)
+                Task::Read(read, db, user, mode) => {
+                    self.query(ReadKind::Read(read, db, user), mode, local, &mut in_flight)
                 }
                 Task::Replication(index) => {
                     self.submit_to_leader(&PeerRequest::Replication(index), local, host)
@@ -83,14 +83,15 @@ impl<C> Replica<C> {
                     self.diagnostics
                         .inspect(&mut self.cx, status, inspection, local, host);
                 }
-                Task::Block { client, command } => {
+                Task::Block { client, db, command } => {
                     self.blocked
-                        .admit(&self.cx.store, self.cx.now.ticks, client, command, local)
+                        .admit(&self.cx.store, self.cx.now.ticks, client, db, command, local)
                 }
                 Task::Unblock { client, error } => {
                     local.reply(Reply::Integer(self.blocked.unblock(client, error).into()))
                 }
-                Task::Base(operation) => self.operate(*operation, local, &mut in_flight, host),
+                Task::Base(operation) => self.operate(*operation, DbIndex::ZERO, local, &mut in_flight, host),
+                Task::InDatabase(db, operation) => self.operate(*operation, db, local, &mut in_flight, host),
             }
         }
     }
@@ -98,27 +99,35 @@ impl<C> Replica<C> {
     fn operate(
         &mut self,
         operation: Operation,
+        db: DbIndex,
         local: Local,
         in_flight: &mut InFlight,
         host: &mut impl Host<CallId = C>,
     ) {
         match operation {
-            Operation::Write(command) => self.write(Arc::new(command.into()), local, host),
+            Operation::Write(command) => {
+                self.write(Arc::new(kv::Write::from(command).in_database(db)), local, host)
+            }
             Operation::Query(query, mode) => self.query(
-                ReadKind::Read(kv::Read::Base(query), User::ANONYMOUS),
+                ReadKind::Read(kv::Read::Base(query), db, User::ANONYMOUS),
                 mode,
                 local,
                 in_flight,
             ),
-            Operation::View(mode) => self.query(ReadKind::View, mode, local, in_flight),
+            Operation::View(mode) => self.query(ReadKind::View(db), mode, local, in_flight),
             Operation::Feed { prefix, from, mode } => match from {
                 Some(revision) if revision <= self.cx.store.applied() => {
                     self.reads
-                        .start_feed(&self.cx, self.is_diverged(), prefix, from, local)
+                        .start_feed(&self.cx, self.is_diverged(), db, prefix, from, local)
                 }
                 // Another node may be ahead of this one.
-                Some(_) => self.query(ReadKind::Feed(prefix, from), ReadMode::Quorum, local, in_flight),
-                None => self.query(ReadKind::Feed(prefix, from), mode, local, in_flight),
+                Some(_) => self.query(
+                    ReadKind::Feed(db, prefix, from),
+                    ReadMode::Quorum,
+                    local,
+                    in_flight,
+                ),
+                None => self.query(ReadKind::Feed(db, prefix, from), mode, local, in_flight),
             },
             Operation::Transfer(target) => self.submit_to_leader(&PeerRequest::Transfer(target), local, host),
             Operation::Snapshot => self.compaction.request(&self.cx, local),

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::kv::{Code, Command, Impact, Mutation, Reply, Write};
+use crate::kv::{Code, Command, Impact, Mutation, Reply, Scope, Write};
 use crate::node::context::Context;
 use crate::raft::Index;
 
@@ -53,11 +53,11 @@ impl ReservedMemory {
         let mutation = write.mutation();
         let growth = match cx.options.max_memory_bytes {
             0 if !threatens_resident_limit(cx, mutation) => 0,
-            0 => mutation.growth(cx.store.db(), true),
-            _ => mutation.growth(cx.store.db(), is_next(cx)),
+            0 => mutation.growth(write.db(&cx.store), true),
+            _ => mutation.growth(write.db(&cx.store), is_next(cx)),
         };
         let exceeded = if growth > 0 {
-            self.exceeded_limit(cx, mutation, growth)
+            self.exceeded_limit(cx, write, growth)
         } else {
             None
         };
@@ -74,7 +74,8 @@ impl ReservedMemory {
     }
 
     /// The error text for the limit that rejects a write that may add up to `growth` bytes, if any does.
-    fn exceeded_limit(&mut self, cx: &Context, mutation: &Mutation, growth: u64) -> Option<&'static str> {
+    fn exceeded_limit(&mut self, cx: &Context, write: &Write, growth: u64) -> Option<&'static str> {
+        let mutation = write.mutation();
         let (needed, limit) = (self.bytes.saturating_add(growth), cx.options.max_memory_bytes);
         let text = if limit > 0 && cx.store.bytes().saturating_add(needed) > limit {
             "keys and values have reached limits.max_memory; nothing was written; delete keys first"
@@ -87,18 +88,19 @@ impl ReservedMemory {
             self.full_at_bytes = None;
             return None;
         };
-        self.adds_to_full_state(cx, mutation).then_some(text)
+        self.adds_to_full_state(cx, write).then_some(text)
     }
 
-    fn adds_to_full_state(&mut self, cx: &Context, mutation: &Mutation) -> bool {
+    fn adds_to_full_state(&mut self, cx: &Context, write: &Write) -> bool {
+        let mutation = write.mutation();
         let expected = cx.store.bytes() + self.bytes;
         let full_at = self.full_at_bytes.map_or(expected, |bytes| bytes.min(expected));
         // Until then, the entries of earlier leaders may still add to the state.
         self.full_at_bytes = cx.has_applied_in_term().then_some(full_at);
         if carries_all(mutation) {
-            return mutation.growth(cx.store.db(), true) > 0;
+            return mutation.growth(write.db(&cx.store), true) > 0;
         }
-        match cx.store.impact(mutation, is_next(cx), &cx.trials) {
+        match write.db(&cx.store).impact(mutation, is_next(cx), &cx.trials) {
             Impact::Rearranges { name_bytes: 0 } | Impact::Replaces => false,
             Impact::Rearranges { name_bytes } => {
                 cx.store.bytes() + name_bytes > full_at + NEW_NAMES_MAX_BYTES
@@ -160,10 +162,10 @@ pub fn needs_full_followers(cx: &Context) -> bool {
 #[inline]
 fn threatens_resident_limit(cx: &Context, mutation: &Mutation) -> bool {
     cx.memory.is_scarce()
-        || matches!(
-            mutation.base(),
-            Some(Command::SetRange { .. } | Command::Copy { .. })
-        )
+        || match mutation {
+            Mutation::Base(command) => matches!(command, Command::SetRange { .. } | Command::Copy { .. }),
+            mutation => matches!(mutation.scope(), Scope::KeysAcross(..)),
+        }
 }
 
 /// Whether an entry that is proposed now is applied next.

@@ -2,7 +2,7 @@
 //!
 //! A read that exceeds its small budget gets a view instead of a reply, and its connection runs it on another thread.
 
-use crate::kv::{Budget, Read, Reply, Store, User};
+use crate::kv::{Budget, Db, Read, Reply, User};
 
 /// The work of one read, as [`Budget`] measures it: about 250 lookups.
 const READ_WORK: usize = 256 << 10;
@@ -27,7 +27,7 @@ impl InlineReads {
     }
 
     /// Returns `None` if the read is too large.
-    pub(super) fn read(&mut self, store: &Store, read: &Read, user: &User, now_ms: u64) -> Option<Reply> {
+    pub(super) fn read(&mut self, db: Db<'_>, read: &Read, user: &User, now_ms: u64) -> Option<Reply> {
         let work = if self.work < ITERATION_WORK {
             READ_WORK
         } else {
@@ -35,7 +35,7 @@ impl InlineReads {
         };
         self.count += 1;
         let mut budget = Budget::new(work, REPLY_BYTES, self.count);
-        let reply = store.db().read_within(read, user, now_ms, &mut budget);
+        let reply = db.read_within(read, user, now_ms, &mut budget);
         self.work += budget.work_done() as usize;
         (!budget.is_exceeded()).then_some(reply)
     }

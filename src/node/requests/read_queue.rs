@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::kv::{self, Query, User};
+use crate::kv::{self, DbIndex, Query, User};
 use crate::node::context::Local;
 use crate::raft::{Index, ReadReady, Ticks};
 
@@ -34,7 +34,7 @@ impl Read {
     /// The key whose value is requested.
     pub fn key(&self) -> Option<&Bytes> {
         match &self.kind {
-            ReadKind::Read(kv::Read::Base(Query::Get(key)), _) => Some(key),
+            ReadKind::Read(kv::Read::Base(Query::Get(key)), DbIndex::ZERO, _) => Some(key),
             _ => None,
         }
     }
@@ -42,10 +42,10 @@ impl Read {
 
 #[derive(Debug)]
 pub enum ReadKind {
-    Read(kv::Read, User),
-    View,
+    Read(kv::Read, DbIndex, User),
+    View(DbIndex),
     /// A change feed for a prefix: from now on, or from a revision that this node has not reached.
-    Feed(Bytes, Option<u64>),
+    Feed(DbIndex, Bytes, Option<u64>),
 }
 
 /// How far this node's own writes are complete.
@@ -224,7 +224,7 @@ mod tests {
     fn read(position: u64, follows_writes: bool) -> Read {
         let (answers, _) = mpsc::unbounded_channel();
         Read {
-            kind: ReadKind::View,
+            kind: ReadKind::View(DbIndex::ZERO),
             local: Local { answers, ticket: 0 },
             position,
             follows_writes,

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::admission::unavailable;
 use super::inline_reads::InlineReads;
 use super::read_queue::{Read, ReadKind, ReadQueue, WriteProgress};
-use crate::kv::{Code, LOOKUP_BATCH_SIZE, Reply};
+use crate::kv::{Code, DbIndex, LOOKUP_BATCH_SIZE, Reply};
 use crate::node::api::{Outcome, ReadMode, Views};
 use crate::node::context::{Context, Local};
 use crate::node::feeds::{Feeds, Freshness};
@@ -132,23 +132,28 @@ impl Reads {
 
     fn serve(&mut self, cx: &Context, is_diverged: bool, read: Read) {
         match read.kind {
-            ReadKind::Read(query, user) => match self.inline.read(&cx.store, &query, &user, cx.time_ms()) {
-                Some(reply) => read.local.reply(reply),
-                None => read.local.reply_with(self.view(cx)),
-            },
-            ReadKind::View => read.local.reply_with(self.view(cx)),
-            ReadKind::Feed(prefix, from) => self.start_feed(cx, is_diverged, prefix, from, read.local),
+            ReadKind::Read(query, db, user) => {
+                match self.inline.read(cx.store.db(db), &query, &user, cx.time_ms()) {
+                    Some(reply) => read.local.reply(reply),
+                    None => read.local.reply_with(self.view(cx, db)),
+                }
+            }
+            ReadKind::View(db) => read.local.reply_with(self.view(cx, db)),
+            ReadKind::Feed(db, prefix, from) => {
+                self.start_feed(cx, is_diverged, db, prefix, from, read.local)
+            }
         }
     }
 
-    fn view(&self, cx: &Context) -> Outcome {
-        Outcome::View(self.views.take(&cx.store, &self.feeds))
+    fn view(&self, cx: &Context, db: DbIndex) -> Outcome {
+        Outcome::View(self.views.take(&cx.store, db, &self.feeds))
     }
 
     pub fn start_feed(
         &self,
         cx: &Context,
         is_diverged: bool,
+        db: DbIndex,
         prefix: Bytes,
         from: Option<u64>,
         local: Local,
@@ -162,7 +167,7 @@ impl Reads {
                  completes; use another node";
             return local.reply(Reply::error(Code::ClusterDown, text));
         }
-        match self.feeds.start(prefix, from) {
+        match self.feeds.start(db, prefix, from) {
             Ok(feed) => local.reply_with(Outcome::Feed(feed)),
             Err(error) => local.reply(Reply::Error(error)),
         }

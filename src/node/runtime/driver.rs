@@ -212,6 +212,7 @@ impl Driver {
             self.queue.shared.pressure.taken(submission.requests.len());
             if submission.asks_for_status() {
                 self.queue.publish(self.replica.versions());
+                self.queue.publish_sizes(&self.replica.context().store);
             }
             self.replica.submit_tasks(submission, &mut self.io);
         }
@@ -239,6 +240,9 @@ impl Driver {
         let (shared, replica) = (&self.queue.shared, &self.replica);
         let (error_ms, orders_pipelines) =
             (wall_clock_error_ms(replica.context()), replica.orders_pipelines());
+        shared
+            .databases
+            .store(replica.context().store.databases(), Ordering::Relaxed);
         shared.clock_error_ms.store(error_ms, Ordering::Relaxed);
         shared.orders_pipelines.store(orders_pipelines, Ordering::Relaxed);
     }

@@ -1,6 +1,6 @@
 //! The handle through which callers submit requests, and the queue that the driver reads.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use super::memory::MemoryLimit;
 use super::pressure::Pressure;
 use crate::base::lock;
-use crate::kv::{Code, Error, Reply};
+use crate::kv::{Code, DatabaseSize, Error, Reply, Store};
 use crate::node::api::{
     Answer, AnyBatch, Inspection, Operation, Outcome, Stages, Stamp, Submission, Task, Tasks, Versions,
 };
@@ -43,6 +43,9 @@ pub(crate) struct Shared {
     pub(super) clock_error_ms: Arc<AtomicI64>,
     pub(super) orders_pipelines: Arc<AtomicBool>,
     versions: Arc<Mutex<Versions>>,
+    /// The number of databases in the applied state; 0 until it is loaded.
+    pub(crate) databases: Arc<AtomicU16>,
+    database_sizes: Arc<Mutex<Option<Vec<DatabaseSize>>>>,
 }
 
 impl Queue {
@@ -78,6 +81,10 @@ impl Queue {
 
     pub(super) fn publish(&self, versions: Versions) {
         *lock(&self.shared.versions) = versions;
+    }
+
+    pub(crate) fn publish_sizes(&self, store: &Store) {
+        *lock(&self.shared.database_sizes) = Some(store.database_sizes());
     }
 }
 
@@ -118,6 +125,17 @@ impl Node {
     /// The feature level and the members' releases, as of the latest reply to [`Operation::Status`].
     pub(crate) fn versions(&self) -> Versions {
         lock(&self.shared.versions).clone()
+    }
+
+    /// The databases that have keys, as of the latest reply to [`Operation::Status`]. `None` if another program reads
+    /// the queue.
+    pub(crate) fn database_sizes(&self) -> Option<Vec<DatabaseSize>> {
+        lock(&self.shared.database_sizes).clone()
+    }
+
+    /// The number of databases that are known to exist. The cluster may have more by now, but never fewer.
+    pub(crate) fn databases(&self) -> u16 {
+        self.shared.databases.load(Ordering::Relaxed).max(1)
     }
 
     /// Submits a task whose reply is not needed. Returns `false` if the queue is full or the node has stopped.

@@ -5,7 +5,10 @@ use std::task::Poll;
 
 use super::scan::scan;
 use super::timer::Timer;
-use crate::kv::{Args, Argv, CommandSpec, Draft, Error, Grants, Reply, ScanStep, Scope, Statement, err};
+use crate::kv::{
+    Args, Argv, Code, CommandSpec, DbIndex, Draft, Error, Grants, Reply, ScanStep, Scope, Statement, err,
+    flush_after_rejected_select, parse_integer,
+};
 use crate::node::api::scan_cursor::Cursors;
 use crate::node::feeds::Broker;
 use crate::script;
@@ -18,6 +21,8 @@ pub struct Calls<'a, 'd> {
     pub broker: &'a Broker,
     pub cursors: &'a Mutex<Cursors>,
     pub is_read_only: bool,
+    /// Whether the script's last `SELECT` failed.
+    pub is_select_rejected: bool,
 }
 
 impl Calls<'_, '_> {
@@ -33,6 +38,9 @@ impl Calls<'_, '_> {
         self.authorize(spec, Some(&statement))?;
         match &statement {
             Statement::Write(write) if !write.may_be_step() => Err(not_allowed()),
+            Statement::Write(write) if self.is_select_rejected && write.flushes_current_database() => {
+                Err(flush_after_rejected_select())
+            }
             Statement::Write(_) if self.is_read_only => {
                 Err(err("Write commands are not allowed from read-only scripts."))
             }
@@ -45,7 +53,10 @@ impl Calls<'_, '_> {
             return Ok(());
         };
         grants.check_command(spec.name)?;
-        statement.map_or(Ok(()), |statement| grants.check_scope(statement.scope()))
+        statement.map_or(Ok(()), |statement| {
+            grants.check_scope(statement.scope())?;
+            grants.check_scope_in(self.draft.selected(), statement.scope())
+        })
     }
 
     fn execute(&mut self, statement: Statement) -> Result<Reply, Error> {
@@ -65,6 +76,15 @@ impl Calls<'_, '_> {
             .map(|_| Reply::Integer(receivers as i64))
     }
 
+    /// Returns the database that `SELECT` names, if the caller may use it.
+    fn parse_select(&self, argv: &Argv) -> Result<DbIndex, Error> {
+        let text = argv.get(1).filter(|_| argv.len() == 2).ok_or_else(wrong_arity)?;
+        let number = parse_integer(text).ok_or_else(|| err("value is not an integer or out of range"))?;
+        let db = DbIndex::new(number).ok_or_else(DbIndex::out_of_range)?;
+        self.grants.map_or(Ok(()), |grants| grants.check_database(db))?;
+        Ok(db)
+    }
+
     /// Runs a command that needs neither keys nor permissions.
     fn stateless(&self, argv: &Argv) -> Option<Reply> {
         Some(match (argv.get(0)?.to_ascii_uppercase().as_slice(), argv.len()) {
@@ -76,9 +96,8 @@ impl Calls<'_, '_> {
             }
             (b"PING", 1) => Reply::Text("PONG".into()),
             (b"PING" | b"ECHO", 2) => Reply::Value(argv.owned(1)?),
-            (b"SELECT", 2) if argv.get(1)? == b"0" => Reply::Ok,
-            (b"SELECT", 2) => Reply::Error(err("DB index is out of range")),
-            (b"TIME" | b"PING" | b"ECHO" | b"SELECT", _) => Reply::Error(wrong_arity()),
+
+            (b"TIME" | b"PING" | b"ECHO", _) => Reply::Error(wrong_arity()),
             _ => return None,
         })
     }
@@ -86,6 +105,11 @@ impl Calls<'_, '_> {
 
 impl script::Host for Calls<'_, '_> {
     fn call(&mut self, argv: Argv) -> Result<Reply, Error> {
+        if is_select(&argv) {
+            let selected = self.parse_select(&argv).and_then(|db| self.draft.select(db));
+            self.is_select_rejected = selected.is_err();
+            return Ok(selected.map_or_else(Reply::Error, |()| Reply::Ok));
+        }
         let Some(spec) = Statement::spec(&argv) else {
             let unknown = || Reply::Error(err("Unknown Redis command called from script"));
             return Ok(self.stateless(&argv).unwrap_or_else(unknown));
@@ -93,7 +117,12 @@ impl script::Host for Calls<'_, '_> {
         match self.parse(spec, &argv) {
             Ok(_) if spec.name == "SCAN" => {
                 let step = ScanStep::parse(&Args::new(spec, &argv)?)?;
-                scan(&self.draft.store().view(), &step, self.cursors, self.timer)
+                scan(
+                    &self.draft.store().view().select(self.draft.selected()),
+                    &step,
+                    self.cursors,
+                    self.timer,
+                )
             }
             Ok(statement) => self.execute(statement),
             Err(error) => Ok(Reply::Error(error)),
@@ -101,6 +130,13 @@ impl script::Host for Calls<'_, '_> {
     }
 
     fn is_permitted(&mut self, argv: Argv) -> Option<bool> {
+        if is_select(&argv) {
+            return Some(
+                !self
+                    .parse_select(&argv)
+                    .is_err_and(|error| error.code == Code::NoPerm),
+            );
+        }
         let Some(spec) = Statement::spec(&argv) else {
             return self.stateless(&argv).map(|_| true);
         };
@@ -113,6 +149,11 @@ impl script::Host for Calls<'_, '_> {
     fn interrupt(&mut self) -> Option<Error> {
         self.timer.poll().err()
     }
+}
+
+fn is_select(argv: &Argv) -> bool {
+    argv.get(0)
+        .is_some_and(|name| name.eq_ignore_ascii_case(b"SELECT"))
 }
 
 fn wrong_arity() -> Error {

@@ -53,7 +53,7 @@ fn run(store: &mut Store, request: &Write, services: &Services, timer: &mut Time
             Err(Failure::Rejected(error)) => return Ok(request.rejected(error)),
             Err(Failure::Aborted(error)) => return Err(error),
         },
-        Mutation::Transaction { watched, .. } if run.draft.store().db().has_changed(watched) => Reply::Nil,
+        Mutation::Transaction { watched, .. } if run.draft.store().has_changed(watched) => Reply::Nil,
         transaction => {
             let replies = transaction.steps().iter().map(|step| run.step(step));
             Reply::List(replies.collect::<Result<_, _>>()?)
@@ -105,7 +105,11 @@ impl Run<'_> {
                 "NOSCRIPT No matching script. Please use EVAL.",
             )));
         };
-        let reply = self.call(request, &source)?;
+        // As in Redis, a script's `SELECT` ends with the script.
+        let db = self.draft.selected();
+        let reply = self.call(request, &source);
+        self.draft.select(db).map_err(Failure::Aborted)?;
+        let reply = reply?;
         let is_load = request.action == ScriptAction::Load;
         self.draft
             .cache(&request.id, source, is_load)
@@ -128,6 +132,7 @@ impl Run<'_> {
             broker: &self.services.broker,
             cursors: &self.services.cursors,
             is_read_only: is_read_only || flags.no_writes,
+            is_select_rejected: false,
         };
         let (sha, budget) = (request.id, calls.timer.budget());
         if request.action == ScriptAction::Load {

@@ -43,18 +43,23 @@ pub(in crate::kv) const SEQ: u8 = 46;
 /// Since feature level 2.
 const BY_USER: u8 = 48;
 const MEMORY_LIMIT: u8 = 50;
+/// Since feature level 3.
+const IN_DATABASE: u8 = 51;
+const TRANSACTION_ACROSS: u8 = 31;
 pub(in crate::kv) const SCRIPT_REQUEST: u8 = 60;
 pub(in crate::kv) const SCRIPT_EFFECTS: u8 = 61;
 
-/// The tags that no family may use. The last four are valid only as prefixes of a write.
+/// The tags that no family may use. The last five are valid only as prefixes of a write.
 const RESERVED_TAGS: &[(u8, Decoder<Mutation>)] = &[
     (TRANSACTION, step::transaction),
+    (TRANSACTION_ACROSS, step::transaction_across),
     (SCRIPT_REQUEST, ScriptRequest::decode),
     (SCRIPT_EFFECTS, Effects::decode),
     (ONCE, unknown),
     (SEQ, unknown),
     (BY_USER, unknown),
     (MEMORY_LIMIT, unknown),
+    (IN_DATABASE, unknown),
 ];
 
 /// The decoder of each write, by log tag.

@@ -5,16 +5,19 @@
 //! step     0 │ mutation                 a write
 //!          tag │ fields                 a read
 //! ```
+//!
+//! If a watched key is outside database 0, the tag is `TRANSACTION_ACROSS` and each has its database after the
+//! revision.
 
 use super::write::{mutation, next_tag};
-use super::{SCRIPT_EFFECTS, TRANSACTION};
+use super::{SCRIPT_EFFECTS, TRANSACTION, TRANSACTION_ACROSS};
 use crate::kv::apply::encoding::FIXED_FIELDS_BYTES;
 use crate::kv::apply::transaction::Exec;
 use crate::kv::codec::fields::{Reader, put_number};
 use crate::kv::codec::{Field, put_tag_and_number};
 use crate::kv::commands::READS;
 use crate::kv::ops::{Feature, Operation};
-use crate::kv::{Malformed, Mutation, Scope, Statement};
+use crate::kv::{DbIndex, Malformed, Mutation, Scope, Statement, Watch};
 
 const WRITE: u8 = 0;
 
@@ -24,7 +27,9 @@ impl Operation for Exec<'_> {
             Statement::Write(mutation) => mutation.feature(),
             Statement::Read(read) => read.with_op(|op| op.feature()),
         });
-        features.max()
+        features
+            .max()
+            .max(self.watches_across().then_some(Feature::DATABASES))
     }
 
     fn scope(&self) -> Scope<'_> {
@@ -36,13 +41,25 @@ impl Operation for Exec<'_> {
             Statement::Write(mutation) => mutation.size_hint() + FIXED_FIELDS_BYTES,
             Statement::Read(read) => read.with_op(|op| op.size_hint()) + FIXED_FIELDS_BYTES,
         };
-        let watched: usize = self.watched.iter().map(|(key, _)| key.len() + 12).sum();
+        let watched: usize = self.watched.iter().map(|watch| watch.key.len() + 12).sum();
         watched + self.steps.iter().map(step).sum::<usize>()
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
-        put_tag_and_number(out, TRANSACTION, self.watched.len() as u64);
-        self.watched.iter().for_each(|pair| Field::encode(pair, out));
+        let is_across = self.watches_across();
+        let tag = if is_across {
+            TRANSACTION_ACROSS
+        } else {
+            TRANSACTION
+        };
+        put_tag_and_number(out, tag, self.watched.len() as u64);
+        for watch in self.watched {
+            watch.key.encode(out);
+            watch.revision.encode(out);
+            if is_across {
+                watch.db.encode(out);
+            }
+        }
         put_number(out, self.steps.len() as u64);
         for step in self.steps {
             match step {
@@ -56,12 +73,34 @@ impl Operation for Exec<'_> {
     }
 }
 
+impl Exec<'_> {
+    fn watches_across(&self) -> bool {
+        self.watched.iter().any(|watch| watch.db != DbIndex::ZERO)
+    }
+}
+
 pub(super) fn transaction(reader: &mut Reader) -> Result<Mutation, Malformed> {
-    Ok(Mutation::Transaction {
-        // Watched keys accumulate over many requests.
-        watched: reader.list_up_to(u64::MAX, |reader| Ok((reader.bytes()?, reader.number()?)))?,
-        steps: reader.list(step)?,
-    })
+    transaction_with(reader, false)
+}
+
+pub(super) fn transaction_across(reader: &mut Reader) -> Result<Mutation, Malformed> {
+    transaction_with(reader, true)
+}
+
+fn transaction_with(reader: &mut Reader, is_across: bool) -> Result<Mutation, Malformed> {
+    // Watched keys accumulate over many requests.
+    let watched = reader.list_up_to(u64::MAX, |reader| {
+        Ok(Watch {
+            key: reader.bytes()?,
+            revision: reader.number()?,
+            db: if is_across { reader.field()? } else { DbIndex::ZERO },
+        })
+    })?;
+    if is_across && watched.iter().all(|watch| watch.db == DbIndex::ZERO) {
+        return Err(reader.malformed("no watched key outside database 0"));
+    }
+    let steps = reader.list(step)?;
+    Ok(Mutation::Transaction { watched, steps })
 }
 
 fn step(reader: &mut Reader) -> Result<Statement, Malformed> {
@@ -76,7 +115,7 @@ fn step(reader: &mut Reader) -> Result<Statement, Malformed> {
 pub(in crate::kv) fn write_step(reader: &mut Reader) -> Result<Mutation, Malformed> {
     let step = match next_tag(reader)? {
         // Rejected before its fields are read, which bounds the recursion.
-        TRANSACTION | SCRIPT_EFFECTS => None,
+        TRANSACTION | TRANSACTION_ACROSS | SCRIPT_EFFECTS => None,
         tag => Some(mutation(reader, tag)?).filter(Mutation::may_be_step),
     };
     step.ok_or_else(|| reader.malformed("command not allowed in a transaction"))

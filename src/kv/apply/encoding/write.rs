@@ -1,7 +1,7 @@
 //! Encodes a [`Write`]. A write that the base feature level supports has the same bytes as its `Command`.
 //!
 //! ```text
-//! write      [1 │ MEMORY_LIMIT │ bytes]  [1 │ BY_USER │ user]
+//! write      [1 │ MEMORY_LIMIT │ bytes]  [1 │ BY_USER │ user]  [1 │ IN_DATABASE │ number, unless 0]
 //!            [1 │ ONCE │ token │ window, or 1 │ SEQ │ session │ n]  mutation
 //! mutation   1 │ tag │ fields
 //! user       0: anonymous, or 1: restricted │ name, or 2: all keys │ name
@@ -12,11 +12,11 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 
 use super::WRITES;
-use super::{BY_USER, MEMORY_LIMIT, ONCE, SEQ, unknown};
+use super::{BY_USER, IN_DATABASE, MEMORY_LIMIT, ONCE, SEQ, unknown};
 use crate::kv::apply::encoding::COMMAND_VERSION;
 use crate::kv::codec::fields::{Reader, put_number};
 use crate::kv::codec::{put_tag_and_bytes, put_tag_and_number};
-use crate::kv::{Dedup, Malformed, Mutation, User, Write};
+use crate::kv::{DbIndex, Dedup, Malformed, Mutation, User, Write};
 
 const ANONYMOUS: u8 = 0;
 const RESTRICTED: u8 = 1;
@@ -32,6 +32,10 @@ impl Write {
         if !self.user.is_anonymous() {
             out.extend([COMMAND_VERSION, BY_USER]);
             put_user(out, &self.user);
+        }
+        if self.db != DbIndex::ZERO {
+            out.push(COMMAND_VERSION);
+            put_tag_and_number(out, IN_DATABASE, self.db.get().into());
         }
         if let Some(dedup) = self.dedup() {
             put_dedup(out, dedup);
@@ -74,6 +78,14 @@ pub(in crate::kv) fn write(reader: &mut Reader) -> Result<Write, Malformed> {
         }
         tag = next_tag(reader)?;
     }
+    let mut db = DbIndex::ZERO;
+    if tag == IN_DATABASE {
+        db = reader.field()?;
+        if db == DbIndex::ZERO {
+            return Err(reader.malformed("a prefix for database 0"));
+        }
+        tag = next_tag(reader)?;
+    }
     let dedup = dedup(reader, tag)?;
     if dedup.is_some() {
         tag = next_tag(reader)?;
@@ -83,6 +95,7 @@ pub(in crate::kv) fn write(reader: &mut Reader) -> Result<Write, Malformed> {
         return Err(reader.malformed("command not allowed inside ONCE or SEQ"));
     }
     Ok(Write {
+        db,
         user,
         dedup,
         mutation,

@@ -2,14 +2,15 @@
 
 use bytes::Bytes;
 
+use crate::kv::apply::control::level_too_low;
 use crate::kv::apply::transaction::PROCESSED_MAX_BYTES;
 use crate::kv::commands::scripts::AddScript;
 use crate::kv::ops::script::Effects;
 use crate::kv::ops::{Context, Operation};
 use crate::kv::state::sha::Sha;
 use crate::kv::{
-    Budget, Error, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply, STEPS_MAX, Statement, Store,
-    TRANSACTION_MAX_BYTES, Write, answer_too_long, decode_reply, encode_reply, err,
+    Budget, DbIndex, Error, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply, STEPS_MAX, Select,
+    Statement, Store, TRANSACTION_MAX_BYTES, Write, answer_too_long, decode_reply, encode_reply, err,
 };
 
 /// The maximum number of items in the reply, which other nodes must be able to decode.
@@ -24,6 +25,10 @@ const WRITTEN_KEYS_MAX: usize = 2 * STEPS_MAX;
 pub(crate) struct Draft<'a> {
     store: &'a mut Store,
     request: &'a Write,
+    /// The database of the next command.
+    db: DbIndex,
+    /// The database that `writes` leave selected.
+    logged_db: DbIndex,
     context: Context<'a>,
     reads: Budget,
     writes: Vec<Mutation>,
@@ -44,11 +49,14 @@ impl<'a> Draft<'a> {
     ) -> Result<Draft<'a>, Error> {
         let limit = store.work_limit(slice);
         store.begin_entry(store.applied + 1, time_ms);
+        store.check_database(request.db)?;
         store.authorize(request)?;
         Ok(Draft {
             initial_bytes: store.bytes(),
             store,
             request,
+            db: request.db,
+            logged_db: request.db,
             context: Context::new(&request.user, false, limit),
             reads: Budget::for_reads(limit),
             writes: Vec::new(),
@@ -63,16 +71,39 @@ impl<'a> Draft<'a> {
         self.store
     }
 
+    /// The database of the next command.
+    pub(crate) fn selected(&self) -> DbIndex {
+        self.db
+    }
+
+    /// Changes the database of the next commands. It is logged only if a write follows.
+    pub(crate) fn select(&mut self, db: DbIndex) -> Result<(), Error> {
+        self.store.check_database(db)?;
+        self.db = db;
+        Ok(())
+    }
+
     /// Runs a command. Its own failure is an error reply; `Err` means that the entry exceeds a limit.
     pub(crate) fn execute(&mut self, statement: Statement) -> Result<Reply, Error> {
-        let write = match statement {
+        let mut write = match statement {
             Statement::Read(read) => {
                 let (user, now_ms) = (&self.request.user, self.store.time_ms);
-                let reply = self.store.db().read_within(&read, user, now_ms, &mut self.reads);
+                let reply = self
+                    .store
+                    .db(self.db)
+                    .read_within(&read, user, now_ms, &mut self.reads);
                 return check_budget(&self.reads).map(|()| reply);
             }
             Statement::Write(write) => write,
         };
+        if let Some(db) = write.selects() {
+            return Ok(self.select(db).map_or_else(Reply::Error, |()| Reply::Ok));
+        }
+        let level = self.store.level();
+        write.substitute(level);
+        if let Some(feature) = write.feature().filter(|feature| feature.level > level) {
+            return Ok(level_too_low(feature.level));
+        }
         if let Some(error) = write.validation_error() {
             return Ok(error);
         }
@@ -81,8 +112,14 @@ impl<'a> Draft<'a> {
         {
             return Ok(Reply::Error(error));
         }
+        if self.logged_db != self.db {
+            let select = Select { db: self.db }.into();
+            self.charge(&select)?;
+            self.writes.push(select);
+            self.logged_db = self.db;
+        }
         self.charge(&write)?;
-        let reply = write.execute(&mut self.store.db_mut(), &mut self.context);
+        let reply = write.execute(&mut self.store.db_mut(self.db), &mut self.context);
         check_budget(&self.context.budget)?;
         // A write that fails is logged too, because it may have removed an expired key.
         self.writes.push(write);
@@ -105,7 +142,7 @@ impl<'a> Draft<'a> {
         self.entry_bytes += write.size_hint();
         self.processed_bytes = self
             .processed_bytes
-            .saturating_add(write.cost(self.store.db(), false).processed);
+            .saturating_add(write.cost(self.store.db(self.db), false).processed);
         check_entry(self.entry_bytes)?;
         check(self.writes.len() + 1, STEPS_MAX, "write commands")?;
         check(
@@ -155,6 +192,7 @@ impl<'a> Draft<'a> {
 impl Write {
     fn with_effects(&self, effects: Effects) -> Write {
         Write {
+            db: self.db,
             user: self.user.clone(),
             dedup: self.dedup.clone(),
             mutation: effects.into(),

@@ -10,9 +10,7 @@ use crate::kv::codec::Field;
 use crate::kv::codec::fields::Reader;
 use crate::kv::ops::script::Effects;
 use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
-use crate::kv::{
-    Code, Command, Db, DbMut, FeatureLevel, Malformed, Mutation, Reply, Scope, Write, decode_reply,
-};
+use crate::kv::{Code, Db, DbMut, FeatureLevel, Malformed, Mutation, Reply, Scope, Write, decode_reply};
 
 impl Effects {
     pub(in crate::kv) fn decode(reader: &mut Reader) -> Result<Mutation, Malformed> {
@@ -35,9 +33,9 @@ impl From<Effects> for Mutation {
 impl Write {
     /// The caller's name, if these are the effects of a script that deleted all keys.
     pub(crate) fn script_flushed_by(&self) -> Option<&str> {
-        let mut commands = self.mutation.effects()?.writes.iter().filter_map(Mutation::base);
-        commands
-            .any(|command| matches!(command, Command::FlushAll))
+        let mut writes = self.mutation.effects()?.writes.iter();
+        writes
+            .any(Mutation::flushes)
             .then(|| self.user.name().unwrap_or("default"))
     }
 }
@@ -94,7 +92,7 @@ impl WriteOp for Effects {
     }
 
     fn finds_keys(&self, db: Db<'_>) -> bool {
-        self.writes.iter().any(|write| write.finds_keys(db))
+        db.locate(&self.writes).any(|(db, write)| write.finds_keys(db))
     }
 
     fn as_effects(&self) -> Option<&Effects> {
@@ -105,6 +103,7 @@ impl WriteOp for Effects {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::Command;
     use crate::kv::{LogEntry, encode_reply};
     use bytes::Bytes;
 

@@ -45,7 +45,7 @@ impl Operation for ScriptRequest {
 
     fn scope(&self) -> Scope<'_> {
         match self.action {
-            ScriptAction::Kill => Scope::AllKeys,
+            ScriptAction::Kill => Scope::Everything,
             _ => Scope::Keys(&self.keys),
         }
     }
@@ -116,7 +116,7 @@ impl Mutation {
     #[inline]
     pub(crate) fn administers_scripts(&self) -> bool {
         self.base().is_none()
-            && matches!(self.scope(), Scope::AllKeys)
+            && matches!(self.scope(), Scope::Everything)
             && self.feature().is_some_and(|feature| feature.name == "SCRIPT")
     }
 

@@ -177,10 +177,7 @@ impl WriteOp for ExpireDue<'_> {
     fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         // Each table is visited in order of (deadline, key), so that all nodes stop at the same item.
         let (store, limit) = (db.store_mut(), *self.limit as usize);
-        let mut count = 0;
-        while count < limit && store.expire_first_due_key() {
-            count += 1;
-        }
+        let mut count = store.expire_due_keys(limit);
         while count < limit
             && let Some(keys) = store.end_first_due_lease()
         {

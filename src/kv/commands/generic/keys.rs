@@ -1,4 +1,4 @@
-//! Commands that work on keys regardless of their values: `RENAME`, `COPY`, `DELPREFIX` and `TOUCH`.
+//! Commands that work on keys regardless of their values: `RENAME`, `COPY`, `MOVE`, `DELPREFIX` and `TOUCH`.
 
 use crate::kv::KEY_MAX_BYTES;
 use crate::kv::commands::prelude::*;
@@ -17,12 +17,23 @@ impl<A: Parsed> CommandSpec<A> {
             .summary("renames the key unless newkey exists; returns 1 if it was renamed, otherwise 0")
             .parser(|args| Ok(rename(args, true))),
         spec("COPY", -3, WRITE, Keys::FIRST_TWO)
-            .syntax("key newkey [DB 0] [REPLACE]")
+            .syntax("key newkey [DB index] [REPLACE]")
             .summary(
                 "copies the value and expiry if newkey is absent or REPLACE is given; returns 1 if \
                  copied, otherwise 0",
             )
             .parser(copy),
+        spec("MOVE", 3, FAST_WRITE, Keys::FIRST)
+            .syntax("key index")
+            .summary(
+                "moves the key to another database unless it exists there; returns 1 if moved, otherwise 0",
+            )
+            .parser(|args| {
+                write(Move {
+                    key: args.owned(1),
+                    db: args.database(2)?,
+                })
+            }),
         spec("DELPREFIX", -2, WRITE, Keys::NONE)
             .syntax("prefix [LIMIT n]")
             .summary(
@@ -41,6 +52,9 @@ operations! {
     writes {
         24 => BASE Rename { from: Bytes, to: Bytes, if_absent: bool } in Scope::TwoKeys(from, to);
         25 => BASE Copy { from: Bytes, to: Bytes, replace: bool } in Scope::TwoKeys(from, to);
+        36 => V3("MOVE") Move { key: Bytes, db: DbIndex } in Scope::KeysAcross(key, key, *db);
+        37 => V3("COPY to another database") CopyAcross { from: Bytes, to: Bytes, db: DbIndex, replace: bool }
+            in Scope::KeysAcross(from, to, *db);
         49 => V2("DELPREFIX") DeletePrefix { prefix: Bytes, limit: Option<u64> } in Scope::Prefix(prefix);
     }
     reads {}
@@ -107,26 +121,30 @@ fn notify_if_replaced(db: &mut DbMut<'_>, key: &[u8]) {
 }
 
 fn copy<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
-    let mut replace = false;
+    let (mut replace, mut db) = (false, None);
     let mut at = 3;
     while at < args.len() {
         if args.is(at, "REPLACE") {
             replace = true;
             at += 1;
         } else if args.is_option(at, "DB", 1) {
-            if args.integer(at + 1)? != 0 {
-                return Err(err("DB index is out of range"));
-            }
+            db = Some(args.database(at + 1)?);
             at += 2;
         } else {
             return Err(args.syntax(at));
         }
     }
     let (from, to) = (args.owned(1), args.owned(2));
-    if from == to {
-        return Err(err("source and destination objects are the same"));
+    match db {
+        Some(db) => write(CopyAcross {
+            from,
+            to,
+            db,
+            replace,
+        }),
+        None if from == to => Err(same_object()),
+        None => Ok(A::write(Command::Copy { from, to, replace })),
     }
-    Ok(A::write(Command::Copy { from, to, replace }))
 }
 
 impl WriteOp for Copy<'_> {
@@ -141,23 +159,102 @@ impl WriteOp for Copy<'_> {
     }
 
     fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
-        let (from, to, replace) = (self.from, self.to, *self.replace);
-        if from == to {
-            return Reply::error(Code::Err, "source and destination objects are the same");
+        let own = db.read().index();
+        self.copy_to(own, db, context).unwrap_or_else(Reply::Error)
+    }
+}
+
+impl Copy<'_> {
+    fn copy_to(&self, target: DbIndex, db: &mut DbMut<'_>, context: &Context<'_>) -> Result<Reply, Error> {
+        let (from, to) = (self.from, self.to);
+        db.read().store().check_database(target)?;
+        if from == to && target == db.read().index() {
+            return Err(same_object());
         }
         let Some((value, lifetime)) = contents(db, from) else {
-            return Reply::Integer(0);
+            return Ok(Reply::Integer(0));
         };
-        let copies = replace || db.get_for_write(to).is_none();
+        let target = &mut db.other(target)?;
+        let copies = *self.replace || target.get_for_write(to).is_none();
         if copies {
-            if let Err(error) = context.budget.check_memory(db.read(), to, value.bytes()) {
-                return Reply::Error(error);
-            }
-            notify_if_replaced(db, to);
-            db.put_value(to, value, Lifetime::until(lifetime.expiry));
-            db.notify(EventClass::Generic, "copy_to", to);
+            context.budget.check_memory(target.read(), to, value.bytes())?;
+            notify_if_replaced(target, to);
+            target.put_value(to, value, Lifetime::until(lifetime.expiry));
+            target.notify(EventClass::Generic, "copy_to", to);
         }
-        Reply::Integer(copies.into())
+        Ok(Reply::Integer(copies.into()))
+    }
+}
+
+fn same_object() -> Error {
+    err("source and destination objects are the same")
+}
+
+impl CopyAcross {
+    fn copy(&self) -> Copy<'_> {
+        Copy {
+            from: &self.from,
+            to: &self.to,
+            replace: &self.replace,
+        }
+    }
+}
+
+impl WriteOp for CopyAcross {
+    fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
+        self.copy().cost(db, is_next)
+    }
+
+    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
+        self.copy()
+            .copy_to(self.db, db, context)
+            .unwrap_or_else(Reply::Error)
+    }
+
+    fn base_substitute(&self) -> Option<Command> {
+        (self.db == DbIndex::ZERO).then(|| Command::Copy {
+            from: self.from.clone(),
+            to: self.to.clone(),
+            replace: self.replace,
+        })
+    }
+}
+
+impl Move {
+    fn run(&self, db: &mut DbMut<'_>) -> Result<bool, Error> {
+        let key = &self.key;
+        db.read().store().check_database(self.db)?;
+        if self.db == db.read().index() {
+            return Err(same_object());
+        }
+        let Some((value, lifetime)) = contents(db, key) else {
+            return Ok(false);
+        };
+        let mut target = db.other(self.db)?;
+        if target.get_for_write(key).is_some() {
+            return Ok(false);
+        }
+        target.put_value(key, value, lifetime);
+        db.remove(key);
+        db.notify(EventClass::Generic, "move_from", key);
+        db.other(self.db)?.notify(EventClass::Generic, "move_to", key);
+        Ok(true)
+    }
+}
+
+impl WriteOp for Move {
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
+        Cost::new(0, db.length(&self.key))
+            .with_source(Source::Moved)
+            .with_source_bytes(db.size(&self.key))
+    }
+
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        self.run(db).map_or_else(Reply::Error, integer)
+    }
+
+    fn adds_no_data(&self) -> bool {
+        true
     }
 }
 

@@ -263,13 +263,14 @@ impl WriteOp for Set<'_> {
         // A plain SET, the common case, needs no lookup before the write.
         let plain =
             *condition == Condition::Always && expiry != SetExpiry::Keep && answer != SetAnswer::OldValue;
+        let swapped_at = if plain { 0 } else { db.read().swapped_at() };
         let old = if plain { None } else { db.get_for_write(key) };
         if old.is_some_and(|old| old.string().is_none())
             && (answer == SetAnswer::OldValue || matches!(condition, Condition::IfEqual(_)))
         {
             return wrong_type().into();
         }
-        let holds = condition.holds(old);
+        let holds = condition.holds(old, swapped_at);
         let kept = old.map(|record| record.lifetime()).unwrap_or_default();
         let reply = match (answer, holds) {
             (SetAnswer::OldValue, _) => value_or_nil(old),
@@ -332,14 +333,16 @@ fn set_end(db: Db<'_>, key: &[u8], expiry: SetExpiry) -> Result<SetEnd, Reply> {
 }
 
 impl Condition {
-    /// Whether a `SET` overwrites this record.
-    fn holds(&self, old: Option<&Record>) -> bool {
+    /// Whether a `SET` overwrites this record. See [`Db::swapped_at`].
+    fn holds(&self, old: Option<&Record>, swapped_at: u64) -> bool {
         match self {
             Condition::Always => true,
             Condition::IfAbsent => old.is_none(),
             Condition::IfPresent => old.is_some(),
             Condition::IfEqual(value) => old.is_some_and(|record| record.string() == Some(value)),
-            Condition::IfRevision(revision) => old.map_or(0, |record| record.revision()) == *revision,
+            Condition::IfRevision(revision) => {
+                old.map_or(0, |record| record.revision().max(swapped_at)) == *revision
+            }
         }
     }
 }

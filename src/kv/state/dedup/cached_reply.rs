@@ -116,6 +116,7 @@ mod tests {
     use crate::kv::Mutation;
     use crate::kv::apply::dedup::fingerprint;
     use crate::kv::{Command, Query, Read, Statement, Step};
+    use crate::kv::{DbIndex, Watch};
 
     #[test]
     fn errors_keep_the_phrases_that_installed_clients_match() {
@@ -211,7 +212,11 @@ mod tests {
     fn a_retried_transaction_may_differ_in_its_watches_but_not_in_its_steps() {
         let transaction = |revision: Option<u64>, key: &'static str| Mutation::Transaction {
             watched: revision
-                .map(|revision| (Bytes::from("w"), revision))
+                .map(|revision| Watch {
+                    db: DbIndex::ZERO,
+                    key: "w".into(),
+                    revision,
+                })
                 .into_iter()
                 .collect(),
             steps: vec![Statement::Read(Read::Base(Query::Get(key.into())))],

@@ -9,7 +9,9 @@
 //!
 //! **Bounds.** A revision is dropped when the later ones reach [`EVENTS_MAX`] or [`HISTORY_MAX_BYTES`], so readers also
 //! have time to read a large one. One entry can write 64 MiB. A value of 64 KiB or more is a slice of its entry, and
-//! may keep 16 times its size alive. A FLUSHALL of more keys than fit resets the history.
+//! may keep 16 times its size alive. Flushing or swapping more keys than fit resets the history.
+//!
+//! All databases share the history. A cursor reads the events of one.
 
 mod pages;
 mod saved;
@@ -19,7 +21,9 @@ use std::fmt;
 use bytes::Bytes;
 
 use crate::base::tree::Tree;
+use crate::kv::DbIndex;
 use crate::kv::keyspace::Record;
+use crate::kv::keyspace::SHARE_FROM_BYTES;
 use crate::kv::keyspace::changes::{Change, Changes};
 use crate::kv::keyspace::key::Key;
 use crate::kv::{Code, Error, Store};
@@ -140,6 +144,7 @@ pub struct History {
 /// How far a reader has read.
 #[derive(Clone, Copy, Debug)]
 pub struct Cursor {
+    db: DbIndex,
     /// The sequence number of the next event to scan.
     sequence: u64,
     /// All matching events up to this revision have been returned.
@@ -150,6 +155,15 @@ pub struct Cursor {
 }
 
 impl Cursor {
+    /// The same position, for the events of this database.
+    pub(crate) fn in_database(self, db: DbIndex) -> Cursor {
+        Cursor { db, ..self }
+    }
+
+    pub(crate) fn database(&self) -> DbIndex {
+        self.db
+    }
+
     /// The last complete revision, from which a reader can resume.
     pub fn complete(&self) -> u64 {
         self.complete
@@ -203,7 +217,17 @@ impl History {
 
     fn extend(&mut self, revision: u64, changes: &Changes) {
         self.newest = revision;
-        let mut values = changes.values.as_slice();
+        let (mut values, mut db) = (changes.values.as_slice(), DbIndex::ZERO);
+        let mut allowance = (EVENTS_MAX, HISTORY_MAX_BYTES);
+
+        /// The event for a key that arrives with this record.
+        fn written(record: &Record) -> Kind<'_> {
+            match record.string() {
+                Some(value) if value.len() >= SHARE_FROM_BYTES => Kind::SetLarge(value),
+                Some(value) => Kind::Set(value),
+                None => Kind::Collection,
+            }
+        }
         for change in &changes.list {
             let (key, kind) = match change {
                 Change::Set(key, length) => {
@@ -216,29 +240,57 @@ impl History {
                 Change::Delete(key) => (key, Kind::Delete),
                 Change::Expire(key) => (key, Kind::Expire),
                 Change::Clear(keys) => {
-                    self.clear(revision, keys);
+                    self.push_all(revision, db, keys, &mut allowance, |_| Kind::Delete);
+                    continue;
+                }
+                Change::Fill(keys) => {
+                    self.push_all(revision, db, keys, &mut allowance, written);
+                    continue;
+                }
+                Change::Database(next) => {
+                    db = *next;
                     continue;
                 }
             };
-            self.push(revision, key, kind);
+            self.push(revision, db, key, kind);
         }
         while let Some(gone) = self.events.drop_first(EVENTS_MAX, HISTORY_MAX_BYTES) {
             self.oldest = gone;
         }
     }
 
-    fn push(&mut self, revision: u64, key: &Key, kind: Kind<'_>) {
+    fn push(&mut self, revision: u64, db: DbIndex, key: &Key, kind: Kind<'_>) {
         let key = key.as_slice();
-        self.events.push(Recorded { revision, key, kind });
+        self.events.push(Recorded {
+            revision,
+            db,
+            key,
+            kind,
+        });
     }
 
-    fn clear(&mut self, revision: u64, keys: &Tree<Key, Record>) {
-        let lengths = keys.iter().map(|(key, _)| key.as_slice().len());
-        if keys.len() > EVENTS_MAX || lengths.sum::<usize>() > HISTORY_MAX_BYTES {
+    /// Records an event for each key, or resets the history if that exceeds the events and bytes that the entry has
+    /// left for whole databases.
+    fn push_all(
+        &mut self,
+        revision: u64,
+        db: DbIndex,
+        keys: &Tree<Key, Record>,
+        allowance: &mut (usize, usize),
+        kind: fn(&Record) -> Kind<'_>,
+    ) {
+        let bytes = keys
+            .iter()
+            .map(|(key, record)| key.as_slice().len() + kind(record).value_len());
+        let events_left = allowance.0.checked_sub(keys.len());
+        let Some(left) = events_left.and_then(|events| Some((events, allowance.1.checked_sub(bytes.sum())?)))
+        else {
+            *allowance = (0, 0);
             return self.reset(revision);
-        }
-        for (key, _) in keys {
-            self.push(revision, key, Kind::Delete);
+        };
+        *allowance = left;
+        for (key, record) in keys {
+            self.push(revision, db, key, kind(record));
         }
     }
 
@@ -252,7 +304,7 @@ impl History {
         self.events.since(sequence)
     }
 
-    /// A cursor after this revision, or after the newest one for `None`.
+    /// A cursor for database 0 after this revision, or after the newest one for `None`.
     ///
     /// # Errors
     /// COMPACTED if the revision is too old, ERR if it is in the future.
@@ -269,6 +321,7 @@ impl History {
             return Err(self.compacted(complete));
         }
         Ok(Cursor {
+            db: DbIndex::ZERO,
             sequence: self.events.after(complete),
             complete,
             revision: 0,
@@ -297,7 +350,7 @@ impl History {
                 cursor.revision = event.revision;
             }
             cursor.skip_to(sequence + 1, event.revision);
-            if event.key.starts_with(prefix) {
+            if event.db == cursor.db && event.key.starts_with(prefix) {
                 bytes += event.bytes();
                 cursor.shown += 1;
                 out.push(event.into());

@@ -6,6 +6,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use triomphe::Arc;
 
+use crate::kv::DbIndex;
+
 /// The size at which a page is full. A single revision may exceed it.
 const PAGE_BYTES: usize = 64 << 10;
 
@@ -16,6 +18,7 @@ pub struct Recorded<'a> {
     pub revision: u64,
     /// The key that was changed.
     pub key: &'a [u8],
+    pub(crate) db: DbIndex,
     pub(super) kind: Kind<'a>,
 }
 
@@ -31,7 +34,7 @@ pub(super) enum Kind<'a> {
 }
 
 impl Kind<'_> {
-    fn value_len(&self) -> usize {
+    pub(super) fn value_len(&self) -> usize {
         match self {
             Kind::Set(value) => value.len(),
             Kind::SetLarge(value) => value.len(),
@@ -60,6 +63,7 @@ struct Slot {
     key: usize,
     after_key: usize,
     kind: SlotKind,
+    db: DbIndex,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -67,7 +71,7 @@ enum SlotKind {
     /// The value follows the key.
     Set,
     /// With the value's index in `large`.
-    SetLarge(usize),
+    SetLarge(u32),
     Collection,
     Delete,
     Expire,
@@ -96,7 +100,7 @@ impl Page {
             }
             Kind::SetLarge(value) => {
                 self.large.push(value.clone());
-                SlotKind::SetLarge(self.large.len() - 1)
+                SlotKind::SetLarge(self.large.len() as u32 - 1)
             }
             Kind::Collection => SlotKind::Collection,
             Kind::Delete => SlotKind::Delete,
@@ -107,6 +111,7 @@ impl Page {
             key,
             after_key,
             kind,
+            db: event.db,
         });
     }
 
@@ -118,13 +123,14 @@ impl Page {
             .map_or(self.text.len(), |next| next.key);
         let kind = match slot.kind {
             SlotKind::Set => Kind::Set(self.text.get(slot.after_key..end)?),
-            SlotKind::SetLarge(number) => Kind::SetLarge(self.large.get(number)?),
+            SlotKind::SetLarge(number) => Kind::SetLarge(self.large.get(number as usize)?),
             SlotKind::Collection => Kind::Collection,
             SlotKind::Delete => Kind::Delete,
             SlotKind::Expire => Kind::Expire,
         };
         Some(Recorded {
             revision: slot.revision,
+            db: slot.db,
             key: self.text.get(slot.key..slot.after_key)?,
             kind,
         })

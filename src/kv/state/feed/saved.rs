@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! history   | version u8 | state hash | newest revision | oldest revision | event count | event ... |
-//! event     | revision | kind u8 | key | value, for a set |
+//! event     | revision | kind u8 | key | database, if the kind has bit 7 set | value, for a set |
 //! ```
 //!
 //! Numbers and byte strings are encoded as in log entries. The state hash, which covers the cluster ID, and the newest
@@ -12,9 +12,10 @@ use bytes::Bytes;
 
 use super::pages::{Kind, Recorded};
 use super::{HISTORY_MAX_BYTES, History};
+use crate::kv::codec::Field;
 use crate::kv::codec::fields::{Reader, put_bytes, put_number};
 use crate::kv::keyspace::SHARE_FROM_BYTES;
-use crate::kv::{Malformed, Store};
+use crate::kv::{DbIndex, Malformed, Store};
 
 const VERSION: u8 = 1;
 
@@ -22,6 +23,9 @@ const SET: u8 = 0;
 const DELETE: u8 = 1;
 const EXPIRE: u8 = 2;
 const COLLECTION: u8 = 3;
+
+/// Added to the kind of an event outside database 0.
+const HAS_DATABASE: u8 = 0x80;
 
 /// A chunk ends with the event that takes it past this size.
 const CHUNK_BYTES: usize = 128 << 10;
@@ -83,8 +87,13 @@ impl History {
         if revision <= self.oldest || revision < self.newest {
             return Err(reader.malformed("revisions are out of order"));
         }
+        let db = if tag & HAS_DATABASE == 0 {
+            DbIndex::ZERO
+        } else {
+            reader.field()?
+        };
         let mut value;
-        let kind = match tag {
+        let kind = match tag & !HAS_DATABASE {
             SET => {
                 value = reader.bytes()?;
                 if value.len() < SHARE_FROM_BYTES {
@@ -101,7 +110,12 @@ impl History {
             _ => return Err(reader.malformed("unknown event kind")),
         };
         self.newest = revision;
-        self.events.push(Recorded { revision, key, kind });
+        self.events.push(Recorded {
+            revision,
+            db,
+            key,
+            kind,
+        });
         Ok(())
     }
 }
@@ -115,8 +129,12 @@ fn put_event(out: &mut Vec<u8>, event: Recorded<'_>) {
         Kind::Expire => (EXPIRE, None),
     };
     put_number(out, event.revision);
-    out.push(tag);
+    let has_database = event.db != DbIndex::ZERO;
+    out.push(if has_database { tag | HAS_DATABASE } else { tag });
     put_bytes(out, event.key);
+    if has_database {
+        event.db.encode(out);
+    }
     if let Some(value) = value {
         put_bytes(out, value);
     }

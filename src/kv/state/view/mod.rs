@@ -5,6 +5,7 @@ mod pinned;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU64;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -12,6 +13,7 @@ use crate::base::tree::Tree;
 use crate::kv::keyspace::key::Key;
 use crate::kv::keyspace::notify::EventFilter;
 use crate::kv::keyspace::{Keyspace, Record};
+use crate::kv::state::databases::weight;
 use crate::kv::state::dedup::once::{Token, TokenId};
 use crate::kv::state::dedup::session::Session;
 use crate::kv::state::lease::Lease;
@@ -19,13 +21,17 @@ use crate::kv::state::script_cache::CachedScript;
 use crate::kv::state::settings::Settings;
 use crate::kv::state::store::state_hash;
 use crate::kv::state::timed::{Timed, weigh};
-use crate::kv::{FeatureLevel, Store, ValueType};
+use crate::kv::{DbIndex, FeatureLevel, Store, ValueType};
 
 /// An O(1) copy of the state after one entry. It keeps overwritten data alive, so drop it promptly, and drop a large
-/// one in the background.
+/// one in the background. Its scans read database 0.
 #[derive(Clone)]
 pub struct View {
-    map: Tree<Key, Record>,
+    /// The database that scans read.
+    selected: Database,
+    /// All that are in use, in order.
+    databases: Arc<[Database]>,
+    len: usize,
     pub(in crate::kv) leases: Tree<NonZeroU64, Lease>,
     pub(in crate::kv) sessions: Tree<u64, Session>,
     pub(in crate::kv) tokens: Tree<TokenId, Token>,
@@ -37,6 +43,26 @@ pub struct View {
     bytes: u64,
     hash: u64,
     pub(in crate::kv) has_collections: bool,
+}
+
+/// The keys of one database in a view.
+#[derive(Clone, Default)]
+pub(in crate::kv) struct Database {
+    pub(in crate::kv) index: DbIndex,
+    /// Includes expired keys that were not removed.
+    pub(in crate::kv) map: Tree<Key, Record>,
+    pub(in crate::kv) swapped_at: u64,
+}
+
+impl Database {
+    fn among(databases: &[Database], index: DbIndex) -> Database {
+        let at = databases.binary_search_by_key(&index, |db| db.index);
+        let found = at.ok().and_then(|at| databases.get(at)).cloned();
+        found.unwrap_or_else(|| Database {
+            index,
+            ..Database::default()
+        })
+    }
 }
 
 /// A range read, performed in chunks over a [`View`] so that it stalls no other client.
@@ -63,8 +89,16 @@ impl Scan {
 
 impl View {
     pub(in crate::kv) fn new(store: &Store) -> View {
+        let databases = store.databases.iter().map(|(index, keys)| Database {
+            index,
+            map: keys.map().clone(),
+            swapped_at: keys.swapped_at,
+        });
+        let databases: Arc<[Database]> = databases.collect();
         View {
-            map: store.keys.map().clone(),
+            selected: Database::among(&databases, DbIndex::ZERO),
+            databases,
+            len: store.len(),
             leases: store.leases.map().clone(),
             sessions: store.sessions.map().clone(),
             tokens: store.tokens.map().clone(),
@@ -75,7 +109,7 @@ impl View {
             cluster_id: store.cluster_id,
             bytes: store.bytes(),
             hash: store.hash(),
-            has_collections: store.keys.collections_len() > 0,
+            has_collections: store.databases.iter().any(|(_, keys)| keys.collections_len() > 0),
         }
     }
 
@@ -143,14 +177,14 @@ impl View {
         self.records(scan).map(|(key, _)| key.as_slice())
     }
 
-    /// How many keys there are, expired ones that were not removed included.
+    /// How many keys there are in all databases, expired ones that were not removed included.
     pub fn len(&self) -> usize {
-        self.map.len()
+        self.len
     }
 
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
-        self.map.is_empty()
+        self.len == 0
     }
 
     /// The store's time when the view was taken.
@@ -200,32 +234,72 @@ impl View {
         for (id, session) in &self.sessions {
             sum = sum.wrapping_add(session.recounted().weight(id));
         }
-        for (key, record) in &self.map {
-            sum = sum.wrapping_add(record.recompute_weight(key.as_slice()));
+        for db in self.databases() {
+            let weights = db
+                .map
+                .iter()
+                .map(|(key, record)| record.recompute_weight(key.as_slice()));
+            sum = sum.wrapping_add(weight(
+                db.index,
+                weights.fold(0, u64::wrapping_add),
+                db.swapped_at,
+            ));
         }
         sum = sum.wrapping_add(self.settings.weight());
         state_hash(sum, self.time_ms, self.cluster_id)
     }
 
-    /// All keys in byte order, expired ones that were not removed included.
-    pub(in crate::kv) fn all(&self) -> impl Iterator<Item = (&Key, &Record)> + Send {
-        self.map.iter()
+    /// The databases that are in use, in order.
+    pub(in crate::kv) fn databases(&self) -> &[Database] {
+        &self.databases
     }
 
-    /// A store in which to look up keys. It lacks the indexes and counters that writes need.
+    /// The same state, with scans that read this database.
+    pub(crate) fn select(mut self, db: DbIndex) -> View {
+        if db != self.selected.index {
+            self.selected = Database::among(&self.databases, db);
+        }
+        self
+    }
+
+    pub(crate) fn selected(&self) -> DbIndex {
+        self.selected.index
+    }
+
+    /// The number of keys in the selected database, expired ones that were not removed included.
+    pub(crate) fn selected_len(&self) -> usize {
+        self.selected.map.len()
+    }
+
+    pub(in crate::kv) fn added_databases(&self) -> u16 {
+        self.settings.added_databases
+    }
+
+    #[cfg(test)]
+    pub(in crate::kv) fn all(&self) -> impl Iterator<Item = (&Key, &Record)> {
+        self.selected.map.iter()
+    }
+
+    /// A store in which to look up the keys of the selected database. It lacks the indexes and counters that writes
+    /// need.
     pub(in crate::kv) fn keys_only(&self) -> Store {
-        let keys = Keyspace::for_lookups(self.map.clone());
-        Store {
-            keys,
+        let Database {
+            index,
+            map,
+            swapped_at,
+        } = self.selected.clone();
+        let mut store = Store {
             time_ms: self.time_ms,
             ..Store::default()
-        }
+        };
+        *store.databases.get_mut(index) = Keyspace::for_lookups(map, swapped_at);
+        store
     }
 
     /// The number of keys of each type that occurs, by its name. Visits every key.
     pub(crate) fn count_types(&self) -> BTreeMap<&'static str, u64> {
         let mut counts = BTreeMap::new();
-        for (_, record) in &self.map {
+        for (_, record) in self.databases.iter().flat_map(|db| &db.map) {
             *counts.entry(record.kind().name()).or_default() += 1;
         }
         counts
@@ -237,7 +311,8 @@ impl View {
 
     fn records<'a>(&'a self, scan: &Scan) -> impl Iterator<Item = (&'a Key, &'a Record)> + use<'a> {
         let to = scan.to.clone();
-        self.map
+        self.selected
+            .map
             .iter_from(&Key::new(&scan.from))
             .take_while(move |(key, _)| to.as_ref().is_none_or(|to| key.as_slice() < &to[..]))
     }

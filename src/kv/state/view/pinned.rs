@@ -1,6 +1,6 @@
 //! Measures the memory that an old view keeps alive.
 
-use super::View;
+use super::{Database, View};
 use crate::base::tree::{Headed, Tree};
 use crate::kv::state::timed::Timed;
 
@@ -8,10 +8,14 @@ impl View {
     /// Returns the bytes that this view holds and `newer` does not: replaced and removed keys, values and cached
     /// replies, and the tree nodes around them. Takes time in proportion to the difference.
     pub(crate) fn unshared_bytes(&self, newer: &View) -> usize {
-        let keys = self.map.unshared_bytes(&newer.map, |key, old, new| {
-            old.unshared_bytes(key.as_slice(), new)
+        let keys = self.databases.iter().map(|db| {
+            let newer = Database::among(&newer.databases, db.index);
+            db.map.unshared_bytes(&newer.map, |key, old, new| {
+                old.unshared_bytes(key.as_slice(), new)
+            })
         });
-        keys + unshared(&self.leases, &newer.leases)
+        keys.sum::<usize>()
+            + unshared(&self.leases, &newer.leases)
             + unshared(&self.sessions, &newer.sessions)
             + unshared(&self.tokens, &newer.tokens)
     }

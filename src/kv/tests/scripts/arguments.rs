@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::kv::commands::leases::{IdRange, ListLeases};
 use crate::kv::commands::sessions::ListSessions;
 use crate::kv::*;
+use crate::kv::{DbIndex, Watch};
 
 pub(super) fn argument(text: &str) -> Bytes {
     match text.strip_prefix('[').and_then(|t| t.split_once(']')) {
@@ -28,7 +29,11 @@ fn transaction(argv: &[Bytes], texts: &[&str]) -> Mutation {
     };
     Mutation::Transaction {
         watched: watched
-            .map(|(argv, texts)| (argv[0].clone(), number(texts[1]) as u64))
+            .map(|(argv, texts)| Watch {
+                db: DbIndex::ZERO,
+                key: argv[0].clone(),
+                revision: number(texts[1]) as u64,
+            })
             .collect(),
         steps: texts[colon + 1..]
             .split(|text| *text == "|")

@@ -18,12 +18,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::kv::{Blocking, Budget, Code, Error, Query, Read, Reply, Shape, Statement, Store, User, Write};
+use crate::kv::{
+    Blocking, Budget, Code, DbIndex, Error, Query, Read, Reply, Shape, Statement, Store, User, Write,
+};
 use crate::node::api::{Answer, Answers, Outcome, ReadMode, Task};
 use crate::node::context::Local;
 use crate::node::feeds::Feeds;
 use crate::raft::Ticks;
-use queues::Queues;
+use queues::{Command, Queues};
 
 /// The pause after a temporary error.
 const RETRY_MS: u64 = 100;
@@ -52,7 +54,7 @@ pub struct Blocked {
 struct Waiter {
     client: u64,
     local: Local,
-    command: Arc<dyn Blocking>,
+    command: Command,
     phase: Phase,
     /// The read to run when the sync in flight completes.
     read: Option<Read>,
@@ -108,13 +110,15 @@ impl Blocked {
         store: &Store,
         now: Ticks,
         client: u64,
-        command: Arc<dyn Blocking>,
+        db: DbIndex,
+        op: Arc<dyn Blocking>,
         local: Local,
     ) {
+        let command = Command { db, op };
         self.last_id += 1;
         let id = self.last_id;
         // The current millisecond has partly passed.
-        let deadline = (command.timeout_ms() > 0).then(|| now.after(command.timeout_ms() + 1));
+        let deadline = (command.op.timeout_ms() > 0).then(|| now.after(command.op.timeout_ms() + 1));
         self.timeouts.extend(deadline.map(|at| (at, id)));
         self.by_client.insert(client, id);
         self.queues.join(id, &command);
@@ -202,7 +206,7 @@ impl Blocked {
         };
         let was_popping = std::mem::replace(&mut waiter.phase, Phase::Syncing) == Phase::Popping;
         let reply = match waiter.read.take() {
-            Some(read) if !matches!(reply, Reply::Error(_)) => store.db().read_within(
+            Some(read) if !matches!(reply, Reply::Error(_)) => store.db(waiter.command.db).read_within(
                 &read,
                 &User::ANONYMOUS,
                 0,
@@ -242,8 +246,16 @@ impl Blocked {
         self.queues.join(id, &waiter.command);
         if !waiter.has_blocked {
             // The pop itself reports a wrong type or a feature level that is too low.
-            let would_fail = waiter.command.would_fail(store.db());
-            let first_key = || waiter.command.sources().first().filter(|_| would_fail).cloned();
+            let would_fail = waiter.command.op.would_fail(store.db(waiter.command.db));
+            let first_key = || {
+                waiter
+                    .command
+                    .op
+                    .sources()
+                    .first()
+                    .filter(|_| would_fail)
+                    .cloned()
+            };
             if let Some(key) = self
                 .queues
                 .ready_key(store, id, &waiter.command)
@@ -276,7 +288,12 @@ impl Blocked {
     fn start_sync(&mut self, id: u64) {
         self.outgoing.push((
             id,
-            Task::Read(Read::Base(Query::Size), User::ANONYMOUS, ReadMode::Quorum),
+            Task::Read(
+                Read::Base(Query::Size),
+                DbIndex::ZERO,
+                User::ANONYMOUS,
+                ReadMode::Quorum,
+            ),
         ));
     }
 
@@ -289,10 +306,12 @@ impl Blocked {
         }
         waiter.phase = Phase::Popping;
         // As in Redis, a new request tries its keys in order, and a blocked one is served by the key that woke it.
-        let attempt = waiter.command.attempt(waiter.has_blocked.then_some(&key));
+        let attempt = waiter.command.op.attempt(waiter.has_blocked.then_some(&key));
         self.queues.claim(store, id, &waiter.command, key);
         match attempt {
-            Statement::Write(pop) => self.outgoing.push((id, Write::new(pop, None).into())),
+            Statement::Write(pop) => self
+                .outgoing
+                .push((id, Write::new(pop, None).in_database(waiter.command.db).into())),
             Statement::Read(read) => {
                 waiter.read = Some(read);
                 self.start_sync(id);

@@ -5,11 +5,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::kv::{Blocking, History, Pool, Store};
+use crate::kv::{Blocking, DbIndex, History, Pool, Store};
+
+/// A blocking command, and the database that it waits in.
+#[derive(Debug)]
+pub(super) struct Command {
+    pub(super) db: DbIndex,
+    pub(super) op: Arc<dyn Blocking>,
+}
 
 /// Identifies a queue.
 #[derive(Clone, Debug)]
 pub(super) struct Source {
+    db: DbIndex,
     pub(super) key: Bytes,
     line: Line,
 }
@@ -23,8 +31,9 @@ enum Line {
 }
 
 impl Line {
-    fn of(id: u64, command: &Arc<dyn Blocking>) -> Line {
+    fn of(id: u64, command: &Command) -> Line {
         command
+            .op
             .consumes()
             .map_or(Line::Own(id), |taken| Line::Shared(taken.pool))
     }
@@ -32,13 +41,16 @@ impl Line {
 
 #[derive(Debug, Default)]
 pub(super) struct Queues {
-    by_key: BTreeMap<Bytes, BTreeMap<Line, Queue>>,
+    by_key: BTreeMap<DbIndex, BTreeMap<Bytes, Lines>>,
     claims: BTreeMap<u64, Claim>,
     /// The queues that may have a client to serve, in the order of their changes.
     changed: VecDeque<Source>,
     /// The position in the history up to which changes were noticed: its revision and the next sequence number.
     noticed: Option<(u64, u64)>,
 }
+
+/// The queues of one key.
+type Lines = BTreeMap<Line, Queue>;
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -60,28 +72,33 @@ impl Queues {
         self.by_key.is_empty() && self.claims.is_empty()
     }
 
-    pub(super) fn join(&mut self, id: u64, command: &Arc<dyn Blocking>) {
+    pub(super) fn join(&mut self, id: u64, command: &Command) {
         if self.is_empty() {
             // The history is not read while there are no queues.
             self.noticed = None;
         }
         for source in sources(id, command) {
-            self.update(source, |queue| _ = queue.waiting.insert(id, command.clone()));
+            self.update(source, |queue| _ = queue.waiting.insert(id, command.op.clone()));
         }
     }
 
-    pub(super) fn leave(&mut self, id: u64, command: &Arc<dyn Blocking>) {
+    pub(super) fn leave(&mut self, id: u64, command: &Command) {
         for source in sources(id, command) {
             self.update(source, |queue| _ = queue.waiting.remove(&id));
         }
     }
 
     /// Takes a waiter out of its queues, and reserves the elements of `key` that it is about to pop.
-    pub(super) fn claim(&mut self, store: &Store, id: u64, command: &Arc<dyn Blocking>, key: Bytes) {
-        let (line, revision) = (Line::of(id, command), store.db().revision(&key));
-        let wanted = command.consumes().map_or(0, |taken| taken.count);
-        let elements = wanted.min(command.available(store.db(), &key));
-        let source = Source { key, line };
+    pub(super) fn claim(&mut self, store: &Store, id: u64, command: &Command, key: Bytes) {
+        let db = store.db(command.db);
+        let (line, revision) = (Line::of(id, command), db.revision(&key));
+        let wanted = command.op.consumes().map_or(0, |taken| taken.count);
+        let elements = wanted.min(command.op.available(db, &key));
+        let source = Source {
+            db: command.db,
+            key,
+            line,
+        };
         self.update(source.clone(), |queue| queue.claimed += elements);
         self.claims.insert(
             id,
@@ -104,18 +121,18 @@ impl Queues {
     pub(super) fn is_claim_outdated(&self, store: &Store, id: u64) -> bool {
         self.claims
             .get(&id)
-            .is_none_or(|claim| store.db().revision(&claim.source.key) != claim.revision)
+            .is_none_or(|claim| store.db(claim.source.db).revision(&claim.source.key) != claim.revision)
     }
 
     /// The first waiter of a queue, if there is an unclaimed element for it.
     pub(super) fn next_in_line(&self, store: &Store, source: &Source) -> Option<u64> {
-        let queue = self.by_key.get(&source.key)?.get(&source.line)?;
+        let queue = self.by_key.get(&source.db)?.get(&source.key)?.get(&source.line)?;
         let (id, command) = queue.waiting.first_key_value()?;
-        (command.available(store.db(), &source.key) > queue.claimed).then_some(*id)
+        (command.available(store.db(source.db), &source.key) > queue.claimed).then_some(*id)
     }
 
     /// The first key for which this waiter is next in line.
-    pub(super) fn ready_key(&self, store: &Store, id: u64, command: &Arc<dyn Blocking>) -> Option<Bytes> {
+    pub(super) fn ready_key(&self, store: &Store, id: u64, command: &Command) -> Option<Bytes> {
         sources(id, command)
             .find(|source| self.next_in_line(store, source) == Some(id))
             .map(|source| source.key)
@@ -127,26 +144,37 @@ impl Queues {
 
     /// Marks the queues whose keys have changed, or all if the history has a gap, as it does after a snapshot.
     pub(super) fn notice_changes(&mut self, history: &History) {
-        let mark = |(key, queues): (&Bytes, &BTreeMap<Line, Queue>)| {
-            self.changed.extend(queues.keys().map(|line| Source {
+        let mut mark = |db: DbIndex, (key, lines): (&Bytes, &Lines)| {
+            self.changed.extend(lines.keys().map(|line| Source {
+                db,
                 key: key.clone(),
                 line: line.clone(),
             }));
         };
         match self.noticed.replace((history.newest(), history.end())) {
             Some((revision, sequence)) if revision >= history.oldest() => {
-                history
-                    .since(sequence)
-                    .filter_map(|(_, event)| self.by_key.get_key_value(event.key))
-                    .for_each(mark);
+                for (_, event) in history.since(sequence) {
+                    if let Some(found) = self
+                        .by_key
+                        .get(&event.db)
+                        .and_then(|keys| keys.get_key_value(event.key))
+                    {
+                        mark(event.db, found);
+                    }
+                }
             }
-            _ => self.by_key.iter().for_each(mark),
+            _ => {
+                for (db, keys) in &self.by_key {
+                    keys.iter().for_each(|found| mark(*db, found));
+                }
+            }
         }
     }
 
     /// Changes a queue, which exists only while it has waiters or claims.
     fn update(&mut self, source: Source, change: impl FnOnce(&mut Queue)) {
-        let queues = self.by_key.entry(source.key.clone()).or_default();
+        let keys = self.by_key.entry(source.db).or_default();
+        let queues = keys.entry(source.key.clone()).or_default();
         let queue = queues.entry(source.line.clone()).or_default();
         change(queue);
         if queue.claimed > 0 || !queue.waiting.is_empty() {
@@ -154,13 +182,17 @@ impl Queues {
         }
         queues.remove(&source.line);
         if queues.is_empty() {
-            self.by_key.remove(&source.key);
+            keys.remove(&source.key);
+        }
+        if keys.is_empty() {
+            self.by_key.remove(&source.db);
         }
     }
 }
 
-fn sources(id: u64, command: &Arc<dyn Blocking>) -> impl Iterator<Item = Source> {
-    command.sources().iter().map(move |key| Source {
+fn sources(id: u64, command: &Command) -> impl Iterator<Item = Source> {
+    command.op.sources().iter().map(move |key| Source {
+        db: command.db,
         key: key.clone(),
         line: Line::of(id, command),
     })

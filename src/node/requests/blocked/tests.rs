@@ -9,6 +9,8 @@ struct Node {
     blocked: Blocked,
     now: Ticks,
     clients: u64,
+    /// The database of new clients and of writes.
+    db: DbIndex,
 }
 
 struct Client(mpsc::UnboundedReceiver<Answer>);
@@ -44,6 +46,7 @@ impl Node {
             blocked: Blocked::new(),
             now: Ticks(0),
             clients: 0,
+            db: DbIndex::ZERO,
         }
     }
 
@@ -58,6 +61,7 @@ impl Node {
             &self.store,
             self.now,
             self.clients,
+            self.db,
             command,
             Local { answers, ticket: 0 },
         );
@@ -77,7 +81,7 @@ impl Node {
     }
 
     fn write(&mut self, line: &str) {
-        self.apply(&Write::new(parse(line), None));
+        self.apply(&Write::new(parse(line), None).in_database(self.db));
     }
 
     fn tasks(&mut self) -> Vec<(u64, Task)> {
@@ -208,6 +212,24 @@ fn a_change_wakes_every_reader_that_is_ready_without_a_write() {
         node.write("APPEND k a");
         assert_eq!(node.settle(), 0);
         assert_eq!(clients.each_mut().map(Client::reply), expected);
+    }
+    assert!(node.blocked.is_idle());
+}
+
+#[test]
+fn a_client_is_served_from_its_own_database() {
+    let mut node = Node::new();
+    let mut clients = [0, 1, 2].map(|number| {
+        node.db = DbIndex::new(number).unwrap();
+        node.block("BLPOP q 0")
+    });
+    node.write("RPUSH q a b c");
+    for (served, element, next) in [(2, "a", "MOVE q 1"), (1, "b", "SWAPDB 0 1"), (0, "c", "DEL q")] {
+        assert_eq!(node.settle(), 1);
+        let mut expected = [None, None, None];
+        expected[served] = popped("q", element);
+        assert_eq!(clients.each_mut().map(Client::reply), expected);
+        node.write(next);
     }
     assert!(node.blocked.is_idle());
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::message::{Header, StreamId, StreamResponse};
 use crate::kv::{Code, Reply, Write};
 use crate::node::api::Stamp;
+use crate::node::cluster::lower_for;
 use crate::node::context::{Context, Host, Local};
 use crate::node::requests::errors::{covered_by_snapshot, never_sent, unknown};
 use crate::node::requests::router::RETRY_MS;
@@ -122,14 +123,21 @@ impl Outbound {
     }
 
     /// Sends a write to the leader. Returns `false` if the transport cannot take it now.
-    pub fn forward(&self, number: u64, pending: &Pending, host: &mut impl Host) -> bool {
+    pub fn forward(
+        &self,
+        cx: &Context,
+        number: u64,
+        pending: &Pending,
+        host: &mut impl Host,
+    ) -> Result<bool, Reply> {
+        let lowered = lower_for(cx, self.leader, &pending.write)?;
         let header = Header {
             stream: self.id,
             offset: self.next_offset,
             position: pending.position,
         };
-        let request = header.encode_with(&pending.write);
-        host.call(self.leader, self.term, number, request, pending.deadline)
+        let request = header.encode_with(lowered.as_ref().unwrap_or(&pending.write));
+        Ok(host.call(self.leader, self.term, number, request, pending.deadline))
     }
 
     #[inline]

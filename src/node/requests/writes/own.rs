@@ -193,7 +193,7 @@ impl OwnWrites {
     #[inline]
     fn send<C>(&mut self, cx: &mut Context, pending: Pending, host: &mut impl Host) -> Option<Proposal<C>> {
         let attempt = cx.next_sequence();
-        match &mut self.stream {
+        let is_sent = match &mut self.stream {
             Some(stream) if cx.raft.is_leader() => {
                 let proposal = Proposal::new(
                     Arc::clone(&pending.write),
@@ -203,7 +203,12 @@ impl OwnWrites {
                 stream.push(cx, attempt, pending);
                 return Some(proposal);
             }
-            Some(stream) if stream.forward(attempt, &pending, host) => stream.push(cx, attempt, pending),
+            Some(stream) => stream.forward(cx, attempt, &pending, host),
+            None => Ok(false),
+        };
+        match (&mut self.stream, is_sent) {
+            (Some(stream), Ok(true)) => stream.push(cx, attempt, pending),
+            (_, Err(error)) => pending.local.reply(error),
             _ => {
                 self.backoff = cx.leader_in_term().zip(Some(cx.now.ticks.after(RETRY_MS)));
                 self.parked.push_front(pending);

@@ -2,6 +2,8 @@
 //!
 //! At the end, each acknowledged job must be in exactly one place: its queue, or one consumer. A pop with an unknown
 //! outcome may have taken one job with it. A move cannot, because each has its own destination, which is read back.
+//!
+//! Some runs have a queue with the same keys in each of several databases. No job may leave its database.
 
 use std::collections::BTreeSet;
 
@@ -48,11 +50,13 @@ const REQUESTS_MAX: usize = 600;
 pub(super) struct Jobs {
     rng: Rng,
     queue: &'static Queue,
+    databases: &'static [u16],
     requests: Vec<Request>,
 }
 
 struct Request {
     node: u64,
+    db: u16,
     is_push: bool,
     inbox: UnboundedReceiver<Answer>,
 }
@@ -62,6 +66,7 @@ impl Jobs {
         let mut rng = Rng::new(seed ^ u64::from_le_bytes(*b"job list"));
         Jobs {
             queue: &QUEUES[rng.below(3) as usize],
+            databases: [&[0][..], &[0], &[0, 1], &[2, 15]][(seed / 2 % 4) as usize],
             rng,
             requests: Vec::new(),
         }
@@ -81,7 +86,13 @@ impl World {
         if self.is_calm || number == REQUESTS_MAX {
             return;
         }
-        let Jobs { rng, queue, requests } = &mut self.jobs;
+        let Jobs {
+            rng,
+            queue,
+            databases,
+            requests,
+        } = &mut self.jobs;
+        let db = databases[number % databases.len()];
         // Pops outnumber pushes so that consumers compete. Short timeouts can expire during a pop.
         let (node, is_push) = (ids[rng.below(ids.len() as u64) as usize], rng.below(5) < 2);
         let timeout = ["0", "0.001", "0.02", "0.1", "1"][rng.below(5) as usize];
@@ -93,8 +104,13 @@ impl World {
         let next = self.lull_until.max(self.now + rng.below(60 * MS));
         if self.nodes[&node].process.is_some() {
             let (answers, inbox) = mpsc::unbounded_channel();
-            requests.push(Request { node, is_push, inbox });
-            let requests = vec![(0, parse(&command, number).blocking(number as u64))];
+            requests.push(Request {
+                node,
+                db,
+                is_push,
+                inbox,
+            });
+            let requests = vec![(0, parse(&command, number, db).blocking(number as u64))];
             let (boot, submission) = (self.nodes[&node].boot, Requests { requests, answers });
             self.at(
                 self.now,
@@ -121,11 +137,26 @@ impl World {
 
     /// Runs when the cluster has settled, and returns the number of jobs that consumers received.
     pub(super) fn check_jobs(&mut self) -> usize {
-        let (queue, requests) = (self.jobs.queue, std::mem::take(&mut self.jobs.requests));
-        let left = self.read_jobs(queue.contents, 0);
+        let mut requests: Vec<_> = std::mem::take(&mut self.jobs.requests)
+            .into_iter()
+            .enumerate()
+            .collect();
+        let databases = self.jobs.databases;
+        let check = |db: &u16| {
+            let own = requests
+                .extract_if(.., |(_, request)| request.db == *db)
+                .collect();
+            self.check_queue(*db, own)
+        };
+        databases.iter().map(check).sum()
+    }
+
+    fn check_queue(&mut self, db: u16, requests: Vec<(usize, Request)>) -> usize {
+        let queue = self.jobs.queue;
+        let left = self.read_jobs(queue.contents, 0, db);
         let (mut found, mut unknown_pops, mut received) = (left.clone(), 0, 0);
         let (mut acknowledged, mut uncertain) = (BTreeSet::new(), BTreeSet::new());
-        for (number, request) in requests.into_iter().enumerate() {
+        for (number, request) in requests {
             let (is_push, mut inbox) = (request.is_push, request.inbox);
             let reply = match inbox.try_recv().map(|answer| answer.outcome) {
                 Ok(Outcome::Reply(Reply::Error(error))) if error.code == Code::UnknownResult => None,
@@ -144,7 +175,9 @@ impl World {
             match (
                 is_push,
                 reply,
-                queue.destination.map(|command| self.read_jobs(command, number)),
+                queue
+                    .destination
+                    .map(|command| self.read_jobs(command, number, db)),
             ) {
                 (true, Some(Reply::Error(_)), _) => {}
                 (true, Some(_), _) => _ = acknowledged.insert(job),
@@ -179,7 +212,7 @@ impl World {
         received
     }
 
-    fn read_jobs(&mut self, command: &str, number: usize) -> Vec<Bytes> {
+    fn read_jobs(&mut self, command: &str, number: usize, db: u16) -> Vec<Bytes> {
         let (answers, mut inbox) = mpsc::unbounded_channel();
         let process = self
             .node(self.members()[0])
@@ -187,7 +220,7 @@ impl World {
             .as_mut()
             .expect("all members run");
         process.machine.submit_any(
-            vec![(0, parse(command, number))],
+            vec![(0, parse(command, number, db))],
             answers,
             &mut Effects::default(),
         );
@@ -198,9 +231,11 @@ impl World {
     }
 }
 
-fn parse(command: &str, number: usize) -> AnyOperation {
+fn parse(command: &str, number: usize, db: u16) -> AnyOperation {
     let command = command.replace('#', &number.to_string());
-    AnyOperation::parse(&command.split(' ').collect::<Vec<_>>(), ReadMode::Stale).expect("a valid command")
+    AnyOperation::parse(&command.split(' ').collect::<Vec<_>>(), ReadMode::Stale)
+        .and_then(|operation| operation.in_database(db))
+        .expect("a valid command")
 }
 
 fn jobs_in(reply: &Reply) -> Vec<Bytes> {

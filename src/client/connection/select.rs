@@ -1,0 +1,183 @@
+//! The database of a connection: SELECT, also inside MULTI, and the requests that depend on it.
+//!
+//! Some clients ignore a rejected SELECT and continue in their previous database. Their FLUSHDB would delete another
+//! program's keys, so it is rejected until a SELECT succeeds.
+
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::Connection;
+use crate::client::acl::auth::Access;
+use crate::client::commands::{Action, ConnectionAction, Selection};
+use crate::client::protocol::reply::Response;
+use crate::kv::{Code, DATABASES_DEFAULT, DbIndex, Error, Reply, Select, Write, flush_after_rejected_select};
+use crate::node::{Node, Outcome};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Selected {
+    db: DbIndex,
+    /// Whether the last SELECT was rejected.
+    is_doubtful: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Database {
+    current: Selected,
+    /// What the commands since MULTI select. It becomes current if EXEC runs them.
+    queued: Selected,
+    /// Whether such an EXEC is in flight. No other request is then.
+    awaits_exec: bool,
+}
+
+impl Database {
+    #[inline]
+    pub(super) fn current(&self) -> DbIndex {
+        self.current.db
+    }
+
+    /// Executes SELECT outside a transaction.
+    pub(super) fn select(&mut self, selection: Selection) -> Response {
+        let reply = match selection {
+            Selection::Unchecked(db) | Selection::Checked(db) => {
+                self.current = Selected {
+                    db,
+                    is_doubtful: false,
+                };
+                Reply::Ok
+            }
+            Selection::Rejected(error) => {
+                self.on_rejected();
+                Reply::Error(error)
+            }
+        };
+        reply.into()
+    }
+
+    pub(super) fn on_rejected(&mut self) {
+        (self.current.is_doubtful, self.queued.is_doubtful) = (true, true);
+    }
+
+    /// Call it before a transaction begins.
+    pub(super) fn on_multi(&mut self) {
+        self.queued = self.current;
+    }
+
+    /// Returns what a transaction queues for this action.
+    pub(super) fn queue(&mut self, action: Action) -> Action {
+        match action {
+            Action::Connection(ConnectionAction::Select(Selection::Rejected(error))) => {
+                self.on_rejected();
+                Action::Respond(Reply::Error(error).into())
+            }
+            Action::Connection(ConnectionAction::Select(
+                Selection::Unchecked(db) | Selection::Checked(db),
+            )) => {
+                let before = std::mem::replace(
+                    &mut self.queued,
+                    Selected {
+                        db,
+                        is_doubtful: false,
+                    },
+                );
+                match db == before.db {
+                    true => Action::Respond(Reply::Ok.into()),
+                    false => Action::Write(Select { db }.into()),
+                }
+            }
+            action => action,
+        }
+    }
+
+    /// Whether the meaning of later requests depends on the outcome of the open transaction.
+    pub(super) fn depends_on_exec(&self) -> bool {
+        self.queued != self.current
+    }
+
+    pub(super) fn on_exec_started(&mut self) {
+        self.awaits_exec = self.depends_on_exec();
+    }
+
+    /// Handles the node's outcome of any EXEC.
+    pub(super) fn on_exec_outcome(&mut self, outcome: &Outcome) {
+        match outcome {
+            _ if !std::mem::take(&mut self.awaits_exec) => {}
+            // A watched key has changed.
+            Outcome::Reply(Reply::Nil) => {}
+            Outcome::Reply(Reply::Error(_)) => self.on_rejected(),
+            _ => self.on_executed(),
+        }
+    }
+
+    pub(super) fn on_executed(&mut self) {
+        (self.current, self.awaits_exec) = (self.queued, false);
+    }
+
+    /// Whether [`Database::check`] can fail.
+    #[inline]
+    pub(super) fn has_rules(&self, access: &Access) -> bool {
+        self.current.is_doubtful || access.permissions().is_some_and(|own| own.limits_databases())
+    }
+
+    /// Checks a request against the database in which it would run.
+    #[cold]
+    pub(super) fn check(&self, action: &Action, access: &Access, is_queued: bool) -> Result<(), Error> {
+        let selected = if is_queued { self.queued } else { self.current };
+        let flushes = match action {
+            Action::Write(write) => write.flushes_current_database(),
+            Action::Retryable(_, write) => write.flushes_current_database(),
+            _ => false,
+        };
+        if flushes && selected.is_doubtful {
+            return Err(flush_after_rejected_select());
+        }
+        access
+            .permissions()
+            .map_or(Ok(()), |own| own.check_in(selected.db, action))
+    }
+}
+
+/// Whether it is a SELECT of a database that this node does not know to exist.
+pub(super) fn needs_check(action: &ConnectionAction, node: &Node) -> bool {
+    matches!(action, ConnectionAction::Select(Selection::Unchecked(db)) if db.get() >= node.databases())
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
+    /// If the deferred request is a SELECT, asks the leader whether its database exists. Returns whether it did.
+    pub(super) async fn check_deferred_select(&mut self) -> bool {
+        let request = self.input.deferred_mut().filter(|_| self.pipeline.is_empty());
+        let Some(Ok(Action::Connection(ConnectionAction::Select(selection)))) =
+            request.map(|request| &mut request.action)
+        else {
+            return false;
+        };
+        let Selection::Unchecked(db) = *selection else {
+            return false;
+        };
+        *selection = Box::pin(check(&self.service.node, db)).await;
+        // The requests behind it must not time out because of it.
+        self.dispatcher.on_written();
+        true
+    }
+}
+
+async fn check(node: &Node, db: DbIndex) -> Selection {
+    let error = match node.perform(Write::new(Select { db }.into(), None).into()).await {
+        Some(Outcome::Reply(Reply::Error(error))) => error,
+        Some(_) => return Selection::Checked(db),
+        None => Error::new(
+            Code::Busy,
+            "the node is overloaded or shutting down; nothing was done",
+        ),
+    };
+    // A client that ignored a temporary error would use the wrong database. If the right one turns out not to exist,
+    // each write fails instead.
+    if error.code != Code::Err && db.get() < DATABASES_DEFAULT {
+        return Selection::Checked(db);
+    }
+    match error.code {
+        Code::UnknownResult => Selection::Rejected(Error::new(
+            Code::TryAgain,
+            "the leader did not reply; nothing was done",
+        )),
+        _ => Selection::Rejected(error),
+    }
+}

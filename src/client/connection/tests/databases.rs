@@ -1,0 +1,89 @@
+//! What reaches a connection from other databases. `tests/transcripts/databases.txt` has the commands themselves.
+
+use super::*;
+use crate::client::LimitsByUser;
+use crate::kv::{Code, DbIndex, Reply};
+use crate::node::{Answer, Outcome, Stamp};
+
+/// `app` may run every command on every key, in databases 1 and 2.
+fn fake_with_limited_user() -> Fake {
+    let (fake, mut users, mut limits) = (fake_with_users(), users(), LimitsByUser::new());
+    (users[0].keys, users[0].commands) = (users[1].keys.clone(), users[1].commands.clone());
+    limits.entry("app".into()).or_default().databases = Some([1, 2].map(|n| DbIndex::new(n).unwrap()).into());
+    fake.service.set_users_and_limits(Some(users), &limits);
+    fake
+}
+
+#[tokio::test]
+async fn a_limited_user_reaches_no_other_database() {
+    let fake = fake_with_limited_user();
+    let ask = async |request: &str| fake.talk(format!("AUTH app secret\n{request}\n")).await;
+    let in_zero = "GET k, SET k v, ONCE t DEL k, BLPOP k 1, KEYS *, SCAN 0, RANDOMKEY, DBSIZE, FLUSHDB, \
+        WATCH k, FEED PREFIX k, PREFIX k, OBJECT ENCODING k, LEASE INFO 1, MOVE k 1, \
+        EVAL \"return(redis.call('GET','k'))\" 0, MULTI\nGET k";
+    let in_one = "SELECT 0, SELECT 3, MOVE k 0, COPY k l DB 3, SWAPDB 1 0, SWAPDB 0 1, FLUSHALL, MONITOR, RAFT BACKUP, \
+        SLOWLOG GET, SCRIPT FLUSH, PUBLISH __keyspace@0__:k set, EVAL \"return(redis.call('SELECT',0))\" 0, \
+        EVAL \"return(redis.call('FLUSHALL'))\" 0, MULTI\nSELECT 0";
+    let in_one = in_one.split(", ").map(|request| format!("SELECT 1\n{request}"));
+    for request in in_zero.split(", ").map(String::from).chain(in_one) {
+        let replies = ask(&request).await;
+        let last = replies.lines().last().unwrap();
+        assert!(last.contains("has no permissions to"), "{request}: {replies}");
+    }
+    let allowed = ask("MULTI\nSELECT 1\nSET k v\nEXEC\nMOVE k 2\nSWAPDB 1 2\nGET k\nFLUSHDB").await;
+    assert!(
+        allowed.ends_with("*2\r\n+OK\r\n+OK\r\n:1\r\n+OK\r\n+v\r\n+OK\r\n"),
+        "{allowed}"
+    );
+}
+
+#[tokio::test]
+async fn notifications_name_their_database_and_reach_only_its_users() {
+    let fake = fake_with_limited_user();
+    let mut client = fake.connect();
+    client
+        .write_all(b"AUTH app secret\nPSUBSCRIBE __keyspace@*\n")
+        .await
+        .unwrap();
+    read_lines(&mut client, 5).await;
+    fake.talk("AUTH root\nCONFIG SET notify-keyspace-events KA\nSET k v\nMOVE k 1\n")
+        .await;
+    assert_eq!(
+        read_lines(&mut client, 5).await,
+        ">4 +pmessage +__keyspace@* +__keyspace@1__:k +move_to"
+    );
+}
+
+#[tokio::test]
+async fn more_databases_can_be_added() {
+    let replies = fake()
+        .talk("CONFIG SET databases 17\nSELECT 16\nSET k v\nCONFIG GET databases\n")
+        .await;
+    assert_eq!(replies, "+OK\r\n+OK\r\n+OK\r\n*2\r\n+databases\r\n+17\r\n");
+}
+
+#[tokio::test]
+async fn select_fails_only_if_the_cluster_is_known_to_lack_the_database() {
+    for (code, expected) in [(Code::ClusterDown, "+OK"), (Code::Err, "-ERR no")] {
+        let (node, mut queue) = Node::channel(16);
+        let (mut client, server) = duplex(1 << 16);
+        let ends = Ends {
+            client: "test:1".into(),
+            local: String::new(),
+        };
+        let service = Service::new(node, Options::default());
+        tokio::spawn(serve_connection(service, server, ends, Default::default()));
+        client.write_all(b"SELECT 1\n").await.unwrap();
+        let tasks = queue.recv_tasks().await.unwrap();
+        let (ticket, outcome) = (tasks.requests[0].0, Outcome::Reply(Reply::error(code, "no")));
+        tasks
+            .answers
+            .send(Answer {
+                ticket,
+                outcome,
+                at: Stamp::default(),
+            })
+            .unwrap();
+        assert_eq!(read_line(&mut client).await, expected);
+    }
+}

@@ -1,0 +1,53 @@
+//! The number of a database.
+
+use std::fmt;
+
+use crate::kv::codec::Field;
+use crate::kv::codec::fields::{Malformed, Reader};
+use crate::kv::{Code, Error};
+
+/// The number of databases in a cluster that has not been given more.
+pub(crate) const DATABASES_DEFAULT: u16 = 16;
+
+/// The maximum number of databases.
+pub(crate) const DATABASES_MAX: u16 = 16 << 10;
+
+/// A database's number, below [`DATABASES_MAX`]. A given cluster may have fewer databases.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct DbIndex(u16);
+
+impl DbIndex {
+    /// The database in which a connection starts, and the only one below feature level 3.
+    pub(crate) const ZERO: DbIndex = DbIndex(0);
+
+    pub(crate) fn new(number: impl TryInto<u16>) -> Option<DbIndex> {
+        let number = number.try_into().ok()?;
+        (number < DATABASES_MAX).then_some(DbIndex(number))
+    }
+
+    pub(crate) fn get(self) -> u16 {
+        self.0
+    }
+
+    /// The error for a database that does not exist, in Redis's wording.
+    #[cold]
+    pub(crate) fn out_of_range() -> Error {
+        Error::new(Code::Err, "DB index is out of range")
+    }
+}
+
+impl fmt::Display for DbIndex {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl Field for DbIndex {
+    fn encode(&self, out: &mut Vec<u8>) {
+        u64::from(self.0).encode(out);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        DbIndex::new(reader.number()?).ok_or_else(|| reader.malformed("database number out of range"))
+    }
+}

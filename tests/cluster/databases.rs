@@ -1,0 +1,94 @@
+//! Numbered databases through a follower, across restarts and backups, and below their feature level.
+
+use support::client::{Client, Reply};
+use support::cluster::Cluster;
+use support::wait::{SOON, wait_for};
+
+use crate::backup::tool;
+
+fn select(cluster: &Cluster, node: u64, db: u32) -> Client {
+    let mut client = cluster.client(node);
+    assert_eq!(client.call(&format!("SELECT {db}")).unwrap(), Reply::ok());
+    client
+}
+
+#[test]
+fn databases_stay_apart_through_a_follower_a_restart_and_a_backup() {
+    let mut cluster = Cluster::builder(3).steady().start();
+    wait_for("feature level 3", SOON, || {
+        (cluster.call(1, "SWAPDB 0 0") == Reply::ok()).then_some(())
+    });
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    assert_eq!(cluster.call(leader, "CONFIG SET databases 64"), Reply::ok());
+    let [mut jobs, mut cache, mut waiter, mut feed] =
+        [0, 63, 63, 63].map(|db| select(&cluster, follower, db));
+    assert_eq!(feed.call("FEED PREFIX q").unwrap(), Reply::ok());
+    waiter.send("BLPOP q 0").unwrap();
+    jobs.call("RPUSH q job").unwrap();
+    jobs.call("SET q0 hidden").unwrap();
+    cache.call("SET q1 shown").unwrap();
+    cache.call("RPUSH q entry").unwrap();
+    assert_eq!(waiter.receive().unwrap().into_texts(), ["q", "entry"]);
+    let event = std::iter::repeat_with(|| format!("{:?}", feed.receive().unwrap()))
+        .find(|event| !event.contains("mark"));
+    assert!(event.as_ref().unwrap().contains("shown"), "{event:?}");
+
+    assert_eq!(cache.call("FLUSHDB").unwrap(), Reply::ok());
+    // A read of this size runs on a view.
+    let members: Vec<String> = (0..2000).map(|n| format!("{n:040}")).collect();
+    cache.call(&format!("RPUSH large {}", members.join(" "))).unwrap();
+    assert_eq!(cache.call("LRANGE large 0 -1").unwrap().into_texts(), members);
+    cache.call("SET brief v PX 1").unwrap();
+    wait_for("the key to expire", SOON, || {
+        (cache.call("DBSIZE").unwrap() == Reply::Integer(1)).then_some(())
+    });
+
+    assert_eq!(cluster.call(follower, "RAFT SNAPSHOT").code(), None);
+    cluster.kill_9(follower);
+    cluster.restart(follower);
+    cluster.whole();
+    let sizes = [
+        "db0:keys=2,expires=0,avg_ttl=0",
+        "db63:keys=1,expires=0,avg_ttl=0",
+    ];
+    assert_eq!(cluster.call(follower, "INFO keyspace").into_texts()[1..], sizes);
+
+    let file = cluster.folder().join("backup").to_str().unwrap().to_owned();
+    let (code, said) = tool(&[
+        "backup",
+        "--addr",
+        &cluster.client_address(follower).to_string(),
+        &file,
+    ]);
+    assert_eq!(code, Some(0), "{said}");
+    let (_, said) = tool(&["inspect", &file]);
+    assert!(said.contains("db0     2\n    db63    1\n"), "{said}");
+}
+
+#[test]
+fn below_level_3_select_is_rejected_and_flushdb_with_it() {
+    let cluster = Cluster::builder(2)
+        .steady()
+        .set("cluster", "max_feature_level = 2")
+        .start();
+    let mut client = cluster.client(cluster.follower());
+    wait_for("feature level 2", SOON, || {
+        client.call("SADD keep 1").unwrap().code().is_none().then_some(())
+    });
+    let rejection = format!("{:?}", client.call("SELECT 1").unwrap());
+    assert!(rejection.contains("needs feature level 3"), "{rejection}");
+    assert_eq!(client.call("FLUSHDB").unwrap().code(), Some("ERR"));
+    assert_eq!(client.call("COPY keep copy DB 0").unwrap(), Reply::Integer(1));
+    assert_eq!(
+        client
+            .call("EVAL \"return(redis.pcall('MOVE','keep',1))\" 0")
+            .unwrap()
+            .code(),
+        Some("ERR")
+    );
+    for flush in ["FLUSHALL", "EVAL \"return(redis.call('FLUSHALL'))\" 0"] {
+        assert_eq!(client.call("SET k v").unwrap(), Reply::ok());
+        assert_eq!(client.call(flush).unwrap(), Reply::ok());
+        assert_eq!(client.call("DBSIZE").unwrap(), Reply::Integer(0));
+    }
+}
