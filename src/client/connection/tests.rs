@@ -614,10 +614,7 @@ async fn client_library_handshakes_are_accepted() {
         )
         .await;
     let lines: Vec<&str> = output.split("\r\n").collect();
-    assert_eq!(
-        lines[..6],
-        ["+OK", "+OK", "+me", ":1", "+OK", "-ERR DB index is out of range"]
-    );
+    assert_eq!(lines[..6], ["+OK", "+OK", "+me", ":1", "+OK", "+OK"]);
     assert_eq!(lines[6..12], ["*2", "+save", "+", "*2", "+appendonly", "+yes"]);
     assert!(lines[12].starts_with("-ERR AUTH <password> called"));
     assert!(lines[13].starts_with("-ERR unknown subcommand"));
