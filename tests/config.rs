@@ -286,7 +286,7 @@ const WRONG: &[(&str, &[&str])] = &[
     ),
     (
         "[limits]\nmax_request = \"1GiB\"",
-        &["c.toml:9: limits.max_request: found \"1GiB\", expected a size from 64B to 64MiB"],
+        &["c.toml:9: limits.max_request: found \"1GiB\", expected a size from 64B to 65MiB"],
     ),
     (
         "[limits]\nmax_memory = -1",

@@ -12,6 +12,7 @@ pub mod histogram;
 pub mod mutant;
 pub mod rng;
 pub(crate) mod sequence;
+pub(crate) mod sizes;
 pub mod tree;
 pub mod units;
 

@@ -140,13 +140,13 @@ pub struct Storage {
     pub min_free_space: u64,
 }
 
-/// The maximum value of `limits.max_request`.
-pub const REQUEST_MAX_BYTES: u64 = 64 << 20;
+/// The default and maximum value of `limits.max_request`.
+pub const REQUEST_MAX_BYTES: u64 = crate::base::sizes::REQUEST_MAX_BYTES as u64;
 
 /// `[limits]`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Limits {
-    /// One line, or one RESP request, in bytes; 64 to 64 MiB, default 1 MiB.
+    /// One line, or one RESP request, in bytes; 64 to 65 MiB, which is the default.
     pub max_request: u64,
     /// Client connections; 1 to 1,000,000, default 10,000.
     pub max_connections: usize,

@@ -226,7 +226,13 @@ fn limits(source: &mut Source, extensions: &mut Extensions) -> Limits {
         .and_then(|item| size_or(source, &item, 0..=SIZE_MAX, "\"auto\" or "));
     let idle_timeout = span(source, table, "idle_timeout", Duration::ZERO..=365 * DAY, ms(0));
     Limits {
-        max_request: size(source, table, "max_request", 64..=REQUEST_MAX_BYTES, MIB),
+        max_request: size(
+            source,
+            table,
+            "max_request",
+            64..=REQUEST_MAX_BYTES,
+            REQUEST_MAX_BYTES,
+        ),
         max_connections: count(source, table, "max_connections", 1..=1_000_000, 10_000),
         client_threads: count(source, table, "client_threads", 0..=64, 0),
         max_pending: count(source, table, "max_pending", 1..=1 << 24, 65_536),

@@ -38,6 +38,7 @@ mod keyspace;
 mod level;
 mod ops;
 mod reply;
+mod sizes;
 mod snapshot;
 mod state;
 mod types;
@@ -86,16 +87,17 @@ pub(crate) use ops::scope::Scope;
 pub(crate) use ops::script::{ScriptAction, ScriptRequest};
 pub(crate) use ops::statement::{Mutation, Read, Statement, Watch};
 pub(crate) use reply::shape::{REPLY_DEPTH_MAX, Shape, format_double};
+pub(crate) use sizes::SizeLimits;
 pub(crate) use state::databases::DatabaseSize;
 pub(crate) use state::db::{Db, DbMut};
 pub(crate) use state::sha::Sha;
 pub(crate) use state::user::User;
 pub(crate) use types::{Score, ValueType};
 
-/// The maximum length of a key. The minimum is 1.
+/// The maximum length of a key. The minimum is 1 below feature level 3.
 pub const KEY_MAX_BYTES: usize = 4096;
 
-/// The maximum length of a value.
+/// The maximum length of a value below feature level 3, which raises it to 64 MiB.
 pub const VALUE_MAX_BYTES: usize = 4 << 20;
 
 /// The number of keys that are looked up in one batch.

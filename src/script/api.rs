@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::base::sizes::{REQUEST_MAX_BYTES, VALUE_MAX_BYTES};
 use crate::kv::{Argv, Error, Reply, Sha};
 
 /// A script with its inputs.
@@ -32,8 +33,8 @@ impl Default for Budget {
     fn default() -> Budget {
         Budget {
             steps: 50_000_000,
-            memory_bytes: 32 << 20,
-            reply_bytes: 8 << 20,
+            memory_bytes: 4 * VALUE_MAX_BYTES,
+            reply_bytes: REQUEST_MAX_BYTES,
         }
     }
 }

@@ -14,9 +14,10 @@ use tokio_util::sync::CancellationToken;
 use super::metrics::metrics;
 use super::{Health, Parts, Running, ServerError, files};
 use crate::base::address::is_unspecified;
+use crate::base::sizes;
 use crate::client::{self, Service};
-use crate::config::{Config, Extensions, Member, REQUEST_MAX_BYTES};
-use crate::kv::{self, Reply};
+use crate::config::{Config, Extensions, Member};
+use crate::kv::{Reply, SizeLimits};
 use crate::net::Tls;
 use crate::node::{self, MachineOptions, Node, NodeError, Operation, Outcome, Pulse, ReadMode};
 use crate::raft::{self, Addresses, Membership, Window};
@@ -40,15 +41,17 @@ const ENTRY_OVERHEAD_BYTES: usize = 64 * 1024;
 /// The maximum size of an entry, and of the reply to a forwarded write (an old value, or a transaction's reads). It is
 /// independent of this node's `limits.max_request`: a leader may accept larger requests, and its entries must reach
 /// this node, or no later entry would ever commit.
-const ENTRY_MAX_BYTES: usize = REQUEST_MAX_BYTES as usize + ENTRY_OVERHEAD_BYTES;
-const _: () = assert!(kv::REPLY_MAX_BYTES <= REQUEST_MAX_BYTES as usize);
+const ENTRY_MAX_BYTES: usize = sizes::REPLY_MAX_BYTES + ENTRY_OVERHEAD_BYTES;
+const _: () = assert!(SizeLimits::LATEST.entry_bytes <= ENTRY_MAX_BYTES);
 const FRAME_MAX_BYTES: u32 = transport::frame_max_bytes(ENTRY_MAX_BYTES);
 const _: () = assert!(
     FRAME_MAX_BYTES as usize > ENTRY_MAX_BYTES,
     "the largest entry fits into a frame"
 );
-/// Entries accepted and not yet committed, in bytes.
-const UNCOMMITTED_MAX_BYTES: usize = 64 * 1024 * 1024;
+/// Entries accepted and not yet committed, in bytes. Several nodes may each have the largest write in flight.
+const UNCOMMITTED_MAX_BYTES: usize = 4 * sizes::VALUE_MAX_BYTES;
+/// The limit on the committed log if `storage.snapshot_log_bytes` is small.
+const LOG_LIMIT_MIN_BYTES: usize = 64 * 1024 * 1024;
 /// Entries in flight to one follower, in bytes.
 const INFLIGHT_MAX_BYTES: usize = 8 * 1024 * 1024;
 /// While other requests to a follower are in flight, the next one waits for this many bytes of entries. At this size,
@@ -275,7 +278,7 @@ fn raft_options(config: &Config) -> raft::Options {
         disk_stall_timeout_ms: to_ms(config.raft.disk_stall_timeout),
         max_log_bytes: to_usize(config.storage.snapshot_log_bytes)
             .saturating_mul(4)
-            .max(UNCOMMITTED_MAX_BYTES),
+            .max(LOG_LIMIT_MIN_BYTES),
     }
 }
 

@@ -81,7 +81,8 @@ fn random_bytes() {
 
 #[test]
 fn endless_lines() {
-    withstand(64 * MIB, |address| {
+    // A line is buffered up to limits.max_request, in a buffer that doubles.
+    withstand(256 * MIB, |address| {
         let mut stream = connect(address);
         let chunk = [b'a'; 64 * 1024];
         let taken = (0..32_768)

@@ -46,6 +46,7 @@ mod restores;
 mod retries;
 mod scans;
 mod scripts;
+mod sizes;
 mod slow_readers;
 mod snapshots;
 mod stalls;

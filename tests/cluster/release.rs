@@ -137,6 +137,12 @@ fn assert_level_held_back(cluster: &Cluster, id: u64, release: &Release, remedy:
         });
     }
     wait_for_page(cluster, id, &format!("feature level: {}", release.level));
+    let reply = cluster.call(id, "SET \"\" v");
+    assert!(
+        reply.code().is_some(),
+        "the empty key at level {}: {reply:?}",
+        release.level
+    );
 }
 
 fn assert_level_rises(cluster: &Cluster) {

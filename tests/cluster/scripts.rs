@@ -30,7 +30,7 @@ fn bad_scripts_write_nothing_and_cause_no_election() {
         "while true do pcall(function() while true do end end) end",
         "return string.rep('x', 2^30)",
         "return string.find(string.rep('a', 3000), '.-.-.-.-b')",
-        "local v = string.rep('x', 2^20) for i = 1, 17 do redis.pcall('SET', i, v) end",
+        "local v = string.rep('x', 2^20) for i = 1, 77 do redis.pcall('SET', i, v) end",
     ] {
         let reply = cluster.call(follower, &writing(source));
         assert!(

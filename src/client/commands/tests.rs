@@ -151,18 +151,17 @@ fn keys_have_1_to_4096_bytes() {
     assert!(request(&format!("GET {}", key(4096))).is_ok());
     assert_eq!(
         error(&format!("GET {}", key(4097))),
-        "a key must be 1 to 4096 bytes long; word 2 has 4097"
+        "a key can have at most 4096 bytes; word 2 has 4097"
     );
-    assert_eq!(error("GET "), "a key must be 1 to 4096 bytes long; word 2 has 0");
-    assert_eq!(
-        error("MSET a 1  2"),
-        "a key must be 1 to 4096 bytes long; word 4 has 0"
-    );
-    assert!(request("MSET a  b ").is_ok(), "values may be empty");
-    assert_eq!(
-        error("DEL a b "),
-        "a key must be 1 to 4096 bytes long; word 4 has 0"
-    );
+    for line in [
+        format!("MSET a 1 {} 2", key(4097)),
+        format!("DEL a b {}", key(4097)),
+    ] {
+        assert_eq!(error(&line), "a key can have at most 4096 bytes; word 4 has 4097");
+    }
+    for line in ["GET ", "MSET a 1  2", "MSET a  b ", "DEL a b "] {
+        assert!(request(line).is_ok(), "keys and values may be empty");
+    }
 }
 
 #[test]

@@ -13,6 +13,7 @@ use super::request::Request;
 use crate::client::Options;
 use crate::client::acl::auth::Access;
 use crate::client::protocol::codec::{Codec, Frame, Limits, Oversized, Protocol, ProtocolError};
+use crate::client::service::large::LARGE_BYTES;
 
 const ARGUMENTS_MAX: usize = 1 << 20;
 
@@ -22,6 +23,9 @@ const LOGIN_MAX_BYTES: usize = 16 << 10;
 /// The bounds of one socket read. The size adapts to the traffic, so that ten thousand quiet clients cost little.
 const READ_MIN_BYTES: usize = 1 << 10;
 const READ_MAX_BYTES: usize = 64 << 10;
+
+/// The buffer grows to at most this multiple of what has arrived, whatever length a request announces.
+const ALLOCATION_FACTOR: usize = 16;
 
 /// How long a closing connection discards input, normally and during shutdown, and how much of it.
 const LINGER: Duration = Duration::from_secs(1);
@@ -124,8 +128,23 @@ impl Input {
     /// Requests in flight share the buffer, so growing it would allocate a new one. That is put off: most clients send
     /// nothing until they have their replies, and then the old buffer can be reused.
     pub(super) fn reserve(&mut self, bytes: usize, is_idle: bool) {
-        if is_idle || self.buffer.capacity() - self.buffer.len() <= bytes / 4 {
-            self.buffer.reserve(bytes);
+        let spare_bytes = self.buffer.capacity() - self.buffer.len();
+        if spare_bytes < bytes && (is_idle || spare_bytes <= bytes / 4) {
+            self.grow(bytes);
+        }
+    }
+
+    /// Doubling would copy a large value several times, so most of its buffer is allocated at once.
+    fn grow(&mut self, bytes: usize) {
+        let len = self.buffer.len();
+        match self.codec.announced_len() {
+            Some(announced) if len > LARGE_BYTES && announced > 2 * len => {
+                let mut buffer =
+                    BytesMut::with_capacity(announced.min(ALLOCATION_FACTOR * len) + READ_MAX_BYTES);
+                buffer.extend_from_slice(&self.buffer);
+                self.buffer = buffer;
+            }
+            _ => self.buffer.reserve(bytes),
         }
     }
 

@@ -164,6 +164,11 @@ impl Codec {
         argv.text
     }
 
+    /// The minimum length of the incomplete request, if its framing tells.
+    pub(crate) fn announced_len(&self) -> Option<usize> {
+        self.partial.announced_len()
+    }
+
     /// Skips the incomplete request at the start of `buffer`, which `decode` has seen. Returns `None` if it cannot.
     pub(crate) fn skip_incomplete(&mut self, buffer: &mut BytesMut) -> Option<Box<Oversized>> {
         let frame = match buffer.first()? {

@@ -71,6 +71,11 @@ impl Partial {
         Ok(std::mem::take(self).at)
     }
 
+    /// The length of the request up to the end of the argument that is arriving.
+    pub(super) fn announced_len(&self) -> Option<usize> {
+        self.argument_len.map(|len| self.at + len + 2)
+    }
+
     /// Reads a header of the given kind.
     #[inline(always)]
     fn head(&mut self, buffer: &[u8], kind: u8, name: &str) -> Result<i64, Halt> {

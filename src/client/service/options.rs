@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::base::sizes::REQUEST_MAX_BYTES;
 use crate::client::acl::auth::User;
 use crate::net::Tls;
 use crate::node::ReadMode;
@@ -53,7 +54,7 @@ impl Default for Options {
         Options {
             max_connections: 10_000,
             threads: 0,
-            max_request_bytes: 1 << 20,
+            max_request_bytes: REQUEST_MAX_BYTES,
             idle_timeout: Duration::ZERO,
             stall_timeout: Duration::from_secs(30),
             once_window: Duration::from_secs(3600),

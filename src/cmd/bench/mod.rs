@@ -30,8 +30,8 @@ use serde::Deserialize;
 
 use super::remote::{Affinity, Request, request};
 use super::{Failure, NodeArguments, duration, runtime, tell};
+use crate::base::sizes::VALUE_MAX_BYTES;
 use crate::base::units::{SIZE_SYNTAX, parse_size};
-use crate::kv::VALUE_MAX_BYTES;
 use crate::net::TlsClient;
 use requests::{Command, Workload};
 use socket::{Server, connect};

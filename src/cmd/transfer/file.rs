@@ -15,11 +15,12 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::record::{Record, quoted};
 use super::tally::Tally;
 use super::{foreign, jsonl};
+use crate::base::sizes::VALUE_MAX_BYTES;
 use crate::client::line::BYTE_ORDER_MARK;
-use crate::kv::ValueType;
+use crate::kv::{SizeLimits, ValueType};
 
-/// Enough for the largest field and value, even if JSON escapes every byte.
-const LINE_MAX_BYTES: u64 = 64 << 20;
+/// Enough for the largest field and value that one write can hold, even if JSON escapes every byte.
+const LINE_MAX_BYTES: u64 = 8 * VALUE_MAX_BYTES as u64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
@@ -163,7 +164,7 @@ impl Checker {
     }
 
     fn check(&mut self, record: &Record, position: u64) -> Result<()> {
-        record.check_limits()?;
+        record.check_limits(SizeLimits::LATEST)?;
         let identity = (
             record.key.clone(),
             record.kind,

@@ -17,6 +17,7 @@ use super::scan::scan;
 use super::server::Cluster;
 use super::tally::{Tally, keys};
 use crate::cmd::{Failure, NodeArguments, positive_duration, progress, runtime, tell};
+use crate::kv::SizeLimits;
 
 /// Arguments of `raftline import`.
 #[derive(Debug, Args)]
@@ -133,7 +134,7 @@ fn validate(path: &Path, format: Option<Format>) -> anyhow::Result<Source> {
     let (mut records, mut largest) = (0, (0, Bytes::new()));
     file::read(bar.wrap_read(&file), format, &mut Tally::default(), |record| {
         records += 1;
-        for chunk in record.into_requests() {
+        for chunk in record.into_requests(0, SizeLimits::LATEST) {
             if chunk.request_bytes() > largest.0 {
                 largest = (chunk.request_bytes(), chunk.key);
             }

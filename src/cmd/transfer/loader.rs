@@ -1,7 +1,8 @@
 //! Writes records to a cluster, in transactions that a session makes safe to retry.
 //!
-//! A collection or a long string is built under a staging key and then renamed, so that clients never see a part of it
-//! and an existing key is never merged with it. The staging key has a TTL in case the import dies.
+//! A collection, or a string too long for one request, is built under a staging key and then renamed, so that
+//! clients never see a part of it and an existing key is never merged with it. The staging key has a TTL in case the
+//! import dies.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use super::record::{Record, quoted, unix_ms, weight};
 use super::server::{Cluster, Server};
 use super::tally::Tally;
 use crate::cmd::remote::{Reply, Request, request};
-use crate::kv::{KEY_MAX_BYTES, ValueType};
+use crate::kv::{KEY_MAX_BYTES, SizeLimits, ValueType};
 
 /// Small enough not to delay other clients' writes noticeably.
 const BATCH_BYTES: usize = 128 << 10;
@@ -51,6 +52,7 @@ enum Current {
 
 pub(super) struct Loader {
     cluster: Cluster,
+    limits: &'static SizeLimits,
     policy: Policy,
     session: i64,
     sequence: u64,
@@ -70,6 +72,7 @@ impl Loader {
             false => cluster.call(&request!["SESSION", "OPEN"])?.into_integer()?,
         };
         Ok(Loader {
+            limits: cluster.read_size_limits().unwrap_or(SizeLimits::LATEST),
             cluster,
             policy,
             session,
@@ -89,7 +92,7 @@ impl Loader {
             record.leased = false;
         }
         record.expires_at_ms = record.expires_at_ms.map(|time| time.min(EXPIRY_MAX_MS));
-        for chunk in record.into_requests() {
+        for chunk in record.into_requests(self.cluster.max_request().unwrap_or(0), self.limits) {
             if self.current != Current::Skipped {
                 self.load_chunk(&chunk)?;
             }
@@ -133,7 +136,7 @@ impl Loader {
     }
 
     fn reason_to_skip(&self, chunk: &Record) -> Option<&'static str> {
-        if chunk.check_limits().is_err() {
+        if chunk.check_limits(self.limits).is_err() {
             Some("key or value outside the size limits")
         } else if chunk.leased {
             Some("attached to a lease; see --leased-ttl")

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 
 use crate::base::escape::excerpt;
-use crate::kv::{KEY_MAX_BYTES, VALUE_MAX_BYTES, ValueType};
+use crate::kv::{KEY_MAX_BYTES, SizeLimits, ValueType};
 
 /// The size of a line or request, unless a single element is larger.
 const CHUNK_BYTES: usize = 128 << 10;
@@ -39,16 +39,16 @@ impl Record {
         }
     }
 
-    pub(super) fn check_limits(&self) -> Result<()> {
-        let length = self.key.len();
+    pub(super) fn check_limits(&self, limits: &SizeLimits) -> Result<()> {
+        let (length, key_min, value_max) = (self.key.len(), limits.key_min_bytes, limits.value_bytes);
         ensure!(
-            (1..=KEY_MAX_BYTES).contains(&length),
-            "a key must have 1 to {KEY_MAX_BYTES} bytes, not {length}"
+            (key_min..=KEY_MAX_BYTES).contains(&length),
+            "a key must have {key_min} to {KEY_MAX_BYTES} bytes, not {length}"
         );
         let longest = self.items.iter().map(Bytes::len).max().unwrap_or(0);
         ensure!(
-            longest <= VALUE_MAX_BYTES,
-            "{} has a value of {longest} bytes; the limit is {VALUE_MAX_BYTES}",
+            longest <= value_max,
+            "{} has a value of {longest} bytes; the limit is {value_max}",
             quoted(&self.key)
         );
         Ok(())
@@ -75,10 +75,14 @@ impl Record {
         chunks
     }
 
-    /// Like `into_chunks`, but also splits a long string, which may not fit into one request.
-    pub(super) fn into_requests(self) -> Vec<Record> {
+    /// Like `into_chunks`, but also splits a long string unless it fits into `max_request` with a batch before it. A
+    /// string that is over the limit stays whole, to be rejected.
+    pub(super) fn into_requests(self, max_request: usize, limits: &SizeLimits) -> Vec<Record> {
+        let fits = self.request_bytes() + 4 * CHUNK_BYTES <= max_request;
         match (self.kind, self.items.as_slice()) {
-            (ValueType::String, [value]) if (CHUNK_BYTES..=VALUE_MAX_BYTES).contains(&value.len()) => {
+            (ValueType::String, [value])
+                if !fits && (CHUNK_BYTES..=limits.value_bytes).contains(&value.len()) =>
+            {
                 let items = value
                     .chunks(CHUNK_BYTES)
                     .map(|part| value.slice_ref(part))

@@ -13,6 +13,8 @@ use crate::cmd::remote::{Reply, Request, request};
 use crate::kv::ValueType;
 
 const BATCH_KEYS: usize = 64;
+/// The strings that are read together, unless one is longer.
+const BATCH_STRING_BYTES: u64 = 16 << 20;
 const PAGE_ELEMENTS: u64 = 1000;
 
 /// Passes the keys that start with `prefix` to `sink`, each once.
@@ -69,7 +71,7 @@ struct Scanner<'a> {
 }
 
 impl Scanner<'_> {
-    /// Takes two round trips, plus those for the further pages of large collections.
+    /// Takes three round trips, plus those for long strings and the further pages of large collections.
     fn read_batch(&mut self, keys: &[Bytes]) -> Result<()> {
         let requests: Vec<_> = keys.iter().map(|key| request!["TYPE", key.clone()]).collect();
         let mut pagers = Vec::new();
@@ -88,6 +90,32 @@ impl Scanner<'_> {
                     .skip(key, &format!("unsupported type {}", quoted(&name))),
             }
         }
+        let is_string = |pager: &Pager| pager.kind == ValueType::String;
+        let strings = pagers.iter().filter(|pager| is_string(pager));
+        let requests: Vec<_> = strings
+            .map(|pager| request!["STRLEN", pager.key.clone()])
+            .collect();
+        let mut lengths = match requests.is_empty() {
+            true => Vec::new().into_iter(),
+            false => self.server.read_all(&requests)?.into_iter(),
+        };
+        let (mut group, mut bytes) = (Vec::new(), 0);
+        for pager in pagers {
+            if is_string(&pager)
+                && let Some(Reply::Integer(length)) = lengths.next()
+            {
+                bytes += length.unsigned_abs();
+            }
+            group.push(pager);
+            if bytes >= BATCH_STRING_BYTES {
+                self.read_values(std::mem::take(&mut group))?;
+                bytes = 0;
+            }
+        }
+        self.read_values(group)
+    }
+
+    fn read_values(&mut self, pagers: Vec<Pager>) -> Result<()> {
         let expiry = if self.has_expiretime {
             "PEXPIRETIME"
         } else {

@@ -11,6 +11,7 @@ use super::record::quoted;
 use crate::cmd::cli::Caller;
 use crate::cmd::remote::{Reply, Request, request};
 use crate::cmd::{Failure, NodeArguments, runtime};
+use crate::kv::{FeatureLevel, SizeLimits};
 
 /// The time limit for one request, including retries.
 pub(super) const REQUEST_LIMIT: Duration = Duration::from_secs(30);
@@ -55,7 +56,21 @@ impl Cluster {
         Ok(str::from_utf8(&value.into_bytes()?)?.parse()?)
     }
 
-    /// A node disconnects on an oversized request, which would look like a failure of that node.
+    pub(super) fn max_request(&self) -> Option<usize> {
+        self.max_request
+    }
+
+    /// Fails if the user may not run `RAFT STATUS`.
+    pub(super) fn read_size_limits(&mut self) -> Result<&'static SizeLimits> {
+        let status: serde_json::Value =
+            serde_json::from_slice(&self.read(request!["RAFT", "STATUS"])?.into_bytes()?)?;
+        let level = status
+            .get("feature_level")
+            .and_then(|level| u32::try_from(level.as_u64()?).ok());
+        Ok(SizeLimits::at(level.map_or(FeatureLevel::BASE, FeatureLevel)))
+    }
+
+    /// An older node disconnects on an oversized request, which would look like a failure of that node.
     pub(super) fn check_request_size(&self, key: &[u8], bytes: usize) -> Result<()> {
         let fits = self.max_request.is_none_or(|limit| bytes <= limit);
         ensure!(

@@ -122,7 +122,9 @@ impl Db<'_> {
                 return None;
             }
             // A copy names no key if it finds its sources by a pattern.
-            if (writes_more_than_it_carries && (!is_next || keys == 0)) || part.validation_error().is_some() {
+            if (writes_more_than_it_carries && (!is_next || keys == 0))
+                || part.validation_error(self.store().size_limits()).is_some()
+            {
                 return None;
             }
         }

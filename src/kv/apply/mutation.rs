@@ -4,7 +4,7 @@ use crate::kv::apply::base::with_command;
 use crate::kv::apply::encoding::{COMMAND_VERSION, FIXED_FIELDS_BYTES};
 use crate::kv::apply::transaction::Exec;
 use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
-use crate::kv::{Command, Db, DbMut, Mutation, Reply, Scope, Statement};
+use crate::kv::{Command, Db, DbMut, Mutation, Reply, Scope, SizeLimits, Statement};
 
 /// Evaluates `$body` with `$op` bound to the mutation's [`WriteOp`].
 macro_rules! with_op {
@@ -90,8 +90,22 @@ impl Mutation {
     }
 
     /// The error for a mutation that is invalid in any state.
-    pub(in crate::kv) fn validation_error(&self) -> Option<Reply> {
-        with_op!(self, op => op.scope().key_error().or_else(|| op.validation_error()))
+    pub(in crate::kv) fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
+        with_op!(self, op => op.scope().key_error(limits).or_else(|| op.validation_error(limits)))
+    }
+
+    /// What it has that only the size limits of level 3 allow. A script's commands are checked when they run.
+    pub(in crate::kv) fn beyond_base_limits(&self) -> Option<&'static str> {
+        let is_long = |write: &Mutation| {
+            let longest = with_op!(write, op => op.longest_string());
+            longest > SizeLimits::BASE.value_bytes && longest <= SizeLimits::LATEST.value_bytes
+        };
+        if is_long(self) || self.steps().iter().filter_map(Statement::mutation).any(is_long) {
+            return Some("a value over 4 MiB");
+        }
+        let has_empty_key = self.validation_error(SizeLimits::BASE).is_some()
+            && self.validation_error(SizeLimits::LATEST).is_none();
+        (has_empty_key && !self.has_script()).then_some("the empty key")
     }
 
     pub(in crate::kv) fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {

@@ -10,31 +10,29 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
+use crate::base::sizes::STEP_REPLIES_BYTES;
 use crate::kv::ops::scope::invalid_key;
 use crate::kv::ops::{Context, Cost, Source, WriteOp};
 use crate::kv::{
     Budget, Code, Command, Db, DbMut, LEASE_KEYS_MAX, Mutation, Query, REMEMBERED_MAX_BYTES, Read, Reply,
-    Shape, Statement, Store, VALUE_MAX_BYTES, Watch, Write, answer_too_long,
+    Shape, SizeLimits, Statement, Store, Watch, Write, answer_too_long,
 };
 
 /// The maximum number of steps in a transaction. Clients send pipelines as transactions, and this many short steps
 /// take about 0.1 s.
 pub const STEPS_MAX: usize = 128 << 10;
 
-/// The maximum encoded length of the reply to a [`Command`].
-pub const REPLY_MAX_BYTES: usize = 16 << 20;
+/// The maximum encoded length of the reply to a [`Command`] below feature level 3.
+pub const REPLY_MAX_BYTES: usize = SizeLimits::BASE.reply_bytes();
 
 /// The maximum total size of a transaction's steps and watched keys, unless a single request may be longer.
 pub const TRANSACTION_MAX_BYTES: usize = REPLY_MAX_BYTES;
-
-/// The maximum value bytes in a transaction's reply. This leaves 11 MiB for [`STEPS_MAX`] replies without a value.
-const RETURNED_MAX_BYTES: usize = REPLY_MAX_BYTES - (11 << 20);
 
 /// The additional reply bytes available to reads when there are few steps. It affects no write, so releases may
 /// differ in it.
 fn read_max_bytes(steps: &[Statement]) -> usize {
     const REPLY_BYTES: usize = 96;
-    (REPLY_MAX_BYTES - RETURNED_MAX_BYTES).saturating_sub(REPLY_BYTES * steps.len())
+    STEP_REPLIES_BYTES.saturating_sub(REPLY_BYTES * steps.len())
 }
 
 /// What the reads of a transaction under `ONCE` or `SEQ` may process, which takes about 50 ms on the leader.
@@ -42,9 +40,6 @@ const CACHED_READS_WORK: usize = 64 << 20;
 
 /// More than the budget counts for any reply that can be cached.
 const CACHED_READS_BYTES: usize = 4 * REMEMBERED_MAX_BYTES;
-
-/// The maximum value bytes that a transaction reads or writes, which takes about 50 ms.
-pub(in crate::kv) const PROCESSED_MAX_BYTES: usize = 64 << 20;
 
 /// `EXEC`: the fields of [`Mutation::Transaction`]. Its encoding is in `encoding::step`.
 #[derive(Debug)]
@@ -54,11 +49,14 @@ pub(in crate::kv) struct Exec<'a> {
 }
 
 impl Exec<'_> {
-    fn key_error(&self) -> Option<Reply> {
+    fn key_error(&self, limits: &SizeLimits) -> Option<Reply> {
+        let invalid_key = |key: &Bytes| invalid_key(key, limits);
         let of_step = |step: &Statement| match step {
             Statement::Write(Mutation::Base(command)) => command.keys().find_map(invalid_key),
-            Statement::Write(Mutation::Transaction { watched, steps }) => Exec { watched, steps }.key_error(),
-            step => step.scope().key_error(),
+            Statement::Write(Mutation::Transaction { watched, steps }) => {
+                Exec { watched, steps }.key_error(limits)
+            }
+            step => step.scope().key_error(limits),
         };
         let of_watch = self.watched.iter().find_map(|watch| invalid_key(&watch.key));
         of_watch.or_else(|| self.steps.iter().find_map(of_step))
@@ -87,7 +85,7 @@ impl WriteOp for Exec<'_> {
         // Only a collection can outgrow the limit on values.
         let only_strings = db.locate(self.writes()).all(|(_, step)| step.base().is_some());
         let largest = if only_strings {
-            longest.max(VALUE_MAX_BYTES)
+            longest.max(SizeLimits::LATEST.value_bytes)
         } else {
             usize::MAX
         };
@@ -111,14 +109,15 @@ impl WriteOp for Exec<'_> {
         if db.read().store().has_changed(self.watched) {
             return Reply::Nil;
         }
+        let limits = db.read().store().size_limits();
         let (returned, read) = if context.is_cached {
             (REMEMBERED_MAX_BYTES, 0)
         } else {
-            (RETURNED_MAX_BYTES, read_max_bytes(self.steps))
+            (limits.returned_bytes, read_max_bytes(self.steps))
         };
         let mut allowance = Allowance {
             returned,
-            processed: PROCESSED_MAX_BYTES,
+            processed: limits.processed_bytes,
             read,
             collection_reads: Budget::for_reads(context.budget.limit()),
         };
@@ -129,8 +128,8 @@ impl WriteOp for Exec<'_> {
         Reply::List(replies)
     }
 
-    fn validation_error(&self) -> Option<Reply> {
-        if let Some(error) = self.key_error() {
+    fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
+        if let Some(error) = self.key_error(limits) {
             return Some(error);
         }
         if self.steps.len() > STEPS_MAX {
@@ -186,7 +185,7 @@ impl DbMut<'_> {
                 ) {
                     *context.budget.reply_left() = allowance.returned;
                     let reply = mutation
-                        .validation_error()
+                        .validation_error(self.read().store().size_limits())
                         .unwrap_or_else(|| mutation.execute(self, context));
                     allowance.returned = *context.budget.reply_left();
                     return reply;
@@ -288,8 +287,8 @@ fn length(reply: &Reply) -> usize {
 mod tests {
     use super::*;
     use crate::kv::DbIndex;
-    use crate::kv::Step;
     use crate::kv::encode_reply;
+    use crate::kv::{Step, VALUE_MAX_BYTES};
 
     fn transaction(steps: Vec<Step>) -> Command {
         let watched = vec![];

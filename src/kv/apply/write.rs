@@ -9,7 +9,9 @@ use crate::kv::keyspace::hash_words;
 use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::{Context, Feature, Source};
 use crate::kv::state::user::NAME_MAX_BYTES;
-use crate::kv::{Code, Db, DbIndex, Error, FeatureLevel, Mutation, Reply, Store, TOKEN_MAX_BYTES, User};
+use crate::kv::{
+    Code, Db, DbIndex, Error, FeatureLevel, Mutation, Reply, SizeLimits, Store, TOKEN_MAX_BYTES, User,
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// A write of any feature level: what to change, for which user, and how to recognize a retry.
@@ -141,7 +143,21 @@ impl Write {
     ///
     /// The base level has no owners, so the user is checked here and then omitted.
     pub(crate) fn lowered_to(&self, level: FeatureLevel) -> Result<Option<Write>, Unsupported> {
-        if level >= FeatureLevel::LATEST || level >= self.level() {
+        if level >= FeatureLevel::LATEST {
+            return Ok(None);
+        }
+        // Not part of `Write::level`: such a write may be in the log of a lower level, where it fails in its own way.
+        if let Some(name) = self
+            .mutation
+            .beyond_base_limits()
+            .filter(|_| level < FeatureLevel::V3)
+        {
+            return Err(Unsupported::Needs(Feature {
+                level: FeatureLevel::V3,
+                name,
+            }));
+        }
+        if level >= self.level() {
             return Ok(None);
         }
         let mut lowered = self.clone();
@@ -170,7 +186,7 @@ impl Write {
     }
 
     /// The error for a write that is invalid in any state.
-    fn validation_error(&self) -> Option<Reply> {
+    fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
         let text = match self.dedup() {
             _ if self.user.name().is_some_and(|name| name.len() > NAME_MAX_BYTES) => {
                 format!("a user name is at most {NAME_MAX_BYTES} bytes long; nothing was done")
@@ -180,7 +196,7 @@ impl Write {
             }
             Some(Dedup::Seq { n: 0, .. }) => "sequence numbers start at 1; nothing was done".into(),
             Some(_) if !self.mutation.may_be_wrapped() => return Some(not_wrapped()),
-            _ => return self.mutation.validation_error(),
+            _ => return self.mutation.validation_error(limits),
         };
         Some(Reply::error(Code::Err, text))
     }
@@ -198,7 +214,7 @@ impl Store {
         if self.level() < FeatureLevel::LATEST && self.level() < write.level() {
             return level_too_low(write.level());
         }
-        if let Some(error) = write.validation_error() {
+        if let Some(error) = write.validation_error(self.size_limits()) {
             return error;
         }
         if let Err(error) = self.check_database(write.db).and_then(|()| self.authorize(write)) {

@@ -15,6 +15,11 @@ pub(in crate::kv) trait Field: Sized {
     fn size_hint(&self) -> usize {
         0
     }
+
+    /// The length of the longest string in it, apart from options.
+    fn longest_string(&self) -> usize {
+        0
+    }
 }
 
 impl Reader {
@@ -38,6 +43,10 @@ impl Field for Bytes {
     #[inline]
     fn size_hint(&self) -> usize {
         self.len() + 3
+    }
+
+    fn longest_string(&self) -> usize {
+        self.len()
     }
 }
 
@@ -119,6 +128,10 @@ impl<T: Field> Field for Vec<T> {
     fn size_hint(&self) -> usize {
         self.iter().map(T::size_hint).sum()
     }
+
+    fn longest_string(&self) -> usize {
+        self.iter().map(T::longest_string).max().unwrap_or(0)
+    }
 }
 
 impl<A: Field, B: Field> Field for (A, B) {
@@ -133,6 +146,10 @@ impl<A: Field, B: Field> Field for (A, B) {
 
     fn size_hint(&self) -> usize {
         self.0.size_hint() + self.1.size_hint()
+    }
+
+    fn longest_string(&self) -> usize {
+        self.0.longest_string().max(self.1.longest_string())
     }
 }
 

@@ -2,6 +2,10 @@
 
 use bytes::Bytes;
 
+/// A shorter value is copied out of its entry when it is stored. A slice would keep a whole frame of entries alive, so
+/// small values could retain hundreds of times their size.
+pub(in crate::kv) const COPY_BELOW_BYTES: usize = 64 << 10;
+
 /// A decoding error: the input is truncated, unknown or not canonical.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed at byte {offset}: {reason}")]
@@ -150,8 +154,20 @@ impl Reader {
     pub(in crate::kv) fn bytes(&mut self) -> Result<Bytes, Malformed> {
         let length = self.number()?;
         match usize::try_from(length) {
-            Ok(length) if length <= self.rest().len() => Ok(self.take(length)),
+            Ok(length) if length < COPY_BELOW_BYTES && length <= self.rest().len() => Ok(self.take(length)),
+            Ok(length) if length <= self.rest().len() => Ok(self.take_long(length)),
             _ => Err(self.malformed("truncated")),
+        }
+    }
+
+    /// A long string is stored as it is decoded, so it is copied if it is a small part of the input.
+    #[cold]
+    fn take_long(&mut self, length: usize) -> Bytes {
+        let string = self.take(length);
+        if length < self.input.len() / 16 {
+            Bytes::copy_from_slice(&string)
+        } else {
+            string
         }
     }
 

@@ -213,9 +213,9 @@ impl<'a> Args<'a> {
     #[inline]
     pub(crate) fn check_key(&self, at: usize) -> Result<(), Error> {
         match self.bytes(at).len() {
-            1..=KEY_MAX_BYTES => Ok(()),
+            ..=KEY_MAX_BYTES => Ok(()),
             len => Err(err(format!(
-                "a key must be 1 to {KEY_MAX_BYTES} bytes long; word {} has {len}",
+                "a key can have at most {KEY_MAX_BYTES} bytes; word {} has {len}",
                 at + 1
             ))),
         }

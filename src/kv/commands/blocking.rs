@@ -208,9 +208,12 @@ impl WriteOp for BlockingPop {
         }
     }
 
-    fn validation_error(&self) -> Option<Reply> {
+    fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
         let inner = self.inner();
-        inner.scope().key_error().or_else(|| inner.validation_error())
+        inner
+            .scope()
+            .key_error(limits)
+            .or_else(|| inner.validation_error(limits))
     }
 
     fn reach(&self) -> u64 {

@@ -128,7 +128,7 @@ impl WriteOp for GrantLease<'_> {
         integer(store.applied)
     }
 
-    fn validation_error(&self) -> Option<Reply> {
+    fn validation_error(&self, _: &SizeLimits) -> Option<Reply> {
         ttl_error(*self.ttl_ms)
     }
 }

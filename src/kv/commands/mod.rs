@@ -197,8 +197,8 @@ mod tests {
     #[test]
     fn parsing_by_name_checks_the_name_the_arity_and_the_keys() {
         assert_eq!(parse("QUIT"), None);
-        let error = |line| parse(line).unwrap().unwrap_err().text;
+        let error = |line: &str| parse(line).unwrap().unwrap_err().text;
         assert!(error("GET").starts_with("wrong number of arguments"));
-        assert!(error("GET ").starts_with("a key must be"));
+        assert!(error(&format!("GET {}", "k".repeat(4097))).starts_with("a key can have at most"));
     }
 }

@@ -128,7 +128,7 @@ impl WriteOp for AddScript {
         Reply::Ok
     }
 
-    fn validation_error(&self) -> Option<Reply> {
+    fn validation_error(&self, _: &SizeLimits) -> Option<Reply> {
         check_length(&self.source).err().map(Reply::Error)
     }
 

@@ -91,7 +91,7 @@ impl WriteOp for OpenSession<'_> {
         integer(store.applied)
     }
 
-    fn validation_error(&self) -> Option<Reply> {
+    fn validation_error(&self, _: &SizeLimits) -> Option<Reply> {
         ttl_error(*self.life_ms)
     }
 }

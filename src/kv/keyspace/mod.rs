@@ -22,6 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::LOOKUP_BATCH_SIZE;
 use crate::base::tree::{Tree, fetch};
+use crate::kv::codec::fields::COPY_BELOW_BYTES;
 use crate::kv::types::value::{Value, string_digest};
 use journal::Journal;
 use key::Key;
@@ -30,10 +31,6 @@ use number::DbIndex;
 use record::weight;
 
 pub(super) use record::{Lifetime, Record, copy_or_nil, string_of, value_or_nil};
-
-/// A shorter value is copied out of its entry. A slice would keep a whole frame of entries alive, so small values could
-/// retain hundreds of times their size.
-const COPY_BELOW_BYTES: usize = 64 << 10;
 
 /// From this length, the map and the change history share a new value. Copying a shorter one is cheaper.
 pub(super) const SHARE_FROM_BYTES: usize = 4 << 10;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::base::rng::Rng;
 use crate::kv::types::Score;
-use crate::kv::{Code, Db, Error, FeatureLevel, REMEMBERED_MAX_BYTES, Reply, Store, VALUE_MAX_BYTES};
+use crate::kv::{Code, Db, Error, FeatureLevel, REMEMBERED_MAX_BYTES, Reply, SizeLimits, Store};
 
 const VISIT_BYTES: usize = 64;
 pub(in crate::kv) const LOOKUP_BYTES: u64 = 1024;
@@ -25,8 +25,8 @@ const WRITE_WORK_BYTES: u64 = 8 << 30;
 /// memory limit.
 const STORED_MAX_BYTES: usize = 1 << 30;
 
-/// The size of a reply's element besides its content. It keeps a forwarded reply within the decoder's item limit.
-const REPLY_ELEMENT_BYTES: usize = 24;
+/// The size of a reply's element besides its content, unless the reply may be large and forwarded.
+const REPLY_ELEMENT_BYTES: u8 = SizeLimits::BASE.reply_element_bytes;
 
 /// A transaction reserves about 80 bytes for each error. Installed CLIs match on "too long to be remembered".
 const TOO_MUCH_WORK: &str = "work limit exceeded; process fewer elements at once; nothing was done";
@@ -40,8 +40,8 @@ pub(crate) enum WorkLimit {
     Level2,
     /// Trimming has an allowance of its own: see [`Budget::trim`].
     Level3,
-    /// For an attempt whose result is discarded if it needs more than this.
-    Slice(u64),
+    /// For an attempt whose result is discarded if it needs more than this. It has the sizes of this level.
+    Slice(u64, FeatureLevel),
 }
 
 impl WorkLimit {
@@ -52,13 +52,25 @@ impl WorkLimit {
             WorkLimit::Level2
         }
     }
+
+    #[inline]
+    const fn sizes(self) -> &'static SizeLimits {
+        match self {
+            WorkLimit::Level2 => SizeLimits::BASE,
+            WorkLimit::Level3 => SizeLimits::LATEST,
+            WorkLimit::Slice(_, level) => SizeLimits::at(level),
+        }
+    }
 }
 
 impl Store {
     /// The limit on the work of the next entry, or of an attempt that must end after `slice`.
     #[inline]
     pub(crate) fn work_limit(&self, slice: Option<u64>) -> WorkLimit {
-        slice.map_or_else(|| WorkLimit::at(self.level()), WorkLimit::Slice)
+        slice.map_or_else(
+            || WorkLimit::at(self.level()),
+            |work| WorkLimit::Slice(work, self.level()),
+        )
     }
 }
 
@@ -71,6 +83,7 @@ pub(crate) struct Budget {
     trimmed: u64,
     stored_bytes: usize,
     reply: usize,
+    reply_element_bytes: u8,
     is_cached: bool,
     is_exceeded: bool,
     memory_limit: Option<NonZeroU64>,
@@ -81,12 +94,13 @@ pub(crate) struct Budget {
 impl Budget {
     pub(crate) const fn new(work: usize, reply: usize, seed: u64) -> Budget {
         Budget {
-            limit: WorkLimit::Slice(work as u64),
+            limit: WorkLimit::Slice(work as u64, FeatureLevel::LATEST),
             work_max: work as u64,
             work: 0,
             trimmed: 0,
             stored_bytes: 0,
             reply,
+            reply_element_bytes: REPLY_ELEMENT_BYTES,
             is_cached: false,
             is_exceeded: false,
             memory_limit: None,
@@ -97,15 +111,19 @@ impl Budget {
     /// For all writes of an entry. `is_cached` is true under `ONCE` and `SEQ`.
     #[inline]
     pub(in crate::kv) const fn for_entry(is_cached: bool, limit: WorkLimit) -> Budget {
-        let reply = if is_cached { REMEMBERED_MAX_BYTES } else { 5 << 20 };
+        let (reply, reply_element_bytes) = match is_cached {
+            true => (REMEMBERED_MAX_BYTES, REPLY_ELEMENT_BYTES),
+            false => (limit.sizes().returned_bytes, limit.sizes().reply_element_bytes),
+        };
         let work_max = match limit {
             WorkLimit::Level2 => BASE_WORK_BYTES,
             WorkLimit::Level3 => WRITE_WORK_BYTES,
-            WorkLimit::Slice(work) => work,
+            WorkLimit::Slice(work, _) => work,
         };
         Budget {
             limit,
             work_max,
+            reply_element_bytes,
             is_cached,
             ..Budget::new(0, reply, 0)
         }
@@ -116,7 +134,7 @@ impl Budget {
         let writes = Budget::for_entry(false, limit);
         Budget {
             work_max: writes.work_max.min(BASE_WORK_BYTES),
-            reply: 11 << 20,
+            reply: limit.sizes().read_bytes,
             ..writes
         }
     }
@@ -189,7 +207,7 @@ impl Budget {
         if self.trimmed > WRITE_WORK_BYTES {
             return Err(self.exceeded(TOO_MUCH_WORK));
         }
-        let mut unlimited = Budget::for_entry(false, WorkLimit::Slice(u64::MAX));
+        let mut unlimited = Budget::for_entry(false, WorkLimit::Slice(u64::MAX, FeatureLevel::LATEST));
         pay(&mut unlimited)?;
         self.trimmed += unlimited.work;
         Ok(())
@@ -198,7 +216,7 @@ impl Budget {
     /// Pays for changing keys, which counts only towards a slice: entries have other limits on keys.
     pub(in crate::kv) fn check_slice(&mut self, keys: usize) -> Result<(), Error> {
         match self.limit {
-            WorkLimit::Slice(_) => self.lookups(keys),
+            WorkLimit::Slice(..) => self.lookups(keys),
             WorkLimit::Level2 | WorkLimit::Level3 => Ok(()),
         }
     }
@@ -220,8 +238,9 @@ impl Budget {
 
     /// Pays for storing an element, and checks its length.
     pub(in crate::kv) fn insert(&mut self, name: &[u8], value: &[u8]) -> Result<(), Error> {
-        if name.len().max(value.len()) > VALUE_MAX_BYTES {
-            let text = format!("element exceeds maximum allowed size ({VALUE_MAX_BYTES} bytes)");
+        let max_bytes = self.limit.sizes().value_bytes;
+        if name.len().max(value.len()) > max_bytes {
+            let text = format!("element exceeds maximum allowed size ({max_bytes} bytes)");
             return Err(Error::new(Code::Err, text));
         }
         let bytes = name.len() + value.len();
@@ -242,7 +261,7 @@ impl Budget {
         };
         self.reply = self
             .reply
-            .checked_sub(REPLY_ELEMENT_BYTES + bytes)
+            .checked_sub(usize::from(self.reply_element_bytes) + bytes)
             .ok_or_else(|| self.exceeded(text))?;
         self.spend(2 * VISIT_BYTES + bytes)
     }

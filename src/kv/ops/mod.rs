@@ -23,7 +23,8 @@ use crate::kv::codec::fields::Reader;
 use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::script::Effects;
 use crate::kv::{
-    Blocking, Budget, Command, Db, DbIndex, DbMut, FeatureLevel, Malformed, Query, Reply, Scope, User,
+    Blocking, Budget, Command, Db, DbIndex, DbMut, FeatureLevel, Malformed, Query, Reply, Scope, SizeLimits,
+    User,
 };
 
 /// What reads and writes have in common. Implemented by `operations!`.
@@ -35,6 +36,11 @@ pub(crate) trait Operation: Debug + Send + Sync + RefUnwindSafe {
 
     /// The approximate encoded length of its strings and lists, to allocate once.
     fn size_hint(&self) -> usize;
+
+    /// The length of the longest string that it may store or publish.
+    fn longest_string(&self) -> usize {
+        0
+    }
 
     /// Appends the tag and the fields.
     fn encode(&self, out: &mut Vec<u8>);
@@ -50,7 +56,7 @@ pub(crate) trait WriteOp: Operation {
     fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply;
 
     /// The error if it is invalid in any state. The keys of its scope have already been checked.
-    fn validation_error(&self) -> Option<Reply> {
+    fn validation_error(&self, _: &SizeLimits) -> Option<Reply> {
         None
     }
 

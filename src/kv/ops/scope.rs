@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::kv::state::ownership::Access;
-use crate::kv::{Code, DbIndex, KEY_MAX_BYTES, Reply};
+use crate::kv::{Code, DbIndex, KEY_MAX_BYTES, Reply, SizeLimits};
 
 /// What an operation can reach. The client layer checks keys against the user's ACL, and the store checks ownership.
 #[derive(Clone, Copy, Debug)]
@@ -87,12 +87,13 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// The error if a key or the prefix is empty or too long.
+    /// The error if a key or the prefix is too short or too long. No level allows an empty prefix.
     #[inline(always)]
-    pub(in crate::kv) fn key_error(self) -> Option<Reply> {
+    pub(in crate::kv) fn key_error(self, limits: &SizeLimits) -> Option<Reply> {
         match self {
-            Scope::Key(key) | Scope::LeasedKey(key, _) | Scope::Prefix(key) => invalid_key(key),
-            scope => scope.keys().find_map(invalid_key),
+            Scope::Key(key) | Scope::LeasedKey(key, _) => invalid_key(key, limits),
+            Scope::Prefix(prefix) => invalid_key(prefix, SizeLimits::BASE),
+            scope => scope.keys().find_map(|key| invalid_key(key, limits)),
         }
     }
 
@@ -107,7 +108,8 @@ impl<'a> Scope<'a> {
 }
 
 #[inline]
-pub(in crate::kv) fn invalid_key(key: &Bytes) -> Option<Reply> {
-    let is_invalid = key.is_empty() || key.len() > KEY_MAX_BYTES;
-    is_invalid.then(|| Reply::error(Code::Err, format!("a key is 1 to {KEY_MAX_BYTES} bytes long")))
+pub(in crate::kv) fn invalid_key(key: &Bytes, limits: &SizeLimits) -> Option<Reply> {
+    let min = limits.key_min_bytes;
+    let is_invalid = key.len() < min || key.len() > KEY_MAX_BYTES;
+    is_invalid.then(|| Reply::error(Code::Err, format!("a key is {min} to {KEY_MAX_BYTES} bytes long")))
 }

@@ -24,8 +24,7 @@ use crate::kv::state::timed::Ledger;
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::types::Collection;
 use crate::kv::{
-    DATABASES_DEFAULT, DATABASES_MAX, DbIndex, FeatureLevel, KEY_MAX_BYTES, Store, User, VALUE_MAX_BYTES,
-    decode_reply,
+    DATABASES_DEFAULT, DATABASES_MAX, DbIndex, FeatureLevel, KEY_MAX_BYTES, Store, User, decode_reply,
 };
 
 /// Why a restore failed. The [`Restore`] must then be discarded.
@@ -305,7 +304,7 @@ impl Restore {
                 },
             };
             let rest = usize::try_from(reader.number()?).unwrap_or(usize::MAX);
-            if rest > VALUE_MAX_BYTES && matches!(start, Start::Record { .. }) {
+            if rest > self.store.size_limits().value_bytes && matches!(start, Start::Record { .. }) {
                 return Err(reader.malformed("value too long"));
             }
             if rest > SOURCE_MAX_BYTES && kind == SCRIPTS {
@@ -430,7 +429,8 @@ impl Restore {
         if key.len() > KEY_MAX_BYTES {
             return Err(reader.malformed("key too long"));
         }
-        if key <= self.last_key {
+        let is_first = || self.later.is_empty() && self.store.db(self.db).len() == 0;
+        if key <= self.last_key && !(is_first() && key.len() >= self.store.size_limits().key_min_bytes) {
             return Err(reader.malformed("key out of order"));
         }
         let revision = reader.number()?;

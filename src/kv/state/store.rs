@@ -13,7 +13,7 @@ use crate::kv::state::dedup::once::Tokens;
 use crate::kv::state::dedup::session::Sessions;
 use crate::kv::state::lease::Leases;
 use crate::kv::state::script_cache::Scripts;
-use crate::kv::{DatabaseSize, DbIndex, Garbage, LOOKUP_BATCH_SIZE, Message, Reply, View};
+use crate::kv::{DatabaseSize, DbIndex, Garbage, LOOKUP_BATCH_SIZE, Message, Reply, SizeLimits, View};
 
 /// The replicated state. A clone shares its memory, so cloning does not take longer for more keys.
 #[derive(Clone, Default)]
@@ -57,6 +57,11 @@ impl Store {
         self.applied = index;
         self.garbage = None;
         self.journal.begin_entry(self.settings.events);
+    }
+
+    #[inline]
+    pub(crate) fn size_limits(&self) -> &'static SizeLimits {
+        SizeLimits::at(self.level())
     }
 
     /// Executes `GET` for up to [`LOOKUP_BATCH_SIZE`] keys of database 0, faster than one by one.

@@ -17,11 +17,11 @@ fn parse(words: Vec<String>) -> Option<Statement> {
         .ok()
 }
 
-fn statement(line: &str) -> Statement {
+pub(super) fn statement(line: &str) -> Statement {
     parse(line.split(' ').map(String::from).collect()).unwrap()
 }
 
-fn transaction(steps: Vec<Statement>) -> Write {
+pub(super) fn transaction(steps: Vec<Statement>) -> Write {
     Write::new(
         Mutation::Transaction {
             watched: vec![],
@@ -31,22 +31,22 @@ fn transaction(steps: Vec<Statement>) -> Write {
     )
 }
 
-fn apply(store: &mut Store, write: &Write) -> Reply {
+pub(super) fn apply(store: &mut Store, write: &Write) -> Reply {
     store.apply_write(store.applied() + 1, 0, write)
 }
 
-fn run(store: &mut Store, line: &str) -> Reply {
+pub(super) fn run(store: &mut Store, line: &str) -> Reply {
     match statement(line) {
         Statement::Write(mutation) => apply(store, &Write::new(mutation, None)),
         Statement::Read(read) => store.read(&read, &User::ANONYMOUS, 0),
     }
 }
 
-fn store_with(lines: &str) -> Store {
+pub(super) fn store_with(lines: &str) -> Store {
     store_at(FeatureLevel::LATEST, lines)
 }
 
-fn store_at(level: FeatureLevel, lines: &str) -> Store {
+pub(super) fn store_at(level: FeatureLevel, lines: &str) -> Store {
     let mut store = Store::new();
     store.settings.level = level;
     apply(
@@ -69,7 +69,7 @@ fn strings(reply: Reply) -> Vec<String> {
     }
 }
 
-fn restored(store: &Store, chunk_bytes: usize) -> Store {
+pub(super) fn restored(store: &Store, chunk_bytes: usize) -> Store {
     let mut restore = Restore::new();
     for chunk in store.view().chunks_of(chunk_bytes) {
         assert!(chunk.len() < chunk_bytes + 100);

@@ -4,4 +4,5 @@ mod collections;
 mod databases;
 pub(super) mod reference_model;
 pub(super) mod scripts;
+mod sizes;
 pub(super) mod waiting_read;

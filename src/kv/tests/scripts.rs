@@ -51,9 +51,15 @@ impl Runner {
         "done".into()
     }
 
-    /// Lowers the write to the store's level, as a leader does, and applies it.
+    /// Lowers the write to the store's level, as a leader does, and applies it. One that only exceeds the level's sizes
+    /// is applied too, because a released leader logs it.
     fn write(&mut self, write: Write) -> String {
-        match write.lowered_to(self.store.level()) {
+        let level = self.store.level();
+        match if write.level() > level {
+            write.lowered_to(level)
+        } else {
+            Ok(None)
+        } {
             Ok(lowered) => {
                 let index = self.store.applied() + 1;
                 show(&self.store.apply_write(index, self.at, &lowered.unwrap_or(write)))

@@ -14,7 +14,7 @@ pub(super) mod value;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::sequence::Sequence;
-use crate::kv::VALUE_MAX_BYTES;
+use crate::base::sizes::VALUE_MAX_BYTES;
 use summary::Summary;
 
 pub(super) use list::List;

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::level::{level_error, peer_level};
-use crate::kv::{FeatureLevel, Reply, Unsupported, Write};
+use crate::kv::{FeatureLevel, Reply, SizeLimits, Unsupported, Write};
 use crate::node::context::{Context, PeerRequest};
 use crate::raft::NodeId;
 
@@ -28,9 +28,21 @@ pub fn lower_for(cx: &Context, leader: NodeId, write: &Write) -> Result<Option<W
     lower(cx, write, peer_level(cx, leader).max(FeatureLevel::V2))
 }
 
+/// Fails if an encoded write is too large for the frames of an older release: that of the `leader` to which it is
+/// forwarded, or else any that the log's level admits.
+#[inline]
+pub fn check_size(cx: &Context, bytes: usize, leader: Option<NodeId>) -> Result<(), Reply> {
+    let level = || leader.map_or_else(|| cx.log_level(), |leader| peer_level(cx, leader));
+    if bytes > SizeLimits::BASE.entry_bytes && level() < FeatureLevel::V3 {
+        return Err(level_error(cx, FeatureLevel::V3, "a write over 64 MiB"));
+    }
+    Ok(())
+}
+
 /// Returns the request in a form that `leader` can read. A retry must start from the original, because the next leader
 /// may run a newer release.
 pub fn readable_by(cx: &Context, leader: NodeId, request: &Bytes) -> Result<Bytes, Reply> {
+    check_size(cx, request.len(), Some(leader))?;
     let level = peer_level(cx, leader);
     // If the release is unknown, risk an error from an old leader rather than hide the user from a new one.
     if level >= FeatureLevel::LATEST || !cx.peers.is_legacy(leader) && cx.peers.release(leader).is_none() {

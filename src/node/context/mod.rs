@@ -10,6 +10,8 @@ mod origin;
 mod peer_request;
 mod peers;
 
+use bytes::Bytes;
+
 use crate::kv::{self, Command, EntryEncoder, OriginTag, Store, TrialBudget, Write};
 use crate::raft::{EntryId, Index, NodeId, Payload, ProposeError, Raft, Term, Ticks};
 pub use founding::Founding;
@@ -149,20 +151,15 @@ impl Context {
         self.raft.propose(self.entries.encode_write(time_ms, &write))
     }
 
+    /// Makes the entry for a client's write.
     #[inline]
-    pub fn propose_write(
-        &mut self,
-        write: &Write,
-        time_ms: u64,
-        tag: Option<OriginTag>,
-    ) -> Result<EntryId, ProposeError> {
+    pub fn encode_write(&mut self, write: &Write, time_ms: u64, tag: Option<OriginTag>) -> Bytes {
         let limited = write.with_memory_limit(self.options.max_memory_bytes, &self.store, self.log_level());
         let write = limited.as_ref().unwrap_or(write);
-        let entry = match tag {
+        match tag {
             Some(tag) => self.entries.encode_tagged(time_ms, tag, write),
             None => self.entries.encode_write(time_ms, write),
-        };
-        self.raft.propose(entry)
+        }
     }
 
     pub fn leader_in_term(&self) -> Option<(Term, NodeId)> {

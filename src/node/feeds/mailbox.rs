@@ -13,7 +13,7 @@ use super::topics::TopicKind;
 use crate::base::lock;
 use crate::kv::{Error, Message};
 
-/// The maximum backlog of one subscriber. It equals Redis's default limit.
+/// The maximum backlog of one subscriber, unless it is a single message. It equals Redis's default limit.
 const BACKLOG_MAX_BYTES: usize = 32 << 20;
 
 /// The capacity that an empty queue keeps.
@@ -154,7 +154,7 @@ impl Mailbox {
         }
         backlog.bytes += delivery.0.published.bytes();
         backlog.queue.push_back(delivery.clone());
-        backlog.bytes > BACKLOG_MAX_BYTES
+        backlog.bytes > BACKLOG_MAX_BYTES && backlog.queue.len() > 1
     }
 
     /// Takes the next message, if there is one. The error says why the mailbox was closed.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Replica;
 use crate::kv::{Code, FeatureLevel, Reply, Write};
-use crate::node::cluster::lower;
+use crate::node::cluster::{check_size, lower};
 use crate::node::context::{Host, Local, Origin, PeerRequest};
 use crate::node::requests::{
     Header, Proposal, Proposer, StreamRequest, StreamResponse, too_many_parked, undecodable,
@@ -194,7 +194,9 @@ impl<C> Replica<C> {
         }
         self.reserved.yield_if_due(&mut self.cx);
         let growth = self.reserved.admit(&self.cx, logged)?;
-        match self.cx.propose_write(logged, time_ms, proposer.tag()) {
+        let entry = self.cx.encode_write(logged, time_ms, proposer.tag());
+        check_size(&self.cx, entry.len(), None)?;
+        match self.cx.raft.propose(entry) {
             Ok(id) => {
                 self.reserved.proposed(id.index, growth, write.retry_id());
                 self.copies.proposed(&mut self.cx, id.index, logged);

@@ -11,8 +11,8 @@ use crate::node::api::Stamp;
 use crate::node::context::{Local, Origin, is_write};
 use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
 
-/// The maximum size of parked writes. A leader accepts no more uncommitted bytes than this either.
-pub const PARKED_MAX_BYTES: usize = 64 << 20;
+/// The maximum size of parked writes. The largest write leaves capacity for others.
+pub const PARKED_MAX_BYTES: usize = 2 * crate::base::sizes::VALUE_MAX_BYTES;
 
 /// A write that was not proposed yet.
 #[derive(Debug)]

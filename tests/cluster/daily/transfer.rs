@@ -156,7 +156,10 @@ fn etcd_keys_are_imported_and_leased_ones_only_on_request() {
 
 #[test]
 fn invalid_files_dry_runs_and_locks_write_nothing() {
-    let cluster = Cluster::start(1).flushed();
+    let cluster = Cluster::builder(1)
+        .set("limits", "max_request = \"1MiB\"")
+        .start()
+        .flushed();
     let good: String = (0..2000)
         .map(|n| format!("{{\"key\":\"{n}\",\"value\":\"\"}}\n"))
         .collect();

@@ -12,13 +12,6 @@ use crate::client::testing::fake::Fake;
 
 const SOON: Duration = Duration::from_secs(20);
 
-fn options() -> Options {
-    Options {
-        max_request_bytes: 64 << 20,
-        ..Options::default()
-    }
-}
-
 fn set(len: usize) -> String {
     format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${len}\r\n{}\r\n", "x".repeat(len))
 }
@@ -27,7 +20,7 @@ fn set(len: usize) -> String {
 async fn large_requests_that_exceed_their_budget_together_all_complete() {
     let options = Options {
         buffered_max_bytes: 10 << 20,
-        ..options()
+        ..Options::default()
     };
     let (fake, request) = (Fake::start(options, Duration::ZERO), set(4 << 20));
     let input = format!("{request}MULTI\n{request}EXEC\n");
@@ -41,7 +34,7 @@ async fn a_stalled_upload_delays_only_large_requests_which_then_keep_their_conne
     let options = Options {
         buffered_max_bytes: 4 << 20,
         stall_timeout: Duration::from_millis(200),
-        ..options()
+        ..Options::default()
     };
     let (fake, request) = (Fake::start(options, Duration::ZERO), set(4 << 20));
     let (start, end) = request.as_bytes().split_at(7 << 19);
@@ -61,7 +54,7 @@ async fn a_stalled_upload_delays_only_large_requests_which_then_keep_their_conne
 async fn large_writes_wait_for_admission_while_other_requests_proceed() {
     let options = Options {
         request_timeout: Duration::from_secs(600),
-        ..options()
+        ..Options::default()
     };
     let (mut fake, request) = (Fake::start(options, Duration::ZERO), set(2 << 20));
     let service = fake.service.clone();

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use crate::kv::apply::control::level_too_low;
-use crate::kv::apply::transaction::PROCESSED_MAX_BYTES;
 use crate::kv::commands::scripts::AddScript;
 use crate::kv::ops::script::Effects;
 use crate::kv::ops::{Context, Operation};
@@ -104,7 +103,7 @@ impl<'a> Draft<'a> {
         if let Some(feature) = write.feature().filter(|feature| feature.level > level) {
             return Ok(level_too_low(feature.level));
         }
-        if let Some(error) = write.validation_error() {
+        if let Some(error) = write.validation_error(self.store.size_limits()) {
             return Ok(error);
         }
         if let Some(access) = write.scope().access()
@@ -143,11 +142,11 @@ impl<'a> Draft<'a> {
         self.processed_bytes = self
             .processed_bytes
             .saturating_add(write.cost(self.store.db(self.db), false).processed);
-        check_entry(self.entry_bytes)?;
+        check_entry(self.store, self.entry_bytes)?;
         check(self.writes.len() + 1, STEPS_MAX, "write commands")?;
         check(
             self.processed_bytes,
-            PROCESSED_MAX_BYTES,
+            self.store.size_limits().processed_bytes,
             "bytes of rewritten values",
         )?;
         check(self.written_keys, WRITTEN_KEYS_MAX, "keys in write commands")?;
@@ -157,7 +156,7 @@ impl<'a> Draft<'a> {
     /// Counts the reply to a step of a transaction, so that many large replies cannot accumulate.
     pub(crate) fn charge_reply(&mut self, reply: &Reply) -> Result<(), Error> {
         self.entry_bytes += min_bytes(reply);
-        check_entry(self.entry_bytes)
+        check_entry(self.store, self.entry_bytes)
     }
 
     /// Returns the write to log in place of the request.
@@ -181,7 +180,7 @@ impl<'a> Draft<'a> {
         if effects.size_hint() > TRANSACTION_MAX_BYTES / 16 {
             let mut encoded = Vec::new();
             effects.encode(&mut encoded);
-            check_entry(encoded.len())?;
+            check_entry(self.store, encoded.len())?;
             decode_reply(effects.reply.clone())
                 .map_err(|_| exceeded(REPLY_MAX_ITEMS, "items in its reply"))?;
         }
@@ -247,8 +246,12 @@ fn check_budget(budget: &Budget) -> Result<(), Error> {
     }
 }
 
-fn check_entry(bytes: usize) -> Result<(), Error> {
-    check(bytes, TRANSACTION_MAX_BYTES, "bytes of write commands and reply")
+fn check_entry(store: &Store, bytes: usize) -> Result<(), Error> {
+    check(
+        bytes,
+        store.size_limits().reply_bytes(),
+        "bytes of write commands and reply",
+    )
 }
 
 fn check(amount: usize, limit: usize, unit: &str) -> Result<(), Error> {

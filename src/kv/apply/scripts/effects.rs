@@ -10,7 +10,9 @@ use crate::kv::codec::Field;
 use crate::kv::codec::fields::Reader;
 use crate::kv::ops::script::Effects;
 use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
-use crate::kv::{Code, Db, DbMut, FeatureLevel, Malformed, Mutation, Reply, Scope, Write, decode_reply};
+use crate::kv::{
+    Code, Db, DbMut, FeatureLevel, Malformed, Mutation, Reply, Scope, SizeLimits, Write, decode_reply,
+};
 
 impl Effects {
     pub(in crate::kv) fn decode(reader: &mut Reader) -> Result<Mutation, Malformed> {
@@ -81,8 +83,10 @@ impl WriteOp for Effects {
         decode_reply(self.reply.clone()).unwrap_or_else(|_| Reply::error(Code::UnknownResult, text))
     }
 
-    fn validation_error(&self) -> Option<Reply> {
-        self.writes.iter().find_map(Mutation::validation_error)
+    fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
+        self.writes
+            .iter()
+            .find_map(|write| write.validation_error(limits))
     }
 
     /// The script that releases a lock may also count down or wake a waiter, so the net effect is enough.

@@ -193,7 +193,7 @@ impl CollectionWrite for SortStore {
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         // With a pattern, the scope does not name the destination, so it has not been checked.
-        if let Some(error) = Scope::Key(&self.to).key_error() {
+        if let Some(error) = Scope::Key(&self.to).key_error(db.read().store().size_limits()) {
             return Ok(error);
         }
         let results = self.options.evaluate(db.read(), &self.key, budget)?.into_iter();

@@ -6,7 +6,7 @@ use super::prelude::*;
 use crate::kv::commands::generic::expiry::{expiry_unit, new_expiry, positive_moment};
 use crate::kv::commands::leases::lease_id;
 use crate::kv::keyspace::copy_or_nil;
-use crate::kv::{Condition, SetAnswer, SetExpiry, VALUE_MAX_BYTES};
+use crate::kv::{Condition, SetAnswer, SetExpiry};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const STRINGS: &'static [Self] = &[
@@ -296,8 +296,8 @@ impl WriteOp for Set<'_> {
     }
 
     #[inline]
-    fn validation_error(&self) -> Option<Reply> {
-        (self.value.len() > VALUE_MAX_BYTES).then(value_too_long)
+    fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
+        (self.value.len() > limits.value_bytes).then(|| value_too_long(limits.value_bytes))
     }
 
     #[inline]
@@ -379,9 +379,12 @@ impl WriteOp for MultiSet<'_> {
         Reply::Ok
     }
 
-    fn validation_error(&self) -> Option<Reply> {
-        let is_too_long = self.pairs.iter().any(|(_, value)| value.len() > VALUE_MAX_BYTES);
-        is_too_long.then(value_too_long)
+    fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
+        let is_too_long = self
+            .pairs
+            .iter()
+            .any(|(_, value)| value.len() > limits.value_bytes);
+        is_too_long.then(|| value_too_long(limits.value_bytes))
     }
 }
 
@@ -399,8 +402,8 @@ impl WriteOp for MultiSetIfAbsent<'_> {
         Reply::Integer(absent.into())
     }
 
-    fn validation_error(&self) -> Option<Reply> {
-        MultiSet { pairs: self.pairs }.validation_error()
+    fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
+        MultiSet { pairs: self.pairs }.validation_error(limits)
     }
 }
 
@@ -412,14 +415,14 @@ impl WriteOp for Append<'_> {
     }
 
     fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
-        let (key, value) = (self.key, self.value);
+        let (key, value, max_bytes) = (self.key, self.value, db.read().store().size_limits().value_bytes);
         let Some((old, kept)) = db.string_for_write(key) else {
             return wrong_type().into();
         };
         let old = old.map_or(&[][..], Bytes::as_ref);
         let length = old.len() + value.len();
-        if length > VALUE_MAX_BYTES {
-            return value_too_long();
+        if length > max_bytes {
+            return value_too_long(max_bytes);
         }
         let whole = Bytes::from([old, value].concat());
         db.put(key, &whole, kept);
@@ -438,8 +441,10 @@ impl WriteOp for SetRange<'_> {
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
         let start = usize::try_from(*self.offset).unwrap_or(usize::MAX);
         let end = start.saturating_add(self.value.len());
-        let processed = db.length(self.key).max(end.min(VALUE_MAX_BYTES));
-        if end > VALUE_MAX_BYTES {
+        let processed = db
+            .length(self.key)
+            .max(end.min(db.store().size_limits().value_bytes));
+        if end > db.store().size_limits().value_bytes {
             // The command fails and writes nothing.
             return Cost::new(0, processed);
         }
@@ -448,6 +453,7 @@ impl WriteOp for SetRange<'_> {
 
     fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         let (key, value, offset) = (self.key, self.value, *self.offset);
+        let max_bytes = db.read().store().size_limits().value_bytes;
         let Some((old, kept)) = db.string_for_write(key) else {
             return wrong_type().into();
         };
@@ -457,8 +463,8 @@ impl WriteOp for SetRange<'_> {
         }
         let start = usize::try_from(offset).unwrap_or(usize::MAX);
         let end = start.saturating_add(value.len());
-        if end > VALUE_MAX_BYTES {
-            return value_too_long();
+        if end > max_bytes {
+            return value_too_long(max_bytes);
         }
         let mut whole = old.to_vec();
         whole.resize(old.len().max(end), 0);
@@ -472,7 +478,7 @@ impl WriteOp for SetRange<'_> {
     }
 }
 
-fn value_too_long() -> Reply {
-    let text = format!("string exceeds maximum allowed size ({VALUE_MAX_BYTES} bytes)");
+fn value_too_long(max_bytes: usize) -> Reply {
+    let text = format!("string exceeds maximum allowed size ({max_bytes} bytes)");
     Reply::error(Code::Err, text)
 }

@@ -8,8 +8,9 @@
 //! only events of the next one.
 //!
 //! **Bounds.** A revision is dropped when the later ones reach [`EVENTS_MAX`] or [`HISTORY_MAX_BYTES`], so readers also
-//! have time to read a large one. One entry can write 64 MiB. A value of 64 KiB or more is a slice of its entry, and
-//! may keep 16 times its size alive. Flushing or swapping more keys than fit resets the history.
+//! have time to read a large one. The part of values beyond 1 MiB has a separate bound. A value of 64 KiB or more is a
+//! slice of its entry, and may keep 16 times its size alive. Flushing or swapping more keys than fit resets the
+//! history.
 //!
 //! All databases share the history. A cursor reads the events of one.
 

@@ -6,10 +6,16 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use triomphe::Arc;
 
+use crate::base::sizes::VALUE_MAX_BYTES;
 use crate::kv::DbIndex;
 
 /// The size at which a page is full. A single revision may exceed it.
 const PAGE_BYTES: usize = 64 << 10;
+
+/// What a value has beyond this length counts against [`OVERSIZE_MAX_BYTES`] instead of the history's own bound.
+/// Otherwise one large value would push out all events before it, even those that no reader has had time to read.
+const ORDINARY_VALUE_BYTES: usize = 1 << 20;
+const OVERSIZE_MAX_BYTES: usize = 4 * VALUE_MAX_BYTES;
 
 /// An event of the history.
 #[derive(Clone, Copy, Debug)]
@@ -85,6 +91,8 @@ struct Page {
     text: Vec<u8>,
     large: Vec<Bytes>,
     bytes: usize,
+    /// The part of `bytes` that is beyond [`ORDINARY_VALUE_BYTES`].
+    oversize_bytes: usize,
 }
 
 impl Page {
@@ -168,6 +176,7 @@ pub(super) struct Pages {
     /// The number of the next event.
     end: u64,
     bytes: usize,
+    oversize_bytes: usize,
 }
 
 impl Pages {
@@ -195,21 +204,32 @@ impl Pages {
             self.pages.push_back(Arc::new(page));
         }
         if let Some(page) = self.pages.back_mut() {
-            Arc::make_mut(page).push(event);
+            let page = Arc::make_mut(page);
+            page.push(event);
+            if let Kind::SetLarge(value) = event.kind {
+                let oversize_bytes = value.len().saturating_sub(ORDINARY_VALUE_BYTES);
+                page.oversize_bytes += oversize_bytes;
+                self.oversize_bytes += oversize_bytes;
+            }
             self.bytes += event.bytes();
             self.end += 1;
         }
     }
 
-    /// Drops the first page if the others exceed either bound. Returns the last dropped revision.
+    /// Drops the first page if the others exceed any bound. Returns the last dropped revision.
     pub(super) fn drop_first(&mut self, events: usize, bytes: usize) -> Option<u64> {
         let first = self.pages.front()?;
-        if self.end - first.end() < events as u64 && self.bytes - first.bytes < bytes {
+        let oversize_bytes = self.oversize_bytes - first.oversize_bytes;
+        if self.end - first.end() < events as u64
+            && self.bytes - first.bytes - oversize_bytes < bytes
+            && oversize_bytes < OVERSIZE_MAX_BYTES
+        {
             return None;
         }
         let gone = self.pages.pop_front()?;
         let last = gone.last_revision();
         self.bytes -= gone.bytes;
+        self.oversize_bytes -= gone.oversize_bytes;
         self.spare = Arc::try_unwrap(gone).map(Page::recycled).unwrap_or_default();
         Some(last)
     }

@@ -90,3 +90,19 @@ fn a_follower_that_lags_behind_the_raise_does_not_bypass_ownership() {
     );
     assert_eq!(reply(&mut world, 3, by("pay", renew)), Reply::Integer(60_000));
 }
+
+#[test]
+fn a_write_that_an_old_member_could_not_receive_is_neither_forwarded_nor_logged() {
+    let mut world = World::new(3, |_| {});
+    world.legacy = vec![3];
+    world.wait_for_leader();
+    let pairs = vec![("k".into(), Bytes::from(vec![7; 1 << 20])); 65];
+    for (leader, origin) in [(1, 1), (3, 2)] {
+        world.pass(1100);
+        world.transfer_to(leader);
+        let write = Write::from(Command::MultiSet { pairs: pairs.clone() });
+        let error = reply(&mut world, origin, write.into());
+        assert_rejected(&error, "a write over 64 MiB needs feature level 3");
+        assert_eq!(world.reply(origin, Operation::Write(set("k", "v"))), Reply::Ok);
+    }
+}

@@ -158,7 +158,7 @@ fn effects_over_a_limit_leave_no_trace() {
     assert_eq!(code(answer(&mut rejected)), Some(Code::Oom));
     assert_eq!(answer(&mut next), Some(Reply::Integer(1)));
 
-    let large = "redis.call('INCR', 'n') for _ = 1, 20 do redis.pcall('SETRANGE', 'k', 4e6, 'x') end";
+    let large = "redis.call('INCR', 'n') for i = 1, 40 do redis.pcall('SETRANGE', i, 4e6, 'x') end";
     let mut inbox = submit(&mut world, 2, eval(large));
     run_worker(&mut world, 1);
     assert_rejected(&answer(&mut inbox).unwrap(), "bytes of rewritten values");

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::message::{Header, StreamId, StreamResponse};
 use crate::kv::{Code, Reply, Write};
 use crate::node::api::Stamp;
-use crate::node::cluster::lower_for;
+use crate::node::cluster::{check_size, lower_for};
 use crate::node::context::{Context, Host, Local};
 use crate::node::requests::errors::{covered_by_snapshot, never_sent, unknown};
 use crate::node::requests::router::RETRY_MS;
@@ -122,7 +122,8 @@ impl Outbound {
         self.phase == Phase::Open && cx.leader_in_term() == Some(self.target())
     }
 
-    /// Sends a write to the leader. Returns `false` if the transport cannot take it now.
+    /// Sends a write to the leader. Returns `false` if the transport cannot take it now, and an error if the leader
+    /// cannot take it at all.
     pub fn forward(
         &self,
         cx: &Context,
@@ -137,6 +138,7 @@ impl Outbound {
             position: pending.position,
         };
         let request = header.encode_with(lowered.as_ref().unwrap_or(&pending.write));
+        check_size(cx, request.len(), Some(self.leader))?;
         Ok(host.call(self.leader, self.term, number, request, pending.deadline))
     }
 

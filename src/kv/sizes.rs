@@ -1,0 +1,60 @@
+//! The limits on sizes that decide the result of an entry, and so depend on the feature level.
+
+use crate::base::sizes;
+use crate::kv::{FeatureLevel, VALUE_MAX_BYTES};
+
+/// The limits of one feature level, in bytes.
+#[derive(Debug)]
+pub(crate) struct SizeLimits {
+    pub(crate) key_min_bytes: usize,
+    /// A string, an element or a message.
+    pub(crate) value_bytes: usize,
+    /// The values in the reply to a write or a transaction.
+    pub(in crate::kv) returned_bytes: usize,
+    /// The elements that all reads of a transaction or script return.
+    pub(in crate::kv) read_bytes: usize,
+    /// What an element of those replies counts besides its content. It keeps a forwarded reply within the decoder's
+    /// item limit.
+    pub(in crate::kv) reply_element_bytes: u8,
+    /// The values that a transaction or script reads or writes.
+    pub(in crate::kv) processed_bytes: usize,
+    /// An encoded entry or forwarded write, which every member's frames must fit.
+    pub(crate) entry_bytes: usize,
+}
+
+impl SizeLimits {
+    /// Levels 1 and 2.
+    pub(crate) const BASE: &'static SizeLimits = &SizeLimits {
+        key_min_bytes: 1,
+        value_bytes: VALUE_MAX_BYTES,
+        returned_bytes: 5 << 20,
+        read_bytes: 11 << 20,
+        reply_element_bytes: 24,
+        processed_bytes: 64 << 20,
+        entry_bytes: (64 << 20) + (32 << 10),
+    };
+
+    pub(crate) const LATEST: &'static SizeLimits = &SizeLimits {
+        key_min_bytes: 0,
+        value_bytes: sizes::VALUE_MAX_BYTES,
+        returned_bytes: sizes::REQUEST_MAX_BYTES,
+        read_bytes: sizes::REPLY_MAX_BYTES,
+        reply_element_bytes: 80,
+        processed_bytes: 2 * sizes::REQUEST_MAX_BYTES,
+        entry_bytes: sizes::REPLY_MAX_BYTES + (32 << 10),
+    };
+
+    #[inline]
+    pub(crate) const fn at(level: FeatureLevel) -> &'static SizeLimits {
+        if level.0 >= FeatureLevel::V3.0 {
+            SizeLimits::LATEST
+        } else {
+            SizeLimits::BASE
+        }
+    }
+
+    /// The encoded reply to a transaction, and a script's writes together with its reply.
+    pub(in crate::kv) const fn reply_bytes(&self) -> usize {
+        self.returned_bytes + sizes::STEP_REPLIES_BYTES
+    }
+}
