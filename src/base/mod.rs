@@ -11,6 +11,7 @@ pub mod glob;
 pub mod histogram;
 pub mod mutant;
 pub mod rng;
+pub(crate) mod rope;
 pub(crate) mod sequence;
 pub(crate) mod sizes;
 pub mod tree;

@@ -92,6 +92,7 @@ pub(crate) use state::databases::DatabaseSize;
 pub(crate) use state::db::{Db, DbMut};
 pub(crate) use state::sha::Sha;
 pub(crate) use state::user::User;
+pub(crate) use types::value::Text;
 pub(crate) use types::{Score, ValueType};
 
 /// The maximum length of a key. The minimum is 1 below feature level 3.

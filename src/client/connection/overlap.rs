@@ -64,7 +64,7 @@ impl Overlap {
                 _,
                 Continuation::Read
                 | Continuation::Slice(..)
-                | Continuation::MaybeLarge(_)
+                | Continuation::UncountedRead
                 | Continuation::Describe(_),
             ) => self.follows_read = true,
             (Task::Write(_), _) => {

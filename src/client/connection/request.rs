@@ -14,7 +14,7 @@ use crate::client::protocol::codec::{Protocol, decode_arguments};
 use crate::client::protocol::reply::Response;
 use crate::client::scan::Cursor;
 use crate::client::service::{Service, quantum::Quantum, registry::Client, slowlog, stats::Completion};
-use crate::kv::{Code, DbIndex, Describe, Error, Mutation, Read, Reply, Scope};
+use crate::kv::{Budget, Code, DbIndex, Describe, Error, Mutation, Query, Read, Reply, Scope};
 use crate::node::{Feed, HeldView, Outcome};
 
 pub(super) struct Request {
@@ -127,8 +127,8 @@ pub(super) enum Continuation {
     /// Reply with the substring between these offsets.
     Slice(i64, i64),
     Describe(Box<Describe>),
-    /// Run this read on the view that the node returns if the read is large.
-    MaybeLarge(Box<Read>),
+    /// A read whose reply does not count as keyspace hits and misses.
+    UncountedRead,
     /// Start a feed under the permissions that were checked for the request.
     Feed(Box<Access>),
     Subscription(Box<TopicChange>),
@@ -153,7 +153,7 @@ impl Continuation {
     pub(super) fn for_read(read: &Read) -> Self {
         match read {
             Read::Base(_) => Self::Read,
-            Read::Extension(_) => Self::MaybeLarge(Box::new(read.clone())),
+            Read::Extension(_) => Self::UncountedRead,
         }
     }
 
@@ -225,7 +225,8 @@ impl Continuation {
                 State::Ready(Response::Page(info_while_loading()))
             }
             (Self::Describe(describe), Outcome::Reply(reply)) => State::Ready(describe.finish(reply).into()),
-            (Self::MaybeLarge(read), Outcome::View(view)) => State::LargeRead(view, read),
+            (Self::Read | Self::UncountedRead, Outcome::View(view)) => large_read(view),
+            (Self::Slice(start, end), Outcome::View(view)) => sliced_view(service, view, start, end),
             (Self::Exec(locals), Outcome::Reply(reply)) => executed(service, reply, locals),
             (Self::Exec(locals), Outcome::Status(_)) => executed(service, Reply::List(vec![]), locals),
             (Self::Watch(db, keys), Outcome::Reply(reply)) => {
@@ -237,8 +238,37 @@ impl Continuation {
                 State::Ready(reply.into())
             }
             (_, Outcome::Reply(reply)) => State::Ready(reply.into()),
-            _ => State::Ready(err("internal error: the node returned the wrong kind of reply").into()),
+            _ => wrong_outcome(),
         }
+    }
+}
+
+fn wrong_outcome() -> State {
+    State::Ready(err("internal error: the node returned the wrong kind of reply").into())
+}
+
+/// The node returned a view because the read is large.
+fn large_read(view: HeldView) -> State {
+    match view.read().cloned() {
+        Some(read) => State::LargeRead(view, Box::new(read)),
+        None => wrong_outcome(),
+    }
+}
+
+/// GETRANGE on a string that is too long to be copied whole.
+fn sliced_view(service: &Service, view: HeldView, start: i64, end: i64) -> State {
+    /// What is copied at once instead of in the background.
+    const SHORT_BYTES: usize = 32 << 10;
+    let Some(Read::Base(Query::Get(key))) = view.read().cloned() else {
+        return wrong_outcome();
+    };
+    service.counters.on_lookup(true);
+    let read = Read::Base(Query::Slice { key, start, end });
+    let mut budget = Budget::new(usize::MAX, SHORT_BYTES, 0);
+    let reply = view.read_keys(&read, &mut budget);
+    match budget.is_exceeded() {
+        true => State::LargeRead(view, Box::new(read)),
+        false => State::Ready(reply.into()),
     }
 }
 

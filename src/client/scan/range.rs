@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::task::yield_now;
 
 use crate::base::glob::Glob;
-use crate::kv::{Reply, Scan, ValueType, View};
+use crate::kv::{Reply, Scan, Text, ValueType, View};
 use crate::node::HeldView;
 
 use crate::client::commands::RangeRead;
@@ -98,10 +98,11 @@ impl RangeEncoder {
                 match value {
                     _ if !values => {}
                     Some(value) if value.len() > CHUNK_BYTES => {
-                        self.large_value = Some(value.clone());
+                        self.large_value = Some(value.to_bytes());
                         return false;
                     }
-                    Some(value) => encoding.put_value(value, out),
+                    Some(Text::Flat(value)) => encoding.put_value(value, out),
+                    Some(value) => encoding.put_value(&value.to_bytes(), out),
                     None => encoding.put(&Reply::Nil, out),
                 }
             }
@@ -120,7 +121,7 @@ pub(super) async fn nth_key(view: &View, mut range: Scan, skip: u64) -> Result<B
     let mut skipped = 0;
     loop {
         let mut found = None;
-        let rest = view.visit(&range, CHUNK_KEYS, |key, _| {
+        let rest = view.visit_typed(&range, CHUNK_KEYS, |key, _, _| {
             found = (skipped == skip).then(|| Bytes::copy_from_slice(key));
             skipped += 1;
             found.is_none()

@@ -72,7 +72,9 @@ impl Db<'_> {
             return Reply::Error(error);
         }
         match read {
-            Read::Base(query) => self.query(query, now_ms),
+            Read::Base(query) => {
+                with_query!(query, op => op.execute_within(self, &User::ANONYMOUS, now_ms.max(self.time_ms()), budget))
+            }
             Read::Extension(op) => op.execute_within(self, user, now_ms.max(self.time_ms()), budget),
         }
     }

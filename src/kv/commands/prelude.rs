@@ -11,7 +11,7 @@ pub(super) use crate::kv::ops::{Context, Cost, ReadOp, Source, WriteOp};
 pub(super) use crate::kv::reply::{integer, wrong_type};
 pub(super) use crate::kv::{
     Args, Code, Command, CommandSpec, Db, DbIndex, DbMut, Error, Flag, Keys, Malformed, Mutation, Parsed,
-    Query, Read, Reply, Scope, SizeLimits, Subcommand, User, err, spec,
+    Query, Read, Reply, Scope, SizeLimits, Subcommand, Text, User, err, spec,
 };
 
 pub(super) const READ: &[Flag] = &[Flag::Read];

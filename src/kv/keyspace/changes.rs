@@ -1,10 +1,12 @@
 //! The key changes of the current entry, from which the change feed is made.
 
 use bytes::Bytes;
+use triomphe::Arc;
 
 use super::Record;
 use super::key::Key;
 use super::number::DbIndex;
+use crate::base::rope::Rope;
 use crate::base::tree::Tree;
 
 /// The capacity for changes that is retained between entries.
@@ -26,6 +28,8 @@ pub(in crate::kv) enum Change {
     /// With the length of the value, which is the next one in `values`.
     Set(Key, usize),
     SetLarge(Key, Bytes),
+    /// With the memory that the rope does not share with its last version.
+    SetRope(Key, Arc<Rope>, usize),
     Collection(Key),
     Delete(Key),
     Expire(Key),
@@ -38,6 +42,10 @@ pub(in crate::kv) enum Change {
 }
 
 impl Changes {
+    pub(in crate::kv) fn rope(&mut self, key: Key, rope: Arc<Rope>, new_bytes: usize) {
+        self.list.push(Change::SetRope(key, rope, new_bytes));
+    }
+
     /// Sets the database of the next changes.
     #[inline]
     pub(in crate::kv) fn enter(&mut self, db: DbIndex) {

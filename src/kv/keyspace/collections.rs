@@ -6,7 +6,7 @@ use super::key::Key;
 use super::{KeyspaceMut, Lifetime, Record};
 use crate::kv::keyspace::notify::EventClass;
 use crate::kv::types::Collection;
-use crate::kv::types::value::Value;
+use crate::kv::types::value::{Structured, Value};
 
 /// A removed collection of this size is freed in the background.
 const RETIRE_FROM_BYTES: usize = 32 << 10;
@@ -16,7 +16,8 @@ impl KeyspaceMut<'_> {
     pub(in crate::kv) fn put_value(&mut self, key: &[u8], value: Value, revision: u64, lifetime: Lifetime) {
         match value {
             Value::String(string) => self.put(key, &string, revision, lifetime),
-            Value::Collection(collection) => {
+            Value::Structured(Structured::Rope(rope)) => self.put_rope(key, rope, revision, lifetime),
+            Value::Structured(Structured::Collection(collection)) => {
                 if self.keys.get(key).is_none() {
                     self.journal.outbox.notify(self.db, EventClass::New, "new", key);
                 }
@@ -36,16 +37,22 @@ impl KeyspaceMut<'_> {
     ) {
         let record = Record {
             digest: collection.digest(key),
-            value: Value::Collection(collection),
+            value: Value::Structured(Structured::Collection(collection)),
             revision,
             lifetime,
         };
+        self.insert_structured(key, record);
+    }
+
+    /// Inserts a collection or a rope, replacing the key's old value.
+    pub(super) fn insert_structured(&mut self, key: &[u8], record: Record) {
         self.keys.sum = self.keys.sum.wrapping_add(record.weight());
         self.keys.bytes += (key.len() + record.value.bytes()) as u64;
-        self.keys.collections += 1;
+        self.keys.structured += 1;
         let key = Key::new(key);
         self.take(&key);
-        self.keys.index_lifetime(&key, Lifetime::default(), lifetime);
+        self.keys
+            .index_lifetime(&key, Lifetime::default(), record.lifetime);
         self.keys.map.insert(key, record);
     }
 
@@ -60,7 +67,7 @@ impl KeyspaceMut<'_> {
         let key = Key::new(name);
         let record = self.keys.map.get_mut(&key)?;
         let (old_weight, old_bytes) = (record.weight(), record.value.bytes());
-        let Value::Collection(collection) = &mut record.value else {
+        let Value::Structured(Structured::Collection(collection)) = &mut record.value else {
             return None;
         };
         let changes = edit(Arc::make_mut(collection));
@@ -83,12 +90,15 @@ impl KeyspaceMut<'_> {
         Some((changes, is_empty))
     }
 
-    /// Accounts for a collection that has left the map.
+    /// Accounts for a collection or a rope that has left the map.
     #[cold]
-    pub(super) fn retire(&mut self, collection: Arc<Collection>) {
-        self.keys.collections -= 1;
-        if collection.bytes() >= RETIRE_FROM_BYTES {
-            self.journal.retired.push(Value::Collection(collection));
+    pub(super) fn retire(&mut self, value: &Value) {
+        self.keys.structured -= 1;
+        if let Value::Structured(Structured::Rope(rope)) = value {
+            // A command that returns the old value has copied it.
+            self.journal.written_bytes += rope.len() as u64;
+        } else if value.bytes() >= RETIRE_FROM_BYTES {
+            self.journal.retired.push(value.clone());
         }
     }
 }

@@ -12,6 +12,7 @@ pub(super) mod key;
 pub(super) mod notify;
 pub(super) mod number;
 mod record;
+mod ropes;
 
 use std::num::NonZeroU64;
 
@@ -23,7 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::LOOKUP_BATCH_SIZE;
 use crate::base::tree::{Tree, fetch};
 use crate::kv::codec::fields::COPY_BELOW_BYTES;
-use crate::kv::types::value::{Value, string_digest};
+use crate::kv::types::value::{Structured, Value, string_digest};
 use journal::Journal;
 use key::Key;
 use notify::EventClass;
@@ -54,7 +55,7 @@ pub(super) struct Keyspace {
     leased: OrdMap<NonZeroU64, OrdSet<Key>>,
     bytes: u64,
     sum: u64,
-    collections: usize,
+    structured: usize,
     /// The index of the last `SWAPDB`, or 0. It counts as a write of every key, so no key has a lower revision.
     pub(super) swapped_at: u64,
 }
@@ -110,9 +111,9 @@ impl Keyspace {
         self.map.len()
     }
 
-    /// The number of keys that hold collections.
-    pub(super) fn collections_len(&self) -> usize {
-        self.collections
+    /// The number of keys that hold collections or ropes.
+    pub(super) fn structured_len(&self) -> usize {
+        self.structured
     }
 
     pub(super) fn expiring_len(&self) -> usize {
@@ -208,10 +209,9 @@ impl KeyspaceMut<'_> {
                     Value::String(old) => {
                         *old = overwrite(std::mem::take(old), value).unwrap_or_else(|| own(value))
                     }
-                    Value::Collection(old) => {
-                        let old = old.clone();
-                        slot.value = Value::String(own(value));
-                        self.retire(old);
+                    Value::Structured(_) => {
+                        let old = std::mem::replace(&mut slot.value, Value::String(own(value)));
+                        self.retire(&old);
                     }
                 }
                 old_lifetime
@@ -250,7 +250,10 @@ impl KeyspaceMut<'_> {
         self.keys.sum = self.keys.sum.wrapping_add(record.weight());
         match &record.value {
             Value::String(value) => self.journal.changes.keep(key.clone(), value),
-            Value::Collection(_) => self.journal.changes.collection(key.clone()),
+            Value::Structured(Structured::Rope(rope)) => {
+                self.journal.changes.rope(key.clone(), rope.clone(), 0)
+            }
+            Value::Structured(Structured::Collection(_)) => self.journal.changes.collection(key.clone()),
         }
         self.keys.index_lifetime(&key, old_lifetime, lifetime);
     }
@@ -285,8 +288,8 @@ impl KeyspaceMut<'_> {
         let old = self.keys.map.remove(key)?;
         self.keys.sum = self.keys.sum.wrapping_sub(old.weight());
         self.keys.bytes -= (key.as_slice().len() + old.value.bytes()) as u64;
-        if let Value::Collection(collection) = &old.value {
-            self.retire(collection.clone());
+        if old.value.flat().is_none() {
+            self.retire(&old.value);
         }
         self.journal.written_bytes += REMOVED_AS_BYTES;
         self.keys.index_lifetime(key, old.lifetime, Lifetime::default());
@@ -345,7 +348,7 @@ impl Keyspace {
             );
         }
         assert_eq!(self.bytes, again.bytes);
-        assert_eq!((self.sum, self.collections), (again.sum, again.collections));
+        assert_eq!((self.sum, self.structured), (again.sum, again.structured));
         assert_eq!(self.expiries, again.expiries);
         assert_eq!(self.leased, again.leased);
     }
@@ -390,31 +393,26 @@ mod tests {
                 revision,
                 Lifetime::default(),
             );
-            keys.get(b"k")
-                .map(|record| record.value.string().unwrap().clone())
+            keys.get(b"k").map(|record| record.value.flat().unwrap().clone())
         };
         let read = [put("one", 1), put("two", 2), put("six", 3)];
         assert_eq!(read, ["one", "two", "six"].map(|value| Some(value.into())));
         drop(read);
         let (before, address) = (
             keys.clone(),
-            keys.get(b"k")
-                .map(|record| record.value.string().unwrap().as_ptr()),
+            keys.get(b"k").map(|record| record.value.flat().unwrap().as_ptr()),
         );
         writer(&mut keys, &mut Journal::default()).put(b"k", &Bytes::from("ten"), 4, Lifetime::default());
         assert_eq!(
-            before.get(b"k").map(|record| &record.value.string().unwrap()[..]),
+            before.get(b"k").map(|record| &record.value.flat().unwrap()[..]),
             Some(&b"six"[..])
         );
         drop(before);
         writer(&mut keys, &mut Journal::default()).put(b"k", &Bytes::from("one"), 5, Lifetime::default());
-        let now = keys
-            .get(b"k")
-            .map(|record| record.value.string().unwrap().as_ptr());
+        let now = keys.get(b"k").map(|record| record.value.flat().unwrap().as_ptr());
         writer(&mut keys, &mut Journal::default()).put(b"k", &Bytes::from("two"), 6, Lifetime::default());
         assert_eq!(
-            keys.get(b"k")
-                .map(|record| record.value.string().unwrap().as_ptr()),
+            keys.get(b"k").map(|record| record.value.flat().unwrap().as_ptr()),
             now
         );
         assert_ne!(now, address);

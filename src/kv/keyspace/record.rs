@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::hash_words;
 use crate::kv::reply::wrong_type;
 use crate::kv::types::Collection;
-use crate::kv::types::value::Value;
+use crate::kv::types::value::{Structured, Text, Value};
 use crate::kv::{COPIED_MAX_BYTES, Error, Reply, ValueType};
 
 /// A key's value and metadata. Only `keyspace` knows its layout.
@@ -42,8 +42,16 @@ impl Record {
     }
 
     #[inline]
-    pub(in crate::kv) fn string(&self) -> Option<&Bytes> {
+    pub(in crate::kv) fn string(&self) -> Option<Text<'_>> {
         self.value.string()
+    }
+
+    /// The bytes that reading the whole value has to copy: the length of a rope, and otherwise 0.
+    pub(in crate::kv) fn copied_bytes(&self) -> usize {
+        match &self.value {
+            Value::Structured(Structured::Rope(rope)) => rope.len(),
+            Value::String(_) | Value::Structured(Structured::Collection(_)) => 0,
+        }
     }
 
     #[inline]
@@ -97,7 +105,7 @@ impl Record {
 
     /// Reads from each cache line of the record, to prefetch it.
     pub(super) fn sample(&self) -> u64 {
-        self.value.string().map_or(0, Bytes::len) as u64
+        self.value.flat().map_or(0, Bytes::len) as u64
             ^ self.revision
             ^ self.digest
             ^ self.lifetime.lease.map_or(0, NonZeroU64::get)
@@ -105,7 +113,7 @@ impl Record {
 
     /// Prefetches the start of the value.
     pub(super) fn sample_value(&self) -> u64 {
-        let Some(value) = self.value.string() else {
+        let Some(value) = self.value.flat() else {
             return 0;
         };
         let lines = (0..LINES_MAX).map_while(|line| value.get(line * LINE_BYTES));
@@ -132,7 +140,7 @@ const LINE_BYTES: usize = 64;
 const LINES_MAX: usize = 8;
 
 /// The string in a record, or `WRONGTYPE`.
-pub(in crate::kv) fn string_of(record: Option<&Record>) -> Result<Option<&Bytes>, Error> {
+pub(in crate::kv) fn string_of(record: Option<&Record>) -> Result<Option<Text<'_>>, Error> {
     record
         .map(|record| record.value.string().ok_or_else(wrong_type))
         .transpose()
@@ -140,13 +148,13 @@ pub(in crate::kv) fn string_of(record: Option<&Record>) -> Result<Option<&Bytes>
 
 pub(in crate::kv) fn value_or_nil(record: Option<&Record>) -> Reply {
     string_of(record).map_or_else(Reply::Error, |value| {
-        value.cloned().map_or(Reply::Nil, Reply::Value)
+        value.map(Text::to_bytes).map_or(Reply::Nil, Reply::Value)
     })
 }
 
 #[inline]
 pub(in crate::kv) fn copy_or_nil(record: Option<&Record>) -> Reply {
-    match record.and_then(|record| record.value.string()) {
+    match record.and_then(|record| record.value.flat()) {
         Some(value) if value.len() <= COPIED_MAX_BYTES => Reply::Value(Bytes::copy_from_slice(value)),
         _ => value_or_nil(record),
     }

@@ -108,6 +108,10 @@ impl Budget {
         }
     }
 
+    pub(crate) const fn unlimited() -> Budget {
+        Budget::new(usize::MAX, usize::MAX, 0)
+    }
+
     /// For all writes of an entry. `is_cached` is true under `ONCE` and `SEQ`.
     #[inline]
     pub(in crate::kv) const fn for_entry(is_cached: bool, limit: WorkLimit) -> Budget {

@@ -18,14 +18,15 @@ pub(super) struct PartialCollection {
 }
 
 impl PartialCollection {
-    /// Reads a record's type and, unless it is a string, the number of its elements.
+    /// Reads the number of a record's elements, unless its type byte is that of a string.
     pub(super) fn read(
         reader: &mut Reader,
+        type_byte: u8,
         key: &[u8],
         revision: u64,
         lifetime: Lifetime,
     ) -> Result<Option<Self>, Malformed> {
-        let kind = ValueType::ALL.get(usize::from(reader.byte()?));
+        let kind = ValueType::ALL.get(usize::from(type_byte));
         let Some(collection) =
             Collection::empty(*kind.ok_or_else(|| reader.malformed("unknown value type"))?)
         else {

@@ -29,6 +29,8 @@
 //! default: `number added`. A chunk of kind 22 precedes the records of each database: `number │ index of its last swap,
 //! or 0`. It is omitted for a database 0 that has not been swapped.
 //!
+//! **Ropes.** A string that is held as a rope also makes all records of kind 8, and has the type byte 128.
+//!
 //! **Validation.** [`Restore`] checks each chunk on arrival and the whole state at the end. It allocates for the bytes
 //! received, never for a declared length.
 //!
@@ -56,6 +58,9 @@ const CACHED_REPLIES: u8 = 6;
 const TOKENS: u8 = 7;
 const TYPED_RECORDS: u8 = 8;
 const SCRIPTS: u8 = 20;
+
+/// The type byte of a string that is held as a rope. The other type bytes are those of `ValueType`.
+const ROPE: u8 = 128;
 const DATABASE_COUNT: u8 = 21;
 const DATABASE: u8 = 22;
 

@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::collections::PartialCollection;
 use super::{
-    CACHED_REPLIES, DATABASE, DATABASE_COUNT, HEAD, LEASES, RECORDS, SCRIPTS, SESSIONS, TOKENS,
+    CACHED_REPLIES, DATABASE, DATABASE_COUNT, HEAD, LEASES, RECORDS, ROPE, SCRIPTS, SESSIONS, TOKENS,
     TYPED_RECORDS, VERSION, VERSION_WITH_LEVEL,
 };
 use crate::kv::apply::encoding::entry::level;
@@ -110,6 +110,7 @@ enum Start {
     },
     Record {
         kind: u8,
+        is_rope: bool,
         key: Bytes,
         revision: u64,
         lifetime: Lifetime,
@@ -446,14 +447,17 @@ impl Restore {
             return Err(reader.malformed("key attached to an unknown lease"));
         }
         let lifetime = Lifetime { expiry, lease };
-        if kind == TYPED_RECORDS
-            && let Some(collection) = PartialCollection::read(reader, &key, revision, lifetime)?
+        let type_byte = (kind == TYPED_RECORDS).then(|| reader.byte()).transpose()?;
+        let is_rope = type_byte == Some(ROPE) && self.store.level() >= FeatureLevel::V3;
+        if let Some(type_byte) = type_byte.filter(|_| !is_rope)
+            && let Some(collection) = PartialCollection::read(reader, type_byte, &key, revision, lifetime)?
         {
             (self.collection, self.last_key) = (Some(collection), key);
             return Ok(None);
         }
         Ok(Some(Start::Record {
             kind,
+            is_rope,
             key,
             revision,
             lifetime,
@@ -517,10 +521,23 @@ impl Restore {
                 key,
                 revision,
                 lifetime,
+                is_rope,
                 ..
             } => {
                 self.last_key = key.clone();
-                self.insert(key, value, revision, lifetime);
+                if is_rope {
+                    // A slice would keep the chunk alive.
+                    let value = if value.is_unique() {
+                        value
+                    } else {
+                        Bytes::copy_from_slice(&value)
+                    };
+                    self.store
+                        .db_mut(self.db)
+                        .restore_rope(&key, &value, revision, lifetime);
+                } else {
+                    self.insert(key, value, revision, lifetime);
+                }
             }
         }
         Ok(())

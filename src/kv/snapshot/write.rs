@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, HEAD, LEASES, RECORD_HEAD_MAX_BYTES, RECORDS,
-    RECORDS_AND_LEASES, SCRIPTS, SESSIONS, TOKENS, TYPED_RECORDS, VERSION, VERSION_WITH_LEVEL,
+    RECORDS_AND_LEASES, ROPE, SCRIPTS, SESSIONS, TOKENS, TYPED_RECORDS, VERSION, VERSION_WITH_LEVEL,
 };
 use crate::kv::apply::encoding::write::put_user;
 use crate::kv::codec::Field;
@@ -22,7 +22,7 @@ use crate::kv::state::lease::Lease;
 use crate::kv::state::script_cache::CachedScript;
 use crate::kv::state::view::Database;
 use crate::kv::types::Collection;
-use crate::kv::{DbIndex, FeatureLevel, User, View};
+use crate::kv::{DbIndex, FeatureLevel, Text, User, View};
 
 impl View {
     /// Lazily encodes the state in one or more chunks of about 128 KiB. Equal states yield equal chunks.
@@ -32,7 +32,7 @@ impl View {
 
     /// Like [`View::chunks`], with a target size from 3 bytes to 128 KiB.
     pub fn chunks_of(&self, bytes: usize) -> impl Iterator<Item = Bytes> + Send + use<'_> {
-        let kind = if self.has_collections {
+        let kind = if self.has_structured_values {
             TYPED_RECORDS
         } else if self.leases.is_empty() {
             RECORDS
@@ -70,7 +70,14 @@ fn database(db: &Database, kind: u8) -> impl Iterator<Item = Item<'_>> + Send {
         .into_iter()
         .chain(db.map.iter().flat_map(move |(key, record)| {
             let elements = record.collection().into_iter().flat_map(Collection::encoded);
-            std::iter::once(Item::Record(kind, key, record)).chain(elements.map(Item::Element))
+            let rope = match record.string() {
+                Some(Text::Rope(rope)) => Some(rope),
+                _ => None,
+            };
+            let blocks = rope.into_iter().flat_map(|rope| rope.blocks()).map(Item::Block);
+            std::iter::once(Item::Record(kind, key, record))
+                .chain(elements.map(Item::Element))
+                .chain(blocks)
         }))
 }
 
@@ -107,6 +114,8 @@ enum Item<'a> {
     /// With the kind of its chunk.
     Record(u8, &'a Key, &'a Record),
     Element(&'a [u8]),
+    /// The next bytes of the last record's value.
+    Block(&'a [u8]),
 }
 
 impl<'a> Item<'a> {
@@ -121,7 +130,7 @@ impl<'a> Item<'a> {
             Item::DatabaseCount(_) => DATABASE_COUNT,
             Item::Database(_) => DATABASE,
             Item::Record(kind, ..) => *kind,
-            Item::Element(_) => TYPED_RECORDS,
+            Item::Element(_) | Item::Block(_) => TYPED_RECORDS,
         }
     }
 
@@ -173,6 +182,7 @@ impl<'a> Item<'a> {
                 put_numbers(out, [db.index.get().into(), db.swapped_at]);
                 &[]
             }
+            Item::Block(block) => block,
             Item::Element(element) => {
                 put_number(out, element.len() as u64);
                 element
@@ -189,10 +199,11 @@ fn put_record<'a>(out: &mut Vec<u8>, kind: u8, key: &Key, record: &'a Record) ->
         put_number(out, record.lifetime().lease.map_or(0, NonZeroU64::get));
     }
     if kind == TYPED_RECORDS {
-        out.push(record.kind() as u8);
+        let is_rope = matches!(record.string(), Some(Text::Rope(_)));
+        out.push(if is_rope { ROPE } else { record.kind() as u8 });
     }
-    let bytes: &[u8] = record.string().map_or(&[], |string| string);
-    let length = record.collection().map_or(bytes.len(), Collection::len);
+    let bytes: &[u8] = record.string().and_then(Text::flat).map_or(&[], |string| string);
+    let length = record.collection().map_or(record.bytes(), Collection::len);
     put_number(out, length as u64);
     bytes
 }

@@ -7,12 +7,16 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 use triomphe::Arc;
 
+use crate::base::rope::{Rope, WRITE_OVERHEAD_BYTES};
 use crate::kv::keyspace::key::Key;
 use crate::kv::keyspace::notify::EventClass;
 use crate::kv::keyspace::{Keyspace, KeyspaceMut, Lifetime, Record};
 use crate::kv::types::Collection;
-use crate::kv::types::value::Value;
-use crate::kv::{DbIndex, Error, Message, Store};
+use crate::kv::types::value::{Text, Value};
+use crate::kv::{DbIndex, Error, FeatureLevel, Message, Store};
+
+/// From level 3, a partial write that leaves a string longer than this makes it a rope. It affects the state hash.
+const FLAT_MAX_BYTES: usize = 8 << 10;
 
 /// Reads one database.
 #[derive(Clone, Copy)]
@@ -114,7 +118,15 @@ impl<'a> Db<'a> {
 
     /// The length of a string; 0 for other types.
     pub(in crate::kv) fn length(self, key: &[u8]) -> usize {
-        self.get(key).and_then(Record::string).map_or(0, Bytes::len)
+        self.get(key).and_then(Record::string).map_or(0, Text::len)
+    }
+
+    /// The bytes that [`DbMut::write_range`] processes if the key's string is a rope.
+    pub(in crate::kv) fn rope_write_bytes(self, key: &[u8], offset: usize, length: usize) -> Option<usize> {
+        match self.get(key)?.string()? {
+            Text::Rope(rope) => Some(offset.saturating_sub(rope.len()) + length + WRITE_OVERHEAD_BYTES),
+            Text::Flat(_) => None,
+        }
     }
 
     /// The index of the key's last write, or 0 if it is absent.
@@ -172,7 +184,7 @@ impl DbMut<'_> {
     }
 
     /// The key's string, and the expiry and lease that a change keeps. Returns `None` if the key holds another type.
-    pub(in crate::kv) fn string_for_write(&mut self, key: &[u8]) -> Option<(Option<&Bytes>, Lifetime)> {
+    pub(in crate::kv) fn string_for_write(&mut self, key: &[u8]) -> Option<(Option<Text<'_>>, Lifetime)> {
         match self.get_for_write(key) {
             Some(record) => Some((Some(record.string()?), record.lifetime())),
             None => Some((None, Lifetime::default())),
@@ -190,6 +202,30 @@ impl DbMut<'_> {
     pub(in crate::kv) fn put_value(&mut self, key: &[u8], value: Value, lifetime: Lifetime) {
         let revision = self.store.applied;
         self.keys().put_value(key, value, revision, lifetime);
+    }
+
+    /// Overwrites or extends part of a string, padding it with zeros. Returns the new length. It must follow a
+    /// successful [`DbMut::string_for_write`].
+    pub(in crate::kv) fn write_range(&mut self, key: &[u8], offset: usize, data: &Bytes) -> usize {
+        let record = self.get(key);
+        let (old, kept) = (record.and_then(Record::string), record.map(Record::lifetime));
+        let end = offset + data.len();
+        let length = old.map_or(0, Text::len).max(end);
+        if data.len() == length {
+            self.put(key, data, kept.unwrap_or_default());
+        } else if length > FLAT_MAX_BYTES && self.store.level() >= FeatureLevel::V3 {
+            let revision = self.store.applied;
+            self.keys().write_rope(key, offset, data, revision);
+        } else {
+            let mut whole = Vec::with_capacity(length);
+            whole.extend_from_slice(old.and_then(Text::flat).map_or(&[], |old| old));
+            whole.resize(length, 0);
+            if let Some(part) = whole.get_mut(offset..end) {
+                part.copy_from_slice(data);
+            }
+            self.put(key, &whole.into(), kept.unwrap_or_default());
+        }
+        length
     }
 
     /// See [`KeyspaceMut::edit_collection`].
@@ -263,6 +299,18 @@ impl DbMut<'_> {
     /// Inserts a string from a snapshot.
     pub(in crate::kv) fn restore(&mut self, key: &[u8], value: &Bytes, revision: u64, lifetime: Lifetime) {
         self.keys().restore(key, value, revision, lifetime);
+    }
+
+    /// Inserts a string from a snapshot as a rope.
+    pub(in crate::kv) fn restore_rope(
+        &mut self,
+        key: &[u8],
+        value: &Bytes,
+        revision: u64,
+        lifetime: Lifetime,
+    ) {
+        self.keys()
+            .insert_rope(key, Arc::new(Rope::new(value)), revision, lifetime);
     }
 
     /// Inserts a collection from a snapshot.

@@ -73,6 +73,23 @@ impl Store {
             .collect()
     }
 
+    /// Like [`Store::get_many`], with `None` for a value that is long and would have to be copied.
+    pub(crate) fn get_many_shared<'k>(
+        &self,
+        keys: impl Iterator<Item = &'k Bytes>,
+    ) -> ArrayVec<Option<Reply>, LOOKUP_BATCH_SIZE> {
+        let reply = |record: Option<&Record>| match record.filter(|record| !record.is_expired(self.time_ms)) {
+            Some(record) if record.copied_bytes() > 0 => None,
+            record => Some(copy_or_nil(record)),
+        };
+        self.databases
+            .get(DbIndex::ZERO)
+            .get_many(keys)
+            .into_iter()
+            .map(reply)
+            .collect()
+    }
+
     /// Loads up to [`LOOKUP_BATCH_SIZE`] keys of database 0 into the CPU caches. It changes no state.
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k Bytes>) {
         if self.db(DbIndex::ZERO).len() >= COLD_FROM {

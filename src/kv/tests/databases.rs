@@ -38,7 +38,12 @@ fn restored(store: &Store, chunk_bytes: usize) -> Store {
 fn contents(store: &Store, number: u64) -> Contents {
     let records = store.db(db(number)).with_prefix(b"");
     records
-        .map(|(key, record)| (key.to_vec(), record.string().cloned().unwrap_or_default()))
+        .map(|(key, record)| {
+            (
+                key.to_vec(),
+                record.string().map(crate::kv::Text::to_bytes).unwrap_or_default(),
+            )
+        })
         .collect()
 }
 

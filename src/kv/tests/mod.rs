@@ -3,6 +3,7 @@
 mod collections;
 mod databases;
 pub(super) mod reference_model;
+mod ropes;
 pub(super) mod scripts;
 mod sizes;
 pub(super) mod waiting_read;

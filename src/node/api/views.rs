@@ -10,7 +10,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, LazyLock};
 use std::{fmt, thread};
 
-use crate::kv::{DbIndex, History, Store, View};
+use crate::kv::{DbIndex, History, Read, Store, View};
 use crate::node::feeds::Feeds;
 
 /// A view this many changes old is freed in the background. Each change may have replaced dozens of adjacent records.
@@ -25,9 +25,15 @@ pub(crate) struct Views {
 
 impl Views {
     pub fn take(&self, store: &Store, db: DbIndex, feeds: &Feeds) -> HeldView {
+        self.take_for(None, store, db, feeds)
+    }
+
+    /// Takes a view for a read that is too large for the event loop.
+    pub fn take_for(&self, read: Option<Read>, store: &Store, db: DbIndex, feeds: &Feeds) -> HeldView {
         HeldView {
             view: Box::new(store.view().select(db)),
             source: Arc::new(Source {
+                read,
                 feeds: feeds.clone(),
                 age: Arc::clone(&self.age),
                 taken_at: self.age.load(Ordering::Relaxed),
@@ -54,6 +60,7 @@ pub struct HeldView {
 }
 
 struct Source {
+    read: Option<Read>,
     feeds: Feeds,
     /// See [`Views`].
     age: Arc<AtomicUsize>,
@@ -67,6 +74,11 @@ impl HeldView {
             view: self.view.clone(),
             source: Arc::clone(&self.source),
         }
+    }
+
+    /// The read that got this view in place of a reply.
+    pub(crate) fn read(&self) -> Option<&Read> {
+        self.source.read.as_ref()
     }
 
     /// Reads the node's feed history, which may be ahead of the view. See [`Feeds::with_history`].

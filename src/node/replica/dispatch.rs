@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Replica;
-use crate::kv::{self, Code, DbIndex, Reply, User};
+use crate::kv::{self, Code, DbIndex, Reply};
 use crate::node::api::{
     Answers, AnyBatch, AnyOperation, InFlight, Operation, Outcome, ReadMode, Stage, Stamp, Submission, Task,
     Tasks,
@@ -108,12 +108,9 @@ impl<C> Replica<C> {
             Operation::Write(command) => {
                 self.write(Arc::new(kv::Write::from(command).in_database(db)), local, host)
             }
-            Operation::Query(query, mode) => self.query(
-                ReadKind::Read(kv::Read::Base(query), db, User::ANONYMOUS),
-                mode,
-                local,
-                in_flight,
-            ),
+            Operation::Query(query, mode) => {
+                self.query(ReadKind::Query(kv::Read::Base(query), db), mode, local, in_flight)
+            }
             Operation::View(mode) => self.query(ReadKind::View(db), mode, local, in_flight),
             Operation::Feed { prefix, from, mode } => match from {
                 Some(revision) if revision <= self.cx.store.applied() => {

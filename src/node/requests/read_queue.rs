@@ -34,7 +34,8 @@ impl Read {
     /// The key whose value is requested.
     pub fn key(&self) -> Option<&Bytes> {
         match &self.kind {
-            ReadKind::Read(kv::Read::Base(Query::Get(key)), DbIndex::ZERO, _) => Some(key),
+            ReadKind::Read(kv::Read::Base(Query::Get(key)), DbIndex::ZERO, _)
+            | ReadKind::Query(kv::Read::Base(Query::Get(key)), DbIndex::ZERO) => Some(key),
             _ => None,
         }
     }
@@ -43,6 +44,8 @@ impl Read {
 #[derive(Debug)]
 pub enum ReadKind {
     Read(kv::Read, DbIndex, User),
+    /// From the public API, whose caller expects a reply however large it is.
+    Query(kv::Read, DbIndex),
     View(DbIndex),
     /// A change feed for a prefix: from now on, or from a revision that this node has not reached.
     Feed(DbIndex, Bytes, Option<u64>),

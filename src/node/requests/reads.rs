@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::admission::unavailable;
 use super::inline_reads::InlineReads;
 use super::read_queue::{Read, ReadKind, ReadQueue, WriteProgress};
-use crate::kv::{Code, DbIndex, LOOKUP_BATCH_SIZE, Reply};
+use crate::kv::{Budget, Code, DbIndex, LOOKUP_BATCH_SIZE, Reply, User};
 use crate::node::api::{Outcome, ReadMode, Views};
 use crate::node::context::{Context, Local};
 use crate::node::feeds::{Feeds, Freshness};
@@ -94,10 +94,10 @@ impl Reads {
         let mut reads = self.queue.take_ready(Index(cx.store.applied()), writes);
         while !reads.is_empty() {
             let batch = ..reads.len().min(LOOKUP_BATCH_SIZE);
-            let mut values = cx.store.get_many(reads.range(batch).filter_map(Read::key));
+            let mut values = cx.store.get_many_shared(reads.range(batch).filter_map(Read::key));
             let mut values = values.drain(..);
             for read in reads.drain(batch) {
-                match read.key().and_then(|_| values.next()) {
+                match read.key().and_then(|_| values.next().flatten()) {
                     Some(value) => read.local.reply(value),
                     None => self.serve(cx, is_diverged, read),
                 }
@@ -135,8 +135,16 @@ impl Reads {
             ReadKind::Read(query, db, user) => {
                 match self.inline.read(cx.store.db(db), &query, &user, cx.time_ms()) {
                     Some(reply) => read.local.reply(reply),
-                    None => read.local.reply_with(self.view(cx, db)),
+                    None => {
+                        let view = self.views.take_for(Some(query), &cx.store, db, &self.feeds);
+                        read.local.reply_with(Outcome::View(view));
+                    }
                 }
+            }
+            ReadKind::Query(query, db) => {
+                let (db, budget) = (cx.store.db(db), &mut Budget::unlimited());
+                read.local
+                    .reply(db.read_within(&query, &User::ANONYMOUS, cx.time_ms(), budget));
             }
             ReadKind::View(db) => read.local.reply_with(self.view(cx, db)),
             ReadKind::Feed(db, prefix, from) => {

@@ -6,7 +6,7 @@ use triomphe::Arc;
 
 use crate::kv::Budget;
 use crate::kv::commands::prelude::*;
-use crate::kv::types::value::Value;
+use crate::kv::types::value::{Structured, Value};
 use crate::kv::types::{Collection, List, SortedSet, Table};
 
 /// Selects a variant of [`Collection`].
@@ -133,7 +133,11 @@ impl DbMut<'_> {
     fn replace<F: Family>(&mut self, key: &[u8], event: &'static str, collection: Collection) -> usize {
         let (len, exists) = (collection.len(), self.get_for_write(key).is_some());
         if len > 0 {
-            self.put_value(key, Value::Collection(Arc::new(collection)), Lifetime::default());
+            self.put_value(
+                key,
+                Value::Structured(Structured::Collection(Arc::new(collection))),
+                Lifetime::default(),
+            );
             self.notify(F::EVENTS, event, key);
         } else if exists {
             self.remove(key);

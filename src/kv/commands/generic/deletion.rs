@@ -72,7 +72,7 @@ impl WriteOp for DeleteIfEqual<'_> {
         let Some((value, _)) = db.string_for_write(self.key) else {
             return wrong_type().into();
         };
-        let equal = value == Some(self.old);
+        let equal = value.is_some_and(|value| value.equals(self.old));
         if equal {
             db.delete(self.key);
         }
@@ -85,7 +85,8 @@ impl WriteOp for DeleteIfEqual<'_> {
 
     fn finds_keys(&self, db: Db<'_>) -> bool {
         db.get(self.key)
-            .is_some_and(|record| record.string() == Some(self.old))
+            .and_then(Record::string)
+            .is_some_and(|value| value.equals(self.old))
     }
 }
 
@@ -131,8 +132,8 @@ fn get_expire<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 }
 
 impl WriteOp for GetExpire<'_> {
-    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
-        Cost::NONE
+    fn cost(&self, db: Db<'_>, _: bool) -> Cost {
+        Cost::new(0, db.get(self.key).map_or(0, Record::copied_bytes))
     }
 
     fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
@@ -142,6 +143,7 @@ impl WriteOp for GetExpire<'_> {
             return Reply::error(Code::Err, "invalid expire time in 'getex' command");
         }
         let value = value_or_nil(db.get_for_write(key));
+        db.count_work(db.get(key).map_or(0, Record::copied_bytes) as u64);
         match at_ms.flatten() {
             _ if !matches!(value, Reply::Value(_)) => {}
             Some(at_ms) => db.expire_at(key, at_ms),

@@ -1,6 +1,10 @@
 //! `SORT`, for lists, sets and sorted sets.
 
+use std::borrow::Cow;
+
+use crate::kv::Text;
 use crate::kv::commands::collections::prelude::*;
+use crate::kv::keyspace::Record;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const SORT: &'static [Self] = &[
@@ -85,7 +89,7 @@ impl Options {
         db: Db<'a>,
         key: &[u8],
         budget: &mut Budget,
-    ) -> Result<Vec<Option<&'a [u8]>>, Error> {
+    ) -> Result<Vec<Option<Cow<'a, [u8]>>>, Error> {
         let Some(collection) = db.any_collection(key)? else {
             return Ok(Vec::new());
         };
@@ -113,7 +117,7 @@ impl Options {
             .take(to_usize(count))
         {
             if self.gets.is_empty() {
-                results.push(Some(element));
+                results.push(Some(element.into()));
             }
             for pattern in &self.gets {
                 results.push(look_up(db, pattern, element, budget)?);
@@ -127,10 +131,12 @@ impl Options {
         let text = match &self.by {
             _ if self.unsorted => None,
             Some(pattern) => look_up(db, pattern, element, budget)?,
-            None => Some(element),
+            None => Some(element.into()),
         };
-        match text.unwrap_or_default() {
-            _ if self.alpha => Ok(SortKey::Text(text)),
+        if self.alpha {
+            return Ok(SortKey::Text(text));
+        }
+        match text.as_deref().unwrap_or_default() {
             [] => Ok(SortKey::Number(Score::default())),
             number => Score::parse(number.trim_ascii_start())
                 .map(SortKey::Number)
@@ -142,7 +148,7 @@ impl Options {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum SortKey<'a> {
     Number(Score),
-    Text(Option<&'a [u8]>),
+    Text(Option<Cow<'a, [u8]>>),
 }
 
 /// Resolves `#` to the element, `a*b` to a string, and `a*b->field` to the field of a hash.
@@ -151,12 +157,12 @@ fn look_up<'a>(
     pattern: &[u8],
     element: &'a [u8],
     budget: &mut Budget,
-) -> Result<Option<&'a [u8]>, Error> {
+) -> Result<Option<Cow<'a, [u8]>>, Error> {
     budget.lookup(pattern)?;
     budget.visit(element)?;
     let mut parts = pattern.splitn(2, |byte| *byte == b'*');
     let (Some(prefix), Some(rest)) = (parts.next(), parts.next()) else {
-        return Ok((pattern == b"#").then_some(element));
+        return Ok((pattern == b"#").then_some(element.into()));
     };
     let arrow = memchr::memmem::find(rest, b"->").filter(|at| at + 2 < rest.len());
     let (suffix, field) = rest.split_at(arrow.unwrap_or(rest.len()));
@@ -165,10 +171,18 @@ fn look_up<'a>(
         Some(field) => db
             .collection::<Hashes>(&key)
             .ok()
-            .and_then(|hash| hash.get(field)),
-        None => db.get(&key).and_then(|record| record.string()).map(Bytes::as_ref),
+            .and_then(|hash| hash.get(field))
+            .map(Cow::Borrowed),
+        None => db.get(&key).and_then(Record::string).map(|string| match string {
+            Text::Flat(string) => Cow::Borrowed(string.as_ref()),
+            Text::Rope(rope) => Cow::Owned(rope.to_bytes().into()),
+        }),
     };
-    budget.visit(value.unwrap_or_default())?;
+    if let Some(Cow::Owned(copy)) = &value {
+        // The copies are held until the command ends, like a reply.
+        budget.output(copy.len())?;
+    }
+    budget.visit(value.as_deref().unwrap_or_default())?;
     Ok(value)
 }
 
@@ -176,7 +190,7 @@ impl CollectionRead for Sort {
     fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         let results = self.options.evaluate(db, &self.key, budget)?.into_iter();
         results
-            .map(|result| budget.value_or_nil(result))
+            .map(|result| budget.value_or_nil(result.as_deref()))
             .collect::<Result<_, _>>()
             .map(Reply::List)
     }
@@ -196,12 +210,16 @@ impl CollectionWrite for SortStore {
         if let Some(error) = Scope::Key(&self.to).key_error(db.read().store().size_limits()) {
             return Ok(error);
         }
-        let results = self.options.evaluate(db.read(), &self.key, budget)?.into_iter();
-        let elements: Vec<_> = results.map(Option::unwrap_or_default).collect();
+        let results = self.options.evaluate(db.read(), &self.key, budget)?;
+        let elements: Vec<_> = results
+            .iter()
+            .map(|result| result.as_deref().unwrap_or_default())
+            .collect();
         elements
             .iter()
             .try_for_each(|element| budget.insert(element, &[]))?;
         let list = List::from_elements(&elements);
+        drop(results);
         db.put_result::<Lists>(&self.to, "sortstore", list, budget)
     }
 }

@@ -56,7 +56,7 @@ fn increment<A: Parsed>(args: &Args<'_>, by: i64) -> A {
 impl WriteOp for Increment<'_> {
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
         let old = db.overwritten(self.key, is_next);
-        let sum = old.and_then(|old| parse_integer(old.string()?)?.checked_add(*self.by));
+        let sum = old.and_then(|old| parse_integer(old.string()?.flat()?)?.checked_add(*self.by));
         // The longest number is -9223372036854775808.
         let length = sum.map_or(20, |sum| sum.to_string().len());
         Cost::new(db.put_growth(self.key, length, is_next), 0).with_source(Source::Computed)
@@ -67,7 +67,7 @@ impl WriteOp for Increment<'_> {
         let Some((old, kept)) = db.string_for_write(key) else {
             return wrong_type().into();
         };
-        let Some(number) = old.map_or(Some(0), |old| parse_integer(old)) else {
+        let Some(number) = old.map_or(Some(0), |old| parse_integer(old.flat()?)) else {
             return Reply::error(Code::Err, "value is not an integer or out of range");
         };
         let Some(sum) = number.checked_add(by) else {
@@ -90,7 +90,7 @@ impl WriteOp for IncrementFloat<'_> {
         let Some((old, kept)) = db.string_for_write(key) else {
             return wrong_type().into();
         };
-        match sum_of_floats(old, by) {
+        match sum_of_floats(old.map(Text::to_bytes).as_ref(), by) {
             Ok(sum) => {
                 let sum = Bytes::from(sum.to_string());
                 db.put(key, &sum, kept);

@@ -2,7 +2,10 @@
 
 pub(in crate::kv) mod counters;
 
+use std::ops::Range;
+
 use super::prelude::*;
+use crate::kv::Budget;
 use crate::kv::commands::generic::expiry::{expiry_unit, new_expiry, positive_moment};
 use crate::kv::commands::leases::lease_id;
 use crate::kv::keyspace::copy_or_nil;
@@ -89,29 +92,49 @@ operations! {
     }
 }
 
+/// Pays for copying a rope. Other strings are shared or short.
+fn pay_for_copy(record: Option<&Record>, budget: &mut Budget) -> Result<(), Error> {
+    match record.map_or(0, Record::copied_bytes) {
+        0 => Ok(()),
+        bytes => budget.output(bytes),
+    }
+}
+
 impl ReadOp for Get<'_> {
     #[inline]
     fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
         copy_or_nil(db.get(self.key))
     }
+
+    #[inline]
+    fn execute_within(&self, db: Db<'_>, _: &User, _: u64, budget: &mut Budget) -> Reply {
+        let record = db.get(self.key);
+        pay_for_copy(record, budget).map_or_else(Reply::Error, |()| copy_or_nil(record))
+    }
 }
 
 impl ReadOp for MultiGet<'_> {
-    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
-        // As in Redis, a collection reads as absent.
-        let string = |key: &Bytes| db.get(key)?.string().cloned().map(Reply::Value);
-        Reply::List(
-            self.keys
-                .iter()
-                .map(|key| string(key).unwrap_or(Reply::Nil))
-                .collect(),
-        )
+    fn execute(&self, db: Db<'_>, user: &User, now_ms: u64) -> Reply {
+        self.execute_within(db, user, now_ms, &mut Budget::unlimited())
+    }
+
+    fn execute_within(&self, db: Db<'_>, _: &User, _: u64, budget: &mut Budget) -> Reply {
+        let mut replies = Vec::with_capacity(self.keys.len());
+        for record in self.keys.iter().map(|key| db.get(key)) {
+            if let Err(error) = pay_for_copy(record, budget) {
+                return error.into();
+            }
+            // As in Redis, a collection reads as absent.
+            let string = record.and_then(Record::string);
+            replies.push(string.map_or(Reply::Nil, |string| Reply::Value(string.to_bytes())));
+        }
+        Reply::List(replies)
     }
 }
 
 impl ReadOp for Length<'_> {
     fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
-        string_of(db.get(self.key)).map_or_else(Reply::Error, |value| integer(value.map_or(0, Bytes::len)))
+        string_of(db.get(self.key)).map_or_else(Reply::Error, |value| integer(value.map_or(0, Text::len)))
     }
 }
 
@@ -122,17 +145,31 @@ fn get_range<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 }
 
 impl ReadOp for Slice<'_> {
-    fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
-        match string_of(db.get(self.key)) {
-            Ok(value) => Reply::Value(slice(value.cloned().unwrap_or_default(), *self.start, *self.end)),
-            Err(error) => error.into(),
-        }
+    fn execute(&self, db: Db<'_>, user: &User, now_ms: u64) -> Reply {
+        self.execute_within(db, user, now_ms, &mut Budget::unlimited())
+    }
+
+    fn execute_within(&self, db: Db<'_>, _: &User, _: u64, budget: &mut Budget) -> Reply {
+        let part = string_of(db.get(self.key)).and_then(|string| match string {
+            None => Ok(Bytes::new()),
+            Some(Text::Flat(string)) => Ok(slice(string.clone(), *self.start, *self.end)),
+            Some(Text::Rope(rope)) => {
+                let range = slice_range(rope.len(), *self.start, *self.end);
+                budget.output(range.len()).map(|()| rope.copy(range))
+            }
+        });
+        part.map_or_else(Reply::Error, Reply::Value)
     }
 }
 
-/// The substring that `GETRANGE` returns. As in Redis, both ends are inclusive and are clamped to the value.
+/// The substring that `GETRANGE` returns.
 pub(crate) fn slice(value: Bytes, start: i64, end: i64) -> Bytes {
-    let length = value.len() as i64;
+    value.slice(slice_range(value.len(), start, end))
+}
+
+/// As in Redis, both ends are inclusive and are clamped to the value.
+fn slice_range(length: usize, start: i64, end: i64) -> Range<usize> {
+    let length = length as i64;
     let from_start = |at: i64| {
         if at < 0 {
             at.saturating_add(length).max(0)
@@ -143,9 +180,9 @@ pub(crate) fn slice(value: Bytes, start: i64, end: i64) -> Bytes {
     let (first, last) = (from_start(start), from_start(end).min(length - 1));
     // Reversed negative indexes give an empty string, even if both are clamped to 0.
     if first > last || (start < 0 && end < 0 && start > end) {
-        return Bytes::new();
+        return 0..0;
     }
-    value.slice(first as usize..=last as usize)
+    first as usize..last as usize + 1
 }
 
 #[derive(Default)]
@@ -339,7 +376,7 @@ impl Condition {
             Condition::Always => true,
             Condition::IfAbsent => old.is_none(),
             Condition::IfPresent => old.is_some(),
-            Condition::IfEqual(value) => old.is_some_and(|record| record.string() == Some(value)),
+            Condition::IfEqual(value) => old.and_then(Record::string).is_some_and(|old| old.equals(value)),
             Condition::IfRevision(revision) => {
                 old.map_or(0, |record| record.revision().max(swapped_at)) == *revision
             }
@@ -411,21 +448,21 @@ impl WriteOp for Append<'_> {
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
         let exists = db.overwritten(self.key, is_next).is_some();
         let growth = self.value.len() + if exists { 0 } else { self.key.len() };
-        Cost::new(growth, db.length(self.key) + self.value.len())
+        let length = self.value.len();
+        let processed = db.rope_write_bytes(self.key, 0, length);
+        Cost::new(growth, processed.unwrap_or_else(|| db.length(self.key) + length))
     }
 
     fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         let (key, value, max_bytes) = (self.key, self.value, db.read().store().size_limits().value_bytes);
-        let Some((old, kept)) = db.string_for_write(key) else {
+        let Some((old, _)) = db.string_for_write(key) else {
             return wrong_type().into();
         };
-        let old = old.map_or(&[][..], Bytes::as_ref);
-        let length = old.len() + value.len();
-        if length > max_bytes {
+        let offset = old.map_or(0, Text::len);
+        if offset + value.len() > max_bytes {
             return value_too_long(max_bytes);
         }
-        let whole = Bytes::from([old, value].concat());
-        db.put(key, &whole, kept);
+        let length = db.write_range(key, offset, value);
         db.notify(EventClass::String, "append", key);
         integer(length)
     }
@@ -448,31 +485,27 @@ impl WriteOp for SetRange<'_> {
             // The command fails and writes nothing.
             return Cost::new(0, processed);
         }
+        let processed = db
+            .rope_write_bytes(self.key, start, self.value.len())
+            .unwrap_or(processed);
         Cost::new(db.put_growth(self.key, end, is_next), processed)
     }
 
     fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
         let (key, value, offset) = (self.key, self.value, *self.offset);
         let max_bytes = db.read().store().size_limits().value_bytes;
-        let Some((old, kept)) = db.string_for_write(key) else {
+        let Some((old, _)) = db.string_for_write(key) else {
             return wrong_type().into();
         };
-        let old = old.map_or(&[][..], Bytes::as_ref);
         if value.is_empty() {
-            return integer(old.len());
+            return integer(old.map_or(0, Text::len));
         }
         let start = usize::try_from(offset).unwrap_or(usize::MAX);
         let end = start.saturating_add(value.len());
         if end > max_bytes {
             return value_too_long(max_bytes);
         }
-        let mut whole = old.to_vec();
-        whole.resize(old.len().max(end), 0);
-        if let Some(part) = whole.get_mut(start..end) {
-            part.copy_from_slice(value);
-        }
-        let length = whole.len();
-        db.put(key, &Bytes::from(whole), kept);
+        let length = db.write_range(key, start, value);
         db.notify(EventClass::String, "setrange", key);
         integer(length)
     }

@@ -27,7 +27,7 @@ use crate::kv::keyspace::Record;
 use crate::kv::keyspace::SHARE_FROM_BYTES;
 use crate::kv::keyspace::changes::{Change, Changes};
 use crate::kv::keyspace::key::Key;
-use crate::kv::{Code, Error, Store};
+use crate::kv::{Code, Error, Store, Text};
 use pages::{Kind, Pages, Recorded};
 
 /// The number of events kept, not counting the oldest revision.
@@ -115,6 +115,7 @@ impl From<Recorded<'_>> for Event {
         let what = match recorded.kind {
             Kind::Set(value) => What::Set(key, Bytes::copy_from_slice(value)),
             Kind::SetLarge(value) => What::Set(key, value.clone()),
+            Kind::SetRope(rope, _) => What::Set(key, rope.to_bytes()),
             Kind::Collection => What::Collection(key),
             Kind::Delete => What::Delete(key),
             Kind::Expire => What::Expire(key),
@@ -224,8 +225,9 @@ impl History {
         /// The event for a key that arrives with this record.
         fn written(record: &Record) -> Kind<'_> {
             match record.string() {
-                Some(value) if value.len() >= SHARE_FROM_BYTES => Kind::SetLarge(value),
-                Some(value) => Kind::Set(value),
+                Some(Text::Rope(rope)) => Kind::SetRope(rope, rope.len()),
+                Some(Text::Flat(value)) if value.len() >= SHARE_FROM_BYTES => Kind::SetLarge(value),
+                Some(Text::Flat(value)) => Kind::Set(value),
                 None => Kind::Collection,
             }
         }
@@ -237,6 +239,7 @@ impl History {
                     (key, Kind::Set(value))
                 }
                 Change::SetLarge(key, value) => (key, Kind::SetLarge(value)),
+                Change::SetRope(key, rope, new_bytes) => (key, Kind::SetRope(rope, *new_bytes)),
                 Change::Collection(key) => (key, Kind::Collection),
                 Change::Delete(key) => (key, Kind::Delete),
                 Change::Expire(key) => (key, Kind::Expire),
@@ -352,7 +355,7 @@ impl History {
             }
             cursor.skip_to(sequence + 1, event.revision);
             if event.db == cursor.db && event.key.starts_with(prefix) {
-                bytes += event.bytes();
+                bytes += event.read_bytes();
                 cursor.shown += 1;
                 out.push(event.into());
             }

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use triomphe::Arc;
 
+use crate::base::rope::Rope;
 use crate::base::sizes::VALUE_MAX_BYTES;
 use crate::kv::DbIndex;
 
@@ -34,6 +35,8 @@ pub(super) enum Kind<'a> {
     Set(&'a [u8]),
     /// A value that is shared with the map.
     SetLarge(&'a Bytes),
+    /// With the memory that the rope does not share with its last version.
+    SetRope(&'a Arc<Rope>, usize),
     Collection,
     Delete,
     Expire,
@@ -44,6 +47,7 @@ impl Kind<'_> {
         match self {
             Kind::Set(value) => value.len(),
             Kind::SetLarge(value) => value.len(),
+            Kind::SetRope(_, new_bytes) => *new_bytes,
             Kind::Collection | Kind::Delete | Kind::Expire => 0,
         }
     }
@@ -53,6 +57,14 @@ impl Recorded<'_> {
     /// Whether the key was deleted or has expired.
     pub(crate) fn is_removal(&self) -> bool {
         matches!(self.kind, Kind::Delete | Kind::Expire)
+    }
+
+    /// An upper bound on its size once a reader has its value in one piece.
+    pub(super) fn read_bytes(&self) -> usize {
+        match self.kind {
+            Kind::SetRope(rope, _) => self.bytes() + rope.len(),
+            _ => self.bytes(),
+        }
     }
 
     /// Its size in memory.
@@ -78,6 +90,8 @@ enum SlotKind {
     Set,
     /// With the value's index in `large`.
     SetLarge(u32),
+    /// With the index in `ropes`.
+    SetRope(u32),
     Collection,
     Delete,
     Expire,
@@ -90,6 +104,7 @@ struct Page {
     slots: Vec<Slot>,
     text: Vec<u8>,
     large: Vec<Bytes>,
+    ropes: Vec<(Arc<Rope>, usize)>,
     bytes: usize,
     /// The part of `bytes` that is beyond [`ORDINARY_VALUE_BYTES`].
     oversize_bytes: usize,
@@ -109,6 +124,10 @@ impl Page {
             Kind::SetLarge(value) => {
                 self.large.push(value.clone());
                 SlotKind::SetLarge(self.large.len() as u32 - 1)
+            }
+            Kind::SetRope(rope, new_bytes) => {
+                self.ropes.push((rope.clone(), new_bytes));
+                SlotKind::SetRope(self.ropes.len() as u32 - 1)
             }
             Kind::Collection => SlotKind::Collection,
             Kind::Delete => SlotKind::Delete,
@@ -132,6 +151,10 @@ impl Page {
         let kind = match slot.kind {
             SlotKind::Set => Kind::Set(self.text.get(slot.after_key..end)?),
             SlotKind::SetLarge(number) => Kind::SetLarge(self.large.get(number as usize)?),
+            SlotKind::SetRope(number) => {
+                let (rope, new_bytes) = self.ropes.get(number as usize)?;
+                Kind::SetRope(rope, *new_bytes)
+            }
             SlotKind::Collection => Kind::Collection,
             SlotKind::Delete => Kind::Delete,
             SlotKind::Expire => Kind::Expire,
@@ -190,9 +213,10 @@ impl Pages {
         self.pages.front().map_or(self.end, |page| page.first)
     }
 
-    /// The size of all events, including shared values.
+    /// An upper bound on the size of all events, with each value in one piece.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        let versions = self.pages.iter().flat_map(|page| &page.ropes);
+        self.bytes + versions.map(|(rope, _)| rope.len()).sum::<usize>()
     }
 
     /// Appends an event. A new page starts only when the last one is full and the revision changes.
@@ -206,8 +230,8 @@ impl Pages {
         if let Some(page) = self.pages.back_mut() {
             let page = Arc::make_mut(page);
             page.push(event);
-            if let Kind::SetLarge(value) = event.kind {
-                let oversize_bytes = value.len().saturating_sub(ORDINARY_VALUE_BYTES);
+            if let Kind::SetLarge(_) | Kind::SetRope(..) = event.kind {
+                let oversize_bytes = event.kind.value_len().saturating_sub(ORDINARY_VALUE_BYTES);
                 page.oversize_bytes += oversize_bytes;
                 self.oversize_bytes += oversize_bytes;
             }

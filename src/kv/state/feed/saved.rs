@@ -121,9 +121,14 @@ impl History {
 }
 
 fn put_event(out: &mut Vec<u8>, event: Recorded<'_>) {
+    let whole;
     let (tag, value) = match event.kind {
         Kind::Set(value) => (SET, Some(value)),
         Kind::SetLarge(value) => (SET, Some(value.as_ref())),
+        Kind::SetRope(rope, _) => {
+            whole = rope.to_bytes();
+            (SET, Some(whole.as_ref()))
+        }
         Kind::Collection => (COLLECTION, None),
         Kind::Delete => (DELETE, None),
         Kind::Expire => (EXPIRE, None),

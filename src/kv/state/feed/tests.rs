@@ -301,7 +301,7 @@ fn follow(mut rng: Rng) {
         while reader.read_some(&world.history) {}
         let keys: BTreeMap<_, _> = view
             .all()
-            .map(|(key, record)| (key.as_slice().to_vec(), record.string().unwrap().clone()))
+            .map(|(key, record)| (key.as_slice().to_vec(), record.string().unwrap().to_bytes()))
             .filter(|(key, _)| key.starts_with(reader.prefix.as_bytes()))
             .collect();
         assert_eq!(reader.keys, keys);

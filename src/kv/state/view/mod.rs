@@ -21,7 +21,7 @@ use crate::kv::state::script_cache::CachedScript;
 use crate::kv::state::settings::Settings;
 use crate::kv::state::store::state_hash;
 use crate::kv::state::timed::{Timed, weigh};
-use crate::kv::{DbIndex, FeatureLevel, Store, ValueType};
+use crate::kv::{DbIndex, FeatureLevel, Store, Text, ValueType};
 
 /// An O(1) copy of the state after one entry. It keeps overwritten data alive, so drop it promptly, and drop a large
 /// one in the background. Its scans read database 0.
@@ -42,7 +42,7 @@ pub struct View {
     cluster_id: Option<[u8; 16]>,
     bytes: u64,
     hash: u64,
-    pub(in crate::kv) has_collections: bool,
+    pub(in crate::kv) has_structured_values: bool,
 }
 
 /// The keys of one database in a view.
@@ -109,7 +109,7 @@ impl View {
             cluster_id: store.cluster_id,
             bytes: store.bytes(),
             hash: store.hash(),
-            has_collections: store.databases.iter().any(|(_, keys)| keys.collections_len() > 0),
+            has_structured_values: store.databases.iter().any(|(_, keys)| keys.structured_len() > 0),
         }
     }
 
@@ -122,7 +122,7 @@ impl View {
             .map(|(key, record)| {
                 (
                     Bytes::copy_from_slice(key.as_slice()),
-                    record.string().cloned().unwrap_or_default(),
+                    record.string().map(Text::to_bytes).unwrap_or_default(),
                 )
             })
             .take(limit.unwrap_or(usize::MAX))
@@ -138,8 +138,9 @@ impl View {
         mut visit: impl FnMut(&[u8], &Bytes) -> bool,
     ) -> Option<Scan> {
         let empty = Bytes::new();
-        self.visit_typed(scan, keys_max, |key, _, string| {
-            visit(key, string.unwrap_or(&empty))
+        self.visit_typed(scan, keys_max, |key, _, string| match string {
+            Some(Text::Rope(rope)) => visit(key, &rope.to_bytes()),
+            string => visit(key, string.and_then(Text::flat).unwrap_or(&empty)),
         })
     }
 
@@ -148,7 +149,7 @@ impl View {
         &self,
         scan: &Scan,
         keys_max: usize,
-        mut visit: impl FnMut(&[u8], ValueType, Option<&Bytes>) -> bool,
+        mut visit: impl FnMut(&[u8], ValueType, Option<Text<'_>>) -> bool,
     ) -> Option<Scan> {
         let mut left = scan.limit;
         let mut on = true;
