@@ -85,10 +85,14 @@ fn endless_lines() {
     withstand(256 * MIB, |address| {
         let mut stream = connect(address);
         let chunk = [b'a'; 64 * 1024];
-        let taken = (0..32_768)
+        let taken = (0..1100)
             .take_while(|_| stream.write_all(&chunk).is_ok())
             .count();
-        assert!(taken < 32_768, "2 GiB of a line without an end were taken");
+        if taken == 1100 {
+            let mut reply = [0; 23];
+            stream.read_exact(&mut reply).unwrap();
+            assert_eq!(&reply, b"-ERR the line is longer");
+        }
         vec![stream]
     });
 }

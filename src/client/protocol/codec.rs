@@ -29,6 +29,9 @@ use telnet::Decline;
 /// The largest request that is skipped. A longer one closes the connection, as it does in Redis.
 pub(super) const SKIPPED_MAX_BYTES: usize = 1 << 30;
 
+/// How much of a skipped line is searched for its command name.
+const LINE_START_BYTES: usize = 1024;
+
 /// No command has a longer name.
 pub(super) const NAME_MAX_BYTES: usize = 32;
 
@@ -210,8 +213,8 @@ impl Codec {
         let message = format!("the line is longer than {max} bytes ({set_by})");
         let is_complete = complete.is_some();
         let text = complete.unwrap_or_else(|| self.editor.abandon(buffer));
-        // Only this much has certainly arrived, so the result does not depend on read boundaries.
-        let start = text.get(..max).unwrap_or(&text);
+        // This much has certainly arrived, so the result does not depend on read boundaries.
+        let start = text.get(..max.min(LINE_START_BYTES)).unwrap_or(&text);
         if !self.limits.skips_oversized || line::is_http(start) {
             return Err(ProtocolError::line(message));
         }
