@@ -14,7 +14,7 @@ use super::budget::Budget;
 pub(crate) const LARGE_BYTES: usize = 1 << 20;
 
 /// The total size of the large writes that a node has in flight, unless a single one is larger.
-const IN_FLIGHT_MAX_BYTES: u32 = 32 << 20;
+const IN_FLIGHT_MAX_BYTES: u32 = 16 << 20;
 
 #[derive(Debug)]
 pub(crate) struct LargeRequests {
