@@ -85,9 +85,7 @@ fn endless_lines() {
     withstand(256 * MIB, |address| {
         let mut stream = connect(address);
         let chunk = [b'a'; 64 * 1024];
-        let taken = (0..1100)
-            .take_while(|_| stream.write_all(&chunk).is_ok())
-            .count();
+        let taken = (0..1100).take_while(|_| stream.write_all(&chunk).is_ok()).count();
         if taken == 1100 {
             let mut reply = [0; 23];
             stream.read_exact(&mut reply).unwrap();

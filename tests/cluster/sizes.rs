@@ -41,7 +41,10 @@ fn large_values_survive_forwarding_a_snapshot_a_restart_and_an_export() {
     let script =
         "redis.call('HSET', 'hash', 'f', redis.call('GET', 'string')) return redis.call('HGET', 'hash', 'f')";
     assert_reads(&cluster, follower, &format!("EVAL \"{script}\" 0"), &value);
-    assert_eq!(client.call("APPEND string !").unwrap(), Reply::Integer(LEN as i64 + 1));
+    assert_eq!(
+        client.call("APPEND string !").unwrap(),
+        Reply::Integer(LEN as i64 + 1)
+    );
     assert_reads(&cluster, follower, "GETRANGE string -3 -1", "ef!");
     assert_reads(&cluster, follower, "GETRANGE string 0 -2", &value);
     assert_reads(&cluster, follower, "GET string", &format!("{value}!"));
