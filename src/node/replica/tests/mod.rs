@@ -969,9 +969,9 @@ fn the_bytes_of_writes_waiting_for_a_leader_are_bounded() {
         key: "k".into(),
         value: vec![0; 4 << 20].into(),
     };
-    let mut writes = [(); 17].map(|()| world.write(other, long.clone()));
+    let mut writes = [(); 33].map(|()| world.write(other, long.clone()));
     let [waiting @ .., last] = writes.each_mut().map(answer);
-    assert_eq!(waiting, [const { None }; 16]);
+    assert_eq!(waiting, [const { None }; 32]);
     assert_eq!(code(last), Some(Code::Busy));
     world.pass(4100);
     assert_eq!(code(answer(&mut writes[0])), Some(Code::ClusterDown));
