@@ -106,3 +106,18 @@ fn a_write_that_an_old_member_could_not_receive_is_neither_forwarded_nor_logged(
         assert_eq!(world.reply(origin, Operation::Write(set("k", "v"))), Reply::Ok);
     }
 }
+
+#[test]
+fn a_large_write_and_those_behind_it_get_time_for_its_size() {
+    let (mut world, leader) = World::with_leader(3, |_| {});
+    world.pass(1100);
+    world.cut = (1..=3).filter(|id| *id != leader).collect();
+    let timeout_ms = world.machine(leader).cx.options.request_timeout_ms;
+    let pairs = vec![("k".into(), Bytes::from(vec![7; 12 << 20]))];
+    let mut inboxes = [Command::MultiSet { pairs }, set("k", "v")]
+        .map(|command| submit(&mut world, leader, Write::from(command).into()));
+    world.pass(timeout_ms + 900);
+    assert!(inboxes.iter_mut().all(|inbox| inbox.try_recv().is_err()));
+    world.pass(200);
+    assert!(inboxes.iter_mut().all(|inbox| inbox.try_recv().is_ok()));
+}

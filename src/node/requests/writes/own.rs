@@ -19,6 +19,10 @@ use crate::node::requests::waiters::Waiters;
 use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
 use crate::transport::CallError;
 
+/// A write gets a millisecond more than the request timeout for each [`SLOW_BYTES_PER_MS`] beyond this size.
+const TIMELY_BYTES: usize = 4 << 20;
+const SLOW_BYTES_PER_MS: usize = 8 << 10;
+
 /// How this node sends writes to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
@@ -36,6 +40,8 @@ pub struct OwnWrites {
     /// Identifies this process in the log.
     sender: u64,
     next_position: u64,
+    /// The deadline of the latest write. The next one commits after it, so it gets at least as long.
+    last_deadline: Ticks,
     mode: Mode,
     stream: Option<Outbound>,
     /// The writes that wait for an open stream. They follow those in `stream`.
@@ -53,6 +59,7 @@ impl OwnWrites {
         OwnWrites {
             sender: xxh3_64(identity.map(u64::to_le_bytes).as_flattened()),
             next_position: 0,
+            last_deadline: Ticks(0),
             mode: Mode::Tentative,
             stream: None,
             parked: ParkedWrites::new(),
@@ -133,9 +140,13 @@ impl OwnWrites {
         local: Local,
         host: &mut impl Host,
     ) -> Option<Proposal<C>> {
+        let extra_ms = write.mutation().size_hint().saturating_sub(TIMELY_BYTES) / SLOW_BYTES_PER_MS;
+        self.last_deadline = self
+            .last_deadline
+            .max(cx.request_deadline().after(extra_ms as u64));
         let pending = Pending {
             position: self.next_position,
-            deadline: cx.request_deadline(),
+            deadline: self.last_deadline,
             write,
             local,
         };
