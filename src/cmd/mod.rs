@@ -219,10 +219,24 @@ impl NodeArguments {
         Ok((login, tls))
     }
 
-    /// Connects with failover. `limit` bounds each request, including its retries.
-    async fn connect(&self, tool: &str, limit: Duration) -> Result<cli::Caller, Failure> {
+    /// Connects to a database with failover. `limit` bounds each request, including its retries.
+    async fn connect(&self, tool: &str, database: u32, limit: Duration) -> Result<cli::Caller, Failure> {
         let (login, tls) = self.credentials(tool)?;
-        Ok(cli::Caller::connect(self.addr.clone(), tls, login, limit, false).await?)
+        Ok(cli::Caller::connect(self.addr.clone(), tls, login, database, limit, false).await?)
+    }
+}
+
+/// The database of a tool that reads or writes keys.
+#[derive(Debug, Args)]
+struct DatabaseArgument {
+    /// Database number [default: 0]
+    #[arg(long, value_name = "N", env = "RAFTLINE_DB")]
+    db: Option<u32>,
+}
+
+impl DatabaseArgument {
+    fn or_zero(&self) -> u32 {
+        self.db.unwrap_or(0)
     }
 }
 

@@ -146,7 +146,9 @@ impl<'a> Load<'a> {
         let server = servers
             .get(server % servers.len().max(1))
             .context("no server given")?;
-        let connection = Connection::open(server, dial(server)?, self.plan.read_mode.as_ref())?;
+        let mut socket = dial(server)?;
+        server.select(&mut socket, self.plan.database)?;
+        let connection = Connection::open(server, socket, self.plan.read_mode.as_ref())?;
         epoll::add(
             &self.epoll,
             connection.stream.tcp(),

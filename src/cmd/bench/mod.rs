@@ -29,7 +29,7 @@ use clap::{Args, ValueEnum};
 use serde::Deserialize;
 
 use super::remote::{Affinity, Request, request};
-use super::{Failure, NodeArguments, duration, runtime, tell};
+use super::{DatabaseArgument, Failure, NodeArguments, duration, runtime, tell};
 use crate::base::sizes::VALUE_MAX_BYTES;
 use crate::base::units::{SIZE_SYNTAX, parse_size};
 use crate::net::TlsClient;
@@ -43,6 +43,8 @@ use socket::{Server, connect};
 pub(super) struct Arguments {
     #[command(flatten)]
     nodes: NodeArguments,
+    #[command(flatten)]
+    database: DatabaseArgument,
     /// Which servers receive the load
     #[arg(long, value_enum, default_value_t = Target::Named)]
     to: Target,
@@ -127,6 +129,7 @@ struct Plan {
     /// The servers to query for stage timings, with `--stages`.
     watched: Option<Vec<Server>>,
     connections: usize,
+    database: u32,
     workload: Workload,
     /// Requests in flight per connection, or total requests per second.
     pace: Pace,
@@ -211,6 +214,7 @@ fn plan(arguments: &Arguments, login: Option<Request>, tls: Option<&TlsClient>) 
         affinity,
         watched,
         connections: arguments.connections as usize,
+        database: arguments.database.or_zero(),
         workload: Workload {
             command: arguments.command,
             reads_percent: arguments.reads,

@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use bytes::{Bytes, BytesMut};
 use tokio_rustls::rustls::ClientConnection;
 
-use crate::cmd::remote::{Affinity, Decoder, Reply, Request, Skipped, encode_requests};
+use crate::cmd::remote::{Affinity, Decoder, Reply, Request, Skipped, encode_requests, request};
 use crate::cmd::warn;
 use crate::net::TlsClient;
 
@@ -61,6 +61,16 @@ impl Server {
     /// Sends one request on a new connection, and returns its reply, which must be a string.
     pub(super) fn call(&self, request: &Request) -> anyhow::Result<Bytes> {
         self.exchange(&mut self.reconnect()?, request)?.into_bytes()
+    }
+
+    /// Selects a database on a new socket. Waits for the reply, because requests that were pipelined behind a rejected
+    /// SELECT would run in database 0.
+    pub(super) fn select(&self, socket: &mut Socket, database: u32) -> anyhow::Result<()> {
+        if database != 0 {
+            self.exchange(socket, &request!["SELECT", database.to_string()])
+                .with_context(|| format!("cannot select database {database}"))?;
+        }
+        Ok(())
     }
 
     /// Logs in on a blocking socket, sends one request, and returns its reply.

@@ -18,7 +18,7 @@ use self::overdue::{Completed, Overdue};
 use super::attempts::{Attempts, Next, Outcome, Safety};
 use super::commands::{Commands, Plan};
 use super::feed::is_feed;
-use super::session::{Session, name};
+use super::session::{Session, database_of, name};
 use crate::cmd::remote::{Affinity, Link, Reply, Request, request};
 use crate::net::TlsClient;
 
@@ -27,6 +27,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for one node's reply to a retryable command before the next is tried too. Slightly longer than the
 /// default `limits.request_timeout`, within which a working node replies.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The start of the error for a connection that cannot select its database.
+const CANNOT_SELECT: &str = "cannot select database";
 
 /// A cluster and the connection to one of its nodes.
 #[derive(Debug)]
@@ -81,7 +83,8 @@ struct Tokens {
 }
 
 impl Caller {
-    /// Connects to the first address that accepts the connection and `auth`. There must be at least one address.
+    /// Connects to the first address that accepts the connection, `auth` and `database`. There must be at least one
+    /// address.
     ///
     /// # Errors
     /// No address accepts them.
@@ -89,6 +92,7 @@ impl Caller {
         addresses: Vec<String>,
         tls: Option<TlsClient>,
         auth: Option<Request>,
+        database: u32,
         limit: Duration,
         is_verbose: bool,
     ) -> Result<Caller, Unreachable> {
@@ -100,7 +104,7 @@ impl Caller {
             link: None,
             speaks_resp2: false,
             commands: Commands::default(),
-            session: Session::new(auth),
+            session: Session::new(auth, database),
             tokens: Tokens::new(),
             limit,
             attempt_limit: REPLY_TIMEOUT,
@@ -154,6 +158,11 @@ impl Caller {
         self.link.is_some()
     }
 
+    /// The current database, or `None` after a failed SELECT.
+    pub(super) fn database(&self) -> Option<u32> {
+        self.session.database()
+    }
+
     /// Whether a transaction is open on the connection.
     pub(super) fn in_transaction(&self) -> bool {
         self.session.in_transaction()
@@ -182,6 +191,19 @@ impl Caller {
         Some(Reply::error(text))
     }
 
+    /// The reply to a SELECT in a transaction, if another connection cannot select that database. The server would
+    /// queue it, fail it at EXEC, and run the commands after it in the previous database.
+    async fn reject_queued_select(&self, args: &[Bytes]) -> Option<Reply> {
+        if !self.in_transaction() || name(args) != b"SELECT" {
+            return None;
+        }
+        let Some(database) = database_of(args) else {
+            return Some(Reply::error("ERR not sent: SELECT takes one database number"));
+        };
+        let error = self.open_in(database, self.at, false, self.limit).await.err()?;
+        Some(Reply::error(format!("ERR not sent: {error}")))
+    }
+
     /// Sends a command and returns its reply, retrying as far as is safe and the time limit allows.
     ///
     /// # Errors
@@ -193,12 +215,16 @@ impl Caller {
             self.abandon();
         }
         let was_open = self.awaits_exec();
-        let (result, was_sent) = match self.reject(args) {
+        let rejection = match self.reject(args) {
+            None => self.reject_queued_select(args).await,
+            rejection => rejection,
+        };
+        let (result, was_sent) = match rejection {
             Some(reply) => (Ok(reply), false),
             None => (self.send(args).await, true),
         };
         let has_failed = matches!(result, Ok(Reply::Error(_)) | Err(_));
-        if has_failed && !was_open {
+        if has_failed && (!was_open || matches!(name(args).as_slice(), b"SELECT" | b"RESET")) {
             self.session.not_executed(&name(args));
         }
         if was_open && !self.awaits_exec() && (has_failed || !was_sent) {
@@ -424,21 +450,37 @@ impl Caller {
         with_table: bool,
         limit: Duration,
     ) -> impl Future<Output = io::Result<Completed>> + use<> {
+        self.open_in(self.session.initial_database(), at, with_table, limit)
+    }
+
+    /// Like [`Caller::open`], in the given database.
+    fn open_in(
+        &self,
+        database: u32,
+        at: usize,
+        with_table: bool,
+        limit: Duration,
+    ) -> impl Future<Output = io::Result<Completed>> + use<> {
         let address = self.addresses.get(at).cloned().unwrap_or_default();
         let (tls, affinity) = (self.tls.clone(), self.affinity.clone());
         let mut setup = Vec::new();
         setup.extend(self.session.auth().cloned());
         setup.push(request!["HELLO", "3"]);
         setup.extend(self.session.read().cloned());
+        setup.extend((database != 0).then(|| request!["SELECT", database.to_string()]));
         setup.extend(with_table.then(|| request!["COMMAND"]));
         async move {
             let mut link = Link::connect(&address, tls.as_ref(), limit.min(CONNECT_TIMEOUT)).await?;
             link.send(&[&setup[..], &[Affinity::request()]].concat()).await?;
             let mut last = Reply::Nil;
-            for _ in &setup {
+            for request in &setup {
                 last = link.receive(Some(limit)).await?;
                 if let Reply::Error(text) = &last {
-                    return Err(io::Error::other(String::from_utf8_lossy(text).into_owned()));
+                    let text = String::from_utf8_lossy(text);
+                    return Err(io::Error::other(match name(request) == b"SELECT" {
+                        true => format!("{CANNOT_SELECT} {database}: {text}"),
+                        false => text.into_owned(),
+                    }));
                 }
             }
             let info = link.receive(Some(limit)).await?;
@@ -603,6 +645,13 @@ impl fmt::Display for Unreachable {
             write!(f, "\n  {address}: {failure}")?;
         }
         // Advice about addresses would not help here.
+        if self
+            .failures
+            .iter()
+            .any(|(_, failure)| failure.starts_with(CANNOT_SELECT))
+        {
+            return Ok(());
+        }
         if self.failures.iter().any(|(_, failure)| is_auth_error(failure)) {
             return f.write_str(
                 "\nAuthentication failed. Set RAFTLINE_PASSWORD, and pass --user NAME unless the user is \
@@ -658,7 +707,7 @@ mod tests {
         };
         let client = async {
             let limit = Duration::from_secs(20);
-            let mut caller = Caller::connect(addresses, None, None, limit, false)
+            let mut caller = Caller::connect(addresses, None, None, 0, limit, false)
                 .await
                 .unwrap();
             caller.limit_attempts(Duration::from_millis(20));
@@ -681,7 +730,7 @@ mod tests {
             first.write_all(b"%0\r\n*0\r\n+no cluster\r\n").await.unwrap();
             first
         };
-        let client = Caller::connect(addresses.to_vec(), None, None, Duration::from_secs(20), false);
+        let client = Caller::connect(addresses.to_vec(), None, None, 0, Duration::from_secs(20), false);
         assert_eq!(tokio::join!(server, client).1.unwrap().address(), addresses[0]);
     }
 

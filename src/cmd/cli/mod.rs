@@ -31,7 +31,7 @@ use clap::Args;
 use tokio::runtime::Runtime;
 
 use super::remote::{REPLY_MAX_BYTES, Reply, Request};
-use super::{Failure, NodeArguments, positive_duration, runtime};
+use super::{DatabaseArgument, Failure, NodeArguments, positive_duration, runtime};
 pub(super) use caller::Caller;
 use caller::Unreachable;
 use feed::Ended;
@@ -46,6 +46,7 @@ const INPUT_MAX_BYTES: u64 = REPLY_MAX_BYTES as u64;
 Without COMMAND, reads one command per line from a prompt or standard input. Lines that start with # are comments.
 Quoting follows the line protocol: \"…\" supports \\n \\r \\t \\\" \\\\ \\xHH, and '…' supports only \\'.
 A failed line does not stop a script, but a line that cannot be sent aborts its transaction.
+After a failed SELECT, commands on keys are not sent until a SELECT succeeds.
 
 Examples:
   raftline cli                                open a prompt with history, completion and hints
@@ -60,6 +61,8 @@ Exit codes: 0 success; 1 error reply, connection failure or unfinished transacti
 pub(super) struct Arguments {
     #[command(flatten)]
     nodes: NodeArguments,
+    #[command(flatten)]
+    database: DatabaseArgument,
     /// Time limit for each command, including retries
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = positive_duration)]
     timeout: Duration,
@@ -140,6 +143,7 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
         arguments.nodes.addr,
         tls,
         login,
+        arguments.database.or_zero(),
         arguments.timeout,
         is_interactive,
     ))?;
@@ -226,7 +230,13 @@ async fn execute(caller: &mut Caller, args: &[Bytes], style: Style) -> Result<Do
             Ended::Rejected(reply) => reply,
             Ended::Unwritable(error) => return Err(error.into()),
             Ended::Unreachable(error, Some(again)) => {
-                return Err(Stop::Unreachable(anyhow!("{error}\nTo resume the feed: {again}")));
+                let place = match caller.database() {
+                    Some(0) | None => String::new(),
+                    Some(database) => format!(" in database {database}"),
+                };
+                return Err(Stop::Unreachable(anyhow!(
+                    "{error}\nTo resume the feed{place}: {again}"
+                )));
             }
             Ended::Unreachable(error, None) => return Err(error.into()),
         }

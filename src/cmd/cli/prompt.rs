@@ -121,10 +121,16 @@ impl Shell {
 
     /// The text of the prompt.
     fn prompt_text(&self) -> String {
+        let address = self.caller.address();
+        let database = match self.caller.database() {
+            Some(0) => String::new(),
+            Some(database) => format!("[{database}]"),
+            None => "[?]".into(),
+        };
         match (self.caller.is_connected(), self.caller.awaits_exec()) {
-            (_, true) => format!("{}(TX)> ", self.caller.address()),
-            (true, false) => format!("{}> ", self.caller.address()),
-            (false, false) => "not connected> ".into(),
+            (_, true) => format!("{address}{database}(TX)> "),
+            (true, false) => format!("{address}{database}> "),
+            (false, false) => format!("not connected{database}> "),
         }
     }
 

@@ -2,10 +2,13 @@
 //!
 //! A transaction and watched keys are lost with their connection. The remaining commands of the transaction must not
 //! run outside it on the next connection, and a transaction must not run without its WATCH. Such commands are rejected
-//! locally until EXEC or DISCARD. AUTH and READ are simply sent again.
+//! locally until EXEC or DISCARD. AUTH, READ and SELECT are simply sent again.
 //!
 //! The same holds for failures that the server cannot see. If a command of a transaction or a WATCH before it was never
 //! sent, EXEC is not sent either. If MULTI failed, the commands after it are held back instead of running one by one.
+//!
+//! After a SELECT that failed, or whose transaction did not run, the commands that follow are meant for a database that
+//! the connection is not in. They are rejected locally until a SELECT succeeds.
 //!
 //! The commands of a transaction are kept until EXEC, because a retry on another connection must resend all of them.
 
@@ -13,6 +16,14 @@ use bytes::Bytes;
 
 use super::input::intended_command;
 use crate::cmd::remote::{Reply, Request};
+use crate::kv::parse_integer;
+
+/// The commands that are still sent after a failed SELECT. None of them reaches a key: no transaction can start, and
+/// one that is open will not commit.
+const WITHOUT_DATABASE: &[&str] = &[
+    "SELECT", "RESET", "QUIT", "AUTH", "HELLO", "HELP", "PING", "INFO", "STATUS", "CONFIG", "RAFT",
+    "DISCARD", "UNWATCH",
+];
 
 /// The status of a transaction or a WATCH, which lasts only as long as the connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,13 +50,20 @@ pub(super) struct Session {
     auth: Option<Request>,
     /// The last READ.
     read: Option<Request>,
+    /// The database of the last SELECT that succeeded.
+    database: u32,
+    /// A later SELECT failed.
+    is_unselected: bool,
+    /// The last SELECT of a transaction. It remains after the transaction unless that ran or the user discarded it.
+    queued_database: Option<u32>,
 }
 
 impl Session {
-    /// Creates a session that starts with this AUTH request, if any.
-    pub(super) fn new(auth: Option<Request>) -> Session {
+    /// Creates a session that starts in this database, with this AUTH request, if any.
+    pub(super) fn new(auth: Option<Request>, database: u32) -> Session {
         Session {
             auth,
+            database,
             ..Session::default()
         }
     }
@@ -62,7 +80,9 @@ impl Session {
 
     /// Records that the command at the start of `line` had no effect, so that nothing that depends on it commits.
     pub(super) fn not_executed(&mut self, line: &[u8]) {
-        match (self.transaction, intended_command(line).as_slice()) {
+        let command = intended_command(line);
+        self.is_unselected |= command == b"SELECT" || command == b"RESET" && self.database != 0;
+        match (self.transaction, command.as_slice()) {
             (Held::No, b"MULTI") => self.transaction = Held::Lost,
             (Held::No, b"WATCH") | (Held::Yes, _) => self.must_abort = true,
             (Held::No | Held::Lost, _) => {}
@@ -96,6 +116,22 @@ impl Session {
         self.read.as_ref()
     }
 
+    /// The database that a new connection selects. An EXEC that is retried starts there too.
+    pub(super) fn initial_database(&self) -> u32 {
+        if self.is_unselected { 0 } else { self.database }
+    }
+
+    /// The current database, or `None` if the user meant to leave it and that failed.
+    pub(super) fn database(&self) -> Option<u32> {
+        let is_stranded = self.queued_database.is_some() && !self.awaits_exec();
+        (!self.is_unselected && !is_stranded).then_some(self.database)
+    }
+
+    /// Records that the connection is in this database.
+    fn on_selected(&mut self, database: u32) {
+        (self.database, self.is_unselected, self.queued_database) = (database, false, None);
+    }
+
     /// Records the loss of the connection, and returns a notice for the user.
     pub(super) fn lost(&mut self) -> Option<&'static str> {
         let notice = match (self.transaction, self.watch) {
@@ -116,9 +152,11 @@ impl Session {
         notice
     }
 
-    /// The reply to a command that must not be sent, because its transaction or WATCH was lost.
+    /// The reply to a command that must not be sent, because its transaction or WATCH was lost or its SELECT failed.
     pub(super) fn reject(&mut self, args: &[Bytes]) -> Option<Reply> {
         let name = name(args);
+        self.is_unselected = self.database().is_none();
+        let needs_database = || !WITHOUT_DATABASE.iter().any(|other| other.as_bytes() == name);
         match (self.transaction, name.as_slice()) {
             (Held::Yes, b"EXEC") if self.must_abort => {
                 self.end();
@@ -132,6 +170,7 @@ impl Session {
                 Some(Reply::error(text))
             }
             (Held::Lost, b"DISCARD") => {
+                self.queued_database = None;
                 self.end();
                 Some(Reply::Text(Bytes::from_static(b"OK")))
             }
@@ -146,6 +185,9 @@ impl Session {
                      will not be sent",
                 ))
             }
+            _ if self.is_unselected && needs_database() => Some(Reply::error(
+                "ERR not sent: the last SELECT did not take effect; select a database first",
+            )),
             _ => None,
         }
     }
@@ -153,7 +195,11 @@ impl Session {
     /// Updates the state from a command and its reply.
     pub(super) fn on_reply(&mut self, args: &[Bytes], reply: &Reply) {
         let is_error = matches!(reply, Reply::Error(_));
-        match name(args).as_slice() {
+        let name = name(args);
+        if !is_error {
+            self.track_database(&name, args, reply);
+        }
+        match name.as_slice() {
             // Any reply ends the transaction; only EXEC without MULTI changes nothing.
             b"EXEC" if self.transaction == Held::Yes => self.end(),
             b"EXEC" | b"DISCARD" if !is_error => self.end(),
@@ -176,6 +222,26 @@ impl Session {
         }
     }
 
+    /// Updates the database from a command that did not fail.
+    fn track_database(&mut self, name: &[u8], args: &[Bytes], reply: &Reply) {
+        let selected = match (name, reply) {
+            (b"SELECT", _) if self.in_transaction() => {
+                self.queued_database = database_of(args);
+                None
+            }
+            (b"SELECT", _) => database_of(args),
+            (b"EXEC", Reply::List(_)) => self.queued_database,
+            (b"DISCARD", _) => {
+                self.queued_database = None;
+                None
+            }
+            _ => None,
+        };
+        if let Some(database) = selected {
+            self.on_selected(database);
+        }
+    }
+
     fn end(&mut self) {
         self.transaction = Held::No;
         self.watch = Held::No;
@@ -183,6 +249,12 @@ impl Session {
         self.has_error = false;
         self.must_abort = false;
     }
+}
+
+/// The argument of a SELECT, if it is a valid number.
+pub(super) fn database_of(args: &[Bytes]) -> Option<u32> {
+    let [_, number] = args else { return None };
+    parse_integer(number)?.try_into().ok()
 }
 
 /// Extracts the AUTH clause of a HELLO.
@@ -317,6 +389,52 @@ mod tests {
         session.on_reply(&args("MULTI"), &ok());
         session.on_reply(&args("EXEC"), &Reply::error("EXECABORT no"));
         assert!(!session.is_bound());
+    }
+
+    #[test]
+    fn the_database_outlasts_the_connection_until_reset() {
+        let mut session = session(&["select 3"]);
+        session.lost();
+        assert_eq!((session.database(), session.initial_database()), (Some(3), 3));
+        session.on_reply(&args("RESET"), &ok());
+        assert_eq!((session.database(), session.initial_database()), (Some(0), 0));
+    }
+
+    #[test]
+    fn after_a_failed_select_no_command_on_keys_is_sent() {
+        for failed in ["SELECT 99", "select \"1", "RESET"] {
+            let mut session = session(&["SELECT 3"]);
+            session.not_executed(failed.as_bytes());
+            for line in ["FLUSHDB", "GET k", "MULTI", "ONCE t DEL k", "EVAL x 0", "FEED k"] {
+                assert!(is_rejected(&mut session, line), "{failed}: {line}");
+            }
+            assert!(!is_rejected(&mut session, "SELECT 2"));
+            session.on_reply(&args("SELECT 2"), &ok());
+            assert!(!is_rejected(&mut session, "FLUSHDB"));
+        }
+    }
+
+    #[test]
+    fn a_queued_select_takes_effect_only_if_its_transaction_runs() {
+        let queued = session(&["SELECT 1", "MULTI", "SELECT 2"]);
+        for (reply, database) in [
+            (Some(Reply::List(vec![ok()])), Some(2)),
+            (Some(Reply::Nil), None),
+            (Some(Reply::error("UNKNOWNRESULT no")), None),
+            (None, None),
+        ] {
+            let mut session = queued.clone();
+            session.on_exec_sent();
+            assert_eq!(session.initial_database(), 1);
+            if let Some(reply) = reply {
+                session.on_reply(&args("EXEC"), &reply);
+            }
+            assert_eq!(session.database(), database);
+            assert_eq!(is_rejected(&mut session, "FLUSHDB"), database.is_none());
+        }
+        let mut discarded = queued;
+        discarded.on_reply(&args("DISCARD"), &ok());
+        assert_eq!(discarded.database(), Some(1));
     }
 
     #[test]

@@ -22,7 +22,7 @@ use clap::Args;
 use rustix::process::{Signal, setsid};
 use tokio::time::sleep;
 
-use super::{Failure, NodeArguments, duration, positive_duration, runtime, warn};
+use super::{DatabaseArgument, Failure, NodeArguments, duration, positive_duration, runtime, warn};
 use job::{Exit, Job};
 use lease::Lock;
 
@@ -50,6 +50,8 @@ cannot be started; 1 other failure; 2 invalid arguments.")]
 pub(super) struct Arguments {
     #[command(flatten)]
     nodes: NodeArguments,
+    #[command(flatten)]
+    database: DatabaseArgument,
     /// How long the lock outlives a holder that has crashed; 1s to 24h
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = ttl)]
     ttl: Duration,
@@ -77,7 +79,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let Some(guard) = arguments.guard else {
             return run_guard().await.map_err(Failure::Work);
         };
-        let caller = arguments.nodes.connect("lock", REQUEST_LIMIT).await?;
+        let database = arguments.database.or_zero();
+        let caller = arguments.nodes.connect("lock", database, REQUEST_LIMIT).await?;
         let lock = Lock::new(caller, arguments.name.clone().into_vec().into(), arguments.ttl);
         run_holder(arguments, lock, guard).await.map_err(Failure::Work)
     })?;

@@ -267,7 +267,7 @@ mod tests {
         };
         let holder = async {
             let limit = Duration::from_secs(20);
-            let mut caller = Caller::connect(addresses, None, None, limit, false)
+            let mut caller = Caller::connect(addresses, None, None, 0, limit, false)
                 .await
                 .unwrap();
             let mut renewer = Renewer::new(&mut caller, 1, "job".into(), 7, &validity);

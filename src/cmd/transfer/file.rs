@@ -10,7 +10,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use clap::ValueEnum;
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::record::{Record, quoted};
 use super::tally::Tally;
@@ -146,12 +146,13 @@ fn read_lines(mut input: impl BufRead, mut sink: impl FnMut(Record) -> Result<()
     }
 }
 
-/// Checks that records fit the limits, that keys are unique, and that the chunks of a collection belong together.
+/// Checks that records fit the limits, that keys are unique in their database, and that the chunks of a collection
+/// belong together.
 struct Checker {
     unit: &'static str,
     /// The position of each key, by its hash.
     seen: HashMap<u128, u64>,
-    unfinished: Option<(Bytes, ValueType, Option<u64>, bool)>,
+    unfinished: Option<(Bytes, u32, ValueType, Option<u64>, bool)>,
 }
 
 impl Checker {
@@ -165,8 +166,10 @@ impl Checker {
 
     fn check(&mut self, record: &Record, position: u64) -> Result<()> {
         record.check_limits(SizeLimits::LATEST)?;
+        let hash = xxh3_128_with_seed(&record.key, record.database.into());
         let identity = (
             record.key.clone(),
+            record.database,
             record.kind,
             record.expires_at_ms,
             record.leased,
@@ -174,10 +177,10 @@ impl Checker {
         if let Some(expected) = &self.unfinished {
             ensure!(
                 *expected == identity,
-                "expected more of {}, with the same type and expiry",
+                "expected more of {}, with the same database, type and expiry",
                 quoted(&expected.0)
             );
-        } else if let Some(first) = self.seen.insert(xxh3_128(&record.key), position) {
+        } else if let Some(first) = self.seen.insert(hash, position) {
             bail!("the key {} is also in {} {first}", quoted(&record.key), self.unit);
         }
         self.unfinished = record.more.then_some(identity);

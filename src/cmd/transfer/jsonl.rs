@@ -18,6 +18,9 @@ const EXPIRY_MIN_MS: u64 = 100_000_000_000;
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line {
+    /// Omitted for database 0. A reader that does not know databases rejects the field, and so misplaces no key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    db: Option<u32>,
     key: Value,
     #[serde(rename = "type")]
     kind: Option<String>,
@@ -33,6 +36,7 @@ struct Line {
 pub(super) fn write(record: &Record, out: &mut impl Write) -> io::Result<()> {
     let array = |items: &[Bytes]| items.iter().map(encode).collect::<Value>();
     let line = Line {
+        db: (record.database != 0).then_some(record.database),
         key: encode(&record.key),
         kind: Some(record.kind.name().into()),
         value: match record.kind {
@@ -84,6 +88,7 @@ pub(super) fn parse(line: &[u8]) -> Result<Record> {
         );
     }
     Ok(Record {
+        database: line.db.unwrap_or(0),
         key: decode(line.key).context("invalid key")?,
         kind,
         items: items(kind, line.value).with_context(|| format!("invalid {} value", kind.name()))?,

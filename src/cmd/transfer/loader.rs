@@ -54,6 +54,8 @@ pub(super) struct Loader {
     cluster: Cluster,
     limits: &'static SizeLimits,
     policy: Policy,
+    /// The database of the batch; `None` until one is selected.
+    database: Option<u32>,
     session: i64,
     sequence: u64,
     batch: Vec<(Request, (Bytes, Step))>,
@@ -75,6 +77,7 @@ impl Loader {
             limits: cluster.read_size_limits().unwrap_or(SizeLimits::LATEST),
             cluster,
             policy,
+            database: None,
             session,
             sequence: 0,
             batch: Vec::new(),
@@ -86,7 +89,18 @@ impl Loader {
         })
     }
 
+    /// Completes the batch, and continues in this database.
+    fn select(&mut self, database: u32) -> Result<()> {
+        if self.database != Some(database) {
+            self.flush()?;
+            self.cluster.select(database)?;
+            self.database = Some(database);
+        }
+        Ok(())
+    }
+
     pub(super) fn load(&mut self, mut record: Record) -> Result<()> {
+        self.select(record.database)?;
         if let Some(ttl) = self.policy.leased_ttl.filter(|_| record.leased) {
             record.expires_at_ms = Some(unix_ms().saturating_add(ttl.as_millis() as u64));
             record.leased = false;
@@ -104,6 +118,13 @@ impl Loader {
             }
         }
         Ok(())
+    }
+
+    /// Counts a key as skipped, once for all its chunks.
+    pub(super) fn omit(&mut self, record: &Record, reason: &str) {
+        if !record.more {
+            self.tally.skip(&record.key, reason);
+        }
     }
 
     fn load_chunk(&mut self, chunk: &Record) -> Result<()> {

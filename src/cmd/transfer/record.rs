@@ -16,6 +16,7 @@ const ITEM_OVERHEAD: usize = 64;
 /// A key, or one chunk of a collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Record {
+    pub database: u32,
     pub key: Bytes,
     pub kind: ValueType,
     /// The string, the elements, alternating fields and values, or alternating members and scores.
@@ -30,6 +31,7 @@ pub(super) struct Record {
 impl Record {
     pub(super) fn new(key: Bytes, kind: ValueType, items: Vec<Bytes>) -> Record {
         Record {
+            database: 0,
             key,
             kind,
             items,

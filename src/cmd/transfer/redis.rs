@@ -1,5 +1,6 @@
 //! A running Redis server as a source. There is no failover, because its cursors are valid on one server only.
 
+use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
@@ -7,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use tokio::runtime::Runtime;
 
-use super::server::{REQUEST_LIMIT, Server};
+use super::server::{REQUEST_LIMIT, Server, databases_with_keys};
 use crate::base::address::is_address;
 use crate::base::escape::hex_digit;
 use crate::cmd::remote::{Link, Reply, Request, request};
@@ -22,7 +23,7 @@ pub(super) struct Url {
     tls: bool,
     user: Bytes,
     password: Bytes,
-    database: u32,
+    database: Option<u32>,
 }
 
 impl Url {
@@ -42,15 +43,19 @@ impl Url {
             user: decode(user)?,
             password: decode(password)?,
             database: if database.is_empty() {
-                0
+                None
             } else {
-                database.parse().ok().context(SYNTAX)?
+                Some(database.parse().ok().context(SYNTAX)?)
             },
         })
     }
 
     pub(super) fn address(&self) -> &str {
         &self.address
+    }
+
+    pub(super) fn database(&self) -> Option<u32> {
+        self.database
     }
 
     fn login(&self) -> Option<Request> {
@@ -82,6 +87,9 @@ fn percent_decode(text: &str) -> Option<Bytes> {
 pub(super) struct Redis {
     link: Link,
     runtime: Runtime,
+    selected: u32,
+    /// The databases that have keys; `None` if the server rejects `INFO`.
+    databases: Option<Vec<u32>>,
 }
 
 impl Redis {
@@ -98,36 +106,56 @@ impl Redis {
             login.as_ref(),
             REQUEST_LIMIT,
         ))?;
-        let mut redis = Redis { link, runtime };
+        let mut redis = Redis {
+            link,
+            runtime,
+            selected: 0,
+            databases: None,
+        };
         let info = redis.read(request!["INFO"])?;
         ensure!(
             info.code() != Some(b"NOAUTH"),
             "it requires a password; set REDISCLI_AUTH"
         );
-        if url.database != 0 {
-            redis
-                .read(request!["SELECT", url.database.to_string()])?
-                .into_result()?;
+        if let Some(info) = info.as_string() {
+            redis.databases = Some(databases_with_keys(info));
+            if String::from_utf8_lossy(info).contains("cluster_enabled:1") {
+                warn("this server is part of a Redis Cluster; import from each master in turn");
+            }
         }
-        warn_of_other_keys(
-            &String::from_utf8_lossy(&info.into_bytes().unwrap_or_default()),
-            url.database,
-        );
         Ok(redis)
     }
-}
 
-fn warn_of_other_keys(info: &str, selected: u32) {
-    let databases = info
-        .lines()
-        .filter_map(|line| line.strip_prefix("db")?.split_once(':')?.0.parse::<u32>().ok());
-    for other in databases.filter(|database| *database != selected) {
-        warn(format_args!(
-            "database {other} also has keys; to import it, end the URL with /{other}"
-        ));
+    /// Database 0, and the others that have keys. A proxy's `INFO` may not list any.
+    pub(super) fn databases(&self) -> BTreeSet<u32> {
+        if self.databases.is_none() {
+            warn("INFO was rejected, so only database 0 is imported; name another in the URL");
+        }
+        self.databases.iter().flatten().copied().chain([0]).collect()
     }
-    if info.contains("cluster_enabled:1") {
-        warn("this server is part of a Redis Cluster; import from each master in turn");
+
+    pub(super) fn warn_of_others(&self, imported: u32) {
+        for other in self
+            .databases
+            .iter()
+            .flatten()
+            .filter(|other| **other != imported)
+        {
+            warn(format_args!(
+                "database {other} also has keys; to import all databases, name none"
+            ));
+        }
+    }
+
+    /// Sends no SELECT to stay in database 0, because proxies reject the command.
+    pub(super) fn select(&mut self, database: u32) -> Result<()> {
+        if self.selected != database {
+            self.read(request!["SELECT", database.to_string()])?
+                .into_result()
+                .with_context(|| format!("cannot select database {database} of Redis"))?;
+            self.selected = database;
+        }
+        Ok(())
     }
 }
 

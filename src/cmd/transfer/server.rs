@@ -28,6 +28,25 @@ pub(super) trait Server {
     }
 }
 
+/// The databases that have keys, according to the text of `INFO`.
+pub(super) fn databases_with_keys(info: &[u8]) -> Vec<u32> {
+    String::from_utf8_lossy(info)
+        .lines()
+        .filter_map(|line| line.strip_prefix("db")?.split_once(':')?.0.parse().ok())
+        .collect()
+}
+
+/// Why a cluster rejected a SELECT.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unavailable {
+    /// The database does not exist, and neither does any with a higher number.
+    #[error("{0}")]
+    Missing(String),
+    /// The user is limited to other databases.
+    #[error("{0}")]
+    Denied(String),
+}
+
 pub(super) struct Cluster {
     caller: Caller,
     runtime: Runtime,
@@ -38,7 +57,7 @@ pub(super) struct Cluster {
 impl Cluster {
     pub(super) fn connect(nodes: &NodeArguments, tool: &str) -> Result<Cluster, Failure> {
         let runtime = runtime()?;
-        let mut caller = runtime.block_on(nodes.connect(tool, REQUEST_LIMIT))?;
+        let mut caller = runtime.block_on(nodes.connect(tool, 0, REQUEST_LIMIT))?;
         runtime.block_on(caller.discover_members());
         let mut cluster = Cluster {
             caller,
@@ -85,13 +104,31 @@ impl Cluster {
         self.runtime.block_on(self.caller.call(request))?.into_result()
     }
 
+    /// Continues in another database, also after a failover. If that fails, the database stays the same.
+    ///
+    /// # Errors
+    /// [`Unavailable`] if a retry would not help.
+    pub(super) fn select(&mut self, database: u32) -> Result<()> {
+        let context = || format!("cannot select database {database}");
+        let reply = self
+            .runtime
+            .block_on(self.caller.select(database))
+            .with_context(context)?;
+        let result = match (reply.code(), reply.clone().into_result()) {
+            (Some(b"ERR"), Err(error)) => Err(Unavailable::Missing(error.to_string()).into()),
+            (Some(b"NOPERM"), Err(error)) => Err(Unavailable::Denied(error.to_string()).into()),
+            (_, result) => result.map(drop),
+        };
+        result.with_context(context)
+    }
+
     pub(super) fn transact(&mut self, commands: Vec<Request>, exec: &[Bytes]) -> Result<Vec<Reply>> {
         self.runtime
             .block_on(self.caller.transact(commands, exec))?
             .into_list()
     }
 
-    /// The keys of all leases that this user may see.
+    /// The keys in the current database of all leases that this user may see.
     pub(super) fn leased_keys(&mut self) -> Result<HashSet<Bytes>> {
         let (mut keys, mut after) = (HashSet::new(), Request::new());
         loop {

@@ -63,6 +63,29 @@ fn every_format_is_read_as_editors_save_it() {
 }
 
 #[test]
+fn only_a_database_other_than_0_is_written_and_each_has_its_own_keys() {
+    let records = [0, 7].map(|database| Record {
+        database,
+        ..string("a", "1")
+    });
+    let mut text = Vec::new();
+    records
+        .iter()
+        .for_each(|record| jsonl::write(record, &mut text).unwrap());
+    let lines = [
+        r#"{"key":"a","type":"string","value":"1"}"#,
+        r#"{"db":7,"key":"a","type":"string","value":"1"}"#,
+    ];
+    assert!(str::from_utf8(&text).unwrap().lines().eq(lines));
+    assert_eq!(read(text).unwrap(), records);
+    assert!(
+        read([lines[1]; 2].join("\n"))
+            .unwrap_err()
+            .contains("also in line 1")
+    );
+}
+
+#[test]
 fn a_numeric_score_keeps_every_digit() {
     let records = read(r#"{"key":"a","type":"zset","value":{"m":0.21291890726713458}}"#).unwrap();
     assert_eq!(records[0].items[1], "0.21291890726713458");
@@ -102,6 +125,10 @@ fn partial_and_foreign_files_are_rejected() {
         (chunk, "truncated"),
         (
             &format!("{chunk}\n{}", chunk.replace("list", "set")),
+            "line 2: expected more of 'a'",
+        ),
+        (
+            &format!("{chunk}\n{}", chunk.replace('{', r#"{"db":1,"#)),
             "line 2: expected more of 'a'",
         ),
         (r#"{"header":{},"kvs":[],"more":true}"#, "--limit"),

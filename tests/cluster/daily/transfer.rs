@@ -77,7 +77,7 @@ fn all_types_survive_redis_import_export_and_import() {
     );
     expect(
         &cluster,
-        &format!("REDISCLI_AUTH=p@ss raftline import redis://{address}"),
+        &format!("REDISCLI_AUTH=p@ss raftline import redis://{address}/0"),
         0,
         &["database 2 also has keys"],
     );

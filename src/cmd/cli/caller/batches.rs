@@ -28,6 +28,12 @@ impl Caller {
         self.execute(exec, plan, true).await
     }
 
+    /// Sends SELECT. If it fails, later commands still run, in the previous database.
+    pub(in crate::cmd) async fn select(&mut self, database: u32) -> Result<Reply, Unreachable> {
+        let select = request!["SELECT", database.to_string()];
+        self.execute(&select, Plan::read_only(&select), false).await
+    }
+
     /// Pipelines reads. Those that fail are retried one by one, on any node.
     pub(in crate::cmd) async fn read_all(&mut self, reads: &[Request]) -> Result<Vec<Reply>, Unreachable> {
         let mut pipelined = Vec::new().into_iter();
