@@ -9,7 +9,7 @@ import time
 
 NODES = [(host, int(port)) for host, port in (node.rsplit(":", 1) for node in os.environ["NODES"].split(","))]
 HOST, PORT = NODES[0]
-URL = f"redis://{HOST}:{PORT}/0"
+URL, URL_1 = (f"redis://{HOST}:{PORT}/{database}" for database in (0, 1))
 DEADLINE = 60
 
 

@@ -18,6 +18,18 @@ const io = new Redis(url);
 beforeEach(() => io.flushall());
 after(() => io.disconnect());
 
+test("ioredis in database 1", async (context) => {
+  const cache = new Redis(`${url}/1`);
+  const errors = [];
+  cache.on("error", (error) => errors.push(error));
+  context.after(() => cache.disconnect());
+  await io.set("job", "queued");
+  await cache.set("page", "html");
+  assert.deepEqual([await io.keys("*"), await cache.keys("*")], [["job"], ["page"]]);
+  await cache.flushdb();
+  assert.deepEqual([await io.get("job"), await cache.dbsize(), errors], ["queued", 0, []]);
+});
+
 test("redlock", async () => {
   const lock = await new Redlock([io]).lock("job", 300000);
   await assert.rejects(new Redlock([io], { retryCount: 0 }).lock("job", 1000), Redlock.LockError);

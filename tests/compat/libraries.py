@@ -6,6 +6,8 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
+import django.conf
+import django_redis.cache
 import limits
 import redis
 import redis_lock
@@ -17,7 +19,7 @@ from django.core.cache.backends.redis import RedisCache
 from dynaconf import Dynaconf
 from dynaconf.loaders import redis_loader
 
-from common import DEADLINE, HOST, PORT, URL, wait_until
+from common import DEADLINE, HOST, PORT, URL, URL_1, wait_until
 
 client = redis.from_url(URL)
 job_ran = threading.Event()
@@ -46,6 +48,14 @@ class Libraries(unittest.TestCase):
                 _, keys, info, config = other.pipeline().set("a", 1).keys().info().config_get("timeout").execute()
                 self.assertEqual((keys, info["loading"], config), ([b"a"], 0, {"timeout": "0"}))
                 self.assertEqual(other.eval("return redis.call('scan', 0, 'match', 'a*')", 0), [b"0", [b"a"]])
+
+    def test_redis_py_sends_a_pipeline_with_a_large_value_once(self):
+        # Unlike from_url, the constructor makes a client that resends after a lost connection.
+        with redis.Redis(host=HOST, port=PORT) as resending:
+            value = b"x" * 20_000_000
+            self.assertEqual(resending.pipeline(transaction=False).incr("n").set("big", value).execute(), [1, True])
+            self.assertEqual(resending.get("n"), b"1")
+            self.assertTrue(resending.get("big") == value)
 
     def test_python_redis_lock_wakes_a_waiter(self):
         holder, waiter = (redis_lock.Lock(client, "job", expire=300) for _ in range(2))
@@ -96,11 +106,13 @@ class Libraries(unittest.TestCase):
         with Celery(broker=URL, backend=URL) as app:
 
             @app.task
-            def double(number):
-                return 2 * number
+            def multiply(value, factor):
+                return value * factor
 
             with start_worker(app, perform_ping_check=False, shutdown_timeout=DEADLINE):
-                self.assertEqual(double.delay(21).get(DEADLINE), 42)
+                self.assertTrue(multiply.delay("x", 1_500_000).get(DEADLINE) == "x" * 1_500_000)
+                self.assertTrue(multiply.delay("y" * 800_000, 1).get(DEADLINE) == "y" * 800_000)
+                self.assertEqual(multiply.delay(21, 2).get(DEADLINE), 42)
                 self.assertEqual(len(app.control.ping(timeout=DEADLINE, limit=1)), 1)
 
     def test_django_cache(self):
@@ -110,6 +122,16 @@ class Libraries(unittest.TestCase):
         self.assertEqual(cache.get_many(["a", "b"]), {"a": 2, "b": [2]})
         cache.clear()
         self.assertIsNone(cache.get("a"))
+
+    def test_django_redis_in_database_1(self):
+        django.conf.settings.configure()
+        cache = django_redis.cache.RedisCache(URL_1, {})
+        client.set("job", "queued")
+        cache.set_many({"a": 1, "b": [2]})
+        self.assertEqual(cache.get_many(["a", "b"]), {"a": 1, "b": [2]})
+        self.assertEqual(client.keys(), [b"job"])
+        cache.clear()
+        self.assertEqual((cache.get("a"), client.get("job")), (None, b"queued"))
 
 
 if __name__ == "__main__":

@@ -8,6 +8,7 @@ use raftline::kv::FeatureLevel;
 use script::{Installation, Script};
 use support::client::Reply;
 use support::cluster::Cluster;
+use support::tools::require_tool;
 use support::wait::{SOON, wait_for};
 
 /// A cluster at the feature level that scripts and collections need.
@@ -41,6 +42,13 @@ fn python_libraries() {
 #[test]
 fn node_libraries() {
     run_on_a_follower("libraries.cjs");
+}
+
+#[test]
+fn laravel() {
+    if require_tool("php") {
+        run_on_a_follower("laravel.php");
+    }
 }
 
 #[test]

@@ -38,6 +38,17 @@ class Programs(unittest.TestCase):
         self.assertIn("1 lists with 2 items", cli("--bigkeys"))
         self.assertIn("Sampled 2 keys", cli("--memkeys"))
 
+    def test_redis_cli_leaves_database_0_alone(self):
+        def in_database(number, *arguments):
+            command = ("redis-cli", "-h", HOST, "-p", str(PORT), "-n", str(number), *arguments)
+            return subprocess.check_output(command, text=True, timeout=DEADLINE, stderr=subprocess.STDOUT)
+
+        client.set("keep", 0)
+        self.assertIn("errors: 0, replies: 2", cli("--pipe", input="SELECT 1\r\nSET keep 1\r\n"))
+        self.assertEqual(in_database(1, "GET", "keep"), "1\n")
+        self.assertEqual(in_database(1, "FLUSHDB"), "OK\n")
+        self.assertEqual((in_database(1, "DBSIZE"), client.get("keep")), ("0\n", b"0"))
+
     def test_redis_cli_monitor(self):
         with running(*CLI, "MONITOR", stdout=subprocess.PIPE) as monitor:
             self.assertEqual(monitor.stdout.readline(), "OK\n")

@@ -1,4 +1,4 @@
-//! Runs the Python and JavaScript files of this directory.
+//! Runs the Python, JavaScript and PHP files of this directory.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -30,6 +30,8 @@ impl Installation {
     pub fn start(&self, name: &'static str, cluster: &Cluster, ids: &[u64]) -> Script {
         let interpreter = if name.ends_with(".py") {
             self.0.join("venv/bin/python")
+        } else if name.ends_with(".php") {
+            "php".into()
         } else {
             "node".into()
         };
