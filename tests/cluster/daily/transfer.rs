@@ -66,7 +66,7 @@ fn all_types_survive_redis_import_export_and_import() {
             0,
             &[],
         );
-        assert_eq!(cluster.call(1, "DBSIZE"), Reply::Integer(2006));
+        assert_eq!(cluster.call(1, "DBSIZE"), Reply::Integer(2007));
     };
 
     expect(
@@ -81,7 +81,7 @@ fn all_types_survive_redis_import_export_and_import() {
         0,
         &["database 2 also has keys"],
     );
-    let report = ["imported 2,006 keys", "unsupported type 'stream'", "size limits"];
+    let report = ["imported 2,007 keys", "unsupported type 'stream'"];
     expect(
         &cluster,
         &format!("raftline import redis://:p%40ss@{address}/2"),
@@ -94,7 +94,7 @@ fn all_types_survive_redis_import_export_and_import() {
         &cluster,
         "raftline export all; raftline import all",
         0,
-        &["all: 2,006 keys", "skipped 2,006 keys"],
+        &["all: 2,007 keys", "skipped 2,007 keys"],
     );
     compare();
     cluster.call(1, "FLUSHALL");
@@ -104,7 +104,7 @@ fn all_types_survive_redis_import_export_and_import() {
         &cluster,
         "cat all | raftline import --overwrite",
         0,
-        &["imported 2,006 keys"],
+        &["imported 2,007 keys"],
     );
     compare();
 }
