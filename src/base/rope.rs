@@ -5,10 +5,12 @@
 //! updated with them and depends only on the content.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::lock;
 
 /// The length of every block but the last. Stored digests depend on it.
 const BLOCK_BYTES: usize = 4096;
@@ -29,6 +31,26 @@ pub(crate) struct Rope {
     height: u32,
     len: usize,
     digest: u64,
+    flat: LatestCopy,
+}
+
+/// The latest copy in one piece, while a reader holds it. Many readers then cost one copy.
+#[derive(Debug, Default)]
+struct LatestCopy(Mutex<Weak<Bytes>>);
+
+impl Clone for LatestCopy {
+    /// A rope is cloned to be changed.
+    fn clone(&self) -> LatestCopy {
+        LatestCopy::default()
+    }
+}
+
+struct SharedCopy(Arc<Bytes>);
+
+impl AsRef<[u8]> for SharedCopy {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -63,6 +85,7 @@ impl Rope {
 
     /// Overwrites or appends bytes. A gap before them is filled with zeros.
     pub(crate) fn write(&mut self, offset: usize, data: &[u8]) {
+        self.flat = LatestCopy::default();
         let end = offset + data.len();
         let len = self.len.max(end);
         for index in offset.min(self.len) / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES) {
@@ -103,7 +126,10 @@ impl Rope {
     }
 
     pub(crate) fn to_bytes(&self) -> Bytes {
-        self.copy(0..self.len)
+        let latest = lock(&self.flat.0).upgrade();
+        let copy = latest.unwrap_or_else(|| Arc::new(self.copy(0..self.len)));
+        *lock(&self.flat.0) = Arc::downgrade(&copy);
+        Bytes::from_owner(SharedCopy(copy))
     }
 
     pub(crate) fn equals(&self, other: &[u8]) -> bool {
@@ -234,5 +260,14 @@ mod tests {
     fn the_digest_depends_on_the_order_of_blocks() {
         let digest = |a, b| Rope::new(&[[a; BLOCK_BYTES], [b; BLOCK_BYTES]].concat().into()).digest();
         assert_ne!(digest(1, 2), digest(2, 1));
+    }
+
+    #[test]
+    fn readers_share_one_copy_until_the_next_write() {
+        let mut rope = Rope::new(&Bytes::from(vec![1; 3 * BLOCK_BYTES]));
+        let first = rope.to_bytes();
+        assert_eq!(rope.to_bytes().as_ptr(), first.as_ptr());
+        rope.write(0, &[2]);
+        assert_eq!((first[0], rope.to_bytes()[0]), (1, 2));
     }
 }

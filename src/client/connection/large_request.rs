@@ -11,6 +11,10 @@ use crate::client::service::Service;
 use crate::client::service::budget::Share;
 use crate::client::service::large::LARGE_BYTES;
 
+/// A connection that holds a large request is closed after this many stall timeouts without input, because other large
+/// requests wait for its memory.
+pub(super) const ABANDONED_STALLS: u32 = 10;
+
 /// Held from the time that a request becomes large until the connection has released its memory.
 pub(super) struct LargeShare<'a> {
     share: Share<'a>,
@@ -76,6 +80,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     /// Rejects the request that has waited too long for memory. A large one is skipped; otherwise input stops.
     pub(super) fn reject_starved(&mut self) {
         let (error, now) = (self.on_over_budget(), self.dispatcher.now());
+        self.input.set_starved(false);
         let is_large = self.blocked.is_none() && self.input.buffered_bytes() > LARGE_BYTES;
         let request = match is_large.then(|| self.input.skip_incomplete()).flatten() {
             Some(skipped) => Request {

@@ -202,16 +202,27 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         is_over && self.pipeline.is_empty() && !self.input.has_deferred()
     }
 
+    /// How long the connection may stay open without input or requests in flight.
+    fn idle_timeout(&self, is_monitor: bool, is_starved: bool) -> Option<Duration> {
+        let is_listening = is_monitor || self.push.is_active() || self.subscriber.is_some();
+        let configured = Some(self.service.settings.idle_timeout()).filter(|timeout| !timeout.is_zero());
+        let abandoned = (self.large.is_some() && !is_starved).then(|| {
+            self.service
+                .options
+                .stall_timeout
+                .saturating_mul(large_request::ABANDONED_STALLS)
+        });
+        configured
+            .into_iter()
+            .chain(abandoned)
+            .min()
+            .filter(|_| !is_listening)
+    }
+
     /// Waits for the next event and handles it.
     async fn wait(&mut self, cancelled: Pin<&mut impl Future>, last_active: &mut Instant) -> io::Result<()> {
         let (service, phase, is_idle) = (self.service, self.input.phase(), self.pipeline.is_empty());
-        let idle_timeout = service.settings.idle_timeout();
         let is_monitor = self.dispatcher.monitor().is_some();
-        let may_time_out = !is_monitor
-            && !idle_timeout.is_zero()
-            && is_idle
-            && !self.push.is_active()
-            && self.subscriber.is_none();
         let may_read = phase == Phase::Open
             && (self.pipeline.has_capacity() && !self.input.has_deferred() || self.reads_while_blocked());
         let wanted = may_read.then(|| self.input.read_size(service.node.piece_bytes()));
@@ -221,6 +232,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let may_shrink = self.has_grown && is_idle && self.input.buffered_bytes() == 0;
         let is_starved = may_read && read_bytes == 0;
         let starved_since = self.input.set_starved(is_starved);
+        let idle_timeout = self.idle_timeout(is_monitor, is_starved).filter(|_| is_idle);
         let mut stream = (&mut self.stream).take(read_bytes as u64);
         tokio::select! {
             biased;
@@ -241,7 +253,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             () = self.push.due(), if self.push.is_active() && phase != Phase::Closing => self.write_events().await?,
             () = Subscriber::ready(self.subscriber.as_deref()), if self.subscriber.is_some() => {}
             lines = Monitor::next(self.dispatcher.monitor()), if is_monitor && is_idle => self.put_monitored(lines),
-            () = elapsed(Some(*last_active), idle_timeout), if may_time_out => {
+            () = elapsed(Some(*last_active), idle_timeout.unwrap_or_default()), if idle_timeout.is_some() => {
                 service.counters.on_idle_closed();
                 return Err(timed_out("idle for too long"));
             }

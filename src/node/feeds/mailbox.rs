@@ -16,6 +16,9 @@ use crate::kv::{Error, Message};
 /// The maximum backlog of one subscriber, unless it is a single message. It equals Redis's default limit.
 const BACKLOG_MAX_BYTES: usize = 32 << 20;
 
+/// One message that is longer than this does not count towards the limit.
+const LARGE_MESSAGE_BYTES: usize = BACKLOG_MAX_BYTES / 8;
+
 /// The capacity that an empty queue keeps.
 pub(super) const KEPT_CAPACITY: usize = 64;
 
@@ -52,6 +55,8 @@ pub(super) struct Mailbox {
 struct Backlog {
     queue: VecDeque<Delivery>,
     bytes: usize,
+    /// The largest message since the queue was empty, if that was large.
+    exempt_bytes: usize,
     /// Why no more messages follow those in the queue.
     end: Option<Error>,
 }
@@ -152,9 +157,13 @@ impl Mailbox {
         if backlog.queue.is_empty() {
             self.wakeup.notify_one();
         }
-        backlog.bytes += delivery.0.published.bytes();
+        let bytes = delivery.0.published.bytes();
+        if bytes > LARGE_MESSAGE_BYTES {
+            backlog.exempt_bytes = backlog.exempt_bytes.max(bytes);
+        }
+        backlog.bytes += bytes;
         backlog.queue.push_back(delivery.clone());
-        backlog.bytes > BACKLOG_MAX_BYTES && backlog.queue.len() > 1
+        backlog.bytes > BACKLOG_MAX_BYTES + backlog.exempt_bytes
     }
 
     /// Takes the next message, if there is one. The error says why the mailbox was closed.
@@ -165,6 +174,7 @@ impl Mailbox {
         };
         if backlog.queue.is_empty() {
             backlog.queue.shrink_to(KEPT_CAPACITY);
+            backlog.exempt_bytes = 0;
         }
         backlog.bytes -= delivery.0.published.bytes();
         Ok(Some(delivery))

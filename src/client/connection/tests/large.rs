@@ -73,3 +73,25 @@ async fn large_writes_wait_for_admission_while_other_requests_proceed() {
     assert_eq!(read_line(&mut transaction).await, "*1");
     assert!(timeout(SOON, service.large.admit(usize::MAX)).await.is_ok());
 }
+
+#[tokio::test]
+async fn an_abandoned_upload_is_closed_and_releases_its_memory() {
+    let options = Options {
+        stall_timeout: Duration::from_millis(100),
+        ..Options::default()
+    };
+    let fake = Fake::start(options, Duration::ZERO);
+    let mut stalled = fake.connect();
+    stalled
+        .write_all(&set(4 << 20).as_bytes()[..2 << 20])
+        .await
+        .unwrap();
+    let closed = timeout(
+        SOON,
+        tokio::io::AsyncReadExt::read_to_end(&mut stalled, &mut Vec::new()),
+    )
+    .await
+    .is_ok();
+    assert!(closed);
+    assert_eq!(fake.service.budgeted_bytes(), 0);
+}

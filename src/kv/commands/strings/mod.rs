@@ -310,7 +310,11 @@ impl WriteOp for Set<'_> {
         let holds = condition.holds(old, swapped_at);
         let kept = old.map(|record| record.lifetime()).unwrap_or_default();
         let reply = match (answer, holds) {
-            (SetAnswer::OldValue, _) => value_or_nil(old),
+            (SetAnswer::OldValue, _) => {
+                let (value, copied) = (value_or_nil(old), old.map_or(0, |old| old.copied_bytes()));
+                db.count_work(copied as u64);
+                value
+            }
             (SetAnswer::Status, true) => Reply::Ok,
             (SetAnswer::Status, false) => Reply::Nil,
             (SetAnswer::Count, _) => Reply::Integer(holds.into()),

@@ -95,6 +95,16 @@ fn only_the_slow_subscriber_is_disconnected_and_its_memory_is_freed() {
 }
 
 #[test]
+fn one_large_message_does_not_count_towards_a_backlog() {
+    let broker = Broker::default();
+    let subscription = subscribe(&broker, 0);
+    [1, 40, 1]
+        .into_iter()
+        .for_each(|mebibytes| publish(&broker, 0, mebibytes));
+    assert_eq!(payloads(&subscription).len(), 3);
+}
+
+#[test]
 fn the_total_bound_evicts_the_longest_backlog() {
     let broker = Broker::default();
     let all: Vec<_> = (0..9).map(|channel| subscribe(&broker, channel)).collect();
