@@ -579,8 +579,8 @@ fn wrong_users_are_named() {
             "commands[2]: found \"-ping\", expected + or -",
         ),
         (
-            user(", databases = [1, 16384]"),
-            "expected a database number from 0 to 16383",
+            user(", databases = [1, 1024]"),
+            "expected a database number from 0 to 1023",
         ),
         (user(", databases = []"), "at least one database number"),
     ] {

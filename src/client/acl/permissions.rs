@@ -11,7 +11,9 @@ use std::sync::Arc;
 use super::channels::check_topic;
 use crate::base::escape;
 use crate::base::glob::Glob;
-use crate::kv::{self, Argv, DbIndex, Error, Grants, Query, Read, Scope, key_in_channel};
+use crate::kv::{
+    self, Argv, DbIndex, Error, Grants, Mutation, Query, Read, Scope, ScriptAction, key_in_channel,
+};
 use crate::node::{Delivery, SWITCH_MASTER, TopicKind};
 
 use super::auth::{User, UserLimits};
@@ -195,7 +197,15 @@ impl Permissions {
 
     /// Checks the database in which a request runs. [`Permissions::check`] has checked those that it names.
     pub(crate) fn check_in(&self, db: DbIndex, action: &Action) -> Result<(), Error> {
+        // A script need not declare its keys, and a leader of an earlier release does not check their database.
+        let evaluates = |mutation: &Mutation| {
+            mutation
+                .first_script()
+                .is_some_and(|script| script.action != ScriptAction::Load)
+        };
         let scope = match action {
+            Action::Write(mutation) if evaluates(mutation) => Scope::AllKeys,
+            Action::Retryable(_, mutation) if evaluates(mutation) => Scope::AllKeys,
             Action::Write(mutation) => mutation.scope(),
             Action::Retryable(_, mutation) => mutation.scope(),
             Action::Block(command) => command.scope(),

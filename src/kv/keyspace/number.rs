@@ -9,8 +9,8 @@ use crate::kv::{Code, Error};
 /// The number of databases in a cluster that has not been given more.
 pub(crate) const DATABASES_DEFAULT: u16 = 16;
 
-/// The maximum number of databases.
-pub(crate) const DATABASES_MAX: u16 = 16 << 10;
+/// The maximum number of databases. Expiry, leases and views do some work for each one in use.
+pub(crate) const DATABASES_MAX: u16 = 1024;
 
 /// A database's number, below [`DATABASES_MAX`]. A given cluster may have fewer databases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
