@@ -29,7 +29,9 @@ fn overwrite_all(writer: &mut Client) {
 
 #[test]
 fn the_oldest_readers_are_disconnected_and_the_node_stays_within_a_memory_cap() {
+    // Up to level 2, SETRANGE makes a new version of a whole value with a short entry.
     let cluster = Cluster::builder(1)
+        .set("cluster", "max_feature_level = 2")
         .set("limits", "max_memory = \"64MiB\"")
         .start();
     let cap = Rlimit {

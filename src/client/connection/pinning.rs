@@ -138,7 +138,7 @@ mod tests {
     }
 
     async fn overwrite(fake: &Fake) {
-        fake.talk(for_each_key(&format!("SETRANGE k# {} x\n", VALUE_BYTES - 1)))
+        fake.talk(for_each_key(&format!("SET k# {}\n", "x".repeat(VALUE_BYTES))))
             .await;
     }
 

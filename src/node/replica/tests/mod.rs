@@ -1182,7 +1182,11 @@ fn pipelined_writes_do_not_exceed_the_memory_limit() {
 /// Each request is short but rewrites 4 MiB, so heartbeats must go out between them.
 #[test]
 fn an_iteration_ends_despite_a_large_apply_backlog() {
-    let (mut world, leader) = World::with_leader(1, |_| {});
+    // Up to level 2, SETRANGE rewrites the whole value.
+    let mut world = World::new(1, |_| {});
+    world.machine(1).cx.settings.max_feature_level = Some(2);
+    let leader = world.wait_for_leader();
+    world.pass(200);
     let write = |offset| Command::SetRange {
         key: Bytes::from_static(b"k"),
         offset,
