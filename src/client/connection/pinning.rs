@@ -137,9 +137,11 @@ mod tests {
         (0..KEYS).map(|n| template.replace('#', &n.to_string())).collect()
     }
 
+    /// The line protocol escapes these values, so that a reply with one of them exceeds the output buffer.
     async fn overwrite(fake: &Fake) {
-        fake.talk(for_each_key(&format!("SET k# {}\n", "x".repeat(VALUE_BYTES))))
-            .await;
+        let value = "\0".repeat(VALUE_BYTES);
+        let set = format!("*3\r\n$3\r\nSET\r\n$2\r\nk#\r\n${VALUE_BYTES}\r\n{value}\r\n");
+        fake.talk(for_each_key(&set)).await;
     }
 
     async fn until(what: &str, condition: impl Fn() -> bool) {
