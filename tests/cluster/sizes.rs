@@ -69,3 +69,18 @@ fn large_values_survive_forwarding_a_snapshot_a_restart_and_an_export() {
     assert_reads(&cluster, leader, "HGET hash f", &value);
     assert_reads(&cluster, leader, "GET \"\"", "empty");
 }
+
+#[test]
+fn reads_of_very_many_keys_work_up_to_the_limit_on_replies() {
+    let cluster = Cluster::start(1).flushed();
+    let mut client = cluster.client(1);
+    assert_eq!(
+        client.call(&format!("MSET a 1 b {}", "x".repeat(4000))).unwrap(),
+        Reply::ok()
+    );
+    let mut call =
+        |command: &str, key: &str| client.call(&format!("{command}{}", key.repeat(140_000))).unwrap();
+    assert_eq!(call("EXISTS absent", " a"), Reply::Integer(140_000));
+    assert_eq!(call("MGET", " a"), Reply::List(vec![Reply::text("1"); 140_000]));
+    assert_eq!(call("MGET", " b").code(), Some("ERR"));
+}

@@ -8,7 +8,7 @@ use tokio::task::spawn_blocking;
 
 use crate::client::protocol::reply::Encoding;
 use crate::client::scan::range::random;
-use crate::kv::{Budget, Read};
+use crate::kv::{Budget, Read, Reply, err};
 use crate::node::HeldView;
 
 /// About four million lookups.
@@ -24,8 +24,24 @@ pub(super) async fn run(view: HeldView, read: Read, encoding: Encoding) -> io::R
     let encoded = spawn_blocking(move || {
         let (_permit, mut out) = (permit, BytesMut::new());
         let reply = view.read_keys(&read, &mut Budget::new(WORK_MAX, REPLY_MAX_BYTES, random()));
-        encoding.put(&reply, &mut out);
+        if value_bytes(&reply) > REPLY_MAX_BYTES {
+            encoding.put(
+                &err("reply too large; request fewer keys at once").into(),
+                &mut out,
+            );
+        } else {
+            encoding.put(&reply, &mut out);
+        }
         out.freeze()
     });
     Ok(encoded.await?)
+}
+
+/// The budget does not count the strings that a reply shares with the state, but encoding copies them.
+fn value_bytes(reply: &Reply) -> usize {
+    match reply {
+        Reply::Value(value) => value.len(),
+        Reply::List(replies) => replies.iter().map(value_bytes).fold(0, usize::saturating_add),
+        _ => 0,
+    }
 }
