@@ -83,4 +83,6 @@ fn reads_of_very_many_keys_work_up_to_the_limit_on_replies() {
     assert_eq!(call("EXISTS absent", " a"), Reply::Integer(140_000));
     assert_eq!(call("MGET", " a"), Reply::List(vec![Reply::text("1"); 140_000]));
     assert_eq!(call("MGET", " b").code(), Some("ERR"));
+    assert_eq!(call("WATCH", " a"), Reply::ok());
+    assert_eq!(call("WATCH", " a b").code(), Some("ERR"));
 }

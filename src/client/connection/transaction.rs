@@ -34,6 +34,9 @@ use crate::client::service::{quantum::Quantum, registry::Details};
 /// The overhead counted for each argument and watched key.
 const STEP_BYTES: usize = 16;
 
+/// The maximum number of keys in one WATCH. The node looks them up on its event loop.
+const WATCH_KEYS_MAX: usize = 256 << 10;
+
 /// The maximum number of commands such as INFO, whose replies are much longer than their requests.
 const DEFERRED_MAX: usize = 64;
 
@@ -334,6 +337,10 @@ impl Transaction {
     }
 
     fn watch(&mut self, keys: Vec<Bytes>) -> Result<NodeRequest, Response> {
+        if keys.len() > WATCH_KEYS_MAX {
+            self.is_unwatched = true;
+            return Err(err(format!("one WATCH can name at most {WATCH_KEYS_MAX} keys")).into());
+        }
         let bytes: usize = keys.iter().map(|key| key.len() + STEP_BYTES).sum();
         if self.bytes.saturating_add(bytes) > self.max_bytes {
             self.is_unwatched = true;
