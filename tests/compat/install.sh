@@ -9,3 +9,6 @@ python3 -m venv "$into/venv"
 cp "$here/package.json" "$into"
 npm install --prefix "$into" --no-package-lock --no-audit --no-fund
 micromamba create -q -y -p "$into/traefik" -c conda-forge traefik=3.7.1
+# The references of tests/redis.
+micromamba create -q -y -p "$into/redis7" -c conda-forge redis-server=7.4.7
+micromamba create -q -y -p "$into/redis8" -c conda-forge redis-server=8.8.0

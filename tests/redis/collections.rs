@@ -3,26 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use support::collection_commands::{Generator, Words};
-use support::resp::{Connection, Reply};
-use support::tools::require_tool;
+use support::resp::Reply;
 
 use crate::compare::shown;
 use crate::generate::Request;
-use crate::{Pair, number};
-
-fn call(connection: &mut Connection, words: &[impl AsRef<[u8]>]) -> Reply {
-    let words = words.iter().map(|word| word.as_ref().to_vec()).collect();
-    connection
-        .send(
-            &Request {
-                words,
-                is_line: false,
-            }
-            .bytes(),
-        )
-        .unwrap();
-    connection.receive().unwrap()
-}
+use crate::server::Version;
+use crate::{Pair, call, number};
 
 fn strings(reply: &Reply) -> Vec<Vec<u8>> {
     match reply {
@@ -71,10 +57,6 @@ fn redis_checked_the_key_first(name: &str, theirs: &Reply, ours: &Reply) -> bool
 }
 
 impl Pair {
-    fn both(&mut self, words: &[impl AsRef<[u8]>]) -> [Reply; 2] {
-        [&mut self.redis[0], &mut self.raftline[0]].map(|connection| call(connection, words))
-    }
-
     fn difference(&mut self, words: &Words) -> Option<String> {
         let name = words[0].as_str();
         let replies = self.both(words);
@@ -124,10 +106,9 @@ fn is_excluded(words: &Words) -> bool {
 
 #[test]
 fn collections_behave_as_in_redis() {
-    if !require_tool("redis-server") {
+    let Some(mut pair) = Pair::start(Version::Redis7) else {
         return;
-    }
-    let mut pair = Pair::start();
+    };
     let (first, mut differences) = (number("SEED", 0), BTreeMap::new());
     for seed in first..first + number("CONVERSATIONS", 200) {
         pair.both(&["FLUSHALL"]);
@@ -161,19 +142,29 @@ fn collections_behave_as_in_redis() {
     );
 }
 
+/// The commands on the TTLs of hash fields are a family of their own.
+fn is_field_expiry(name: &[u8]) -> bool {
+    let name = String::from_utf8_lossy(name);
+    ["expire", "ttl", "persist"]
+        .iter()
+        .any(|part| name.contains(part))
+}
+
 #[test]
 fn the_families_are_complete_and_name_the_same_keys() {
-    if !require_tool("redis-server") {
+    let Some(mut pair) = Pair::start(Version::Redis7) else {
         return;
-    }
-    let mut pair = Pair::start();
+    };
     let covered: BTreeSet<_> = Generator::names()
         .map(|name| name.to_lowercase().into_bytes())
         .collect();
     for category in ["hash", "sortedset", "list", "set", "pubsub"] {
         let [theirs, ours] = pair.both(&["ACL", "CAT", category]).map(|reply| strings(&reply));
         // Redis also lists subcommands, such as `pubsub|numpat`.
-        for name in theirs.iter().filter(|name| !name.contains(&b'|')) {
+        for name in theirs
+            .iter()
+            .filter(|name| !name.contains(&b'|') && !is_field_expiry(name))
+        {
             let has_own_tests = category == "pubsub" || name.starts_with(b"b");
             assert!(
                 ours.contains(name) && (has_own_tests || covered.contains(name)),
@@ -199,10 +190,9 @@ fn the_families_are_complete_and_name_the_same_keys() {
 
 #[test]
 fn large_replies_keep_their_order_in_a_pipeline() {
-    if !require_tool("redis-server") {
+    let Some(mut pair) = Pair::start(Version::Redis7) else {
         return;
-    }
-    let mut pair = Pair::start();
+    };
     let elements: String = (0..3000).map(|n| format!(" {n}")).collect();
     let pipeline = format!("RPUSH l{elements}\nLRANGE l 0 -1\nLPOP l 5\nSORT l DESC\nLLEN l\nDEL l");
     let request = |line: &str| {

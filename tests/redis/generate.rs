@@ -1,4 +1,4 @@
-//! Random conversations, from a seed. What `docs/commands.md` says to be different on purpose is not asked for.
+//! Random conversations, from a seed. What `docs/differences.md` lists is not generated.
 
 use raftline::base::rng::Rng;
 

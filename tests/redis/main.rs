@@ -1,9 +1,11 @@
 //! The same random conversations with a node and with a real Redis: the commands that both have are answered alike, but
-//! for what `docs/commands.md` lists. A difference is shown with the shortest conversation that was found to make it.
+//! for what `docs/differences.md` lists. A difference is shown with the shortest conversation found to make it.
 //!
 //! `SEED=7 cargo test --test redis` replays a run; `CONVERSATIONS=100000` makes it longer.
 //!
-//! Needs `redis-server`, version 7.
+//! Needs Redis 7.4 and Redis 8 in the directory `RAFTLINE_COMPAT`, which `tests/compat/install.sh` fills.
+//!
+//! To cover a family of commands, add a file that calls [`family::compare`]. `conditions.rs` is an example.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -13,6 +15,8 @@
 
 mod collections;
 mod compare;
+mod conditions;
+mod family;
 mod generate;
 mod pubsub;
 mod scripts;
@@ -20,16 +24,14 @@ mod server;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::process::Command;
 use std::time::SystemTime;
 
 use support::cluster::Cluster;
-use support::resp::Connection;
-use support::tools::require_tool;
+use support::resp::{Connection, Reply};
 
 use compare::{alike, shown};
-use generate::{Generator, Step};
-use server::Redis;
+use generate::{Generator, Request, Step};
+use server::{Redis, Version};
 
 /// How many conversations a run has, each of about thirty commands.
 const CONVERSATIONS: u64 = 2000;
@@ -46,15 +48,12 @@ struct Pair {
 
 #[test]
 fn shared_commands_reply_as_in_redis() {
-    if !require_tool("redis-server") {
+    let Some(mut pair) = Pair::start(Version::Redis7) else {
         return;
-    }
-    let version = Command::new("redis-server").arg("--version").output().unwrap();
-    let version = String::from_utf8_lossy(&version.stdout);
+    };
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
     let (seed, count) = (number("SEED", now), number("CONVERSATIONS", CONVERSATIONS));
-    eprintln!("SEED={seed}, against {version}");
-    let mut pair = Pair::start();
+    eprintln!("SEED={seed}");
     let mut generator = Generator::new(seed);
     let mut differences = BTreeMap::new();
     for _ in 0..count {
@@ -78,15 +77,32 @@ fn number(variable: &str, default: u64) -> u64 {
     set.map_or(default, |text| text.parse().expect(variable))
 }
 
+/// Sends one command and returns its reply.
+fn call(connection: &mut Connection, words: &[impl AsRef<[u8]>]) -> Reply {
+    let request = Request {
+        words: words.iter().map(|word| word.as_ref().to_vec()).collect(),
+        is_line: false,
+    };
+    connection.send(&request.bytes()).unwrap();
+    let reply = connection.receive();
+    reply.unwrap_or_else(|error| panic!("{:.200}: {error:?}", request.shown()))
+}
+
 impl Pair {
-    fn start() -> Pair {
-        let redis = Redis::start();
+    /// Reports the test as skipped, and returns `None`, if this version of Redis is not installed.
+    fn start(version: Version) -> Option<Pair> {
+        let redis = Redis::start(version)?;
         let cluster = Cluster::builder(1).like_the_manual().start().flushed();
-        Pair {
+        Some(Pair {
             redis: [(); 2].map(|()| redis.connect()),
             raftline: [(); 2].map(|()| Connection::tcp(cluster.client_address(1)).unwrap()),
             _servers: (redis, cluster),
-        }
+        })
+    }
+
+    /// Sends one command to both servers. Returns Redis's reply, then ours.
+    fn both(&mut self, words: &[impl AsRef<[u8]>]) -> [Reply; 2] {
+        [&mut self.redis[0], &mut self.raftline[0]].map(|connection| call(connection, words))
     }
 
     /// Has the conversation with both, from the start on; what was said up to a difference, if there is one.

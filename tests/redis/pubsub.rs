@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use raftline::base::rng::Rng;
 use support::resp::{Connection, Reply};
-use support::tools::require_tool;
 use support::wait::{SOON, wait_for};
 
 use crate::compare::shown;
+use crate::server::Version;
 use crate::{Pair, number};
 
 /// Templates of commands, separated by semicolons. `x|y` is a choice, `_` is no argument, and `%` is a key or channel.
@@ -54,11 +54,11 @@ struct Comparison {
 impl Comparison {
     /// Calls `round` repeatedly, each time on empty servers, alternating between the protocols.
     fn run(rounds: usize, round: impl Fn(&mut Comparison)) {
-        if !require_tool("redis-server") {
+        let Some(pair) = Pair::start(Version::Redis7) else {
             return;
-        }
+        };
         let mut both = Comparison {
-            pair: Pair::start(),
+            pair,
             rng: Rng::new(number("SEED", 1)),
             differences: BTreeMap::new(),
         };

@@ -3,22 +3,21 @@
 //! `SCRIPT_SEEDS=1000` tries more random inputs.
 
 use support::resp::{Connection, Reply};
-use support::tools::require_tool;
 
 use crate::compare::shown;
-use crate::{DIFFERENCES_MAX, Pair, number};
+use crate::server::Version;
+use crate::{DIFFERENCES_MAX, Pair, call, number};
 
 const CASES: &str = include_str!("scripts/cases.txt");
 const GENERATORS: &str = include_str!("scripts/generate.lua");
 
 #[test]
 fn scripts_behave_as_in_redis() {
-    if !require_tool("redis-server") {
+    let Some(mut pair) = Pair::start(Version::Redis7) else {
         return;
-    }
-    let mut pair = Pair::start();
+    };
     for connection in [&mut pair.redis[1], &mut pair.raftline[1]] {
-        request(connection, &["HELLO", "3"]);
+        call(connection, &["HELLO", "3"]);
     }
     let mut differences = Vec::new();
     for case in cases() {
@@ -57,21 +56,10 @@ fn cases() -> Vec<String> {
 
 /// The script's reply, and the value that it leaves in its key.
 fn evaluate(connection: &mut Connection, source: &str, seed: usize) -> Reply {
-    let reply = request(connection, &["EVAL", source, "1", "key", &seed.to_string()]);
-    let value = request(connection, &["GET", "key"]);
-    request(connection, &["DEL", "key"]);
+    let reply = call(connection, &["EVAL", source, "1", "key", &seed.to_string()]);
+    let value = call(connection, &["GET", "key"]);
+    call(connection, &["DEL", "key"]);
     Reply::List(b'*', vec![reply, value])
-}
-
-fn request(connection: &mut Connection, args: &[&str]) -> Reply {
-    let encoded: String = args
-        .iter()
-        .map(|arg| format!("${}\r\n{arg}\r\n", arg.len()))
-        .collect();
-    connection
-        .send(format!("*{}\r\n{encoded}", args.len()).as_bytes())
-        .unwrap();
-    connection.receive().unwrap()
 }
 
 /// Shows the first element that differs.
