@@ -79,6 +79,15 @@ impl<'a> Dispatcher<'a> {
         self.session.monitor()
     }
 
+    pub(super) fn transaction(&mut self) -> &mut Transaction {
+        &mut self.transaction
+    }
+
+    /// A read that completes once this node has applied every acknowledged write.
+    pub(super) fn barrier(&self) -> Task {
+        self.read(Read::Base(Query::Size), linearizable(self.session.mode()))
+    }
+
     pub(super) fn has_deferred_steps(&self) -> bool {
         self.transaction.has_deferred()
     }
@@ -263,7 +272,11 @@ impl<'a> Dispatcher<'a> {
     #[inline]
     pub(super) fn must_wait(&self, action: &Action, pipeline: &Pipeline, push: &Push) -> bool {
         pipeline.blocks(action)
-            || matches!(action, Action::Connection(action) if self.needs_preparation(action))
+            || match action {
+                Action::Connection(action) => self.needs_preparation(action),
+                Action::Transaction(TransactionAction::Exec(_)) => self.transaction.watches_absent_keys(),
+                _ => false,
+            }
             || (pipeline.conflicts_with(action, push.is_active()) && !self.transaction.queues(action))
     }
 
@@ -384,10 +397,7 @@ impl<'a> Dispatcher<'a> {
             Action::Connection(action) => return Err(self.update_session(action, input)),
             Action::Administer(command) => self.route_administration(command, input)?,
             Action::Topics(query) => return Ok(Continuation::Topics(Box::new(query))),
-            Action::Subscription(change) => (
-                Continuation::Subscription(Box::new(change)),
-                self.read(Read::Base(Query::Size), linearizable(mode)),
-            ),
+            Action::Subscription(change) => (Continuation::Subscription(Box::new(change)), self.barrier()),
             Action::Transaction(action) => self.route_transaction(action)?,
             Action::Write(write) => self.route_write(RetryId::None, write),
             Action::Retryable(id, write) => self.route_write(id, *write),
@@ -428,7 +438,7 @@ impl<'a> Dispatcher<'a> {
     #[cold]
     fn on_not_admitted(&mut self, continuation: Continuation, error: Error) -> Response {
         match continuation {
-            Continuation::Watch(db, keys) => self.transaction.on_watched(db, keys, Reply::Error(error)),
+            Continuation::Watch(db, keys) => self.transaction.on_watched(db, keys, Reply::Error(error), None),
             Continuation::Config(config) => config.finish(self.service, Reply::Error(error)),
             Continuation::Exec(_) => {
                 self.database

@@ -5,6 +5,7 @@
 //! nothing while it writes, so a client that does not read its replies stalls only itself, until `stall_timeout`.
 //! A connection that never has to wait yields whenever its quantum is spent.
 
+mod absent;
 mod blocking;
 mod deferred;
 mod dispatch;
@@ -175,6 +176,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             if self.input.has_deferred()
                 && (self.hash_deferred_login().await
                     || self.check_deferred_select().await
+                    || self.check_deferred_exec().await
                     || self.admit_deferred().await)
             {
                 continue;

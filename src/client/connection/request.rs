@@ -14,7 +14,7 @@ use crate::client::protocol::codec::{Protocol, decode_arguments};
 use crate::client::protocol::reply::Response;
 use crate::client::scan::Cursor;
 use crate::client::service::{Service, quantum::Quantum, registry::Client, slowlog, stats::Completion};
-use crate::kv::{Budget, Code, DbIndex, Describe, Error, Mutation, Query, Read, Reply, Scope};
+use crate::kv::{Budget, Code, DbIndex, Describe, Error, History, Mutation, Query, Read, Reply, Scope};
 use crate::node::{Feed, HeldView, Outcome};
 
 pub(super) struct Request {
@@ -230,7 +230,8 @@ impl Continuation {
             (Self::Exec(locals), Outcome::Reply(reply)) => executed(service, reply, locals),
             (Self::Exec(locals), Outcome::Status(_)) => executed(service, Reply::List(vec![]), locals),
             (Self::Watch(db, keys), Outcome::Reply(reply)) => {
-                State::Ready(transaction.on_watched(db, keys, reply))
+                let next_event = service.node.with_history(History::end);
+                State::Ready(transaction.on_watched(db, keys, reply, next_event))
             }
             (Self::Slice(start, end), Outcome::Reply(reply)) => sliced(service, reply, start, end),
             (Self::Read, Outcome::Reply(reply)) => {

@@ -879,6 +879,25 @@ async fn another_clients_write_between_watch_and_exec_is_seen() {
     assert_eq!(read_line(&mut stream).await, "+theirs");
 }
 
+#[tokio::test]
+async fn a_watched_key_that_another_client_creates_and_deletes_has_changed() {
+    let fake = fake();
+    let many: String = (0..3000).map(|n| format!(" {n} v")).collect();
+    for (theirs, reply) in [
+        (format!("MSET{many}\nSET a 1\nDEL a\n"), "_"),
+        (format!("MSET{many}\nDEL a\nSELECT 1\nSET a 1\nDEL a\n"), "*0"),
+    ] {
+        let mut stream = fake.connect();
+        stream.write_all(b"WATCH a\nMULTI\n").await.unwrap();
+        for expected in ["+OK", "+OK"] {
+            assert_eq!(read_line(&mut stream).await, expected);
+        }
+        fake.talk(&theirs).await;
+        stream.write_all(b"EXEC\n").await.unwrap();
+        assert_eq!(read_line(&mut stream).await, reply);
+    }
+}
+
 async fn read_lines(stream: &mut (impl AsyncReadExt + Unpin), count: usize) -> String {
     let mut lines = Vec::new();
     for _ in 0..count {

@@ -24,6 +24,7 @@ use crate::kv::{
 };
 use crate::node::Broker;
 
+use super::absent::AbsentKeys;
 use super::receivers::{Counter, Receivers};
 use super::session;
 use crate::client::commands::administration::Administration;
@@ -52,6 +53,7 @@ pub(crate) struct Transaction {
     queue: Option<Queue>,
     /// Keys, and the revisions that WATCH has found.
     watched: Vec<Watch>,
+    absent: AbsentKeys,
     /// A WATCH failed. EXEC must fail too, since the client may not have read that reply.
     is_unwatched: bool,
 }
@@ -188,6 +190,7 @@ impl Transaction {
             memory_bytes: 0,
             queue: None,
             watched: Vec::new(),
+            absent: AbsentKeys::default(),
             is_unwatched: false,
         }
     }
@@ -310,8 +313,30 @@ impl Transaction {
         *self = Transaction::new(self.max_bytes);
     }
 
-    /// Handles the node's reply to a WATCH.
-    pub(crate) fn on_watched(&mut self, db: DbIndex, keys: Vec<Bytes>, reply: Reply) -> Response {
+    /// Whether EXEC must first check the watched keys that were absent.
+    pub(super) fn watches_absent_keys(&self) -> bool {
+        !self.absent.is_empty() && self.queue.as_ref().is_some_and(|queue| !queue.has_failed)
+    }
+
+    pub(super) fn take_absent_keys(&mut self) -> AbsentKeys {
+        std::mem::take(&mut self.absent)
+    }
+
+    /// Makes the watch fail in the state machine. EXEC is still submitted, because a retry must get its cached reply.
+    pub(super) fn on_watched_key_changed(&mut self) {
+        if let Some(watch) = self.watched.first_mut() {
+            watch.revision = u64::MAX;
+        }
+    }
+
+    /// Handles the node's reply to a WATCH. `next_event` is the end of the node's change history.
+    pub(crate) fn on_watched(
+        &mut self,
+        db: DbIndex,
+        keys: Vec<Bytes>,
+        reply: Reply,
+        next_event: Option<u64>,
+    ) -> Response {
         let revisions = match reply {
             Reply::List(revisions) if revisions.len() == keys.len() => revisions,
             error => {
@@ -324,6 +349,10 @@ impl Transaction {
                 Reply::Integer(revision) => {
                     // A slice would keep the whole buffer that the request came in.
                     let key = Bytes::copy_from_slice(&key);
+                    if let (0, Some(since)) = (revision, next_event) {
+                        self.memory_bytes += size_of::<Watch>();
+                        self.absent.insert(db, key.clone(), since);
+                    }
                     self.watched.push(Watch {
                         db,
                         key,
@@ -512,7 +541,7 @@ mod tests {
         };
         let error = Reply::error(Code::ClusterDown, "no leader");
         assert_eq!(
-            transaction.on_watched(DbIndex::ZERO, keys, error.clone()),
+            transaction.on_watched(DbIndex::ZERO, keys, error.clone(), None),
             error.into()
         );
         let _ = request(&mut transaction, "MULTI");

@@ -80,10 +80,7 @@ impl Fake {
 }
 
 async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Duration) {
-    let (mut store, feeds) = (
-        Store::at_latest_level(),
-        Feeds::from_history(History::new(0), queue.shared.broker.clone()),
-    );
+    let (mut store, feeds) = (Store::at_latest_level(), queue.feeds(History::new(0)));
     let databases = queue.shared.databases.clone();
     while let Some(submission) = next_submission(&mut queue, &feeds).await {
         seen.send(submission.requests.len()).ok();

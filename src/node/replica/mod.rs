@@ -18,12 +18,12 @@ mod writes;
 use std::sync::Arc;
 
 use crate::base::copies::ByteArena;
-use crate::kv::{History, Reply, Store};
+use crate::kv::{Reply, Store};
 use crate::node::api::{Stages, WriteTimings};
 use crate::node::cluster::{ClockSync, Expiry, FailoverAnnouncer, HealthMonitor, Space};
 use crate::node::context::{Context, Host, Local, Now, Options, Settings};
 use crate::node::diagnostics::Diagnostics;
-use crate::node::feeds::{Broker, Feeds};
+use crate::node::feeds::Feeds;
 use crate::node::integrity::{Divergence, Rebuilds, Verifications};
 use crate::node::membership::{Changes, LeaderTasks, Roster};
 use crate::node::requests::{
@@ -140,9 +140,9 @@ impl<C> Replica<C> {
         self
     }
 
-    /// Starts with a saved feed history, which must lead to the current state, and delivers messages to `broker`.
-    pub(in crate::node) fn with_history(self, history: History, broker: Broker) -> Replica<C> {
-        let reads = Reads::new(&self.cx, Feeds::from_history(history, broker));
+    /// Starts with these feeds, whose history must lead to the current state.
+    pub(in crate::node) fn with_feeds(self, feeds: Feeds) -> Replica<C> {
+        let reads = Reads::new(&self.cx, feeds);
         Replica { reads, ..self }
     }
 

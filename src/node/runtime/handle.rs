@@ -9,12 +9,12 @@ use tokio::sync::mpsc;
 use super::memory::MemoryLimit;
 use super::pressure::Pressure;
 use crate::base::lock;
-use crate::kv::{Code, DatabaseSize, Error, Reply, Store};
+use crate::kv::{Code, DatabaseSize, Error, History, Reply, Store};
 use crate::node::api::{
     Answer, AnyBatch, Inspection, Operation, Outcome, Stages, Stamp, Submission, Task, Tasks, Versions,
 };
 use crate::node::cluster::HostCheck;
-use crate::node::feeds::Broker;
+use crate::node::feeds::{Broker, Feeds};
 use crate::raft::Membership;
 
 /// A handle to a running node; cheap to clone.
@@ -37,6 +37,8 @@ pub(crate) struct Shared {
     pub(super) health_check: HostCheck,
     pub(super) memory_limit: Arc<OnceLock<MemoryLimit>>,
     pub(crate) broker: Broker,
+    /// Set once the state is loaded.
+    feeds: Arc<OnceLock<Feeds>>,
     pub(super) pressure: Arc<Pressure>,
     pub(super) stages: Arc<Stages>,
     /// Cluster time minus the wall clock, if they disagree.
@@ -49,6 +51,12 @@ pub(crate) struct Shared {
 }
 
 impl Queue {
+    /// Creates the node's feeds, and shares them with the handles.
+    pub(crate) fn feeds(&self, history: History) -> Feeds {
+        let create = || Feeds::from_history(history, self.shared.broker.clone());
+        self.shared.feeds.get_or_init(create).clone()
+    }
+
     /// The next submission; `None` when all handles are gone.
     ///
     /// A client request that no [`Operation`] expresses, such as `DELPREFIX`, gets an error reply and is left out.
@@ -136,6 +144,11 @@ impl Node {
     /// The number of databases that are known to exist. The cluster may have more by now, but never fewer.
     pub(crate) fn databases(&self) -> u16 {
         self.shared.databases.load(Ordering::Relaxed).max(1)
+    }
+
+    /// Reads the node's recent changes; see [`Feeds::with_history`]. `None` until the state is loaded.
+    pub(crate) fn with_history<T>(&self, read: impl FnOnce(&History) -> T) -> Option<T> {
+        self.shared.feeds.get().map(|feeds| feeds.with_history(read))
     }
 
     /// Submits a task whose reply is not needed. Returns `false` if the queue is full or the node has stopped.

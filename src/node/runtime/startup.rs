@@ -74,7 +74,7 @@ pub async fn run_with(
     disk.submit(Job::MeasureFreeSpace);
     let replica = Replica::new(options.machine, raft, loaded.store, clock.now())
         .with_snapshot(replayed.snapshot)
-        .with_history(history, queue.shared.broker.clone())
+        .with_feeds(queue.feeds(history))
         .with_settings(settings)
         .with_host_check(queue.shared.health_check.clone())
         .measured_in(Arc::clone(&queue.shared.stages));

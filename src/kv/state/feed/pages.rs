@@ -59,6 +59,11 @@ impl Recorded<'_> {
         matches!(self.kind, Kind::Delete | Kind::Expire)
     }
 
+    /// Whether an expired key was removed.
+    pub(crate) fn is_expiry(&self) -> bool {
+        matches!(self.kind, Kind::Expire)
+    }
+
     /// An upper bound on its size once a reader has its value in one piece.
     pub(super) fn read_bytes(&self) -> usize {
         match self.kind {

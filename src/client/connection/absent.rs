@@ -1,0 +1,93 @@
+//! Detects that a watched key was created and deleted again.
+//!
+//! An absent key has no revision, so the state machine cannot tell. Before EXEC, the connection therefore waits until
+//! its node is current, and searches the node's change history. That finds every change that completed before EXEC was
+//! sent, as far back as the history reaches.
+
+use std::collections::BTreeMap;
+use std::task::Poll;
+
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::Connection;
+use crate::client::commands::{Action, TransactionAction};
+use crate::kv::{DbIndex, History, Reply};
+use crate::node::Outcome;
+
+/// The number of events searched while the history is locked.
+const CHUNK_EVENTS: usize = 1024;
+
+/// The watched keys that were absent, each with the sequence number of the first event after its WATCH.
+#[derive(Debug, Default)]
+pub(super) struct AbsentKeys {
+    keys: BTreeMap<DbIndex, BTreeMap<Bytes, u64>>,
+    /// The next event to search.
+    next: u64,
+}
+
+impl AbsentKeys {
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    pub(super) fn insert(&mut self, db: DbIndex, key: Bytes, since: u64) {
+        if self.is_empty() {
+            self.next = since;
+        }
+        self.keys.entry(db).or_default().entry(key).or_insert(since);
+    }
+
+    /// Searches the next chunk of the events before `end`. The result is whether a key has changed.
+    fn search(&mut self, history: &History, end: u64) -> Poll<bool> {
+        let mut result = Poll::Ready(false);
+        let events = history
+            .since(self.next)
+            .take_while(|(sequence, _)| *sequence < end);
+        for (sequence, event) in events.take(CHUNK_EVENTS) {
+            let since = self.keys.get(&event.db).and_then(|keys| keys.get(event.key));
+            // A key that had expired before WATCH may be removed after it.
+            if since.is_some_and(|since| sequence >= *since) && !event.is_expiry() {
+                return Poll::Ready(true);
+            }
+            (self.next, result) = (sequence + 1, Poll::Pending);
+        }
+        result
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
+    /// If the deferred request is an EXEC that watches absent keys, checks them. Returns whether it did.
+    pub(super) async fn check_deferred_exec(&mut self) -> bool {
+        let request = self.input.deferred_mut().filter(|_| self.pipeline.is_empty());
+        let is_exec = request.is_some_and(|request| {
+            matches!(
+                request.action,
+                Ok(Action::Transaction(TransactionAction::Exec(_)))
+            )
+        });
+        if !is_exec || !self.dispatcher.transaction().watches_absent_keys() {
+            return false;
+        }
+        Box::pin(self.check_absent_keys()).await;
+        true
+    }
+
+    async fn check_absent_keys(&mut self) {
+        let node = &self.service.node;
+        match node.perform(self.dispatcher.barrier()).await {
+            Some(Outcome::Reply(Reply::Integer(_))) => self.dispatcher.on_written(),
+            // The wait counts against EXEC's timeout, so without a quorum it fails at once.
+            _ => self.dispatcher.tick(),
+        };
+        let mut keys = self.dispatcher.transaction().take_absent_keys();
+        let end = node.with_history(History::end).unwrap_or(0);
+        let search = || {
+            node.with_history(|history| keys.search(history, end))
+                .unwrap_or(Poll::Ready(false))
+        };
+        if self.dispatcher.quantum().complete(search).await {
+            self.dispatcher.transaction().on_watched_key_changed();
+        }
+    }
+}
