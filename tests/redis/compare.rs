@@ -24,7 +24,6 @@ pub fn alike(request: &Request, theirs: &Reply, ours: &Reply) -> bool {
         b"PTTL" | b"PEXPIRETIME" => close(theirs, ours, SLACK_S * 1000),
         b"KEYS" | b"SCAN" => sorted(theirs) == sorted(ours) || same_error(theirs, ours),
         b"EXEC" => same_list(theirs, ours),
-        b"SET" => same_error(theirs, ours) || is_other_mistake(theirs, ours),
         b"HELLO" => same_greeting(theirs, ours) || same_error(theirs, ours),
         _ => same_error(theirs, ours),
     }
@@ -38,14 +37,6 @@ fn same_error(theirs: &Reply, ours: &Reply) -> bool {
         }
         _ => false,
     }
-}
-
-/// Of a wrong number and a wrong word ours tells the first, and Redis the word.
-fn is_other_mistake(theirs: &Reply, ours: &Reply) -> bool {
-    let is = |reply: &Reply, text: &str| *reply == Reply::Line(b'-', text.into());
-    is(theirs, "ERR syntax error")
-        && (is(ours, "ERR value is not an integer or out of range")
-            || is(ours, "ERR invalid expire time in 'set' command"))
 }
 
 fn close(theirs: &Reply, ours: &Reply, slack: i64) -> bool {

@@ -18,7 +18,7 @@ use crate::kv::{KEY_MAX_BYTES, SizeLimits, ValueType};
 /// Small enough not to delay other clients' writes noticeably.
 const BATCH_BYTES: usize = 128 << 10;
 const STAGING_TTL_MS: &str = "600000";
-/// The latest expiry that a command accepts, in 146 million years. Redis and relative TTLs can exceed it.
+/// The latest expiry that every release accepts, in 146 million years.
 const EXPIRY_MAX_MS: u64 = i64::MAX as u64 / 2;
 
 const EXISTS: &str = "already present; see --overwrite";

@@ -1,7 +1,7 @@
 //! Deletes keys by name, at once (`DEL`, `DELIFEQ`, `GETDEL`) or later (`GETEX`).
 
 use crate::kv::Moment;
-use crate::kv::commands::generic::expiry::{Persist, new_expiry};
+use crate::kv::commands::generic::expiry::{ExpiryOption, Persist, new_expiry};
 use crate::kv::commands::prelude::*;
 
 impl<A: Parsed> CommandSpec<A> {
@@ -116,18 +116,14 @@ impl WriteOp for GetDelete<'_> {
 
 fn get_expire<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     let key = args.owned(1);
-    if args.len() == 2 {
+    let (mut expiry, mut next) = (ExpiryOption::default(), 2);
+    while next < args.len() {
+        next += expiry.accept(args, next, &[("PERSIST", 1)])?;
+    }
+    let Some(option) = expiry.0 else {
         return Ok(A::query(Query::Get(key)));
-    }
-    let at = new_expiry(args, 2)?;
-    let used = match at {
-        Some(_) => 2,
-        None if args.is(2, "PERSIST") => 1,
-        None => return Err(args.syntax(2)),
     };
-    if args.len() > 2 + used {
-        return Err(args.syntax(2 + used));
-    }
+    let at = new_expiry(args, option)?;
     Ok(A::write(Command::GetExpire { key, at }))
 }
 

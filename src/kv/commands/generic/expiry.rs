@@ -5,8 +5,8 @@ use std::num::NonZeroU64;
 use crate::kv::commands::prelude::*;
 use crate::kv::{ExpireCondition, Moment};
 
-/// The limit on an expiry, so that adding the current time cannot overflow.
-const MOMENT_MAX_MS: i64 = i64::MAX / 2;
+/// A longer TTL has overflowed the Unix time since 2023. Rejecting it in the parser lets the error name the command.
+const TTL_MAX_MS: i64 = i64::MAX - 1_700_000_000_000;
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const EXPIRY: &'static [Self] = &[
@@ -232,6 +232,33 @@ fn expiry_reply(record: Option<&Record>, milliseconds: bool, convert: impl Fn(u6
     }
 }
 
+/// The position of a command's expiry option. As in Redis, one option may be repeated, and only the last is parsed.
+#[derive(Default)]
+pub(in crate::kv::commands) struct ExpiryOption(pub(in crate::kv::commands) Option<usize>);
+
+impl ExpiryOption {
+    /// Accepts EX, PX, EXAT, PXAT, or one of the command's `others`, which come with their numbers of arguments.
+    /// Returns the number of arguments of the option at `at`.
+    pub(in crate::kv::commands) fn accept(
+        &mut self,
+        args: &Args<'_>,
+        at: usize,
+        others: &[(&str, usize)],
+    ) -> Result<usize, Error> {
+        let mut options = [("EX", 2), ("PX", 2), ("EXAT", 2), ("PXAT", 2)]
+            .iter()
+            .chain(others);
+        match options.find(|(keyword, _)| args.is(at, keyword)) {
+            Some((_, used)) if at + used > args.len() => Err(args.syntax(args.len())),
+            Some((keyword, used)) if self.0.is_none_or(|earlier| args.is(earlier, keyword)) => {
+                self.0 = Some(at);
+                Ok(*used)
+            }
+            _ => Err(args.syntax(at)),
+        }
+    }
+}
+
 /// Parses the EX, PX, EXAT or PXAT option at this position, if there is one.
 pub(in crate::kv::commands) fn new_expiry(args: &Args<'_>, at: usize) -> Result<Option<Moment>, Error> {
     match expiry_unit(args.bytes(at)) {
@@ -265,7 +292,7 @@ pub(in crate::kv::commands) fn positive_moment(
 /// Rejects a moment that is missing or out of range.
 fn expiry_moment(args: &Args<'_>, moment: Option<Moment>) -> Result<Moment, Error> {
     match moment {
-        Some(m @ (Moment::In(ms) | Moment::At(ms))) if ms.unsigned_abs() <= MOMENT_MAX_MS as u64 => Ok(m),
+        Some(moment @ (Moment::In(..=TTL_MAX_MS) | Moment::At(_))) => Ok(moment),
         _ => Err(err(format!(
             "invalid expire time in '{}' command",
             args.lower_name()

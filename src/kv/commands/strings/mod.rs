@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use super::prelude::*;
 use crate::kv::Budget;
-use crate::kv::commands::generic::expiry::{expiry_unit, new_expiry, positive_moment};
+use crate::kv::commands::generic::expiry::{ExpiryOption, expiry_unit, new_expiry, positive_moment};
 use crate::kv::commands::leases::lease_id;
 use crate::kv::keyspace::copy_or_nil;
 use crate::kv::{Condition, SetAnswer, SetExpiry};
@@ -207,7 +207,7 @@ impl SetOptions {
 
 fn set<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     let mut set = SetOptions::default();
-    let mut at = 3;
+    let (mut expiry, mut at) = (ExpiryOption::default(), 3);
     while at < args.len() {
         let used = match set_condition(args, at)? {
             Some((condition, used)) if set.condition == Condition::Always || set.condition == condition => {
@@ -215,9 +215,12 @@ fn set<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
                 used
             }
             Some(_) => return Err(args.syntax(at)),
-            None => set_option(args, at, &mut set)?,
+            None => set_option(args, at, &mut set, &mut expiry)?,
         };
         at += used;
+    }
+    if let Some(at) = expiry.0 {
+        set.expiry = set_expiry(args, at)?;
     }
     Ok(set.finish(args, 2))
 }
@@ -238,22 +241,25 @@ fn set_condition(args: &Args<'_>, at: usize) -> Result<Option<(Condition, usize)
 }
 
 /// Parses an option other than a condition. Returns its number of arguments.
-fn set_option(args: &Args<'_>, at: usize, set: &mut SetOptions) -> Result<usize, Error> {
+fn set_option(
+    args: &Args<'_>,
+    at: usize,
+    set: &mut SetOptions,
+    expiry: &mut ExpiryOption,
+) -> Result<usize, Error> {
     if args.is(at, "GET") {
         set.answer = SetAnswer::OldValue;
         return Ok(1);
     }
-    let (expiry, used) = match new_expiry(args, at)? {
-        _ if args.is(at, "KEEPTTL") => (SetExpiry::Keep, 1),
-        _ if args.is(at, "LEASE") => (SetExpiry::Lease(lease_id(args, args.value_at(at)?)?), 2),
-        Some(moment) => (SetExpiry::At(moment), 2),
-        None => return Err(args.syntax(at)),
-    };
-    if set.expiry != SetExpiry::Clear {
-        return Err(args.syntax(at));
-    }
-    set.expiry = expiry;
-    Ok(used)
+    expiry.accept(args, at, &[("KEEPTTL", 1), ("LEASE", 2)])
+}
+
+fn set_expiry(args: &Args<'_>, at: usize) -> Result<SetExpiry, Error> {
+    Ok(match new_expiry(args, at)? {
+        Some(moment) => SetExpiry::At(moment),
+        None if args.is(at, "LEASE") => SetExpiry::Lease(lease_id(args, at + 1)?),
+        None => SetExpiry::Keep,
+    })
 }
 
 fn set_variant<A: Parsed>(args: &Args<'_>, condition: Condition, answer: SetAnswer) -> Result<A, Error> {
