@@ -29,6 +29,11 @@ fn normalize(name: &str, reply: Reply) -> Reply {
         Reply::Bulk(kind, _) | Reply::Line(kind @ b',', _) if name.contains("RAND") || name == "SPOP" => {
             Reply::Bulk(kind, vec![])
         }
+        // Only for a large sorted set, Redis's ZSCAN still prints 17 digits.
+        Reply::Bulk(kind, text) if name == "ZSCAN" => {
+            let score = String::from_utf8_lossy(&text).parse::<f64>();
+            Reply::Bulk(kind, score.map_or(text, |score| (score + 0.0).to_string().into()))
+        }
         Reply::Bulk(kind, text) if text == b"-0" => Reply::Bulk(kind, "0".into()),
         Reply::Line(kind, text) if text == b"-0" => Reply::Line(kind, "0".into()),
         Reply::List(kind, items) => {

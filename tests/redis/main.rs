@@ -18,7 +18,9 @@ mod compare;
 mod conditions;
 mod family;
 mod generate;
+mod keys;
 mod pubsub;
+mod scores;
 mod scripts;
 mod server;
 

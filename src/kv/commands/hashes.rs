@@ -86,7 +86,7 @@ impl<A: Parsed> CommandSpec<A> {
             .summary("returns random fields; a negative count allows duplicates")
             .parser(|args| tables::sample(args, Kind::Hash)),
         spec("HSCAN", -3, READ, Keys::FIRST)
-            .syntax("key cursor [MATCH pattern] [COUNT n]")
+            .syntax("key cursor [MATCH pattern] [COUNT n] [NOVALUES]")
             .summary("returns the next cursor and a batch of fields with their values")
             .parser(|args| tables::scan(args, Kind::Hash)),
     ];

@@ -194,12 +194,8 @@ fn combine<A: Parsed>(args: &Args<'_>, operator: Operator) -> Result<A, Error> {
 
 impl CollectionRead for SetCombine {
     fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
-        /// Redis returns a set of this many integers in ascending order, and some programs rely on it.
-        const ORDERED_MAX: usize = 512;
         let mut members = Operands::sets(db, &self.keys)?.combine(self.operator, budget)?;
-        if members.len() <= ORDERED_MAX && members.iter().all(|(member, _)| parse_integer(member).is_some()) {
-            members.sort_by_cached_key(|(member, _)| parse_integer(member));
-        }
+        tables::order_integers(&mut members);
         budget
             .values(members.into_iter().map(|(member, _)| member))
             .map(Reply::set)

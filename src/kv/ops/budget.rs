@@ -9,6 +9,7 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 
 use crate::base::rng::Rng;
+use crate::kv::reply::double::{format_17_digits, format_double};
 use crate::kv::types::Score;
 use crate::kv::{Code, Db, Error, FeatureLevel, REMEMBERED_MAX_BYTES, Reply, SizeLimits, Store};
 
@@ -293,7 +294,16 @@ impl Budget {
     pub(in crate::kv) fn score(&mut self, score: Score) -> Result<Reply, Error> {
         const TEXT_MAX_BYTES: usize = 24;
         self.output(TEXT_MAX_BYTES)?;
-        Ok(Reply::double(score.get()))
+        Ok(Reply::formatted_double(&self.format(score)))
+    }
+
+    /// A score's text. It depends on the feature level, because a cached reply is part of the state.
+    pub(in crate::kv) fn format(&self, score: Score) -> String {
+        match self.limit {
+            WorkLimit::Level3 => format_double(score.get()),
+            WorkLimit::Slice(_, level) if level >= FeatureLevel::V3 => format_double(score.get()),
+            WorkLimit::Level2 | WorkLimit::Slice(..) => format_17_digits(score.get()),
+        }
     }
 
     fn exceeded(&mut self, text: &'static str) -> Error {

@@ -1,5 +1,6 @@
 //! Replies and errors.
 
+pub(super) mod double;
 pub(super) mod shape;
 
 use std::borrow::Cow;

@@ -12,6 +12,7 @@ use std::iter::once;
 
 use bytes::Bytes;
 
+use super::double::format_double;
 use super::{Error, Reply, single_line};
 
 /// The maximum nesting of aggregates in a command's reply.
@@ -73,7 +74,11 @@ impl Reply {
     }
 
     pub(crate) fn double(value: f64) -> Reply {
-        Reply::Text([DOUBLE, &format_double(value)].concat().into())
+        Reply::formatted_double(&format_double(value))
+    }
+
+    pub(in crate::kv) fn formatted_double(text: &str) -> Reply {
+        Reply::Text([DOUBLE, text].concat().into())
     }
 
     pub(crate) fn big_number(digits: &str) -> Reply {
@@ -140,22 +145,6 @@ fn aggregate(list: &[Reply]) -> Shape<'_> {
     }
 }
 
-/// Formats a number like Redis 7.0, which uses C's `%.17g`.
-pub(crate) fn format_double(value: f64) -> String {
-    if value.fract() == 0.0 && value.abs() < 1e15 {
-        return value.to_string();
-    }
-    let scientific = format!("{value:.16e}");
-    let parts = scientific.split_once('e');
-    let trim = |digits: &str| digits.trim_end_matches('0').trim_end_matches('.').to_owned();
-    match parts.and_then(|(digits, exponent)| Some((digits, exponent.parse::<isize>().ok()?))) {
-        None => scientific.to_lowercase(),
-        Some((_, 16)) => format!("{value:.0}"),
-        Some((_, exponent @ -4..16)) => trim(&format!("{value:.*}", exponent.abs_diff(16))),
-        Some((digits, exponent)) => format!("{}e{exponent:+03}", trim(digits)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -186,24 +175,5 @@ mod tests {
             (Code::Err, "TRYAGAIN a b".into())
         );
         assert_eq!(Error::custom("ERR no"), Error::new(Code::Err, "no"));
-    }
-
-    #[test]
-    fn doubles_are_formatted_like_redis() {
-        for (value, text) in [
-            (100.0, "100"),
-            (-0.0, "-0"),
-            (1.5, "1.5"),
-            (0.1, "0.10000000000000001"),
-            (1e-4, "0.0001"),
-            (1e-5, "1.0000000000000001e-05"),
-            (1e15, "1000000000000000"),
-            (1e16, "10000000000000000"),
-            (1e17, "1e+17"),
-            (f64::NEG_INFINITY, "-inf"),
-            (f64::NAN, "nan"),
-        ] {
-            assert_eq!(format_double(value), text);
-        }
     }
 }

@@ -199,6 +199,26 @@ fn a_scan_returns_each_lasting_member_once_across_changes_and_nodes() {
 }
 
 #[test]
+fn scores_and_scans_keep_their_released_form_below_level_3() {
+    for (level, score, scanned) in [
+        (
+            FeatureLevel::V2,
+            "0.10000000000000001",
+            "0 a 0.10000000000000001 b 0 0 2 1",
+        ),
+        (FeatureLevel::V3, "0.1", "0 b 0 a 0.1 0 1 2"),
+    ] {
+        let mut store = store_at(level, "ZADD z 0 a 0 b; SADD s 2 1");
+        let mut exec = |steps: [&str; 2]| apply(&mut store, &transaction(steps.map(statement).to_vec()));
+        assert_eq!(
+            exec(["ZINCRBY z 0.1 a", "ZSCORE z a"]),
+            Reply::List(vec![Reply::formatted_double(score); 2])
+        );
+        assert_eq!(strings(exec(["ZSCAN z 0", "SSCAN s 0"])).join(" "), scanned);
+    }
+}
+
+#[test]
 fn random_picks_are_distinct_and_reach_every_member() {
     let mut store = store_with(&format!("SADD s {}", numbers(10)));
     let picks = strings(apply(

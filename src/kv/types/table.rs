@@ -62,6 +62,11 @@ impl Table {
         self.find(&prefix).1?.get(prefix.len()..)
     }
 
+    /// Whether a scan returns it whole.
+    pub(in crate::kv) fn is_small(&self) -> bool {
+        self.len() <= SMALL_MAX
+    }
+
     pub(in crate::kv) fn nth(&self, index: usize) -> Entry<'_> {
         self.items.get(index).map(entry).unwrap_or_default()
     }

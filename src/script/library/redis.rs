@@ -96,7 +96,8 @@ fn command(call: &Call<'_>) -> Fallible<Argv> {
         let start = text.len();
         match (value, number_of(value)) {
             (Value::String(string), _) => text.extend_from_slice(&string.as_bytes()),
-            (_, Some(number)) => text.extend_from_slice(format_double(number).as_bytes()),
+            // Adding zero turns -0 into 0, as in Redis.
+            (_, Some(number)) => text.extend_from_slice(format_double(number + 0.0).as_bytes()),
             _ => {
                 return Err(Fault::Reply(
                     "ERR Lua redis lib command arguments must be strings or integers",
@@ -184,7 +185,7 @@ fn log(call: &Call<'_>, session: &Session) -> Fallible<()> {
     }
     let level = match call.coerce_number(call.value(1))?.map(|level| level as i64) {
         Some(level @ 0..=3) => level,
-        Some(_) => return Err(Fault::Reply("ERR Invalid debug level.")),
+        Some(_) => return Err(Fault::Reply("ERR Invalid log level.")),
         None => return Err(Fault::Reply("ERR First argument must be a number (log level).")),
     };
     if session.logged_lines.get() == LOG_LINES_MAX {

@@ -6,7 +6,7 @@ use super::arguments::INVALID_COUNT;
 use super::prelude::*;
 use crate::base::glob::Glob;
 use crate::base::rng::Rng;
-use crate::kv::format_double;
+use crate::kv::FeatureLevel;
 
 operations! {
     writes {}
@@ -19,6 +19,8 @@ operations! {
             TableScan { key: Bytes, kind: Kind, cursor: u64, count: u64, pattern: Option<Bytes> } in Scope::Key(key);
         104 => V2("HRANDFIELD, SRANDMEMBER or ZRANDMEMBER")
             TableSample { key: Bytes, kind: Kind, count: Option<i64>, with_values: bool } in Scope::Key(key);
+        246 => V3("HSCAN with NOVALUES") FieldScan { key: Bytes, cursor: u64, count: u64, pattern: Option<Bytes> }
+            in Scope::Key(key);
     }
 }
 
@@ -95,33 +97,90 @@ impl CollectionRead for TableMultiGet {
 
 pub(in crate::kv::commands) fn scan<A: Parsed>(args: &Args<'_>, kind: Kind) -> Result<A, Error> {
     let cursor = args.text(2).parse().map_err(|_| err("invalid cursor"))?;
-    let (mut count, mut pattern) = (10, None);
-    for at in (3..args.len()).step_by(2) {
+    let (mut count, mut pattern, mut with_values, mut at) = (10, None, true, 3);
+    while at < args.len() {
         if args.is_option(at, "COUNT", 1) {
             count = args.positive(at + 1, INVALID_COUNT)?;
+            at += 1;
         } else if args.is_option(at, "MATCH", 1) {
             pattern = Some(args.owned(at + 1));
-        } else {
+            at += 1;
+        } else if !args.is(at, "NOVALUES") {
             return Err(args.syntax(at));
+        } else if kind == Kind::Hash {
+            with_values = false;
+        } else {
+            return Err(err("NOVALUES option can only be used in HSCAN"));
         }
+        at += 1;
     }
-    read(TableScan {
-        key: args.owned(1),
-        kind,
-        cursor,
-        count,
-        pattern,
-    })
+    let key = args.owned(1);
+    if with_values {
+        read(TableScan {
+            key,
+            kind,
+            cursor,
+            count,
+            pattern,
+        })
+    } else {
+        read(FieldScan {
+            key,
+            cursor,
+            count,
+            pattern,
+        })
+    }
 }
 
 impl CollectionRead for TableScan {
     fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        self.step(db, self.kind != Kind::Set, budget)
+    }
+}
+
+impl CollectionRead for FieldScan {
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let scan = TableScan {
+            key: self.key.clone(),
+            kind: Kind::Hash,
+            cursor: self.cursor,
+            count: self.count,
+            pattern: self.pattern.clone(),
+        };
+        scan.step(db, false, budget)
+    }
+}
+
+type Entries<'a> = Box<dyn Iterator<Item = Entry<'a>> + 'a>;
+
+impl TableScan {
+    /// The next cursor and the entries of this step. From level 3, Redis's order applies where it has one: a small
+    /// sorted set is returned by score, and a small set of integers by value.
+    fn entries<'a>(&self, db: Db<'a>) -> Result<(u64, Entries<'a>), Error> {
+        /// As in Redis. It also bounds the work of sorting.
+        const ORDERED_NAME_MAX_BYTES: usize = 64;
+        let table = self.kind.table(db, &self.key)?;
+        let (cursor, entries) = table.scan(self.cursor, to_usize(self.count));
+        if !table.is_small() || self.kind == Kind::Hash || db.store().level() < FeatureLevel::V3 {
+            return Ok((cursor, Box::new(entries)));
+        }
+        let mut entries: Vec<_> = entries.collect();
+        if self.kind == Kind::Set {
+            order_integers(&mut entries);
+        } else if entries
+            .iter()
+            .all(|(name, _)| name.len() <= ORDERED_NAME_MAX_BYTES)
+        {
+            entries.sort_unstable_by_key(|&(name, score)| (score, name));
+        }
+        Ok((cursor, Box::new(entries.into_iter())))
+    }
+
+    fn step(&self, db: Db<'_>, with_values: bool, budget: &mut Budget) -> Result<Reply, Error> {
         /// The price of comparing one byte with one token of a pattern.
         const STEP_BYTES: usize = 4;
-        let (cursor, entries) = self
-            .kind
-            .table(db, &self.key)?
-            .scan(self.cursor, to_usize(self.count));
+        let (cursor, entries) = self.entries(db)?;
         let pattern = self.pattern.as_deref().unwrap_or(b"*");
         budget.spend(STEP_BYTES * pattern.len())?;
         let (glob, mut replies) = (Glob::new(pattern), Vec::new());
@@ -133,9 +192,9 @@ impl CollectionRead for TableScan {
             }
             replies.push(budget.value(name)?);
             match (self.kind, Score::from_bytes(value)) {
-                (Kind::Set, _) => {}
+                _ if !with_values => {}
                 (Kind::SortedSet, Some(score)) => {
-                    replies.push(budget.value(format_double(score.get()).as_bytes())?)
+                    replies.push(budget.value(budget.format(score).as_bytes())?)
                 }
                 _ => replies.push(budget.value(value)?),
             }
@@ -144,6 +203,14 @@ impl CollectionRead for TableScan {
             budget.value(cursor.to_string().as_bytes())?,
             Reply::List(replies),
         ]))
+    }
+}
+
+/// Sorts the members of a small set of integers. Redis returns them in that order, and some programs rely on it.
+pub(in crate::kv::commands) fn order_integers<T>(members: &mut [(&[u8], T)]) {
+    const ORDERED_MAX: usize = 512;
+    if members.len() <= ORDERED_MAX && members.iter().all(|(member, _)| parse_integer(member).is_some()) {
+        members.sort_by_cached_key(|(member, _)| parse_integer(member));
     }
 }
 

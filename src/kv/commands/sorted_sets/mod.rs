@@ -48,12 +48,12 @@ impl<A: Parsed> CommandSpec<A> {
             .syntax("key member …")
             .summary("returns the scores of several members")
             .parser(|args| tables::multi_get(args, Kind::SortedSet)),
-        spec("ZRANK", 3, FAST_READ, Keys::FIRST)
-            .syntax("key member")
+        spec("ZRANK", -3, FAST_READ, Keys::FIRST)
+            .syntax("key member [WITHSCORE]")
             .summary("returns the member's index in ascending order, or _")
             .parser(|args| rank(args, End::Front)),
-        spec("ZREVRANK", 3, FAST_READ, Keys::FIRST)
-            .syntax("key member")
+        spec("ZREVRANK", -3, FAST_READ, Keys::FIRST)
+            .syntax("key member [WITHSCORE]")
             .summary("returns the member's index in descending order, or _")
             .parser(|args| rank(args, End::Back)),
         spec("ZRANDMEMBER", -2, READ, Keys::FIRST)
@@ -79,6 +79,8 @@ operations! {
     }
     reads {
         120 => V2("ZRANK") SortedRank { key: Bytes, member: Bytes, end: End } in Scope::Key(key);
+        245 => V3("ZRANK with WITHSCORE") SortedRankWithScore { key: Bytes, member: Bytes, end: End }
+            in Scope::Key(key);
     }
 }
 
@@ -205,7 +207,7 @@ impl CollectionWrite for SortedIncrement {
             set.insert(&self.member, score);
             usize::from(old != Some(score))
         });
-        Ok(Reply::double(score.get()))
+        Ok(Reply::formatted_double(&budget.format(score)))
     }
 }
 
@@ -285,16 +287,36 @@ impl CollectionWrite for SortedMultiPop {
 
 fn rank<A: Parsed>(args: &Args<'_>, end: End) -> Result<A, Error> {
     let (key, member) = (args.owned(1), args.owned(2));
-    read(SortedRank { key, member, end })
+    match args.len() {
+        3 => read(SortedRank { key, member, end }),
+        4 if args.is(3, "WITHSCORE") => read(SortedRankWithScore { key, member, end }),
+        4 => Err(args.syntax(3)),
+        _ => Err(args.wrong_arity()),
+    }
+}
+
+/// A member's index from this end, and its score.
+fn locate(db: Db<'_>, key: &[u8], member: &[u8], end: End) -> Result<Option<(usize, Score)>, Error> {
+    let set = db.collection::<SortedSets>(key)?;
+    Ok(set.score(member).map(|score| {
+        let rank = set.rank(member, score);
+        (end.choose(rank, set.len() - 1 - rank), score)
+    }))
 }
 
 impl CollectionRead for SortedRank {
     fn run(&self, db: Db<'_>, _: &mut Budget) -> Result<Reply, Error> {
-        let set = db.collection::<SortedSets>(&self.key)?;
-        let rank = set.score(&self.member).map(|score| set.rank(&self.member, score));
-        Ok(rank.map_or(Reply::Nil, |rank| {
-            integer(self.end.choose(rank, set.len() - 1 - rank))
-        }))
+        let found = locate(db, &self.key, &self.member, self.end)?;
+        Ok(found.map_or(Reply::Nil, |(rank, _)| integer(rank)))
+    }
+}
+
+impl CollectionRead for SortedRankWithScore {
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        Ok(match locate(db, &self.key, &self.member, self.end)? {
+            Some((rank, score)) => Reply::List(vec![integer(rank), budget.score(score)?]),
+            None => Reply::null_array(),
+        })
     }
 }
 
