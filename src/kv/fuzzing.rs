@@ -10,6 +10,7 @@ use super::{
     encode_reply,
 };
 
+pub use super::rdb::fuzzing::payloads;
 pub use super::snapshot::fuzzing::chunks;
 
 /// Decodes each part as a command, a reply and a log entry, and applies the entries.
@@ -57,6 +58,15 @@ mod tests {
             include_str!("../../fuzz/cases/entries.txt"),
             10_000,
             super::entries,
+        );
+    }
+
+    #[test]
+    fn fuzz_cases_for_payloads() {
+        play(
+            include_str!("../../fuzz/cases/payloads.txt"),
+            10_000,
+            super::payloads,
         );
     }
 

@@ -24,9 +24,9 @@
 //! take or return a Unix time convert it with [`Store::clock_offset_ms`]. [`Command`] and [`Query`] are the closed sets
 //! of release 0.1.0. A node works with their extensible counterparts, [`Write`] and `Read`.
 //!
-//! **Modules.** Each uses only those before it: `reply`, `codec`, `types`, `keyspace`, `state`, `ops`, `commands`,
-//! `apply`, `snapshot`, `compat`. `docs/internals/architecture.md` describes them, and `commands` explains how to add a
-//! command.
+//! **Modules.** Each uses only those before it: `reply`, `codec`, `types`, `keyspace`, `state`, `ops`, `rdb`,
+//! `commands`, `apply`, `snapshot`, `compat`. `docs/internals/architecture.md` describes them, and `commands` explains
+//! how to add a command.
 
 mod apply;
 mod codec;
@@ -37,6 +37,7 @@ pub mod fuzzing;
 mod keyspace;
 mod level;
 mod ops;
+mod rdb;
 mod reply;
 mod sizes;
 mod snapshot;
@@ -79,6 +80,7 @@ pub(crate) use commands::strings::slice;
 pub(crate) use commands::{KeyListing, RangeRead, ScanStep, specs};
 pub(crate) use keyspace::notify::{EventFilter, Message};
 pub(crate) use keyspace::number::{DATABASES_DEFAULT, DATABASES_MAX, DbIndex};
+pub(crate) use ops::Expansion;
 pub(crate) use ops::blocking::{Blocking, Consumption, Pool};
 pub(crate) use ops::budget::Budget;
 pub(crate) use ops::grants::Grants;
@@ -111,6 +113,8 @@ pub const COPIED_MAX_BYTES: usize = 512;
 
 #[cfg(test)]
 pub(crate) use commands::generic::keys::DeletePrefix;
+#[cfg(test)]
+pub(crate) use tests::serialization::compressed_string;
 #[cfg(test)]
 pub(crate) use tests::waiting_read::AwaitLength;
 #[cfg(test)]

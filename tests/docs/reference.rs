@@ -61,7 +61,14 @@ fn commands_and_their_options_match_help() {
 }
 
 /// The codes that have no variant in `Code`, because the server writes them as text.
-const TEXT_CODES: [&str; 5] = ["WRONGTYPE", "NOSCRIPT", "NOTBUSY", "UNBLOCKED", "NOQUORUM"];
+const TEXT_CODES: [&str; 6] = [
+    "WRONGTYPE",
+    "BUSYKEY",
+    "NOSCRIPT",
+    "NOTBUSY",
+    "UNBLOCKED",
+    "NOQUORUM",
+];
 
 #[test]
 fn error_codes_match_the_source() {

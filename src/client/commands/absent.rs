@@ -105,11 +105,11 @@ const FAMILIES: &[Family] = &[
     },
     Family {
         instead: "replication is automatic: manage members with RAFT ADD and RAFT REMOVE",
-        names: &["FAILOVER", "MIGRATE", "REPLICAOF", "SLAVEOF"],
+        names: &["FAILOVER", "REPLICAOF", "SLAVEOF"],
     },
     Family {
-        instead: "use COPY to copy a key, and RANGE or PREFIX to read many",
-        names: &["DUMP", "RESTORE", "RESTORE-ASKING"],
+        instead: "use DUMP, and RESTORE on the other server; Redis can MIGRATE keys to raftline",
+        names: &["MIGRATE"],
     },
     Family {
         instead: "RDB files and Redis replicas are not supported: use raftline backup, or RAFT ADD",

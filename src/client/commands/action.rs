@@ -8,7 +8,9 @@ use super::administration::Administration;
 use super::discovery::Discovery;
 use super::login::Login;
 use crate::client::protocol::reply::Response;
-use crate::kv::{Blocking, DbIndex, Describe, Error, KeyListing, Mutation, RangeRead, Read, ScanStep};
+use crate::kv::{
+    Blocking, DbIndex, Describe, Error, Expansion, KeyListing, Mutation, RangeRead, Read, ScanStep,
+};
 use crate::node::{Operation, ReadMode, Task, TopicKind};
 
 /// A parsed request. No variant is larger than a write, because every request is moved several times.
@@ -217,6 +219,16 @@ impl Action {
             | Action::Connection(_)
             | Action::Topics(_)
             | Action::Unfeed => Kind::Local,
+        }
+    }
+
+    /// Whether this is a write whose compressed data must be measured before it starts.
+    #[inline]
+    pub(crate) fn is_unmeasured(&self) -> bool {
+        match self {
+            Action::Write(mutation) => mutation.expansion() == Expansion::Unknown,
+            Action::Retryable(_, mutation) => mutation.expansion() == Expansion::Unknown,
+            _ => false,
         }
     }
 

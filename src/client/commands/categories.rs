@@ -40,7 +40,7 @@ fn is_dangerous(spec: &CommandSpec) -> bool {
         || sorts(spec)
         || matches!(
             spec.name,
-            "KEYS" | "FLUSHALL" | "FLUSHDB" | "SWAPDB" | "DELPREFIX"
+            "KEYS" | "FLUSHALL" | "FLUSHDB" | "SWAPDB" | "DELPREFIX" | "RESTORE" | "RESTORE-ASKING"
         )
 }
 

@@ -275,7 +275,7 @@ impl<'a> Dispatcher<'a> {
             || match action {
                 Action::Connection(action) => self.needs_preparation(action),
                 Action::Transaction(TransactionAction::Exec(_)) => self.transaction.watches_absent_keys(),
-                _ => false,
+                _ => action.is_unmeasured(),
             }
             || (pipeline.conflicts_with(action, push.is_active()) && !self.transaction.queues(action))
     }

@@ -13,6 +13,7 @@ mod input;
 mod large_read;
 mod large_request;
 mod login;
+mod measure;
 mod messages;
 mod monitor;
 mod output;
@@ -177,6 +178,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 && (self.hash_deferred_login().await
                     || self.check_deferred_select().await
                     || self.check_deferred_exec().await
+                    || self.measure_deferred().await
                     || self.admit_deferred().await)
             {
                 continue;

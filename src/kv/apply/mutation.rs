@@ -4,7 +4,7 @@ use crate::kv::apply::base::with_command;
 use crate::kv::apply::encoding::{COMMAND_VERSION, FIXED_FIELDS_BYTES};
 use crate::kv::apply::transaction::Exec;
 use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
-use crate::kv::{Command, Db, DbMut, Mutation, Reply, Scope, SizeLimits, Statement};
+use crate::kv::{Command, Db, DbMut, Expansion, Mutation, Reply, Scope, SizeLimits, Statement};
 
 /// Evaluates `$body` with `$op` bound to the mutation's [`WriteOp`].
 macro_rules! with_op {
@@ -63,6 +63,21 @@ impl Mutation {
 
     pub(crate) fn finds_keys(&self, db: Db<'_>) -> bool {
         with_op!(self, op => op.finds_keys(db))
+    }
+
+    #[inline]
+    pub(crate) fn expansion(&self) -> Expansion {
+        match self {
+            Mutation::Extension(op) => op.expansion(),
+            _ => Expansion::None,
+        }
+    }
+
+    pub(crate) fn measured(&self) -> Option<Mutation> {
+        match self {
+            Mutation::Extension(op) => op.measured(),
+            _ => None,
+        }
     }
 
     /// Whether it is a transaction without writes.

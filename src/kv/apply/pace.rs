@@ -6,7 +6,7 @@
 use crate::kv::keyspace::Record;
 use crate::kv::ops::Source;
 use crate::kv::ops::budget::LOOKUP_BYTES;
-use crate::kv::{Command, Db, LogEntry, Mutation, Reply, Scope, Statement, Store, Write};
+use crate::kv::{Command, Db, Expansion, LogEntry, Mutation, Reply, Scope, Statement, Store, Write};
 
 /// The estimate is usually far too high, so it may exceed the slice by this factor.
 const ESTIMATE_FACTOR: u64 = 4;
@@ -52,8 +52,10 @@ impl Estimate {
         let cost = write.cost(db, false);
         self.add_keys(write.scope().keys().count() + db.store().revoked_keys(write));
         self.fixed = self.fixed.saturating_add(cost.processed as u64);
-        let arguments = match write {
-            Mutation::Extension(op) => op.size_hint() as u64 * ARGUMENT_BYTE_WORK,
+        let arguments = match (write, write.expansion()) {
+            (_, Expansion::Unknown) => u64::MAX,
+            (_, Expansion::Bytes(bytes)) => (write.size_hint() as u64).max(bytes.into()) * ARGUMENT_BYTE_WORK,
+            (Mutation::Extension(op), _) => op.size_hint() as u64 * ARGUMENT_BYTE_WORK,
             _ => 0,
         };
         let moved = (cost.source_bytes as u64).saturating_mul(STORED_BYTE_WORK);

@@ -23,8 +23,8 @@ use crate::kv::codec::fields::Reader;
 use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::script::Effects;
 use crate::kv::{
-    Blocking, Budget, Command, Db, DbIndex, DbMut, FeatureLevel, Malformed, Query, Reply, Scope, SizeLimits,
-    User,
+    Blocking, Budget, Command, Db, DbIndex, DbMut, FeatureLevel, Malformed, Mutation, Query, Reply, Scope,
+    SizeLimits, User,
 };
 
 /// What reads and writes have in common. Implemented by `operations!`.
@@ -64,6 +64,16 @@ pub(crate) trait WriteOp: Operation {
     /// them. A write that copies need not say. See [`Store::pace`].
     fn reach(&self) -> u64 {
         0
+    }
+
+    /// How much it stores, if it carries compressed data.
+    fn expansion(&self) -> Expansion {
+        Expansion::None
+    }
+
+    /// The same write with a known expansion, if that was unknown. This can take seconds.
+    fn measured(&self) -> Option<Mutation> {
+        None
     }
 
     /// The key whose value it replies with, which counts towards the limits on reply size.
@@ -188,6 +198,15 @@ pub(crate) struct Cost {
     pub(super) source: Source,
     /// The current size of what is moved or copied.
     pub(super) source_bytes: usize,
+}
+
+/// The size of the data that a write carries in compressed form.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Expansion {
+    None,
+    /// See [`WriteOp::measured`].
+    Unknown,
+    Bytes(u32),
 }
 
 /// Where a written value comes from, and so how earlier steps of a transaction can invalidate its [`Cost`].

@@ -5,5 +5,6 @@ mod databases;
 pub(super) mod reference_model;
 mod ropes;
 pub(super) mod scripts;
+pub(super) mod serialization;
 mod sizes;
 pub(super) mod waiting_read;

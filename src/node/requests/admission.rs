@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::kv::{Code, Command, Impact, Mutation, Reply, Scope, Write};
+use crate::kv::{Code, Command, Expansion, Impact, Mutation, Reply, Scope, Write};
 use crate::node::context::Context;
 use crate::raft::Index;
 
@@ -164,7 +164,9 @@ fn threatens_resident_limit(cx: &Context, mutation: &Mutation) -> bool {
     cx.memory.is_scarce()
         || match mutation {
             Mutation::Base(command) => matches!(command, Command::SetRange { .. } | Command::Copy { .. }),
-            mutation => matches!(mutation.scope(), Scope::KeysAcross(..)),
+            mutation => {
+                matches!(mutation.scope(), Scope::KeysAcross(..)) || mutation.expansion() != Expansion::None
+            }
         }
 }
 

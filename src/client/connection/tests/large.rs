@@ -29,6 +29,24 @@ async fn large_requests_that_exceed_their_budget_together_all_complete() {
     assert_eq!(fake.service.budgeted_bytes(), 0);
 }
 
+/// A transaction counts the size of what it restores, which for a compressed value is known only after measuring it.
+#[tokio::test]
+async fn a_compressed_payload_is_measured_before_it_starts() {
+    let payload = crate::kv::compressed_string(2_000_000);
+    let head = format!(
+        "*4\r\n$7\r\nRESTORE\r\n$1\r\nk\r\n$1\r\n0\r\n${}\r\n",
+        payload.len()
+    );
+    let restore = [head.as_bytes(), &payload, b"\r\n"].concat();
+    let fake = Fake::start(Options::default(), Duration::ZERO);
+    let input = [b"SET a 1\n", &restore[..], b"STRLEN k\n"].concat();
+    assert_eq!(fake.talk(input).await, "+OK\r\n+OK\r\n:2000000\r\n");
+    let input = [b"MULTI\n", &restore.repeat(70)[..], b"EXEC\n"].concat();
+    let output = fake.talk(input).await;
+    let counts = ["-BUSYKEY", "-ERR too many bytes"].map(|error| output.matches(error).count());
+    assert_eq!(counts, [68, 2]);
+}
+
 #[tokio::test]
 async fn a_stalled_upload_delays_only_large_requests_which_then_keep_their_connections() {
     let options = Options {

@@ -6,4 +6,5 @@ pub(in crate::kv) mod expiry;
 pub(in crate::kv) mod keys;
 pub(in crate::kv) mod listings;
 pub(in crate::kv) mod metadata;
+pub(in crate::kv) mod serialization;
 pub(in crate::kv) mod sort;

@@ -1,0 +1,53 @@
+//! The fuzz target for payloads.
+
+use super::{dump, measure, restore, trailer};
+use crate::kv::fuzzing::same_from_snapshot;
+use crate::kv::keyspace::Lifetime;
+use crate::kv::types::value::string_digest;
+use crate::kv::{Budget, DbIndex, FeatureLevel, Store};
+
+/// Enough for 8,000 elements.
+const WORK: usize = 8 << 20;
+
+/// The input is a version of one byte and a value, to which this adds the checksum. A value that is accepted must have
+/// the size that was measured, and survive a dump and a snapshot.
+pub fn payloads(data: &[u8]) {
+    let Some((&version, body)) = data.split_first() else {
+        return;
+    };
+    let payload = trailer::seal(body.to_vec(), version.into());
+    let size = measure(&payload, &mut Budget::new(WORK, 0, 0));
+    let Some(store) = restored(&payload, &mut Budget::new(WORK, 0, 0)) else {
+        return;
+    };
+    let db = store.db(DbIndex::ZERO);
+    assert_eq!(size, Ok(db.size(b"k")));
+    let dumped = db
+        .get(b"k")
+        .and_then(|record| dump(record, &mut Budget::unlimited()).ok());
+    let again = dumped.and_then(|payload| restored(&payload, &mut Budget::unlimited()));
+    assert_eq!(
+        again.and_then(|again| content_digest(&again, b"k")),
+        content_digest(&store, b"k")
+    );
+    same_from_snapshot(&store);
+}
+
+fn restored(payload: &[u8], budget: &mut Budget) -> Option<Store> {
+    let (value, mut store) = (restore(payload, budget).ok()?, Store::new());
+    store.settings.level = FeatureLevel::LATEST;
+    store.begin_entry(1, 0);
+    store
+        .db_mut(DbIndex::ZERO)
+        .put_value(b"k", value, Lifetime::default());
+    Some(store)
+}
+
+/// A digest of a key's value that does not depend on the key.
+pub(in crate::kv) fn content_digest(store: &Store, key: &[u8]) -> Option<u64> {
+    let record = store.db(DbIndex::ZERO).get(key)?;
+    match record.collection() {
+        Some(collection) => Some(collection.digest(b"")),
+        None => Some(string_digest(b"", &record.string()?.to_bytes())),
+    }
+}

@@ -1,0 +1,76 @@
+//! Redis's serialization format (RDB), in which `DUMP` and `RESTORE` carry a value.
+//!
+//! ```text
+//! payload    type u8 │ value │ RDB version u16 │ CRC-64 of all that precedes it
+//! ```
+//!
+//! `primitives` has the lengths and strings, and `packed` the containers that Redis nests in a string. `read` turns
+//! every encoding of a value into a series of items, from which `restore` computes its size or builds it. `dump` writes
+//! only the plainest encodings, which every version of Redis and Valkey converts to its own.
+//!
+//! All input is untrusted. No count in it sizes an allocation, and a [`Budget`] is paid before each
+//! step. Every replica decodes a logged payload, so what is accepted, and at what price, is part of the feature level.
+//! The crates for this format and for LZF panic on bad input, or allocate whatever length it declares.
+
+mod dump;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) mod fuzzing;
+mod lzf;
+mod packed;
+pub(super) mod primitives;
+mod read;
+mod restore;
+pub(super) mod trailer;
+
+use crate::kv::{Budget, Code, Error, Score};
+
+pub(super) use dump::dump;
+pub(super) use restore::{measure, restore};
+
+/// The type bytes, each of which names a type and its encoding.
+mod encoding {
+    pub(super) const STRING: u8 = 0;
+    pub(super) const LIST: u8 = 1;
+    pub(super) const SET: u8 = 2;
+    pub(super) const ZSET_TEXT_SCORES: u8 = 3;
+    pub(super) const HASH: u8 = 4;
+    pub(super) const ZSET: u8 = 5;
+    pub(super) const MODULE_PRERELEASE: u8 = 6;
+    pub(super) const MODULE: u8 = 7;
+    pub(super) const LIST_ZIPLIST: u8 = 10;
+    pub(super) const SET_INTSET: u8 = 11;
+    pub(super) const ZSET_ZIPLIST: u8 = 12;
+    pub(super) const HASH_ZIPLIST: u8 = 13;
+    pub(super) const LIST_QUICKLIST: u8 = 14;
+    pub(super) const HASH_LISTPACK: u8 = 16;
+    pub(super) const ZSET_LISTPACK: u8 = 17;
+    pub(super) const LIST_QUICKLIST_2: u8 = 18;
+    pub(super) const SET_LISTPACK: u8 = 20;
+    /// In Redis, this is a format of the release candidates of 7.4.
+    pub(super) const VALKEY_HASH_EXPIRIES: u8 = 22;
+    pub(super) const HASH_EXPIRIES: u8 = 24;
+    pub(super) const HASH_LISTPACK_EXPIRIES: u8 = 25;
+}
+
+/// A part of a value. Times are Unix times in milliseconds.
+#[derive(Debug)]
+enum Item<'a> {
+    String(&'a [u8]),
+    ListElement(&'a [u8]),
+    SetMember(&'a [u8]),
+    ScoredMember(&'a [u8], Score),
+    /// A name, a value and an expiry.
+    Field(&'a [u8], &'a [u8], Option<i64>),
+}
+
+/// Receives the items of a value in order, and pays for them.
+type Sink<'a> = &'a mut dyn FnMut(Item<'_>, &mut Budget) -> Result<(), Error>;
+
+/// The error for a malformed value. It starts like that of Redis.
+fn bad(reason: &str) -> Error {
+    Error::new(Code::Err, format!("Bad data format: {reason}"))
+}
+
+fn ensure(holds: bool, reason: &str) -> Result<(), Error> {
+    if holds { Ok(()) } else { Err(bad(reason)) }
+}

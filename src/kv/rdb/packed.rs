@@ -1,0 +1,153 @@
+//! The containers in which Redis packs short elements into one string.
+//!
+//! ```text
+//! intset      width u32 │ count u32 │ integers
+//! ziplist     bytes u32 │ offset of the last u32 │ count u16 │ (length of the previous │ element)… │ 0xff
+//! listpack    bytes u32 │ count u16 │ (element │ its length)… │ 0xff
+//! ```
+//!
+//! The offset and the lengths serve to iterate backwards, so they are skipped here.
+
+use std::borrow::Cow;
+
+use super::primitives::{Input, decimal};
+use super::{bad, ensure};
+use crate::kv::Error;
+
+const END: u8 = 0xff;
+
+/// The count of a ziplist or listpack that has this many elements or more.
+const MANY: u16 = u16::MAX;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Container {
+    Intset,
+    Ziplist,
+    Listpack,
+}
+
+/// Redis stores a string that is a canonical integer as a number.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Element<'a> {
+    Integer(i64),
+    String(&'a [u8]),
+}
+
+impl<'a> Element<'a> {
+    pub(super) fn text(self) -> Cow<'a, [u8]> {
+        match self {
+            Element::Integer(number) => decimal(number),
+            Element::String(string) => Cow::Borrowed(string),
+        }
+    }
+}
+
+/// Iterates over the elements of a container.
+#[derive(Debug)]
+pub(super) struct Packed<'a> {
+    container: Container,
+    input: Input<'a>,
+    /// The length of an intset's elements.
+    width: u8,
+    declared: Option<u64>,
+    count: u64,
+}
+
+impl<'a> Packed<'a> {
+    pub(super) fn new(container: Container, bytes: &'a [u8]) -> Result<Packed<'a>, Error> {
+        let mut input = Input(bytes);
+        let first = u32::from_le_bytes(input.array()?);
+        let (width, declared) = if let Container::Intset = container {
+            ensure(matches!(first, 2 | 4 | 8), "invalid intset")?;
+            (first as u8, Some(u32::from_le_bytes(input.array()?).into()))
+        } else {
+            if let Container::Ziplist = container {
+                input.take(4)?;
+            }
+            let count = u16::from_le_bytes(input.array()?);
+            let is_whole = first as usize == bytes.len() && input.0.split_off_last() == Some(&END);
+            ensure(is_whole, "wrong length of a ziplist or listpack")?;
+            (0, (count != MANY).then_some(count.into()))
+        };
+        Ok(Packed {
+            container,
+            input,
+            width,
+            declared,
+            count: 0,
+        })
+    }
+
+    /// Whether another element follows. At the end, checks their number.
+    pub(super) fn has_next(&self) -> Result<bool, Error> {
+        let has_next = !self.input.0.is_empty();
+        let is_right = has_next || self.declared.is_none_or(|declared| declared == self.count);
+        ensure(is_right, "wrong number of packed elements").map(|()| has_next)
+    }
+
+    pub(super) fn element(&mut self) -> Result<Element<'a>, Error> {
+        self.count += 1;
+        match self.container {
+            Container::Intset => self.input.signed(self.width).map(Element::Integer),
+            Container::Ziplist => ziplist_element(&mut self.input),
+            Container::Listpack => {
+                let before = self.input.0.len();
+                let element = listpack_element(&mut self.input)?;
+                let length = before - self.input.0.len();
+                // Up to Redis 7, the largest length of each size has a leading zero group.
+                let padding = u32::from(self.input.0.first() == Some(&0));
+                self.input.take((padding + back_length_groups(length)).into())?;
+                Ok(element)
+            }
+        }
+    }
+
+    pub(super) fn text(&mut self) -> Result<Cow<'a, [u8]>, Error> {
+        self.element().map(Element::text)
+    }
+}
+
+fn ziplist_element<'a>(input: &mut Input<'a>) -> Result<Element<'a>, Error> {
+    match input.byte()? {
+        END => return Err(bad("invalid ziplist element")),
+        0xfe => input.take(4).map(drop)?,
+        _ => {}
+    }
+    let first = input.byte()?;
+    let length = match first {
+        0x00..=0x3f => first.into(),
+        0x40..=0x7f => u16::from_be_bytes([first & 0x3f, input.byte()?]).into(),
+        0x80..=0xbf => u32::from_be_bytes(input.array()?).into(),
+        0xc0 => return input.signed(2).map(Element::Integer),
+        0xd0 => return input.signed(4).map(Element::Integer),
+        0xe0 => return input.signed(8).map(Element::Integer),
+        0xf0 => return input.signed(3).map(Element::Integer),
+        0xfe => return input.signed(1).map(Element::Integer),
+        0xf1..=0xfd => return Ok(Element::Integer((first - 0xf1).into())),
+        _ => return Err(bad("invalid ziplist element")),
+    };
+    input.take(length).map(Element::String)
+}
+
+fn listpack_element<'a>(input: &mut Input<'a>) -> Result<Element<'a>, Error> {
+    let first = input.byte()?;
+    let length = match first {
+        0x00..=0x7f => return Ok(Element::Integer(first.into())),
+        0x80..=0xbf => (first & 0x3f).into(),
+        0xc0..=0xdf => {
+            let thirteen_bits = i16::from_be_bytes([first, input.byte()?]) << 3 >> 3;
+            return Ok(Element::Integer(thirteen_bits.into()));
+        }
+        0xe0..=0xef => u16::from_be_bytes([first & 0x0f, input.byte()?]).into(),
+        0xf0 => u32::from_le_bytes(input.array()?).into(),
+        0xf1..=0xf3 => return input.signed(first - 0xef).map(Element::Integer),
+        0xf4 => return input.signed(8).map(Element::Integer),
+        _ => return Err(bad("invalid listpack element")),
+    };
+    input.take(length).map(Element::String)
+}
+
+/// The number of seven-bit groups in the length that follows a listpack's element.
+fn back_length_groups(length: usize) -> u32 {
+    (usize::BITS - length.leading_zeros()).div_ceil(7)
+}

@@ -1,0 +1,207 @@
+//! `DUMP` and `RESTORE`. `tests/redis` exchanges payloads with a running Redis.
+
+use bytes::Bytes;
+use support::collection_commands::Generator;
+
+use super::collections::{apply, run, store_with};
+use crate::kv::rdb::fuzzing::content_digest;
+use crate::kv::rdb::trailer::seal;
+use crate::kv::{DbIndex, Expansion, LogEntry, Mutation, Pace, Reply, Statement, Store, Write};
+
+fn unhex(text: &str) -> Vec<u8> {
+    let digits = text.replace(' ', "");
+    let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
+    (0..digits.len()).step_by(2).map(byte).collect()
+}
+
+/// The `RESTORE` of a key as the parser returns it.
+fn parsed(key: &str, payload: &Bytes) -> Mutation {
+    let argv = [
+        "RESTORE".into(),
+        key.to_owned().into(),
+        "0".into(),
+        payload.clone(),
+        "REPLACE".into(),
+    ];
+    let statement = Statement::parse(&argv.into_iter().collect()).unwrap().unwrap();
+    statement.mutation().unwrap().clone()
+}
+
+/// Restores a key as a connection would, and checks its cost and that a replica agrees.
+fn restore(store: &mut Store, key: &str, payload: &Bytes) -> Reply {
+    let mutation = parsed(key, payload);
+    let write = Write::new(mutation.measured().unwrap_or(mutation), None);
+    let (mut replica, growth) = (
+        store.clone(),
+        write.mutation().growth(store.db(DbIndex::ZERO), false),
+    );
+    let reply = apply(store, &write);
+    let replayed = replica.replay(store.applied(), LogEntry::Write(write).encode(0));
+    assert_eq!((replayed.as_ref(), replica.hash()), (Ok(&reply), store.hash()));
+    if reply == Reply::Ok {
+        assert_eq!(
+            growth as usize,
+            key.len() + store.db(DbIndex::ZERO).size(key.as_bytes())
+        );
+    }
+    reply
+}
+
+fn digest(store: &Store, key: &str) -> u64 {
+    content_digest(store, key.as_bytes()).unwrap()
+}
+
+/// An RDB string that expands to `head`, then `unit` repeated to `bytes`, then `tail`.
+fn compressed(head: &[u8], unit: &[u8], bytes: usize, tail: &[u8]) -> Vec<u8> {
+    let literal = |run: &[u8]| {
+        run.chunks(32)
+            .flat_map(|run| [&[run.len() as u8 - 1][..], run].concat())
+            .collect()
+    };
+    let (references, rest) = ((bytes - unit.len()) / 264, (bytes - unit.len()) % 264);
+    let parts: [Vec<u8>; 3] = [
+        literal(&[head, unit].concat()),
+        [0xe0, 0xff, unit.len() as u8 - 1].repeat(references),
+        literal(&[&unit.repeat(rest / unit.len())[..], tail].concat()),
+    ];
+    let length = |length: usize| [&[0x80][..], &(length as u32).to_be_bytes()].concat();
+    let (input, output) = (parts.concat(), head.len() + bytes + tail.len());
+    [vec![0xc3], length(input.len()), length(output), input].concat()
+}
+
+pub(crate) fn compressed_string(bytes: usize) -> Bytes {
+    seal([vec![0], compressed(b"", b"x", bytes, b"")].concat(), 9)
+}
+
+/// A list of this many times `1`, in one listpack.
+fn compressed_list(len: usize) -> Bytes {
+    let head = [&(2 * len as u32 + 7).to_le_bytes()[..], &[0xff, 0xff]].concat();
+    seal(
+        [vec![18, 1, 2], compressed(&head, &[1, 1], 2 * len, &[0xff])].concat(),
+        10,
+    )
+}
+
+#[test]
+fn the_payloads_of_redis_and_valkey_hold_what_their_commands_store() {
+    for line in include_str!("payloads.txt")
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+    {
+        let (commands, payload) = line.rsplit_once(" = ").unwrap();
+        let mut store = store_with(commands);
+        assert_eq!(
+            restore(&mut store, "copy", &unhex(payload).into()),
+            Reply::Ok,
+            "{line}"
+        );
+        assert_eq!(digest(&store, "copy"), digest(&store, "k"), "{line}");
+    }
+}
+
+#[test]
+fn every_value_survives_a_dump() {
+    for seed in 0..20 {
+        let (mut generator, mut store) = (Generator::new(seed), Store::at_latest_level());
+        let mut commands = generator.populate();
+        commands.extend((0..40).map(|_| generator.command()));
+        for words in commands {
+            if let Some(Ok(Statement::Write(write))) =
+                Statement::parse(&words.into_iter().map(Bytes::from).collect())
+            {
+                apply(&mut store, &Write::new(write, None));
+            }
+        }
+        let keys = store.db(DbIndex::ZERO).with_prefix(b"");
+        let keys: Vec<_> = keys
+            .map(|(key, _)| String::from_utf8(key.to_vec()).unwrap())
+            .collect();
+        for key in keys {
+            let Reply::Value(payload) = run(&mut store, &format!("DUMP {key}")) else {
+                panic!("seed {seed}: {key}")
+            };
+            assert_eq!(
+                restore(&mut store, "copy", &payload),
+                Reply::Ok,
+                "seed {seed}: {key}"
+            );
+            assert_eq!(digest(&store, "copy"), digest(&store, &key), "seed {seed}: {key}");
+            assert_eq!(
+                run(&mut store, "DUMP copy"),
+                Reply::Value(payload),
+                "seed {seed}: {key}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_malformed_payload_names_its_fault_and_changes_nothing() {
+    let mut store = store_with("SET k old");
+    for (body, cause) in [
+        ("", "truncated"),
+        ("00 01 61 62", "bytes follow"),
+        ("00 81 ffffffffffffffff 61", "truncated"),
+        ("00 c4", "invalid length"),
+        ("00 c3 02 80 04000000 0061", "invalid LZF"),
+        ("00 c3 02 81 ffffffffffffffff 0061", "exceeds 64 MiB"),
+        ("00 c3 04 04 0061 2001", "invalid LZF"),
+        ("00 c3 04 03 0061 2000", "invalid LZF"),
+        ("01 00", "empty"),
+        ("12 01 02 07 07000000 0000 ff", "empty"),
+        ("01 81 ffffffffffffffff 0161", "truncated"),
+        ("12 01 03 0161", "quicklist"),
+        ("02 02 0131 c001", "twice"),
+        ("0b 0c 02000000 02000000 0100 0100", "twice"),
+        ("0b 0a 02000000 ffffffff 0100", "number of packed"),
+        ("0b 08 00000000 01000000", "invalid intset"),
+        ("04 02 0161 0162 0161 0163", "twice"),
+        ("10 09 09000000 0100 0101 ff", "truncated"),
+        ("14 09 0a000000 0100 0101 ff", "wrong length"),
+        ("14 09 09000000 0100 f501 ff", "invalid listpack"),
+        ("0a 0d 0d000000 0a000000 0100 00c1 ff", "invalid ziplist"),
+        ("05 01 0161 000000000000f87f", "not a number"),
+        ("03 01 0161 fd", "not a number"),
+        ("11 0e 0e000000 0200 0101 836e616e04 ff", "not a number"),
+        ("05 02 0161 0000000000000000 0161 000000000000f03f", "twice"),
+        ("18 ffffffffffffff7f 01 02 0161 0162", "invalid expiry"),
+        ("07 00", "modules"),
+        ("1c 00", "type 28"),
+    ] {
+        let reply = restore(&mut store, "k", &seal(unhex(body), 12));
+        let names_cause = |text: &str| text.starts_with("Bad data format: ") && text.contains(cause);
+        assert!(
+            matches!(&reply, Reply::Error(error) if names_cause(&error.text)),
+            "{body}: {reply:?}"
+        );
+    }
+    let valid = seal(unhex("00 0161"), 9);
+    for payload in [Bytes::new(), valid.slice(2..), seal(unhex("00 0161"), 16)] {
+        let reply = restore(&mut store, "k", &payload);
+        assert!(matches!(&reply, Reply::Error(error) if error.text.contains("version or checksum")));
+    }
+    assert_eq!(run(&mut store, "GET k"), Reply::Value("old".into()));
+}
+
+#[test]
+fn a_compressed_payload_costs_its_expanded_size_and_leaves_the_event_loop() {
+    for payload in [compressed_string(500_000), compressed_list(5000)] {
+        let (mut store, unmeasured) = (Store::at_latest_level(), parsed("k", &payload));
+        assert_eq!(unmeasured.expansion(), Expansion::Unknown);
+        for mutation in [unmeasured.measured().unwrap(), unmeasured] {
+            let entry = LogEntry::Write(Write::new(mutation, None));
+            assert!(matches!(store.pace(0, &entry, 256 << 10), Pace::Slow));
+        }
+        assert_eq!(restore(&mut store, "k", &payload), Reply::Ok);
+        assert!(store.bytes() > 50 * payload.len() as u64);
+    }
+}
+
+#[test]
+fn an_invalid_payload_stays_out_of_the_log() {
+    let mut body = compressed_list(5000).to_vec();
+    body.truncate(body.len() - 10);
+    body.resize(10_000, 0);
+    let mutation = parsed("k", &seal(body, 10));
+    assert!(mutation.measured().unwrap_or(mutation).size_hint() < 200);
+}
