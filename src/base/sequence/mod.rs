@@ -14,7 +14,7 @@ mod node;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use block::Block;
+use block::{Block, Item};
 pub(crate) use builder::Builder;
 use node::Node;
 
@@ -50,20 +50,19 @@ impl Sequence {
         }
     }
 
-    pub(crate) fn insert(&mut self, index: usize, item: Vec<u8>) {
-        self.root.splice_root(index, 0, &Block::single(item));
+    pub(crate) fn insert(&mut self, index: usize, item: impl AsRef<[u8]>) {
+        self.root.splice_root(index, 0, Some(Item::New(item.as_ref())));
     }
 
-    pub(crate) fn replace(&mut self, index: usize, item: Vec<u8>) {
-        self.root.splice_root(index, 1, &Block::single(item));
+    pub(crate) fn replace(&mut self, index: usize, item: impl AsRef<[u8]>) {
+        self.root.splice_root(index, 1, Some(Item::New(item.as_ref())));
     }
 
     /// Removes the part of `range` that exists, in O(log n) per block.
     pub(crate) fn remove(&mut self, range: Range<usize>) {
         let kept = self.len() - self.range(range.clone()).len();
         while self.len() > kept {
-            self.root
-                .splice_root(range.start, self.len() - kept, &Block::default());
+            self.root.splice_root(range.start, self.len() - kept, None);
         }
     }
 
@@ -78,7 +77,7 @@ impl Sequence {
         self.remove(sorted..old.len());
         for (block, index) in (sorted..old.len()).filter_map(|index| old.root.find(index)) {
             let rank = self.rank(block.item(index));
-            self.root.splice_root(rank, 0, &block.slice(index..index + 1));
+            self.root.splice_root(rank, 0, Some(Item::Of(block, index)));
         }
     }
 
@@ -241,9 +240,9 @@ mod tests {
     #[test]
     fn a_change_copies_one_block_and_sparse_blocks_are_merged() {
         let mut sequence = Sequence::default();
-        (0..10_000u64).for_each(|n| sequence.insert(0, n.to_be_bytes().to_vec()));
+        (0..10_000u64).for_each(|n| sequence.insert(0, n.to_be_bytes()));
         let before = sequence.clone();
-        sequence.replace(5000, vec![]);
+        sequence.replace(5000, []);
         assert!((1..=2048).contains(&before.unshared_bytes(&sequence)));
         (0..1000).for_each(|n| sequence.remove(n..n + 9));
         assert!(sequence.blocks().count() < 20);

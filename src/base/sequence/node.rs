@@ -2,7 +2,7 @@
 
 use triomphe::Arc;
 
-use super::block::Block;
+use super::block::{Block, Item};
 
 const CHILDREN_MAX: usize = 32;
 
@@ -23,8 +23,11 @@ enum Body {
 
 /// The first eight bytes, padded with zeros. Items with different heads are ordered like their heads.
 fn head(item: &[u8]) -> u64 {
-    let mut bytes = [0; 8];
-    bytes.iter_mut().zip(item).for_each(|(to, byte)| *to = *byte);
+    let bytes = item.first_chunk().copied().unwrap_or_else(|| {
+        let mut bytes = [0; 8];
+        bytes.iter_mut().zip(item).for_each(|(to, byte)| *to = *byte);
+        bytes
+    });
     u64::from_be_bytes(bytes)
 }
 
@@ -101,23 +104,31 @@ impl Node {
 
     /// The number of items below `probe` in a sorted subtree.
     pub(super) fn rank(&self, probe: &[u8]) -> usize {
-        let children = match &self.body {
-            Body::Leaf(block) => return block.rank(probe),
-            Body::Branch(children) => children,
-        };
-        let head = head(probe);
-        let starts_below = |child: &Node| {
-            child.head < head
-                || child.head == head && child.find(0).is_some_and(|(block, _)| block.item(0) < probe)
-        };
-        match children.split_at(children.partition_point(starts_below)).0 {
-            [below @ .., last] => total(below) + last.rank(probe),
-            [] => 0,
+        let (mut node, mut skipped, head) = (self, 0, head(probe));
+        loop {
+            let children = match &node.body {
+                Body::Leaf(block) => return skipped + block.rank(probe),
+                Body::Branch(children) => children,
+            };
+            // Unlike a binary search, a pass over all children waits for memory only once.
+            let count = |count: usize, child: &Node| count + usize::from(child.head < head);
+            let (lower, rest) = children.split_at(children.iter().fold(0, count));
+            let starts_below = |child: &Node| {
+                child.head == head && child.find(0).is_some_and(|(block, _)| block.item(0) < probe)
+            };
+            let tied = match rest.first() {
+                Some(next) if next.head == head => rest.partition_point(starts_below),
+                _ => 0,
+            };
+            let [below @ .., last] = children.split_at(lower.len() + tied).0 else {
+                return skipped;
+            };
+            (node, skipped) = (last, skipped + total(below));
         }
     }
 
     /// Removes up to `count` items at `index`, stopping at the end of their block, and inserts `new` there.
-    pub(super) fn splice_root(&mut self, index: usize, count: usize, new: &Block) {
+    pub(super) fn splice_root(&mut self, index: usize, count: usize, new: Option<Item<'_>>) {
         let mut siblings = self.splice(index, count, new);
         if !siblings.is_empty() {
             siblings.insert(0, std::mem::take(self));
@@ -131,7 +142,7 @@ impl Node {
     }
 
     /// Returns the nodes that follow this one if it had to be split.
-    fn splice(&mut self, index: usize, count: usize, new: &Block) -> Vec<Node> {
+    fn splice(&mut self, index: usize, count: usize, new: Option<Item<'_>>) -> Vec<Node> {
         let siblings = match &mut self.body {
             Body::Leaf(block) => {
                 let range = index.min(self.len)..(index + count).min(self.len);
@@ -141,9 +152,13 @@ impl Node {
                 let children = Arc::make_mut(children);
                 let (at, index) = locate(children, index);
                 let added = children.get_mut(at).map(|child| child.splice(index, count, new));
-                rebalance(children, at, added.unwrap_or_default())
-                    .into_iter()
-                    .collect()
+                let added = added.unwrap_or_default();
+                if count == 0 && added.is_empty() {
+                    self.len += usize::from(new.is_some());
+                    self.head = children.first().map_or(0, |first| first.head);
+                    return added;
+                }
+                rebalance(children, at, added).into_iter().collect()
             }
         };
         (self.len, self.head) = self.body.summary();

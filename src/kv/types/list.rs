@@ -42,7 +42,7 @@ impl List {
 
     pub(in crate::kv) fn insert(&mut self, index: usize, element: &[u8]) {
         self.summary += self.contribution(index..index, [element].into_iter());
-        self.items.insert(index, element.to_vec());
+        self.items.insert(index, element);
     }
 
     pub(in crate::kv) fn remove(&mut self, range: Range<usize>) {
