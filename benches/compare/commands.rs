@@ -1,144 +1,140 @@
-//! Scripts and collections on raftline and Redis, with 64 clients of `redis-benchmark`.
+//! The cost of the commands of counters, queues, scripts and pub/sub, on raftline and on Valkey.
 
-use std::net::SocketAddr;
-use std::process::Command;
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::thread;
 
-use support::process::resident_bytes;
+use support::resp::Reply;
 
-use crate::{Arguments, median, raftline, redis, resp};
+use crate::servers::{Cost, Load, Pair, Rounds, Server, call, receive};
+use crate::{Arguments, raftline};
 
 /// A fixed-window rate limiter.
-const LIMITER: &str = "local count = redis.call('INCRBY', KEYS[1], ARGV[2]) \
-    if count == tonumber(ARGV[2]) then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end \
-    return {count, redis.call('PTTL', KEYS[1])}";
+const LIMITER: &str = "local count = redis.call('INCR', KEYS[1]) \
+    if count == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end return count";
+const READER: &str = "return redis.call('GET', KEYS[1])";
 
-/// Each adds one element. `redis-benchmark` replaces `__rand_int__` with a number of 12 digits.
-const ADDITIONS: [&str; 4] = [
-    "HSET c f:__rand_int__ v:__rand_int__",
-    "SADD c m:__rand_int__",
-    "ZADD c __rand_int__ m:__rand_int__",
-    "LPUSH c v:__rand_int__",
+/// Each takes about half a second.
+const PIPELINED_REQUESTS: u64 = 64 * 16 * 64;
+const SINGLE_REQUESTS: u64 = 64 * 192;
+
+const WORKERS: usize = 32;
+const SUBSCRIBERS: usize = 16;
+
+/// With the range of their random numbers.
+const PIPELINED: [(&str, u64); 5] = [
+    ("SET key:__rand_int__ v:__rand_int__", 100_000),
+    ("LPUSH list v:__rand_int__", 100_000),
+    ("HSET hash f:__rand_int__ v:__rand_int__", 1_000_000),
+    ("ZADD zset __rand_int__ m:__rand_int__", 1_000_000),
+    ("XADD stream * job v:__rand_int__", 100_000),
 ];
-const SET: &str = "SET k:__rand_int__ v:__rand_int__";
 
-const SMALL: u64 = 1000;
-const LARGE: u64 = 1_000_000;
-
-/// `redis-benchmark` runs for a number of requests. This many take about a second.
-const REQUESTS_PER_SECOND: u64 = 30_000;
-
-pub fn scripts(arguments: &Arguments) {
-    with_servers(|servers| {
-        let [sha, _] = servers.map(|server| server.call(&["SCRIPT", "LOAD", LIMITER]));
-        let command = format!("EVALSHA {sha} 1 rate:__rand_int__ 60000 1");
-        for keys in [1, 10_000] {
-            let [ours, theirs] = rates(arguments, servers.map(|server| (server, command.as_str(), keys)));
-            println!(
-                "rate limiter, {keys} keys: raftline {ours:.0}/s, redis {theirs:.0}/s, ratio {:.2}",
-                ours / theirs
+pub fn run(arguments: &Arguments) {
+    let pair = Pair::start(raftline::builder());
+    let baseline = arguments.baseline.as_ref();
+    let baseline = baseline.map(|program| raftline::builder().program(program).start().flushed());
+    let [ours, other] = pair.servers();
+    let servers = [ours, baseline.as_ref().map_or(other, Server::leader_of)];
+    println!(
+        "{:<28}{:>20}{:>7}{:>16}{:>16}{:>7}{:>10}",
+        "raftline (other server)", "requests/s", "ratio", "p50 ms", "CPU µs", "ratio", "follower"
+    );
+    let compare = |name: &str, measure: &dyn Fn(Server) -> Cost| {
+        if name.contains(&arguments.only) {
+            print_row(
+                name,
+                &Rounds::run(arguments.paired_rounds(), || servers.map(measure)),
             );
         }
-    });
-}
-
-pub fn collections(arguments: &Arguments) {
-    for large in ADDITIONS {
-        with_servers(|servers @ [ours, _]| {
-            let small = large.replace(" c ", " small ");
-            let [our_bytes, their_bytes] = servers.map(|server| server.fill(large));
-            let loads = [(ours, SET, 10_000), (ours, &small, SMALL), (ours, large, LARGE)];
-            let [set, small_rate, large_rate] = rates(arguments, loads);
-            println!(
-                "{large}\n  {SMALL} elements {small_rate:.0}/s ({:.2} of SET), {LARGE} elements {large_rate:.0}/s \
-                 ({:.2} of that); resident bytes per element: raftline {our_bytes}, redis {their_bytes}",
-                small_rate / set,
-                large_rate / small_rate
-            );
+    };
+    for (command, range) in PIPELINED {
+        let load = Load {
+            command,
+            range,
+            depth: 16,
+            requests: PIPELINED_REQUESTS,
+        };
+        let name = command.split(' ').next().unwrap();
+        compare(&format!("{name}, 16 deep"), &|server| server.measure(load));
+    }
+    for (name, source, keys) in [
+        ("rate limiter script", LIMITER, "rate"),
+        ("script with GET", READER, "key"),
+    ] {
+        compare(name, &|server| {
+            let Reply::Bulk(_, sha) = server.call(&["SCRIPT", "LOAD", source]) else {
+                panic!("SCRIPT LOAD returned no digest");
+            };
+            let sha = sha.escape_ascii();
+            server.measure(single(&format!("EVALSHA {sha} 1 {keys}:__rand_int__ 60000")))
         });
     }
+    compare(&format!("queue, {WORKERS} BRPOP workers"), &queue);
+    compare(&format!("PUBLISH to {SUBSCRIBERS} subscribers"), &fan_out);
 }
 
-/// Calls `work` with raftline's leader and Redis, both newly started.
-fn with_servers(work: impl FnOnce([Server; 2])) {
-    let directory = tempfile::tempdir().unwrap();
-    let (redis, address) = redis::spawn(directory.path()).expect("redis-server is on the PATH");
-    let cluster = raftline::cluster(Duration::ZERO);
-    let leader = cluster.leader();
-    work([
-        Server {
-            address: cluster.client_address(leader),
-            pid: cluster.pid(leader),
-        },
-        Server {
-            address,
-            pid: redis.0.id(),
-        },
-    ]);
-}
-
-/// The median rate of each load. The loads take turns, so that a slow minute affects all of them.
-fn rates<const N: usize>(arguments: &Arguments, loads: [(Server, &str, u64); N]) -> [f64; N] {
-    let round = |_| loads.map(|(server, command, range)| server.rate(command, range, arguments.seconds));
-    let rounds: Vec<[f64; N]> = (0..arguments.rounds).map(round).collect();
-    std::array::from_fn(|n| median(rounds.iter().map(|round| round[n])))
-}
-
-#[derive(Clone, Copy)]
-struct Server {
-    address: SocketAddr,
-    pid: u32,
-}
-
-impl Server {
-    fn run(self, mut tool: Command, arguments: &[&str]) -> String {
-        tool.args([
-            "-h",
-            &self.address.ip().to_string(),
-            "-p",
-            &self.address.port().to_string(),
-        ]);
-        let output = tool
-            .args(arguments)
-            .output()
-            .expect("the Redis tools are on the PATH");
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).unwrap().trim().into()
+fn single(command: &str) -> Load<'_> {
+    Load {
+        command,
+        range: 10_000,
+        depth: 1,
+        requests: SINGLE_REQUESTS,
     }
+}
 
-    fn call(self, command: &[&str]) -> String {
-        self.run(Command::new("redis-cli"), &[&["-e"], command].concat())
-    }
-
-    /// Requests per second, with random numbers below `range`.
-    fn rate(self, command: &str, range: u64, seconds: u64) -> f64 {
-        // A list grows with every request.
-        self.call(&["DEL", "small"]);
-        let line = format!(
-            "--csv -c 64 -r {range} -n {} {command}",
-            seconds * REQUESTS_PER_SECOND
-        );
-        let csv = self.run(
-            resp::batch_command("redis-benchmark"),
-            &line.split(' ').collect::<Vec<_>>(),
-        );
-        let rate = csv.lines().last().and_then(|row| row.split("\",\"").nth(1));
-        rate.unwrap().parse().unwrap()
-    }
-
-    /// Adds [`LARGE`] elements, and returns the growth of resident memory per element.
-    fn fill(self, addition: &str) -> u64 {
-        const BATCH: u64 = 1000;
-        /// Coprime to `LARGE`, so that every number occurs once, out of order.
-        const STRIDE: u64 = 618_031;
-        let (name, element) = addition.split_once(" c ").unwrap();
-        let before = resident_bytes(self.pid);
-        for first in (0..LARGE).step_by(BATCH as usize) {
-            let element = |n: u64| element.replace("__rand_int__", &format!("{:012}", n * STRIDE % LARGE));
-            let elements: Vec<String> = (first..first + BATCH).map(element).collect();
-            let arguments = elements.iter().flat_map(|element| element.split(' '));
-            self.call(&[name, "c"].into_iter().chain(arguments).collect::<Vec<_>>());
+/// A request is a job, which is pushed and popped. The latency is that of the push.
+fn queue(server: Server) -> Cost {
+    let unclaimed = AtomicU64::new(SINGLE_REQUESTS);
+    let work = || {
+        let mut connection = server.connect();
+        while unclaimed
+            .fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1))
+            .is_ok()
+        {
+            call(&mut connection, &["BRPOP", "jobs", "0"]);
         }
-        resident_bytes(self.pid).saturating_sub(before) / LARGE
-    }
+    };
+    thread::scope(|scope| {
+        let workers = [(); WORKERS].map(|()| scope.spawn(work));
+        let wait = || workers.into_iter().for_each(|worker| worker.join().unwrap());
+        server.measure_until(single("LPUSH jobs v:__rand_int__"), wait)
+    })
+}
+
+/// A request is a message, which every subscriber receives. The latency is that of `PUBLISH`.
+fn fan_out(server: Server) -> Cost {
+    let (subscribed, ready) = std::sync::mpsc::channel();
+    let listen = || {
+        let mut connection = server.connect();
+        call(&mut connection, &["SUBSCRIBE", "events"]);
+        subscribed.send(()).unwrap();
+        (0..SINGLE_REQUESTS).for_each(|_| drop(receive(&mut connection)));
+    };
+    thread::scope(|scope| {
+        let subscribers = [(); SUBSCRIBERS].map(|()| scope.spawn(listen));
+        (0..SUBSCRIBERS).for_each(|_| ready.recv().unwrap());
+        let wait = || {
+            subscribers
+                .into_iter()
+                .for_each(|subscriber| subscriber.join().unwrap())
+        };
+        server.measure_until(single("PUBLISH events v:__rand_int__"), wait)
+    })
+}
+
+/// A ratio is the median of the rounds' ratios.
+fn print_row(name: &str, rounds: &Rounds<2>) {
+    let both = |value: fn(&Cost) -> f64, digits: usize| {
+        let [ours, other] = [0, 1].map(|n| rounds.median(|costs| value(&costs[n])));
+        format!("{ours:.digits$} ({other:.digits$})")
+    };
+    println!(
+        "{name:<28}{:>20}{:>7.2}{:>16}{:>16}{:>7.2}{:>10.1}",
+        both(|cost| cost.rate, 0),
+        rounds.median(|[ours, other]| ours.rate / other.rate),
+        both(|cost| cost.p50_ms, 1),
+        both(|cost| cost.cpu_us, 1),
+        rounds.median(|[ours, other]| ours.cpu_us / other.cpu_us),
+        rounds.median(|[ours, _]| ours.follower_cpu_us),
+    );
 }

@@ -1,15 +1,15 @@
-//! Compares raftline with Redis and etcd in one run, on the same disk and cores.
+//! Compares raftline with Valkey and etcd in one run, on the same disk and cores.
 //!
 //! ```sh
 //! alias compare='cargo bench --features benchmarks --bench compare --'
-//! compare                                    # strings, scripts and collections
+//! compare                                    # all suites
 //! compare strings --only 16KiB --rounds 7    # some of the loads
 //! compare --rtt 0,2,20 --plot network.svg    # a delay between the nodes
 //! compare --baseline old/raftline            # another build of raftline
 //! ```
 //!
-//! The servers are three raftline nodes, one `redis-server` with `appendfsync always`, three `etcd` nodes, and a
-//! minimal replicated log (`floor`). They take each load in turn, and the output shows medians.
+//! The servers are three raftline nodes, one `valkey-server` (or else `redis-server`) with `appendfsync always`, three
+//! `etcd` nodes, and a minimal replicated log (`floor`). They take each load in turn, and the output shows medians.
 //!
 //! `raftline bench` generates the string loads, except for etcd, which this process drives over gRPC. Both use one
 //! thread and keep the same number of requests in flight.
@@ -29,6 +29,8 @@ mod processes;
 mod raftline;
 mod redis;
 mod resp;
+mod servers;
+mod sizes;
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -43,21 +45,21 @@ use support::tools::which;
 #[derive(Parser)]
 struct Arguments {
     /// The suites to run
-    #[arg(value_enum, default_values = ["strings", "scripts", "collections"])]
+    #[arg(value_enum, default_values = ["strings", "commands", "keys", "collections"])]
     suites: Vec<Suite>,
-    /// Run only the string loads whose name contains this text
+    /// Run only the loads whose name contains this text
     #[arg(long, default_value = "")]
     only: String,
     /// Instead of the suites, compare with etcd at these round-trip times between nodes
     #[arg(long, value_name = "MS", value_delimiter = ',')]
     rtt: Vec<u64>,
-    /// Instead of the suites, compare the string loads with this raftline binary
+    /// Compare the strings and commands suites with this raftline binary instead of the other servers
     #[arg(long, value_name = "FILE", conflicts_with_all = ["rtt", "plot"])]
     baseline: Option<PathBuf>,
-    /// How often each load is run on each server
+    /// How often each string load is run on each server; the other suites run three times as many short rounds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// How long each run is
+    /// How long each run of a string load is
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
     /// Plot the string rates, or with --rtt the latencies, in this SVG file
@@ -68,10 +70,17 @@ struct Arguments {
     bench: bool,
 }
 
+impl Arguments {
+    fn paired_rounds(&self) -> u32 {
+        3 * self.rounds
+    }
+}
+
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Suite {
     Strings,
-    Scripts,
+    Commands,
+    Keys,
     Collections,
 }
 
@@ -128,7 +137,7 @@ const fn large(value_bytes: u64) -> Load {
     }
 }
 
-// Reads follow the writes that create their keys and precede the large values. A request has at most 1 MiB.
+// Reads follow the writes that create their keys and precede the large values.
 const LOADS: [Load; 9] = [
     load(1, 1, false),
     load(64, 1, false),
@@ -167,18 +176,19 @@ fn main() {
     }
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
-    if let Some(program) = &arguments.baseline {
-        let subjects = [raftline::start(Duration::ZERO), raftline::start_baseline(program)];
-        return strings(&arguments, &subjects, directory);
-    }
+    let server = redis::program("server");
     for suite in &arguments.suites {
-        match suite {
-            Suite::Strings => strings(&arguments, &start_all(directory), directory),
-            _ if which("redis-server").is_none() => {
-                println!("{suite:?} skipped: redis-server is not on the PATH")
+        match (suite, &arguments.baseline) {
+            (Suite::Strings, None) => strings(&arguments, &start_all(directory), directory),
+            (Suite::Strings, Some(program)) => {
+                let subjects = [raftline::start(Duration::ZERO), raftline::start_baseline(program)];
+                strings(&arguments, &subjects, directory);
             }
-            Suite::Scripts => commands::scripts(&arguments),
-            Suite::Collections => commands::collections(&arguments),
+            _ if which(&server).is_none() => println!("{suite:?} skipped: {server} is not on the PATH"),
+            (Suite::Commands, _) => commands::run(&arguments),
+            (Suite::Keys, None) => sizes::keys(&arguments),
+            (Suite::Collections, None) => sizes::collections(&arguments),
+            (Suite::Keys | Suite::Collections, Some(_)) => {}
         }
     }
 }
@@ -208,7 +218,9 @@ fn strings(arguments: &Arguments, subjects: &[Subject], directory: &Path) {
         .filter(|load| load.name().contains(&arguments.only))
         .collect();
     let names = LOADS.map(Load::name);
-    assert!(!loads.is_empty(), "--only matches none of {names:?}");
+    if loads.is_empty() {
+        return println!("--only matches none of {names:?}");
+    }
     for &load in &loads {
         let rounds = Round::run_all(arguments, subjects, load, directory);
         print_row(load, &rounds);
@@ -233,7 +245,10 @@ fn strings(arguments: &Arguments, subjects: &[Subject], directory: &Path) {
 
 /// Draws the rates under each load, in the order of the subjects, as parts of that of Redis.
 fn plot(file: &Path, loads: &[Load], names: &[&str], rates: &[Vec<f64>]) {
-    let Some(redis) = names.iter().position(|name| first_word(name) == "redis") else {
+    let Some(redis) = names
+        .iter()
+        .position(|name| matches!(first_word(name), "valkey" | "redis"))
+    else {
         println!("without Redis there is nothing to draw the rates beside");
         return;
     };
@@ -242,7 +257,7 @@ fn plot(file: &Path, loads: &[Load], names: &[&str], rates: &[Vec<f64>]) {
         places: &|n| loads.get(n).map_or(String::new(), |load| load.name()),
         places_are: "",
         values: &|part| format!("{part:.1}"),
-        values_are: "requests per second; Redis = 1",
+        values_are: "requests per second; Valkey or Redis = 1",
         scale: Scale::Linear,
         rows: names
             .iter()

@@ -7,7 +7,7 @@ use support::cluster::{Builder, Cluster};
 
 use crate::{Subject, resp};
 
-fn builder() -> Builder {
+pub fn builder() -> Builder {
     Cluster::builder(3).set("storage", "segment_size = \"64MiB\"")
 }
 

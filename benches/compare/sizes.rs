@@ -1,0 +1,123 @@
+//! Memory and time per request as keys or elements are added, on raftline and on Valkey.
+
+use support::process::resident_bytes;
+
+use crate::Arguments;
+use crate::servers::{Load, Pair, Rounds, Server};
+
+const KEYS: [(&str, &str); 4] = [
+    ("counter", "SET rl:user:__rand_int__ 1 EX 36000"),
+    (
+        "lock",
+        "SET lock:orders/__rand_int__ 3f2b8c1e-9d4a-4e7b-a6c5-0f1e2d3c4b5a EX 36000",
+    ),
+    (
+        "small hash",
+        "HSET job:__rand_int__ state queued tries 1 name resize",
+    ),
+    (
+        "128-byte string",
+        "SET key:__rand_int__ 0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef\
+         0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef",
+    ),
+];
+const KEY_COUNTS: [u64; 2] = [300_000, 3_000_000];
+
+/// Each adds one element to the key `large`.
+const ADDITIONS: [&str; 5] = [
+    "HSET large f:__rand_int__ v:__rand_int__",
+    "SADD large m:__rand_int__",
+    "ZADD large __rand_int__ m:__rand_int__",
+    "LPUSH large v:__rand_int__",
+    "XADD large * job v:__rand_int__",
+];
+const SET: &str = "SET key:__rand_int__ v:__rand_int__";
+const SMALL: u64 = 1000;
+const LARGE: u64 = 1_000_000;
+
+/// The CPU time is that of overwriting a random key, with 16 requests in flight on each connection.
+pub fn keys(arguments: &Arguments) {
+    for (name, command) in KEYS
+        .into_iter()
+        .filter(|(name, _)| name.contains(&arguments.only))
+    {
+        let mut pair = Pair::with_small_log();
+        let (servers, follower) = (pair.servers(), pair.cluster.follower());
+        let empty = servers.map(Server::resident_bytes);
+        let empty_follower = resident_bytes(pair.cluster.pid(follower));
+        let mut loaded = 0;
+        for count in KEY_COUNTS {
+            let servers = pair.servers();
+            let [ours, other] = [0, 1].map(|n| {
+                servers[n].fill(command, loaded..count);
+                servers[n].resident_bytes().saturating_sub(empty[n]) / count
+            });
+            let restarted = restart(&mut pair, follower).saturating_sub(empty_follower) / count;
+            let (servers, load) = (pair.servers(), pipelined(command, count));
+            let rounds = Rounds::run(arguments.paired_rounds(), || {
+                servers.map(|server| server.measure(load))
+            });
+            let [our_us, other_us] = [0, 1].map(|n| rounds.median(|costs| costs[n].cpu_us));
+            println!(
+                "{name}, {count} keys: bytes per key {ours}, after a restart {restarted}, other server {other}; \
+                 CPU µs per request {our_us:.1}, other server {other_us:.1}"
+            );
+            loaded = count;
+        }
+    }
+}
+
+/// Restarts a node from a snapshot, and returns its resident memory.
+fn restart(pair: &mut Pair, id: u64) -> u64 {
+    let cluster = &mut pair.cluster;
+    cluster.caught_up(id);
+    assert!(cluster.call(id, "RAFT SNAPSHOT").code().is_none());
+    cluster.terminate(id);
+    cluster.restart(id);
+    cluster.caught_up(id);
+    resident_bytes(cluster.pid(id))
+}
+
+fn pipelined(command: &str, range: u64) -> Load<'_> {
+    Load {
+        command,
+        range,
+        depth: 16,
+        requests: 64 * 16 * 32,
+    }
+}
+
+pub fn collections(arguments: &Arguments) {
+    for large in ADDITIONS
+        .into_iter()
+        .filter(|large| large.contains(&arguments.only))
+    {
+        let pair = Pair::with_small_log();
+        let servers @ [ours, _] = pair.servers();
+        let [our_bytes, other_bytes] = servers.map(|server| {
+            let empty = server.resident_bytes();
+            server.fill(large, 0..LARGE);
+            server.resident_bytes().saturating_sub(empty) / LARGE
+        });
+        let small = large
+            .replace(" large ", " small ")
+            .replace(" * ", &format!(" MAXLEN ~ {SMALL} * "));
+        let single = |command, range| Load {
+            command,
+            range,
+            depth: 1,
+            requests: 64 * 128,
+        };
+        let rounds = Rounds::run(arguments.paired_rounds(), || {
+            // A list grows with every request.
+            ours.call(&["DEL", "small"]);
+            [single(SET, 10_000), single(&small, SMALL), single(large, LARGE)].map(|load| ours.measure(load))
+        });
+        println!(
+            "{large}\n  rate with {SMALL} elements {:.2} of SET, with {LARGE} elements {:.2} of that; bytes per \
+             element {our_bytes}, other server {other_bytes}",
+            rounds.median(|[set, small, _]| small.rate / set.rate),
+            rounds.median(|[_, small, large]| large.rate / small.rate),
+        );
+    }
+}
