@@ -27,6 +27,9 @@ pub(crate) struct Budget {
     pub memory_bytes: usize,
     /// The strings of the reply, plus 16 bytes for each element.
     pub reply_bytes: usize,
+    /// The instructions between two checks of this budget. Each check costs about as much as eight simple instructions.
+    /// One instruction may process any string in the heap, so this times `memory_bytes` bounds an uninterrupted run.
+    pub check_interval: u32,
 }
 
 impl Default for Budget {
@@ -35,6 +38,19 @@ impl Default for Budget {
             steps: 50_000_000,
             memory_bytes: 4 * VALUE_MAX_BYTES,
             reply_bytes: REQUEST_MAX_BYTES,
+            check_interval: 8,
+        }
+    }
+}
+
+impl Budget {
+    /// A budget with a fraction of the memory, in which Lua runs faster and can be interrupted as soon.
+    pub(crate) fn for_speed(self) -> Budget {
+        const FACTOR: u32 = 4;
+        Budget {
+            memory_bytes: self.memory_bytes / FACTOR as usize,
+            check_interval: self.check_interval * FACTOR,
+            ..self
         }
     }
 }

@@ -17,7 +17,7 @@ pub(crate) use flags::Flags;
 
 use crate::kv::{Error, Sha};
 use engine::Engine;
-use runtime::abort_reason;
+use runtime::{Limit, abort_reason};
 
 thread_local! {
     static ENGINE: Cell<Option<Box<Engine>>> = const { Cell::new(None) };
@@ -31,6 +31,11 @@ pub(crate) fn run(invocation: Invocation<'_>, host: &mut dyn Host) -> Outcome {
 /// Checks that a script compiles within the budget. Uses `host` only for interrupts.
 pub(crate) fn check(sha: Sha, source: &[u8], budget: Budget, host: &mut dyn Host) -> Result<(), Error> {
     with_engine(|engine| engine.check(sha, source, budget, host))?
+}
+
+/// Whether a script was aborted with this error because it exceeded [`Budget::memory_bytes`].
+pub(crate) fn is_memory_limit(error: &Error) -> bool {
+    *error == Limit::Memory.error()
 }
 
 fn with_engine<T>(work: impl FnOnce(&mut Engine) -> Result<T, Error>) -> Result<T, Error> {

@@ -128,12 +128,12 @@ function globals.rawget(subject, ...)
 end
 
 function globals.next(subject, key)
-  expect("table", subject, 1, "next")
+  if type(subject) ~= "table" then expect("table", subject, 1, "next") end
   return next(targets[subject] or subject, key)
 end
 
 function globals.pairs(subject)
-  expect("table", subject, 1, "pairs")
+  if type(subject) ~= "table" then expect("table", subject, 1, "pairs") end
   return targets[subject] and globals.next or next, subject, nil
 end
 

@@ -22,7 +22,13 @@ pub(super) fn install(module: &Module<'_>, views: &Views) -> mlua::Result<()> {
         }
         call.forward(&insert)
     })?;
-    module.guard("remove", charge_shift)?;
+    let remove = module.get("remove")?;
+    module.define("remove", move |call| match call.args.as_slice() {
+        [Value::Table(table)] if (1..i32::MAX as usize).contains(&table.raw_len()) => {
+            Ok(MultiValue::from_iter([table.raw_pop()?]))
+        }
+        _ => charge_shift(call).and_then(|()| call.forward(&remove)),
+    })?;
     module.define("concat", concat)
 }
 

@@ -94,7 +94,10 @@ impl Call<'_> {
 
     /// The text of a string or number.
     pub fn coerce_bytes(&self, value: &Value) -> Fallible<Option<BorrowedBytes>> {
-        Ok(self.lua.coerce_string(value.clone())?.map(|text| text.as_bytes()))
+        Ok(match value {
+            Value::String(text) => Some(text.as_bytes()),
+            other => self.lua.coerce_string(other.clone())?.map(|text| text.as_bytes()),
+        })
     }
 
     pub fn bytes(&self, number: usize) -> Fallible<BorrowedBytes> {

@@ -21,12 +21,10 @@ pub const VALUE_STEPS: usize = 16;
 /// The cost of raising an error, for which mlua builds a traceback.
 const ERROR_STEPS: usize = 2048;
 const BYTES_PER_STEP: usize = 8;
-/// Small, because a single instruction can process a string of megabytes.
-const HOOK_INSTRUCTIONS: u32 = 8;
 /// The host is polled after this much work.
 const POLL_STEPS: usize = 8192;
 /// An instruction's worst-case time grows with the heap, so a larger heap brings the next poll forward.
-const HEAP_BYTES_PER_POLL_STEP: usize = 512;
+const HEAP_BYTES_PER_POLL_STEP: usize = 4096;
 /// Nested calls from Rust into Lua need far more native stack than Lua's own limit assumes.
 const CALLBACK_DEPTH_MAX: usize = 32;
 
@@ -86,7 +84,7 @@ impl Context {
         // Setting the hook restarts its instruction count. Coroutines inherit it.
         let context = self.clone();
         lua.set_global_hook(
-            HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS),
+            HookTriggers::new().every_nth_instruction(budget.check_interval),
             move |lua, _| {
                 context.tick(lua).map_err(|fault| context.raise(lua, fault))?;
                 Ok(VmState::Continue)
@@ -152,8 +150,9 @@ impl Context {
         if heap > self.collect_at.get() {
             self.collect(lua)?;
         }
-        self.charge(HOOK_INSTRUCTIONS as usize)?;
-        self.approach_poll(heap / HEAP_BYTES_PER_POLL_STEP)
+        let instructions = self.budget().check_interval as usize;
+        self.charge(instructions)?;
+        self.approach_poll(heap / HEAP_BYTES_PER_POLL_STEP * instructions)
     }
 
     pub fn collect(&self, lua: &Lua) -> Fallible<()> {
