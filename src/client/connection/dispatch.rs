@@ -569,10 +569,10 @@ impl<'a> Dispatcher<'a> {
             }),
             RetryId::Seq { session, n } => Some(Dedup::Seq { session, n }),
         };
-        Write::new(mutation, dedup)
+        let write = Write::new(mutation, dedup)
             .in_database(self.database.current())
-            .by(self.session.access().store_user())
-            .into()
+            .by(self.session.access().store_user());
+        Task::for_write(write, linearizable(self.session.mode()))
     }
 
     #[inline]

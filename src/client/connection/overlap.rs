@@ -73,6 +73,7 @@ impl Overlap {
                     self.switches.push_back(ticket);
                 }
             }
+            (Task::Script(..), _) => (self.follows_read, self.follows_write) = (true, true),
             _ => self.unordered = Some(ticket),
         }
     }

@@ -58,15 +58,6 @@ struct Pending {
     feed: bool,
 }
 
-impl Pending {
-    fn count(&mut self, is_write: bool) -> &mut usize {
-        match is_write {
-            true => &mut self.writes,
-            false => &mut self.reads,
-        }
-    }
-}
-
 impl Pipeline {
     pub(super) fn new() -> Pipeline {
         // Bounded by REQUESTS_MAX: each request in flight has one reply.
@@ -162,7 +153,8 @@ impl Pipeline {
         self.pending.feed |= matches!(continuation, Continuation::Feed(_));
         self.pending.watch |= matches!(continuation, Continuation::Watch(..));
         self.pending.exchanges += usize::from(continuation.is_exchange());
-        *self.pending.count(continuation.is_write()) += 1;
+        self.pending.writes += usize::from(continuation.is_write());
+        self.pending.reads += usize::from(continuation.is_read());
     }
 
     #[inline]
@@ -214,8 +206,8 @@ impl Pipeline {
         let is_write = continuation.is_write();
         self.pending.watch &= !matches!(continuation, Continuation::Watch(..));
         self.pending.exchanges -= usize::from(continuation.is_exchange());
-        let count = self.pending.count(is_write);
-        *count = count.saturating_sub(1);
+        self.pending.writes = self.pending.writes.saturating_sub(is_write.into());
+        self.pending.reads = self.pending.reads.saturating_sub(continuation.is_read().into());
         slot.done_at = at;
         slot.state = resume(continuation);
         // A read shares its values with the store, but the reply to a write may be their only owner.

@@ -119,6 +119,8 @@ pub(super) enum Continuation {
     Write,
     /// A write that returns values, such as GETSET.
     Exchange,
+    /// A script that may not write. The node may serve it as a read or as a write, so it counts as both.
+    ReadOnlyScript,
     /// Merge these local replies with those of the transaction's steps.
     Exec(Vec<(usize, Local)>),
     /// Remember the revisions of these keys.
@@ -164,6 +166,7 @@ impl Continuation {
             return Self::for_publish(name, is_sharded, service, quantum);
         }
         match mutation.returns_values() {
+            true if mutation.is_read_only_script() => Self::ReadOnlyScript,
             true => Self::Exchange,
             false => Self::Write,
         }
@@ -187,12 +190,17 @@ impl Continuation {
                 | Self::Publish(_)
                 | Self::PublishUncounted(_)
                 | Self::Exchange
+                | Self::ReadOnlyScript
                 | Self::Exec(_)
         )
     }
 
     pub(super) fn is_exchange(&self) -> bool {
-        matches!(self, Self::Exchange | Self::Exec(_))
+        matches!(self, Self::Exchange | Self::ReadOnlyScript | Self::Exec(_))
+    }
+
+    pub(super) fn is_read(&self) -> bool {
+        !self.is_write() || matches!(self, Self::ReadOnlyScript)
     }
 
     #[inline]

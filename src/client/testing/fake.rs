@@ -96,7 +96,7 @@ async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Dura
                 Stamp::default()
             },
             outcome: match task {
-                Task::Write(write) => apply(&mut store, &feeds, &write),
+                Task::Write(write) | Task::Script(write, _) => apply(&mut store, &feeds, &write),
                 Task::Read(read, db, user, _) => {
                     let budget = &mut Budget::for_reads(store.work_limit(None));
                     Outcome::Reply(store.db(db).read_within(&read, &user, NOW_MS, budget))

@@ -94,6 +94,12 @@ impl Changes {
         self.list.push(Change::Fill(keys));
     }
 
+    pub(in crate::kv) fn is_empty(&self) -> bool {
+        self.list
+            .iter()
+            .all(|change| matches!(change, Change::Database(_)))
+    }
+
     /// Discards the unrecorded changes.
     pub(in crate::kv) fn forget(&mut self) {
         self.db = DbIndex::ZERO;

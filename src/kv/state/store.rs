@@ -212,6 +212,11 @@ impl Store {
         self.journal.outbox.messages()
     }
 
+    /// Whether feeds or subscribers would learn anything from the last entry.
+    pub(in crate::kv) fn has_events(&self) -> bool {
+        !self.journal.changes.is_empty() || !self.messages().is_empty()
+    }
+
     /// Recomputes and checks the counters and indexes of the keys.
     #[cfg(test)]
     pub(in crate::kv) fn check_keys(&self) {

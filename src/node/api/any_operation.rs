@@ -16,7 +16,7 @@ impl AnyOperation {
     /// Parses a command of the state machine. `mode` applies if it is a read.
     pub fn parse(args: &[&str], mode: ReadMode) -> Result<AnyOperation, Error> {
         Ok(AnyOperation(match statement(args)? {
-            Statement::Write(mutation) => Write::new(mutation, None).into(),
+            Statement::Write(mutation) => Task::for_write(Write::new(mutation, None), mode),
             Statement::Read(read) => Task::Read(read, DbIndex::ZERO, User::ANONYMOUS, mode),
         }))
     }
@@ -51,6 +51,7 @@ impl AnyOperation {
         let db = DbIndex::new(number).ok_or_else(DbIndex::out_of_range)?;
         Ok(AnyOperation(match self.0 {
             Task::Write(write) => Write::clone(&write).in_database(db).into(),
+            Task::Script(write, mode) => Task::for_write(Write::clone(&write).in_database(db), mode),
             Task::Read(read, _, user, mode) => Task::Read(read, db, user, mode),
             Task::Block { client, command, .. } => Task::Block { client, db, command },
             _ => return Err(err("only a parsed command has a database")),
@@ -69,7 +70,7 @@ impl AnyOperation {
 
     fn with_dedup(self, dedup: Dedup) -> AnyOperation {
         match &self.0 {
-            Task::Write(write) => AnyOperation(
+            Task::Write(write) | Task::Script(write, _) => AnyOperation(
                 Write::new(write.mutation().clone(), Some(dedup))
                     .in_database(write.database())
                     .into(),

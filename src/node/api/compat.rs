@@ -25,6 +25,7 @@ impl Task {
                 read.to_query().map(|query| Operation::Query(query, mode))
             }
             Task::Read(..)
+            | Task::Script(..)
             | Task::InDatabase(..)
             | Task::SyncTime
             | Task::Replication(_)

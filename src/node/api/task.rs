@@ -14,6 +14,8 @@ pub(crate) enum Task {
     /// Shared, because the node keeps it for a retry while it is proposed.
     Write(Arc<Write>),
     Read(Read, DbIndex, User, ReadMode),
+    /// A script that may not write. The node serves it as a read, or as a write if its source is not cached yet.
+    Script(Arc<Write>, ReadMode),
     /// A blocking command. `client` identifies the connection.
     Block {
         client: u64,
@@ -64,10 +66,21 @@ impl Task {
         }
     }
 
+    /// `mode` applies if the write is a script that may not write.
+    #[inline]
+    pub(crate) fn for_write(write: Write, mode: ReadMode) -> Task {
+        match write.mutation().is_read_only_script() && write.retry_id().is_none() {
+            true => Task::Script(Arc::new(write), mode),
+            false => write.into(),
+        }
+    }
+
     /// See [`Operation::waits`].
     pub(crate) fn waits(&self) -> bool {
         match self {
-            Task::Write(_) | Task::Read(..) | Task::SyncTime | Task::Replication(_) => true,
+            Task::Write(_) | Task::Read(..) | Task::Script(..) | Task::SyncTime | Task::Replication(_) => {
+                true
+            }
             Task::Inspect(_) => false,
             Task::Base(operation) | Task::InDatabase(_, operation) => operation.waits(),
             Task::Block { .. } => true,

@@ -55,6 +55,11 @@ pub trait Host {
         job();
     }
 
+    /// Like [`Host::run_script`], for a script that writes nothing and so should not delay those that do.
+    fn run_read_only_script(&mut self, job: Box<dyn FnOnce() + Send>) {
+        self.run_script(job);
+    }
+
     /// Applies a slow entry in the background. The replica polls for the result, and applies the entry itself if the
     /// job is dropped. The default runs it before returning.
     fn run_entry(&mut self, job: Box<dyn FnOnce() + Send>) {

@@ -165,8 +165,10 @@ impl<C> Replica<C> {
         if self.cx.enter_applied_term(entry.id.term) {
             self.expiry.served_at(self.cx.store.time_ms());
         }
+        self.release_before(entry.id, host);
         let own = self.own_writes.recognize(entry.id, entry.tag);
         if let Some(position) = own {
+            self.recover_skipped(position, host);
             self.reads.serve_before(&self.cx, self.is_diverged(), position);
         }
         let keys = self.cx.store.len();

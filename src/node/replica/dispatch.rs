@@ -64,13 +64,14 @@ impl<C> Replica<C> {
                 continue;
             }
             if task.is_write() {
-                in_flight.writes = true;
-                if in_flight.reads {
-                    self.reads.precede(self.own_writes.next_position());
-                }
+                self.order_write(&mut in_flight);
             }
             match task {
-                Task::Write(write) => self.write(write, local, host),
+                Task::Write(write) if write.mutation().has_script() => {
+                    self.write_script(write, local, in_flight, host)
+                }
+                Task::Write(write) => self.write(write, false, local, host),
+                Task::Script(write, mode) => self.read_script(write, mode, local, &mut in_flight, host),
                 Task::Read(read, db, user, mode) => {
                     self.query(ReadKind::Read(read, db, user), mode, local, &mut in_flight)
                 }
@@ -96,6 +97,15 @@ impl<C> Replica<C> {
         }
     }
 
+    /// Records that the next write follows the requests of its connection.
+    #[inline]
+    pub(super) fn order_write(&mut self, in_flight: &mut InFlight) {
+        in_flight.writes = true;
+        if in_flight.reads {
+            self.reads.precede(self.own_writes.next_position());
+        }
+    }
+
     fn operate(
         &mut self,
         operation: Operation,
@@ -105,9 +115,12 @@ impl<C> Replica<C> {
         host: &mut impl Host<CallId = C>,
     ) {
         match operation {
-            Operation::Write(command) => {
-                self.write(Arc::new(kv::Write::from(command).in_database(db)), local, host)
-            }
+            Operation::Write(command) => self.write(
+                Arc::new(kv::Write::from(command).in_database(db)),
+                false,
+                local,
+                host,
+            ),
             Operation::Query(query, mode) => {
                 self.query(ReadKind::Query(kv::Read::Base(query), db), mode, local, in_flight)
             }
@@ -153,7 +166,7 @@ impl<C> Replica<C> {
         None
     }
 
-    fn query(&mut self, kind: ReadKind, mode: ReadMode, local: Local, in_flight: &mut InFlight) {
+    pub(super) fn query(&mut self, kind: ReadKind, mode: ReadMode, local: Local, in_flight: &mut InFlight) {
         self.diagnostics.count_read();
         let read = Read {
             kind,

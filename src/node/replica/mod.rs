@@ -28,9 +28,9 @@ use crate::node::integrity::{Divergence, Rebuilds, Verifications};
 use crate::node::membership::{Changes, LeaderTasks, Roster};
 use crate::node::requests::{
     Blocked, CopiesInFlight, InboundStreams, OwnWrites, ParkedWrites, Proposal, Reads, ReservedMemory,
-    Router, Transfers,
+    Router, Transfers, read_stopped,
 };
-use crate::node::scripts::Scripts;
+use crate::node::scripts::{LocalScripts, Scripts, Services, Unlogged};
 use crate::node::snapshot::{Compaction, Conditions};
 use crate::raft::{Entry, Envelope, Index, Raft, ReadReady, Ready, Ticks};
 use slow_entry::SlowEntry;
@@ -59,6 +59,9 @@ pub struct Replica<C> {
     reserved: ReservedMemory,
     copies: CopiesInFlight,
     scripts: Scripts<C>,
+    unlogged: Unlogged<C>,
+    local_scripts: LocalScripts,
+    services: Services,
     slow_entry: SlowEntry,
     reads: Reads,
     blocked: Blocked,
@@ -95,16 +98,20 @@ impl<C> Replica<C> {
             divergence.on_replaced(Index(store.applied()), store.hash());
         }
         let cx = Context::new(options, raft, store, now);
+        let feeds = Feeds::new(cx.store.applied());
         Replica {
             router: Router::new(),
             own_writes: OwnWrites::new(&cx),
             inbound: InboundStreams::default(),
             paused: ParkedWrites::new(),
             scripts: Scripts::new(),
+            unlogged: Unlogged::new(),
+            local_scripts: LocalScripts::default(),
+            services: Services::new(feeds.broker().clone()),
             slow_entry: SlowEntry::default(),
             reserved: ReservedMemory::default(),
             copies: CopiesInFlight::default(),
-            reads: Reads::new(&cx, Feeds::new(cx.store.applied())),
+            reads: Reads::new(&cx, feeds),
             transfers: Transfers::new(),
             blocked: Blocked::new(),
             roster: Roster::new(cx.raft.id(), cx.raft.membership(), now.ticks),
@@ -142,8 +149,13 @@ impl<C> Replica<C> {
 
     /// Starts with these feeds, whose history must lead to the current state.
     pub(in crate::node) fn with_feeds(self, feeds: Feeds) -> Replica<C> {
+        let services = Services::new(feeds.broker().clone());
         let reads = Reads::new(&self.cx, feeds);
-        Replica { reads, ..self }
+        Replica {
+            reads,
+            services,
+            ..self
+        }
     }
 
     /// Advances the clocks. Call it first in each iteration. Timers fire in `work`, after the inputs are handled.
@@ -166,6 +178,8 @@ impl<C> Replica<C> {
             self.changes.deadline(),
             self.verifications.deadline(),
             self.scripts.deadline(cx).or_else(|| self.expiry.deadline(cx)),
+            self.unlogged.deadline(),
+            self.local_scripts.deadline(cx),
             self.compaction.deadline(cx, self.conditions()),
             self.transfers.deadline(),
             self.slow_entry.deadline(cx),
@@ -186,13 +200,7 @@ impl<C> Replica<C> {
         self.apply_all(committed, host)?;
         self.slow_entry.poll(&mut self.cx);
         self.reads.feeds().tell();
-        self.advance_writes(host);
-        self.reads.serve_ready(
-            &self.cx,
-            self.is_diverged(),
-            confirmed,
-            self.own_writes.progress(),
-        );
+        let more_reads = self.advance_requests(confirmed, host);
         if self.transfers.len() > 0 {
             let health = self.own_report();
             self.transfers.advance(&mut self.cx, &health, host);
@@ -222,7 +230,22 @@ impl<C> Replica<C> {
         self.diagnostics.observe(&mut self.cx, &self.stages);
         let has_submitted = self.advance_blocked(host);
         let more_messages = self.reads.feeds().broker().is_behind();
-        Ok(more_to_drop || has_submitted || more_scripts || more_messages || self.cx.raft.has_more())
+        let more_requests = has_submitted || more_scripts || more_reads;
+        Ok(more_to_drop || more_requests || more_messages || self.cx.raft.has_more())
+    }
+
+    /// Advances the writes and reads that waited for entries or for a quorum. Returns whether there is more to do.
+    fn advance_requests(&mut self, confirmed: Vec<ReadReady>, host: &mut impl Host<CallId = C>) -> bool {
+        self.reads.on_confirmed(confirmed);
+        self.advance_unlogged(host);
+        self.advance_writes(host);
+        let (cx, is_diverged) = (&self.cx, self.is_diverged());
+        self.reads
+            .serve_ready(cx, is_diverged, self.own_writes.progress());
+        let more_scripts = self
+            .local_scripts
+            .advance(self.reads.scripts(), cx, &self.services, host);
+        more_scripts || self.reads.needs_ticket()
     }
 
     fn run_timers(&mut self, host: &mut impl Host<CallId = C>) {
@@ -339,7 +362,8 @@ impl<C> Replica<C> {
         let requests =
             self.transfers.len() + self.scripts.len() + self.changes.len() + self.verifications.len();
         let writes = self.router.waiters().len() + self.own_writes.len() + self.paused.len();
-        writes + self.reads.len() + requests + self.compaction.waiting()
+        let reads = self.reads.len() + self.local_scripts.len() + self.unlogged.len();
+        writes + reads + requests + self.compaction.waiting()
     }
 
     /// Whether no request waits for its outcome.
@@ -352,6 +376,7 @@ impl<C> Replica<C> {
         self.router.stop(&self.cx, host);
         self.stop_writes(host);
         self.reads.stop();
+        self.local_scripts.stop(&read_stopped());
         self.blocked.stop(&self.cx.store, self.cx.now.ticks);
         self.compaction.stop();
         self.transfers.stop(host);

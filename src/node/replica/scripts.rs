@@ -1,13 +1,50 @@
-//! Passes scripts, and the writes behind them, through the scheduler into the log.
+//! Passes scripts, and the writes behind them, through the scheduler into the log. Replies to scripts that change
+//! nothing without an entry.
+
+use std::sync::Arc;
 
 use super::Replica;
-use crate::kv::Reply;
+use crate::kv::{FeatureLevel, Reply, Write};
+use crate::node::api::{InFlight, ReadMode};
 use crate::node::cluster::lower;
-use crate::node::context::Host;
-use crate::node::requests::Proposal;
-use crate::node::scripts::Verdict;
+use crate::node::context::{Host, Local};
+use crate::node::requests::{Proposal, Proposer, ReadKind, StreamResponse, not_leader};
+use crate::node::scripts::{Held, Verdict};
+use crate::raft::{EntryId, Ticks};
 
 impl<C> Replica<C> {
+    /// Accepts a write with scripts from a client of this node.
+    pub(super) fn write_script(
+        &mut self,
+        write: Arc<Write>,
+        local: Local,
+        in_flight: InFlight,
+        host: &mut impl Host<CallId = C>,
+    ) {
+        if write.mutation().kills_script() && self.local_scripts.kill(&self.cx, host) {
+            return local.reply(Reply::Ok);
+        }
+        // Only an entry tells this node when to serve the connection's earlier reads.
+        let may_skip_log = !in_flight.reads && self.cx.store.level() >= FeatureLevel::V3;
+        self.write(write, may_skip_log, local, host);
+    }
+
+    /// Accepts a script that may not write. It is a read, unless the leader has to cache its source.
+    pub(super) fn read_script(
+        &mut self,
+        write: Arc<Write>,
+        mode: ReadMode,
+        local: Local,
+        in_flight: &mut InFlight,
+        host: &mut impl Host<CallId = C>,
+    ) {
+        if self.cx.store.runs_without_entry(&write) {
+            return self.query(ReadKind::Script(write), mode, local, in_flight);
+        }
+        self.order_write(in_flight);
+        self.write_script(write, local, *in_flight, host);
+    }
+
     pub(super) fn schedule(&mut self, proposal: Proposal<C>, host: &mut impl Host<CallId = C>) {
         if let Err(error) = lower(&self.cx, &proposal.write, self.cx.log_level()) {
             return self.reject(proposal.proposer, error, host);
@@ -22,9 +59,12 @@ impl<C> Replica<C> {
         if !self.cx.raft.is_leader() || self.cx.raft.is_transferring() || self.is_diverged() {
             return self.stop_scripts(host);
         }
-        while let Some((proposal, verdict)) = self.scripts.next(&self.cx, self.reads.feeds().broker(), host) {
+        while let Some((proposal, verdict)) = self.scripts.next(&self.cx, &self.services, host) {
             match verdict {
                 Verdict::Append => self.append(proposal, None, self.cx.time_ms(), host),
+                Verdict::Replace(effects, _) if effects.changes_nothing() && self.may_skip_log(&proposal) => {
+                    self.hold(proposal, effects)
+                }
                 Verdict::Replace(effects, time_ms) => {
                     if let Some(user) = effects.script_flushed_by() {
                         tracing::info!(target: "raftline::audit", user, "a script called FLUSHALL or FLUSHDB");
@@ -33,6 +73,83 @@ impl<C> Replica<C> {
                 }
                 Verdict::Reject(error) => self.reject(proposal.proposer, Reply::Error(error), host),
             }
+        }
+    }
+
+    fn may_skip_log(&self, proposal: &Proposal<C>) -> bool {
+        let is_permitted = match &proposal.proposer {
+            Proposer::Own(attempt) => self.own_writes.may_skip_log(*attempt),
+            Proposer::Peer(_, _, header) => header.may_skip_log,
+            Proposer::Direct(_) => false,
+        };
+        is_permitted && self.is_current(&proposal.proposer) && self.unlogged.has_capacity()
+    }
+
+    fn hold(&mut self, proposal: Proposal<C>, effects: Write) {
+        if let Proposer::Own(attempt) = proposal.proposer {
+            self.own_writes.on_unlogged(attempt);
+        }
+        self.unlogged.push(Held {
+            proposer: proposal.proposer,
+            effects,
+            after: self.cx.raft.log().last(),
+            ticket: self.reads.request_ticket(),
+            deadline: proposal.deadline,
+        });
+    }
+
+    /// Sends the held replies that this entry confirms. Call it before the entry is applied.
+    #[inline]
+    pub(super) fn release_before(&mut self, committed: EntryId, host: &mut impl Host<CallId = C>) {
+        while let Some(held) = self.unlogged.pop_before(committed) {
+            self.release(held, host);
+        }
+    }
+
+    /// Sends the held replies that a quorum has confirmed, and drops those that it will not.
+    #[inline]
+    pub(super) fn advance_unlogged(&mut self, host: &mut impl Host<CallId = C>) {
+        // An installed snapshot or a new term may have left older replies in front.
+        self.abandon_unlogged(self.cx.now.ticks, host);
+        while let Some(held) = self
+            .unlogged
+            .pop_confirmed(&self.cx, self.reads.confirmed_ticket())
+        {
+            self.release(held, host);
+        }
+    }
+
+    fn release(&mut self, held: Held<C>, host: &mut impl Host<CallId = C>) {
+        let reply = held.effects.script_reply();
+        match held.proposer {
+            Proposer::Peer(call, ..) => {
+                host.answer(call, StreamResponse::Applied(held.after.index, reply).encode())
+            }
+            Proposer::Own(attempt) => self.own_writes.reply_without_entry(attempt, reply),
+            Proposer::Direct(origin) => origin.reply(reply, host),
+        }
+    }
+
+    /// The sender, which may be this node, learns from the log what followed the script, and runs it again.
+    #[inline]
+    pub(super) fn abandon_unlogged(&mut self, until: Ticks, host: &mut impl Host<CallId = C>) {
+        while let Some(held) = self.unlogged.pop_failed(&self.cx, until) {
+            if let Proposer::Peer(call, ..) = held.proposer {
+                host.answer(call, StreamResponse::Failed(not_leader()).encode());
+            }
+        }
+    }
+
+    /// Runs the scripts that the leader skipped before this node's write at `position`, which is applied next. Their
+    /// replies are late or lost, and this is the last state that they may see.
+    #[inline]
+    pub(super) fn recover_skipped(&mut self, position: u64, host: &mut impl Host<CallId = C>) {
+        // The last goes first. If a script has to keep the leader's reply, no earlier one may see a later state.
+        while let Some((attempt, write)) = self.own_writes.last_skipped_before(position)
+            && let Some(reply) = self.local_scripts.try_now(write, &self.cx, &self.services, host)
+        {
+            host.cancel(attempt);
+            self.own_writes.reply_without_entry(attempt, reply);
         }
     }
 

@@ -15,13 +15,22 @@ use crate::raft::{EntryId, ProposeError, Term, Ticks};
 
 impl<C> Replica<C> {
     /// Accepts a write from a client of this node.
-    pub(super) fn write(&mut self, write: Arc<Write>, local: Local, host: &mut impl Host<CallId = C>) {
+    pub(super) fn write(
+        &mut self,
+        write: Arc<Write>,
+        may_skip_log: bool,
+        local: Local,
+        host: &mut impl Host<CallId = C>,
+    ) {
         let error = self.space.write_error(&self.cx, &write);
         if let Some(error) = error.or_else(|| self.overload_error()) {
             return local.reply(error);
         }
         if self.own_writes.accepts(&self.cx) {
-            if let Some(proposal) = self.own_writes.submit(&mut self.cx, write, local, host) {
+            if let Some(proposal) = self
+                .own_writes
+                .submit(&mut self.cx, write, may_skip_log, local, host)
+            {
                 self.pace(proposal, host);
             }
             return;
@@ -77,6 +86,7 @@ impl<C> Replica<C> {
 
     pub(super) fn stop_writes(&mut self, host: &mut impl Host<CallId = C>) {
         self.stop_scripts(host);
+        self.abandon_unlogged(Ticks(u64::MAX), host);
         while let Some(paused) = self.paused.pop_front() {
             self.return_for_retry(paused, host);
         }
@@ -160,12 +170,7 @@ impl<C> Replica<C> {
         host: &mut impl Host<CallId = C>,
     ) {
         let (write, deadline) = (effects.unwrap_or(&proposal.write), proposal.deadline);
-        let is_current = match &proposal.proposer {
-            Proposer::Own(attempt) => self.own_writes.is_current(&self.cx, *attempt),
-            Proposer::Peer(_, term, header) => self.is_stream_open(*term, *header),
-            Proposer::Direct(_) => true,
-        };
-        if !is_current {
+        if !self.is_current(&proposal.proposer) {
             return self.return_for_retry(proposal, host);
         }
         match self.admit(write, time_ms, &proposal.proposer) {
@@ -176,6 +181,16 @@ impl<C> Replica<C> {
             },
             Ok(None) => self.return_for_retry(proposal, host),
             Err(error) => self.reject(proposal.proposer, error, host),
+        }
+    }
+
+    /// Whether the stream that a write arrived in is still open.
+    #[inline]
+    pub(super) fn is_current(&self, proposer: &Proposer<C>) -> bool {
+        match proposer {
+            Proposer::Own(attempt) => self.own_writes.is_current(&self.cx, *attempt),
+            Proposer::Peer(_, term, header) => self.is_stream_open(*term, *header),
+            Proposer::Direct(_) => true,
         }
     }
 
@@ -219,7 +234,7 @@ impl<C> Replica<C> {
     /// Fails a write that was not appended.
     pub(super) fn reject(&mut self, proposer: Proposer<C>, error: Reply, host: &mut impl Host<CallId = C>) {
         match proposer {
-            Proposer::Own(attempt) => self.own_writes.on_rejected(attempt, error),
+            Proposer::Own(attempt) => self.own_writes.reply_without_entry(attempt, error),
             Proposer::Peer(call, ..) => host.answer(call, StreamResponse::Failed(error).encode()),
             Proposer::Direct(origin) => origin.reply(error, host),
         }

@@ -39,9 +39,18 @@ pub fn never_sent(cx: &Context) -> Reply {
     Reply::error(Code::ClusterDown, text)
 }
 
+pub fn unconfirmed() -> Reply {
+    let text = "no quorum confirmed the leader in time; nothing was written";
+    Reply::error(Code::ClusterDown, text)
+}
+
 pub fn too_many_parked() -> Reply {
     let text = "too many bytes of writes are waiting for a leader; nothing was written, try again later";
     Reply::error(Code::Busy, text)
+}
+
+pub fn read_stopped() -> Reply {
+    Reply::error(Code::ReadOnly, "the node is shutting down; nothing was read")
 }
 
 pub fn removed() -> Reply {

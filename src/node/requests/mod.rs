@@ -15,9 +15,9 @@ mod writes;
 pub use admission::{ReservedMemory, needs_full_followers, unavailable};
 pub use blocked::Blocked;
 pub use copies::CopiesInFlight;
-pub use errors::{not_leader, too_many_parked, undecodable};
+pub use errors::{not_leader, read_stopped, too_many_parked, undecodable};
 pub use read_queue::{Read, ReadKind};
-pub use reads::Reads;
+pub use reads::{Reads, ScriptRead};
 pub use router::Router;
 pub use transfers::Transfers;
 pub use writes::{

@@ -11,6 +11,7 @@
 //! for writes, because the later reads of those connections wait for the writes too.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -47,6 +48,8 @@ pub enum ReadKind {
     /// From the public API, whose caller expects a reply however large it is.
     Query(kv::Read, DbIndex),
     View(DbIndex),
+    /// A script that may not write.
+    Script(Arc<kv::Write>),
     /// A change feed for a prefix: from now on, or from a revision that this node has not reached.
     Feed(DbIndex, Bytes, Option<u64>),
 }
@@ -68,6 +71,8 @@ pub struct ReadQueue {
     /// The last ticket that was given out. New reads share the next one.
     tickets: u64,
     needs_ticket: bool,
+    /// The highest of these tickets that a quorum has confirmed.
+    confirmed: u64,
     /// Whether the last call of [`ReadQueue::take_ready`] left reads that wait for their read index.
     is_held_up: bool,
     /// The length of the newest batch, which predicts the next.
@@ -147,7 +152,24 @@ impl ReadQueue {
         })
     }
 
+    /// Returns the next ticket, and has it confirmed even if no read needs it.
+    pub fn request_ticket(&mut self) -> u64 {
+        self.needs_ticket = true;
+        self.tickets + 1
+    }
+
+    pub fn needs_ticket(&self) -> bool {
+        self.needs_ticket
+    }
+
+    pub fn confirmed_ticket(&self) -> u64 {
+        self.confirmed
+    }
+
     pub fn confirmed(&mut self, ready: ReadReady) {
+        if ready.ticket <= self.tickets {
+            self.confirmed = self.confirmed.max(ready.ticket);
+        }
         let all = self.batches.iter_mut().map(|batch| &mut batch.conditions);
         for needs in all.take_while(|needs| needs.ticket <= Some(ready.ticket)) {
             if needs.ticket.take_if(|ticket| *ticket == ready.ticket).is_some() {

@@ -1,15 +1,28 @@
 //! Serves reads, views and new feeds from the local state, once it is as current as their read mode requires.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::admission::unavailable;
+use super::errors::read_stopped;
 use super::inline_reads::InlineReads;
 use super::read_queue::{Read, ReadKind, ReadQueue, WriteProgress};
-use crate::kv::{Budget, Code, DbIndex, LOOKUP_BATCH_SIZE, Reply, User};
+use crate::kv::{Budget, Code, DbIndex, LOOKUP_BATCH_SIZE, Reply, Store, User, Write};
 use crate::node::api::{Outcome, ReadMode, Views};
 use crate::node::context::{Context, Local};
 use crate::node::feeds::{Feeds, Freshness};
 use crate::raft::{Index, ReadReady, Ticks};
+
+/// A script that may not write, with the state that it reads.
+#[derive(Debug)]
+pub struct ScriptRead {
+    pub write: Arc<Write>,
+    pub store: Arc<Store>,
+    pub time_ms: u64,
+    pub deadline: Ticks,
+    pub local: Local,
+}
 
 /// The read path.
 #[derive(Debug)]
@@ -18,6 +31,8 @@ pub struct Reads {
     /// The position of the last write that followed a pending read of its connection.
     last_overlap: Option<u64>,
     inline: InlineReads,
+    /// The replica takes these in each iteration.
+    scripts: Vec<ScriptRead>,
     views: Views,
     feeds: Feeds,
     freshness: Freshness,
@@ -29,6 +44,7 @@ impl Reads {
             queue: ReadQueue::default(),
             last_overlap: None,
             inline: InlineReads::default(),
+            scripts: Vec::new(),
             views: Views::default(),
             feeds,
             freshness: Freshness::new(cx.options.request_timeout_ms, cx.raft.election_timeout_ms()),
@@ -36,7 +52,7 @@ impl Reads {
     }
 
     pub fn len(&self) -> usize {
-        self.queue.len()
+        self.queue.len() + self.scripts.len()
     }
 
     pub fn deadline(&self) -> Option<Ticks> {
@@ -78,19 +94,35 @@ impl Reads {
         }
     }
 
-    /// Serves the confirmed reads whose read index is applied.
-    pub fn serve_ready(
-        &mut self,
-        cx: &Context,
-        is_diverged: bool,
-        confirmed: Vec<ReadReady>,
-        writes: WriteProgress,
-    ) {
-        self.inline.begin_iteration();
+    /// Returns a ticket that [`Reads::confirmed_ticket`] reaches once a quorum has confirmed the leader after now.
+    pub fn request_ticket(&mut self) -> u64 {
+        self.queue.request_ticket()
+    }
+
+    /// Whether [`Reads::start_batch`] has work to do.
+    pub fn needs_ticket(&self) -> bool {
+        self.queue.needs_ticket()
+    }
+
+    pub fn confirmed_ticket(&self) -> u64 {
+        self.queue.confirmed_ticket()
+    }
+
+    pub fn on_confirmed(&mut self, confirmed: Vec<ReadReady>) {
         for ready in confirmed {
             self.freshness.confirmed(ready);
             self.queue.confirmed(ready);
         }
+    }
+
+    /// The scripts that are ready to run.
+    pub fn scripts(&mut self) -> &mut Vec<ScriptRead> {
+        &mut self.scripts
+    }
+
+    /// Serves the confirmed reads whose read index is applied.
+    pub fn serve_ready(&mut self, cx: &Context, is_diverged: bool, writes: WriteProgress) {
+        self.inline.begin_iteration();
         let mut reads = self.queue.take_ready(Index(cx.store.applied()), writes);
         while !reads.is_empty() {
             let batch = ..reads.len().min(LOOKUP_BATCH_SIZE);
@@ -146,11 +178,25 @@ impl Reads {
                 read.local
                     .reply(db.read_within(&query, &User::ANONYMOUS, cx.time_ms(), budget));
             }
+            ReadKind::Script(write) => self.capture_state(cx, write, read.local),
             ReadKind::View(db) => read.local.reply_with(self.view(cx, db)),
             ReadKind::Feed(db, prefix, from) => {
                 self.start_feed(cx, is_diverged, db, prefix, from, read.local)
             }
         }
+    }
+
+    fn capture_state(&mut self, cx: &Context, write: Arc<Write>, local: Local) {
+        let last = self.scripts.last().map(|last| &last.store);
+        let shared = last.filter(|store| store.applied() == cx.store.applied());
+        let store = shared.map_or_else(|| Arc::new(cx.store.clone()), Arc::clone);
+        self.scripts.push(ScriptRead {
+            write,
+            store,
+            time_ms: cx.time_ms(),
+            deadline: cx.request_deadline(),
+            local,
+        });
     }
 
     fn view(&self, cx: &Context, db: DbIndex) -> Outcome {
@@ -210,9 +256,9 @@ impl Reads {
     }
 
     pub fn stop(&mut self) {
-        for read in self.queue.take_all() {
-            let text = "the node is shutting down; nothing was read";
-            read.local.reply(Reply::error(Code::ReadOnly, text));
+        let reads = self.queue.take_all().into_iter().map(|read| read.local);
+        for local in reads.chain(self.scripts.drain(..).map(|script| script.local)) {
+            local.reply(read_stopped());
         }
         self.feeds.redirect(Code::ReadOnly, "the node is shutting down");
     }

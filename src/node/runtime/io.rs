@@ -22,6 +22,7 @@ pub struct Io {
     pub transport: Arc<Transport>,
     pub disk: Disk,
     pub scripts: Worker,
+    pub read_only_scripts: Worker,
     pub entries: Worker,
     pub snapshots: SnapshotThreads,
 }
@@ -74,6 +75,10 @@ impl Host for Io {
 
     fn run_script(&mut self, job: Box<dyn FnOnce() + Send>) {
         self.scripts.submit(job);
+    }
+
+    fn run_read_only_script(&mut self, job: Box<dyn FnOnce() + Send>) {
+        self.read_only_scripts.submit(job);
     }
 
     fn run_entry(&mut self, job: Box<dyn FnOnce() + Send>) {

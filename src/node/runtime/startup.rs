@@ -83,6 +83,7 @@ pub async fn run_with(
         transport,
         disk,
         scripts: Worker::start("scripts").map_err(no_thread)?,
+        read_only_scripts: Worker::start("scripts-ro").map_err(no_thread)?,
         entries: Worker::start("entries").map_err(no_thread)?,
         snapshots,
     };

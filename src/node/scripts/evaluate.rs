@@ -3,11 +3,12 @@
 use std::sync::{Arc, Mutex};
 
 use super::calls::Calls;
-use super::timer::Timer;
+use super::timer::{LatestTime, Timer};
 use crate::kv::{
     Draft, Error, Grants, Mutation, Reply, ScriptAction, ScriptRequest, Statement, Store, Write, err,
 };
 use crate::node::api::scan_cursor::Cursors;
+use crate::node::context::{Context, Host};
 use crate::node::feeds::Broker;
 use crate::script::{self, Flags, Invocation, Outcome};
 
@@ -16,6 +17,22 @@ use crate::script::{self, Flags, Invocation, Outcome};
 pub struct Services {
     pub broker: Broker,
     pub cursors: Arc<Mutex<Cursors>>,
+    pub latest_time: LatestTime,
+}
+
+impl Services {
+    pub fn new(broker: Broker) -> Services {
+        Services {
+            broker,
+            ..Services::default()
+        }
+    }
+
+    /// Starts a slice that runs at this log time.
+    pub fn timer(&self, cx: &Context, time_ms: u64, host: &impl Host) -> Timer {
+        let latest = self.latest_time.clone();
+        Timer::new(time_ms, latest, host.stamp(), cx.options.apply_written_bytes)
+    }
 }
 
 /// Returns the write to append after the entries that `store` reflects, or the limit that was exceeded.
@@ -50,7 +67,7 @@ fn run(store: &mut Store, request: &Write, services: &Services, timer: &mut Time
     let reply = match request.mutation() {
         Mutation::Script(script) => match run.script(script) {
             Ok(reply) => reply,
-            Err(Failure::Rejected(error)) => return Ok(request.rejected(error)),
+            Err(Failure::Rejected(error)) => return Ok(run.draft.reject(error)),
             Err(Failure::Aborted(error)) => return Err(error),
         },
         Mutation::Transaction { watched, .. } if run.draft.store().has_changed(watched) => Reply::Nil,

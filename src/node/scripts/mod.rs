@@ -1,20 +1,27 @@
-//! Runs scripts on the leader.
+//! Runs scripts.
 //!
 //! A script runs against the state at the end of the leader's log (`speculation`), and its effects become the very next
 //! entry (`evaluate`). By the Log Matching property, that entry can commit only after exactly the entries that the
-//! script saw, so scripts need no validation and pipeline like other writes. The reply is part of the entry even if the
-//! script only reads, so a client never sees a result that rests on uncommitted entries or on a deposed leader.
+//! script saw, so scripts need no validation and pipeline like other writes. The reply is part of the entry. A script
+//! that changes nothing takes no entry, and its reply waits for a quorum like a read (`unlogged`).
 //!
-//! The `scheduler` tries each script on the event loop, and moves it to a worker thread if its `timer` expires.
+//! The `scheduler` tries each script on the event loop, and moves it to a worker thread (`job`) if its `timer` expires.
+//! A script that may not write runs on its client's own node instead (`local`).
 
 mod calls;
 mod evaluate;
+mod job;
+mod local;
 mod scan;
 mod scheduler;
 mod speculation;
 mod timer;
+mod unlogged;
 
+pub use evaluate::Services;
+pub use local::LocalScripts;
 pub use scheduler::{Scripts, Verdict};
+pub use unlogged::{Held, Unlogged};
 
 #[cfg(test)]
 pub use evaluate::effects_of;

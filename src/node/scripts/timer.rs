@@ -56,6 +56,8 @@ pub struct Timer {
     slice_work: u64,
     /// Without this, the run is a slice and ends after [`SLICE_MICROS`].
     progress: Option<Arc<Progress>>,
+    /// Whether an earlier run on the worker has run out of memory.
+    has_all_memory: bool,
 }
 
 impl Timer {
@@ -67,6 +69,7 @@ impl Timer {
             setup_micros: None,
             slice_work,
             progress: None,
+            has_all_memory: false,
         }
     }
 
@@ -76,6 +79,11 @@ impl Timer {
             progress: Some(progress),
             ..self
         }
+    }
+
+    /// Gives the next run on the worker the whole memory limit, which makes Lua slower.
+    pub fn grant_all_memory(&mut self) {
+        self.has_all_memory = true;
     }
 
     pub fn time_ms(&self) -> u64 {
@@ -129,7 +137,8 @@ impl Timer {
                 memory_bytes: SLICE_MEMORY_BYTES,
                 ..full
             },
-            false => full,
+            false if self.has_all_memory => full,
+            false => full.for_speed(),
         }
     }
 

@@ -17,7 +17,7 @@ use crate::simulator::checker::certainly_written;
 use crate::simulator::connection::{Arguments, Connection, Port, arguments};
 use crate::simulator::node::Requests;
 use crate::simulator::pipeline::Pipeline;
-use crate::simulator::scripts::{self, Pace};
+use crate::simulator::scripts::{self, Form};
 use crate::simulator::world::Theme;
 use support::linearizable::{Action, Operation, Outcome};
 
@@ -79,7 +79,7 @@ impl Waiting {
     pub fn hear(&mut self, applied: Index) {
         while let Ok(answer) = self.inbox.try_recv() {
             let asked = self.asked.get(&answer.ticket);
-            // A script reads the leader's state, not this node's.
+            // A script may read the leader's state, or an earlier copy of this node's.
             let is_read = matches!(
                 asked,
                 Some(Asked::Register(wish)) if wish.action == Action::Get && wish.script.is_none()
@@ -123,7 +123,9 @@ impl Waiting {
             Asked::Register(wish) if wish.once.is_none() && wish.since == self.since => {
                 certainly_written(wish.action, judge(wish, outcome))
             }
-            Asked::StreamRead(at_most) => return self.pipeline.on_read(ticket, *at_most, outcome),
+            Asked::StreamRead(at_most) | Asked::StreamScript(at_most) => {
+                return self.pipeline.on_read(ticket, *at_most, outcome);
+            }
             Asked::Stream(value) => {
                 self.pipeline.on_write(ticket, *value, outcome);
                 Some(*value).filter(|_| matches!(outcome, node::Outcome::Reply(Reply::Ok)))
@@ -143,6 +145,7 @@ impl Waiting {
             Asked::Session => "SESSION OPEN".into(),
             Asked::Stream(value) => format!("{value} of a stream"),
             Asked::StreamRead(_) => "a read of the stream".into(),
+            Asked::StreamScript(_) => "a script that reads the stream".into(),
             Asked::Other => "something".into(),
         });
         asked.collect::<Vec<_>>().join(", ")
@@ -160,6 +163,8 @@ enum Asked {
     Stream(u64),
     /// A read of the stream's key. Later writes have higher values than this.
     StreamRead(u64),
+    /// Like `StreamRead`, as a script.
+    StreamScript(u64),
     /// A request that only adds variety to the state.
     Other,
 }
@@ -171,7 +176,7 @@ struct Wish {
     action: Action,
     once: Option<Once>,
     /// Set if it is sent as a script.
-    script: Option<Pace>,
+    script: Option<Form>,
     /// When it was first sent.
     since: u64,
 }
@@ -419,13 +424,18 @@ impl Clients {
 
     /// Many writes to a client's own key, optionally with reads between them.
     fn any_stream(&mut self, has_reads: bool, rng: &mut Rng) -> Vec<Asked> {
+        let has_scripts = self.has_level_2 && rng.one_in(self.scripts_one_in);
         let mut requests = Vec::new();
         for _ in 0..STREAM_LEN {
             self.values += 1;
             let value = self.values * 1_000_000;
             requests.push(Asked::Stream(value));
             while has_reads && rng.one_in(3) {
-                requests.push(Asked::StreamRead(value));
+                requests.push(if has_scripts {
+                    Asked::StreamScript(value)
+                } else {
+                    Asked::StreamRead(value)
+                });
             }
         }
         requests
@@ -448,7 +458,7 @@ impl Clients {
             key,
             action,
             once,
-            script: (self.has_level_2 && rng.one_in(self.scripts_one_in)).then(|| Pace::any(rng)),
+            script: (self.has_level_2 && rng.one_in(self.scripts_one_in)).then(|| Form::any(rng)),
             since,
         }
     }
@@ -552,7 +562,12 @@ impl Clients {
                     client.session = granted(outcome).map(|session| (session, 0));
                 }
                 (
-                    Asked::Lease | Asked::Session | Asked::Stream(_) | Asked::StreamRead(_) | Asked::Other,
+                    Asked::Lease
+                    | Asked::Session
+                    | Asked::Stream(_)
+                    | Asked::StreamRead(_)
+                    | Asked::StreamScript(_)
+                    | Asked::Other,
                     _,
                 ) => {}
             }
@@ -696,6 +711,7 @@ fn push(connection: &mut Connection, n: usize, asked: &Asked, rng: &mut Rng) -> 
     let (command, mode) = match asked {
         Asked::Register(wish) => return push_wish(connection, wish, rng),
         Asked::Stream(value) => (register_command(Action::Set(*value), &key), None),
+        Asked::StreamScript(_) => (scripts::command(Action::Get, &key, Form::any(rng)), None),
         Asked::StreamRead(_) => match rng.below(8) {
             // The connection reads a view, and orders it with the writes itself.
             0 => (
@@ -712,7 +728,7 @@ fn push(connection: &mut Connection, n: usize, asked: &Asked, rng: &mut Rng) -> 
 fn push_wish(connection: &mut Connection, wish: &Wish, rng: &mut Rng) -> u64 {
     let is_read = wish.action == Action::Get && wish.script.is_none();
     let command = |key| match wish.script {
-        Some(pace) => scripts::command(wish.action, key, pace),
+        Some(form) => scripts::command(wish.action, key, form),
         None => register_command(wish.action, key),
     };
     let commands = match wish.keys()[..] {
@@ -742,10 +758,10 @@ fn register_command(action: Action, key: &str) -> Arguments {
 }
 
 fn request(wish: &Wish, rng: &mut Rng) -> AnyOperation {
-    let Some(pace) = wish.script else {
+    let Some(form) = wish.script else {
         return plain_request(wish, rng).into();
     };
-    let script = scripts::operation(wish.action, &wish.keys(), pace);
+    let script = scripts::operation(wish.action, &wish.keys(), form);
     match wish.once {
         None => script,
         Some(Once::Token(token)) => script.once(number(token), WINDOW_MS),

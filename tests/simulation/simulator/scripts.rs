@@ -27,22 +27,26 @@ const REGISTER: &str = "
     string.rep(string.rep('x', 1024), ARGV[4])
     return result";
 
-/// How a script runs. A retry must use the same pace, because it is one of the arguments.
+/// How a script is sent and how it runs. A retry must use the same form.
 #[derive(Clone, Copy, Debug)]
-pub enum Pace {
-    Fast,
+pub struct Form {
     /// It exceeds the memory of its slice after it has written, and runs again on the worker.
-    Slow,
+    is_slow: bool,
+    /// A read is sent as `EVAL_RO`, for the client's own node. Otherwise the leader finds that it needs no entry.
+    declares_reads: bool,
 }
 
-impl Pace {
-    pub fn any(rng: &mut Rng) -> Pace {
-        if rng.one_in(8) { Pace::Slow } else { Pace::Fast }
+impl Form {
+    pub fn any(rng: &mut Rng) -> Form {
+        Form {
+            is_slow: rng.one_in(8),
+            declares_reads: rng.one_in(3),
+        }
     }
 }
 
 /// The script for one key.
-pub fn command(action: Action, key: &str, pace: Pace) -> Arguments {
+pub fn command(action: Action, key: &str, form: Form) -> Arguments {
     let (name, new, expected) = match action {
         Action::Get => ("get", 0, "any".into()),
         Action::Incr => ("incr", 0, "any".into()),
@@ -53,18 +57,19 @@ pub fn command(action: Action, key: &str, pace: Pace) -> Arguments {
         Action::Delete => ("delete", 0, "any".into()),
         Action::DeleteIf(old) => ("delete", 0, old.to_string()),
     };
-    let eval = if action == Action::Get { "EVAL_RO" } else { "EVAL" };
-    let kibibytes = match pace {
-        Pace::Fast => "0",
-        Pace::Slow => "2100",
+    let eval = if action == Action::Get && form.declares_reads {
+        "EVAL_RO"
+    } else {
+        "EVAL"
     };
+    let kibibytes = if form.is_slow { "2100" } else { "0" };
     let new = new.to_string();
     arguments(&[eval, REGISTER, "1", key, name, &new, &expected, kibibytes])
 }
 
 /// A script for one key, or a transaction with a script for each of several keys.
-pub fn operation(action: Action, keys: &[&str], pace: Pace) -> AnyOperation {
-    let commands: Vec<Arguments> = keys.iter().map(|key| command(action, key, pace)).collect();
+pub fn operation(action: Action, keys: &[&str], form: Form) -> AnyOperation {
+    let commands: Vec<Arguments> = keys.iter().map(|key| command(action, key, form)).collect();
     let commands: Vec<Vec<&str>> = commands
         .iter()
         .map(|args| args.iter().map(String::as_str).collect())

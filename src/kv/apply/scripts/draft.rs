@@ -32,6 +32,8 @@ pub(crate) struct Draft<'a> {
     reads: Budget,
     writes: Vec<Mutation>,
     initial_bytes: u64,
+    initial_sum: u64,
+    initial_time_ms: u64,
     entry_bytes: usize,
     processed_bytes: usize,
     written_keys: usize,
@@ -46,12 +48,14 @@ impl<'a> Draft<'a> {
         time_ms: u64,
         slice: Option<u64>,
     ) -> Result<Draft<'a>, Error> {
-        let limit = store.work_limit(slice);
+        let (limit, initial_time_ms) = (store.work_limit(slice), store.time_ms);
         store.begin_entry(store.applied + 1, time_ms);
         store.check_database(request.db)?;
         store.authorize(request)?;
         Ok(Draft {
             initial_bytes: store.bytes(),
+            initial_sum: store.sum(),
+            initial_time_ms,
             store,
             request,
             db: request.db,
@@ -159,8 +163,30 @@ impl<'a> Draft<'a> {
         check_entry(self.store, self.entry_bytes)
     }
 
+    /// If the commands have changed nothing, forgets them and returns the store to its previous entry.
+    fn rewind_if_unchanged(&mut self) {
+        if self.writes.is_empty() || self.store.sum() == self.initial_sum && !self.store.has_events() {
+            self.writes.clear();
+            (self.store.applied, self.store.time_ms) = (self.store.applied - 1, self.initial_time_ms);
+        }
+    }
+
+    /// Returns the entry for a script that did not start. It does not use up the token or the sequence number.
+    pub(crate) fn reject(mut self, error: Error) -> Write {
+        self.rewind_if_unchanged();
+        let reply = encode_reply(&Reply::Error(error));
+        Write {
+            dedup: None,
+            ..self.request.with_effects(Effects {
+                reply,
+                ..Effects::default()
+            })
+        }
+    }
+
     /// Returns the write to log in place of the request.
-    pub(crate) fn finish(self, reply: &Reply) -> Result<Write, Error> {
+    pub(crate) fn finish(mut self, reply: &Reply) -> Result<Write, Error> {
+        self.rewind_if_unchanged();
         let mut effects = Effects {
             fingerprint: 0,
             growth: self.store.bytes() as i64 - self.initial_bytes as i64,
@@ -196,18 +222,6 @@ impl Write {
             dedup: self.dedup.clone(),
             mutation: effects.into(),
             memory_limit: None,
-        }
-    }
-
-    /// The entry for a script that did not start. It does not use up the token or the sequence number.
-    pub(crate) fn rejected(&self, error: Error) -> Write {
-        let reply = encode_reply(&Reply::Error(error));
-        Write {
-            dedup: None,
-            ..self.with_effects(Effects {
-                reply,
-                ..Effects::default()
-            })
         }
     }
 }

@@ -24,6 +24,11 @@ impl Effects {
         };
         Ok(effects.into())
     }
+
+    fn decoded_reply(&self) -> Reply {
+        let text = "the script ran, but its reply cannot be decoded";
+        decode_reply(self.reply.clone()).unwrap_or_else(|_| Reply::error(Code::UnknownResult, text))
+    }
 }
 
 impl From<Effects> for Mutation {
@@ -39,6 +44,20 @@ impl Write {
         writes
             .any(Mutation::flushes)
             .then(|| self.user.name().unwrap_or("default"))
+    }
+
+    /// Whether these are the effects of a script that left the state as it was, and whose reply need not be cached.
+    pub(crate) fn changes_nothing(&self) -> bool {
+        self.dedup.is_none()
+            && self
+                .mutation
+                .effects()
+                .is_some_and(|effects| effects.writes.is_empty())
+    }
+
+    /// The reply within a script's effects.
+    pub(crate) fn script_reply(&self) -> Reply {
+        self.mutation.effects().map_or(Reply::Nil, Effects::decoded_reply)
     }
 }
 
@@ -79,8 +98,7 @@ impl WriteOp for Effects {
             write.execute(db, inner);
         }
         context.budget.include(&inner.budget);
-        let text = "the script ran, but its reply cannot be decoded";
-        decode_reply(self.reply.clone()).unwrap_or_else(|_| Reply::error(Code::UnknownResult, text))
+        self.decoded_reply()
     }
 
     fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {

@@ -8,7 +8,7 @@ use crate::kv::codec::fields::Reader;
 use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
 use crate::kv::{
     Code, Db, DbMut, FeatureLevel, Malformed, Mutation, Reply, Scope, ScriptAction, ScriptRequest, Sha,
-    Statement,
+    Statement, Store, Write,
 };
 
 impl ScriptRequest {
@@ -81,6 +81,15 @@ impl WriteOp for ScriptRequest {
     }
 }
 
+impl Store {
+    /// Whether a read-only script needs no entry, which would add its source to the cache.
+    pub(crate) fn runs_without_entry(&self, request: &Write) -> bool {
+        let is_cached =
+            |script: &ScriptRequest| script.source.is_none() || self.has_script(&script.id, false);
+        self.level() >= FeatureLevel::V2 && request.mutation.first_script().is_some_and(is_cached)
+    }
+}
+
 impl Mutation {
     /// Whether it is a script request, or a transaction that contains one.
     #[inline]
@@ -110,6 +119,16 @@ impl Mutation {
             }),
             Mutation::Base(_) | Mutation::Extension(_) => None,
         }
+    }
+
+    pub(crate) fn kills_script(&self) -> bool {
+        matches!(self, Mutation::Script(request) if request.action == ScriptAction::Kill)
+    }
+
+    /// Whether it is a single script that may not write.
+    #[inline]
+    pub(crate) fn is_read_only_script(&self) -> bool {
+        matches!(self, Mutation::Script(request) if request.action == ScriptAction::EvalReadOnly)
     }
 
     /// Whether it is `SCRIPT FLUSH` or `SCRIPT KILL`, which affect other users' scripts.

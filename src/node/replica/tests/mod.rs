@@ -9,6 +9,7 @@ mod log_budget;
 mod once;
 mod reads;
 mod round_trips;
+mod script_reads;
 mod scripts;
 mod slow_entries;
 mod snapshots;

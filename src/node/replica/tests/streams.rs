@@ -51,7 +51,7 @@ impl World {
         inbox
     }
 
-    fn take_calls(&mut self, id: u64) -> Vec<(NodeId, u64, Term, Bytes)> {
+    pub(super) fn take_calls(&mut self, id: u64) -> Vec<(NodeId, u64, Term, Bytes)> {
         std::mem::take(&mut self.nodes.get_mut(&id).unwrap().1.calls)
     }
 
@@ -74,14 +74,14 @@ impl World {
     }
 
     /// Delivers calls whose responses are lost.
-    fn deliver_one_way(&mut self, calls: &[(NodeId, u64, Term, Bytes)]) {
+    pub(super) fn deliver_one_way(&mut self, calls: &[(NodeId, u64, Term, Bytes)]) {
         for (to, sequence, term, request) in calls {
             let (machine, effects) = self.nodes.get_mut(&to.0).unwrap();
             machine.on_call((0, *sequence), *term, request, effects);
         }
     }
 
-    fn fail_calls(&mut self, id: u64, calls: &[(NodeId, u64, Term, Bytes)]) {
+    pub(super) fn fail_calls(&mut self, id: u64, calls: &[(NodeId, u64, Term, Bytes)]) {
         calls
             .iter()
             .for_each(|call| self.machine(id).on_answer(call.1, Err(CallError::Lost)));

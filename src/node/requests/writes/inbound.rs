@@ -81,6 +81,7 @@ mod tests {
             stream,
             offset,
             position: 0,
+            may_skip_log: false,
         });
         streams.is_open(stream)
     }

@@ -3,6 +3,7 @@
 //! ```text
 //! request    70 │ sender │ stream │ offset │ position │ write     append
 //!            71 │ sender │ stream                                 close
+//!            73 │ the fields of 70                                append, unless it changes nothing
 //! response   70 │ index │ reply                                   applied
 //!            71 │ index                                           closed
 //!            72                                                   returned
@@ -18,6 +19,8 @@ use crate::raft::Index;
 const WRITE: u8 = 70;
 const CLOSE: u8 = 71;
 const RETURNED: u8 = 72;
+/// From feature level 3.
+const SCRIPT: u8 = 73;
 
 /// Fits the header and a small write.
 const USUAL_BYTES: usize = 256;
@@ -37,6 +40,8 @@ pub struct Header {
     pub offset: u64,
     /// The number of earlier writes of the sender. It stays the same when the write is sent again.
     pub position: u64,
+    /// Whether the write has scripts, and needs no entry if they change nothing.
+    pub may_skip_log: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -48,7 +53,7 @@ pub enum StreamRequest {
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum StreamResponse {
-    /// The write was committed at this index, in the stream's term.
+    /// The write was committed at this index, in the stream's term. If it has no entry, it read the state there.
     Applied(Index, Reply),
     /// The stream has no entry after this index, and never will.
     Closed(Index),
@@ -67,7 +72,8 @@ impl StreamId {
 impl Header {
     pub(super) fn encode_with(self, write: &Write) -> Bytes {
         let StreamId { sender, number } = self.stream;
-        let mut out = encode(WRITE, &[sender, number, self.offset, self.position]);
+        let kind = if self.may_skip_log { SCRIPT } else { WRITE };
+        let mut out = encode(kind, &[sender, number, self.offset, self.position]);
         write.encode(&mut out);
         out.into()
     }
@@ -83,13 +89,14 @@ impl StreamRequest {
             number: number()?,
         };
         match kind {
-            WRITE => {
+            WRITE | SCRIPT => {
                 let (offset, position) = (number()?, number()?);
                 Some(StreamRequest::Write(
                     Header {
                         stream,
                         offset,
                         position,
+                        may_skip_log: kind == SCRIPT,
                     },
                     bytes,
                 ))
@@ -149,6 +156,7 @@ mod tests {
             stream,
             offset: 3,
             position: 4,
+            may_skip_log: true,
         };
         let write = header.encode_with(&Command::FlushAll.into());
         assert!((0..33).all(|length| StreamRequest::decode(write.slice(..length)).is_none()));

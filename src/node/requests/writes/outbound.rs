@@ -8,7 +8,7 @@ use crate::kv::{Code, Reply, Write};
 use crate::node::api::Stamp;
 use crate::node::cluster::{check_size, lower_for};
 use crate::node::context::{Context, Host, Local};
-use crate::node::requests::errors::{covered_by_snapshot, never_sent, unknown};
+use crate::node::requests::errors::{covered_by_snapshot, never_sent, unconfirmed, unknown};
 use crate::node::requests::router::RETRY_MS;
 use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
 
@@ -21,6 +21,8 @@ pub struct Pending {
     pub position: u64,
     pub deadline: Ticks,
     pub write: Arc<Write>,
+    /// See [`Header::may_skip_log`].
+    pub may_skip_log: bool,
     pub local: Local,
 }
 
@@ -48,6 +50,8 @@ enum State {
     Sent,
     /// This node appended it as the leader.
     Appended(Index),
+    /// This node ran it as the leader, and it needs no entry.
+    Unlogged,
     /// It is certainly not in any log.
     Returned,
 }
@@ -76,6 +80,8 @@ pub struct Outbound {
     attempts: VecDeque<Attempt>,
     /// The highest position of this stream that was applied here.
     applied_position: Option<u64>,
+    /// The highest position that may have got its reply from the leader without an entry.
+    unlogged_position: Option<u64>,
     /// The last term in which [`Outbound::request_commit_index`] sent a request.
     requested_in: Term,
 }
@@ -90,6 +96,7 @@ impl Outbound {
             next_offset: 0,
             attempts: VecDeque::new(),
             applied_position: None,
+            unlogged_position: None,
             requested_in: Term(0),
         }
     }
@@ -136,6 +143,7 @@ impl Outbound {
             stream: self.id,
             offset: self.next_offset,
             position: pending.position,
+            may_skip_log: pending.may_skip_log,
         };
         let request = header.encode_with(lowered.as_ref().unwrap_or(&pending.write));
         check_size(cx, request.len(), Some(self.leader))?;
@@ -182,6 +190,41 @@ impl Outbound {
         if let Some(attempt) = self.get_mut(number) {
             attempt.state = State::Appended(index);
         }
+    }
+
+    pub fn may_skip_log(&self, number: u64) -> bool {
+        let found = self.find(number, |attempt| attempt.number);
+        let attempt = found.and_then(|at| self.attempts.get(at));
+        attempt.is_some_and(|attempt| attempt.pending.may_skip_log)
+    }
+
+    pub fn on_unlogged(&mut self, number: u64) {
+        if let Some(attempt) = self.get_mut(number) {
+            attempt.state = State::Unlogged;
+        }
+    }
+
+    /// Removes a write that the leader has completed.
+    pub fn on_completed(&mut self, number: u64) -> Option<Attempt> {
+        let attempt = self.remove(number)?;
+        if attempt.pending.may_skip_log {
+            self.unlogged_position = self.unlogged_position.max(Some(attempt.pending.position));
+        }
+        Some(attempt)
+    }
+
+    /// The write before the one at `position`, which is about to be applied, if it is a script that has no entry and
+    /// that nothing has overtaken yet.
+    #[inline]
+    pub fn last_skipped_before(&self, position: u64) -> Option<(u64, &Write)> {
+        self.first().filter(|first| first.position < position)?;
+        let end = self
+            .attempts
+            .partition_point(|attempt| attempt.pending.position < position);
+        let last = self.attempts.get(end - 1)?;
+        let is_next = Some(last.pending.position) > self.applied_position.max(self.unlogged_position);
+        (last.pending.may_skip_log && is_next && !last.is_covered)
+            .then_some((last.number, &*last.pending.write))
     }
 
     pub fn on_returned(&mut self, number: u64) {
@@ -236,8 +279,10 @@ impl Outbound {
     /// The position of the write that this node appended as this entry.
     #[inline]
     pub fn appended_as(&self, id: EntryId) -> Option<u64> {
-        let is_skipped =
-            |attempt: &Attempt| matches!(attempt.state, State::Appended(index) if index < id.index);
+        let is_skipped = |attempt: &Attempt| match attempt.state {
+            State::Appended(index) => index < id.index,
+            state => state == State::Unlogged,
+        };
         let next = self.attempts.iter().find(|attempt| !is_skipped(attempt))?;
         (id.term == self.term && next.state == State::Appended(id.index)).then_some(next.pending.position)
     }
@@ -254,6 +299,8 @@ impl Outbound {
             attempt.is_covered |= match attempt.state {
                 State::Sent => self.term <= last.term,
                 State::Appended(index) => index <= last.index,
+                // The snapshot may contain a later write.
+                State::Unlogged => self.term <= last.term,
                 State::Returned => false,
             };
         }
@@ -278,9 +325,12 @@ impl Outbound {
             host.cancel(attempt.number);
             if attempt.is_covered && attempt.state != State::Returned {
                 attempt.pending.local.reply(covered_by_snapshot());
-            } else if Some(attempt.pending.position) < self.applied_position {
-                // The leader skips only writes that it rejects. A retry would take effect out of order.
-                let text = "the leader rejected this write, and its reply was lost; nothing was written";
+            } else if Some(attempt.pending.position) < self.applied_position.max(self.unlogged_position) {
+                // The leader skips only writes that it rejects or that change nothing. A retry would be out of order.
+                let text = match attempt.pending.may_skip_log {
+                    true => "the leader's reply to this script was lost; nothing was written",
+                    false => "the leader rejected this write, and its reply was lost; nothing was written",
+                };
                 attempt.pending.local.reply(Reply::error(Code::TryAgain, text));
             } else {
                 retries.push(attempt.pending);
@@ -297,6 +347,7 @@ impl Outbound {
             host.cancel(attempt.number);
             attempt.pending.local.reply(match attempt.state {
                 State::Returned => never_sent(cx),
+                State::Unlogged => unconfirmed(),
                 State::Sent | State::Appended(_) => unknown(),
             });
         }

@@ -137,6 +137,7 @@ impl OwnWrites {
         &mut self,
         cx: &mut Context,
         write: Arc<Write>,
+        may_skip_log: bool,
         local: Local,
         host: &mut impl Host,
     ) -> Option<Proposal<C>> {
@@ -148,6 +149,7 @@ impl OwnWrites {
             position: self.next_position,
             deadline: self.last_deadline,
             write,
+            may_skip_log,
             local,
         };
         self.next_position += 1;
@@ -243,15 +245,34 @@ impl OwnWrites {
         }
     }
 
+    pub fn may_skip_log(&self, attempt: u64) -> bool {
+        self.stream
+            .as_ref()
+            .is_some_and(|stream| stream.may_skip_log(attempt))
+    }
+
+    pub fn on_unlogged(&mut self, attempt: u64) {
+        if let Some(stream) = &mut self.stream {
+            stream.on_unlogged(attempt);
+        }
+    }
+
+    /// See [`Outbound::last_skipped_before`].
+    #[inline]
+    pub fn last_skipped_before(&self, position: u64) -> Option<(u64, &Write)> {
+        self.stream.as_ref()?.last_skipped_before(position)
+    }
+
     pub fn on_returned(&mut self, attempt: u64) {
         if let Some(stream) = &mut self.stream {
             stream.on_returned(attempt);
         }
     }
 
-    pub fn on_rejected(&mut self, attempt: u64, error: Reply) {
+    /// Completes a write that was rejected or that changed nothing.
+    pub fn reply_without_entry(&mut self, attempt: u64, reply: Reply) {
         if let Some(attempt) = self.stream.as_mut().and_then(|stream| stream.remove(attempt)) {
-            attempt.pending.local.reply(error);
+            attempt.pending.local.reply(reply);
         }
     }
 
@@ -284,13 +305,13 @@ impl OwnWrites {
                 // A read that follows the write would otherwise wait for the next heartbeat.
                 cx.raft.learn_committed(EntryId { term, index });
                 self.acknowledged = self.acknowledged.max(index);
-                if let Some(attempt) = stream.remove(call) {
+                if let Some(attempt) = stream.on_completed(call) {
                     stages.record_n(Stage::Forward, attempt.since, cx.now.at, 1);
                     attempt.pending.local.reply_at(reply, cx.now.at);
                 }
             }
             Some(StreamResponse::Returned) => stream.on_returned(call),
-            Some(StreamResponse::Failed(error)) if is_final(&error) => self.on_rejected(call, error),
+            Some(StreamResponse::Failed(error)) if is_final(&error) => self.reply_without_entry(call, error),
             _ => stream.on_doubt(cx.now.ticks),
         }
     }

@@ -69,7 +69,7 @@ impl Forwarding {
 
 /// See `src/node/requests/writes/message.rs`.
 pub(super) fn is_stream_write(request: &Bytes) -> bool {
-    request.first() == Some(&70)
+    matches!(request.first(), Some(70 | 73))
 }
 
 impl World {

@@ -1,0 +1,124 @@
+//! A run of a slow script on a worker thread.
+
+use std::sync::{Arc, Mutex};
+
+use super::evaluate::{Services, evaluate};
+use super::timer::{Progress, Timer};
+use crate::kv::{Code, Error, Store, Write, err};
+use crate::node::context::Context;
+use crate::raft::Ticks;
+use crate::script;
+
+/// Dropping it interrupts the script.
+#[derive(Debug)]
+pub struct Job {
+    time_ms: u64,
+    deadline: Ticks,
+    progress: Arc<Progress>,
+    /// When it was last polled, and the command that was running.
+    seen: (Ticks, Option<u64>),
+    result: Arc<Mutex<Option<Result<Write, Error>>>>,
+}
+
+impl Job {
+    /// Also returns the work for the thread.
+    pub fn new(
+        cx: &Context,
+        mut store: Store,
+        write: Arc<Write>,
+        services: Services,
+        timer: Timer,
+    ) -> (Job, Box<dyn FnOnce() + Send>) {
+        let job = Job {
+            time_ms: timer.time_ms(),
+            deadline: cx.now.ticks.after(time_limit_ms(cx)),
+            progress: Arc::default(),
+            seen: (cx.now.ticks, None),
+            result: Arc::default(),
+        };
+        let (mut timer, slot) = (timer.until(Arc::clone(&job.progress)), Arc::clone(&job.result));
+        let work = Box::new(move || {
+            let mut result = evaluate(&mut store.clone(), &write, &services, &mut timer);
+            if result.as_ref().is_err_and(script::is_memory_limit) {
+                timer.grant_all_memory();
+                result = evaluate(&mut store, &write, &services, &mut timer);
+            }
+            if let Ok(mut slot) = slot.lock() {
+                *slot = Some(result);
+            }
+        });
+        (job, work)
+    }
+
+    /// The log time at which the script runs.
+    pub fn time_ms(&self) -> u64 {
+        self.time_ms
+    }
+
+    /// Returns the script's effects once it has finished, or an error once it has exceeded a limit.
+    pub fn poll(&mut self, cx: &Context) -> Option<Result<Write, Error>> {
+        if let Some(result) = self.result.try_lock().ok().and_then(|mut result| result.take()) {
+            return Some(result);
+        }
+        self.excuse_slow_command(cx.now.ticks);
+        (self.deadline <= cx.now.ticks).then(|| {
+            Err(err(format!(
+                "the script exceeded the time limit of {} ms, a quarter of limits.request_timeout; nothing was \
+                 written",
+                time_limit_ms(cx)
+            )))
+        })
+    }
+
+    /// The time of a command that spans several polls does not count, so that a script can trim or store whatever a
+    /// single command can. The limits on work and the request's timeout bound that time.
+    fn excuse_slow_command(&mut self, now: Ticks) {
+        let command = self.progress.command();
+        let (seen_at, seen_command) = std::mem::replace(&mut self.seen, (now, command));
+        if command.is_some() && command == seen_command {
+            self.deadline = self.deadline.after(now.since(seen_at));
+        }
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        self.progress.cancel();
+    }
+}
+
+pub fn time_limit_ms(cx: &Context) -> u64 {
+    cx.options.request_timeout_ms / 4
+}
+
+pub fn killed() -> Error {
+    err("Script killed by user with SCRIPT KILL; nothing was written")
+}
+
+/// `node` is the subject of the message.
+pub fn busy(node: &str) -> Error {
+    let text = format!("{node} is busy with slow scripts; nothing was written, try again later");
+    Error::new(Code::Busy, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_time_within_one_command_extends_the_deadline() {
+        let mut job = Job {
+            time_ms: 0,
+            deadline: Ticks(1000),
+            progress: Arc::default(),
+            seen: (Ticks(0), None),
+            result: Arc::default(),
+        };
+        let timer = Timer::new(0, Default::default(), Default::default(), 0).until(Arc::clone(&job.progress));
+        job.excuse_slow_command(Ticks(100));
+        timer.command(|| job.excuse_slow_command(Ticks(200)));
+        timer.command(|| [300, 700].map(|at| job.excuse_slow_command(Ticks(at))));
+        job.excuse_slow_command(Ticks(900));
+        assert_eq!(job.deadline, Ticks(1400));
+    }
+}

@@ -1,0 +1,150 @@
+//! Runs scripts that do not write on this node's applied state.
+//!
+//! The read path decides which state a script must see. The script runs on a copy of that state, so later entries do
+//! not wait for it. One that exceeds its slice starts again on a worker thread, without delaying quicker ones.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::evaluate::{Services, evaluate};
+use super::job::{Job, busy, killed};
+use super::timer::{SLICE_MICROS, Timer};
+use crate::kv::{Error, Reply, Store, Write};
+use crate::node::context::{Context, Host};
+use crate::node::requests::ScriptRead;
+use crate::raft::Ticks;
+
+/// The time in one iteration for scripts whose replies a failed leader did not send. It is longer than a slice, because
+/// they cannot wait for the next iteration.
+const RECOVERY_MICROS: u64 = 10 * SLICE_MICROS;
+
+#[derive(Debug, Default)]
+pub struct LocalScripts {
+    /// Both queues are bounded by `max_pending`, and sorted by deadline.
+    new: VecDeque<ScriptRead>,
+    slow: VecDeque<ScriptRead>,
+    /// The run of the first slow script.
+    job: Option<Job>,
+    /// The time that scripts have taken in this iteration.
+    used_micros: u64,
+}
+
+impl LocalScripts {
+    pub fn len(&self) -> usize {
+        self.new.len() + self.slow.len()
+    }
+
+    /// The replica polls for the worker's result.
+    pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
+        self.slow.front().map(|_| cx.now.ticks.after(1))
+    }
+
+    /// Adds the scripts that are ready, and runs as many as fit in this iteration. Returns whether others wait.
+    #[inline]
+    pub fn advance(
+        &mut self,
+        ready: &mut Vec<ScriptRead>,
+        cx: &Context,
+        services: &Services,
+        host: &mut impl Host,
+    ) -> bool {
+        if ready.len() + self.len() > 0 {
+            self.new.extend(ready.drain(..));
+            self.advance_new(cx, services, host);
+            self.advance_slow(cx, services, host);
+        }
+        self.used_micros = 0;
+        !self.new.is_empty()
+    }
+
+    fn advance_new(&mut self, cx: &Context, services: &Services, host: &mut impl Host) {
+        while self.used_micros < SLICE_MICROS
+            && let Some(script) = self.new.pop_front()
+        {
+            if script.deadline <= cx.now.ticks {
+                finish(script, Err(busy("this node")), cx, host);
+                continue;
+            }
+            let timer = services.timer(cx, script.time_ms, host);
+            match self.run_slice(&script.store, &script.write, services, timer) {
+                Some(effects) => finish(script, Ok(effects), cx, host),
+                None => self.slow.push_back(script),
+            }
+        }
+    }
+
+    fn advance_slow(&mut self, cx: &Context, services: &Services, host: &mut impl Host) {
+        while let Some(first) = self.slow.front() {
+            let result = match &mut self.job {
+                _ if first.deadline <= cx.now.ticks => Some(Err(busy("this node"))),
+                Some(job) => job.poll(cx),
+                None => {
+                    let (store, write) = (Store::clone(&first.store), Arc::clone(&first.write));
+                    let timer = services.timer(cx, first.time_ms, host);
+                    let (job, work) = Job::new(cx, store, write, services.clone(), timer);
+                    self.job = Some(job);
+                    host.run_read_only_script(work);
+                    None
+                }
+            };
+            let Some(result) = result else { return };
+            self.end_first_slow(result, cx, host);
+        }
+    }
+
+    fn end_first_slow(&mut self, result: Result<Write, Error>, cx: &Context, host: &mut impl Host) -> bool {
+        self.job = None;
+        let first = self.slow.pop_front();
+        first.map(|first| finish(first, result, cx, host)).is_some()
+    }
+
+    fn run_slice(
+        &mut self,
+        store: &Store,
+        write: &Write,
+        services: &Services,
+        mut timer: Timer,
+    ) -> Option<Write> {
+        let effects = evaluate(&mut store.clone(), write, services, &mut timer);
+        self.used_micros += timer.elapsed_micros();
+        effects.ok()
+    }
+
+    /// Runs a script on the current state at once. Returns its reply if it was quick and changed nothing.
+    pub fn try_now(
+        &mut self,
+        write: &Write,
+        cx: &Context,
+        services: &Services,
+        host: &mut impl Host,
+    ) -> Option<Reply> {
+        if self.used_micros >= RECOVERY_MICROS {
+            return None;
+        }
+        let timer = services.timer(cx, cx.time_ms(), host);
+        let effects = self.run_slice(&cx.store, write, services, timer)?;
+        effects.changes_nothing().then(|| effects.script_reply())
+    }
+
+    /// Interrupts the script on the worker. Returns whether there was one.
+    pub fn kill(&mut self, cx: &Context, host: &mut impl Host) -> bool {
+        self.end_first_slow(Err(killed()), cx, host)
+    }
+
+    pub fn stop(&mut self, error: &Reply) {
+        self.job = None;
+        for script in self.new.drain(..).chain(self.slow.drain(..)) {
+            script.local.reply(error.clone());
+        }
+    }
+}
+
+/// The only possible effect of a read-only script is to cache its source again after an eviction. That is dropped.
+fn finish(script: ScriptRead, result: Result<Write, Error>, cx: &Context, host: &mut impl Host) {
+    let reply = result.map_or_else(Reply::Error, |effects| effects.script_reply());
+    script.local.reply(reply);
+    // An old state may be the last owner of deleted data.
+    if let Some(store) = Arc::into_inner(script.store).filter(|store| store.applied() != cx.store.applied()) {
+        host.discard(store.into());
+    }
+}

@@ -1,0 +1,96 @@
+//! The leader's replies to scripts that changed nothing, and so take no entry.
+//!
+//! Such a script is a read of the state at the end of the leader's log. Its reply waits until that end is committed,
+//! and until a quorum has confirmed, after the script arrived, that this node still leads. The confirmation is a
+//! ReadIndex round, or the commit of a later entry of the same term.
+
+use std::collections::VecDeque;
+
+use crate::base::sizes::VALUE_MAX_BYTES;
+use crate::kv::Write;
+use crate::node::context::Context;
+use crate::node::requests::Proposer;
+use crate::raft::{EntryId, Ticks};
+
+/// Beyond this size of replies, scripts take entries, and are subject to the limits of the log.
+const HELD_MAX_BYTES: usize = VALUE_MAX_BYTES;
+
+#[derive(Debug)]
+pub struct Held<C> {
+    pub proposer: Proposer<C>,
+    /// Holds the reply.
+    pub effects: Write,
+    /// The last entry that the script saw.
+    pub after: EntryId,
+    /// The read ticket that confirms it.
+    pub ticket: u64,
+    pub deadline: Ticks,
+}
+
+/// Sorted by entry and by ticket alike.
+#[derive(Debug)]
+pub struct Unlogged<C> {
+    held: VecDeque<Held<C>>,
+    bytes: usize,
+}
+
+impl<C> Unlogged<C> {
+    pub fn new() -> Self {
+        Unlogged {
+            held: VecDeque::new(),
+            bytes: 0,
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.held.len()
+    }
+
+    pub fn deadline(&self) -> Option<Ticks> {
+        self.held.front().map(|first| first.deadline)
+    }
+
+    pub fn has_capacity(&self) -> bool {
+        self.bytes < HELD_MAX_BYTES
+    }
+
+    pub fn push(&mut self, held: Held<C>) {
+        self.bytes += held.effects.mutation().size_hint();
+        self.held.push_back(held);
+    }
+
+    /// Removes the first reply if this committed entry confirms it.
+    #[inline]
+    pub fn pop_before(&mut self, committed: EntryId) -> Option<Held<C>> {
+        self.pop_if(|first| first.after.index < committed.index && first.after.term == committed.term)
+    }
+
+    /// Removes the first reply if it may be sent, now that the tickets up to `confirmed` are confirmed.
+    #[inline]
+    pub fn pop_confirmed(&mut self, cx: &Context, confirmed: u64) -> Option<Held<C>> {
+        self.pop_if(|first| {
+            let is_committed = first.after.index.0 <= cx.store.applied();
+            first.is_of_this_leader(cx) && is_committed && first.ticket <= confirmed
+        })
+    }
+
+    /// Removes the first reply if it will not be confirmed, or not by `until`.
+    #[inline]
+    pub fn pop_failed(&mut self, cx: &Context, until: Ticks) -> Option<Held<C>> {
+        self.pop_if(|first| !first.is_of_this_leader(cx) || first.deadline <= until)
+    }
+
+    #[inline]
+    fn pop_if(&mut self, condition: impl FnOnce(&Held<C>) -> bool) -> Option<Held<C>> {
+        self.held.front().is_some_and(condition).then_some(())?;
+        let first = self.held.pop_front()?;
+        self.bytes -= first.effects.mutation().size_hint();
+        Some(first)
+    }
+}
+
+impl<C> Held<C> {
+    fn is_of_this_leader(&self, cx: &Context) -> bool {
+        cx.raft.is_leader() && cx.raft.term() == self.after.term
+    }
+}
