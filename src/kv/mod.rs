@@ -116,6 +116,4 @@ pub(crate) use commands::generic::keys::DeletePrefix;
 #[cfg(test)]
 pub(crate) use tests::serialization::compressed_string;
 #[cfg(test)]
-pub(crate) use tests::waiting_read::AwaitLength;
-#[cfg(test)]
 mod tests;

@@ -61,9 +61,11 @@ fn commands_and_their_options_match_help() {
 }
 
 /// The codes that have no variant in `Code`, because the server writes them as text.
-const TEXT_CODES: [&str; 6] = [
+const TEXT_CODES: [&str; 8] = [
     "WRONGTYPE",
     "BUSYKEY",
+    "NOGROUP",
+    "BUSYGROUP",
     "NOSCRIPT",
     "NOTBUSY",
     "UNBLOCKED",

@@ -483,7 +483,9 @@ mod tests {
     #[test]
     fn no_command_accesses_a_key_without_a_pattern() {
         let nothing = permissions(&["+all"], &[]);
-        for spec in commands::specs().filter(|spec| spec.keys.step > 0 || spec.keys.count_at.is_some()) {
+        for spec in commands::specs()
+            .filter(|spec| spec.keys.step > 0 || spec.keys.count_at.or(spec.keys.streams_from).is_some())
+        {
             let operands = match spec.name {
                 "COPY" => " 1 2",
                 "LINSERT" => " 1 BEFORE a b",
@@ -493,6 +495,14 @@ mod tests {
                 "BLMPOP" => " 0 1 1 LEFT",
                 "ZMPOP" => " 1 1 MIN",
                 "BZMPOP" => " 0 1 1 MIN",
+                "XADD" => " 1 * f v",
+                "XTRIM" => " 1 MAXLEN 0",
+                "XDELEX" => " 1 IDS 1 1",
+                "XACKDEL" => " 1 g IDS 1 1",
+                "XGROUP" => " DESTROY 1 g",
+                "XINFO" => " GROUPS 1",
+                "XREAD" => " BLOCK 0 STREAMS 1 $",
+                "XREADGROUP" => " GROUP g c STREAMS 1 >",
                 name if name.contains("LEX") => " 1 - +",
                 name if name.starts_with("EVAL") => &format!(" {:040} 1 1", 0),
                 _ => &" 1".repeat(spec.arity.unsigned_abs().max(2) as usize - 1),

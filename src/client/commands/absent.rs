@@ -47,26 +47,6 @@ const FAMILIES: &[Family] = &[
         names: &["HGETDEL"],
     },
     Family {
-        instead: "streams are not supported: FEED delivers every change in order, starting from a given revision",
-        names: &[
-            "XACK",
-            "XADD",
-            "XAUTOCLAIM",
-            "XCLAIM",
-            "XDEL",
-            "XGROUP",
-            "XINFO",
-            "XLEN",
-            "XPENDING",
-            "XRANGE",
-            "XREAD",
-            "XREADGROUP",
-            "XREVRANGE",
-            "XSETID",
-            "XTRIM",
-        ],
-    },
-    Family {
         instead: "geospatial indexes are not supported",
         names: &[
             "GEOADD",

@@ -256,7 +256,10 @@ impl From<Mutation> for Action {
 impl From<Read> for Action {
     #[inline]
     fn from(read: Read) -> Action {
-        Action::Read(read)
+        match read.blocking() {
+            Some(command) => Action::Block(command),
+            None => Action::Read(read),
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use crate::kv::Error;
 
 type Includes = fn(&CommandSpec) -> bool;
 
-const CATEGORIES: [(&str, Includes); 17] = [
+const CATEGORIES: [(&str, Includes); 18] = [
     ("read", |spec| spec.flags.contains(&Flag::Read)),
     ("write", |spec| spec.flags.contains(&Flag::Write)),
     ("keyspace", is_keyspace),
@@ -15,6 +15,7 @@ const CATEGORIES: [(&str, Includes); 17] = [
     ("list", |spec| spec.group == "list" || sorts(spec)),
     ("set", |spec| spec.group == "set" || sorts(spec)),
     ("sortedset", |spec| spec.group == "sorted-set" || sorts(spec)),
+    ("stream", |spec| spec.group == "stream"),
     ("admin", |spec| spec.flags.contains(&Flag::Admin)),
     ("dangerous", is_dangerous),
     ("fast", |spec| spec.flags.contains(&Flag::Fast)),

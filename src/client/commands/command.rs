@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use crate::base::glob::Glob;
 use crate::client::protocol::reply::{Response, value};
-use crate::kv::{Argv, Error, Reply, parse_integer};
+use crate::kv::{Argv, Error, Reply, Scope, parse_integer};
 
 use super::categories::categories;
 use super::syntax::arguments;
@@ -97,7 +97,7 @@ fn keys(argv: &Argv) -> Result<Response, Error> {
     let Some(spec) = argv.get(0).and_then(find) else {
         return Err(err("Invalid command specified"));
     };
-    if spec.keys.step == 0 && spec.keys.count_at.is_none() {
+    if spec.keys.step == 0 && spec.keys.count_at.or(spec.keys.streams_from).is_none() {
         return Err(err("The command has no key arguments"));
     }
     if !spec.takes(argv.len()) {
@@ -110,10 +110,14 @@ fn keys(argv: &Argv) -> Result<Response, Error> {
     });
     let positions = spec.keys.positions(argv.len()).chain(counted);
     let mut keys: Vec<_> = positions.filter_map(|at| argv.owned(at)).collect();
-    if let Action::Write(write) = action {
-        // An option can name a further key, as in SORT … STORE.
-        keys.extend(write.scope().keys().skip(keys.len()).cloned());
-    }
+    let scope = match &action {
+        Action::Write(write) => write.scope(),
+        Action::Read(read) => read.scope(),
+        Action::Block(command) => command.scope(),
+        _ => Scope::Internal,
+    };
+    // Keys can also follow a keyword, as in SORT … STORE and XREAD … STREAMS.
+    keys.extend(scope.keys().skip(keys.len()).cloned());
     Ok(Reply::List(keys.into_iter().map(Reply::Value).collect()).into())
 }
 
@@ -139,7 +143,12 @@ fn info(spec: &CommandSpec) -> Response {
         Flag::Blocking => Some("blocking"),
         Flag::Connection => None,
     });
-    let flags = flags.chain(spec.keys.count_at.map(|_| "movablekeys"));
+    let flags = flags.chain(
+        spec.keys
+            .count_at
+            .or(spec.keys.streams_from)
+            .map(|_| "movablekeys"),
+    );
     let subcommands = spec.subcommands.iter().map(|sub| subcommand_info(spec, sub));
     Response::List(vec![
         value(spec.name.to_ascii_lowercase()).into(),
@@ -175,7 +184,7 @@ fn category_set(spec: &CommandSpec) -> Response {
     Response::Set(categories(spec).map(|name| text(format!("@{name}"))).collect())
 }
 
-/// The key specifications of Redis 7: a range of keys, and the keys that follow a count.
+/// The key specifications of Redis 7: a range of keys, and the keys that follow a count or `STREAMS`.
 fn key_specs(spec: &CommandSpec) -> Vec<Response> {
     let typed =
         |kind: &'static str, details| Response::map([("type", value(kind).into()), ("spec", details)]);
@@ -184,12 +193,12 @@ fn key_specs(spec: &CommandSpec) -> Vec<Response> {
     } else {
         "RO"
     };
-    let key_spec = |index, kind, fields: [(&'static str, i32); 3]| {
-        let start = Response::map([("index", integer(index))]);
+    let at_index = |index| typed("index", Response::map([("index", integer(index))]));
+    let key_spec = |start, kind, fields: [(&'static str, i32); 3]| {
         let fields = Response::map(fields.map(|(name, number)| (name, integer(number))));
         Response::map([
             ("flags", Response::Set(vec![text(access)])),
-            ("begin_search", typed("index", start)),
+            ("begin_search", start),
             ("find_keys", typed(kind, fields)),
         ])
     };
@@ -200,10 +209,20 @@ fn key_specs(spec: &CommandSpec) -> Vec<Response> {
         keys.last - keys.first
     };
     let range = [("lastkey", last), ("keystep", keys.step), ("limit", 0)];
-    let range = (keys.step > 0).then(|| key_spec(keys.first, "range", range));
+    let range = (keys.step > 0).then(|| key_spec(at_index(keys.first), "range", range));
     let counted = [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)];
-    let counted = keys.count_at.map(|at| key_spec(at.into(), "keynum", counted));
-    range.into_iter().chain(counted).collect()
+    let counted = keys
+        .count_at
+        .map(|at| key_spec(at_index(at.into()), "keynum", counted));
+    let streams = keys.streams_from.map(|from| {
+        let start = [
+            ("keyword", value("STREAMS").into()),
+            ("startfrom", integer(from.into())),
+        ];
+        let half = [("lastkey", -1), ("keystep", 1), ("limit", 2)];
+        key_spec(typed("keyword", Response::map(start)), "range", half)
+    });
+    range.into_iter().chain(counted).chain(streams).collect()
 }
 
 fn integer(number: i32) -> Response {

@@ -81,5 +81,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 }
 
 fn has_element(state: &State) -> bool {
-    matches!(state, State::Ready(Response::Reply(reply)) if matches!(reply.shape(), Shape::Array(_) | Shape::Bulk(_)))
+    match state {
+        State::Ready(Response::Reply(reply)) => {
+            matches!(
+                reply.shape(),
+                Shape::Array(_) | Shape::NestedMap(_) | Shape::Bulk(_)
+            )
+        }
+        state => matches!(state, State::LargeRead(..)),
+    }
 }

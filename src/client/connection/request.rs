@@ -233,7 +233,7 @@ impl Continuation {
                 State::Ready(Response::Page(info_while_loading()))
             }
             (Self::Describe(describe), Outcome::Reply(reply)) => State::Ready(describe.finish(reply).into()),
-            (Self::Read | Self::UncountedRead, Outcome::View(view)) => large_read(view),
+            (Self::Read | Self::UncountedRead | Self::Block, Outcome::View(view)) => large_read(view),
             (Self::Slice(start, end), Outcome::View(view)) => sliced_view(service, view, start, end),
             (Self::Exec(locals), Outcome::Reply(reply)) => executed(service, reply, locals),
             (Self::Exec(locals), Outcome::Status(_)) => executed(service, Reply::List(vec![]), locals),

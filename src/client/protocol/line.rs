@@ -141,6 +141,13 @@ pub(crate) fn encode(reply: &Reply, out: &mut BytesMut) {
             super::resp::head(b'*', all.len() as u64, out);
             return all.iter().for_each(|reply| encode(reply, out));
         }
+        Shape::NestedMap(all) => {
+            super::resp::head(b'*', all.len() as u64 / 2, out);
+            return all.chunks(2).for_each(|pair| {
+                super::resp::head(b'*', 2, out);
+                pair.iter().for_each(|reply| encode(reply, out));
+            });
+        }
     }
     out.put_slice(b"\r\n");
 }

@@ -265,7 +265,7 @@ fn encode_shape(reply: &Reply, resp3: bool, out: &mut BytesMut) {
         Shape::Double(digits) | Shape::BigNumber(digits) => encode_bulk(digits.as_bytes(), out),
         Shape::Verbatim { format, text } if resp3 => encode_verbatim(format, text, out),
         Shape::Bulk(text) | Shape::Verbatim { text, .. } => encode_bulk(text, out),
-        Shape::Array(_) | Shape::Set(_) | Shape::Map(_) | Shape::Pairs(_) => {
+        Shape::Array(_) | Shape::Set(_) | Shape::Map(_) | Shape::Pairs(_) | Shape::NestedMap(_) => {
             let mut scalars = Scalars::new(reply, resp3);
             while let Some(scalar) = scalars.next(out) {
                 encode(scalar, resp3, out);
@@ -301,7 +301,8 @@ impl<'a> Scalars<'a> {
             }
             let (kind, len, open) = match reply.shape() {
                 Shape::Set(all) if self.resp3 => (b'~', all.len(), (all, false)),
-                Shape::Map(all) if self.resp3 => (b'%', all.len() / 2, (all, false)),
+                Shape::Map(all) | Shape::NestedMap(all) if self.resp3 => (b'%', all.len() / 2, (all, false)),
+                Shape::NestedMap(all) => (b'*', all.len() / 2, (all, true)),
                 Shape::Pairs(all) if self.resp3 => (b'*', all.len() / 2, (all, true)),
                 Shape::Array(all) | Shape::Set(all) | Shape::Map(all) | Shape::Pairs(all) => {
                     (b'*', all.len(), (all, false))

@@ -102,12 +102,20 @@ async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Dura
                     Outcome::Reply(store.db(db).read_within(&read, &user, NOW_MS, budget))
                 }
                 Task::Inspect(_) | Task::Replication(_) | Task::SyncTime => Outcome::Reply(Reply::Ok),
-                Task::Block { db, command, .. } => {
-                    let Statement::Write(pop) = command.attempt(None) else {
-                        unreachable!("only pops block")
-                    };
-                    apply(&mut store, &feeds, &Write::new(pop, None).in_database(db))
-                }
+                Task::Block { db, command, .. } => match command.attempt(None) {
+                    Statement::Write(pop) => {
+                        apply(&mut store, &feeds, &Write::new(pop, None).in_database(db))
+                    }
+                    Statement::Read(read) => {
+                        let budget = &mut Budget::unlimited();
+                        Outcome::Reply(store.db(db).read_within(
+                            &read,
+                            &crate::kv::User::ANONYMOUS,
+                            NOW_MS,
+                            budget,
+                        ))
+                    }
+                },
                 Task::Unblock { .. } => Outcome::Reply(Reply::Integer(0)),
                 Task::Base(operation) => outcome(&mut store, &feeds, DbIndex::ZERO, *operation),
                 Task::InDatabase(db, operation) => outcome(&mut store, &feeds, db, *operation),

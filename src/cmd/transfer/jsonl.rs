@@ -41,7 +41,7 @@ pub(super) fn write(record: &Record, out: &mut impl Write) -> io::Result<()> {
         kind: Some(record.kind.name().into()),
         value: match record.kind {
             ValueType::String => record.items.first().map(encode).unwrap_or_default(),
-            ValueType::List | ValueType::Set => array(&record.items),
+            ValueType::List | ValueType::Set | ValueType::Stream => array(&record.items),
             ValueType::Hash | ValueType::SortedSet => record.items.chunks(2).map(array).collect(),
         },
         expires_at_ms: record.expires_at_ms,
@@ -71,12 +71,14 @@ pub(super) fn parse(line: &[u8]) -> Result<Record> {
         false => anyhow!(error.to_string().replace(" at line 1 column ", " at column ")),
     })?;
     let name = line.kind.as_deref().unwrap_or("string").as_bytes();
-    let kind = ValueType::parse(name).with_context(|| {
-        format!(
-            "unknown type {}; expected string, hash, list, set or zset",
-            quoted(name)
-        )
-    })?;
+    let kind = ValueType::parse(name)
+        .filter(|kind| *kind != ValueType::Stream)
+        .with_context(|| {
+            format!(
+                "unknown type {}; expected string, hash, list, set or zset",
+                quoted(name)
+            )
+        })?;
     ensure!(
         !line.more || kind != ValueType::String,
         "only a collection can have \"more\""

@@ -149,6 +149,7 @@ impl Loader {
             (false, ValueType::List) => self.stage(chunk, "RPUSH")?,
             (false, ValueType::Set) => self.stage(chunk, "SADD")?,
             (false, ValueType::SortedSet) => self.stage(chunk, "ZADD")?,
+            (false, ValueType::Stream) => anyhow::bail!("a stream cannot be imported"),
         }
         if !chunk.items.is_empty() {
             self.current = Current::Started;

@@ -77,7 +77,7 @@ impl Scanner<'_> {
         let mut pagers = Vec::new();
         for (key, reply) in keys.iter().zip(self.server.read_all(&requests)?) {
             let name = reply.into_bytes().with_context(|| cannot_read(key))?;
-            match ValueType::parse(&name) {
+            match ValueType::parse(&name).filter(|kind| *kind != ValueType::Stream) {
                 Some(kind) => pagers.push(Pager {
                     key: key.clone(),
                     kind,
@@ -207,7 +207,7 @@ impl Pager {
     fn request(&self) -> Request {
         let (key, position) = (self.key.clone(), self.position.to_string());
         let scan = match self.kind {
-            ValueType::String => return request!["GET", key],
+            ValueType::String | ValueType::Stream => return request!["GET", key],
             ValueType::List => {
                 return request![
                     "LRANGE",
@@ -225,7 +225,7 @@ impl Pager {
 
     fn advance(&mut self, page: Reply) -> Result<Record> {
         let (next, items) = match self.kind {
-            ValueType::String => (0, vec![page.into_bytes()?]),
+            ValueType::String | ValueType::Stream => (0, vec![page.into_bytes()?]),
             ValueType::List => {
                 let items = page.into_strings()?;
                 let is_full = items.len() as u64 == self.count;

@@ -26,7 +26,10 @@ fn string(key: &'static str, value: &'static str) -> Record {
 #[test]
 fn every_type_round_trips_in_chunks_with_binary_data() {
     let binary = Bytes::from_iter(0..=255);
-    for kind in ValueType::ALL {
+    for kind in ValueType::ALL
+        .into_iter()
+        .filter(|kind| *kind != ValueType::Stream)
+    {
         let count = if kind == ValueType::String { 1 } else { 4000 };
         let items = [
             binary.clone(),

@@ -21,7 +21,8 @@ pub(in crate::kv) const RELEASE_MAX_BYTES: usize = 16 << 10;
 /// What a write does to the amount of data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Impact {
-    /// It removes or moves data, or changes its expiry. The state grows by at most the names of new keys.
+    /// It removes or moves data, or changes its expiry. The state grows by at most the names of new keys, and
+    /// by the pending lists of streams.
     Rearranges { name_bytes: u64 },
     /// It overwrites data, and the state does not grow.
     Replaces,
@@ -97,7 +98,7 @@ impl Db<'_> {
                 && matches!(self.impact(mutation, false, budget), Impact::Rearranges { .. }))
     }
 
-    /// The total length of the keys that these writes may create.
+    /// The total size of the keys and other names that these writes may create.
     fn new_name_bytes(parts: &[(Db<'_>, &Mutation)]) -> u64 {
         let creators = parts.iter().filter(|(_, part)| !part.only_removes());
         let keys = creators.flat_map(|(db, part)| part.scope().keys().map(move |key| (db, key)));
@@ -105,7 +106,15 @@ impl Db<'_> {
             .filter(|(db, key)| db.get(key).is_none())
             .map(|(db, key)| (db.index(), key))
             .collect();
-        absent.iter().map(|(_, key)| key.len() as u64).sum()
+        let others = parts.iter().map(|(db, part)| match part {
+            Mutation::Extension(op) => op.name_bytes(*db),
+            _ => 0,
+        });
+        absent
+            .iter()
+            .map(|(_, key)| key.len())
+            .chain(others)
+            .sum::<usize>() as u64
     }
 
     /// Runs the writes on a copy of the state and returns its growth, or `None` if they cannot be tried.

@@ -4,8 +4,8 @@
 //! the unit of [`Budget`](crate::kv::Budget).
 
 use crate::kv::keyspace::Record;
-use crate::kv::ops::Source;
 use crate::kv::ops::budget::LOOKUP_BYTES;
+use crate::kv::ops::{Source, WriteOp};
 use crate::kv::{Command, Db, Expansion, LogEntry, Mutation, Reply, Scope, Statement, Store, Write};
 
 /// The estimate is usually far too high, so it may exceed the slice by this factor.
@@ -64,7 +64,7 @@ impl Estimate {
             (Source::Copied(_), Mutation::Extension(op)) if !matches!(op.scope(), Scope::KeysAcross(..)) => {
                 (u64::MAX, u64::MAX)
             }
-            (_, Mutation::Extension(op)) if op.reach() > 0 => (self.scan(db, op.scope(), op.reach()), 0),
+            (_, Mutation::Extension(op)) if op.reach() > 0 => (self.reach(db, &**op), 0),
             (_, Mutation::Extension(op)) => (self.replace(db, op.scope(), op.size_hint()), moved),
             _ => (0, moved),
         };
@@ -99,6 +99,14 @@ impl Estimate {
         let keys = scope.keys().filter(|_| db.store().bytes() > LARGE_STATE_BYTES);
         keys.map(|key| db.get(key).map_or(0, of_record))
             .fold(self.added / STORED_BYTE_WORK, u64::saturating_add)
+    }
+
+    /// The work of a write on the stored elements that it does not name.
+    fn reach(&self, db: Db<'_>, op: &dyn WriteOp) -> u64 {
+        let work = self.scan(db, op.scope(), op.reach());
+        // The earlier steps may have added to what it finds.
+        let in_state = |reach: u64| reach.saturating_mul(ELEMENT_WORK).saturating_add(self.added);
+        op.reach_in(db).map_or(work, |reach| work.min(in_state(reach)))
     }
 
     /// The work of processing up to `reach` of the elements in `scope`.

@@ -85,6 +85,6 @@ impl View {
     pub(crate) fn read_keys(&self, read: &Read, budget: &mut Budget) -> Reply {
         self.keys_only()
             .db(self.selected())
-            .read_within(read, &User::ANONYMOUS, 0, budget)
+            .read_within(read, &User::ANONYMOUS, self.now_ms, budget)
     }
 }

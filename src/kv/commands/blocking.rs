@@ -171,7 +171,7 @@ impl Blocking for BlockingPop {
         self.timeout_ms
     }
 
-    fn available(&self, db: Db<'_>, key: &[u8]) -> u64 {
+    fn available(&self, db: Db<'_>, key: &[u8], _: u64) -> u64 {
         let record = db.get(key).filter(|record| record.kind() == self.kind());
         record.map_or(0, |record| record.elements() as u64)
     }
@@ -181,7 +181,7 @@ impl Blocking for BlockingPop {
         Some(Consumption { pool, count })
     }
 
-    fn would_fail(&self, db: Db<'_>) -> bool {
+    fn runs_at_once(&self, db: Db<'_>) -> bool {
         let mut records = self.sources().iter().filter_map(|key| db.get(key));
         db.store().level() < FeatureLevel::V2 || records.any(|record| record.kind() != self.kind())
     }

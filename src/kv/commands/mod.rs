@@ -26,6 +26,7 @@ pub(super) mod sessions;
 mod sets;
 mod sorted_sets;
 pub(super) mod spec;
+mod streams;
 pub(super) mod strings;
 
 use std::collections::BTreeMap;
@@ -68,6 +69,14 @@ decoders! {
     sorted_sets::ranges,
     sorted_sets,
     collections::tables,
+    streams::claims,
+    streams::deletion,
+    streams::delivery,
+    streams::entries,
+    streams::groups,
+    streams::info,
+    streams::pending,
+    streams::reading,
     strings::counters,
     database,
     generic::deletion,
@@ -107,6 +116,14 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
         ("list", CommandSpec::LIST_ELEMENTS),
         ("list", CommandSpec::BLOCKING_LISTS),
         ("set", CommandSpec::SETS),
+        ("stream", CommandSpec::STREAM_ENTRIES),
+        ("stream", CommandSpec::STREAM_READS),
+        ("stream", CommandSpec::STREAM_GROUPS),
+        ("stream", CommandSpec::STREAM_DELIVERY),
+        ("stream", CommandSpec::STREAM_DELETION),
+        ("stream", CommandSpec::STREAM_PENDING),
+        ("stream", CommandSpec::STREAM_CLAIMS),
+        ("stream", CommandSpec::STREAM_INFO),
         ("generic", CommandSpec::SORT),
         ("scripting", CommandSpec::SCRIPTS),
         ("pubsub", CommandSpec::PUBSUB),

@@ -78,6 +78,8 @@ pub(crate) struct Keys {
     pub(crate) step: i32,
     /// The position of a `numkeys` argument, which further keys follow. The parser checks those.
     pub(crate) count_at: Option<u8>,
+    /// The first position at which the keyword `STREAMS` can be. Keys are the first half of the arguments after it.
+    pub(crate) streams_from: Option<u8>,
 }
 
 impl Keys {
@@ -93,11 +95,19 @@ impl Keys {
             last,
             step,
             count_at: None,
+            streams_from: None,
         }
     }
 
     pub(crate) const fn counted(at: u8) -> Keys {
         Keys::NONE.and_counted(at)
+    }
+
+    pub(crate) const fn after_streams(from: u8) -> Keys {
+        Keys {
+            streams_from: Some(from),
+            ..Keys::NONE
+        }
     }
 
     pub(crate) const fn and_counted(self, at: u8) -> Keys {

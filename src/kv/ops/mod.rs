@@ -66,6 +66,11 @@ pub(crate) trait WriteOp: Operation {
         0
     }
 
+    /// A lower [`WriteOp::reach`] that holds in this state, if it is cheap to find.
+    fn reach_in(&self, _: Db<'_>) -> Option<u64> {
+        None
+    }
+
     /// How much it stores, if it carries compressed data.
     fn expansion(&self) -> Expansion {
         Expansion::None
@@ -101,6 +106,11 @@ pub(crate) trait WriteOp: Operation {
         self.only_removes()
     }
 
+    /// What a write that adds no data adds all the same for new names other than keys, such as a stream's consumers.
+    fn name_bytes(&self, _: Db<'_>) -> usize {
+        0
+    }
+
     /// Whether a write that adds no data finds keys to delete, or to move data out of, at once.
     fn finds_keys(&self, db: Db<'_>) -> bool {
         self.scope().keys().any(|key| db.get(key).is_some())
@@ -134,6 +144,11 @@ pub(crate) trait ReadOp: Operation {
     /// Whether its work depends on the data.
     fn pays_budget(&self) -> bool {
         false
+    }
+
+    /// See [`WriteOp::blocking`].
+    fn blocking(&self) -> Option<Arc<dyn Blocking>> {
+        None
     }
 
     /// Like `execute`. A read that pays the budget overrides this.

@@ -92,6 +92,17 @@ impl Mutation {
     }
 }
 
+impl Read {
+    /// What it waits for, if a plain request for it blocks.
+    #[inline]
+    pub(crate) fn blocking(&self) -> Option<Arc<dyn Blocking>> {
+        match self {
+            Read::Base(_) => None,
+            Read::Extension(op) => op.blocking(),
+        }
+    }
+}
+
 impl Statement {
     pub(in crate::kv) fn mutation(&self) -> Option<&Mutation> {
         match self {

@@ -7,7 +7,7 @@ use super::primitives::{BYTE_WORK, put_length, put_string};
 use super::trailer::{TRAILER_BYTES, seal};
 use crate::kv::keyspace::Record;
 use crate::kv::types::Collection;
-use crate::kv::{Budget, Error, Text};
+use crate::kv::{Budget, Code, Error, Text};
 
 /// The version of Redis 2.6, which introduced `DUMP`.
 const FIRST_VERSION: u16 = 6;
@@ -28,7 +28,7 @@ pub(in crate::kv) fn dump(record: &Record, budget: &mut Budget) -> Result<Bytes,
     budget.spend(estimate * BYTE_WORK + record.elements() * ELEMENT_WORK)?;
     let mut out = Vec::with_capacity(estimate);
     let version = match record.collection() {
-        Some(collection) => put_collection(&mut out, collection),
+        Some(collection) => put_collection(&mut out, collection)?,
         None => {
             out.push(encoding::STRING);
             put_string(&mut out, &record.string().map(Text::to_bytes).unwrap_or_default());
@@ -42,13 +42,13 @@ pub(in crate::kv) fn dump(record: &Record, budget: &mut Budget) -> Result<Bytes,
 }
 
 /// Returns the RDB version that it needs.
-fn put_collection(out: &mut Vec<u8>, collection: &Collection) -> u16 {
+fn put_collection(out: &mut Vec<u8>, collection: &Collection) -> Result<u16, Error> {
     let len = collection.len();
     let mut begin = |type_byte| {
         out.push(type_byte);
         put_length(out, len as u64);
     };
-    match collection {
+    Ok(match collection {
         Collection::List(list) => {
             begin(encoding::LIST);
             list.range(0..len).for_each(|element| put_string(out, element));
@@ -75,5 +75,6 @@ fn put_collection(out: &mut Vec<u8>, collection: &Collection) -> u16 {
             }
             BINARY_SCORES_VERSION
         }
-    }
+        Collection::Stream(_) => return Err(Error::new(Code::Err, "DUMP does not support streams")),
+    })
 }

@@ -28,6 +28,7 @@ const VERBATIM: &str = "\n=";
 const SET: &str = "\n~";
 const MAP: &str = "\n%";
 const PAIRS: &str = "\n2";
+const NESTED_MAP: &str = "\n&";
 
 /// A reply by its RESP3 type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +55,8 @@ pub(crate) enum Shape<'a> {
     Map(&'a [Reply]),
     /// Alternating first and second elements: a flat array in RESP2, an array of pairs in RESP3.
     Pairs(&'a [Reply]),
+    /// Alternating keys and values: an array of pairs in RESP2, a map in RESP3.
+    NestedMap(&'a [Reply]),
 }
 
 impl Reply {
@@ -103,6 +106,10 @@ impl Reply {
         tagged(PAIRS, pairs.into_iter().flat_map(<[Reply; 2]>::from))
     }
 
+    pub(crate) fn nested_map(entries: impl IntoIterator<Item = (Reply, Reply)>) -> Reply {
+        tagged(NESTED_MAP, entries.into_iter().flat_map(<[Reply; 2]>::from))
+    }
+
     #[inline]
     pub(crate) fn shape(&self) -> Shape<'_> {
         match self {
@@ -140,6 +147,7 @@ fn aggregate(list: &[Reply]) -> Shape<'_> {
         (SET, _) => Shape::Set(elements),
         (MAP, _) if elements.len() % 2 == 0 => Shape::Map(elements),
         (PAIRS, _) if elements.len() % 2 == 0 => Shape::Pairs(elements),
+        (NESTED_MAP, _) if elements.len() % 2 == 0 => Shape::NestedMap(elements),
         (VERBATIM, [Reply::Value(format), Reply::Value(text)]) => Shape::Verbatim { format, text },
         _ => Shape::Array(list),
     }
@@ -153,7 +161,7 @@ mod tests {
     #[test]
     fn user_text_cannot_forge_a_tag() {
         for tag in [
-            NULL_ARRAY, TRUE, FALSE, DOUBLE, BIG_NUMBER, VERBATIM, SET, MAP, PAIRS,
+            NULL_ARRAY, TRUE, FALSE, DOUBLE, BIG_NUMBER, VERBATIM, SET, MAP, PAIRS, NESTED_MAP,
         ] {
             assert_eq!(Reply::status(tag).shape(), Shape::Status(&tag.replace('\n', " ")));
             for first in [

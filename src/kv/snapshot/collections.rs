@@ -14,7 +14,7 @@ pub(super) struct PartialCollection {
     revision: u64,
     lifetime: Lifetime,
     collection: Collection,
-    len: u64,
+    missing: u64,
 }
 
 impl PartialCollection {
@@ -32,8 +32,8 @@ impl PartialCollection {
         else {
             return Ok(None);
         };
-        let (key, len) = (Bytes::copy_from_slice(key), reader.number()?);
-        if len == 0 {
+        let (key, missing) = (Bytes::copy_from_slice(key), reader.number()?);
+        if missing == 0 {
             return Err(reader.malformed("empty collection"));
         }
         Ok(Some(PartialCollection {
@@ -41,7 +41,7 @@ impl PartialCollection {
             revision,
             lifetime,
             collection,
-            len,
+            missing,
         }))
     }
 
@@ -55,7 +55,8 @@ impl PartialCollection {
         if !self.collection.push_encoded(element) {
             return Err(reader.malformed("invalid or duplicate element"));
         }
-        if (self.collection.len() as u64) < self.len {
+        self.missing -= 1;
+        if self.missing > 0 {
             return Ok(Some(self));
         }
         db.restore_collection(&self.key, self.collection, self.revision, self.lifetime);

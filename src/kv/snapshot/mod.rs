@@ -24,6 +24,7 @@
 //!
 //! **Collections.** If there is any, all records are of kind 8, which is kind 3 with a type byte before the value. In
 //! place of its value, a collection has the number of its elements. Each element then follows as an item of its own.
+//! `types::stream::encoding` describes the elements of a stream.
 //!
 //! **Databases.** From level 3, a chunk of kind 21 precedes the records if the cluster has added databases to the
 //! default: `number added`. A chunk of kind 22 precedes the records of each database: `number │ index of its last swap,

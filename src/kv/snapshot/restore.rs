@@ -22,7 +22,7 @@ use crate::kv::state::lease::{LEASES_MAX, Lease};
 use crate::kv::state::script_cache::SOURCE_MAX_BYTES;
 use crate::kv::state::timed::Ledger;
 use crate::kv::state::user::NAME_MAX_BYTES;
-use crate::kv::types::Collection;
+use crate::kv::types::{Collection, ValueType};
 use crate::kv::{
     DATABASES_DEFAULT, DATABASES_MAX, DbIndex, FeatureLevel, KEY_MAX_BYTES, Store, User, decode_reply,
 };
@@ -448,6 +448,9 @@ impl Restore {
         }
         let lifetime = Lifetime { expiry, lease };
         let type_byte = (kind == TYPED_RECORDS).then(|| reader.byte()).transpose()?;
+        if type_byte == Some(ValueType::Stream as u8) && self.store.level() < FeatureLevel::V3 {
+            return Err(reader.malformed("stream below feature level 3"));
+        }
         let is_rope = type_byte == Some(ROPE) && self.store.level() >= FeatureLevel::V3;
         if let Some(type_byte) = type_byte.filter(|_| !is_rope)
             && let Some(collection) = PartialCollection::read(reader, type_byte, &key, revision, lifetime)?

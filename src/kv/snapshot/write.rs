@@ -22,6 +22,7 @@ use crate::kv::state::lease::Lease;
 use crate::kv::state::script_cache::CachedScript;
 use crate::kv::state::view::Database;
 use crate::kv::types::Collection;
+use crate::kv::types::stream::{Part, Stream};
 use crate::kv::{DbIndex, FeatureLevel, Text, User, View};
 
 impl View {
@@ -70,6 +71,7 @@ fn database(db: &Database, kind: u8) -> impl Iterator<Item = Item<'_>> + Send {
         .into_iter()
         .chain(db.map.iter().flat_map(move |(key, record)| {
             let elements = record.collection().into_iter().flat_map(Collection::encoded);
+            let stream = record.collection().and_then(Collection::stream);
             let rope = match record.string() {
                 Some(Text::Rope(rope)) => Some(rope),
                 _ => None,
@@ -77,6 +79,7 @@ fn database(db: &Database, kind: u8) -> impl Iterator<Item = Item<'_>> + Send {
             let blocks = rope.into_iter().flat_map(|rope| rope.blocks()).map(Item::Block);
             std::iter::once(Item::Record(kind, key, record))
                 .chain(elements.map(Item::Element))
+                .chain(stream.into_iter().flat_map(Stream::parts).map(Item::Part))
                 .chain(blocks)
         }))
 }
@@ -114,6 +117,8 @@ enum Item<'a> {
     /// With the kind of its chunk.
     Record(u8, &'a Key, &'a Record),
     Element(&'a [u8]),
+    /// An element of a stream.
+    Part(Part<'a>),
     /// The next bytes of the last record's value.
     Block(&'a [u8]),
 }
@@ -130,7 +135,7 @@ impl<'a> Item<'a> {
             Item::DatabaseCount(_) => DATABASE_COUNT,
             Item::Database(_) => DATABASE,
             Item::Record(kind, ..) => *kind,
-            Item::Element(_) | Item::Block(_) => TYPED_RECORDS,
+            Item::Element(_) | Item::Part(_) | Item::Block(_) => TYPED_RECORDS,
         }
     }
 
@@ -187,6 +192,7 @@ impl<'a> Item<'a> {
                 put_number(out, element.len() as u64);
                 element
             }
+            Item::Part(part) => part.put(out),
         }
     }
 }
@@ -203,7 +209,9 @@ fn put_record<'a>(out: &mut Vec<u8>, kind: u8, key: &Key, record: &'a Record) ->
         out.push(if is_rope { ROPE } else { record.kind() as u8 });
     }
     let bytes: &[u8] = record.string().and_then(Text::flat).map_or(&[], |string| string);
-    let length = record.collection().map_or(record.bytes(), Collection::len);
+    let length = record
+        .collection()
+        .map_or(record.bytes(), Collection::encoded_len);
     put_number(out, length as u64);
     bytes
 }

@@ -7,4 +7,3 @@ mod ropes;
 pub(super) mod scripts;
 pub(super) mod serialization;
 mod sizes;
-pub(super) mod waiting_read;

@@ -1,12 +1,13 @@
-//! Hashes, lists, sets and sorted sets as persistent values.
+//! Hashes, lists, sets, sorted sets and streams as persistent values.
 //!
-//! All are built on [`Sequence`]. Replies, sizes and digests depend only on the items and their order, never on the
-//! shape of the tree, which differs on a node that was restored from a snapshot.
+//! All but streams are built on [`Sequence`]. Replies, sizes and digests depend only on the items and their order,
+//! never on the shape of the tree, which differs on a node that was restored from a snapshot.
 
 pub(super) mod decimal;
 mod list;
 mod score;
 mod sorted_set;
+pub(super) mod stream;
 mod summary;
 mod table;
 pub(super) mod value;
@@ -15,6 +16,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::sequence::Sequence;
 use crate::base::sizes::VALUE_MAX_BYTES;
+use stream::Stream;
 use summary::Summary;
 
 pub(super) use list::List;
@@ -31,11 +33,19 @@ pub(crate) enum ValueType {
     List = 2,
     Set = 3,
     SortedSet = 4,
+    Stream = 5,
 }
 
 impl ValueType {
     /// In the order of the discriminants.
-    pub(crate) const ALL: [ValueType; 5] = [Self::String, Self::Hash, Self::List, Self::Set, Self::SortedSet];
+    pub(crate) const ALL: [ValueType; 6] = [
+        Self::String,
+        Self::Hash,
+        Self::List,
+        Self::Set,
+        Self::SortedSet,
+        Self::Stream,
+    ];
 
     /// The name that `TYPE` returns.
     pub(crate) fn name(self) -> &'static str {
@@ -45,6 +55,7 @@ impl ValueType {
             ValueType::List => "list",
             ValueType::Set => "set",
             ValueType::SortedSet => "zset",
+            ValueType::Stream => "stream",
         }
     }
 
@@ -64,6 +75,8 @@ pub(super) enum Collection {
     /// All values are empty.
     Set(Table),
     SortedSet(SortedSet),
+    /// Its counters are an element, so it is not empty even without entries.
+    Stream(Box<Stream>),
 }
 
 impl Collection {
@@ -78,6 +91,7 @@ impl Collection {
             ValueType::List => Some(Collection::List(List::default())),
             ValueType::Set => Some(Collection::Set(Table::default())),
             ValueType::SortedSet => Some(Collection::SortedSet(SortedSet::default())),
+            ValueType::Stream => Some(Collection::Stream(Box::default())),
         }
     }
 
@@ -87,39 +101,71 @@ impl Collection {
             Collection::List(_) => ValueType::List,
             Collection::Set(_) => ValueType::Set,
             Collection::SortedSet(_) => ValueType::SortedSet,
+            Collection::Stream(_) => ValueType::Stream,
         }
     }
 
-    fn parts(&self) -> (&Sequence, Summary) {
+    pub(super) fn stream(&self) -> Option<&Stream> {
         match self {
-            Collection::Hash(table) | Collection::Set(table) => table.parts(),
-            Collection::List(list) => list.parts(),
-            Collection::SortedSet(set) => set.table().parts(),
+            Collection::Stream(stream) => Some(stream),
+            _ => None,
+        }
+    }
+
+    /// The elements, unless it is a stream.
+    fn items(&self) -> Option<&Sequence> {
+        match self {
+            Collection::Hash(table) | Collection::Set(table) => Some(table.parts().0),
+            Collection::List(list) => Some(list.parts().0),
+            Collection::SortedSet(set) => Some(set.table().parts().0),
+            Collection::Stream(_) => None,
+        }
+    }
+
+    #[inline]
+    fn summary(&self) -> Summary {
+        match self {
+            Collection::Hash(table) | Collection::Set(table) => table.parts().1,
+            Collection::List(list) => list.parts().1,
+            Collection::SortedSet(set) => set.table().parts().1,
+            Collection::Stream(stream) => stream.summary(),
         }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.parts().0.len()
+        match self {
+            Collection::Stream(stream) => stream.elements(),
+            _ => self.items().map_or(0, Sequence::len),
+        }
     }
 
     /// Its size for `max_memory`.
     pub(super) fn bytes(&self) -> usize {
-        self.parts().1.bytes
+        match self {
+            Collection::Stream(stream) => stream.bytes(),
+            _ => self.summary().bytes,
+        }
     }
 
     /// A hash of the key, the type and the elements, in O(1).
     pub(super) fn digest(&self, key: &[u8]) -> u64 {
-        xxh3_64_with_seed(key, self.parts().1.digest.wrapping_add(self.kind() as u64))
+        xxh3_64_with_seed(key, self.summary().digest.wrapping_add(self.kind() as u64))
     }
 
-    /// The elements as a snapshot stores them.
+    /// The number of elements that a snapshot stores.
+    pub(super) fn encoded_len(&self) -> usize {
+        self.stream().map_or(self.len(), Stream::parts_len)
+    }
+
+    /// The elements as a snapshot stores them. Those of a stream are [`Stream::parts`] instead.
     pub(super) fn encoded(&self) -> impl Iterator<Item = &[u8]> {
         let skipped = if self.kind() == ValueType::List {
             0
         } else {
             table::HASH_BYTES
         };
-        self.parts().0.iter().filter_map(move |item| item.get(skipped..))
+        let items = self.items().into_iter().flat_map(Sequence::iter);
+        items.filter_map(move |item| item.get(skipped..))
     }
 
     /// Appends an element of [`Collection::encoded`]. Returns `false` if it is malformed or a duplicate.
@@ -131,6 +177,7 @@ impl Collection {
                 list.insert(list.len(), element);
                 element.len() <= VALUE_MAX_BYTES
             }
+            (Collection::Stream(stream), _) => stream.push_part(element),
             (_, None) => false,
             (Collection::Hash(table), Some((name, value))) => table.insert(name, value),
             (Collection::Set(table), Some((name, value))) => value.is_empty() && table.insert(name, value),
@@ -142,6 +189,9 @@ impl Collection {
 
     /// A copy whose size and digest are computed from the elements, or `None` if they are corrupt.
     pub(super) fn rebuilt(&self) -> Option<Collection> {
+        if let Some(stream) = self.stream() {
+            return stream.rebuilt().map(|copy| Collection::Stream(Box::new(copy)));
+        }
         let mut copy = Collection::empty(self.kind())?;
         let is_valid = self.encoded().all(|element| copy.push_encoded(element));
         let is_same = self
@@ -153,6 +203,11 @@ impl Collection {
 
     /// The memory that this version does not share with a newer one.
     pub(super) fn unshared_bytes(&self, newer: &Collection) -> usize {
+        match (self.stream(), newer.stream()) {
+            (Some(old), Some(new)) => return old.unshared_bytes(new),
+            (None, None) => {}
+            _ => return self.bytes(),
+        }
         self.sequences()
             .zip(newer.sequences())
             .map(|(old, new)| old.unshared_bytes(new))
@@ -165,6 +220,6 @@ impl Collection {
         } else {
             None
         };
-        [self.parts().0].into_iter().chain(order)
+        self.items().into_iter().chain(order)
     }
 }

@@ -34,16 +34,12 @@ impl AnyOperation {
 
     /// Makes a blocking command wait, as it does when this client sends it outside a transaction.
     pub fn blocking(self, client: u64) -> AnyOperation {
-        if let Task::Write(write) = &self.0
-            && let Some(command) = write.mutation().blocking()
-        {
-            return AnyOperation(Task::Block {
-                client,
-                db: write.database(),
-                command,
-            });
-        }
-        self
+        let (db, command) = match &self.0 {
+            Task::Write(write) => (write.database(), write.mutation().blocking()),
+            Task::Read(read, db, ..) => (*db, read.blocking()),
+            _ => return self,
+        };
+        command.map_or(self, |command| AnyOperation(Task::Block { client, db, command }))
     }
 
     /// Runs a parsed command, or a transaction, in this database.

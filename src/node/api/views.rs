@@ -25,13 +25,20 @@ pub(crate) struct Views {
 
 impl Views {
     pub fn take(&self, store: &Store, db: DbIndex, feeds: &Feeds) -> HeldView {
-        self.take_for(None, store, db, feeds)
+        self.take_for(None, 0, store, db, feeds)
     }
 
     /// Takes a view for a read that is too large for the event loop.
-    pub fn take_for(&self, read: Option<Read>, store: &Store, db: DbIndex, feeds: &Feeds) -> HeldView {
+    pub fn take_for(
+        &self,
+        read: Option<Read>,
+        now_ms: u64,
+        store: &Store,
+        db: DbIndex,
+        feeds: &Feeds,
+    ) -> HeldView {
         HeldView {
-            view: Box::new(store.view().select(db)),
+            view: Box::new(store.view().select(db).read_at(now_ms)),
             source: Arc::new(Source {
                 read,
                 feeds: feeds.clone(),

@@ -23,9 +23,14 @@ impl<C> Replica<C> {
         if let Some(error) = unavailable(&self.cx, self.is_diverged()) {
             self.blocked.fail_all(&error);
         }
-        let requests = self
-            .blocked
+        self.blocked
             .advance(&self.cx.store, self.reads.feeds(), self.cx.now.ticks);
+        self.submit_for_blocked(host)
+    }
+
+    /// Returns whether there was anything to submit.
+    pub(super) fn submit_for_blocked(&mut self, host: &mut impl Host<CallId = C>) -> bool {
+        let requests = self.blocked.take_tasks();
         let has_requests = !requests.is_empty();
         // One submission each, because they belong to different clients and need no order among them.
         for request in requests {

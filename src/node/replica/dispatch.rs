@@ -86,7 +86,9 @@ impl<C> Replica<C> {
                 }
                 Task::Block { client, db, command } => {
                     self.blocked
-                        .admit(&self.cx.store, self.cx.now.ticks, client, db, command, local)
+                        .admit(&self.cx.store, self.cx.now.ticks, client, db, command, local);
+                    // At once, so that a write that arrives later does not precede what `$` refers to.
+                    self.submit_for_blocked(host);
                 }
                 Task::Unblock { client, error } => {
                     local.reply(Reply::Integer(self.blocked.unblock(client, error).into()))

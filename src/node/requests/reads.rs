@@ -168,7 +168,9 @@ impl Reads {
                 match self.inline.read(cx.store.db(db), &query, &user, cx.time_ms()) {
                     Some(reply) => read.local.reply(reply),
                     None => {
-                        let view = self.views.take_for(Some(query), &cx.store, db, &self.feeds);
+                        let view = self
+                            .views
+                            .take_for(Some(query), cx.time_ms(), &cx.store, db, &self.feeds);
                         read.local.reply_with(Outcome::View(view));
                     }
                 }

@@ -39,19 +39,15 @@ pub fn from_reply(call: &Call<'_>, reply: &Reply, resp3: bool) -> Fallible<Value
             }
             tagged(call, "set", set)
         }
-        Shape::Map(entries) if resp3 => {
+        Shape::Map(entries) | Shape::NestedMap(entries) if resp3 => {
             let map = call.lua.create_table()?;
             for [key, value] in entries.as_chunks().0 {
                 map.raw_set(convert(key)?, convert(value)?)?;
             }
             tagged(call, "map", map)
         }
-        Shape::Pairs(elements) if resp3 => sequence(
-            call,
-            elements
-                .chunks(2)
-                .map(|pair| sequence(call, pair.iter().map(convert))),
-        ),
+        Shape::Pairs(elements) if resp3 => pairs(call, elements, resp3),
+        Shape::NestedMap(elements) => pairs(call, elements, resp3),
 
         Shape::Null | Shape::NullArray => Ok(Value::Boolean(false)),
         Shape::Boolean(value) => Ok(Value::Integer(value.into())),
@@ -61,6 +57,11 @@ pub fn from_reply(call: &Call<'_>, reply: &Reply, resp3: bool) -> Fallible<Value
             sequence(call, elements.iter().map(convert))
         }
     }
+}
+
+fn pairs(call: &Call<'_>, elements: &[Reply], resp3: bool) -> Fallible<Value> {
+    let pair = |pair: &[Reply]| sequence(call, pair.iter().map(|reply| from_reply(call, reply, resp3)));
+    sequence(call, elements.chunks(2).map(pair))
 }
 
 fn tagged(call: &Call<'_>, tag: &str, value: impl IntoLua) -> Fallible<Value> {

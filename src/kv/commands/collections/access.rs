@@ -6,6 +6,7 @@ use triomphe::Arc;
 
 use crate::kv::Budget;
 use crate::kv::commands::prelude::*;
+use crate::kv::types::stream::Stream;
 use crate::kv::types::value::{Structured, Value};
 use crate::kv::types::{Collection, List, SortedSet, Table};
 
@@ -60,6 +61,7 @@ family!(Hashes, Hash, Table);
 family!(Lists, List, List);
 family!(Sets, Set, Table);
 family!(SortedSets, SortedSet, SortedSet);
+family!(Streams, Stream, Box<Stream>);
 
 impl<'a> Db<'a> {
     pub(in crate::kv::commands) fn any_collection(self, key: &[u8]) -> Result<Option<&'a Collection>, Error> {

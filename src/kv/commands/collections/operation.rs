@@ -1,12 +1,24 @@
 //! The traits of operations that run within a [`Budget`].
 
-use crate::kv::Budget;
+use std::sync::Arc;
+
 use crate::kv::commands::prelude::*;
 use crate::kv::ops::Operation;
 use crate::kv::types::ELEMENT_BYTES;
+use crate::kv::{Blocking, Budget};
 
 pub(in crate::kv::commands) trait CollectionRead: Operation {
     fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error>;
+
+    /// Overridden if the reply depends on the time of the read. See [`ReadOp::execute`].
+    fn run_at(&self, db: Db<'_>, _now_ms: u64, budget: &mut Budget) -> Result<Reply, Error> {
+        self.run(db, budget)
+    }
+
+    /// See [`ReadOp::blocking`].
+    fn blocking(&self) -> Option<Arc<dyn Blocking>> {
+        None
+    }
 }
 
 pub(in crate::kv::commands) trait CollectionWrite: Operation {
@@ -15,6 +27,10 @@ pub(in crate::kv::commands) trait CollectionWrite: Operation {
 
     /// See [`WriteOp::only_removes`].
     const ONLY_REMOVES: bool = false;
+
+    /// Whether it only records who has received stored elements. Like a move, that is admitted when memory or the
+    /// disk is full, so that consumers can drain a queue.
+    const DELIVERS: bool = false;
 
     /// The source and the destination, if all that it does is move data between them.
     fn moves(&self) -> Option<(&Bytes, &Bytes)> {
@@ -35,6 +51,21 @@ pub(in crate::kv::commands) trait CollectionWrite: Operation {
     /// See [`WriteOp::reach`].
     fn reach(&self) -> u64 {
         0
+    }
+
+    /// See [`WriteOp::reach_in`].
+    fn reach_in(&self, _: Db<'_>) -> Option<u64> {
+        None
+    }
+
+    /// See [`WriteOp::name_bytes`].
+    fn name_bytes(&self, _: Db<'_>) -> usize {
+        0
+    }
+
+    /// See [`WriteOp::blocking`].
+    fn blocking(&self) -> Option<Arc<dyn Blocking>> {
+        None
     }
 
     /// Must not fail after its first change.
@@ -70,8 +101,12 @@ impl<T: CollectionRead> ReadOp for T {
         true
     }
 
-    fn execute_within(&self, db: Db<'_>, _: &User, _: u64, budget: &mut Budget) -> Reply {
-        refunding(budget, |budget| self.run(db, budget))
+    fn execute_within(&self, db: Db<'_>, _: &User, now_ms: u64, budget: &mut Budget) -> Reply {
+        refunding(budget, |budget| self.run_at(db, now_ms, budget))
+    }
+
+    fn blocking(&self) -> Option<Arc<dyn Blocking>> {
+        CollectionRead::blocking(self)
     }
 }
 
@@ -91,6 +126,18 @@ impl<T: CollectionWrite> WriteOp for T {
         CollectionWrite::reach(self)
     }
 
+    fn reach_in(&self, db: Db<'_>) -> Option<u64> {
+        CollectionWrite::reach_in(self, db)
+    }
+
+    fn name_bytes(&self, db: Db<'_>) -> usize {
+        CollectionWrite::name_bytes(self, db)
+    }
+
+    fn blocking(&self) -> Option<Arc<dyn Blocking>> {
+        CollectionWrite::blocking(self)
+    }
+
     fn returns_values(&self) -> bool {
         T::RETURNS_ELEMENTS
     }
@@ -100,13 +147,13 @@ impl<T: CollectionWrite> WriteOp for T {
     }
 
     fn adds_no_data(&self) -> bool {
-        T::ONLY_REMOVES || self.moves().is_some()
+        T::ONLY_REMOVES || T::DELIVERS || self.moves().is_some()
     }
 
     fn finds_keys(&self, db: Db<'_>) -> bool {
         match self.moves() {
             Some((from, to)) => from != to && db.get(from).is_some(),
-            None => self.scope().keys().any(|key| db.get(key).is_some()),
+            None => !T::DELIVERS && self.scope().keys().any(|key| db.get(key).is_some()),
         }
     }
 }

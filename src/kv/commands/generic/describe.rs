@@ -22,7 +22,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     Subcommand(
         "ENCODING",
         "key",
-        "returns raw, hashtable, quicklist or skiplist; _ if absent",
+        "returns raw, hashtable, quicklist, skiplist or stream; _ if absent",
     ),
     Subcommand("REFCOUNT", "key", "returns 1, or _ if absent"),
     Subcommand("IDLETIME", "key", "not supported: key accesses are not tracked"),
@@ -98,6 +98,7 @@ impl Describe {
             ValueType::Hash | ValueType::Set => ("hashtable", 1),
             ValueType::List => ("quicklist", 1),
             ValueType::SortedSet => ("skiplist", 2),
+            ValueType::Stream => ("stream", 1),
         };
         let header = if kind == ValueType::String {
             0

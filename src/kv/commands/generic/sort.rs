@@ -94,7 +94,7 @@ impl Options {
             return Ok(Vec::new());
         };
         let elements: Box<dyn Iterator<Item = &[u8]>> = match collection {
-            Collection::Hash(_) => return Err(wrong_type()),
+            Collection::Hash(_) | Collection::Stream(_) => return Err(wrong_type()),
             Collection::List(list) => Box::new(list.range(0..list.len())),
             Collection::Set(set) => Box::new(set.iter().map(|(member, _)| member)),
             Collection::SortedSet(set) => Box::new(set.range(0..set.len()).map(|(member, _)| member)),

@@ -38,6 +38,8 @@ pub struct View {
     scripts: Tree<Key, CachedScript>,
     settings: Settings,
     time_ms: u64,
+    /// See [`View::read_at`].
+    pub(in crate::kv) now_ms: u64,
     applied: u64,
     cluster_id: Option<[u8; 16]>,
     bytes: u64,
@@ -105,6 +107,7 @@ impl View {
             scripts: store.scripts.map().clone(),
             settings: store.settings,
             time_ms: store.time_ms,
+            now_ms: 0,
             applied: store.applied,
             cluster_id: store.cluster_id,
             bytes: store.bytes(),
@@ -263,6 +266,11 @@ impl View {
         self
     }
 
+    /// Sets the time from which [`View::read_keys`] counts TTLs and idle times, if it is after the state's.
+    pub(crate) fn read_at(self, now_ms: u64) -> View {
+        View { now_ms, ..self }
+    }
+
     pub(crate) fn selected(&self) -> DbIndex {
         self.selected.index
     }
@@ -291,6 +299,7 @@ impl View {
         } = self.selected.clone();
         let mut store = Store {
             time_ms: self.time_ms,
+            settings: self.settings,
             ..Store::default()
         };
         *store.databases.get_mut(index) = Keyspace::for_lookups(map, swapped_at);

@@ -3,10 +3,11 @@
 //! Waiting is local and writes nothing. When the applied state shows an element, the longest-waiting client *claims* it
 //! and the node submits an ordinary pop for that client. The log decides: if another node's pop came first, this one
 //! finds nothing, and the client waits on in its old position. Claims keep one element from waking several clients.
-//! A command that only reads claims nothing, and runs on the local state after a sync.
+//! A command that only reads claims nothing, and its attempt is an ordinary read.
 //!
 //! The local state may lag, so a client starts or resumes waiting only after a *sync*: a linearizable read. A timeout
 //! or an interruption takes effect only while no pop is in flight, so it never drops an element.
+//! If a command's arguments refer to the state at its arrival, its first sync is the read that resolves them.
 
 mod queues;
 #[cfg(test)]
@@ -18,9 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::kv::{
-    Blocking, Budget, Code, DbIndex, Error, Query, Read, Reply, Shape, Statement, Store, User, Write,
-};
+use crate::kv::{Blocking, Code, DbIndex, Error, Query, Read, Reply, Shape, Statement, Store, User, Write};
 use crate::node::api::{Answer, Answers, Outcome, ReadMode, Task};
 use crate::node::context::Local;
 use crate::node::feeds::Feeds;
@@ -56,8 +55,10 @@ struct Waiter {
     local: Local,
     command: Command,
     phase: Phase,
-    /// The read to run when the sync in flight completes.
-    read: Option<Read>,
+    /// Whether the next sync has to resolve the command's arguments. See [`Blocking::anchor`].
+    needs_anchor: bool,
+    /// Whether the local state is known to include all that was committed when the request arrived.
+    has_synced: bool,
     /// Whether the keys were found empty, and of the right type, after the request arrived.
     has_blocked: bool,
     deadline: Option<Ticks>,
@@ -100,7 +101,7 @@ impl Blocked {
         timers.map(|(at, _)| *at).min().filter(|_| !self.is_idle())
     }
 
-    /// Where the replies to the tasks from [`Self::advance`] must go.
+    /// Where the replies to the tasks from [`Self::take_tasks`] must go.
     pub fn answers(&self) -> Answers {
         self.sender.clone()
     }
@@ -122,13 +123,18 @@ impl Blocked {
         self.timeouts.extend(deadline.map(|at| (at, id)));
         self.by_client.insert(client, id);
         self.queues.join(id, &command);
-        let ready = self.queues.ready_key(store, id, &command);
+        let needs_anchor = command.op.anchor().is_some();
+        let ready = self
+            .queues
+            .ready_key(store, id, &command)
+            .filter(|_| !needs_anchor);
         let waiter = Waiter {
             client,
             local,
             command,
             phase: Phase::Syncing,
-            read: None,
+            needs_anchor,
+            has_synced: false,
             has_blocked: false,
             deadline,
             interruption: None,
@@ -163,8 +169,8 @@ impl Blocked {
         }
     }
 
-    /// Handles replies, changed keys and timers. Returns the tasks to submit, with their tickets.
-    pub fn advance(&mut self, store: &Store, feeds: &Feeds, now: Ticks) -> Vec<(u64, Task)> {
+    /// Handles replies, changed keys and timers.
+    pub fn advance(&mut self, store: &Store, feeds: &Feeds, now: Ticks) {
         feeds.with_history(|history| self.queues.notice_changes(history));
         self.receive(store, now);
         self.serve(store);
@@ -186,17 +192,22 @@ impl Blocked {
         }
         // A client that left may have held up those behind it.
         self.serve(store);
+    }
+
+    /// The tasks to submit, with their tickets.
+    pub fn take_tasks(&mut self) -> Vec<(u64, Task)> {
         std::mem::take(&mut self.outgoing)
     }
 
     fn receive(&mut self, store: &Store, now: Ticks) {
-        while let Ok(Answer {
-            ticket,
-            outcome: Outcome::Reply(reply),
-            ..
-        }) = self.inbox.try_recv()
-        {
-            self.on_reply(store, now, ticket, reply);
+        while let Ok(Answer { ticket, outcome, .. }) = self.inbox.try_recv() {
+            if let Outcome::Reply(reply) = outcome {
+                self.on_reply(store, now, ticket, reply);
+            } else {
+                // The attempt has found too much to read on the event loop, so the connection runs it on this view.
+                self.remove(ticket, outcome);
+                self.queues.release(ticket);
+            }
         }
     }
 
@@ -205,15 +216,6 @@ impl Blocked {
             return self.queues.release(id);
         };
         let was_popping = std::mem::replace(&mut waiter.phase, Phase::Syncing) == Phase::Popping;
-        let reply = match waiter.read.take() {
-            Some(read) if !matches!(reply, Reply::Error(_)) => store.db(waiter.command.db).read_within(
-                &read,
-                &User::ANONYMOUS,
-                0,
-                &mut Budget::for_reads(store.work_limit(None)),
-            ),
-            _ => reply,
-        };
         let is_temporary =
             |error: &Error| matches!(error.code, Code::TryAgain | Code::ClusterDown | Code::Busy);
         match reply.shape() {
@@ -221,7 +223,7 @@ impl Blocked {
                 self.retries.insert((now.after(RETRY_MS), id));
             }
             Shape::Error(_) => self.finish(id, reply),
-            _ if !was_popping => self.on_synced(store, id),
+            _ if !was_popping => self.on_synced(store, id, &reply),
             Shape::Null | Shape::NullArray => {
                 waiter.has_blocked = true;
                 match waiter.interruption.take() {
@@ -229,31 +231,39 @@ impl Blocked {
                     None => self.start_sync(id),
                 }
             }
-            _ if self.queues.is_claim_outdated(store, id) => self.finish(id, reply),
+            _ if waiter.command.op.consumes().is_none() || self.queues.is_claim_outdated(store, id) => {
+                self.finish(id, reply)
+            }
             // The local state still shows the element, so it stays claimed until a sync.
             _ => {
-                self.remove(id, reply);
+                self.remove(id, Outcome::Reply(reply));
                 self.start_sync(id);
             }
         }
     }
 
-    fn on_synced(&mut self, store: &Store, id: u64) {
+    fn on_synced(&mut self, store: &Store, id: u64, reply: &Reply) {
         let Some(waiter) = self.waiters.get_mut(&id) else {
             return;
         };
+        waiter.has_synced = true;
+        if std::mem::take(&mut waiter.needs_anchor)
+            && let Some(op) = waiter.command.op.anchored(reply)
+        {
+            waiter.command.op = op;
+        }
         self.queues.release(id);
         self.queues.join(id, &waiter.command);
         if !waiter.has_blocked {
             // The pop itself reports a wrong type or a feature level that is too low.
-            let would_fail = waiter.command.op.would_fail(store.db(waiter.command.db));
+            let runs_at_once = waiter.command.op.runs_at_once(store.db(waiter.command.db));
             let first_key = || {
                 waiter
                     .command
                     .op
                     .sources()
                     .first()
-                    .filter(|_| would_fail)
+                    .filter(|_| runs_at_once)
                     .cloned()
             };
             if let Some(key) = self
@@ -286,15 +296,11 @@ impl Blocked {
     }
 
     fn start_sync(&mut self, id: u64) {
-        self.outgoing.push((
-            id,
-            Task::Read(
-                Read::Base(Query::Size),
-                DbIndex::ZERO,
-                User::ANONYMOUS,
-                ReadMode::Quorum,
-            ),
-        ));
+        let waiter = self.waiters.get(&id).filter(|waiter| waiter.needs_anchor);
+        let anchor = waiter.and_then(|waiter| Some((waiter.command.op.anchor()?, waiter.command.db)));
+        let (read, db) = anchor.unwrap_or((Read::Base(Query::Size), DbIndex::ZERO));
+        let task = Task::Read(read, db, User::ANONYMOUS, ReadMode::Quorum);
+        self.outgoing.push((id, task));
     }
 
     fn start_pop(&mut self, store: &Store, id: u64, key: Bytes) {
@@ -308,15 +314,16 @@ impl Blocked {
         // As in Redis, a new request tries its keys in order, and a blocked one is served by the key that woke it.
         let attempt = waiter.command.op.attempt(waiter.has_blocked.then_some(&key));
         self.queues.claim(store, id, &waiter.command, key);
-        match attempt {
-            Statement::Write(pop) => self
-                .outgoing
-                .push((id, Write::new(pop, None).in_database(waiter.command.db).into())),
-            Statement::Read(read) => {
-                waiter.read = Some(read);
-                self.start_sync(id);
+        let db = waiter.command.db;
+        let task = match attempt {
+            Statement::Write(pop) => Write::new(pop, None).in_database(db).into(),
+            // After a sync, each later local state was the current one at some time during the request.
+            Statement::Read(read) if waiter.has_synced => {
+                Task::Read(read, db, User::ANONYMOUS, ReadMode::Stale)
             }
-        }
+            Statement::Read(read) => Task::Read(read, db, User::ANONYMOUS, ReadMode::Quorum),
+        };
+        self.outgoing.push((id, task));
     }
 
     /// Ends a wait as soon as that is safe. Returns `false` if the client is gone or is already being served.
@@ -335,12 +342,12 @@ impl Blocked {
     }
 
     fn finish(&mut self, id: u64, reply: Reply) {
-        self.remove(id, reply);
+        self.remove(id, Outcome::Reply(reply));
         self.queues.release(id);
     }
 
     /// Replies to the client, but keeps its claim.
-    fn remove(&mut self, id: u64, reply: Reply) {
+    fn remove(&mut self, id: u64, outcome: Outcome) {
         let Some(waiter) = self.waiters.remove(&id) else {
             return;
         };
@@ -349,7 +356,7 @@ impl Blocked {
         if let Some(at) = waiter.deadline {
             self.timeouts.remove(&(at, id));
         }
-        waiter.local.reply(reply);
+        waiter.local.reply_with(outcome);
     }
 }
 

@@ -1,6 +1,6 @@
 //! For each key, the blocked clients in order of arrival and the elements that others have claimed.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -93,7 +93,7 @@ impl Queues {
         let db = store.db(command.db);
         let (line, revision) = (Line::of(id, command), db.revision(&key));
         let wanted = command.op.consumes().map_or(0, |taken| taken.count);
-        let elements = wanted.min(command.op.available(db, &key));
+        let elements = wanted.min(command.op.available(db, &key, wanted));
         let source = Source {
             db: command.db,
             key,
@@ -128,7 +128,8 @@ impl Queues {
     pub(super) fn next_in_line(&self, store: &Store, source: &Source) -> Option<u64> {
         let queue = self.by_key.get(&source.db)?.get(&source.key)?.get(&source.line)?;
         let (id, command) = queue.waiting.first_key_value()?;
-        (command.available(store.db(source.db), &source.key) > queue.claimed).then_some(*id)
+        let available = command.available(store.db(source.db), &source.key, queue.claimed + 1);
+        (available > queue.claimed).then_some(*id)
     }
 
     /// The first key for which this waiter is next in line.
@@ -153,11 +154,13 @@ impl Queues {
         };
         match self.noticed.replace((history.newest(), history.end())) {
             Some((revision, sequence)) if revision >= history.oldest() => {
+                let mut marked = BTreeSet::new();
                 for (_, event) in history.since(sequence) {
                     if let Some(found) = self
                         .by_key
                         .get(&event.db)
                         .and_then(|keys| keys.get_key_value(event.key))
+                        && marked.insert((event.db, found.0))
                     {
                         mark(event.db, found);
                     }

@@ -1,7 +1,7 @@
 //! Drives [`Blocked`] against a store, with control over when its tasks complete.
 
 use super::*;
-use crate::kv::{AwaitLength, Mutation, Statement};
+use crate::kv::{Budget, Mutation, Statement};
 
 struct Node {
     store: Store,
@@ -15,9 +15,14 @@ struct Node {
 
 struct Client(mpsc::UnboundedReceiver<Answer>);
 
+fn statement(line: &str) -> Statement {
+    let argv = line.split(' ').map(|word| Bytes::from(word.to_owned()));
+    Statement::parse(&argv.collect()).unwrap().unwrap()
+}
+
 fn parse(line: &str) -> Mutation {
-    match Statement::parse(&line.split(' ').map(|word| Bytes::from(word.to_owned())).collect()) {
-        Some(Ok(Statement::Write(mutation))) => mutation,
+    match statement(line) {
+        Statement::Write(mutation) => mutation,
         other => panic!("{line}: {other:?}"),
     }
 }
@@ -36,6 +41,21 @@ impl Client {
         };
         Some(reply)
     }
+
+    /// The strings of the reply or its error, separated by spaces. Empty while the client waits.
+    fn text(&mut self) -> String {
+        fn strings(reply: &Reply) -> Vec<String> {
+            match reply {
+                Reply::Value(value) => vec![value.escape_ascii().to_string()],
+                Reply::List(replies) => replies.iter().flat_map(strings).collect(),
+                Reply::Error(error) => vec![error.to_string()],
+                _ => vec![],
+            }
+        }
+        self.reply()
+            .map(|reply| strings(&reply).join(" "))
+            .unwrap_or_default()
+    }
 }
 
 impl Node {
@@ -51,10 +71,10 @@ impl Node {
     }
 
     fn admit(&mut self, line: &str) -> Client {
-        self.admit_command(parse(line).blocking().unwrap())
-    }
-
-    fn admit_command(&mut self, command: Arc<dyn Blocking>) -> Client {
+        let command = match statement(line) {
+            Statement::Write(mutation) => mutation.blocking().unwrap(),
+            Statement::Read(read) => read.blocking().unwrap(),
+        };
         let (answers, inbox) = mpsc::unbounded_channel();
         self.clients += 1;
         self.blocked.admit(
@@ -85,7 +105,8 @@ impl Node {
     }
 
     fn tasks(&mut self) -> Vec<(u64, Task)> {
-        self.blocked.advance(&self.store, &self.feeds, self.now)
+        self.blocked.advance(&self.store, &self.feeds, self.now);
+        self.blocked.take_tasks()
     }
 
     fn respond(&self, ticket: u64, reply: Reply) {
@@ -98,10 +119,12 @@ impl Node {
 
     fn complete(&mut self, tasks: Vec<(u64, Task)>) {
         for (ticket, task) in tasks {
-            let reply = if let Task::Write(write) = task {
-                self.apply(&write)
-            } else {
-                Reply::Integer(0)
+            let reply = match task {
+                Task::Write(write) => self.apply(&write),
+                Task::Read(read, db, user, _) => {
+                    (self.store.db(db)).read_within(&read, &user, 0, &mut Budget::unlimited())
+                }
+                other => panic!("{other:?}"),
             };
             self.respond(ticket, reply);
         }
@@ -205,15 +228,74 @@ fn a_snapshot_wakes_the_first_connected_client_and_a_rejected_pop_is_retried() {
 #[test]
 fn a_change_wakes_every_reader_that_is_ready_without_a_write() {
     let mut node = Node::new();
-    let mut clients = [2, 1, 1].map(|length| node.admit_command(Arc::new(AwaitLength("k".into(), length))));
-    assert_eq!(node.settle(), 0);
-    let value = |text: &'static str| Some(Reply::Value(text.into()));
-    for expected in [[None, value("a"), value("a")], [value("aa"), None, None]] {
-        node.write("APPEND k a");
+    node.write("XADD s 1 f old");
+    let lines = ["s 2", "t s $ $", "s s 9 1"].map(|streams| format!("XREAD BLOCK 0 STREAMS {streams}"));
+    let mut clients = lines.map(|line| node.block(&line));
+    for (line, expected) in [
+        ("XADD s 2 f a", ["", "s 2-0 f a", "s 2-0 f a"]),
+        ("XADD s 3 f b", ["s 3-0 f b", "", ""]),
+    ] {
+        node.write(line);
         assert_eq!(node.settle(), 0);
-        assert_eq!(clients.each_mut().map(Client::reply), expected);
+        assert_eq!(clients.each_mut().map(Client::text), expected);
     }
     assert!(node.blocked.is_idle());
+}
+
+#[test]
+fn the_end_of_a_stream_is_found_by_a_quorum_read_and_then_stays_fixed() {
+    let mut node = Node::new();
+    let mut client = node.admit("XREAD BLOCK 0 STREAMS s $");
+    let anchor = node.tasks();
+    assert!(matches!(anchor[..], [(_, Task::Read(.., ReadMode::Quorum))]));
+    // The node catches up before the read, and the next entry arrives before its reply is handled.
+    node.write("XADD s 1 f old");
+    node.complete(anchor);
+    node.write("XADD s 2 f a");
+    let (ticket, _) = node.tasks().remove(0);
+    node.respond(ticket, Reply::error(Code::Busy, "overloaded"));
+    node.settle();
+    node.write("XADD s 3 f b");
+    node.now = node.blocked.deadline().unwrap();
+    assert_eq!((node.settle(), client.text()), (0, "s 2-0 f a 3-0 f b".into()));
+}
+
+#[test]
+fn each_group_wakes_as_many_consumers_as_it_has_entries_for() {
+    let mut node = Node::new();
+    node.write("XGROUP CREATE s g $ MKSTREAM");
+    node.write("XGROUP CREATE s h $");
+    let mut clients = ["g a", "g b", "g c", "h a"]
+        .map(|member| node.admit(&format!("XREADGROUP GROUP {member} COUNT 2 BLOCK 0 STREAMS s >")));
+    assert_eq!(node.settle(), 4, "one write creates each consumer");
+    (1..=3).for_each(|id| node.write(&format!("XADD s {id} f v")));
+    assert_eq!(node.settle(), 3);
+    let (first, second) = ("s 1-0 f v 2-0 f v", "s 3-0 f v");
+    assert_eq!(clients.each_mut().map(Client::text), [first, second, "", first]);
+    let _known = node.block("XREADGROUP GROUP g a BLOCK 0 STREAMS s >");
+}
+
+#[test]
+fn consumers_fail_when_their_group_is_gone_and_plain_readers_wait_on() {
+    for (line, code) in [
+        ("XGROUP DESTROY s g", "NOGROUP"),
+        ("DEL s", "NOGROUP"),
+        ("FLUSHALL", "NOGROUP"),
+        ("SWAPDB 0 1", "NOGROUP"),
+        ("SET s text", "WRONGTYPE"),
+    ] {
+        let mut node = Node::new();
+        node.write("XGROUP CREATE s g $ MKSTREAM");
+        node.write("XGROUP CREATECONSUMER s g c");
+        let consumers = ["XREADGROUP GROUP g c BLOCK 0 STREAMS s >"; 2].map(|line| node.block(line));
+        let mut reader = node.block("XREAD BLOCK 0 STREAMS s $");
+        node.write(line);
+        node.settle();
+        for mut consumer in consumers {
+            assert!(consumer.text().starts_with(code), "{line}");
+        }
+        assert_eq!(reader.reply(), None, "{line}");
+    }
 }
 
 #[test]

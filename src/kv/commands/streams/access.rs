@@ -1,0 +1,67 @@
+//! Access to the streams in a database. Unlike other collections, an empty stream differs from an absent key.
+
+use super::prelude::*;
+use crate::kv::types::stream::{CONSUMER_BYTES, NAME_MAX_BYTES};
+
+impl<'a> Db<'a> {
+    pub(super) fn stream(self, key: &[u8]) -> Result<Option<&'a Stream>, Error> {
+        match self.any_collection(key)? {
+            None => Ok(None),
+            Some(Collection::Stream(stream)) => Ok(Some(stream)),
+            Some(_) => Err(wrong_type()),
+        }
+    }
+
+    /// A stream and one of its groups, if both exist.
+    pub(super) fn group(self, key: &[u8], name: &[u8]) -> Result<Option<(&'a Stream, &'a Group)>, Error> {
+        Ok(self
+            .stream(key)?
+            .and_then(|stream| Some((stream, stream.group(name)?))))
+    }
+
+    /// The growth from creating this consumer, which is 0 if it exists or cannot be created.
+    pub(super) fn consumer_growth(self, key: &[u8], group: &[u8], consumer: &[u8]) -> usize {
+        match self.group(key, group) {
+            Ok(Some((_, group))) if group.consumer(consumer).is_none() => CONSUMER_BYTES + consumer.len(),
+            _ => 0,
+        }
+    }
+}
+
+impl DbMut<'_> {
+    /// Edits a stream that the caller has found, without a notification. `edit` returns its number of changes.
+    pub(super) fn edit_stream(&mut self, key: &[u8], edit: impl FnOnce(&mut Stream) -> usize) -> usize {
+        let edit =
+            |collection: &mut Collection| Streams::get_mut(collection).map_or(0, |stream| edit(stream));
+        self.edit_collection(key, edit).map_or(0, |(changes, _)| changes)
+    }
+
+    /// Stores the changed copy of a group, and reports a consumer that was added to it.
+    pub(super) fn store_group(&mut self, key: &[u8], name: &[u8], group: Group) {
+        let mut has_new_consumer = false;
+        self.edit_stream(key, |stream| {
+            let consumers = stream.group(name).map(|old| old.consumers().len());
+            has_new_consumer = consumers < Some(group.consumers().len());
+            stream.put_group(name, group);
+            1
+        });
+        if has_new_consumer {
+            self.notify(EventClass::Stream, "xgroup-createconsumer", key);
+        }
+    }
+}
+
+/// Checks the name of a group or a consumer that is to be stored.
+pub(super) fn check_name(name: &[u8]) -> Result<(), Error> {
+    match name.len() {
+        ..=NAME_MAX_BYTES => Ok(()),
+        _ => Err(err(format!(
+            "the name of a group or a consumer can have at most {NAME_MAX_BYTES} bytes"
+        ))),
+    }
+}
+
+/// Converts a log time.
+pub(super) fn unix_ms(db: Db<'_>, time_ms: u64) -> u64 {
+    time_ms.saturating_add_signed(db.store().clock_offset_ms())
+}

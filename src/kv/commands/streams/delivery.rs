@@ -1,0 +1,253 @@
+//! `XREADGROUP`: delivers entries to a consumer of a group.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::arguments::ReadOptions;
+use super::prelude::*;
+use super::replies::{by_key, has_capacity};
+use crate::kv::types::stream::DELIVERY_BYTES;
+use crate::kv::{Blocking, Consumption, Pool, Statement};
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(in crate::kv::commands) const STREAM_DELIVERY: &'static [Self] = &[spec(
+        "XREADGROUP",
+        -7,
+        &[Flag::Write, Flag::Blocking],
+        Keys::after_streams(4),
+    )
+    .syntax("GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key … entry-id …")
+    .summary("delivers new entries for >, else the consumer's pending ones after the ID")
+    .parser(parse)];
+}
+
+operations! {
+    writes {
+        // A start of `None` is `>`.
+        196 => V3("XREADGROUP") #[derive(Clone)] GroupRead {
+            keys: Vec<Bytes>, starts: Vec<Option<StreamId>>, group: Bytes, consumer: Bytes, count: u64,
+            skips_pending: bool, timeout_ms: Option<u64>
+        } in Scope::Keys(keys);
+    }
+    reads {}
+}
+
+/// More entries than one reply has capacity for.
+const DELIVERIES_MAX: u64 = 200_000;
+
+fn parse<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let options = ReadOptions::parse(args, true)?;
+    let (group, consumer) = options
+        .member
+        .ok_or_else(|| err("Missing GROUP option for XREADGROUP"))?;
+    let start = |at| match args.bytes(at) {
+        b">" => Ok(None),
+        b"$" | b"+" => Err(err(format!(
+            "The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
+             specifying a proper ID, or use the > ID to get new messages. The {0} ID would just return an empty result \
+             set.",
+            args.text(at)
+        ))),
+        _ => args.id(at).map(Some),
+    };
+    write(GroupRead {
+        keys: options.keys,
+        starts: options.ids.map(start).collect::<Result<_, _>>()?,
+        group,
+        consumer,
+        count: options.count,
+        skips_pending: options.skips_pending,
+        timeout_ms: options.timeout_ms,
+    })
+}
+
+/// The number of entries that a group has not delivered, or `up_to` if that is less.
+fn undelivered(stream: &Stream, group: &Group, up_to: u64) -> u64 {
+    let first = group.last_id.next();
+    first.map_or(0, |first| {
+        stream.count(first..=StreamId::MAX, to_usize(up_to)) as u64
+    })
+}
+
+/// One execution of [`GroupRead`].
+struct Delivering<'a> {
+    op: &'a GroupRead,
+    now_ms: u64,
+    budget: &'a mut Budget,
+    /// Whether the reply has an entry, so that it may end before the next.
+    has_entry: bool,
+}
+
+impl Delivering<'_> {
+    fn new_entries(&mut self, key: &[u8], stream: &Stream, group: &mut Group) -> Result<Vec<Reply>, Error> {
+        let (op, mut replies) = (self.op, Vec::new());
+        let entries = group
+            .last_id
+            .next()
+            .map(|first| stream.range(first..=StreamId::MAX));
+        for entry in entries.into_iter().flatten().take(to_usize(op.count)) {
+            if self.has_entry && !has_capacity(Some(entry), key, self.budget) {
+                break;
+            }
+            self.budget.lookups(1)?;
+            replies.push(entry_reply(entry, self.budget)?);
+            self.has_entry = true;
+            stream.advance(group, entry.id);
+            if !op.skips_pending {
+                group.assign(entry.id, &op.consumer, self.now_ms, 1);
+            }
+        }
+        if !replies.is_empty() && !op.skips_pending {
+            group.put_consumer(&op.consumer, self.now_ms, Some(self.now_ms));
+        }
+        Ok(replies)
+    }
+
+    /// Delivers the consumer's pending entries after an ID again. One that was deleted has a null for its fields.
+    fn history(
+        &mut self,
+        key: &[u8],
+        stream: &Stream,
+        group: &mut Group,
+        after: StreamId,
+    ) -> Result<Vec<Reply>, Error> {
+        let (op, old, mut replies) = (self.op, group.clone(), Vec::new());
+        let start = old.consumer(&op.consumer).zip(after.next());
+        let pending = start.map(|(consumer, first)| old.pending_of(consumer, first..=StreamId::MAX));
+        for (id, delivery) in pending.into_iter().flatten().take(to_usize(op.count)) {
+            let entry = stream.get(id);
+            if self.has_entry && !has_capacity(entry, key, self.budget) {
+                break;
+            }
+            self.budget.lookups(3)?;
+            self.has_entry = true;
+            if let Some(entry) = entry {
+                replies.push(entry_reply(entry, self.budget)?);
+                group.assign(id, &op.consumer, self.now_ms, delivery.count.saturating_add(1));
+            } else {
+                (0..2).try_for_each(|_| self.budget.output(0))?;
+                replies.push(Reply::List(vec![id_reply(id, self.budget)?, Reply::null_array()]));
+            }
+        }
+        Ok(replies)
+    }
+}
+
+impl GroupRead {
+    fn find<'a>(&self, db: Db<'a>, key: &[u8]) -> Result<(&'a Stream, &'a Group), Error> {
+        let found = db.group(key, &self.group)?;
+        found.ok_or_else(|| no_group(key, &self.group, " in XREADGROUP with GROUP option"))
+    }
+
+    /// The most entries that it would deliver now.
+    fn deliveries(&self, db: Db<'_>) -> u64 {
+        let mut total = 0;
+        for (key, start) in self.keys.iter().zip(&self.starts) {
+            let up_to = self.count.min(DELIVERIES_MAX - total);
+            total += match (db.group(key, &self.group), start) {
+                (Ok(Some((stream, group))), None) => undelivered(stream, group, up_to),
+                (Ok(Some((_, group))), Some(_)) => up_to.min(group.pending_len() as u64),
+                _ => 0,
+            };
+        }
+        total
+    }
+}
+
+impl CollectionWrite for GroupRead {
+    const RETURNS_ELEMENTS: bool = true;
+    const DELIVERS: bool = true;
+
+    fn growth(&self, db: Db<'_>) -> Cost {
+        let deliveries = DELIVERY_BYTES * self.deliveries(db) as usize;
+        Cost::new(CollectionWrite::name_bytes(self, db) + deliveries, 0)
+    }
+
+    fn name_bytes(&self, db: Db<'_>) -> usize {
+        let growth = |key: &Bytes| db.consumer_growth(key, &self.group, &self.consumer);
+        self.keys.iter().map(growth).sum()
+    }
+
+    fn reach(&self) -> u64 {
+        self.count.saturating_mul(self.keys.len() as u64)
+    }
+
+    fn reach_in(&self, db: Db<'_>) -> Option<u64> {
+        Some(self.deliveries(db))
+    }
+
+    fn blocking(&self) -> Option<Arc<dyn Blocking>> {
+        // A read of pending entries always has a reply.
+        self.timeout_ms
+            .filter(|_| self.starts.iter().all(Option::is_none))?;
+        Some(Arc::new(self.clone()))
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        check_name(&self.consumer)?;
+        let (read, mut found) = (db.read(), Vec::new());
+        let mut groups: BTreeMap<&Bytes, Group> = BTreeMap::new();
+        let mut run = Delivering {
+            op: self,
+            now_ms: read.time_ms(),
+            budget,
+            has_entry: false,
+        };
+        for (key, start) in self.keys.iter().zip(&self.starts) {
+            let (stream, group) = self.find(read, key)?;
+            run.budget.lookups(4)?;
+            let group = groups.entry(key).or_insert_with(|| group.clone());
+            group.put_consumer(&self.consumer, run.now_ms, None);
+            let entries = match start {
+                Some(after) => run.history(key, stream, group, *after)?,
+                None => run.new_entries(key, stream, group)?,
+            };
+            if start.is_some() || !entries.is_empty() {
+                found.push((run.budget.value(key)?, Reply::List(entries)));
+            }
+        }
+        for key in &self.keys {
+            if let Some(group) = groups.remove(key) {
+                db.store_group(key, &self.group, group);
+            }
+        }
+        Ok(by_key(found))
+    }
+}
+
+impl Blocking for GroupRead {
+    fn sources(&self) -> &[Bytes] {
+        &self.keys
+    }
+
+    fn timeout_ms(&self) -> u64 {
+        self.timeout_ms.unwrap_or(0)
+    }
+
+    /// Without the group, every waiter runs and gets the error.
+    fn available(&self, db: Db<'_>, key: &[u8], up_to: u64) -> u64 {
+        match db.group(key, &self.group) {
+            Ok(Some((stream, group))) => undelivered(stream, group, up_to),
+            _ => up_to,
+        }
+    }
+
+    fn consumes(&self) -> Option<Consumption> {
+        Some(Consumption {
+            pool: Pool::Group(self.group.clone()),
+            count: self.count.min(DELIVERIES_MAX),
+        })
+    }
+
+    /// A new consumer is created before it waits.
+    fn runs_at_once(&self, db: Db<'_>) -> bool {
+        self.keys.iter().any(|key| match db.group(key, &self.group) {
+            Ok(Some((_, group))) => group.consumer(&self.consumer).is_none(),
+            _ => true,
+        })
+    }
+
+    fn attempt(&self, _: Option<&Bytes>) -> Statement {
+        Statement::Write(self.clone().into())
+    }
+}

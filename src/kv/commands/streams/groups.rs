@@ -1,0 +1,241 @@
+//! `XGROUP`: creates, moves and removes groups and their consumers.
+
+use super::prelude::*;
+use super::replies::no_group_in_stream;
+use crate::kv::types::stream::{CONSUMER_BYTES, Consumer, GROUP_BYTES, STREAM_BYTES};
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(in crate::kv::commands) const STREAM_GROUPS: &'static [Self] =
+        &[spec("XGROUP", -2, WRITE, Keys::new(2, 2, 1))
+            .syntax("CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER|HELP")
+            .summary("manages the consumer groups of a stream")
+            .subcommands(SUBCOMMANDS)
+            .parser(parse)];
+}
+
+const SUBCOMMANDS: &[Subcommand] = &[
+    Subcommand(
+        "CREATE",
+        "key group entry-id|$ [MKSTREAM] [ENTRIESREAD n]",
+        "creates a group that delivers the entries after the ID, or only new ones",
+    ),
+    Subcommand(
+        "SETID",
+        "key group entry-id|$ [ENTRIESREAD n]",
+        "sets the ID after which the group delivers entries",
+    ),
+    Subcommand(
+        "DESTROY",
+        "key group",
+        "removes the group; returns 1 if it existed, otherwise 0",
+    ),
+    Subcommand(
+        "CREATECONSUMER",
+        "key group consumer",
+        "adds a consumer; returns 1 if it is new, otherwise 0",
+    ),
+    Subcommand(
+        "DELCONSUMER",
+        "key group consumer",
+        "removes the consumer and its pending entries; returns their number",
+    ),
+    Subcommand("HELP", "", "lists the subcommands"),
+];
+
+operations! {
+    writes {
+        // A `last_id` of `None` is `$`.
+        197 => V3("XGROUP") GroupCreate {
+            key: Bytes, group: Bytes, last_id: Option<StreamId>, entries_read: Option<u64>, creates_stream: bool
+        } in Scope::Key(key);
+        198 => V3("XGROUP") GroupSetId {
+            key: Bytes, group: Bytes, last_id: Option<StreamId>, entries_read: Option<u64>
+        } in Scope::Key(key);
+        199 => V3("XGROUP") GroupDestroy { key: Bytes, group: Bytes } in Scope::Key(key);
+        200 => V3("XGROUP") ConsumerCreate { key: Bytes, group: Bytes, consumer: Bytes } in Scope::Key(key);
+        201 => V3("XGROUP") ConsumerDelete { key: Bytes, group: Bytes, consumer: Bytes } in Scope::Key(key);
+    }
+    reads {}
+}
+
+fn parse<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let [key, group, consumer] = [2, 3, 4].map(|at| args.owned(at));
+    let is_at_end = args.bytes(4) == b"$";
+    match args.bytes(1).to_ascii_uppercase().as_slice() {
+        b"CREATE" => {
+            let (entries_read, creates_stream) = options(args, true)?;
+            write(GroupCreate {
+                key,
+                group,
+                last_id: (!is_at_end).then(|| args.id(4)).transpose()?,
+                entries_read,
+                creates_stream,
+            })
+        }
+        b"SETID" => {
+            let (entries_read, _) = options(args, false)?;
+            write(GroupSetId {
+                key,
+                group,
+                last_id: (!is_at_end).then(|| args.id_or_end(4, 0)).transpose()?,
+                entries_read,
+            })
+        }
+        b"DESTROY" => args
+            .expect_len(4)
+            .and_then(|()| write(GroupDestroy { key, group })),
+        b"CREATECONSUMER" => {
+            (args.expect_len(5)).and_then(|()| write(ConsumerCreate { key, group, consumer }))
+        }
+        b"DELCONSUMER" => (args.expect_len(5)).and_then(|()| write(ConsumerDelete { key, group, consumer })),
+        _ => Err(args.unknown_subcommand()),
+    }
+}
+
+/// Parses `ENTRIESREAD`, and for a new group `MKSTREAM`.
+fn options(args: &Args<'_>, is_new: bool) -> Result<(Option<u64>, bool), Error> {
+    args.expect_min_len(5)?;
+    let (mut entries_read, mut creates_stream, mut at) = (None, false, 5);
+    while at < args.len() {
+        if is_new && args.is(at, "MKSTREAM") {
+            (creates_stream, at) = (true, at + 1);
+        } else if args.is_option(at, "ENTRIESREAD", 1) {
+            entries_read = match args.integer(at + 1)? {
+                ..-1 => return Err(err("value for ENTRIESREAD must be positive or -1")),
+                number => number.try_into().ok(),
+            };
+            at += 2;
+        } else {
+            return Err(args.subcommand_syntax());
+        }
+    }
+    if args.len() > 7 + usize::from(is_new) {
+        return Err(args.subcommand_syntax());
+    }
+    Ok((entries_read, creates_stream))
+}
+
+fn no_stream() -> Error {
+    err(
+        "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option \
+         to create an empty stream automatically.",
+    )
+}
+
+fn find<'a>(db: Db<'a>, key: &[u8], group: &[u8]) -> Result<&'a Group, Error> {
+    let stream = db.stream(key)?.ok_or_else(no_stream)?;
+    stream.group(group).ok_or_else(|| no_group_in_stream(key, group))
+}
+
+/// Changes a group that the caller has found.
+fn edit(db: &mut DbMut<'_>, key: &[u8], group: &[u8], event: &'static str, edit: impl FnOnce(&mut Group)) {
+    db.edit::<Streams>(key, event, |stream| {
+        stream.edit_group(group, edit).map_or(0, |()| 1)
+    });
+}
+
+impl CollectionWrite for GroupCreate {
+    fn growth(&self, _: Db<'_>) -> Cost {
+        Cost::new(self.key.len() + STREAM_BYTES + GROUP_BYTES + self.group.len(), 0)
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        match db.read().stream(&self.key)? {
+            None if !self.creates_stream => return Err(no_stream()),
+            Some(stream) if stream.group(&self.group).is_some() => {
+                return Err(Error::custom("BUSYGROUP Consumer Group name already exists"));
+            }
+            _ => check_name(&self.group)?,
+        }
+        budget.lookup(&self.group)?;
+        db.edit::<Streams>(&self.key, "xgroup-create", |stream| {
+            let last_id = self.last_id.unwrap_or(stream.counters().last_id);
+            stream
+                .put_group(&self.group, Group::new(last_id, self.entries_read))
+                .into()
+        });
+        Ok(Reply::Ok)
+    }
+}
+
+impl CollectionWrite for GroupSetId {
+    fn growth(&self, _: Db<'_>) -> Cost {
+        Cost::NONE
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        find(db.read(), &self.key, &self.group)?;
+        budget.lookup(&self.group)?;
+        let end = db.collection::<Streams>(&self.key)?.counters().last_id;
+        edit(db, &self.key, &self.group, "xgroup-setid", |group| {
+            (group.last_id, group.entries_read) = (self.last_id.unwrap_or(end), self.entries_read);
+        });
+        Ok(Reply::Ok)
+    }
+}
+
+impl CollectionWrite for GroupDestroy {
+    const ONLY_REMOVES: bool = true;
+
+    fn reach(&self) -> u64 {
+        u64::MAX
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let stream = db.read().stream(&self.key)?.ok_or_else(no_stream)?;
+        let Some(elements) = stream.group(&self.group).map(Group::elements) else {
+            return Ok(integer(0));
+        };
+        budget.trim(|budget| budget.lookups(elements))?;
+        Ok(integer(db.edit::<Streams>(
+            &self.key,
+            "xgroup-destroy",
+            |stream| {
+                stream.remove_group(&self.group);
+                1
+            },
+        )))
+    }
+}
+
+impl CollectionWrite for ConsumerCreate {
+    fn growth(&self, _: Db<'_>) -> Cost {
+        Cost::new(CONSUMER_BYTES + self.consumer.len(), 0)
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        if find(db.read(), &self.key, &self.group)?
+            .consumer(&self.consumer)
+            .is_some()
+        {
+            return Ok(integer(0));
+        }
+        check_name(&self.consumer)?;
+        budget.lookup(&self.consumer)?;
+        let now_ms = db.read().time_ms();
+        edit(db, &self.key, &self.group, "xgroup-createconsumer", |group| {
+            group.put_consumer(&self.consumer, now_ms, None);
+        });
+        Ok(integer(1))
+    }
+}
+
+impl CollectionWrite for ConsumerDelete {
+    const ONLY_REMOVES: bool = true;
+
+    fn reach(&self) -> u64 {
+        u64::MAX
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let group = find(db.read(), &self.key, &self.group)?;
+        let Some(pending) = group.consumer(&self.consumer).map(Consumer::pending_len) else {
+            return Ok(integer(0));
+        };
+        budget.trim(|budget| budget.lookups(1 + pending))?;
+        edit(db, &self.key, &self.group, "xgroup-delconsumer", |group| {
+            group.remove_consumer(&self.consumer);
+        });
+        Ok(integer(pending))
+    }
+}

@@ -1,0 +1,70 @@
+//! The ID of a stream entry.
+
+use std::fmt;
+
+use crate::kv::codec::Field;
+use crate::kv::codec::fields::{Malformed, Reader};
+
+/// A Unix time in milliseconds, and a sequence number within it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct StreamId {
+    pub(crate) ms: u64,
+    pub(crate) seq: u64,
+}
+
+impl StreamId {
+    /// No entry has this ID.
+    pub(crate) const ZERO: StreamId = StreamId::new(0, 0);
+    pub(crate) const MAX: StreamId = StreamId::new(u64::MAX, u64::MAX);
+
+    pub(crate) const fn new(ms: u64, seq: u64) -> StreamId {
+        StreamId { ms, seq }
+    }
+
+    /// Parses `ms-seq`, or `ms` with `default_seq`.
+    pub(crate) fn parse(text: &[u8], default_seq: u64) -> Option<StreamId> {
+        const TEXT_MAX_BYTES: usize = 127;
+        let text = str::from_utf8(Some(text).filter(|text| text.len() <= TEXT_MAX_BYTES)?).ok()?;
+        Some(match text.split_once('-') {
+            Some((ms, seq)) => StreamId::new(ms.parse().ok()?, seq.parse().ok()?),
+            None => StreamId::new(text.parse().ok()?, default_seq),
+        })
+    }
+
+    pub(crate) fn next(self) -> Option<StreamId> {
+        self.number().checked_add(1).map(StreamId::from_number)
+    }
+
+    pub(crate) fn previous(self) -> Option<StreamId> {
+        self.number().checked_sub(1).map(StreamId::from_number)
+    }
+
+    fn number(self) -> u128 {
+        (u128::from(self.ms) << 64) | u128::from(self.seq)
+    }
+
+    fn from_number(number: u128) -> StreamId {
+        StreamId::new((number >> 64) as u64, number as u64)
+    }
+}
+
+impl fmt::Display for StreamId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.ms, self.seq)
+    }
+}
+
+impl Field for StreamId {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.ms.encode(out);
+        self.seq.encode(out);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<StreamId, Malformed> {
+        Ok(StreamId::new(reader.number()?, reader.number()?))
+    }
+
+    fn size_hint(&self) -> usize {
+        8
+    }
+}
