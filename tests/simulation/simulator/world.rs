@@ -25,6 +25,7 @@ use support::linearizable::Outcome;
 mod faults;
 mod feeds;
 mod forwarding;
+mod groups;
 mod jobs;
 mod operator;
 mod time;
@@ -35,6 +36,7 @@ use faults::Fault;
 pub(super) use faults::Theme;
 use feeds::Readers;
 use forwarding::Forwarding;
+use groups::Groups;
 use jobs::Jobs;
 use operator::Operator;
 use time::Timekeeping;
@@ -95,6 +97,8 @@ enum Event {
     Collect(usize),
     /// A producer or a consumer sends a request.
     Job,
+    /// A client of the consumer group sends a request.
+    GroupRequest,
     Fault,
     /// A follow-up to an earlier fault, on this node.
     Strike(Fault, u64),
@@ -156,6 +160,8 @@ pub struct Report {
     pub recoveries: u64,
     /// Jobs that consumers received from blocking commands.
     pub jobs: usize,
+    /// Stream entries that the consumers of a group received.
+    pub deliveries: usize,
     /// Keys for which the linearizability search reached its step limit.
     pub undecided: usize,
     /// A hash of all events and their times.
@@ -180,6 +186,7 @@ struct World {
     checker: Checker,
     readers: Readers,
     jobs: Jobs,
+    groups: Groups,
     forwarding: Forwarding,
     /// The faults enabled in this run.
     faults: Vec<Fault>,
@@ -230,6 +237,7 @@ impl World {
             max_feature_level: seed.is_multiple_of(4).then_some(2),
             ..Setup::any(theme, &mut rng)
         };
+        let groups = Groups::new(seed, setup.max_feature_level.is_none());
         let faults = theme.some_faults(&mut rng);
         let fault_pause_us = theme.pause_us(setup.election_timeout_ms, &mut rng);
         let list: BTreeMap<u64, Node> = (1..=nodes)
@@ -252,6 +260,7 @@ impl World {
             checker: Checker::new(node::first_membership(nodes), elections),
             readers: Readers::new(seed),
             jobs: Jobs::new(seed),
+            groups,
             forwarding: Forwarding::new(theme, &mut rng),
             faults,
             lull_until: 0,
@@ -428,6 +437,7 @@ impl World {
             Event::Collect(n) => self.on_collect(n),
             Event::Fault => self.on_fault(),
             Event::Job => self.on_job(),
+            Event::GroupRequest => self.on_group_request(),
             Event::Strike(fault, id) => self.strike(fault, id, id),
             Event::Operate => self.on_operate(),
             Event::Folders => self.on_folders(),
@@ -1424,7 +1434,7 @@ impl World {
         self.agree();
         let members = self.members();
         self.readers.check(&mut self.nodes, &members);
-        let jobs = self.check_jobs();
+        let (jobs, deliveries) = (self.check_jobs(), self.check_groups());
         self.clients.give_up(self.now);
         let mut history = std::mem::take(&mut self.clients.history);
         let node = &self.nodes[&self.members()[0]];
@@ -1442,6 +1452,7 @@ impl World {
             recoveries: self.nodes.values().map(|node| node.disk.recoveries).sum(),
             undecided: 0,
             jobs,
+            deliveries,
             digest: self.digest ^ machine.applied().1,
         };
         self.operator.check_changes(&self.checker.memberships);

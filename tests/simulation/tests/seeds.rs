@@ -31,11 +31,12 @@ fn run_seeds(nodes: u64, seeds: Range<u64>) {
         None => number("SEEDS").map_or(seeds, |count| 0..count),
     };
     let count = seeds.end - seeds.start;
-    let (mut done, mut all, mut undecided, mut jobs) = (0, 0, 0, 0);
+    let (mut done, mut all, mut undecided, mut jobs, mut deliveries) = (0, 0, 0, 0, 0);
     for seed in seeds {
         let report = run(seed, nodes);
         done += report.done;
         jobs += report.jobs;
+        deliveries += report.deliveries;
         all += report.done + report.failed + report.unknown;
         undecided += report.undecided;
     }
@@ -43,6 +44,10 @@ fn run_seeds(nodes: u64, seeds: Range<u64>) {
     assert!(
         count < 30 || jobs as u64 > count,
         "consumers received only {jobs} jobs"
+    );
+    assert!(
+        count < 100 || deliveries as u64 > count,
+        "consumer groups received only {deliveries} entries"
     );
     assert!(
         count < 10 || 2 * done > all,

@@ -77,7 +77,12 @@ impl World {
     /// Half of the runs have no jobs, because some faults need an idle log.
     pub(super) fn begin_jobs(&mut self) {
         if self.jobs.rng.one_in(2) {
-            self.at(100 * MS, Event::Job);
+            let first = if self.groups.is_chosen {
+                Event::GroupRequest
+            } else {
+                Event::Job
+            };
+            self.at(100 * MS, first);
         }
     }
 
@@ -90,7 +95,7 @@ impl World {
             rng,
             queue,
             databases,
-            requests,
+            ..
         } = &mut self.jobs;
         let db = databases[number % databases.len()];
         // Pops outnumber pushes so that consumers compete. Short timeouts can expire during a pop.
@@ -103,25 +108,36 @@ impl World {
         };
         let next = self.lull_until.max(self.now + rng.below(60 * MS));
         if self.nodes[&node].process.is_some() {
-            let (answers, inbox) = mpsc::unbounded_channel();
-            requests.push(Request {
+            let inbox = self.submit_job(node, parse(&command, number, db), number);
+            self.jobs.requests.push(Request {
                 node,
                 db,
                 is_push,
                 inbox,
             });
-            let requests = vec![(0, parse(&command, number, db).blocking(number as u64))];
-            let (boot, submission) = (self.nodes[&node].boot, Requests { requests, answers });
-            self.at(
-                self.now,
-                Event::Submit {
-                    node,
-                    boot,
-                    submission,
-                },
-            );
         }
         self.at(next, Event::Job);
+    }
+
+    /// Sends a command, which may block, as the only request of this client.
+    pub(super) fn submit_job(
+        &mut self,
+        node: u64,
+        operation: AnyOperation,
+        client: usize,
+    ) -> UnboundedReceiver<Answer> {
+        let (answers, inbox) = mpsc::unbounded_channel();
+        let requests = vec![(0, operation.blocking(client as u64))];
+        let (boot, submission) = (self.nodes[&node].boot, Requests { requests, answers });
+        self.at(
+            self.now,
+            Event::Submit {
+                node,
+                boot,
+                submission,
+            },
+        );
+        inbox
     }
 
     /// Lets the requests on removed nodes time out. The cluster settles without waiting for those nodes.
@@ -130,7 +146,10 @@ impl World {
         let is_pending = |request: &Request| {
             !members.contains(&request.node) && request.inbox.is_empty() && !request.inbox.is_closed()
         };
-        while self.now < end && self.jobs.requests.iter().any(is_pending) {
+        while self.now < end
+            && (self.jobs.requests.iter().any(is_pending)
+                || self.groups.awaited_nodes().any(|node| !members.contains(&node)))
+        {
             self.run_until(self.now + 50 * MS);
         }
     }
@@ -213,6 +232,11 @@ impl World {
     }
 
     fn read_jobs(&mut self, command: &str, number: usize, db: u16) -> Vec<Bytes> {
+        jobs_in(&self.read_settled(command, number, db))
+    }
+
+    /// Reads a list from the state on which the members agree.
+    pub(super) fn read_settled(&mut self, command: &str, number: usize, db: u16) -> Reply {
         let (answers, mut inbox) = mpsc::unbounded_channel();
         let process = self
             .node(self.members()[0])
@@ -225,7 +249,7 @@ impl World {
             &mut Effects::default(),
         );
         match inbox.try_recv().expect("a stale read replies at once").outcome {
-            Outcome::Reply(reply @ Reply::List(_)) => jobs_in(&reply),
+            Outcome::Reply(reply @ Reply::List(_)) => reply,
             other => panic!("queues: {command} got {other:?}"),
         }
     }
