@@ -11,6 +11,7 @@ import django_redis.cache
 import limits
 import redis
 import redis_lock
+import walrus
 from apscheduler.jobstores.redis import RedisJobStore
 from apscheduler.schedulers.background import BackgroundScheduler
 from celery import Celery
@@ -82,6 +83,18 @@ class Libraries(unittest.TestCase):
                 self.assertEqual([limiter.hit(limit, name) for _ in range(3)], [True, True, False])
                 self.assertEqual(limiter.get_window_stats(limit, name).remaining, 0)
                 self.assertEqual(storage.reset(), 1)
+
+    def test_walrus_bloom_filter(self):
+        seen = walrus.Database.from_url(URL).bloom_filter("seen")
+        seen.add("a")
+        self.assertEqual(("a" in seen, "b" in seen), (True, False))
+
+    def test_walrus_hyperloglog(self):
+        database = walrus.Database.from_url(URL)
+        monday, tuesday = database.HyperLogLog("monday"), database.HyperLogLog("tuesday")
+        monday.add("a", "b", "a")
+        tuesday.add("b", "c")
+        self.assertEqual((len(monday), len(monday.merge("week", tuesday))), (2, 3))
 
     def test_dynaconf(self):
         def load():

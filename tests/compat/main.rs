@@ -102,8 +102,8 @@ fn sentinel_and_cluster_clients_survive_failovers_without_stale_reads() {
     scripts.into_iter().for_each(Script::finish);
 }
 
-#[test]
-fn a_redis_py_lock_has_one_holder_while_leaders_are_killed() {
+/// Runs scripts through two followers, and kills the leader each time that they have made progress.
+fn run_while_leaders_are_killed(names: &[&'static str], counters: &[&str], kills: usize) {
     const VICTIM: u64 = 3;
     let Some(installation) = Installation::find() else {
         return;
@@ -113,14 +113,29 @@ fn a_redis_py_lock_has_one_holder_while_leaders_are_killed() {
             .set("limits", "request_timeout = \"20s\"")
             .start(),
     );
-    let mut scripts = [installation.start("contention.py", &cluster, &cluster.ids_without(VICTIM))];
-    for _ in 0..20 {
+    cluster.make_leader(VICTIM);
+    let start = |&name: &&'static str| installation.start(name, &cluster, &cluster.ids_without(VICTIM));
+    let mut scripts: Vec<Script> = names.iter().map(start).collect();
+    for _ in 0..kills {
         cluster.make_leader(VICTIM);
-        wait_for_progress(&cluster, &mut scripts, &["sections"]);
+        wait_for_progress(&cluster, &mut scripts, counters);
         cluster.kill_9(VICTIM);
-        wait_for_progress(&cluster, &mut scripts, &["sections"]);
+        wait_for_progress(&cluster, &mut scripts, counters);
         cluster.restart(VICTIM);
         cluster.caught_up(VICTIM);
     }
     scripts.into_iter().for_each(Script::finish);
+}
+
+#[test]
+fn a_redis_py_lock_has_one_holder_while_leaders_are_killed() {
+    run_while_leaders_are_killed(&["contention.py"], &["sections"], 20);
+}
+
+#[test]
+fn queues_on_streams_run_each_job_once_while_leaders_are_killed() {
+    if require_tool("php") {
+        let scripts = ["bullmq.cjs", "taskiq_streams.py", "messenger.php"];
+        run_while_leaders_are_killed(&scripts, &["bullmq", "taskiq-ran", "messenger"], 5);
+    }
 }
