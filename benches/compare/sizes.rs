@@ -1,6 +1,10 @@
 //! Memory and time per request as keys or elements are added, on raftline and on Valkey.
 
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
 use support::process::resident_bytes;
+use support::wait::let_pass;
 
 use crate::Arguments;
 use crate::servers::{Load, Pair, Rounds, Server};
@@ -47,11 +51,7 @@ pub fn keys(arguments: &Arguments) {
         let empty_follower = resident_bytes(pair.cluster.pid(follower));
         let mut loaded = 0;
         for count in KEY_COUNTS {
-            let servers = pair.servers();
-            let [ours, other] = [0, 1].map(|n| {
-                servers[n].fill(command, loaded..count);
-                servers[n].resident_bytes().saturating_sub(empty[n]) / count
-            });
+            let [ours, other] = fill(pair.servers(), command, loaded..count, empty);
             let restarted = restart(&mut pair, follower).saturating_sub(empty_follower) / count;
             let (servers, load) = (pair.servers(), pipelined(command, count));
             let rounds = Rounds::run(arguments.paired_rounds(), || {
@@ -65,6 +65,17 @@ pub fn keys(arguments: &Arguments) {
             loaded = count;
         }
     }
+}
+
+/// Adds the items with these numbers. Returns the resident bytes per item beyond `empty`, once the servers are idle.
+fn fill(servers: [Server; 2], command: &str, numbers: Range<u64>, empty: [u64; 2]) -> [u64; 2] {
+    /// A node returns free memory five seconds after a burst of writes.
+    const IDLE: Duration = Duration::from_secs(7);
+    servers[0].fill(command, numbers.clone());
+    let loaded = Instant::now();
+    servers[1].fill(command, numbers.clone());
+    let_pass(IDLE.saturating_sub(loaded.elapsed()));
+    [0, 1].map(|n| servers[n].resident_bytes().saturating_sub(empty[n]) / numbers.end)
 }
 
 /// Restarts a node from a snapshot, and returns its resident memory.
@@ -94,11 +105,7 @@ pub fn collections(arguments: &Arguments) {
     {
         let pair = Pair::with_small_log();
         let servers @ [ours, _] = pair.servers();
-        let [our_bytes, other_bytes] = servers.map(|server| {
-            let empty = server.resident_bytes();
-            server.fill(large, 0..LARGE);
-            server.resident_bytes().saturating_sub(empty) / LARGE
-        });
+        let [our_bytes, other_bytes] = fill(servers, large, 0..LARGE, servers.map(Server::resident_bytes));
         let small = large
             .replace(" large ", " small ")
             .replace(" * ", &format!(" MAXLEN ~ {SMALL} * "));
