@@ -17,6 +17,7 @@ const READER: &str = "return redis.call('GET', KEYS[1])";
 const PIPELINED_REQUESTS: u64 = 64 * 16 * 64;
 const SINGLE_REQUESTS: u64 = 64 * 192;
 
+const SINGLE_RANGE: u64 = 10_000;
 const WORKERS: usize = 32;
 const SUBSCRIBERS: usize = 16;
 
@@ -57,6 +58,9 @@ pub fn run(arguments: &Arguments) {
         let name = command.split(' ').next().unwrap();
         compare(&format!("{name}, 16 deep"), &|server| server.measure(load));
     }
+    servers
+        .iter()
+        .for_each(|server| server.fill(PIPELINED[0].0, 0..SINGLE_RANGE));
     for (name, source, keys) in [
         ("rate limiter script", LIMITER, "rate"),
         ("script with GET", READER, "key"),
@@ -76,7 +80,7 @@ pub fn run(arguments: &Arguments) {
 fn single(command: &str) -> Load<'_> {
     Load {
         command,
-        range: 10_000,
+        range: SINGLE_RANGE,
         depth: 1,
         requests: SINGLE_REQUESTS,
     }

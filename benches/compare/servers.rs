@@ -77,6 +77,11 @@ impl<const N: usize> Rounds<N> {
         Rounds((0..count).map(|_| round()).collect())
     }
 
+    /// Unlike the median, this includes work that falls in few rounds, such as snapshots.
+    pub fn mean(&self, value: impl Fn(&[Cost; N]) -> f64) -> f64 {
+        self.0.iter().map(value).sum::<f64>() / self.0.len() as f64
+    }
+
     pub fn median(&self, value: impl Fn(&[Cost; N]) -> f64) -> f64 {
         median(self.0.iter().map(value))
     }

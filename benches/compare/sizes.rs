@@ -57,7 +57,7 @@ pub fn keys(arguments: &Arguments) {
             let rounds = Rounds::run(arguments.paired_rounds(), || {
                 servers.map(|server| server.measure(load))
             });
-            let [our_us, other_us] = [0, 1].map(|n| rounds.median(|costs| costs[n].cpu_us));
+            let [our_us, other_us] = [0, 1].map(|n| rounds.mean(|costs| costs[n].cpu_us));
             println!(
                 "{name}, {count} keys: bytes per key {ours}, after a restart {restarted}, other server {other}; \
                  CPU µs per request {our_us:.1}, other server {other_us:.1}"

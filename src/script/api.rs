@@ -44,7 +44,7 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// A budget with a fraction of the memory, in which Lua runs faster and can be interrupted as soon.
+    /// A budget with a fraction of the memory, in which Lua runs faster. The longest uninterrupted run stays the same.
     pub(crate) fn for_speed(self) -> Budget {
         const FACTOR: u32 = 4;
         Budget {

@@ -28,6 +28,8 @@ pub(super) struct Block {
 #[derive(Clone, Copy)]
 pub(super) enum Item<'a> {
     New(&'a [u8]),
+    /// The new first or last item of the sequence. It starts a block instead of splitting a full one.
+    Pushed(&'a [u8]),
     /// The item at this index of a block. If it is large, it is shared.
     Of(&'a Block, usize),
 }
@@ -35,14 +37,14 @@ pub(super) enum Item<'a> {
 impl<'a> Item<'a> {
     fn bytes(self) -> &'a [u8] {
         match self {
-            Item::New(bytes) => bytes,
+            Item::New(bytes) | Item::Pushed(bytes) => bytes,
             Item::Of(block, index) => block.item(index),
         }
     }
 
     fn to_block(self) -> Block {
         match self {
-            Item::New(bytes) => Block::new(bytes, 1),
+            Item::New(bytes) | Item::Pushed(bytes) => Block::new(bytes, 1),
             Item::Of(block, index) => block.slice(index..index + 1),
         }
     }
@@ -140,7 +142,9 @@ impl Block {
         let bytes = item.map(Item::bytes);
         let is_large =
             self.bytes as usize > MAX_BYTES || bytes.is_some_and(|bytes| bytes.len() > MAX_BYTES / 2);
-        if is_large || range.len() == self.len() {
+        let starts_block = matches!(item, Some(Item::Pushed(bytes))
+            if self.len() == MAX_ITEMS || self.bytes as usize + bytes.len() + 2 > MAX_BYTES);
+        if is_large || starts_block || range.len() == self.len() {
             let kept = |range: Range<usize>| (!range.is_empty()).then(|| self.slice(range));
             let new = item.map(Item::to_block);
             let mut blocks = [kept(0..range.start), new, kept(range.end..self.len())]
@@ -149,17 +153,11 @@ impl Block {
             *self = blocks.next().unwrap_or_default();
             return blocks.collect();
         }
-        let at = range.start;
         self.edit(range, bytes);
         if self.bytes as usize <= MAX_BYTES && self.len() <= MAX_ITEMS {
             return Vec::new();
         }
-        // Pushes at either end leave full blocks behind.
-        let middle = match at {
-            0 => 1,
-            at if at == self.len() - 1 => at,
-            _ => self.len() / 2,
-        };
+        let middle = self.len() / 2;
         let right = self.slice(middle..self.len());
         *self = self.slice(0..middle);
         vec![right]

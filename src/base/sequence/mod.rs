@@ -51,7 +51,11 @@ impl Sequence {
     }
 
     pub(crate) fn insert(&mut self, index: usize, item: impl AsRef<[u8]>) {
-        self.root.splice_root(index, 0, Some(Item::New(item.as_ref())));
+        let item = match index == 0 || index >= self.len() {
+            true => Item::Pushed(item.as_ref()),
+            false => Item::New(item.as_ref()),
+        };
+        self.root.splice_root(index, 0, Some(item));
     }
 
     pub(crate) fn replace(&mut self, index: usize, item: impl AsRef<[u8]>) {

@@ -259,7 +259,7 @@ impl<C> Replica<C> {
         }
         self.watch_health(host);
         self.router.time_out(&self.cx, host);
-        self.reads.time_out(&mut self.cx);
+        self.reads.time_out(&mut self.cx, self.unlogged.len() > 0);
         if self.scripts.has_backlog() {
             self.advance_scripts(host);
         }

@@ -144,13 +144,18 @@ impl<C> Replica<C> {
     /// replies are late or lost, and this is the last state that they may see.
     #[inline]
     pub(super) fn recover_skipped(&mut self, position: u64, host: &mut impl Host<CallId = C>) {
-        // The last goes first. If a script has to keep the leader's reply, no earlier one may see a later state.
-        while let Some((attempt, write)) = self.own_writes.last_skipped_before(position)
-            && let Some(reply) = self.local_scripts.try_now(write, &self.cx, &self.services, host)
-        {
-            host.cancel(attempt);
-            self.own_writes.reply_without_entry(attempt, reply);
+        if !self.own_writes.has_pending_before(position) {
+            return;
         }
+        let run = |call, write: &Write| {
+            let reply = self
+                .local_scripts
+                .try_now(write, &self.cx, &self.services, host)?;
+            host.cancel(call);
+            Some(reply)
+        };
+        self.own_writes
+            .settle_before(position, self.reads.connections_before(position), run);
     }
 
     /// Returns the waiting writes to their senders, which retry them with the next leader.

@@ -217,6 +217,12 @@ impl ReadQueue {
         read
     }
 
+    /// The reads that [`ReadQueue::pop_before`] would remove.
+    pub fn before(&self, position: u64) -> impl Iterator<Item = &Read> {
+        let reads = self.batches.iter().flat_map(|batch| &batch.reads);
+        reads.take_while(move |read| read.position <= position)
+    }
+
     pub fn deadline(&self) -> Option<Ticks> {
         self.batches.front().map(|batch| batch.conditions.deadline)
     }

@@ -9,7 +9,7 @@ use super::errors::read_stopped;
 use super::inline_reads::InlineReads;
 use super::read_queue::{Read, ReadKind, ReadQueue, WriteProgress};
 use crate::kv::{Budget, Code, DbIndex, LOOKUP_BATCH_SIZE, Reply, Store, User, Write};
-use crate::node::api::{Outcome, ReadMode, Views};
+use crate::node::api::{Answers, Outcome, ReadMode, Views};
 use crate::node::context::{Context, Local};
 use crate::node::feeds::{Feeds, Freshness};
 use crate::raft::{Index, ReadReady, Ticks};
@@ -145,6 +145,17 @@ impl Reads {
         }
     }
 
+    /// The connections for which [`Reads::serve_before`] would serve a read that follows a write.
+    pub fn connections_before(&self, position: u64) -> impl Iterator<Item = &Answers> {
+        let reads = self.queue.before(position).filter(|read| read.follows_writes);
+        let mut previous: Option<&Answers> = None;
+        reads.map(|read| &read.local.answers).filter(move |next| {
+            previous
+                .replace(*next)
+                .is_none_or(|previous| !previous.same_channel(next))
+        })
+    }
+
     /// Records that a pending read must not see the write at this position.
     pub fn precede(&mut self, position: u64) {
         self.last_overlap = Some(position);
@@ -240,12 +251,16 @@ impl Reads {
         Some(reason)
     }
 
-    /// Fails the reads whose deadline has passed.
-    pub fn time_out(&mut self, cx: &mut Context) {
+    /// Fails the reads whose deadline has passed. `keeps_tickets` says that others wait for a requested ticket.
+    pub fn time_out(&mut self, cx: &mut Context, keeps_tickets: bool) {
         let now = cx.now.ticks;
         if self.queue.deadline().is_some_and(|deadline| deadline <= now) {
             let (overdue, needed) = self.queue.take_overdue(now);
             cx.raft.forget_reads_below(needed);
+            if keeps_tickets {
+                // A later ticket confirms the forgotten ones.
+                self.queue.request_ticket();
+            }
             let text = if cx.raft.leader().is_some() {
                 "no quorum confirmed the leader in time; nothing was read"
             } else {

@@ -80,7 +80,7 @@ impl LocalScripts {
                 Some(job) => job.poll(cx),
                 None => {
                     let (store, write) = (Store::clone(&first.store), Arc::clone(&first.write));
-                    let timer = services.timer(cx, first.time_ms, host);
+                    let timer = services.timer(cx, first.time_ms, host).reading(&store);
                     let (job, work) = Job::new(cx, store, write, services.clone(), timer);
                     self.job = Some(job);
                     host.run_read_only_script(work);
@@ -103,8 +103,9 @@ impl LocalScripts {
         store: &Store,
         write: &Write,
         services: &Services,
-        mut timer: Timer,
+        timer: Timer,
     ) -> Option<Write> {
+        let mut timer = timer.reading(store);
         let effects = evaluate(&mut store.clone(), write, services, &mut timer);
         self.used_micros += timer.elapsed_micros();
         effects.ok()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use crate::kv::{Error, err};
+use crate::kv::{Error, Store, err};
 use crate::node::api::Stamp;
 use crate::script::Budget;
 
@@ -48,6 +48,8 @@ impl Progress {
 pub struct Timer {
     /// The log time of the script's entry.
     time_ms: u64,
+    /// The log time at the start, for `TIME`.
+    clock_ms: u64,
     latest: LatestTime,
     started: Stamp,
     /// The time until the first poll, in which an interpreter may have been created. It is not part of the slice.
@@ -64,12 +66,21 @@ impl Timer {
     pub fn new(time_ms: u64, latest: LatestTime, started: Stamp, slice_work: u64) -> Timer {
         Timer {
             time_ms,
+            clock_ms: time_ms,
             latest,
             started,
             setup_micros: None,
             slice_work,
             progress: None,
             has_all_memory: false,
+        }
+    }
+
+    /// For a script that reads this state without an entry. As for any read, only the log's time expires keys.
+    pub fn reading(self, store: &Store) -> Timer {
+        Timer {
+            time_ms: store.time_before_expiry(self.time_ms),
+            ..self
         }
     }
 
@@ -97,7 +108,7 @@ impl Timer {
     /// Log time for `TIME`.
     pub fn now_micros(&self) -> u64 {
         let now = self
-            .time_ms
+            .clock_ms
             .saturating_mul(1000)
             .saturating_add(self.elapsed_micros());
         let now = now.max(self.latest.0.load(Relaxed).saturating_add(1));

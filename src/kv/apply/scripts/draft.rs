@@ -164,21 +164,30 @@ impl<'a> Draft<'a> {
     }
 
     /// If the commands have changed nothing, forgets them and returns the store to its previous entry.
-    fn rewind_if_unchanged(&mut self) {
-        if self.writes.is_empty() || self.store.sum() == self.initial_sum && !self.store.has_events() {
+    fn rewind_if_unchanged(&mut self) -> bool {
+        let store = &mut *self.store;
+        if store.sum() == self.initial_sum && !store.has_events() {
             self.writes.clear();
-            (self.store.applied, self.store.time_ms) = (self.store.applied - 1, self.initial_time_ms);
         }
+        // A key that the script found expired must stay so, and only an entry advances the log's time.
+        let is_read = self.writes.is_empty()
+            && (store.time_ms == self.initial_time_ms
+                || store.time_before_expiry(store.time_ms) == store.time_ms);
+        if is_read {
+            (store.applied, store.time_ms) = (store.applied - 1, self.initial_time_ms);
+        }
+        is_read
     }
 
     /// Returns the entry for a script that did not start. It does not use up the token or the sequence number.
     pub(crate) fn reject(mut self, error: Error) -> Write {
-        self.rewind_if_unchanged();
+        let is_read = self.rewind_if_unchanged();
         let reply = encode_reply(&Reply::Error(error));
         Write {
             dedup: None,
             ..self.request.with_effects(Effects {
                 reply,
+                is_read,
                 ..Effects::default()
             })
         }
@@ -186,8 +195,9 @@ impl<'a> Draft<'a> {
 
     /// Returns the write to log in place of the request.
     pub(crate) fn finish(mut self, reply: &Reply) -> Result<Write, Error> {
-        self.rewind_if_unchanged();
+        let is_read = self.rewind_if_unchanged();
         let mut effects = Effects {
+            is_read,
             fingerprint: 0,
             growth: self.store.bytes() as i64 - self.initial_bytes as i64,
             writes: self.writes,
@@ -227,6 +237,12 @@ impl Write {
 }
 
 impl Store {
+    /// The latest time up to `time_ms` at which nothing is due to expire.
+    pub(crate) fn time_before_expiry(&self, time_ms: u64) -> u64 {
+        self.next_expiry()
+            .map_or(time_ms, |at| time_ms.min(at.saturating_sub(1)))
+    }
+
     /// If a write with scripts has already run under its token or sequence number, returns an entry without effects
     /// that gets the cached reply when it is applied.
     pub(crate) fn script_retry(&self, request: &Write, time_ms: u64) -> Option<Write> {

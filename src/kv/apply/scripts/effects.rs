@@ -21,6 +21,7 @@ impl Effects {
             growth: reader.field()?,
             writes: reader.list(write_step)?,
             reply: reader.field()?,
+            is_read: false,
         };
         Ok(effects.into())
     }
@@ -48,11 +49,7 @@ impl Write {
 
     /// Whether these are the effects of a script that left the state as it was, and whose reply need not be cached.
     pub(crate) fn changes_nothing(&self) -> bool {
-        self.dedup.is_none()
-            && self
-                .mutation
-                .effects()
-                .is_some_and(|effects| effects.writes.is_empty())
+        self.dedup.is_none() && self.mutation.effects().is_some_and(|effects| effects.is_read)
     }
 
     /// The reply within a script's effects.
@@ -137,6 +134,7 @@ mod tests {
             growth: 3,
             writes: vec![Mutation::Base(Command::Persist { key: "k".into() })],
             reply: encode_reply(&Reply::Integer(1)),
+            is_read: false,
         };
         let entry = LogEntry::Write(Write::new(effects.into(), None));
         let bytes = Bytes::from_static(b"\x01\x07\x01\x3d\x05\x06\x01\x01\x09\x01k\x03\x01\x03\x02");

@@ -189,3 +189,41 @@ fn a_slow_read_only_script_delays_nothing_and_can_be_killed() {
     world.pass(1100);
     assert_rejected(&answer(&mut late).unwrap(), "time limit");
 }
+
+#[test]
+fn a_lost_reply_is_resent_if_only_other_connections_have_overtaken_it() {
+    let mut world = prepared();
+    let mut inboxes = [eval(POLL), incr()].map(|operation| submit(&mut world, 2, operation));
+    let calls = world.take_calls(2);
+    world.deliver_one_way(&calls[..1]);
+    let _pushed = submit(&mut world, 1, command(&["LPUSH", "jobs", "j"]));
+    world.deliver_one_way(&calls[1..]);
+    world.fail_calls(2, &calls);
+    world.pass(200);
+    assert_eq!(
+        inboxes.each_mut().map(answer),
+        [Some(value("j")), Some(Reply::Integer(2))]
+    );
+}
+
+#[test]
+fn a_key_that_a_script_found_expired_stays_expired() {
+    let mut world = prepared();
+    call(&mut world, 1, command(&["PEXPIRE", "n", "300"]));
+    // Expiry waits for a slow script, and this one renews the key at the time at which it started.
+    let renew = "for _ = 1, 1e6 do end return redis.call('PEXPIRE', 'n', 600)";
+    let mut renewal = submit(&mut world, 1, eval(renew));
+    world.pass(400);
+    assert_eq!(call(&mut world, 2, eval_ro(GET)), value("1"));
+    run_worker(&mut world, 1);
+    assert_eq!(answer(&mut renewal), Some(Reply::Integer(1)));
+
+    (world.now.ticks, world.now.wall_ms) = (world.now.ticks.after(200), world.now.wall_ms + 200);
+    let now = world.now;
+    world.machine(1).tick(now);
+    let before = last_index(&mut world);
+    let mut inbox = submit(&mut world, 1, eval(GET));
+    assert_eq!(last_index(&mut world), before + 1);
+    world.pass(10);
+    assert_eq!(answer(&mut inbox), Some(Reply::Nil));
+}

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::message::{Header, StreamId, StreamResponse};
 use crate::kv::{Code, Reply, Write};
-use crate::node::api::Stamp;
+use crate::node::api::{Answers, Stamp};
 use crate::node::cluster::{check_size, lower_for};
 use crate::node::context::{Context, Host, Local};
 use crate::node::requests::errors::{covered_by_snapshot, never_sent, unconfirmed, unknown};
@@ -43,6 +43,16 @@ pub struct Attempt {
     state: State,
     /// Whether an installed snapshot may contain the write, so that its absence from the log proves nothing.
     is_covered: bool,
+    order: Order,
+}
+
+/// Whether a later request of its connection has overtaken a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Order {
+    Kept,
+    /// One takes effect with an entry that this node has not applied yet.
+    Due,
+    Lost,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,8 +90,6 @@ pub struct Outbound {
     attempts: VecDeque<Attempt>,
     /// The highest position of this stream that was applied here.
     applied_position: Option<u64>,
-    /// The highest position that may have got its reply from the leader without an entry.
-    unlogged_position: Option<u64>,
     /// The last term in which [`Outbound::request_commit_index`] sent a request.
     requested_in: Term,
 }
@@ -96,7 +104,6 @@ impl Outbound {
             next_offset: 0,
             attempts: VecDeque::new(),
             applied_position: None,
-            unlogged_position: None,
             requested_in: Term(0),
         }
     }
@@ -160,6 +167,7 @@ impl Outbound {
             sent_at: cx.now.ticks,
             state: State::Sent,
             is_covered: false,
+            order: Order::Kept,
         });
     }
 
@@ -207,24 +215,64 @@ impl Outbound {
     /// Removes a write that the leader has completed.
     pub fn on_completed(&mut self, number: u64) -> Option<Attempt> {
         let attempt = self.remove(number)?;
-        if attempt.pending.may_skip_log {
-            self.unlogged_position = self.unlogged_position.max(Some(attempt.pending.position));
-        }
+        let order = if attempt.pending.may_skip_log {
+            Order::Lost
+        } else {
+            Order::Due
+        };
+        self.overtake(attempt.pending.position, &attempt.pending.local.answers, order);
         Some(attempt)
     }
 
-    /// The write before the one at `position`, which is about to be applied, if it is a script that has no entry and
-    /// that nothing has overtaken yet.
-    #[inline]
-    pub fn last_skipped_before(&self, position: u64) -> Option<(u64, &Write)> {
-        self.first().filter(|first| first.position < position)?;
+    /// Marks a connection's writes below `position`.
+    fn overtake(&mut self, position: u64, connection: &Answers, order: Order) {
+        let earlier = self
+            .attempts
+            .iter_mut()
+            .take_while(|attempt| attempt.pending.position < position);
+        for attempt in earlier.filter(|attempt| attempt.pending.local.answers.same_channel(connection)) {
+            attempt.order = attempt.order.max(order);
+        }
+    }
+
+    /// Call it before the write at `position` is applied, with the connections whose reads are served then. Earlier
+    /// writes of these connections and of its own have no entry, and cannot be resent. So the scripts among them get
+    /// their reply from `run`, which receives the number of the call, or else keep waiting for the leader's.
+    #[cold]
+    pub fn settle_before<'a>(
+        &mut self,
+        position: u64,
+        readers: impl Iterator<Item = &'a Answers>,
+        mut run: impl FnMut(u64, &Write) -> Option<Reply>,
+    ) {
         let end = self
             .attempts
             .partition_point(|attempt| attempt.pending.position < position);
-        let last = self.attempts.get(end - 1)?;
-        let is_next = Some(last.pending.position) > self.applied_position.max(self.unlogged_position);
-        (last.pending.may_skip_log && is_next && !last.is_covered)
-            .then_some((last.number, &*last.pending.write))
+        let next = self.attempts.get(end).map(|next| &next.pending);
+        if let Some(writer) = next.filter(|next| next.position == position) {
+            self.overtake(position, &writer.local.answers.clone(), Order::Due);
+        }
+        readers.for_each(|reader| self.overtake(position, reader, Order::Due));
+        // The last goes first. If a script keeps waiting for the leader's reply, no earlier one may see a later state.
+        for at in (0..end).rev() {
+            let Some(attempt) = self
+                .attempts
+                .get(at)
+                .filter(|attempt| attempt.order == Order::Due)
+            else {
+                continue;
+            };
+            let pending = &attempt.pending;
+            let may_run = pending.may_skip_log && !attempt.is_covered;
+            match may_run.then(|| run(attempt.number, &pending.write)).flatten() {
+                Some(reply) => {
+                    if let Some(attempt) = self.attempts.remove(at) {
+                        attempt.pending.local.reply(reply);
+                    }
+                }
+                None => self.overtake(pending.position + 1, &pending.local.answers.clone(), Order::Lost),
+            }
+        }
     }
 
     pub fn on_returned(&mut self, number: u64) {
@@ -325,7 +373,9 @@ impl Outbound {
             host.cancel(attempt.number);
             if attempt.is_covered && attempt.state != State::Returned {
                 attempt.pending.local.reply(covered_by_snapshot());
-            } else if Some(attempt.pending.position) < self.applied_position.max(self.unlogged_position) {
+            } else if attempt.order != Order::Kept
+                || !attempt.pending.may_skip_log && Some(attempt.pending.position) < self.applied_position
+            {
                 // The leader skips only writes that it rejects or that change nothing. A retry would be out of order.
                 let text = match attempt.pending.may_skip_log {
                     true => "the leader's reply to this script was lost; nothing was written",

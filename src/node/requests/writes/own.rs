@@ -9,7 +9,7 @@ use super::message::{StreamId, StreamResponse};
 use super::outbound::{Outbound, Pending};
 use super::{ParkedWrites, Proposal, Proposer};
 use crate::kv::{Code, FeatureLevel, OriginTag, Reply, Write};
-use crate::node::api::{Stage, Stages};
+use crate::node::api::{Answers, Stage, Stages};
 use crate::node::cluster::is_held_below;
 use crate::node::context::{Context, Host, Local};
 use crate::node::requests::errors::{never_sent, removed, too_many_parked};
@@ -257,10 +257,23 @@ impl OwnWrites {
         }
     }
 
-    /// See [`Outbound::last_skipped_before`].
+    /// Whether a write that arrived before this position still has no reply.
     #[inline]
-    pub fn last_skipped_before(&self, position: u64) -> Option<(u64, &Write)> {
-        self.stream.as_ref()?.last_skipped_before(position)
+    pub fn has_pending_before(&self, position: u64) -> bool {
+        let first = self.stream.as_ref().and_then(Outbound::first);
+        first.is_some_and(|first| first.position < position)
+    }
+
+    /// See [`Outbound::settle_before`].
+    pub fn settle_before<'a>(
+        &mut self,
+        position: u64,
+        readers: impl Iterator<Item = &'a Answers>,
+        run: impl FnMut(u64, &Write) -> Option<Reply>,
+    ) {
+        if let Some(stream) = &mut self.stream {
+            stream.settle_before(position, readers, run);
+        }
     }
 
     pub fn on_returned(&mut self, attempt: u64) {
