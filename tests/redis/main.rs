@@ -22,6 +22,7 @@ mod keys;
 mod pubsub;
 mod scores;
 mod scripts;
+mod serialization;
 mod server;
 
 use std::collections::BTreeMap;

@@ -489,6 +489,7 @@ mod tests {
             let operands = match spec.name {
                 "COPY" => " 1 2",
                 "LINSERT" => " 1 BEFORE a b",
+                "XRESTORE" => " 1 g CONSUMER c 0",
                 "LMOVE" => " 1 2 LEFT LEFT",
                 "BLMOVE" => " 1 2 LEFT LEFT 0",
                 "LMPOP" => " 1 1 LEFT",

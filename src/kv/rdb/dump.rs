@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 
-use super::encoding;
+use super::dump_stream::put_stream;
 use super::primitives::{BYTE_WORK, put_length, put_string};
 use super::trailer::{TRAILER_BYTES, seal};
+use super::{Clock, encoding};
 use crate::kv::keyspace::Record;
 use crate::kv::types::Collection;
-use crate::kv::{Budget, Code, Error, Text};
+use crate::kv::{Budget, Error, Text};
 
 /// The version of Redis 2.6, which introduced `DUMP`.
 const FIRST_VERSION: u16 = 6;
@@ -22,13 +23,13 @@ const ELEMENT_WORK: usize = 64;
 const FRAME_BYTES: usize = 6 + TRAILER_BYTES;
 
 /// Pays for the payload as a reply, and for most of it before writing anything.
-pub(in crate::kv) fn dump(record: &Record, budget: &mut Budget) -> Result<Bytes, Error> {
+pub(in crate::kv) fn dump(record: &Record, clock: Clock, budget: &mut Budget) -> Result<Bytes, Error> {
     let estimate = FRAME_BYTES + record.bytes();
     budget.output(estimate)?;
     budget.spend(estimate * BYTE_WORK + record.elements() * ELEMENT_WORK)?;
     let mut out = Vec::with_capacity(estimate);
     let version = match record.collection() {
-        Some(collection) => put_collection(&mut out, collection)?,
+        Some(collection) => put_collection(&mut out, collection, clock),
         None => {
             out.push(encoding::STRING);
             put_string(&mut out, &record.string().map(Text::to_bytes).unwrap_or_default());
@@ -42,13 +43,13 @@ pub(in crate::kv) fn dump(record: &Record, budget: &mut Budget) -> Result<Bytes,
 }
 
 /// Returns the RDB version that it needs.
-fn put_collection(out: &mut Vec<u8>, collection: &Collection) -> Result<u16, Error> {
+fn put_collection(out: &mut Vec<u8>, collection: &Collection, clock: Clock) -> u16 {
     let len = collection.len();
     let mut begin = |type_byte| {
         out.push(type_byte);
         put_length(out, len as u64);
     };
-    Ok(match collection {
+    match collection {
         Collection::List(list) => {
             begin(encoding::LIST);
             list.range(0..len).for_each(|element| put_string(out, element));
@@ -75,6 +76,6 @@ fn put_collection(out: &mut Vec<u8>, collection: &Collection) -> Result<u16, Err
             }
             BINARY_SCORES_VERSION
         }
-        Collection::Stream(_) => return Err(Error::new(Code::Err, "DUMP does not support streams")),
-    })
+        Collection::Stream(stream) => put_stream(out, stream, clock),
+    }
 }

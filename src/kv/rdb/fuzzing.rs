@@ -1,6 +1,6 @@
 //! The fuzz target for payloads.
 
-use super::{dump, measure, restore, trailer};
+use super::{Clock, dump, measure, restore, trailer};
 use crate::kv::fuzzing::same_from_snapshot;
 use crate::kv::keyspace::Lifetime;
 use crate::kv::types::value::string_digest;
@@ -9,8 +9,8 @@ use crate::kv::{Budget, DbIndex, FeatureLevel, Store};
 /// Enough for 8,000 elements.
 const WORK: usize = 8 << 20;
 
-/// The input is a version of one byte and a value, to which this adds the checksum. A value that is accepted must have
-/// the size that was measured, and survive a dump and a snapshot.
+/// The input is a version of one byte and a value, to which this adds the checksum. A value that is accepted must be
+/// no larger than was measured, and survive a dump and a snapshot.
 pub fn payloads(data: &[u8]) {
     let Some((&version, body)) = data.split_first() else {
         return;
@@ -21,10 +21,10 @@ pub fn payloads(data: &[u8]) {
         return;
     };
     let db = store.db(DbIndex::ZERO);
-    assert_eq!(size, Ok(db.size(b"k")));
+    assert!(size.is_ok_and(|size| size >= db.size(b"k")));
     let dumped = db
         .get(b"k")
-        .and_then(|record| dump(record, &mut Budget::unlimited()).ok());
+        .and_then(|record| dump(record, Clock::of(&store), &mut Budget::unlimited()).ok());
     let again = dumped.and_then(|payload| restored(&payload, &mut Budget::unlimited()));
     assert_eq!(
         again.and_then(|again| content_digest(&again, b"k")),
@@ -34,7 +34,8 @@ pub fn payloads(data: &[u8]) {
 }
 
 fn restored(payload: &[u8], budget: &mut Budget) -> Option<Store> {
-    let (value, mut store) = (restore(payload, budget).ok()?, Store::new());
+    let mut store = Store::new();
+    let value = restore(payload, Clock::of(&store), budget).ok()?;
     store.settings.level = FeatureLevel::LATEST;
     store.begin_entry(1, 0);
     store

@@ -13,16 +13,21 @@
 //! The crates for this format and for LZF panic on bad input, or allocate whatever length it declares.
 
 mod dump;
+mod dump_stream;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod fuzzing;
 mod lzf;
 mod packed;
 pub(super) mod primitives;
 mod read;
+mod read_stream;
 mod restore;
 pub(super) mod trailer;
 
-use crate::kv::{Budget, Code, Error, Score};
+use std::borrow::Cow;
+
+use crate::kv::types::stream::{Counters, StreamId};
+use crate::kv::{Budget, Code, Error, Score, Store};
 
 pub(super) use dump::dump;
 pub(super) use restore::{measure, restore};
@@ -42,14 +47,19 @@ mod encoding {
     pub(super) const ZSET_ZIPLIST: u8 = 12;
     pub(super) const HASH_ZIPLIST: u8 = 13;
     pub(super) const LIST_QUICKLIST: u8 = 14;
+    pub(super) const STREAM: u8 = 15;
     pub(super) const HASH_LISTPACK: u8 = 16;
     pub(super) const ZSET_LISTPACK: u8 = 17;
     pub(super) const LIST_QUICKLIST_2: u8 = 18;
+    pub(super) const STREAM_2: u8 = 19;
     pub(super) const SET_LISTPACK: u8 = 20;
+    pub(super) const STREAM_3: u8 = 21;
     /// In Redis, this is a format of the release candidates of 7.4.
     pub(super) const VALKEY_HASH_EXPIRIES: u8 = 22;
     pub(super) const HASH_EXPIRIES: u8 = 24;
     pub(super) const HASH_LISTPACK_EXPIRIES: u8 = 25;
+    pub(super) const STREAM_4: u8 = 26;
+    pub(super) const STREAM_5: u8 = 27;
 }
 
 /// A part of a value. Times are Unix times in milliseconds.
@@ -61,6 +71,39 @@ enum Item<'a> {
     ScoredMember(&'a [u8], Score),
     /// A name, a value and an expiry.
     Field(&'a [u8], &'a [u8], Option<i64>),
+    Entry(StreamId, &'a [EntryField<'a>]),
+    /// It follows a stream's entries.
+    Counters(Counters),
+    /// A name, the last delivered ID and the number of entries read.
+    Group(&'a [u8], StreamId, Option<u64>),
+    /// A group, a name, and the times at which it was last seen and active.
+    Consumer(&'a [u8], &'a [u8], i64, Option<i64>),
+    /// A group, a consumer, an ID, and the time and the number of its deliveries.
+    Pending(&'a [u8], &'a [u8], StreamId, (i64, u64)),
+}
+
+/// A name and a value.
+type EntryField<'a> = (Cow<'a, [u8]>, Cow<'a, [u8]>);
+
+/// Converts between the log time of a store and the Unix time of a payload.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Clock {
+    offset_ms: i64,
+}
+
+impl Clock {
+    pub(super) fn of(store: &Store) -> Clock {
+        let offset_ms = store.clock_offset_ms();
+        Clock { offset_ms }
+    }
+
+    fn log_ms(self, unix_ms: i64) -> u64 {
+        unix_ms.saturating_sub(self.offset_ms).max(0).cast_unsigned()
+    }
+
+    fn unix_ms(self, log_ms: u64) -> i64 {
+        self.offset_ms.saturating_add_unsigned(log_ms).max(0)
+    }
 }
 
 /// Receives the items of a value in order, and pays for them.

@@ -10,7 +10,7 @@
 
 use std::borrow::Cow;
 
-use super::primitives::{Input, decimal};
+use super::primitives::{Input, decimal, put_length};
 use super::{bad, ensure};
 use crate::kv::Error;
 
@@ -104,6 +104,69 @@ impl<'a> Packed<'a> {
 
     pub(super) fn text(&mut self) -> Result<Cow<'a, [u8]>, Error> {
         self.element().map(Element::text)
+    }
+
+    pub(super) fn integer(&mut self) -> Result<i64, Error> {
+        match self.element()? {
+            Element::Integer(number) => Ok(number),
+            Element::String(_) => Err(bad("a packed element is not a number")),
+        }
+    }
+}
+
+/// The elements of a listpack that is being written.
+#[derive(Debug, Default)]
+pub(super) struct ListpackWriter {
+    elements: Vec<u8>,
+    len: usize,
+}
+
+impl ListpackWriter {
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.elements.len()
+    }
+
+    pub(super) fn integer(&mut self, number: i64) {
+        match i16::try_from(number) {
+            Ok(0..=0x7f) => self.push(&[number as u8], &[]),
+            Ok(short) => self.push(&[0xf1], &short.to_le_bytes()),
+            Err(_) => self.push(&[0xf4], &number.to_le_bytes()),
+        }
+    }
+
+    pub(super) fn string(&mut self, string: &[u8]) {
+        match string.len() {
+            length @ 0..0x40 => self.push(&[0x80 | length as u8], string),
+            length @ 0x40..0x1000 => self.push(&(0xe000 | length as u16).to_be_bytes(), string),
+            length => self.push(&[&[0xf0][..], &(length as u32).to_le_bytes()].concat(), string),
+        }
+    }
+
+    fn push(&mut self, head: &[u8], content: &[u8]) {
+        self.elements.extend_from_slice(head);
+        self.elements.extend_from_slice(content);
+        let length = head.len() + content.len();
+        // With the padding of Redis 7: see `Packed::element`.
+        let groups = back_length_groups(if length > 0x7f { length + 1 } else { length });
+        let group = |at: u32| ((length >> (7 * at)) as u8 & 0x7f) | if at + 1 < groups { 0x80 } else { 0 };
+        self.elements.extend((0..groups).rev().map(group));
+        self.len += 1;
+    }
+
+    /// Writes these elements and then those of `rest`, as the string that holds their listpack.
+    pub(super) fn put_with(&self, rest: &ListpackWriter, out: &mut Vec<u8>) {
+        const FRAME_BYTES: usize = 7;
+        let bytes = FRAME_BYTES + self.bytes() + rest.bytes();
+        put_length(out, bytes as u64);
+        out.extend((bytes as u32).to_le_bytes());
+        out.extend(u16::try_from(self.len + rest.len).unwrap_or(MANY).to_le_bytes());
+        out.extend_from_slice(&self.elements);
+        out.extend_from_slice(&rest.elements);
+        out.push(END);
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::packed::{Container, Element, Packed};
 use super::primitives::Reader;
+use super::read_stream::stream;
 use super::trailer::VALKEY_VERSION;
 use super::{Item, Sink, bad, encoding, ensure};
 use crate::kv::{Error, Score};
@@ -31,6 +32,8 @@ pub(super) fn value(reader: &mut Reader, type_byte: u8, version: u16, sink: Sink
         encoding::VALKEY_HASH_EXPIRIES if is_valkey => valkey_hash_with_expiries(reader, sink),
         encoding::HASH_EXPIRIES if !is_valkey => hash_with_expiries(reader, sink),
         encoding::HASH_LISTPACK_EXPIRIES if !is_valkey => packed_hash_with_expiries(reader, sink),
+        encoding::STREAM | encoding::STREAM_2 | encoding::STREAM_3 => stream(reader, type_byte, sink),
+        encoding::STREAM_4 | encoding::STREAM_5 if !is_valkey => stream(reader, type_byte, sink),
         encoding::MODULE_PRERELEASE | encoding::MODULE => Err(bad("values of modules are not supported")),
         _ => Err(bad(&format!("RDB type {type_byte} is not supported"))),
     }

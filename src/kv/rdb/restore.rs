@@ -4,13 +4,14 @@ use bytes::Bytes;
 use triomphe::Arc;
 
 use super::primitives::{BYTE_WORK, Reader};
-use super::{Item, Sink, bad, ensure, read, trailer};
+use super::{Clock, Item, Sink, bad, ensure, read, trailer};
+use crate::kv::types::stream::{CONSUMER_BYTES, DELIVERY_BYTES, GROUP_BYTES, Group, STREAM_BYTES, Stream};
 use crate::kv::types::value::{Structured, Value};
 use crate::kv::types::{Collection, ELEMENT_BYTES};
 use crate::kv::{Budget, Code, Error, Score, ValueType};
 
-/// Returns the size of the value for `max_memory`, without building it. It pays as much as [`restore`], and fails in
-/// the same way, except that it notices no duplicates.
+/// Returns the size of the value for `max_memory`, without building it; for a stream, an upper bound. It pays as much
+/// as [`restore`], and fails in the same way, except that it does not compare items with each other.
 pub(in crate::kv) fn measure(payload: &[u8], budget: &mut Budget) -> Result<usize, Error> {
     let mut bytes = 0;
     read_payload(payload, budget, &mut |item, budget| {
@@ -19,7 +20,7 @@ pub(in crate::kv) fn measure(payload: &[u8], budget: &mut Budget) -> Result<usiz
     Ok(bytes)
 }
 
-pub(in crate::kv) fn restore(payload: &[u8], budget: &mut Budget) -> Result<Value, Error> {
+pub(in crate::kv) fn restore(payload: &[u8], clock: Clock, budget: &mut Budget) -> Result<Value, Error> {
     let (mut string, mut collection) = (Bytes::new(), None);
     read_payload(payload, budget, &mut |item, budget| {
         item.pay(budget)?;
@@ -30,7 +31,7 @@ pub(in crate::kv) fn restore(payload: &[u8], budget: &mut Budget) -> Result<Valu
         }
         collection
             .as_mut()
-            .map_or(Ok(()), |collection| add(collection, &item))
+            .map_or(Ok(()), |collection| add(collection, &item, clock))
     })?;
     Ok(match collection {
         Some(collection) => Value::Structured(Structured::Collection(Arc::new(collection))),
@@ -60,6 +61,7 @@ impl Item<'_> {
             Item::SetMember(_) => ValueType::Set,
             Item::ScoredMember(..) => ValueType::SortedSet,
             Item::Field(..) => ValueType::Hash,
+            _ => ValueType::Stream,
         }
     }
 
@@ -71,6 +73,14 @@ impl Item<'_> {
             | Item::SetMember(name)
             | Item::ScoredMember(name, _) => budget.insert(name, &[]),
             Item::Field(name, value, _) => budget.insert(name, value),
+            Item::Entry(_, fields) => fields
+                .iter()
+                .try_for_each(|(name, value)| budget.insert(name, value)),
+            Item::Counters(_) => Ok(()),
+            Item::Group(name, ..) => budget.insert(name, &[]),
+            Item::Consumer(group, name, ..) | Item::Pending(group, name, ..) => {
+                budget.lookups(1).and(budget.spend(group.len() + name.len()))
+            }
         }
     }
 
@@ -81,11 +91,25 @@ impl Item<'_> {
             Item::ListElement(element) | Item::SetMember(element) => ELEMENT_BYTES + element.len(),
             Item::ScoredMember(member, _) => ELEMENT_BYTES + member.len() + Score::BYTES,
             Item::Field(name, value, _) => ELEMENT_BYTES + name.len() + value.len(),
+            Item::Entry(_, fields) => {
+                let encoded = |string: &[u8]| string.len() + 1 + (string.len() / 128).min(3);
+                let bytes: usize = fields
+                    .iter()
+                    .map(|(name, value)| encoded(name) + encoded(value))
+                    .sum();
+                // Its ID and length, and its share of a node, which two long entries or a hundred short ones fill.
+                32 + bytes + bytes / 16
+            }
+            // With the last node, which need not be full.
+            Item::Counters(_) => STREAM_BYTES + 128,
+            Item::Group(name, ..) => GROUP_BYTES + name.len(),
+            Item::Consumer(_, name, ..) => CONSUMER_BYTES + name.len(),
+            Item::Pending(..) => DELIVERY_BYTES,
         }
     }
 }
 
-fn add(collection: &mut Collection, item: &Item<'_>) -> Result<(), Error> {
+fn add(collection: &mut Collection, item: &Item<'_>, clock: Clock) -> Result<(), Error> {
     let is_new = match (collection, item) {
         (Collection::List(list), Item::ListElement(element)) => {
             let end = list.len();
@@ -95,8 +119,31 @@ fn add(collection: &mut Collection, item: &Item<'_>) -> Result<(), Error> {
         (Collection::Set(set), Item::SetMember(member)) => set.insert(member, &[]),
         (Collection::SortedSet(set), Item::ScoredMember(member, score)) => set.insert(member, *score),
         (Collection::Hash(hash), Item::Field(name, value, None)) => hash.insert(name, value),
+        (Collection::Stream(stream), _) => return add_to_stream(stream, item, clock),
         (_, Item::Field(.., Some(_))) => return Err(bad("hash fields with a TTL are not supported")),
         _ => return Err(bad("the value has several types")),
     };
     ensure(is_new, "a member or field occurs twice")
+}
+
+fn add_to_stream(stream: &mut Stream, item: &Item<'_>, clock: Clock) -> Result<(), Error> {
+    let is_new = match *item {
+        Item::Entry(id, fields) => {
+            return ensure(stream.append(id, fields), "an entry is out of order or too large");
+        }
+        Item::Counters(counters) => {
+            return ensure(stream.set_counters(counters), "an entry is above the last ID");
+        }
+        Item::Group(name, last_id, entries_read) => {
+            Some(stream.put_group(name, Group::new(last_id, entries_read)))
+        }
+        Item::Consumer(group, name, seen, active) => stream.edit_group(group, |group| {
+            group.put_consumer(name, clock.log_ms(seen), active.map(|time| clock.log_ms(time)))
+        }),
+        Item::Pending(group, consumer, id, (time, count)) => stream.edit_group(group, |group| {
+            group.assign(id, consumer, clock.log_ms(time), count)
+        }),
+        _ => None,
+    };
+    ensure(is_new == Some(true), "a group or consumer occurs twice")
 }

@@ -4,9 +4,10 @@ use bytes::Bytes;
 use support::collection_commands::Generator;
 
 use super::collections::{apply, run, store_with};
+use crate::base::rng::Rng;
 use crate::kv::rdb::fuzzing::content_digest;
 use crate::kv::rdb::trailer::seal;
-use crate::kv::{DbIndex, Expansion, LogEntry, Mutation, Pace, Reply, Statement, Store, Write};
+use crate::kv::{DbIndex, Expansion, LogEntry, Mutation, Pace, Reply, Statement, Store, ValueType, Write};
 
 fn unhex(text: &str) -> Vec<u8> {
     let digits = text.replace(' ', "");
@@ -38,11 +39,9 @@ fn restore(store: &mut Store, key: &str, payload: &Bytes) -> Reply {
     let reply = apply(store, &write);
     let replayed = replica.replay(store.applied(), LogEntry::Write(write).encode(0));
     assert_eq!((replayed.as_ref(), replica.hash()), (Ok(&reply), store.hash()));
-    if reply == Reply::Ok {
-        assert_eq!(
-            growth as usize,
-            key.len() + store.db(DbIndex::ZERO).size(key.as_bytes())
-        );
+    if let (Reply::Ok, Some(record)) = (&reply, store.db(DbIndex::ZERO).get(key.as_bytes())) {
+        let excess = growth as usize - key.len() - record.bytes();
+        assert!(excess == 0 || record.kind() == ValueType::Stream);
     }
     reply
 }
@@ -136,6 +135,48 @@ fn every_value_survives_a_dump() {
 }
 
 #[test]
+fn every_stream_survives_a_dump_whatever_the_clock_offset() {
+    for seed in 0..20 {
+        let (rng, mut store) = (&mut Rng::new(seed), store_with("XADD k MAXLEN 0 0-1 f v"));
+        store.settings.clock_offset_ms = 1 << 40;
+        for n in 1..=rng.below(250) {
+            let (id, value) = (1 + rng.below(n), "v".repeat(1 << rng.below(1 + seed % 14)));
+            let line = match rng.below(8 + seed % 8) {
+                0..6 => format!("XADD k {n}-{} f {value}", rng.next_u64() >> rng.below(64)),
+                6..8 => format!("XADD k {n} {value} {n} f {value}"),
+                8 => format!("XDEL k {id}"),
+                9 => format!("XGROUP CREATE k g{} 0", id % 2),
+                10 => format!("XREADGROUP GROUP g0 c{} COUNT 3 STREAMS k >", id % 3),
+                11 => format!("XRESTORE k g1 PENDING {id} c{} {} {n}", id % 3, (1 << 40) + n),
+                12 => format!("XACK k g0 {id}"),
+                _ => format!("XGROUP CREATECONSUMER k g0 c{id}"),
+            };
+            run(&mut store, &line);
+        }
+        let Reply::Value(payload) = run(&mut store, "DUMP k") else {
+            panic!("seed {seed}")
+        };
+        assert_eq!(restore(&mut store, "copy", &payload), Reply::Ok, "seed {seed}");
+        assert!(
+            run(&mut store, "DUMP copy") == Reply::Value(payload),
+            "seed {seed}"
+        );
+        for read in [
+            "XRANGE @ - +",
+            "XINFO GROUPS @",
+            "XINFO CONSUMERS @ g0",
+            "XPENDING @ g1 - + 999",
+        ] {
+            let [original, copy] = ["k", "copy"].map(|key| run(&mut store, &read.replace('@', key)));
+            assert!(
+                original == copy || matches!(original, Reply::Error(_)),
+                "seed {seed}: {read}"
+            );
+        }
+    }
+}
+
+#[test]
 fn a_malformed_payload_names_its_fault_and_changes_nothing() {
     let mut store = store_with("SET k old");
     for (body, cause) in [
@@ -165,6 +206,17 @@ fn a_malformed_payload_names_its_fault_and_changes_nothing() {
         ("11 0e 0e000000 0200 0101 836e616e04 ff", "not a number"),
         ("05 02 0161 0000000000000000 0161 000000000000f03f", "twice"),
         ("18 ffffffffffffff7f 01 02 0161 0162", "invalid expiry"),
+        ("0f 00 01 0000 00", "length of a stream"),
+        ("0f 01 00 00", "ID of a stream node"),
+        ("0f 00 00 0000 02 0167 0000 00 00 0167 0000 00 00", "twice"),
+        (
+            &format!("0f 00 00 0000 01 0167 0000 01 {:048} 01 00", 1),
+            "has no consumer",
+        ),
+        (
+            &format!("0f 00 00 0000 01 0167 0000 00 01 0163 {:016} 01 {:032}", 1, 1),
+            "unknown pending",
+        ),
         ("07 00", "modules"),
         ("1c 00", "type 28"),
     ] {

@@ -8,7 +8,8 @@ use crate::kv::commands::generic::expiry::positive_moment;
 use crate::kv::commands::generic::keys::notify_if_replaced;
 use crate::kv::commands::prelude::*;
 use crate::kv::ops::budget::WorkLimit;
-use crate::kv::{Budget, Expansion, Moment, rdb};
+use crate::kv::rdb::{self, Clock};
+use crate::kv::{Budget, Expansion, Moment};
 
 /// What the parser may spend on measuring a payload: in all, and per byte, so that a pipeline cannot multiply it.
 const PARSER_WORK: usize = 4 << 20;
@@ -48,7 +49,7 @@ operations! {
 impl CollectionRead for Dump {
     fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         match db.get(&self.key) {
-            Some(record) => rdb::dump(record, budget).map(Reply::Value),
+            Some(record) => rdb::dump(record, Clock::of(db.store()), budget).map(Reply::Value),
             None => Ok(Reply::Nil),
         }
     }
@@ -167,7 +168,9 @@ impl RestoreKey {
             .map(|at| db.read().resolve(at).ok_or_else(invalid_time));
         let at_ms = at_ms.transpose()?;
         let value = match &self.payload {
-            Payload::Unmeasured(payload) | Payload::Measured((_, payload)) => rdb::restore(payload, budget)?,
+            Payload::Unmeasured(payload) | Payload::Measured((_, payload)) => {
+                rdb::restore(payload, Clock::of(db.read().store()), budget)?
+            }
             Payload::Invalid(text) => {
                 return Err(Error::custom(format!("ERR {}", String::from_utf8_lossy(text))));
             }

@@ -15,6 +15,7 @@ pub(super) mod info;
 pub(super) mod pending;
 pub(super) mod reading;
 mod replies;
+pub(super) mod restoring;
 
 /// The items that the commands on streams need.
 mod prelude {
