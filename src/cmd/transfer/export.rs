@@ -13,6 +13,7 @@ use clap::Args;
 use indicatif::ProgressBar;
 
 use super::jsonl;
+use super::library::{self, and_libraries};
 use super::record::Record;
 use super::scan::scan;
 use super::server::{Cluster, Server, Unavailable, databases_with_keys};
@@ -24,8 +25,8 @@ use crate::kv::DATABASES_DEFAULT;
 /// Arguments of `raftline export`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The export has every key's database, type, value and expiry. Writes continue while it runs, so it is not a
-point-in-time copy; `raftline backup` makes one.
+The export has every key's database, type, value and expiry, and the function libraries. Writes continue while it
+runs, so it is not a point-in-time copy; `raftline backup` makes one.
 FILE is replaced only once the export is complete.
 
 Examples:
@@ -54,9 +55,9 @@ pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let stream = File::create(path).with_context(|| format!("cannot open {}", path.display()));
         stream.and_then(|stream| export(&mut cluster, arguments, stream))
     } else {
-        let count = replace(path, |file| export(&mut cluster, arguments, file));
-        let count = count.with_context(|| format!("cannot export to {}", path.display()))?;
-        return tell(format_args!("{}: {}", path.display(), keys(count)));
+        let summary = replace(path, |file| export(&mut cluster, arguments, file));
+        let summary = summary.with_context(|| format!("cannot export to {}", path.display()))?;
+        return tell(format_args!("{}: {summary}", path.display()));
     };
     match streamed {
         Err(error) if error.downcast_ref().map(io::Error::kind) != Some(io::ErrorKind::BrokenPipe) => {
@@ -67,7 +68,7 @@ pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// Writes a private temporary file, and renames it once it is durable.
-fn replace(path: &Path, write: impl FnOnce(File) -> Result<u64>) -> Result<u64> {
+fn replace(path: &Path, write: impl FnOnce(File) -> Result<String>) -> Result<String> {
     let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
     let mut temporary = path.clone().into_os_string();
     temporary.push(format!(".{}.tmp", std::process::id()));
@@ -76,11 +77,11 @@ fn replace(path: &Path, write: impl FnOnce(File) -> Result<u64>) -> Result<u64> 
         .create_new(true)
         .mode(0o600)
         .open(&temporary)?;
-    let result = write(file.try_clone()?).and_then(|count| {
+    let result = write(file.try_clone()?).and_then(|summary| {
         file.sync_all()?;
         fs::rename(&temporary, &path)?;
         File::open(path.parent().unwrap_or(&path))?.sync_all()?;
-        Ok(count)
+        Ok(summary)
     });
     if result.is_err() {
         fs::remove_file(&temporary).ok();
@@ -88,8 +89,8 @@ fn replace(path: &Path, write: impl FnOnce(File) -> Result<u64>) -> Result<u64> 
     result
 }
 
-/// Returns the number of keys.
-fn export(cluster: &mut Cluster, arguments: &Arguments, out: impl Write + IsTerminal) -> Result<u64> {
+/// Returns a summary of what it wrote.
+fn export(cluster: &mut Cluster, arguments: &Arguments, out: impl Write + IsTerminal) -> Result<String> {
     let prefix = arguments.prefix.as_deref().unwrap_or_default().as_bytes();
     cluster.call(&request!["READ", "quorum"])?;
     let counter = if out.is_terminal() {
@@ -116,6 +117,15 @@ fn export(cluster: &mut Cluster, arguments: &Arguments, out: impl Write + IsTerm
                 .try_for_each(|chunk| jsonl::write(chunk, &mut out))?)
         })
     })?;
+    let mut libraries = library::read_all(cluster)?;
+    if !prefix.is_empty() || arguments.database.db.is_some() {
+        for skipped in libraries.drain(..) {
+            library::report_skipped(&skipped, "only an export without --prefix and --db has it");
+        }
+    }
+    libraries
+        .iter()
+        .try_for_each(|library| jsonl::write_library(library, &mut out))?;
     out.flush()?;
     let count = counter.position();
     counter.finish_and_clear();
@@ -125,7 +135,7 @@ fn export(cluster: &mut Cluster, arguments: &Arguments, out: impl Write + IsTerm
         ));
     }
     tally.report();
-    Ok(count)
+    Ok(keys(count) + &and_libraries(libraries.len()))
 }
 
 /// Selects and visits the database `only`, or else each one that the user may use.

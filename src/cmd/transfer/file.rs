@@ -1,6 +1,6 @@
 //! Reads and validates an input file in any of the supported formats.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufRead, BufReader, Read, Seek};
@@ -12,9 +12,11 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
+use super::jsonl::Parsed;
+use super::library::Library;
 use super::record::{Record, quoted};
 use super::tally::Tally;
-use super::{foreign, jsonl};
+use super::{foreign, jsonl, stream};
 use crate::base::sizes::VALUE_MAX_BYTES;
 use crate::client::line::BYTE_ORDER_MARK;
 use crate::kv::{SizeLimits, ValueType};
@@ -56,13 +58,14 @@ fn spool(mut input: impl Read) -> Result<File> {
     copy().with_context(|| format!("cannot copy it to {}", path.display()))
 }
 
-/// Passes every record to `sink`, from the start of the input. Stops at the first invalid one.
+/// Passes every record to `sink`, from the start of the input. Stops at the first invalid one. Returns the
+/// function libraries.
 pub(super) fn read(
     mut input: impl Read + Seek,
     format: Option<Format>,
     tally: &mut Tally,
     mut sink: impl FnMut(Record) -> Result<()>,
-) -> Result<()> {
+) -> Result<Vec<Library>> {
     input.rewind()?;
     let mut input = BufReader::with_capacity(64 << 10, input);
     if input.fill_buf()?.starts_with(BYTE_ORDER_MARK) {
@@ -87,7 +90,7 @@ pub(super) fn read(
             .with_context(|| format!("entry {number}"))?;
         sink(record)?;
     }
-    Ok(())
+    Ok(Vec::new())
 }
 
 fn detect(head: &[u8]) -> Result<Format> {
@@ -106,7 +109,7 @@ fn detect(head: &[u8]) -> Result<Format> {
     })
 }
 
-fn read_lines(mut input: impl BufRead, mut sink: impl FnMut(Record) -> Result<()>) -> Result<()> {
+fn read_lines(mut input: impl BufRead, mut sink: impl FnMut(Record) -> Result<()>) -> Result<Vec<Library>> {
     let (mut checker, mut buffer) = (Checker::new("line"), Vec::new());
     for number in 1.. {
         buffer.clear();
@@ -132,9 +135,13 @@ fn read_lines(mut input: impl BufRead, mut sink: impl FnMut(Record) -> Result<()
         );
         if !line.is_empty() {
             let location = || format!("line {number}");
-            let record = jsonl::parse(line).with_context(location)?;
-            checker.check(&record, number).with_context(location)?;
-            sink(record)?;
+            match jsonl::parse(line).with_context(location)? {
+                Parsed::Record(record) => {
+                    checker.check(&record, number).with_context(location)?;
+                    sink(record)?;
+                }
+                Parsed::Library(library) => checker.add_library(library).with_context(location)?,
+            }
         }
     }
     match checker.unfinished {
@@ -142,7 +149,7 @@ fn read_lines(mut input: impl BufRead, mut sink: impl FnMut(Record) -> Result<()
             "the input is truncated: the last line of {} has \"more\"",
             quoted(&key)
         ),
-        None => Ok(()),
+        None => Ok(checker.libraries.into_values().collect()),
     }
 }
 
@@ -153,6 +160,8 @@ struct Checker {
     /// The position of each key, by its hash.
     seen: HashMap<u128, u64>,
     unfinished: Option<(Bytes, u32, ValueType, Option<u64>, bool)>,
+    stream: stream::Checker,
+    libraries: BTreeMap<Bytes, Library>,
 }
 
 impl Checker {
@@ -161,6 +170,15 @@ impl Checker {
             unit,
             seen: HashMap::new(),
             unfinished: None,
+            stream: stream::Checker::default(),
+            libraries: BTreeMap::new(),
+        }
+    }
+
+    fn add_library(&mut self, library: Library) -> Result<()> {
+        match self.libraries.insert(library.name.clone(), library) {
+            Some(first) => bail!("the library {} occurs twice", quoted(&first.name)),
+            None => Ok(()),
         }
     }
 
@@ -182,6 +200,10 @@ impl Checker {
             );
         } else if let Some(first) = self.seen.insert(hash, position) {
             bail!("the key {} is also in {} {first}", quoted(&record.key), self.unit);
+        }
+        record.parts.iter().try_for_each(|part| self.stream.check(part))?;
+        if !record.more {
+            self.stream = stream::Checker::default();
         }
         self.unfinished = record.more.then_some(identity);
         Ok(())

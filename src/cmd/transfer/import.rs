@@ -11,6 +11,7 @@ use bytes::Bytes;
 use clap::Args;
 
 use super::file::{self, Format};
+use super::library::{self, Library, and_libraries};
 use super::loader::{Loader, Policy};
 use super::record::Record;
 use super::redis::{Redis, Url};
@@ -66,6 +67,7 @@ enum Source {
     File {
         file: File,
         records: u64,
+        has_libraries: bool,
         /// The size and key of the largest request.
         largest: (usize, Bytes),
     },
@@ -122,7 +124,11 @@ pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (source, routes) = open(arguments)?;
     // A command that fails at the start of a pipeline leaves the same input as an empty export.
     let note = match source {
-        Source::File { records: 0, .. } => "; the input has none",
+        Source::File {
+            records: 0,
+            has_libraries: false,
+            ..
+        } => "; the input has none",
         _ => "",
     };
     let policy = Policy {
@@ -139,16 +145,27 @@ pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
         .and_then(|()| Loader::new(cluster, policy))
         .context("nothing was imported")?;
     let mut tally = Tally::default();
-    let result = copy(source, &routes, arguments.format, &mut loader, &mut tally);
+    let result =
+        copy(source, &routes, arguments.format, &mut loader, &mut tally).and_then(|mut libraries| {
+            if arguments.database.db.is_some() {
+                for skipped in libraries.drain(..) {
+                    library::report_skipped(&skipped, "only an import without --db has it");
+                }
+            }
+            loader.load_libraries(&libraries)
+        });
     tally.report();
     let imported = keys(loader.close());
-    result.with_context(|| format!("the import stopped after {imported}"))?;
+    let libraries = result.with_context(|| format!("the import stopped after {imported}"))?;
     let verb = if arguments.dry_run {
         "would import"
     } else {
         "imported"
     };
-    tell(format_args!("{verb} {imported}{note}"))
+    tell(format_args!(
+        "{verb} {imported}{}{note}",
+        and_libraries(libraries)
+    ))
 }
 
 fn open(arguments: &Arguments) -> Result<(Source, Routes), Failure> {
@@ -192,7 +209,7 @@ fn validate(path: &Path, arguments: &Arguments) -> anyhow::Result<(Source, Route
     let file = file::open(path)?;
     let bar = progress::bar("validating", file.metadata()?.len());
     let (mut records, mut largest) = (0, (0, Bytes::new()));
-    file::read(bar.wrap_read(&file), format, &mut Tally::default(), |record| {
+    let libraries = file::read(bar.wrap_read(&file), format, &mut Tally::default(), |record| {
         records += 1;
         databases.insert(record.database);
         for chunk in record.into_requests(0, SizeLimits::LATEST) {
@@ -205,19 +222,21 @@ fn validate(path: &Path, arguments: &Arguments) -> anyhow::Result<(Source, Route
     let source = Source::File {
         file,
         records,
+        has_libraries: !libraries.is_empty(),
         largest,
     };
     Ok((source, routes(databases, arguments.database.db)))
 }
 
+/// Copies the keys, and returns the function libraries.
 fn copy(
     source: Source,
     routes: &Routes,
     format: Option<Format>,
     loader: &mut Loader,
     tally: &mut Tally,
-) -> anyhow::Result<()> {
-    match source {
+) -> anyhow::Result<Vec<Library>> {
+    let libraries = match source {
         Source::File { file, records, .. } => {
             let bar = progress::bar("importing", records);
             file::read(file, format, tally, |record| {
@@ -229,7 +248,7 @@ fn copy(
                         Ok(())
                     }
                 }
-            })?;
+            })?
         }
         Source::Redis { mut redis, .. } => {
             let counter = progress::key_counter("importing");
@@ -240,7 +259,8 @@ fn copy(
                     loader.load(Record { database, ..record })
                 })?;
             }
+            library::read_all(redis.as_mut())?
         }
-    }
-    loader.flush()
+    };
+    loader.flush().map(|()| libraries)
 }

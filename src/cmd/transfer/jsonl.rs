@@ -9,13 +9,45 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::library::Library;
 use super::record::{Record, quoted};
 use crate::kv::{Score, ValueType};
 
 /// A smaller number is a TTL or a time in seconds, and its key would be dropped as expired.
 const EXPIRY_MIN_MS: u64 = 100_000_000_000;
 
-#[derive(Serialize, Deserialize)]
+/// The latest expiry of a hash field, as in Redis.
+const FIELD_EXPIRY_MAX_MS: u64 = (1 << 48) - 1;
+
+/// The type of a line whose key is the name of a function library, and whose value is its code.
+const LIBRARY: &str = "library";
+
+/// The content of a line.
+pub(super) enum Parsed {
+    Record(Record),
+    Library(Library),
+}
+
+/// Bytes, as a JSON string or as base64.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Value", into = "Value")]
+pub(super) struct Binary(pub Bytes);
+
+impl TryFrom<Value> for Binary {
+    type Error = anyhow::Error;
+
+    fn try_from(value: Value) -> Result<Binary> {
+        decode(value).map(Binary)
+    }
+}
+
+impl From<Binary> for Value {
+    fn from(binary: Binary) -> Value {
+        encode(&binary.0)
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line {
     /// Omitted for database 0. A reader that does not know databases rejects the field, and so misplaces no key.
@@ -35,20 +67,43 @@ struct Line {
 
 pub(super) fn write(record: &Record, out: &mut impl Write) -> io::Result<()> {
     let array = |items: &[Bytes]| items.iter().map(encode).collect::<Value>();
+    let field = |pair: &[Bytes]| {
+        let expiry = pair.first().and_then(|name| record.field_expiries.get(name));
+        pair.iter()
+            .map(encode)
+            .chain(expiry.map(|time| Value::from(*time)))
+            .collect::<Value>()
+    };
     let line = Line {
         db: (record.database != 0).then_some(record.database),
         key: encode(&record.key),
         kind: Some(record.kind.name().into()),
         value: match record.kind {
             ValueType::String => record.items.first().map(encode).unwrap_or_default(),
-            ValueType::List | ValueType::Set | ValueType::Stream => array(&record.items),
-            ValueType::Hash | ValueType::SortedSet => record.items.chunks(2).map(array).collect(),
+            ValueType::List | ValueType::Set => array(&record.items),
+            ValueType::Hash => record.items.chunks(2).map(field).collect(),
+            ValueType::SortedSet => record.items.chunks(2).map(array).collect(),
+            ValueType::Stream => serde_json::to_value(&record.parts)?,
         },
         expires_at_ms: record.expires_at_ms,
         leased: record.leased,
         more: record.more,
     };
-    serde_json::to_writer(&mut *out, &line)?;
+    write_line(&line, out)
+}
+
+pub(super) fn write_library(library: &Library, out: &mut impl Write) -> io::Result<()> {
+    let line = Line {
+        key: encode(&library.name),
+        kind: Some(LIBRARY.into()),
+        value: encode(&library.code),
+        ..Line::default()
+    };
+    write_line(&line, out)
+}
+
+fn write_line(line: &Line, out: &mut impl Write) -> io::Result<()> {
+    serde_json::to_writer(&mut *out, line)?;
     out.write_all(b"\n")
 }
 
@@ -59,7 +114,7 @@ fn encode(bytes: &Bytes) -> Value {
     )
 }
 
-pub(super) fn parse(line: &[u8]) -> Result<Record> {
+pub(super) fn parse(line: &[u8]) -> Result<Parsed> {
     let text = str::from_utf8(line).map_err(|_| anyhow!("the text is not UTF-8"))?;
     ensure!(
         text.trim_start().starts_with('{'),
@@ -70,15 +125,31 @@ pub(super) fn parse(line: &[u8]) -> Result<Record> {
         true => anyhow!("the JSON object is incomplete; each must be on a single line"),
         false => anyhow!(error.to_string().replace(" at line 1 column ", " at column ")),
     })?;
+    match line.kind.as_deref() {
+        Some(LIBRARY) => library(line).map(Parsed::Library),
+        _ => record(line).map(Parsed::Record),
+    }
+}
+
+fn library(line: Line) -> Result<Library> {
+    ensure!(
+        line.db.is_none() && line.expires_at_ms.is_none() && !line.leased && !line.more,
+        "a library has only \"key\", \"type\" and \"value\""
+    );
+    Ok(Library {
+        name: decode(line.key).context("invalid name")?,
+        code: decode(line.value).context("invalid code")?,
+    })
+}
+
+fn record(line: Line) -> Result<Record> {
     let name = line.kind.as_deref().unwrap_or("string").as_bytes();
-    let kind = ValueType::parse(name)
-        .filter(|kind| *kind != ValueType::Stream)
-        .with_context(|| {
-            format!(
-                "unknown type {}; expected string, hash, list, set or zset",
-                quoted(name)
-            )
-        })?;
+    let kind = ValueType::parse(name).with_context(|| {
+        format!(
+            "unknown type {}; expected string, hash, list, set, zset, stream or library",
+            quoted(name)
+        )
+    })?;
     ensure!(
         !line.more || kind != ValueType::String,
         "only a collection can have \"more\""
@@ -89,15 +160,34 @@ pub(super) fn parse(line: &[u8]) -> Result<Record> {
             "\"expires_at_ms\" must be a Unix time in milliseconds, not {time}"
         );
     }
-    Ok(Record {
+    let mut record = Record {
         database: line.db.unwrap_or(0),
-        key: decode(line.key).context("invalid key")?,
-        kind,
-        items: items(kind, line.value).with_context(|| format!("invalid {} value", kind.name()))?,
         expires_at_ms: line.expires_at_ms,
         leased: line.leased,
         more: line.more,
-    })
+        ..Record::new(decode(line.key).context("invalid key")?, kind, Vec::new())
+    };
+    fill(&mut record, line.value).with_context(|| format!("invalid {} value", kind.name()))?;
+    Ok(record)
+}
+
+fn fill(record: &mut Record, mut value: Value) -> Result<()> {
+    if record.kind == ValueType::Stream {
+        record.parts = serde_json::from_value(value)?;
+        return Ok(());
+    }
+    let fields = value.as_array_mut().filter(|_| record.kind == ValueType::Hash);
+    for field in fields.into_iter().flatten().filter_map(Value::as_array_mut) {
+        if let [name, _, time] = field.as_slice() {
+            let is_valid = |time: &u64| (EXPIRY_MIN_MS..=FIELD_EXPIRY_MAX_MS).contains(time);
+            let time = time.as_u64().filter(is_valid);
+            let time = time.context("a field's expiry must be a Unix time in milliseconds")?;
+            record.field_expiries.insert(decode(name.clone())?, time);
+            field.pop();
+        }
+    }
+    record.items = items(record.kind, value)?;
+    Ok(())
 }
 
 fn items(kind: ValueType, value: Value) -> Result<Vec<Bytes>> {

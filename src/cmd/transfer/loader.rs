@@ -9,16 +9,18 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 
+use super::library::{self, Library};
 use super::record::{Record, quoted, unix_ms, weight};
 use super::server::{Cluster, Server};
+use super::stream::Part;
 use super::tally::Tally;
 use crate::cmd::remote::{Reply, Request, request};
-use crate::kv::{KEY_MAX_BYTES, SizeLimits, ValueType};
+use crate::kv::{FeatureLevel, KEY_MAX_BYTES, SizeLimits, ValueType};
 
 /// Small enough not to delay other clients' writes noticeably.
 const BATCH_BYTES: usize = 128 << 10;
 const STAGING_TTL_MS: &str = "600000";
-/// The latest expiry that every release accepts, in 146 million years.
+/// The latest expiry that a command accepts, in 146 million years. Redis and relative TTLs can exceed it.
 const EXPIRY_MAX_MS: u64 = i64::MAX as u64 / 2;
 
 const EXISTS: &str = "already present; see --overwrite";
@@ -52,7 +54,7 @@ enum Current {
 
 pub(super) struct Loader {
     cluster: Cluster,
-    limits: &'static SizeLimits,
+    level: FeatureLevel,
     policy: Policy,
     /// The database of the batch; `None` until one is selected.
     database: Option<u32>,
@@ -63,6 +65,8 @@ pub(super) struct Loader {
     current: Current,
     /// A staging key that outlives its transaction.
     staged: Option<Bytes>,
+    /// Whether the staged hash has a field that keeps it from vanishing when its other fields expire.
+    has_placeholder: bool,
     imported: u64,
     tally: Tally,
 }
@@ -74,7 +78,7 @@ impl Loader {
             false => cluster.call(&request!["SESSION", "OPEN"])?.into_integer()?,
         };
         Ok(Loader {
-            limits: cluster.read_size_limits().unwrap_or(SizeLimits::LATEST),
+            level: cluster.read_level().unwrap_or(FeatureLevel::LATEST),
             cluster,
             policy,
             database: None,
@@ -84,6 +88,7 @@ impl Loader {
             batch_bytes: 0,
             current: Current::Empty,
             staged: None,
+            has_placeholder: false,
             imported: 0,
             tally: Tally::default(),
         })
@@ -106,12 +111,15 @@ impl Loader {
             record.leased = false;
         }
         record.expires_at_ms = record.expires_at_ms.map(|time| time.min(EXPIRY_MAX_MS));
-        for chunk in record.into_requests(self.cluster.max_request().unwrap_or(0), self.limits) {
+        for chunk in record.into_requests(
+            self.cluster.max_request().unwrap_or(0),
+            SizeLimits::at(self.level),
+        ) {
             if self.current != Current::Skipped {
                 self.load_chunk(&chunk)?;
             }
             if !chunk.more {
-                self.current = Current::Empty;
+                (self.current, self.has_placeholder) = (Current::Empty, false);
             }
             if self.batch_bytes >= BATCH_BYTES {
                 self.flush()?;
@@ -149,22 +157,26 @@ impl Loader {
             (false, ValueType::List) => self.stage(chunk, "RPUSH")?,
             (false, ValueType::Set) => self.stage(chunk, "SADD")?,
             (false, ValueType::SortedSet) => self.stage(chunk, "ZADD")?,
-            (false, ValueType::Stream) => anyhow::bail!("a stream cannot be imported"),
+            (false, ValueType::Stream) => self.stage(chunk, "XADD")?,
         }
-        if !chunk.items.is_empty() {
+        if !chunk.is_empty() {
             self.current = Current::Started;
         }
         Ok(())
     }
 
     fn reason_to_skip(&self, chunk: &Record) -> Option<&'static str> {
-        if chunk.check_limits(self.limits).is_err() {
+        if chunk.check_limits(SizeLimits::at(self.level)).is_err() {
             Some("key or value outside the size limits")
+        } else if self.level < FeatureLevel::V3
+            && !(chunk.parts.is_empty() && chunk.field_expiries.is_empty())
+        {
+            Some("streams and field TTLs need an upgrade of the cluster")
         } else if chunk.leased {
             Some("attached to a lease; see --leased-ttl")
         } else if chunk.expires_at_ms.is_some_and(|time| time <= unix_ms()) {
             Some(EXPIRED)
-        } else if self.current == Current::Empty && chunk.items.is_empty() && !chunk.more {
+        } else if self.current == Current::Empty && chunk.is_empty() && !chunk.more {
             Some("empty collection")
         } else {
             None
@@ -194,16 +206,13 @@ impl Loader {
         if self.staged.is_some() {
             self.queue(chunk, Step::Refresh, refresh.clone());
         }
-        if !chunk.items.is_empty() {
-            let mut add = request![command, staging.clone()];
+        if !chunk.is_empty() {
             match chunk.kind {
-                ValueType::SortedSet => {
-                    add.extend(chunk.items.chunks(2).flat_map(|pair| pair.iter().rev().cloned()))
-                }
-                _ => add.extend_from_slice(&chunk.items),
+                ValueType::Stream => self.add_parts(chunk, &staging),
+                _ => self.add_items(chunk, command, &staging),
             }
-            self.queue(chunk, Step::Prepare, add);
-            if chunk.more {
+            // One of a stream's commands could fail after others have created the key.
+            if chunk.more || chunk.kind == ValueType::Stream {
                 self.queue(chunk, Step::Prepare, refresh);
                 self.staged = Some(staging.clone());
             }
@@ -215,12 +224,65 @@ impl Loader {
         }
     }
 
+    fn add_items(&mut self, chunk: &Record, command: &'static str, staging: &Bytes) {
+        let mut add = request![command, staging.clone()];
+        match chunk.kind {
+            ValueType::SortedSet => {
+                add.extend(chunk.items.chunks(2).flat_map(|pair| pair.iter().rev().cloned()))
+            }
+            _ => add.extend_from_slice(&chunk.items),
+        }
+        self.queue(chunk, Step::Prepare, add);
+        if chunk.more && !chunk.field_expiries.is_empty() && !self.has_placeholder {
+            self.queue(
+                chunk,
+                Step::Prepare,
+                request!["HSET", staging.clone(), staging.clone(), ""],
+            );
+            self.has_placeholder = true;
+        }
+        for (field, time) in &chunk.field_expiries {
+            let expire = request![
+                "HPEXPIREAT",
+                staging.clone(),
+                time.to_string(),
+                "FIELDS",
+                "1",
+                field.clone()
+            ];
+            self.queue(chunk, Step::Prepare, expire);
+        }
+    }
+
+    fn add_parts(&mut self, chunk: &Record, staging: &Bytes) {
+        if self.current == Current::Empty && !matches!(chunk.parts.first(), Some(Part::Entry(_))) {
+            // No other command creates a stream without an entry.
+            let create = request!["XGROUP", "CREATE", staging.clone(), "", "0", "MKSTREAM"];
+            self.queue(chunk, Step::Prepare, create);
+            self.queue(
+                chunk,
+                Step::Prepare,
+                request!["XGROUP", "DESTROY", staging.clone(), ""],
+            );
+        }
+        for part in &chunk.parts {
+            self.queue(chunk, Step::Prepare, part.command(staging));
+        }
+    }
+
     fn publish(&mut self, last: &Record, staging: Bytes) -> Result<()> {
         if self.staged.is_some() {
             // A failed command does not abort its transaction, so confirm every chunk before the rename.
             self.flush()?;
             self.queue(last, Step::Refresh, request!["PERSIST", staging.clone()]);
             self.staged = None;
+        }
+        if self.has_placeholder {
+            self.queue(
+                last,
+                Step::Prepare,
+                request!["HDEL", staging.clone(), staging.clone()],
+            );
         }
         if let Some(time) = last.expires_at_ms {
             self.queue(
@@ -284,6 +346,33 @@ impl Loader {
             Step::Publish | Step::Probe => self.imported += 1,
         }
         Ok(())
+    }
+
+    /// Reports the libraries that it skips, and returns the number of the others. The batch must be empty.
+    pub(super) fn load_libraries(&mut self, libraries: &[Library]) -> Result<usize> {
+        let existing = match self.policy.overwrite || libraries.is_empty() {
+            true => Vec::new(),
+            false => library::names(&mut self.cluster).unwrap_or_default(),
+        };
+        let mut loaded = 0;
+        for library in libraries {
+            let mut load = request!["FUNCTION", "LOAD"];
+            load.extend(self.policy.overwrite.then(|| Bytes::from("REPLACE")));
+            load.push(library.code.clone());
+            let reply = match existing.contains(&library.name) {
+                true => Reply::error(EXISTS),
+                false if self.policy.dry_run => Reply::Nil,
+                false => self.cluster.read(load)?,
+            };
+            match (reply.is_temporary(), reply.into_result()) {
+                (_, Ok(_)) => loaded += 1,
+                (false, Err(error)) => library::report_skipped(library, &error.to_string()),
+                (true, Err(error)) => {
+                    return Err(error.context(format!("cannot load {}", quoted(&library.name))));
+                }
+            }
+        }
+        Ok(loaded)
     }
 
     /// Reports the skipped keys and returns the number imported. What cannot be cleaned up expires.

@@ -2,17 +2,21 @@
 //!
 //! Both pass a stream of `record`s from a source to a sink. The sources are `scan`, which reads a cluster or a Redis
 //! server, and `file`, which reads `jsonl` and the `foreign` formats. The sinks are `jsonl` and the `loader`.
+//! A `library` of functions is not a key, and travels beside the records.
 
 pub(super) mod export;
 mod file;
 mod foreign;
 pub(super) mod import;
 mod jsonl;
+mod library;
 mod loader;
 mod record;
 mod redis;
 mod scan;
 mod server;
+mod stream;
+mod stream_reader;
 mod tally;
 #[cfg(test)]
 mod tests;

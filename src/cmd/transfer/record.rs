@@ -1,10 +1,13 @@
 //! A key in transit, independent of any file format.
 
+use std::collections::BTreeMap;
+use std::mem::take;
 use std::time::SystemTime;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 
+use super::stream::Part;
 use crate::base::escape::excerpt;
 use crate::kv::{KEY_MAX_BYTES, SizeLimits, ValueType};
 
@@ -12,6 +15,8 @@ use crate::kv::{KEY_MAX_BYTES, SizeLimits, ValueType};
 const CHUNK_BYTES: usize = 128 << 10;
 /// Added to each item's length, so that a size limit also bounds the number of items.
 const ITEM_OVERHEAD: usize = 64;
+/// The weight of the command that gives a field its expiry.
+const EXPIRY_OVERHEAD: usize = 6 * ITEM_OVERHEAD;
 
 /// A key, or one chunk of a collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +26,10 @@ pub(super) struct Record {
     pub kind: ValueType,
     /// The string, the elements, alternating fields and values, or alternating members and scores.
     pub items: Vec<Bytes>,
+    /// The Unix times at which fields of a hash expire.
+    pub field_expiries: BTreeMap<Bytes, u64>,
+    /// The content of a stream, which has no items.
+    pub parts: Vec<Part>,
     pub expires_at_ms: Option<u64>,
     /// Whether the key was attached to a lease.
     pub leased: bool,
@@ -35,10 +44,16 @@ impl Record {
             key,
             kind,
             items,
+            field_expiries: BTreeMap::new(),
+            parts: Vec::new(),
             expires_at_ms: None,
             leased: false,
             more: false,
         }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.items.is_empty() && self.parts.is_empty()
     }
 
     pub(super) fn check_limits(&self, limits: &SizeLimits) -> Result<()> {
@@ -47,7 +62,11 @@ impl Record {
             (key_min..=KEY_MAX_BYTES).contains(&length),
             "a key must have {key_min} to {KEY_MAX_BYTES} bytes, not {length}"
         );
-        let longest = self.items.iter().map(Bytes::len).max().unwrap_or(0);
+        let lengths = self.items.iter().map(Bytes::len);
+        let longest = lengths
+            .chain(self.parts.iter().map(Part::longest))
+            .max()
+            .unwrap_or(0);
         ensure!(
             longest <= value_max,
             "{} has a value of {longest} bytes; the limit is {value_max}",
@@ -59,19 +78,35 @@ impl Record {
     /// Splits this record into one or more of about `CHUNK_BYTES`.
     pub(super) fn into_chunks(mut self) -> Vec<Record> {
         let width = 1 + usize::from(matches!(self.kind, ValueType::Hash | ValueType::SortedSet));
+        let (items, expiries, parts) = (
+            take(&mut self.items),
+            take(&mut self.field_expiries),
+            take(&mut self.parts),
+        );
         let (mut chunks, mut size) = (Vec::new(), 0);
-        for element in std::mem::take(&mut self.items).chunks(width) {
-            if size > 0 && size + weight(element) > CHUNK_BYTES {
-                let items = std::mem::take(&mut self.items);
+        let mut reserve = |last: &mut Record, bytes: usize| {
+            if size > 0 && size + bytes > CHUNK_BYTES {
                 chunks.push(Record {
-                    items,
+                    items: take(&mut last.items),
+                    field_expiries: take(&mut last.field_expiries),
+                    parts: take(&mut last.parts),
                     more: true,
-                    ..self.clone()
+                    ..last.clone()
                 });
                 size = 0;
             }
-            size += weight(element);
+            size += bytes;
+        };
+        for element in items.chunks(width) {
+            let expiry = element.first().and_then(|name| expiries.get_key_value(name));
+            reserve(&mut self, weight(element) + expiry.map_or(0, |_| EXPIRY_OVERHEAD));
             self.items.extend_from_slice(element);
+            self.field_expiries
+                .extend(expiry.map(|(name, time)| (name.clone(), *time)));
+        }
+        for part in parts {
+            reserve(&mut self, part.weight());
+            self.parts.push(part);
         }
         chunks.push(self);
         chunks
@@ -95,9 +130,10 @@ impl Record {
         }
     }
 
-    /// An upper bound on the size of the request that writes this record.
+    /// An upper bound on the size of each request that writes this record.
     pub(super) fn request_bytes(&self) -> usize {
-        self.key.len() + weight(&self.items) + 2 * ITEM_OVERHEAD
+        let largest_part = self.parts.iter().map(Part::weight).max().unwrap_or(0);
+        self.key.len() + weight(&self.items) + largest_part + 2 * ITEM_OVERHEAD
     }
 }
 

@@ -1,6 +1,6 @@
 //! Blocking access to a server, and its implementation for a raftline cluster.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -11,7 +11,7 @@ use super::record::quoted;
 use crate::cmd::cli::Caller;
 use crate::cmd::remote::{Reply, Request, request};
 use crate::cmd::{Failure, NodeArguments, runtime};
-use crate::kv::{FeatureLevel, SizeLimits};
+use crate::kv::FeatureLevel;
 
 /// The time limit for one request, including retries.
 pub(super) const REQUEST_LIMIT: Duration = Duration::from_secs(30);
@@ -25,6 +25,28 @@ pub(super) trait Server {
 
     fn read(&mut self, request: Request) -> Result<Reply> {
         self.read_all(&[request])?.pop().context("no reply")
+    }
+}
+
+/// A reply of alternating names and values.
+pub(super) struct Fields(HashMap<Bytes, Reply>);
+
+impl Fields {
+    pub(super) fn new(reply: Reply) -> Result<Fields> {
+        let (mut items, mut fields) = (reply.into_list()?.into_iter(), HashMap::new());
+        while let Some((name, value)) = items.next().zip(items.next()) {
+            fields.insert(name.into_bytes()?, value);
+        }
+        Ok(Fields(fields))
+    }
+
+    pub(super) fn optional(&mut self, name: &str) -> Option<Reply> {
+        self.0.remove(name.as_bytes())
+    }
+
+    /// A missing field is nil.
+    pub(super) fn take(&mut self, name: &str) -> Reply {
+        self.optional(name).unwrap_or(Reply::Nil)
     }
 }
 
@@ -80,13 +102,13 @@ impl Cluster {
     }
 
     /// Fails if the user may not run `RAFT STATUS`.
-    pub(super) fn read_size_limits(&mut self) -> Result<&'static SizeLimits> {
+    pub(super) fn read_level(&mut self) -> Result<FeatureLevel> {
         let status: serde_json::Value =
             serde_json::from_slice(&self.read(request!["RAFT", "STATUS"])?.into_bytes()?)?;
         let level = status
             .get("feature_level")
             .and_then(|level| u32::try_from(level.as_u64()?).ok());
-        Ok(SizeLimits::at(level.map_or(FeatureLevel::BASE, FeatureLevel)))
+        Ok(level.map_or(FeatureLevel::BASE, FeatureLevel))
     }
 
     /// An older node disconnects on an oversized request, which would look like a failure of that node.

@@ -1,8 +1,10 @@
 //! Tests of the file formats.
 
+use std::collections::BTreeMap;
 use std::io::Cursor;
 
 use bytes::Bytes;
+use serde_json::json;
 
 use super::record::Record;
 use super::redis::Url;
@@ -16,7 +18,7 @@ fn read(input: impl AsRef<[u8]>) -> Result<Vec<Record>, String> {
         records.push(record);
         Ok(())
     });
-    result.map(|()| records).map_err(|error| format!("{error:#}"))
+    result.map(|_| records).map_err(|error| format!("{error:#}"))
 }
 
 fn string(key: &'static str, value: &'static str) -> Record {
@@ -49,6 +51,88 @@ fn every_type_round_trips_in_chunks_with_binary_data() {
         assert_eq!(read(text).unwrap(), chunks);
         assert_eq!(chunks.len() > 1, kind != ValueType::String);
         assert!(chunks.into_iter().flat_map(|chunk| chunk.items).eq(items));
+    }
+}
+
+#[test]
+fn field_expiries_stay_with_their_fields_in_chunks() {
+    let fields = (0..4000).map(|n| {
+        if n % 3 == 0 {
+            json!([n.to_string(), "v", (1_u64 << 42) + n])
+        } else {
+            json!([n.to_string(), "v"])
+        }
+    });
+    let line = json!({"key": "h", "type": "hash", "value": fields.collect::<Vec<_>>()});
+    let (record, mut text) = (read(line.to_string()).unwrap().remove(0), Vec::new());
+    for chunk in record.clone().into_chunks() {
+        jsonl::write(&chunk, &mut text).unwrap();
+    }
+    let chunks = read(text).unwrap();
+    assert!(chunks.len() > 1 && record.field_expiries.len() == 1334);
+    let expiries: BTreeMap<_, _> = chunks
+        .into_iter()
+        .flat_map(|chunk| chunk.field_expiries)
+        .collect();
+    assert_eq!(expiries, record.field_expiries);
+}
+
+const STREAM: [&str; 6] = [
+    r#"{"entry":{"fields":[["f",{"base64":"/w=="}],["f",""]],"id":"1-1"}}"#,
+    r#"{"entry":{"fields":[["g","2"]],"id":"2-0"}}"#,
+    r#"{"counters":{"entries_added":3,"last_id":"3-0","max_deleted_id":"3-0"}}"#,
+    r#"{"group":{"entries_read":null,"last_delivered_id":"3-0","name":"g"}}"#,
+    r#"{"consumer":{"active_at_ms":null,"group":"g","name":"c","seen_at_ms":7}}"#,
+    r#"{"pending":{"consumer":"c","delivered_at_ms":5,"deliveries":2,"group":"g","id":"3-0"}}"#,
+];
+
+/// A file with one line for each of these parts of [`STREAM`].
+fn stream_file(parts: &[usize]) -> String {
+    let line = |at: usize| {
+        let more = if at + 1 < parts.len() {
+            r#","more":true"#
+        } else {
+            ""
+        };
+        format!(
+            "{{\"key\":\"s\",\"type\":\"stream\",\"value\":[{}]{more}}}\n",
+            STREAM[parts[at]]
+        )
+    };
+    (0..parts.len()).map(line).collect()
+}
+
+#[test]
+fn a_stream_round_trips_and_its_parts_must_agree_across_lines() {
+    let (whole, mut text) = (stream_file(&[0, 1, 2, 3, 4, 5]), Vec::new());
+    for record in read(&whole).unwrap() {
+        jsonl::write(&record, &mut text).unwrap();
+    }
+    assert_eq!(String::from_utf8(text).unwrap(), whole);
+    for (text, cause) in [
+        (
+            stream_file(&[1, 0]),
+            "line 2: the entry 1-1 must have an ID above 2-0",
+        ),
+        (stream_file(&[2, 0]), "must precede the counters"),
+        (stream_file(&[3, 2]), "before the groups"),
+        (stream_file(&[3, 3]), "occurs twice"),
+        (stream_file(&[4]), "must follow its group"),
+        (stream_file(&[3, 5, 5]), "out of order"),
+        (
+            whole.replace(r#""last_id":"3-0""#, r#""last_id":"2-0""#),
+            "\"last_id\" is below",
+        ),
+        (
+            whole.replace(r#""entries_added":3"#, r#""entries_added":1"#),
+            "\"entries_added\" is below",
+        ),
+        (whole.replace(r#"[["g","2"]]"#, "[]"), "has no fields"),
+        (whole.replace("2-0", "2"), "not a stream ID"),
+        (whole.replace("deliveries", "count"), "unknown field `count`"),
+    ] {
+        let error = read(text).unwrap_err();
+        assert!(error.contains(cause), "{error}");
     }
 }
 
@@ -107,7 +191,15 @@ fn an_error_names_its_line_and_cause() {
             "in milliseconds",
         ),
         (r#"{"key":"b","value":{"base64":"?"}}"#, "invalid base64"),
-        (r#"{"key":"b","type":"stream","value":[]}"#, "unknown type"),
+        (r#"{"key":"b","type":"array","value":[]}"#, "unknown type"),
+        (
+            r#"{"key":"b","type":"hash","value":[["f","v",60]]}"#,
+            "field's expiry",
+        ),
+        (
+            r#"{"key":"b","type":"library","value":"","db":1}"#,
+            "a library has only",
+        ),
         (r#"{"key":"b","type":"hash","value":[["f"]]}"#, "pairs"),
         (
             r#"{"key":"b","type":"zset","value":{"m":"nan"}}"#,

@@ -30,7 +30,7 @@ redis.call('SET', '', 'empty key')
 /// Reads the data of `FILL` without the code under test.
 const READ: &str = r#"
 printf '%s\n' 'LRANGE list 0 -1' 'ZRANGE zset 0 -1' 'ZCOUNT zset 0.14285714285714285 0.14285714285714285' \
-    'ZSCORE small ""' 'GET large' 'GET "\xff\x001999"' 'HGET hash "\xff\x007"' | redis-cli "$@"
+    'XRANGE stream - +' 'ZSCORE small ""' 'GET large' 'GET "\xff\x001999"' 'HGET hash "\xff\x007"' | redis-cli "$@"
 printf 'PEXPIRETIME %s\n' hash list set zset small large | redis-cli "$@"
 printf '%s\n' 'HGETALL hash' 'SMEMBERS set' | redis-cli "$@" | sort
 "#;
@@ -66,7 +66,7 @@ fn all_types_survive_redis_import_export_and_import() {
             0,
             &[],
         );
-        assert_eq!(cluster.call(1, "DBSIZE"), Reply::Integer(2007));
+        assert_eq!(cluster.call(1, "DBSIZE"), Reply::Integer(2008));
     };
 
     expect(
@@ -81,7 +81,7 @@ fn all_types_survive_redis_import_export_and_import() {
         0,
         &["database 2 also has keys"],
     );
-    let report = ["imported 2,007 keys", "unsupported type 'stream'"];
+    let report = ["imported 2,008 keys"];
     expect(
         &cluster,
         &format!("raftline import redis://:p%40ss@{address}/2"),
@@ -94,7 +94,7 @@ fn all_types_survive_redis_import_export_and_import() {
         &cluster,
         "raftline export all; raftline import all",
         0,
-        &["all: 2,007 keys", "skipped 2,007 keys"],
+        &["all: 2,008 keys", "skipped 2,008 keys"],
     );
     compare();
     cluster.call(1, "FLUSHALL");
@@ -104,7 +104,7 @@ fn all_types_survive_redis_import_export_and_import() {
         &cluster,
         "cat all | raftline import --overwrite",
         0,
-        &["imported 2,007 keys"],
+        &["imported 2,008 keys"],
     );
     compare();
 }

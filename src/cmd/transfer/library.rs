@@ -1,0 +1,63 @@
+//! Function libraries, which belong to a whole server and not to a database.
+
+use anyhow::{Context, Result};
+use bytes::Bytes;
+
+use super::record::quoted;
+use super::server::{Fields, Server};
+use crate::cmd::remote::request;
+use crate::cmd::warn;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Library {
+    pub name: Bytes,
+    pub code: Bytes,
+}
+
+pub(super) fn read_all(server: &mut dyn Server) -> Result<Vec<Library>> {
+    let reply = server.read(request!["FUNCTION", "LIST", "WITHCODE"])?;
+    match reply.code() {
+        // Functions need Redis 7.
+        Some(b"ERR") => return Ok(Vec::new()),
+        Some(b"NOPERM") => {
+            if !names(server).is_ok_and(|names| names.is_empty()) {
+                warn("the user may not run FUNCTION LIST WITHCODE, so function libraries are not copied");
+            }
+            return Ok(Vec::new());
+        }
+        _ => {}
+    }
+    let library = |reply| {
+        let mut fields = Fields::new(reply)?;
+        Ok(Library {
+            name: fields.take("library_name").into_bytes()?,
+            code: fields.take("library_code").into_bytes()?,
+        })
+    };
+    let libraries: Result<_> = reply
+        .into_list()
+        .and_then(|list| list.into_iter().map(library).collect());
+    libraries.context("cannot list the function libraries")
+}
+
+pub(super) fn names(server: &mut dyn Server) -> Result<Vec<Bytes>> {
+    let libraries = server.read(request!["FUNCTION", "LIST"])?.into_list()?;
+    let name = |library| Fields::new(library)?.take("library_name").into_bytes();
+    libraries.into_iter().map(name).collect()
+}
+
+pub(super) fn report_skipped(library: &Library, reason: &str) {
+    warn(format_args!(
+        "skipped the function library {} ({reason})",
+        quoted(&library.name)
+    ));
+}
+
+/// The end of a summary that begins with the number of keys.
+pub(super) fn and_libraries(count: usize) -> String {
+    match count {
+        0 => String::new(),
+        1 => " and 1 function library".into(),
+        _ => format!(" and {count} function libraries"),
+    }
+}
