@@ -1,4 +1,4 @@
-//! Blocking pops across nodes, failovers and disconnections.
+//! Blocking pops and reads of streams across nodes, failovers and disconnections.
 
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
@@ -7,8 +7,8 @@ use support::wait::{SOON, wait_for};
 /// A cluster that has raised its feature level.
 fn start(nodes: u64) -> Cluster {
     let cluster = Cluster::builder(nodes).steady().start();
-    wait_for("lists", SOON, || {
-        (cluster.call(1, "LPOP jobs") == Reply::Nothing).then_some(())
+    wait_for("streams", SOON, || {
+        (cluster.call(1, "XDEL jobs 1") == Reply::Integer(0)).then_some(())
     });
     cluster
 }
@@ -83,4 +83,64 @@ fn a_client_that_left_or_was_unblocked_takes_nothing() {
     );
     assert_eq!(last.receive().unwrap().into_texts(), ["jobs", "x"]);
     assert_eq!(last.receive().unwrap(), Reply::Integer(0));
+}
+
+/// The strings of a nested reply, separated by spaces.
+fn flat(reply: Reply) -> String {
+    match reply {
+        Reply::Text(text) => text,
+        Reply::List(replies) => replies.into_iter().map(flat).collect::<Vec<_>>().join(" "),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn readers_of_a_stream_on_followers_survive_a_failover() {
+    let mut cluster = start(3);
+    let leader = cluster.leader();
+    let [a, b] = cluster.ids_without(leader)[..] else {
+        panic!("two followers")
+    };
+    let old = flat(cluster.call(leader, "XADD s * job old"));
+    assert_eq!(cluster.call(a, "XGROUP CREATE s g $"), Reply::ok());
+    let read = |node| format!("XREADGROUP GROUP g c{node} COUNT 1 BLOCK 0 STREAMS s >");
+    let mut reader = block(&cluster, a, "XREAD COUNT 1 BLOCK 0 STREAMS s $");
+    let mut consumers = [a, b].map(|node| block(&cluster, node, &read(node)));
+    // Reads are served in order, so `$` is resolved after this one.
+    assert_eq!(cluster.call(a, "XLEN s"), Reply::Integer(1));
+    cluster.kill_9(leader);
+    cluster.leader();
+
+    // A script's IDs are computed again when each node applies its effects.
+    let script = "EVAL \"return redis.call('XADD', 's', '*', 'job', 'new')\" 0";
+    let ids = [a, b].map(|node| flat(cluster.call(node, script)));
+    let entries =
+        [&old, &ids[0], &ids[1]].map(|id| format!("{id} job {}", if *id == old { "old" } else { "new" }));
+    assert_eq!(flat(reader.receive().unwrap()), format!("s {}", entries[1]));
+    let mut received = consumers.each_mut().map(|client| flat(client.receive().unwrap()));
+    received.sort();
+    assert_eq!(received, [1, 2].map(|at| format!("s {}", entries[at])));
+    for node in [a, b] {
+        assert_eq!(flat(cluster.call(node, "XRANGE s - +")), entries.join(" "));
+    }
+    assert_eq!(
+        cluster.call(b, &format!("XACK s g {}", ids.join(" "))),
+        Reply::Integer(2)
+    );
+}
+
+#[test]
+fn large_reads_of_a_stream_wake_a_waiter_and_count_idle_times_from_now() {
+    let cluster = start(1);
+    let mut reader = block(&cluster, 1, "XREAD BLOCK 0 STREAMS s $");
+    let fill = "EVAL \"for i = 1, 1000 do redis.call('XADD', 's', i, 'f', 'v') end\" 0";
+    assert_eq!(cluster.call(1, fill), Reply::Nothing);
+    let all = flat(reader.receive().unwrap());
+    assert!(all.starts_with("s 1-0 f v 2-0") && all.ends_with(" 1000-0 f v"));
+    assert_eq!(cluster.call(1, "XGROUP CREATE s g 0"), Reply::ok());
+    assert_eq!(flat(cluster.call(1, "XREADGROUP GROUP g c STREAMS s >")), all);
+    wait_for("the entries to become idle without a write", SOON, || {
+        let idle = cluster.call(1, "XPENDING s g IDLE 50 - + 1000");
+        matches!(idle, Reply::List(idle) if idle.len() == 1000).then_some(())
+    });
 }

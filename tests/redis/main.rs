@@ -24,6 +24,7 @@ mod scores;
 mod scripts;
 mod serialization;
 mod server;
+mod streams;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

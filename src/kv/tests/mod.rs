@@ -7,3 +7,4 @@ mod ropes;
 pub(super) mod scripts;
 pub(super) mod serialization;
 mod sizes;
+mod streams;

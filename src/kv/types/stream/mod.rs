@@ -9,6 +9,8 @@ mod group;
 mod id;
 mod lag;
 mod node;
+#[cfg(test)]
+mod tests;
 mod trim;
 
 use std::ops::RangeInclusive;
