@@ -76,6 +76,7 @@ pub(crate) use commands::database::{Select, SetDatabases, flush_after_rejected_s
 pub(crate) use commands::generic::describe::Describe;
 pub(crate) use commands::pubsub::{GetEventFilter, SetEventFilter};
 pub(crate) use commands::spec::{CommandSpec, Flag, Keys, Parsed, Subcommand, spec};
+pub(crate) use commands::streams::entries::SetNodeEntries;
 pub(crate) use commands::strings::slice;
 pub(crate) use commands::{KeyListing, RangeRead, ScanStep, specs};
 pub(crate) use keyspace::notify::{EventFilter, Message};
@@ -95,6 +96,7 @@ pub(crate) use state::databases::DatabaseSize;
 pub(crate) use state::db::{Db, DbMut};
 pub(crate) use state::sha::Sha;
 pub(crate) use state::user::User;
+pub(crate) use types::stream::{NODE_MAX_BYTES, NODE_MAX_ENTRIES};
 pub(crate) use types::value::Text;
 pub(crate) use types::{Score, ValueType};
 

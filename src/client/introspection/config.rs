@@ -8,7 +8,7 @@ use crate::base::units;
 use crate::client::commands::err;
 use crate::client::protocol::reply::{Response, value};
 use crate::client::service::{Service, options::KEEPALIVE, slowlog};
-use crate::kv::{Error, Reply};
+use crate::kv::{Error, NODE_MAX_BYTES, Reply};
 
 /// The maximum idle timeout, as in Redis.
 const TIMEOUT_MAX_S: i64 = i32::MAX as i64;
@@ -130,6 +130,10 @@ const SETTINGS: &[Setting] = &[
         }),
     },
     fixed("storage.fsync", |service| fsync(service, "true", "false")),
+    fixed("stream-node-max-bytes", |_| NODE_MAX_BYTES.to_string()),
+    fixed("stream-node-max-entries", |service| {
+        service.node.stream_node_entries().to_string()
+    }),
     fixed("tcp-keepalive", |_| KEEPALIVE.as_secs().to_string()),
     Setting {
         name: "timeout",

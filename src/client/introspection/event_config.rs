@@ -1,5 +1,5 @@
-//! CONFIG GET and SET with `notify-keyspace-events`, and CONFIG SET with `databases`. Unlike the other settings they
-//! are replicated, so the node serves them.
+//! CONFIG GET and SET with `notify-keyspace-events`, and CONFIG SET with `databases` or `stream-node-max-entries`.
+//! Unlike the other settings they are replicated, so the node serves them.
 
 use super::config;
 use crate::base::glob::Glob;
@@ -7,13 +7,14 @@ use crate::client::commands::administration::Administration;
 use crate::client::protocol::reply::Response;
 use crate::client::service::Service;
 use crate::kv::{
-    DbIndex, Error, EventFilter, GetEventFilter, Mutation, Reply, SetDatabases, SetEventFilter, Shape,
-    Statement, User, Write,
+    DbIndex, Error, EventFilter, GetEventFilter, Mutation, Reply, SetDatabases, SetEventFilter,
+    SetNodeEntries, Shape, Statement, User, Write,
 };
 use crate::node::{ReadMode, Task};
 
 pub(crate) const NAME: &str = "notify-keyspace-events";
 const DATABASES: &str = "databases";
+const NODE_ENTRIES: &str = "stream-node-max-entries";
 
 const INVALID: &str = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
 
@@ -52,7 +53,11 @@ impl EventConfig {
             [(first, _), (second, _), ..] if first == second => {
                 return Err(config::failure(first, "duplicate parameter"));
             }
-            _ => return Err(config::failure(DATABASES, "it needs its own CONFIG SET")),
+            several => {
+                let mut names = several.iter().map(|(name, _)| name.as_str());
+                let name = names.find(|name| *name != NAME).unwrap_or(NAME);
+                return Err(config::failure(name, "it needs its own CONFIG SET"));
+            }
         };
         config::check(service, &local)?;
         Ok((EventConfig::Set(local), Write::new(write, None).into()))
@@ -91,15 +96,18 @@ pub(crate) fn set_step(pairs: &[(String, String)]) -> Result<Statement, Error> {
 }
 
 fn is_replicated(name: &str) -> bool {
-    name == NAME || name == DATABASES
+    matches!(name, NAME | DATABASES | NODE_ENTRIES)
 }
 
 fn parse(name: &str, text: &str) -> Result<Mutation, Error> {
-    if name == DATABASES {
+    if name != NAME {
         let count = text
             .parse()
             .map_err(|_| config::failure(name, "argument couldn't be parsed into an integer"))?;
-        return Ok(SetDatabases { count }.into());
+        return Ok(match name {
+            DATABASES => SetDatabases { count }.into(),
+            _ => SetNodeEntries { count }.into(),
+        });
     }
     let filter = EventFilter::parse(text.as_bytes()).ok_or_else(|| config::failure(NAME, INVALID))?;
     Ok(SetEventFilter { filter }.into())

@@ -82,12 +82,15 @@ fn server(status: &Status, service: &Service) -> Vec<String> {
 }
 
 fn clients(status: &Status, service: &Service) -> Vec<String> {
+    let (blocking_keys, group_keys) = service.node.blocking_keys();
     vec![
         format!("connected_clients:{}", service.counters().connections()),
         format!("change_feeds:{}", status.feeds),
         format!("maxclients:{}", service.settings.max_connections()),
         format!("blocked_clients:{}", service.clients.blocked()),
         format!("pubsub_clients:{}", service.node.broker().subscribers()),
+        format!("total_blocking_keys:{blocking_keys}"),
+        format!("total_blocking_keys_on_nokey:{group_keys}"),
     ]
 }
 

@@ -26,7 +26,7 @@ pub(super) mod sessions;
 mod sets;
 mod sorted_sets;
 pub(super) mod spec;
-mod streams;
+pub(super) mod streams;
 pub(super) mod strings;
 
 use std::collections::BTreeMap;

@@ -24,7 +24,8 @@
 //!
 //! **Collections.** If there is any, all records are of kind 8, which is kind 3 with a type byte before the value. In
 //! place of its value, a collection has the number of its elements. Each element then follows as an item of its own.
-//! `types::stream::encoding` describes the elements of a stream.
+//! `types::stream::encoding` describes the elements of a stream. A chunk of kind 30 precedes the records if
+//! `stream-node-max-entries` differs from its default: `number`.
 //!
 //! **Databases.** From level 3, a chunk of kind 21 precedes the records if the cluster has added databases to the
 //! default: `number added`. A chunk of kind 22 precedes the records of each database: `number │ index of its last swap,
@@ -64,6 +65,7 @@ const SCRIPTS: u8 = 20;
 const ROPE: u8 = 128;
 const DATABASE_COUNT: u8 = 21;
 const DATABASE: u8 = 22;
+const STREAM_NODE_ENTRIES: u8 = 30;
 
 /// The target size of a chunk. It may be exceeded by one record without its value.
 const CHUNK_BYTES: usize = 128 << 10;

@@ -7,8 +7,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::collections::PartialCollection;
 use super::{
-    CACHED_REPLIES, DATABASE, DATABASE_COUNT, HEAD, LEASES, RECORDS, ROPE, SCRIPTS, SESSIONS, TOKENS,
-    TYPED_RECORDS, VERSION, VERSION_WITH_LEVEL,
+    CACHED_REPLIES, DATABASE, DATABASE_COUNT, HEAD, LEASES, RECORDS, ROPE, SCRIPTS, SESSIONS,
+    STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, VERSION, VERSION_WITH_LEVEL,
 };
 use crate::kv::apply::encoding::entry::level;
 use crate::kv::apply::encoding::write::read_user;
@@ -197,6 +197,12 @@ impl Restore {
             }
             (DATABASE_COUNT | DATABASE, _) if self.partial.is_some() || self.collection.is_some() => {
                 Err(reader.malformed("incomplete value"))
+            }
+            (STREAM_NODE_ENTRIES, _) if self.store.level() >= FeatureLevel::V3 => {
+                match self.store.set_stream_node_entries(reader.number()?) {
+                    true => reader.end(),
+                    false => Err(reader.malformed("invalid number of entries per node")),
+                }
             }
             (DATABASE_COUNT, _) => self.read_database_count(&mut reader),
             (DATABASE, _) => self.read_databases(&mut reader),

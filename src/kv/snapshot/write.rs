@@ -8,7 +8,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, HEAD, LEASES, RECORD_HEAD_MAX_BYTES, RECORDS,
-    RECORDS_AND_LEASES, ROPE, SCRIPTS, SESSIONS, TOKENS, TYPED_RECORDS, VERSION, VERSION_WITH_LEVEL,
+    RECORDS_AND_LEASES, ROPE, SCRIPTS, SESSIONS, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, VERSION,
+    VERSION_WITH_LEVEL,
 };
 use crate::kv::apply::encoding::write::put_user;
 use crate::kv::codec::Field;
@@ -56,7 +57,11 @@ impl View {
         Chunks {
             head: Some(head(self)),
             level: self.level(),
-            items: tables.chain(count).chain(records).peekable(),
+            items: tables
+                .chain(self.stream_node_entries().map(Item::StreamNodeEntries))
+                .chain(count)
+                .chain(records)
+                .peekable(),
             kind,
             value: &[],
             full_bytes: bytes.clamp(3, CHUNK_BYTES),
@@ -112,6 +117,7 @@ enum Item<'a> {
     CachedReply(u64, u64, &'a CachedReply),
     Token(&'a TokenId, &'a Token),
     Script(&'a CachedScript),
+    StreamNodeEntries(u8),
     DatabaseCount(u16),
     Database(&'a Database),
     /// With the kind of its chunk.
@@ -132,6 +138,7 @@ impl<'a> Item<'a> {
             Item::CachedReply(..) => CACHED_REPLIES,
             Item::Token(..) => TOKENS,
             Item::Script(_) => SCRIPTS,
+            Item::StreamNodeEntries(_) => STREAM_NODE_ENTRIES,
             Item::DatabaseCount(_) => DATABASE_COUNT,
             Item::Database(_) => DATABASE,
             Item::Record(kind, ..) => *kind,
@@ -179,6 +186,10 @@ impl<'a> Item<'a> {
                 &script.source
             }
             Item::Record(kind, key, record) => put_record(out, *kind, key, record),
+            Item::StreamNodeEntries(count) => {
+                put_number(out, (*count).into());
+                &[]
+            }
             Item::DatabaseCount(added) => {
                 put_number(out, (*added).into());
                 &[]

@@ -1,7 +1,7 @@
 //! The replicated settings of the cluster.
 
 use crate::kv::keyspace::hash_words;
-use crate::kv::{DATABASES_DEFAULT, DbIndex, Error, EventFilter, FeatureLevel, Store};
+use crate::kv::{DATABASES_DEFAULT, DbIndex, Error, EventFilter, FeatureLevel, NODE_MAX_ENTRIES, Store};
 
 /// The replicated settings of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -13,6 +13,8 @@ pub(in crate::kv) struct Settings {
     pub(in crate::kv) events: EventFilter,
     /// The number of databases beyond [`DATABASES_DEFAULT`]. It never decreases.
     pub(in crate::kv) added_databases: u16,
+    /// `stream-node-max-entries`, unless it has its default.
+    pub(in crate::kv) stream_node_entries: Option<u8>,
 }
 
 impl Settings {
@@ -28,9 +30,10 @@ impl Settings {
             self.clock_offset_ms.cast_unsigned(),
             self.events.bits(),
         ]);
-        match self.added_databases {
-            0 => weight,
-            added => hash_words([weight, added.into()]),
+        match (self.added_databases, self.stream_node_entries) {
+            (0, None) => weight,
+            (added, None) => hash_words([weight, added.into()]),
+            (added, Some(entries)) => hash_words([weight, added.into(), entries.into()]),
         }
     }
 }
@@ -52,6 +55,20 @@ impl Store {
             true => DATABASES_DEFAULT + self.settings.added_databases,
             false => 1,
         }
+    }
+
+    /// The number of entries after which `XADD` starts a new node of a stream.
+    pub(crate) fn stream_node_entries(&self) -> u8 {
+        self.settings.stream_node_entries.unwrap_or(NODE_MAX_ENTRIES)
+    }
+
+    /// Returns `false`, without a change, if the number is out of range.
+    pub(in crate::kv) fn set_stream_node_entries(&mut self, count: u64) -> bool {
+        let Ok(count @ 1..=NODE_MAX_ENTRIES) = u8::try_from(count) else {
+            return false;
+        };
+        self.settings.stream_node_entries = (count < NODE_MAX_ENTRIES).then_some(count);
+        true
     }
 
     /// Fails unless the database exists.

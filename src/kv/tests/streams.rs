@@ -3,8 +3,8 @@
 use super::collections::{apply, restored, run, statement, store_at, store_with, transaction};
 use crate::base::rng::Rng;
 use crate::kv::{
-    DbIndex, Dedup, EventFilter, FeatureLevel, Impact, LogEntry, Mutation, Pace, Reply, Store, TrialBudget,
-    Write,
+    DbIndex, Dedup, EventFilter, FeatureLevel, Impact, LogEntry, Mutation, Pace, Reply, SetNodeEntries,
+    Store, TrialBudget, Write,
 };
 
 /// `#` is a small number, and `|` a choice.
@@ -107,6 +107,18 @@ fn approximate_trimming_removes_the_same_nodes_after_a_snapshot() {
 }
 
 #[test]
+fn the_size_of_nodes_is_replicated_and_scales_the_default_limit() {
+    let mut store = Store::at_latest_level();
+    let mut set = |count| apply(&mut store, &Write::new(SetNodeEntries { count }.into(), None)) == Reply::Ok;
+    assert_eq!([0, 101, 100, 2].map(&mut set), [false, false, true, true]);
+    let mut store = restored(&store, 500);
+    (0..205).for_each(|_| _ = run(&mut store, "XADD s * f v"));
+    for removed in [200, 4, 0] {
+        assert_eq!(run(&mut store, "XTRIM s MAXLEN ~ 1"), Reply::Integer(removed));
+    }
+}
+
+#[test]
 fn ids_follow_the_cluster_time_and_never_go_back() {
     let mut store = Store::at_latest_level();
     for (time_ms, offset_ms, id) in [
@@ -164,7 +176,7 @@ fn only_work_on_many_entries_leaves_the_event_loop() {
     for line in [
         "XADD s MAXLEN 1 * f v",
         "XTRIM s MINID 2000 DELREF",
-        "XTRIM s MAXLEN 29999 ACKED",
+        "XTRIM s MAXLEN 0 ACKED",
         "RENAME s t; XTRIM t MAXLEN 0",
         "XREADGROUP GROUP g c STREAMS s >",
         "XREADGROUP GROUP g c STREAMS s 0",
@@ -217,7 +229,7 @@ fn changes_are_announced_under_the_names_that_redis_uses() {
         ),
     ] {
         apply(&mut store, &write(line));
-        let messages = store.journal.outbox.messages().iter();
+        let messages = store.messages().iter();
         let events: Vec<_> = messages
             .map(|message| message.payload.escape_ascii().to_string())
             .collect();

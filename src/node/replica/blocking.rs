@@ -7,6 +7,11 @@ use crate::node::context::Host;
 use crate::node::requests::unavailable;
 
 impl<C> Replica<C> {
+    /// The number of keys that clients wait for, and of those for which consumers of a group wait.
+    pub(in crate::node) fn blocking_keys(&self) -> (usize, usize) {
+        self.blocked.key_counts()
+    }
+
     /// Ends the feeds, subscriptions and blocking commands of a node that is out of date.
     pub(super) fn end_stale_listeners(&mut self) {
         if let Some(reason) = self.reads.end_stale_feeds(&mut self.cx, !self.blocked.is_idle()) {

@@ -213,6 +213,7 @@ impl Driver {
             if submission.asks_for_status() {
                 self.queue.publish(self.replica.versions());
                 self.queue.publish_sizes(&self.replica.context().store);
+                self.queue.publish_blocking_keys(self.replica.blocking_keys());
             }
             self.replica.submit_tasks(submission, &mut self.io);
         }
@@ -243,6 +244,8 @@ impl Driver {
         shared
             .databases
             .store(replica.context().store.databases(), Ordering::Relaxed);
+        let node_entries = replica.context().store.stream_node_entries();
+        shared.stream_node_entries.store(node_entries, Ordering::Relaxed);
         shared.clock_error_ms.store(error_ms, Ordering::Relaxed);
         shared.orders_pipelines.store(orders_pipelines, Ordering::Relaxed);
     }

@@ -1,6 +1,6 @@
 //! The handle through which callers submit requests, and the queue that the driver reads.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use super::memory::MemoryLimit;
 use super::pressure::Pressure;
 use crate::base::lock;
-use crate::kv::{Code, DatabaseSize, Error, History, Reply, Store};
+use crate::kv::{Code, DatabaseSize, Error, History, NODE_MAX_ENTRIES, Reply, Store};
 use crate::node::api::{
     Answer, AnyBatch, Inspection, Operation, Outcome, Stages, Stamp, Submission, Task, Tasks, Versions,
 };
@@ -48,6 +48,10 @@ pub(crate) struct Shared {
     /// The number of databases in the applied state; 0 until it is loaded.
     pub(crate) databases: Arc<AtomicU16>,
     database_sizes: Arc<Mutex<Option<Vec<DatabaseSize>>>>,
+    /// `stream-node-max-entries` in the applied state; 0 until it is loaded.
+    pub(super) stream_node_entries: Arc<AtomicU8>,
+    /// See [`Node::blocking_keys`].
+    blocking_keys: Arc<Mutex<(usize, usize)>>,
 }
 
 impl Queue {
@@ -89,6 +93,10 @@ impl Queue {
 
     pub(super) fn publish(&self, versions: Versions) {
         *lock(&self.shared.versions) = versions;
+    }
+
+    pub(super) fn publish_blocking_keys(&self, counts: (usize, usize)) {
+        *lock(&self.shared.blocking_keys) = counts;
     }
 
     pub(crate) fn publish_sizes(&self, store: &Store) {
@@ -139,6 +147,19 @@ impl Node {
     /// the queue.
     pub(crate) fn database_sizes(&self) -> Option<Vec<DatabaseSize>> {
         lock(&self.shared.database_sizes).clone()
+    }
+
+    /// The number of keys that clients wait for, and of those for which consumers of a group wait, as of the latest
+    /// reply to [`Operation::Status`].
+    pub(crate) fn blocking_keys(&self) -> (usize, usize) {
+        *lock(&self.shared.blocking_keys)
+    }
+
+    pub(crate) fn stream_node_entries(&self) -> u8 {
+        match self.shared.stream_node_entries.load(Ordering::Relaxed) {
+            0 => NODE_MAX_ENTRIES,
+            entries => entries,
+        }
     }
 
     /// The number of databases that are known to exist. The cluster may have more by now, but never fewer.

@@ -1,7 +1,7 @@
 //! The arguments that several commands share. The error texts are Redis's.
 
 use super::prelude::*;
-use crate::kv::types::stream::{NODE_MAX_ENTRIES, References, Threshold, Trim};
+use crate::kv::types::stream::{References, Threshold, Trim};
 
 /// The maximum number of streams in one read. A client that waits takes a queue entry for each.
 const STREAMS_MAX: usize = 10_000;
@@ -50,7 +50,6 @@ impl TrimOptions {
     }
 
     pub(super) fn finish(self, is_required: bool) -> Result<Option<Trim>, Error> {
-        const DEFAULT_LIMIT: u64 = 100 * NODE_MAX_ENTRIES as u64;
         let text = match (self.threshold, self.limit) {
             (None, Some(1..)) => "syntax error, LIMIT cannot be used without specifying a trimming strategy",
             (None, _) if is_required => "syntax error, XTRIM must be called with a trimming strategy",
@@ -61,7 +60,7 @@ impl TrimOptions {
                 return Ok(threshold.map(|threshold| Trim {
                     threshold,
                     is_approximate: self.is_approximate,
-                    limit: limit.unwrap_or(if self.is_approximate { DEFAULT_LIMIT } else { 0 }),
+                    limit,
                     references: self.references.unwrap_or(References::Keep),
                 }));
             }

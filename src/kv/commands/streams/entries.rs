@@ -3,7 +3,7 @@
 use super::arguments::{TrimOptions, invalid_id};
 use super::prelude::*;
 use super::replies::no_key;
-use crate::kv::types::stream::{Counters, STREAM_BYTES, Trim};
+use crate::kv::types::stream::{Counters, NODE_MAX_ENTRIES, STREAM_BYTES, Trim};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const STREAM_ENTRIES: &'static [Self] = &[
@@ -34,6 +34,7 @@ operations! {
         192 => V3("XSETID") StreamSetId {
             key: Bytes, last_id: StreamId, entries_added: Option<u64>, max_deleted_id: StreamId
         } in Scope::Key(key);
+        204 => V3("CONFIG SET stream-node-max-entries") SetNodeEntries { count: u64 } in Scope::Everything;
     }
     reads {}
 }
@@ -142,8 +143,8 @@ fn id_below(what: &str) -> Error {
 }
 
 /// Trims within [`Budget::trim`], and pays step by step. Only a slice can run out there, and its state is discarded.
-fn pay_and_trim(stream: &mut Stream, trim: &Trim, budget: &mut Budget) -> usize {
-    stream.trim(trim, |lookups| budget.lookups(lookups).is_ok())
+fn pay_and_trim(stream: &mut Stream, trim: &Trim, node_entries: u8, budget: &mut Budget) -> usize {
+    stream.trim(trim, node_entries, |lookups| budget.lookups(lookups).is_ok())
 }
 
 fn trim_reach(db: Db<'_>, key: &[u8], trim: &Trim, added: usize) -> Option<u64> {
@@ -176,19 +177,23 @@ impl CollectionWrite for StreamAdd {
             return Err(err("Elements are too large to be stored"));
         }
         (self.fields.iter()).try_for_each(|(name, value)| budget.insert(name, value))?;
-        let Some(trim) = &self.trim else {
-            db.edit::<Streams>(&self.key, "xadd", |stream| stream.append(id, &self.fields).into());
-            return Ok(Reply::Value(id.to_string().into()));
+        let node_entries = read.store().stream_node_entries();
+        let append = |stream: &mut Stream| {
+            stream.end_node_at(node_entries);
+            usize::from(stream.append(id, &self.fields))
         };
-        budget.trim(|budget| {
-            let changes = db.edit::<Streams>(&self.key, "xadd", |stream| {
-                usize::from(stream.append(id, &self.fields)) + pay_and_trim(stream, trim, budget)
-            });
-            if changes > 1 {
-                db.notify(EventClass::Stream, "xtrim", &self.key);
-            }
-            Ok(())
-        })?;
+        match &self.trim {
+            None => _ = db.edit::<Streams>(&self.key, "xadd", |stream| append(stream)),
+            Some(trim) => budget.trim(|budget| {
+                let changes = db.edit::<Streams>(&self.key, "xadd", |stream| {
+                    append(stream) + pay_and_trim(stream, trim, node_entries, budget)
+                });
+                if changes > 1 {
+                    db.notify(EventClass::Stream, "xtrim", &self.key);
+                }
+                Ok(())
+            })?,
+        }
         Ok(Reply::Value(id.to_string().into()))
     }
 }
@@ -205,11 +210,11 @@ impl CollectionWrite for StreamTrim {
     }
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
-        let mut removed = 0;
+        let (mut removed, node_entries) = (0, db.read().store().stream_node_entries());
         if db.read().stream(&self.key)?.is_some() {
             budget.trim(|budget| {
                 removed = db.edit::<Streams>(&self.key, "xtrim", |stream| {
-                    pay_and_trim(stream, &self.trim, budget)
+                    pay_and_trim(stream, &self.trim, node_entries, budget)
                 });
                 Ok(())
             })?;
@@ -251,5 +256,21 @@ impl CollectionWrite for StreamSetId {
         };
         db.edit::<Streams>(&self.key, "xsetid", |stream| stream.set_counters(counters).into());
         Ok(Reply::Ok)
+    }
+}
+
+impl WriteOp for SetNodeEntries {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        match db.store_mut().set_stream_node_entries(self.count) {
+            true => Reply::Ok,
+            false => err(format!(
+                "stream-node-max-entries must be between 1 and {NODE_MAX_ENTRIES}"
+            ))
+            .into(),
+        }
     }
 }

@@ -9,7 +9,7 @@ mod arguments;
 pub(super) mod claims;
 pub(super) mod deletion;
 pub(super) mod delivery;
-pub(super) mod entries;
+pub(in crate::kv) mod entries;
 pub(super) mod groups;
 pub(super) mod info;
 pub(super) mod pending;

@@ -280,6 +280,10 @@ impl View {
         self.selected.map.len()
     }
 
+    pub(in crate::kv) fn stream_node_entries(&self) -> Option<u8> {
+        self.settings.stream_node_entries
+    }
+
     pub(in crate::kv) fn added_databases(&self) -> u16 {
         self.settings.added_databases
     }

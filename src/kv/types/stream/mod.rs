@@ -29,7 +29,8 @@ pub(in crate::kv) use group::{
     CONSUMER_BYTES, Consumer, DELIVERY_BYTES, Delivery, GROUP_BYTES, Group, NAME_MAX_BYTES,
 };
 pub(crate) use id::StreamId;
-pub(in crate::kv) use node::{NODE_MAX_ENTRIES, StreamEntry};
+pub(in crate::kv) use node::StreamEntry;
+pub(crate) use node::{NODE_MAX_BYTES, NODE_MAX_ENTRIES};
 pub(crate) use trim::{References, Threshold, Trim};
 
 /// What an empty stream counts towards `max_memory`. Snapshots record the total, so this is frozen.
@@ -185,6 +186,20 @@ impl Stream {
         self.counters.last_id = id;
         self.counters.entries_added = self.counters.entries_added.saturating_add(1);
         true
+    }
+
+    /// Makes the next entry start a node if the last node has received this many.
+    pub(in crate::kv) fn end_node_at(&mut self, entries: u8) {
+        let last = self.nodes.get_max().filter(|(_, node)| {
+            (entries..NODE_MAX_ENTRIES).contains(&node.added) && node.has_capacity::<&[u8]>(&[])
+        });
+        if let Some(base) = last.map(|(base, _)| *base)
+            && let Some(node) = self.nodes.get_mut(&base)
+        {
+            self.summary -= node.summary();
+            Arc::make_mut(node).added = NODE_MAX_ENTRIES;
+            self.summary += node.summary();
+        }
     }
 
     fn push_node(&mut self, node: Node) {

@@ -17,8 +17,8 @@ use crate::kv::codec::fields::{put_bytes, put_number};
 use crate::kv::types::summary::Summary;
 
 /// The defaults of Redis's `stream-node-max-entries` and `stream-node-max-bytes`. They decide what `~` trims.
-pub(in crate::kv) const NODE_MAX_ENTRIES: u8 = 100;
-const NODE_MAX_BYTES: usize = 4096;
+pub(crate) const NODE_MAX_ENTRIES: u8 = 100;
+pub(crate) const NODE_MAX_BYTES: usize = 4096;
 
 /// What a node counts towards `max_memory` besides its data.
 pub(super) const NODE_BYTES: usize = 96;
@@ -31,7 +31,7 @@ pub(super) struct Node {
     /// The IDs of the first and the last entry that were added. Both may have been removed since.
     pub(super) base: StreamId,
     pub(super) newest: StreamId,
-    /// Includes the entries that were removed.
+    /// Includes the entries that were removed. It is the maximum if the node was ended early.
     pub(super) added: u8,
     len: u8,
     data: Vec<u8>,

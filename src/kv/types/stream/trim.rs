@@ -15,8 +15,8 @@ pub(crate) struct Trim {
     pub(crate) threshold: Threshold,
     /// Whether only whole nodes are removed, unless references have to be examined.
     pub(crate) is_approximate: bool,
-    /// It stops before a node that could take it above this many entries. 0 means no limit.
-    pub(crate) limit: u64,
+    /// It stops before a node that could take it above this many entries. 0 means no limit, and `None` the default.
+    pub(crate) limit: Option<u64>,
     pub(crate) references: References,
 }
 
@@ -43,7 +43,19 @@ enum_field!(References, "unknown policy for references"; 0 => Keep, 1 => Delete,
 
 impl Stream {
     /// Returns the number of entries removed. Before each step, `pay` gets its number of lookups and may end the trim.
-    pub(in crate::kv) fn trim(&mut self, trim: &Trim, mut pay: impl FnMut(usize) -> bool) -> usize {
+    /// `node_entries` is the value of `stream-node-max-entries`.
+    pub(in crate::kv) fn trim(
+        &mut self,
+        trim: &Trim,
+        node_entries: u8,
+        mut pay: impl FnMut(usize) -> bool,
+    ) -> usize {
+        let default_limit = if trim.is_approximate {
+            100 * u64::from(node_entries)
+        } else {
+            0
+        };
+        let limit = trim.limit.unwrap_or(default_limit);
         let searches = match trim.references {
             References::Keep => 0,
             References::Delete | References::Respect => self.groups.len(),
@@ -56,7 +68,7 @@ impl Stream {
         {
             let is_whole = node.len() <= excess && node.newest <= last;
             let keeps_node = !is_whole && trim.is_approximate && trim.references == References::Keep;
-            let exceeds_limit = trim.limit > 0 && (removed + node.len()) as u64 > trim.limit;
+            let exceeds_limit = limit > 0 && (removed + node.len()) as u64 > limit;
             if keeps_node || exceeds_limit || !pay(1 + searches) {
                 break;
             }

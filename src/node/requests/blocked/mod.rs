@@ -96,6 +96,11 @@ impl Blocked {
         self.queues.is_empty() && self.outgoing.is_empty()
     }
 
+    /// The number of keys that have waiters, and of those for which consumers of a group wait.
+    pub fn key_counts(&self) -> (usize, usize) {
+        self.queues.key_counts()
+    }
+
     pub fn deadline(&self) -> Option<Ticks> {
         let timers = self.timeouts.first().into_iter().chain(self.retries.first());
         timers.map(|(at, _)| *at).min().filter(|_| !self.is_idle())

@@ -42,6 +42,8 @@ impl Line {
 #[derive(Debug, Default)]
 pub(super) struct Queues {
     by_key: BTreeMap<DbIndex, BTreeMap<Bytes, Lines>>,
+    /// The number of keys that have a queue for a consumer group.
+    group_keys: usize,
     claims: BTreeMap<u64, Claim>,
     /// The queues that may have a client to serve, in the order of their changes.
     changed: VecDeque<Source>,
@@ -70,6 +72,10 @@ struct Claim {
 impl Queues {
     pub(super) fn is_empty(&self) -> bool {
         self.by_key.is_empty() && self.claims.is_empty()
+    }
+
+    pub(super) fn key_counts(&self) -> (usize, usize) {
+        (self.by_key.values().map(BTreeMap::len).sum(), self.group_keys)
     }
 
     pub(super) fn join(&mut self, id: u64, command: &Command) {
@@ -178,12 +184,15 @@ impl Queues {
     fn update(&mut self, source: Source, change: impl FnOnce(&mut Queue)) {
         let keys = self.by_key.entry(source.db).or_default();
         let queues = keys.entry(source.key.clone()).or_default();
+        self.group_keys -= usize::from(has_group(queues));
         let queue = queues.entry(source.line.clone()).or_default();
         change(queue);
         if queue.claimed > 0 || !queue.waiting.is_empty() {
+            self.group_keys += usize::from(has_group(queues));
             return self.changed.push_back(source);
         }
         queues.remove(&source.line);
+        self.group_keys += usize::from(has_group(queues));
         if queues.is_empty() {
             keys.remove(&source.key);
         }
@@ -191,6 +200,11 @@ impl Queues {
             self.by_key.remove(&source.db);
         }
     }
+}
+
+fn has_group(lines: &Lines) -> bool {
+    let mut from_groups = lines.range(Line::Shared(Pool::Group(Bytes::new()))..);
+    matches!(from_groups.next(), Some((Line::Shared(Pool::Group(_)), _)))
 }
 
 fn sources(id: u64, command: &Command) -> impl Iterator<Item = Source> {

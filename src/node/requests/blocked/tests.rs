@@ -289,8 +289,10 @@ fn consumers_fail_when_their_group_is_gone_and_plain_readers_wait_on() {
         node.write("XGROUP CREATECONSUMER s g c");
         let consumers = ["XREADGROUP GROUP g c BLOCK 0 STREAMS s >"; 2].map(|line| node.block(line));
         let mut reader = node.block("XREAD BLOCK 0 STREAMS s $");
+        assert_eq!(node.blocked.key_counts(), (1, 1));
         node.write(line);
         node.settle();
+        assert_eq!(node.blocked.key_counts(), (1, 0));
         for mut consumer in consumers {
             assert!(consumer.text().starts_with(code), "{line}");
         }
