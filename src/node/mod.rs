@@ -28,7 +28,7 @@ pub use api::{
 #[doc(hidden)]
 pub use api::{AnyBatch, AnyOperation};
 pub(crate) use api::{Cursor, Cursors, Inspection};
-pub(crate) use api::{InFlight, Task, Tasks, scan_cursor};
+pub(crate) use api::{InFlight, Task, Tasks, TrackedReads, scan_cursor};
 pub(crate) use cluster::{Replication, SWITCH_MASTER};
 pub use context::{
     APPLY_WRITTEN_BYTES, Host, Now, Options as MachineOptions, Received, Settings, SnapshotEvent,
@@ -37,7 +37,9 @@ pub(crate) use diagnostics::{
     ClusterHealth, ClusterMember, ClusterView, LinkState, MemberView, VIEW_MAX_BYTES,
 };
 pub use feeds::Feed;
-pub(crate) use feeds::{Broker, Delivery, Subscription, TopicKind};
+pub(crate) use feeds::{
+    Broker, Delivery, Invalidation, Invalidations, Registration, Subscription, TopicKind,
+};
 pub use replica::{Replica, Replica as Machine, UnreadableEntry};
 pub(crate) use runtime::Faults;
 pub use runtime::{

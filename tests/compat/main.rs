@@ -1,6 +1,7 @@
 //! Runs unmodified Redis libraries and programs against a cluster.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
 
+mod caching;
 mod script;
 mod tooling;
 

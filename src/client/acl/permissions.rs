@@ -263,6 +263,11 @@ impl Permissions {
         self.reads_keys && self.grants.covers_notifications_on(channel) && self.grants.check_key(key).is_ok()
     }
 
+    /// Whether the user may read this key of this database.
+    pub(crate) fn may_read_in(&self, db: DbIndex, key: &[u8]) -> bool {
+        self.reads_keys && self.grants.check_database(db).is_ok() && self.grants.check_key(key).is_ok()
+    }
+
     fn check_keys(&self, action: &Action) -> Result<(), Error> {
         match action {
             Action::Write(mutation) => self.grants.check_scope(mutation.scope()),

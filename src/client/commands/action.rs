@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::administration::Administration;
 use super::discovery::Discovery;
 use super::login::Login;
+use super::tracking::TrackingAction;
 use crate::client::protocol::reply::Response;
 use crate::kv::{
     Blocking, DbIndex, Describe, Error, Expansion, KeyListing, Mutation, RangeRead, Read, ScanStep,
@@ -168,6 +169,7 @@ pub(crate) enum ConnectionAction {
     Id,
     /// CLIENT INFO.
     Info,
+    Tracking(TrackingAction),
     Monitor,
     Time,
     Quit,

@@ -8,13 +8,14 @@ use crate::kv::{Error, Reply};
 use crate::node::Task;
 
 use super::connection::{client_text, connection};
+use super::tracking::{self, TrackingAction, tracking};
 use super::{
     Action, Args, CommandSpec, ConnectionAction, Flag, Keys, LibraryField, Subcommand, administer, err,
     reply_with, spec,
 };
 
 pub(super) const SPEC: CommandSpec = spec("CLIENT", -2, &[Flag::Connection], Keys::NONE)
-    .syntax("ID|INFO|LIST|KILL|GETNAME|SETNAME|SETINFO|REPLY|NO-EVICT|NO-TOUCH|HELP")
+    .syntax("ID|INFO|LIST|KILL|GETNAME|SETNAME|SETINFO|REPLY|TRACKING|CACHING|NO-EVICT|NO-TOUCH|HELP")
     .summary("inspects and manages this node's client connections")
     .subcommands(SUBCOMMANDS)
     .parser(client);
@@ -56,15 +57,34 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         "ends a client's blocking command; returns 1 if it was waiting, otherwise 0",
     ),
     Subcommand("UNPAUSE", "", "returns +OK: connections are never paused"),
-    Subcommand("GETREDIR", "", "returns -1: client tracking is not supported"),
+    Subcommand(
+        "TRACKING",
+        "ON|OFF [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
+        "sends invalidations when keys change that this connection has read, or with BCAST that have a prefix",
+    ),
+    Subcommand(
+        "CACHING",
+        "YES|NO",
+        "sets whether the keys of the next command are tracked, in the modes OPTIN and OPTOUT",
+    ),
+    Subcommand(
+        "GETREDIR",
+        "",
+        "returns the id of the client that receives the invalidations, 0 for this one, or -1 if tracking is off",
+    ),
+    Subcommand(
+        "TRACKINGINFO",
+        "",
+        "returns this connection's tracking options and prefixes",
+    ),
     Subcommand("HELP", "", "lists the subcommands"),
 ];
 
 fn client(args: &Args<'_>) -> Result<Action, Error> {
     let sub = args.bytes(1).to_ascii_uppercase();
     args.expect_len(match sub.as_slice() {
-        b"ID" | b"INFO" | b"GETNAME" | b"UNPAUSE" | b"GETREDIR" => 2,
-        b"SETNAME" | b"NO-EVICT" | b"NO-TOUCH" | b"REPLY" => 3,
+        b"ID" | b"INFO" | b"GETNAME" | b"UNPAUSE" | b"GETREDIR" | b"TRACKINGINFO" => 2,
+        b"SETNAME" | b"NO-EVICT" | b"NO-TOUCH" | b"REPLY" | b"CACHING" => 3,
         b"SETINFO" => 4,
         _ => args.len(),
     })?;
@@ -87,12 +107,12 @@ fn client(args: &Args<'_>) -> Result<Action, Error> {
         b"NO-EVICT" | b"NO-TOUCH" if args.is(2, "ON") || args.is(2, "OFF") => reply_with(Reply::Ok),
         b"NO-EVICT" | b"NO-TOUCH" => Err(err("syntax error")),
         b"UNPAUSE" => reply_with(Reply::Ok),
-        b"GETREDIR" => reply_with(Reply::Integer(-1)),
-        b"UNBLOCK" if args.len() < 3 => Err(args.wrong_subcommand_arity()),
+        b"GETREDIR" => tracking(TrackingAction::Redirect),
+        b"UNBLOCK" | b"TRACKING" if args.len() < 3 => Err(args.wrong_subcommand_arity()),
         b"UNBLOCK" => unblock(args),
-        b"TRACKING" | b"CACHING" | b"TRACKINGINFO" => Err(err(
-            "client-side caching is not supported: use FEED to follow key changes",
-        )),
+        b"TRACKING" => tracking::switch(args),
+        b"CACHING" => tracking::caching(args),
+        b"TRACKINGINFO" => tracking(TrackingAction::Info),
         b"PAUSE" => Err(err("pausing connections is not supported; nothing was done")),
         _ => Err(args.unknown_subcommand()),
     }

@@ -20,6 +20,7 @@ mod pubsub;
 pub(super) mod secrets;
 mod server;
 mod syntax;
+pub(super) mod tracking;
 mod transaction;
 
 use std::sync::LazyLock;

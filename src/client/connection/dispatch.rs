@@ -15,8 +15,10 @@ use super::readonly::{HANDSHAKE_MAX, READY_CHECK};
 use super::request::{Continuation, Request, State, Trace};
 use super::select::{self, Database};
 use super::session::Session;
+use super::tracking::{self, Tracking};
 use super::transaction::{NodeRequest, Transaction, count_receivers, with_locals};
 use crate::client::commands::administration::Administration;
+use crate::client::commands::tracking::TrackingAction;
 use crate::client::commands::{
     self, Action, ConnectionAction, Kind, RetryId, TopicQuery, TransactionAction, err,
 };
@@ -24,15 +26,18 @@ use crate::client::introspection::{administration, event_config::EventConfig};
 use crate::client::protocol::codec::{Frame, Protocol};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::scan::Cursor;
-use crate::client::service::{Service, audit, large::LARGE_BYTES, quantum::Quantum};
-use crate::kv::{Argv, Code, Dedup, Error, Mutation, Query, Read, Reply, TRANSACTION_MAX_BYTES, User, Write};
-use crate::node::{Answer, Operation, Outcome, ReadMode, Stage, Stamp, Task, stopping};
+use crate::client::service::{Service, audit, large::LARGE_BYTES, quantum::Quantum, registry::Client};
+use crate::kv::{
+    Argv, Code, DbIndex, Dedup, Error, Mutation, Query, Read, Reply, TRANSACTION_MAX_BYTES, User, Write,
+};
+use crate::node::{Answer, Invalidations, Operation, Outcome, ReadMode, Stage, Stamp, Task, stopping};
 
 pub(super) struct Dispatcher<'a> {
     service: &'a Arc<Service>,
     session: Session,
     transaction: Transaction,
     database: Database,
+    tracking: Option<Box<Tracking>>,
     quantum: Quantum<'a>,
     /// The time of the last event. The clock is read once per batch.
     now: Instant,
@@ -53,6 +58,7 @@ impl<'a> Dispatcher<'a> {
             session,
             transaction: Transaction::new(service.options.max_request_bytes.max(TRANSACTION_MAX_BYTES)),
             database: Database::default(),
+            tracking: None,
             quantum: service.contenders.quantum(),
             now: Instant::now(),
             last_read: Stamp::default(),
@@ -76,7 +82,47 @@ impl<'a> Dispatcher<'a> {
     }
 
     pub(super) fn monitor(&mut self) -> Option<&mut Monitor> {
-        self.session.monitor()
+        self.session.listeners().1
+    }
+
+    /// What the connection waits for besides replies.
+    #[inline]
+    pub(super) fn listeners(&mut self) -> (&Client, Option<&mut Monitor>, Option<&Invalidations>) {
+        let (client, monitor) = self.session.listeners();
+        (
+            client,
+            monitor,
+            self.tracking.as_ref().map(|own| own.registration.queue()),
+        )
+    }
+
+    #[inline]
+    pub(super) fn tracking(&self) -> Option<&Tracking> {
+        self.tracking.as_deref()
+    }
+
+    pub(super) fn tracking_mut(&mut self) -> Option<&mut Tracking> {
+        self.tracking.as_deref_mut()
+    }
+
+    #[cold]
+    pub(super) fn perform_tracking(&mut self, action: &TrackingAction, protocol: Protocol) -> Response {
+        tracking::perform(&mut self.tracking, action, protocol, self.service, &self.session)
+            .unwrap_or_else(Response::from)
+    }
+
+    pub(super) fn stop_tracking(&mut self) {
+        self.tracking = None;
+        let mut details = self.session.client().details();
+        (details.tracking, details.is_redirect_broken) = (None, false);
+    }
+
+    pub(super) fn database(&self) -> DbIndex {
+        self.database.current()
+    }
+
+    pub(super) fn in_transaction(&self) -> bool {
+        self.transaction.is_open()
     }
 
     pub(super) fn transaction(&mut self) -> &mut Transaction {
@@ -280,9 +326,11 @@ impl<'a> Dispatcher<'a> {
             || (pipeline.conflicts_with(action, push.is_active()) && !self.transaction.queues(action))
     }
 
-    /// Whether it is a login whose password must be hashed first, or a SELECT that the leader must confirm.
+    /// Whether it is a login whose password must be hashed first, a SELECT that the leader must confirm, or starts
+    /// broadcasts.
     fn needs_preparation(&self, action: &ConnectionAction) -> bool {
         select::needs_check(action, &self.service.node)
+            || matches!(action, ConnectionAction::Tracking(TrackingAction::Switch(switch)) if switch.needs_sync())
             || action
                 .login()
                 .is_some_and(|login| self.service.users.needs_hash(login))
@@ -316,7 +364,7 @@ impl<'a> Dispatcher<'a> {
                     .transaction
                     .queue(self.database.queue(action), request.bytes, arguments))
             }
-            Ok(action) => self.route(action, input, pipeline),
+            Ok(action) => self.route(action, request.protocol, input, pipeline),
         };
         let begins_feed = matches!(started, Ok(Continuation::Feed(_)));
         let ends_feed = ends_feed && !matches!(started, Err(Response::Reply(Reply::Error(_))));
@@ -383,6 +431,7 @@ impl<'a> Dispatcher<'a> {
     fn route(
         &mut self,
         action: Action,
+        protocol: Protocol,
         input: &mut Input,
         pipeline: &mut Pipeline,
     ) -> Result<Continuation, Response> {
@@ -394,7 +443,7 @@ impl<'a> Dispatcher<'a> {
             Action::Connection(ConnectionAction::Select(selection)) => {
                 return Err(self.database.select(selection));
             }
-            Action::Connection(action) => return Err(self.update_session(action, input)),
+            Action::Connection(action) => return Err(self.update_session(action, protocol, input)),
             Action::Administer(command) => self.route_administration(command, input)?,
             Action::Topics(query) => return Ok(Continuation::Topics(Box::new(query))),
             Action::Subscription(change) => (Continuation::Subscription(Box::new(change)), self.barrier()),
@@ -514,13 +563,20 @@ impl<'a> Dispatcher<'a> {
         result.unwrap_or_else(Response::from)
     }
 
-    fn update_session(&mut self, action: ConnectionAction, input: &mut Input) -> Response {
+    pub(super) fn update_session(
+        &mut self,
+        action: ConnectionAction,
+        protocol: Protocol,
+        input: &mut Input,
+    ) -> Response {
         self.publish_stats(input);
-        match action {
+        match &action {
+            ConnectionAction::Tracking(action) => return self.perform_tracking(action, protocol),
             ConnectionAction::Quit => input.stop(),
             ConnectionAction::Reset => {
                 self.transaction.reset();
                 self.database = Database::default();
+                self.stop_tracking();
             }
             _ => {}
         }
@@ -590,6 +646,7 @@ impl<'a> Dispatcher<'a> {
         let Some(mut batch) = pipeline.take_batch() else {
             return;
         };
+        batch.tracked = self.tracking.as_deref_mut().map(Tracking::take_batch);
         let node = &self.service.node;
         let (stages, writes) = (node.stages(), batch.writes());
         if writes > 0 {

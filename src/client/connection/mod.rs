@@ -10,6 +10,7 @@ mod blocking;
 mod deferred;
 mod dispatch;
 mod input;
+mod invalidations;
 mod large_read;
 mod large_request;
 mod login;
@@ -28,6 +29,7 @@ mod request;
 mod select;
 mod session;
 mod subscriber;
+mod tracking;
 mod transaction;
 mod writer;
 
@@ -43,6 +45,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::client::acl::auth::Access;
+use crate::client::commands::tracking::TrackingAction;
 use crate::client::commands::{Action, ConnectionAction, Page};
 use crate::client::introspection::event_config::EventConfig;
 use crate::client::protocol::reply::Encoding;
@@ -179,6 +182,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                     || self.check_deferred_select().await
                     || self.check_deferred_exec().await
                     || self.measure_deferred().await
+                    || self.sync_deferred_tracking().await
                     || self.admit_deferred().await)
             {
                 continue;
@@ -238,6 +242,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let starved_since = self.input.set_starved(is_starved);
         let idle_timeout = self.idle_timeout(is_monitor, is_starved).filter(|_| is_idle);
         let mut stream = (&mut self.stream).take(read_bytes as u64);
+        let (client, monitor, invalidations) = self.dispatcher.listeners();
         tokio::select! {
             biased;
             _ = self.pipeline.receive_many(), if !is_idle => {
@@ -256,7 +261,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             _ = cancelled, if matches!(phase, Phase::Open | Phase::HalfClosed) => self.input.drain(),
             () = self.push.due(), if self.push.is_active() && phase != Phase::Closing => self.write_events().await?,
             () = Subscriber::ready(self.subscriber.as_deref()), if self.subscriber.is_some() => {}
-            lines = Monitor::next(self.dispatcher.monitor()), if is_monitor && is_idle => self.put_monitored(lines),
+            () = invalidations::signalled(client, invalidations), if may_read || !is_idle => {}
+            lines = Monitor::next(monitor), if is_monitor && is_idle => self.put_monitored(lines),
             () = elapsed(Some(*last_active), idle_timeout.unwrap_or_default()), if idle_timeout.is_some() => {
                 service.counters.on_idle_closed();
                 return Err(timed_out("idle for too long"));
@@ -295,6 +301,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         }
         self.dispatcher.refresh_access(&mut self.input);
         self.pipeline.begin_batch(self.service.node.orders_pipelines());
+        // Subscribing and turning tracking on are exclusive, so no request follows them in the same batch.
+        let is_listening = self.subscriber.is_some() || self.dispatcher.tracking().is_some();
         while self.pipeline.has_capacity()
             && let Some(mut request) = self.dispatcher.next_request(&mut self.input, &mut self.output)
         {
@@ -312,9 +320,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             if is_exclusive || self.blocked.is_some() {
                 self.set_wait(Wait::of(&request));
             }
-            let must_yield = match self.subscriber {
-                Some(_) => self.start_while_subscribed(request),
-                None => self.start(request),
+            let must_yield = match is_listening {
+                true => self.start_while_listening(request),
+                false => self.start(request),
             };
             if must_yield {
                 break;
@@ -352,20 +360,35 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                     || self.dispatcher.selects_in_transaction()
                     || self.dispatcher.memory_bytes() > LARGE_BYTES
             }
+            Ok(Action::Connection(ConnectionAction::Tracking(TrackingAction::Switch(_)))) => true,
+            Ok(Action::Connection(ConnectionAction::Hello { .. } | ConnectionAction::Reset))
+                if self.dispatcher.tracking().is_some() =>
+            {
+                true
+            }
             Ok(Action::Connection(_)) => self.subscriber.is_some(),
             Ok(Action::Administer(command)) => EventConfig::is_in(command),
             _ => request.bytes > LARGE_BYTES,
         }
     }
 
-    fn start_while_subscribed(&mut self, mut request: Request) -> bool {
+    /// Starts a request of a subscriber or of a tracking client.
+    fn start_while_listening(&mut self, mut request: Request) -> bool {
+        let encoding = Encoding::of(request.protocol, self.dispatcher.session().resp3());
         if matches!(request.action, Ok(Action::Connection(ConnectionAction::Reset))) {
             self.drop_subscriber();
-        } else if Encoding::of(request.protocol, self.dispatcher.session().resp3()) == Encoding::Resp2 {
+        } else if self.subscriber.is_some() && encoding == Encoding::Resp2 {
             subscriber::restrict_resp2(&mut request);
         }
         let is_login = matches!(&request.action, Ok(Action::Connection(action)) if action.login().is_some());
+        let keeps_caching = self.track(&mut request);
         let must_yield = self.start(request);
+        if !keeps_caching
+            && !self.dispatcher.in_transaction()
+            && let Some(tracking) = self.dispatcher.tracking_mut()
+        {
+            tracking.reset_caching();
+        }
         if is_login && let Some(subscriber) = &self.subscriber {
             subscriber.set_user(self.dispatcher.session().access());
         }

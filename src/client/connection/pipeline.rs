@@ -147,7 +147,7 @@ impl Pipeline {
     /// Adds a task to the batch, for the slot that is pushed next.
     #[inline]
     pub(super) fn add_task(&mut self, task: Task, continuation: &Continuation) {
-        let ticket = self.first_ticket + self.slots.len() as u64;
+        let ticket = self.next_ticket();
         self.overlap.on_task(ticket, &task, continuation);
         self.batch.push((ticket, task));
         self.pending.feed |= matches!(continuation, Continuation::Feed(_));
@@ -171,6 +171,7 @@ impl Pipeline {
             answers: self.sender.clone(),
             at: Stamp::default(),
             in_flight: self.overlap.before_batch(),
+            tracked: None,
         })
     }
 
@@ -224,6 +225,11 @@ impl Pipeline {
 
     pub(super) fn first_ticket(&self) -> u64 {
         self.first_ticket
+    }
+
+    #[inline]
+    pub(super) fn next_ticket(&self) -> u64 {
+        self.first_ticket + self.slots.len() as u64
     }
 
     /// The request with this ticket, if it is complete.

@@ -57,8 +57,22 @@ impl Trace {
         self.start = now;
     }
 
+    pub(super) fn command(&self) -> Option<&'static commands::CommandSpec> {
+        self.command.and_then(commands::at)
+    }
+
     pub(super) fn command_name(&self) -> Option<&'static str> {
-        self.command.and_then(commands::at).map(|spec| spec.name)
+        self.command().map(|spec| spec.name)
+    }
+
+    /// The keys at the command's fixed positions.
+    pub(super) fn keys(&self) -> Vec<Bytes> {
+        let arguments = decode_arguments(&self.text);
+        let positions = self
+            .command()
+            .into_iter()
+            .flat_map(|spec| spec.keys.positions(arguments.len()));
+        positions.filter_map(|at| arguments.get(at).cloned()).collect()
     }
 
     /// Records the result and frees the request's text. `is_valid` is false if it was rejected before execution.

@@ -153,8 +153,9 @@ impl Session {
         }
     }
 
-    pub(super) fn monitor(&mut self) -> Option<&mut Monitor> {
-        self.monitor.as_deref_mut()
+    /// The sources of redirected invalidations and of monitored commands.
+    pub(super) fn listeners(&mut self) -> (&Client, Option<&mut Monitor>) {
+        (&self.client, self.monitor.as_deref_mut())
     }
 
     /// Depending on its version, ioredis sends READONLY before or after this check.

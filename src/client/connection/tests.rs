@@ -3,6 +3,7 @@
 mod databases;
 mod large;
 mod pubsub;
+mod tracking;
 
 use std::future::poll_fn;
 use std::pin::pin;

@@ -30,6 +30,11 @@ const SECOND_FEED: &str =
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Writes the replies at the front of the pipeline, and returns their number.
     pub(super) async fn write_ready(&mut self) -> io::Result<usize> {
+        // Only a request that is alone in the pipeline turns tracking on, so this holds for all of the replies.
+        let is_tracking = self.dispatcher.tracking().is_some();
+        if is_tracking || self.dispatcher.session().client().redirected.is_signalled() {
+            self.put_invalidations();
+        }
         if !self.output.unsent().is_empty() {
             // Messages or telnet negotiation. The caller must not wait for replies that become ready during a flush.
             self.flush().await?;
@@ -80,6 +85,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 State::Backup(view) => self.put_backup(encoding, view).await?,
             }
             self.pinning.release(self.pipeline.first_ticket() - 1);
+            if is_tracking {
+                self.put_invalidations();
+            }
         }
         self.flush().await?;
         Ok(count)

@@ -145,6 +145,16 @@ const SETTINGS: &[Setting] = &[
             store: |service, seconds| service.settings.set_idle_timeout_ms(seconds as u64 * 1000),
         }),
     },
+    Setting {
+        name: "tracking-table-max-keys",
+        get: |service| service.node.tracker().max_keys().to_string(),
+        set: Some(Set {
+            range: |_| 0..=i64::MAX,
+            expected: "argument must be between 0 and 9223372036854775807 inclusive",
+            unit: None,
+            store: |service, keys| service.node.tracker().set_max_keys(keys as usize),
+        }),
+    },
 ];
 
 fn fsync(service: &Service, on: &str, off: &str) -> String {

@@ -88,6 +88,7 @@ fn clients(status: &Status, service: &Service) -> Vec<String> {
         format!("change_feeds:{}", status.feeds),
         format!("maxclients:{}", service.settings.max_connections()),
         format!("blocked_clients:{}", service.clients.blocked()),
+        format!("tracking_clients:{}", service.node.tracker().stats().clients),
         format!("pubsub_clients:{}", service.node.broker().subscribers()),
         format!("total_blocking_keys:{blocking_keys}"),
         format!("total_blocking_keys_on_nokey:{group_keys}"),
@@ -223,7 +224,7 @@ fn stages(_: &Status, service: &Service) -> Vec<String> {
 }
 
 fn stats(status: &Status, service: &Service) -> Vec<String> {
-    let counters = service.counters();
+    let (counters, tracking) = (service.counters(), service.node.tracker().stats());
     vec![
         format!("total_connections_received:{}", counters.connections_received()),
         format!("total_commands_processed:{}", counters.commands()),
@@ -240,6 +241,9 @@ fn stats(status: &Status, service: &Service) -> Vec<String> {
         format!("pubsub_channels:{}", topics(service, TopicKind::Channel)),
         format!("pubsub_patterns:{}", topics(service, TopicKind::Pattern)),
         format!("pubsubshard_channels:{}", topics(service, TopicKind::Shard)),
+        format!("tracking_total_keys:{}", tracking.keys),
+        format!("tracking_total_items:{}", tracking.items),
+        format!("tracking_total_prefixes:{}", tracking.prefixes),
         format!("expired_keys:{}", status.expired_keys),
         // Nothing is ever evicted.
         "evicted_keys:0".into(),

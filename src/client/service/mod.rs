@@ -52,6 +52,7 @@ pub struct Service {
 impl Service {
     /// Creates the service for a node.
     pub fn new(node: Node, mut options: Options) -> Arc<Service> {
+        node.tracker().set_max_bytes(options.buffered_max_bytes / 4);
         Arc::new(Service {
             users: Arc::new(Users::new(options.users.take())),
             pins: pins::Pins::new(node.clone(), options.buffered_max_bytes / 2),
@@ -84,14 +85,15 @@ impl Service {
         &self.options
     }
 
-    /// The bytes of requests and replies that connections hold beyond their allowances, including pinned memory.
+    /// The bytes of requests and replies that connections hold beyond their allowances, including pinned memory
+    /// and tracked keys.
     pub fn buffered_bytes(&self) -> u64 {
         self.budgeted_bytes() + self.pinned_bytes()
     }
 
     /// Like [`Service::buffered_bytes`], without pinned memory.
     pub(super) fn budgeted_bytes(&self) -> u64 {
-        (self.budget.used() + self.large.budget.used()) as u64
+        (self.budget.used() + self.large.budget.used() + self.node.tracker().stats().bytes) as u64
     }
 
     /// The bytes of old views and shared values that unread replies keep alive.

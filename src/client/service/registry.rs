@@ -10,8 +10,9 @@ use futures::future::AbortHandle;
 
 use crate::base::lock;
 use crate::client::commands::administration::Filter;
+use crate::client::commands::tracking::TrackingOptions;
 use crate::kv::DbIndex;
-use crate::node::ReadMode;
+use crate::node::{Invalidations, ReadMode};
 
 /// All connected clients by their id. Bounded by `limits.max_connections`.
 #[derive(Debug, Default)]
@@ -33,6 +34,8 @@ pub(crate) struct Client {
     pub(crate) address: String,
     /// The address that it connected to; empty where that is not known.
     pub(crate) local_address: String,
+    /// What tracking clients redirect to it.
+    pub(crate) redirected: Invalidations,
     since: Instant,
     /// For another client's CLIENT KILL.
     killer: AbortHandle,
@@ -71,6 +74,9 @@ pub(crate) struct Details {
     /// Bytes received but not yet decoded.
     pub(crate) input_bytes: usize,
     pub(crate) topics: TopicCounts,
+    pub(crate) tracking: Option<TrackingOptions>,
+    /// Whether an invalidation was lost because its target had disconnected.
+    pub(crate) is_redirect_broken: bool,
 }
 
 /// The number of a client's subscriptions of each kind.
@@ -102,6 +108,7 @@ impl Registry {
             id: clients.last_id,
             address,
             local_address,
+            redirected: Invalidations::default(),
             since: Instant::now(),
             killer,
             leaving: AtomicBool::new(false),
@@ -116,6 +123,10 @@ impl Registry {
             client,
             registry: Arc::clone(self),
         }
+    }
+
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
+        lock(&self.clients).by_id.get(&id).cloned()
     }
 
     pub(crate) fn blocked(&self) -> usize {
@@ -196,38 +207,35 @@ impl Client {
     pub(crate) fn line(&self) -> String {
         let details = self.details();
         let mut line = format!(
-            "id={} addr={} laddr={}",
-            self.id, self.address, self.local_address
-        );
-        // Writing to a string cannot fail.
-        let _ = write!(
-            line,
-            " name={} age={} idle={} flags={} db={} qbuf={} cmd={} user={} lib-name={} lib-ver={} resp={}",
+            "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub={} psub={} ssub={}",
+            self.id,
+            self.address,
+            self.local_address,
             details.name,
             self.since.elapsed().as_secs(),
             details.last_input.unwrap_or(self.since).elapsed().as_secs(),
             details.flags(),
             details.db,
-            details.input_bytes,
-            details.last_command(),
-            details.user,
-            details.library_name,
-            details.library_version,
-            if details.resp3 { 3 } else { 2 },
+            details.topics.channels,
+            details.topics.patterns,
+            details.topics.shards,
         );
-        let TopicCounts {
-            channels,
-            patterns,
-            shards,
-        } = details.topics;
+        // Writing to a string cannot fail.
         let _ = write!(
             line,
-            " sub={channels} psub={patterns} ssub={shards} multi={} watch={} multi-mem={} tot-mem={} fd=-1 \
-             qbuf-free=0 argv-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 events=r redir=-1",
+            " multi={} watch={} qbuf={} qbuf-free=0 argv-mem=0 multi-mem={} rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem={} \
+             events=r cmd={} user={} redir={} resp={} lib-name={} lib-ver={}",
             details.queued.map_or(-1, |queued| queued as i64),
             details.watched,
+            details.input_bytes,
             details.transaction_bytes,
             details.transaction_bytes + details.input_bytes,
+            details.last_command(),
+            details.user,
+            details.redirect(),
+            if details.resp3 { 3 } else { 2 },
+            details.library_name,
+            details.library_version,
         );
         let _ = write!(
             line,
@@ -246,12 +254,21 @@ impl Client {
 }
 
 impl Details {
+    /// The ID of the client that receives the invalidations: 0 for this one, and -1 if tracking is off.
+    pub(crate) fn redirect(&self) -> i64 {
+        self.tracking
+            .map_or(-1, |options| options.redirect.unwrap_or(0).cast_signed())
+    }
+
     fn flags(&self) -> String {
         let flags = [
             (self.is_monitor, 'O'),
             (!self.topics.is_empty(), 'P'),
             (self.queued.is_some(), 'x'),
             (self.is_blocked, 'b'),
+            (self.tracking.is_some(), 't'),
+            (self.is_redirect_broken, 'R'),
+            (self.tracking.is_some_and(|options| options.bcast), 'B'),
         ];
         let flags: String = flags
             .into_iter()

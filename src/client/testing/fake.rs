@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::kv::{Budget, DATABASES_DEFAULT, DbIndex, History, Reply, Statement, Store, Write};
 use crate::node::{
     Answer, Feeds, Member, MemberProgress, Node, Operation, Outcome, Queue, ReadMode, Role, Stamp, Status,
-    Task, Tasks, Views,
+    Task, Tasks, TrackedReads, Views,
 };
 use crate::raft::{Index, NodeId, Term};
 
@@ -88,7 +88,10 @@ async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Dura
             tokio::time::sleep(delay).await;
         }
         queue.publish_sizes(&store);
-        let answers = submission.requests.into_iter().map(|(ticket, task)| Answer {
+        let track =
+            |(ticket, task): &(u64, Task)| track(&feeds, submission.tracked.as_deref(), *ticket, task);
+        let requests = submission.requests.into_iter().inspect(track);
+        let answers = requests.map(|(ticket, task)| Answer {
             ticket,
             at: if task.is_write() {
                 Stamp::now()
@@ -127,6 +130,17 @@ async fn drive(mut queue: Queue, seen: mpsc::UnboundedSender<usize>, delay: Dura
         for answer in answers.into_iter().rev() {
             submission.answers.send(answer).ok();
         }
+    }
+}
+
+/// Tells the tracker of a request that is about to run.
+fn track(feeds: &Feeds, reads: Option<&TrackedReads>, ticket: u64, task: &Task) {
+    let Some(reads) = reads else { return };
+    if let Some(keys) = reads.keys.get(&ticket) {
+        feeds.tracker().on_read(reads.client, ticket, keys);
+    }
+    if task.is_write() {
+        feeds.tracker().before_write(reads.client, ticket);
     }
 }
 

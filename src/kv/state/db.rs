@@ -270,6 +270,10 @@ impl DbMut<'_> {
     /// Removes all keys of all databases.
     pub(in crate::kv) fn flush_all(&mut self) {
         let used: Vec<DbIndex> = self.store.databases.iter().map(|(db, _)| db).collect();
+        if used.is_empty() {
+            // Tracking clients are told of every flush.
+            self.store.db_mut(DbIndex::ZERO).flush();
+        }
         used.into_iter().for_each(|db| self.store.db_mut(db).flush());
     }
 

@@ -43,7 +43,15 @@ impl Task {
 impl Tasks {
     /// Converts for a program that reads the queue itself. Replies with an error to what no [`Operation`] expresses.
     pub(crate) fn into_submission(self) -> Submission {
-        let convert = |(ticket, task): (u64, Task)| match task.into_operation() {
+        // Such a program sends no invalidations.
+        let untracked = |task: Task| match self.tracked {
+            None => task.into_operation(),
+            Some(_) => Err(Reply::error(
+                Code::Err,
+                "this node does not support CLIENT TRACKING; nothing was done",
+            )),
+        };
+        let convert = |(ticket, task): (u64, Task)| match untracked(task) {
             Ok(operation) => Some(Request { ticket, operation }),
             Err(error) => {
                 let (outcome, at) = (Outcome::Reply(error), Stamp::default());

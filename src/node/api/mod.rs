@@ -15,6 +15,6 @@ pub(crate) use inspection::{Cursor, Cursors, Inspection};
 pub use request::{Answer, Answers, MembershipChange, Operation, Outcome, ReadMode, Request, Submission};
 pub use stages::{Stage, Stages, Stamp, WriteTimings};
 pub use status::{Member, MemberProgress, Role, Status, Versions};
-pub(crate) use task::{InFlight, Task, Tasks};
+pub(crate) use task::{InFlight, Task, Tasks, TrackedReads};
 pub(crate) use views::Views;
 pub use views::{HeldView, discard};

@@ -1,6 +1,9 @@
 //! Requests as a node handles them: the extensible counterparts of [`Operation`] and [`Submission`].
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use bytes::Bytes;
 
 use super::inspection::Inspection;
 use super::request::{Answers, Operation, ReadMode, Request, Submission};
@@ -47,6 +50,17 @@ pub(crate) struct Tasks {
     /// The time of submission, if there are writes.
     pub(crate) at: Stamp,
     pub(crate) in_flight: InFlight,
+    /// Set if the caller is a tracking client.
+    pub(crate) tracked: Option<Box<TrackedReads>>,
+}
+
+/// What the requests of a tracking client read.
+#[derive(Debug)]
+pub(crate) struct TrackedReads {
+    /// The ID of the client's registration.
+    pub(crate) client: u64,
+    /// The keys to track, by ticket. Every request that reads without blocking has an entry, even if it is empty.
+    pub(crate) keys: BTreeMap<u64, Vec<Bytes>>,
 }
 
 /// The caller's earlier requests that a new one must not overtake.
@@ -117,6 +131,7 @@ impl Tasks {
             answers,
             at,
             in_flight: InFlight::default(),
+            tracked: None,
         }
     }
 
@@ -161,6 +176,7 @@ mod tests {
             answers,
             at: Stamp::default(),
             in_flight: InFlight::default(),
+            tracked: None,
         };
         let requests = tasks.into_submission().requests;
         assert_eq!(requests.len(), 1);

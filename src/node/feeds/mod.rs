@@ -17,6 +17,7 @@ mod patterns;
 mod prefixes;
 mod router;
 mod topics;
+mod tracking;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -35,6 +36,7 @@ pub use freshness::Freshness;
 pub(crate) use mailbox::Delivery;
 use prefixes::matching;
 pub(crate) use topics::TopicKind;
+pub(crate) use tracking::{Invalidation, Invalidations, Registration, Tracker};
 
 /// The estimated main thread time to deliver a batch of events: a fixed cost to wake and write, and a cost per byte.
 const BATCH_NS: u64 = 20_000;
@@ -51,6 +53,7 @@ const PACE_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub(crate) struct Feeds {
     broker: Broker,
+    tracker: Tracker,
     shared: Arc<Mutex<Shared>>,
 }
 
@@ -78,13 +81,14 @@ struct Reader {
 impl Feeds {
     /// Starts with an empty history at this applied index.
     pub fn new(applied: u64) -> Feeds {
-        Feeds::from_history(History::new(applied), Broker::default())
+        Feeds::from_history(History::new(applied), Broker::default(), Tracker::default())
     }
 
     /// No readers, and a history that leads to the current state.
-    pub fn from_history(history: History, broker: Broker) -> Feeds {
+    pub fn from_history(history: History, broker: Broker, tracker: Tracker) -> Feeds {
         Feeds {
             broker,
+            tracker,
             shared: Arc::new(Mutex::new(Shared {
                 unnotified: history.end(),
                 history,
@@ -99,6 +103,10 @@ impl Feeds {
         &self.broker
     }
 
+    pub fn tracker(&self) -> &Tracker {
+        &self.tracker
+    }
+
     /// Calls `read` with the history locked. It must return quickly, because applying entries needs the lock.
     pub fn with_history<T>(&self, read: impl FnOnce(&History) -> T) -> T {
         read(&lock(&self.shared).history)
@@ -107,12 +115,21 @@ impl Feeds {
     /// Records what the last entry has changed, and delivers its messages.
     pub fn record(&self, store: &mut Store) {
         self.broker.publish(store.messages());
-        store.record_changes(&mut lock(&self.shared).history);
+        self.change_history(|history| store.record_changes(history));
+    }
+
+    #[inline]
+    fn change_history(&self, change: impl FnOnce(&mut History)) {
+        let history = &mut lock(&self.shared).history;
+        match self.tracker.is_active() {
+            true => self.tracker.follow(history, change),
+            false => change(history),
+        }
     }
 
     /// A snapshot has replaced the state.
     pub fn jump(&self, index: u64) {
-        lock(&self.shared).history.jump(index);
+        self.change_history(|history| history.jump(index));
         let why = "this node caught up from a snapshot and may have skipped messages";
         self.broker.disconnect_all(Code::Compacted, why);
     }
@@ -121,6 +138,9 @@ impl Feeds {
     /// once per iteration.
     pub fn tell(&self) {
         self.broker.end_iteration();
+        if self.tracker.is_active() {
+            self.tracker.end_iteration();
+        }
         lock(&self.shared).notify();
     }
 
@@ -160,11 +180,12 @@ impl Feeds {
         lock(&self.shared).readers.len()
     }
 
-    /// Ends all subscriptions, and all feeds with the advice to resume them on another node.
+    /// Ends all subscriptions and tracking, and all feeds with the advice to resume them on another node.
     pub fn redirect(&self, code: Code, why: &str) {
         let text = format!("{why}: the feed ends; resume it on another node");
         self.end(&Error::new(code, text));
         self.broker.disconnect_all(code, why);
+        self.tracker.end_all();
     }
 
     /// Ends all feeds with this error.

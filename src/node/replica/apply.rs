@@ -191,6 +191,10 @@ impl<C> Replica<C> {
             }
         };
         self.on_internal_command(entry, host);
+        if !self.tracked.is_idle() {
+            let acknowledged = self.own_writes.progress().acknowledged;
+            self.tracked.before_changes(&self.cx, acknowledged, own);
+        }
         self.reads.feeds().record(&mut self.cx.store);
         if let Some(garbage) = self.cx.store.take_garbage() {
             host.discard(garbage);
@@ -241,6 +245,8 @@ impl<C> Replica<C> {
         let old = std::mem::replace(&mut self.cx.store, store);
         self.reads.views().on_replaced();
         host.discard(old.into());
+        self.tracked
+            .before_snapshot(&self.cx, self.own_writes.progress().acknowledged);
         self.reads.feeds().jump(last.index.0);
         self.divergence.on_replaced(last.index, self.cx.store.hash());
         self.router.on_replaced(last, host);

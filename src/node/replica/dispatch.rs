@@ -51,7 +51,19 @@ impl<C> Replica<C> {
         self.submit_tasks(Tasks::new(requests.collect(), answers, Stamp::default()), host);
     }
 
-    pub(in crate::node) fn submit_tasks(&mut self, submission: Tasks, host: &mut impl Host<CallId = C>) {
+    pub(in crate::node) fn submit_tasks(&mut self, mut submission: Tasks, host: &mut impl Host<CallId = C>) {
+        if let Some(reads) = submission.tracked.take() {
+            return self.submit_tracked(submission, *reads, host);
+        }
+        self.submit_untracked(submission, host);
+    }
+
+    /// Returns what the caller's next request follows.
+    pub(super) fn submit_untracked(
+        &mut self,
+        submission: Tasks,
+        host: &mut impl Host<CallId = C>,
+    ) -> InFlight {
         self.stages
             .record_n(Stage::Queue, submission.at, self.cx.now.at, submission.writes());
         let mut in_flight = submission.in_flight;
@@ -97,6 +109,7 @@ impl<C> Replica<C> {
                 Task::InDatabase(db, operation) => self.operate(*operation, db, local, &mut in_flight, host),
             }
         }
+        in_flight
     }
 
     /// Records that the next write follows the requests of its connection.

@@ -13,6 +13,7 @@ mod slow_entry;
 mod status;
 #[cfg(test)]
 mod tests;
+mod tracking;
 mod writes;
 
 use std::sync::Arc;
@@ -28,7 +29,7 @@ use crate::node::integrity::{Divergence, Rebuilds, Verifications};
 use crate::node::membership::{Changes, LeaderTasks, Roster};
 use crate::node::requests::{
     Blocked, CopiesInFlight, InboundStreams, OwnWrites, ParkedWrites, Proposal, Reads, ReservedMemory,
-    Router, Transfers, read_stopped,
+    Router, TrackedRequests, Transfers, read_stopped,
 };
 use crate::node::scripts::{LocalScripts, Scripts, Services, Unlogged};
 use crate::node::snapshot::{Compaction, Conditions};
@@ -65,6 +66,7 @@ pub struct Replica<C> {
     slow_entry: SlowEntry,
     reads: Reads,
     blocked: Blocked,
+    tracked: TrackedRequests,
     transfers: Transfers<C>,
     roster: Roster,
     changes: Changes<C>,
@@ -111,6 +113,7 @@ impl<C> Replica<C> {
             slow_entry: SlowEntry::default(),
             reserved: ReservedMemory::default(),
             copies: CopiesInFlight::default(),
+            tracked: TrackedRequests::new(feeds.tracker().clone()),
             reads: Reads::new(&cx, feeds),
             transfers: Transfers::new(),
             blocked: Blocked::new(),
@@ -150,10 +153,12 @@ impl<C> Replica<C> {
     /// Starts with these feeds, whose history must lead to the current state.
     pub(in crate::node) fn with_feeds(self, feeds: Feeds) -> Replica<C> {
         let services = Services::new(feeds.broker().clone());
+        let tracked = TrackedRequests::new(feeds.tracker().clone());
         let reads = Reads::new(&self.cx, feeds);
         Replica {
             reads,
             services,
+            tracked,
             ..self
         }
     }
@@ -229,6 +234,7 @@ impl<C> Replica<C> {
         self.copies.advance(&mut self.cx);
         self.diagnostics.observe(&mut self.cx, &self.stages);
         let has_submitted = self.advance_blocked(host);
+        self.release_tracked(self.cx.now.ticks);
         let more_messages = self.reads.feeds().broker().is_behind();
         let more_requests = has_submitted || more_scripts || more_reads;
         Ok(more_to_drop || more_requests || more_messages || self.cx.raft.has_more())
@@ -384,5 +390,6 @@ impl<C> Replica<C> {
         self.verifications.stop(host);
         self.rebuilds.stop();
         self.diagnostics.stop(&self.cx);
+        self.release_tracked(Ticks(u64::MAX));
     }
 }

@@ -8,6 +8,7 @@ mod inline_reads;
 mod read_queue;
 mod reads;
 mod router;
+mod tracked;
 mod transfers;
 mod waiters;
 mod writes;
@@ -19,6 +20,7 @@ pub use errors::{not_leader, read_stopped, too_many_parked, undecodable};
 pub use read_queue::{Read, ReadKind};
 pub use reads::{Reads, ScriptRead};
 pub use router::Router;
+pub use tracked::TrackedRequests;
 pub use transfers::Transfers;
 pub use writes::{
     Header, InboundStreams, OwnWrites, ParkedWrites, Proposal, Proposer, StreamRequest, StreamResponse,

@@ -244,7 +244,8 @@ impl Reads {
     /// reason if this node is out of date.
     pub fn end_stale_feeds(&mut self, cx: &mut Context, has_blocked: bool) -> Option<&'static str> {
         let applied = Index(cx.store.applied());
-        let has_feeds = has_blocked || self.feeds.len() + self.feeds.broker().subscribers() > 0;
+        let has_clients = has_blocked || self.feeds.tracker().is_active();
+        let has_feeds = has_clients || self.feeds.len() + self.feeds.broker().subscribers() > 0;
         let now = cx.now.ticks;
         let reason = self.freshness.check(&mut cx.raft, now, applied, has_feeds)?;
         self.feeds.redirect(Code::ClusterDown, reason);

@@ -14,7 +14,7 @@ use crate::node::api::{
     Answer, AnyBatch, Inspection, Operation, Outcome, Stages, Stamp, Submission, Task, Tasks, Versions,
 };
 use crate::node::cluster::HostCheck;
-use crate::node::feeds::{Broker, Feeds};
+use crate::node::feeds::{Broker, Feeds, Tracker};
 use crate::raft::Membership;
 
 /// A handle to a running node; cheap to clone.
@@ -39,6 +39,7 @@ pub(crate) struct Shared {
     pub(crate) broker: Broker,
     /// Set once the state is loaded.
     feeds: Arc<OnceLock<Feeds>>,
+    pub(crate) tracker: Tracker,
     pub(super) pressure: Arc<Pressure>,
     pub(super) stages: Arc<Stages>,
     /// Cluster time minus the wall clock, if they disagree.
@@ -57,7 +58,7 @@ pub(crate) struct Shared {
 impl Queue {
     /// Creates the node's feeds, and shares them with the handles.
     pub(crate) fn feeds(&self, history: History) -> Feeds {
-        let create = || Feeds::from_history(history, self.shared.broker.clone());
+        let create = || Feeds::from_history(history, self.shared.broker.clone(), self.shared.tracker.clone());
         self.shared.feeds.get_or_init(create).clone()
     }
 
@@ -236,6 +237,11 @@ impl Node {
     /// This node's pub/sub subscribers.
     pub(crate) fn broker(&self) -> &Broker {
         &self.shared.broker
+    }
+
+    /// This node's tracking clients.
+    pub(crate) fn tracker(&self) -> &Tracker {
+        &self.shared.tracker
     }
 
     /// See [`Replica::orders_pipelines`](crate::node::Replica::orders_pipelines).

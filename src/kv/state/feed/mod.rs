@@ -141,6 +141,7 @@ pub struct History {
     events: Pages,
     oldest: u64,
     newest: u64,
+    clearings: u64,
 }
 
 /// How far a reader has read.
@@ -193,6 +194,7 @@ impl History {
             events: Pages::default(),
             oldest: applied,
             newest: applied,
+            clearings: 0,
         }
     }
 
@@ -211,10 +213,16 @@ impl History {
         self.events.end()
     }
 
+    /// How often a whole database was flushed, swapped or replaced by a snapshot.
+    pub(crate) fn clearings(&self) -> u64 {
+        self.clearings
+    }
+
     /// Resets the history to this index, because the changes before it are unknown.
     pub fn jump(&mut self, index: u64) {
         self.reset(index);
         self.newest = index;
+        self.clearings += 1;
     }
 
     fn extend(&mut self, revision: u64, changes: &Changes) {
@@ -244,6 +252,7 @@ impl History {
                 Change::Delete(key) => (key, Kind::Delete),
                 Change::Expire(key) => (key, Kind::Expire),
                 Change::Clear(keys) => {
+                    self.clearings += 1;
                     self.push_all(revision, db, keys, &mut allowance, |_| Kind::Delete);
                     continue;
                 }

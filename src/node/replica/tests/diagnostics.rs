@@ -9,6 +9,7 @@ fn start(world: &mut World, id: u64, inspection: Inspection) -> mpsc::UnboundedR
     let (answers, inbox) = mpsc::unbounded_channel();
     let tasks = Tasks {
         in_flight: Default::default(),
+        tracked: None,
         requests: vec![(0, Task::Inspect(inspection))],
         answers,
         at: Stamp::default(),

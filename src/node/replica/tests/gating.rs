@@ -11,6 +11,7 @@ fn submit(world: &mut World, id: u64, task: Task) -> mpsc::UnboundedReceiver<Ans
     machine.submit_tasks(
         Tasks {
             in_flight: Default::default(),
+            tracked: None,
             requests: vec![(7, task)],
             answers,
             at: Stamp::default(),

@@ -15,6 +15,7 @@ mod slow_entries;
 mod snapshots;
 mod space;
 mod streams;
+mod tracking;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -1,0 +1,302 @@
+//! A connection's settings for client-side caching, and the keys that its requests add to the node's tracker.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::request::{Request, Trace};
+use super::session::Session;
+use crate::base::escape;
+use crate::client::commands::tracking::{
+    PREFIXES_MAX, PREFIXES_MAX_BYTES, TrackingAction, TrackingOptions, TrackingSwitch, too_many_prefixes,
+};
+use crate::client::commands::{Action, Flag, TransactionAction, err};
+use crate::client::protocol::codec::Protocol;
+use crate::client::protocol::reply::Response;
+use crate::client::service::{Service, registry::Client};
+use crate::kv::{Error, Grants, Mutation, Reply, Scope};
+use crate::node::{Registration, TrackedReads};
+
+/// The state of a connection for which tracking is on.
+#[derive(Debug)]
+pub(super) struct Tracking {
+    pub(super) registration: Registration,
+    pub(super) options: TrackingOptions,
+    /// The protocol of the last CLIENT TRACKING ON.
+    pub(super) protocol: Protocol,
+    /// Whether CLIENT CACHING applies to the next command or transaction.
+    is_caching_set: bool,
+    /// What the open transaction reads.
+    queued: Reads,
+    /// The keys that the current batch reads, by ticket.
+    batch: BTreeMap<u64, Vec<Bytes>>,
+    /// The keys of a blocking read in flight. Invalidations cannot wait for its reply, so they are repeated after it.
+    pub(super) blocked_on: Vec<Bytes>,
+    /// The permissions by which broadcasts were last filtered.
+    pub(super) grants: Option<Arc<Grants>>,
+    /// Whether the client was told that the node has ended its tracking.
+    pub(super) has_ended: bool,
+}
+
+/// What a request reads.
+#[derive(Debug, Default)]
+struct Reads {
+    keys: Vec<Bytes>,
+    /// Whether it runs a script that declares no keys.
+    is_unknown: bool,
+}
+
+impl Reads {
+    /// Returns `None` if a client would not cache the reply.
+    fn of(action: &Action, trace: &Trace) -> Option<Reads> {
+        let spec = trace.command()?;
+        let is_read = spec.flags.contains(&Flag::Read);
+        let runs_script =
+            |write: &Mutation| write.has_script() && !matches!(spec.name, "SCRIPT" | "FUNCTION");
+        let (scope, is_script) = match action {
+            Action::Read(read) => (read.scope(), false),
+            Action::Describe(describe) => (Scope::Key(&describe.key), false),
+            Action::Write(write) if is_read || runs_script(write) => (write.scope(), runs_script(write)),
+            Action::Retryable(_, write) if runs_script(write) => (write.scope(), true),
+            Action::Block(command) if is_read => (command.scope(), false),
+            Action::Range(_) | Action::Scan(_) | Action::RandomKey => return Some(Reads::default()),
+            _ => return None,
+        };
+        let keys: Vec<Bytes> = match scope {
+            // SORT with a pattern.
+            Scope::AllKeys => trace.keys(),
+            scope => scope.keys().cloned().collect(),
+        };
+        let is_unknown = is_script && keys.is_empty();
+        Some(Reads { keys, is_unknown })
+    }
+}
+
+impl Tracking {
+    /// Notes what a request reads, before it starts with this ticket.
+    pub(super) fn on_request(&mut self, request: &Request, ticket: u64, in_transaction: bool) {
+        if !in_transaction {
+            self.queued = Reads::default();
+        }
+        let Ok(action) = &request.action else { return };
+        let is_tracked = !self.options.bcast && self.options.optin == self.is_caching_set;
+        let reads = match (action, Reads::of(action, &request.trace)) {
+            (Action::Transaction(TransactionAction::Exec(_)), _) => std::mem::take(&mut self.queued),
+            (_, None) => return,
+            (_, Some(reads)) if in_transaction => {
+                if is_tracked {
+                    self.queued.keys.extend(reads.keys);
+                    self.queued.is_unknown |= reads.is_unknown;
+                }
+                return;
+            }
+            (Action::Block(_), Some(reads)) => {
+                if is_tracked || self.options.bcast {
+                    self.blocked_on = reads.keys;
+                }
+                return;
+            }
+            (_, Some(reads)) if is_tracked => reads,
+            (_, Some(_)) => Reads::default(),
+        };
+        if reads.is_unknown {
+            self.registration.track_all_keys(ticket);
+        }
+        self.batch.insert(ticket, reads.keys);
+    }
+
+    /// Call it after each request other than CLIENT that leaves no transaction open.
+    pub(super) fn reset_caching(&mut self) {
+        self.is_caching_set = false;
+    }
+
+    /// The keys that the requests since the last call read.
+    pub(super) fn take_batch(&mut self) -> Box<TrackedReads> {
+        Box::new(TrackedReads {
+            client: self.registration.id(),
+            keys: std::mem::take(&mut self.batch),
+        })
+    }
+
+    fn flags(&self, is_redirect_broken: bool) -> impl Iterator<Item = &'static str> {
+        let options = self.options;
+        let flags = [
+            (true, "on"),
+            (options.bcast, "bcast"),
+            (options.optin, "optin"),
+            (options.optin && self.is_caching_set, "caching-yes"),
+            (options.optout, "optout"),
+            (options.optout && self.is_caching_set, "caching-no"),
+            (options.noloop, "noloop"),
+            (is_redirect_broken, "broken_redirect"),
+        ];
+        flags
+            .into_iter()
+            .filter_map(|(is_set, flag)| is_set.then_some(flag))
+    }
+}
+
+/// Executes a command that arrived in `protocol`.
+pub(super) fn perform(
+    tracking: &mut Option<Box<Tracking>>,
+    action: &TrackingAction,
+    protocol: Protocol,
+    service: &Service,
+    session: &Session,
+) -> Result<Response, Error> {
+    let client = session.client();
+    let redirect = Reply::Integer(client.details().redirect());
+    match action {
+        TrackingAction::Switch(switch) => {
+            check_redirect(switch, service, client)?;
+            match switch.is_on {
+                true => turn_on(tracking, switch, protocol, service, session)?,
+                false => *tracking = None,
+            }
+            let mut details = client.details();
+            (details.tracking, details.is_redirect_broken) = (switch.is_on.then_some(switch.options), false);
+        }
+        TrackingAction::Caching(wanted) => set_caching(tracking.as_deref_mut(), *wanted)?,
+        TrackingAction::Redirect => return Ok(redirect.into()),
+        TrackingAction::Info => {
+            let (flags, prefixes): (Vec<_>, _) = match tracking {
+                Some(on) => (
+                    on.flags(client.details().is_redirect_broken).collect(),
+                    on.registration.prefixes().to_vec(),
+                ),
+                None => (vec!["off"], Vec::new()),
+            };
+            return Ok(Response::map([
+                (
+                    "flags",
+                    Reply::set(flags.into_iter().map(|flag| Reply::Value(flag.into()))),
+                ),
+                ("redirect", redirect),
+                (
+                    "prefixes",
+                    Reply::List(prefixes.into_iter().map(Reply::Value).collect()),
+                ),
+            ]));
+        }
+    }
+    Ok(Reply::Ok.into())
+}
+
+fn check_redirect(switch: &TrackingSwitch, service: &Service, client: &Client) -> Result<(), Error> {
+    let Some(id) = switch.options.redirect else {
+        return Ok(());
+    };
+    let Some(target) = service.clients.get(id) else {
+        return Err(err("The client ID you want redirect to does not exist"));
+    };
+    let user = client.details().user.clone();
+    if target.details().user != user {
+        return Err(err(
+            "invalidations can be redirected only to a client of the same user",
+        ));
+    }
+    Ok(())
+}
+
+fn turn_on(
+    tracking: &mut Option<Box<Tracking>>,
+    switch: &TrackingSwitch,
+    protocol: Protocol,
+    service: &Service,
+    session: &Session,
+) -> Result<(), Error> {
+    check_options(switch, tracking.as_ref().map(|on| on.options))?;
+    let known = tracking.as_ref().map_or(&[][..], |on| on.registration.prefixes());
+    check_prefixes(&switch.prefixes, known)?;
+    let on = tracking.get_or_insert_with(|| {
+        Box::new(Tracking {
+            registration: service.node.tracker().register(),
+            options: switch.options,
+            protocol,
+            is_caching_set: false,
+            queued: Reads::default(),
+            batch: BTreeMap::new(),
+            blocked_on: Vec::new(),
+            grants: session.access().grants(),
+            has_ended: false,
+        })
+    });
+    (on.options, on.protocol) = (switch.options, protocol);
+    on.is_caching_set &= switch.options.optin || switch.options.optout;
+    on.registration.ignore_own_writes(switch.options.noloop);
+    if switch.options.bcast && switch.prefixes.is_empty() {
+        on.registration.add_prefix(b"");
+    }
+    for prefix in &switch.prefixes {
+        on.registration.add_prefix(prefix);
+    }
+    Ok(())
+}
+
+fn check_options(switch: &TrackingSwitch, current: Option<TrackingOptions>) -> Result<(), Error> {
+    let new = switch.options;
+    let old = current.unwrap_or(new);
+    let cannot_switch = |mode| {
+        format!(
+            "You can't switch {mode} before disabling tracking for this client, and then re-enabling it with a \
+             different mode."
+        )
+    };
+    Err(if !new.bcast && !switch.prefixes.is_empty() {
+        err("PREFIX option requires BCAST mode to be enabled")
+    } else if new.bcast != old.bcast {
+        err(cannot_switch("BCAST mode on/off"))
+    } else if new.bcast && (new.optin || new.optout) {
+        err("OPTIN and OPTOUT are not compatible with BCAST")
+    } else if new.optin && new.optout {
+        err("You can't specify both OPTIN mode and OPTOUT mode")
+    } else if (new.optin && old.optout) || (new.optout && old.optin) {
+        err(cannot_switch("OPTIN/OPTOUT mode"))
+    } else {
+        return Ok(());
+    })
+}
+
+fn check_prefixes(new: &[Bytes], known: &[Bytes]) -> Result<(), Error> {
+    let bytes: usize = new.iter().chain(known).map(Bytes::len).sum();
+    if new.len() + known.len() > PREFIXES_MAX || bytes > PREFIXES_MAX_BYTES {
+        return Err(too_many_prefixes());
+    }
+    let mut rest = new;
+    while let [prefix, later @ ..] = rest {
+        let overlaps = |other: &&Bytes| prefix.starts_with(other) || other.starts_with(prefix);
+        for (others, kind) in [(known, "an existing"), (later, "another provided")] {
+            if let Some(other) = others.iter().find(overlaps) {
+                return Err(err(format!(
+                    "Prefix '{}' overlaps with {kind} prefix '{}'. Prefixes for a single client must not overlap.",
+                    escape::excerpt(prefix, 128),
+                    escape::excerpt(other, 128)
+                )));
+            }
+        }
+        rest = later;
+    }
+    Ok(())
+}
+
+fn set_caching(tracking: Option<&mut Tracking>, wanted: Option<bool>) -> Result<(), Error> {
+    let Some(on) = tracking else {
+        return Err(err(
+            "CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
+        ));
+    };
+    match wanted {
+        None => Err(err("syntax error")),
+        Some(true) if !on.options.optin => Err(err(
+            "CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.",
+        )),
+        Some(false) if !on.options.optout => Err(err(
+            "CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.",
+        )),
+        Some(_) => {
+            on.is_caching_set = true;
+            Ok(())
+        }
+    }
+}
