@@ -53,7 +53,8 @@ fn every_command_is_covered_in_both_protocols() {
             arrays.extend(arrays_here.map(|parts| parts[2].to_lowercase()));
         }
     }
-    let names = cluster.call(1, "COMMAND LIST").into_texts();
+    let mut names = cluster.call(1, "COMMAND LIST").into_texts();
+    names.retain(|name| !name.contains('|'));
     let missing = |said: &BTreeSet<String>| -> Vec<String> {
         names
             .iter()

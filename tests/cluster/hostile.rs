@@ -87,9 +87,9 @@ fn endless_lines() {
         let chunk = [b'a'; 64 * 1024];
         let taken = (0..1100).take_while(|_| stream.write_all(&chunk).is_ok()).count();
         if taken == 1100 {
-            let mut reply = [0; 23];
+            let mut reply = [0; 39];
             stream.read_exact(&mut reply).unwrap();
-            assert_eq!(&reply, b"-ERR the line is longer");
+            assert_eq!(&reply, b"-ERR Protocol error: the line is longer");
         }
         vec![stream]
     });

@@ -40,7 +40,8 @@ fn keywords(syntax: &str) -> String {
 fn commands_and_their_options_match_help() {
     let cluster = Cluster::builder(1).like_the_manual().start().flushed();
     let mut actual = BTreeSet::new();
-    for name in cluster.call(1, "COMMAND LIST").into_texts() {
+    let names = cluster.call(1, "COMMAND LIST").into_texts();
+    for name in names.iter().filter(|name| !name.contains('|')) {
         let help = cluster.call(1, &format!("HELP {name}")).into_texts();
         let forms = help
             .iter()

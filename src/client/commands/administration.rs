@@ -30,6 +30,8 @@ pub(crate) enum Administration {
     LatencyHistogram(Vec<String>),
     /// BGSAVE.
     SaveInBackground,
+    /// BGREWRITEAOF.
+    RewriteLog,
 }
 
 /// Selects the clients that meet all of the given conditions.

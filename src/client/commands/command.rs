@@ -4,14 +4,16 @@ use std::borrow::Cow;
 
 use crate::base::glob::Glob;
 use crate::client::protocol::reply::{Response, value};
-use crate::kv::{Argv, Error, Reply, Scope, parse_integer};
+use crate::kv::{Argv, Error, Reply};
 
 use super::categories::categories;
+use super::entry::Entry;
+use super::key_specs::{self, Begin, Find, KeySpec, NOT_A_KEY};
 use super::syntax::arguments;
-use super::{Action, Args, CommandSpec, Flag, Keys, Subcommand, err, find, parse, spec, specs};
+use super::{Action, Args, CommandSpec, Flag, Keys, Subcommand, err, find, spec, specs};
 
 pub(super) const SPEC: CommandSpec = spec("COMMAND", -1, &[Flag::Connection], Keys::NONE)
-    .syntax("[COUNT|LIST|INFO [name …]|DOCS [name …]|GETKEYS command …|HELP]")
+    .syntax("[COUNT|LIST|INFO [name …]|DOCS [name …]|GETKEYS command …|GETKEYSANDFLAGS command …|HELP]")
     .summary("describes the commands in machine-readable form")
     .subcommands(SUBCOMMANDS)
     .parser(command);
@@ -21,7 +23,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     Subcommand(
         "LIST",
         "[FILTERBY ACLCAT|PATTERN|MODULE filter]",
-        "lists the command names",
+        "lists the names of the commands and subcommands",
     ),
     Subcommand(
         "INFO",
@@ -34,6 +36,11 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         "returns the documentation of the given commands, or of all commands",
     ),
     Subcommand("GETKEYS", "command …", "returns the keys that a command accesses"),
+    Subcommand(
+        "GETKEYSANDFLAGS",
+        "command …",
+        "returns the keys that a command accesses, and how it uses each",
+    ),
     Subcommand("HELP", "", "lists the subcommands"),
 ];
 
@@ -58,17 +65,18 @@ fn command(args: &Args<'_>) -> Result<Action, Error> {
             let requested = (2..args.len()).filter_map(|at| find(args.bytes(at)));
             Response::Map(requested.map(docs).collect())
         }
-        b"GETKEYS" if args.len() < 3 => return Err(args.wrong_subcommand_arity()),
-        b"GETKEYS" => keys(&args.argv.from(2))?,
+        b"GETKEYS" | b"GETKEYSANDFLAGS" if args.len() < 3 => return Err(args.wrong_subcommand_arity()),
+        b"GETKEYS" => keys(&args.argv.from(2), false)?,
+        b"GETKEYSANDFLAGS" => keys(&args.argv.from(2), true)?,
         _ => return Err(args.unknown_subcommand()),
     };
     Ok(Action::Respond(response))
 }
 
 fn list(args: &Args<'_>) -> Result<Response, Error> {
-    let names = |is_listed: &dyn Fn(&CommandSpec) -> bool| {
-        let listed = specs().filter(|spec| is_listed(spec));
-        Response::strings(listed.map(|spec| spec.name.to_ascii_lowercase()))
+    let names = |is_listed: &dyn Fn(&Entry) -> bool| {
+        let listed = specs().flat_map(Entry::family).filter(|entry| is_listed(entry));
+        Response::strings(listed.map(|entry| entry.name))
     };
     if args.len() == 2 {
         return Ok(names(&|_| true));
@@ -80,45 +88,42 @@ fn list(args: &Args<'_>) -> Result<Response, Error> {
         b"MODULE" => Ok(names(&|_| false)),
         b"ACLCAT" => {
             let category = args.text(4).to_ascii_lowercase();
-            Ok(names(&|spec| categories(spec).any(|own| own == category)))
+            Ok(names(&|entry| categories(entry.spec).any(|own| own == category)))
         }
         b"PATTERN" => {
             let glob = Glob::new(&args.bytes(4).to_ascii_lowercase());
-            Ok(names(&|spec| {
-                glob.matches(spec.name.to_ascii_lowercase().as_bytes())
-            }))
+            Ok(names(&|entry| glob.matches(entry.name.as_bytes())))
         }
         _ => Err(err("syntax error")),
     }
 }
 
-/// Validates a command and returns its keys.
-fn keys(argv: &Argv) -> Result<Response, Error> {
-    let Some(spec) = argv.get(0).and_then(find) else {
-        return Err(err("Invalid command specified"));
-    };
-    if spec.keys.step == 0 && spec.keys.count_at.or(spec.keys.streams_from).is_none() {
+/// The keys of a request, each with its flags. As in Redis, the other arguments are not validated.
+fn keys(argv: &Argv, with_flags: bool) -> Result<Response, Error> {
+    let invalid = || err("Invalid command specified");
+    let spec = argv.get(0).and_then(find).ok_or_else(invalid)?;
+    let sub = argv.get(1).filter(|_| !spec.subcommands.is_empty());
+    let sub = sub.map(|name| spec.subcommand(name).ok_or_else(invalid));
+    let entry = Entry::new(spec, sub.transpose()?);
+    let specs = key_specs::of(&entry.name, spec);
+    if specs.iter().all(|spec| spec.flags == NOT_A_KEY) {
         return Err(err("The command has no key arguments"));
     }
-    if !spec.takes(argv.len()) {
+    let (arity, count) = (entry.arity(), argv.len());
+    if count < arity.unsigned_abs() as usize || (arity > 0 && count != arity as usize) {
         return Err(err("Invalid number of arguments specified for command"));
     }
-    let action = parse(argv)?;
-    let counted = spec.keys.count_at.map(usize::from).map_or(0..0, |at| {
-        let count = argv.get(at).and_then(parse_integer).unwrap_or(0);
-        at + 1..at + 1 + count as usize
-    });
-    let positions = spec.keys.positions(argv.len()).chain(counted);
-    let mut keys: Vec<_> = positions.filter_map(|at| argv.owned(at)).collect();
-    let scope = match &action {
-        Action::Write(write) => write.scope(),
-        Action::Read(read) => read.scope(),
-        Action::Block(command) => command.scope(),
-        _ => Scope::Internal,
+    let keys = key_specs::locate(&entry.name, &specs, argv).or(entry.runs_script().then(Vec::new));
+    let keys = keys.ok_or_else(|| err("Invalid arguments specified for command"))?;
+    let describe = |(at, flags): (usize, &'static str)| {
+        let key = argv.owned(at).map_or(Reply::Nil, Reply::Value).into();
+        if with_flags {
+            Response::List(vec![key, flag_set(flags)])
+        } else {
+            key
+        }
     };
-    // Keys can also follow a keyword, as in SORT … STORE and XREAD … STREAMS.
-    keys.extend(scope.keys().skip(keys.len()).cloned());
-    Ok(Reply::List(keys.into_iter().map(Reply::Value).collect()).into())
+    Ok(Response::List(keys.into_iter().map(describe).collect()))
 }
 
 /// Takes a command's name, or `command|subcommand`.
@@ -127,56 +132,32 @@ fn info_of(name: &[u8]) -> Option<Response> {
     let spec = find(parts.next()?)?;
     match parts.next() {
         None => Some(info(spec)),
-        Some(sub) => Some(subcommand_info(spec, spec.subcommand(sub)?)),
+        Some(sub) => Some(entry_info(Entry::new(spec, Some(spec.subcommand(sub)?)))),
     }
 }
 
-/// Redis's ten fields: name, arity, flags, first key, last key, step, categories, tips, key specs, subcommands.
-fn info(spec: &CommandSpec) -> Response {
-    let flags = spec.flags.iter().filter_map(|flag| match flag {
-        Flag::Write => Some("write"),
-        Flag::Read => Some("readonly"),
-        Flag::Admin => Some("admin"),
-        Flag::Fast => Some("fast"),
-        Flag::NoAuth => Some("no_auth"),
-        Flag::PubSub => Some("pubsub"),
-        Flag::Blocking => Some("blocking"),
-        Flag::Connection => None,
-    });
-    let flags = flags.chain(
-        spec.keys
-            .count_at
-            .or(spec.keys.streams_from)
-            .map(|_| "movablekeys"),
-    );
-    let subcommands = spec.subcommands.iter().map(|sub| subcommand_info(spec, sub));
-    Response::List(vec![
-        value(spec.name.to_ascii_lowercase()).into(),
-        integer(spec.arity),
-        Response::Set(flags.map(text).collect()),
-        integer(spec.keys.first),
-        integer(spec.keys.last),
-        integer(spec.keys.step),
-        category_set(spec),
-        Response::Set(vec![]),
-        Response::Set(key_specs(spec)),
-        Response::List(subcommands.collect()),
-    ])
+fn info(spec: &'static CommandSpec) -> Response {
+    entry_info(Entry::new(spec, None))
 }
 
-/// Like [`info`], for a subcommand. Its arity only shows whether it takes arguments.
-fn subcommand_info(spec: &CommandSpec, Subcommand(name, syntax, _): &Subcommand) -> Response {
+/// Redis's ten fields: name, arity, flags, first key, last key, step, categories, tips, key specs, subcommands.
+fn entry_info(entry: Entry) -> Response {
+    let specs = key_specs::of(&entry.name, entry.spec);
+    let ([first, last, step], is_movable) = key_specs::summary(&specs);
+    let flags = entry.flags().chain(is_movable.then_some("movablekeys"));
+    let subcommands = entry.spec.subcommands.iter().filter(|_| !entry.is_subcommand());
+    let subcommands = subcommands.map(|sub| entry_info(Entry::new(entry.spec, Some(sub))));
     Response::List(vec![
-        value(format!("{}|{name}", spec.name).to_ascii_lowercase()).into(),
-        integer(if syntax.is_empty() { 2 } else { -2 }),
+        value(entry.name.clone()).into(),
+        integer(entry.arity()),
+        Response::Set(flags.map(text).collect()),
+        integer(first),
+        integer(last),
+        integer(step),
+        category_set(entry.spec),
         Response::Set(vec![]),
-        integer(0),
-        integer(0),
-        integer(0),
-        category_set(spec),
-        Response::Set(vec![]),
-        Response::Set(vec![]),
-        Response::List(vec![]),
+        Response::Set(specs.iter().map(key_spec).collect()),
+        Response::List(subcommands.collect()),
     ])
 }
 
@@ -184,45 +165,47 @@ fn category_set(spec: &CommandSpec) -> Response {
     Response::Set(categories(spec).map(|name| text(format!("@{name}"))).collect())
 }
 
-/// The key specifications of Redis 7: a range of keys, and the keys that follow a count or `STREAMS`.
-fn key_specs(spec: &CommandSpec) -> Vec<Response> {
-    let typed =
-        |kind: &'static str, details| Response::map([("type", value(kind).into()), ("spec", details)]);
-    let access = if spec.flags.contains(&Flag::Write) {
-        "RW"
-    } else {
-        "RO"
+fn flag_set(flags: &'static str) -> Response {
+    Response::Set(flags.split(' ').map(text).collect())
+}
+
+fn key_spec(spec: &KeySpec) -> Response {
+    let number = |number: usize| integer(number as i32);
+    let typed = |(kind, fields): (&'static str, Vec<(&'static str, Response)>)| {
+        Response::map([("type", value(kind).into()), ("spec", Response::map(fields))])
     };
-    let at_index = |index| typed("index", Response::map([("index", integer(index))]));
-    let key_spec = |start, kind, fields: [(&'static str, i32); 3]| {
-        let fields = Response::map(fields.map(|(name, number)| (name, integer(number))));
-        Response::map([
-            ("flags", Response::Set(vec![text(access)])),
-            ("begin_search", start),
-            ("find_keys", typed(kind, fields)),
-        ])
+    let begin = match spec.begin {
+        Begin::Index(at) => ("index", vec![("index", number(at))]),
+        Begin::Keyword(keyword, from) => (
+            "keyword",
+            vec![("keyword", value(keyword).into()), ("startfrom", number(from))],
+        ),
+        Begin::Unknown => ("unknown", vec![]),
     };
-    let keys = spec.keys;
-    let last = if keys.last < 0 {
-        keys.last
-    } else {
-        keys.last - keys.first
+    let find = match spec.find {
+        Find::Range { last, step, limit } => (
+            "range",
+            vec![
+                ("lastkey", integer(last)),
+                ("keystep", number(step)),
+                ("limit", number(limit)),
+            ],
+        ),
+        Find::Counted { step } => (
+            "keynum",
+            vec![
+                ("keynumidx", integer(0)),
+                ("firstkey", integer(1)),
+                ("keystep", number(step)),
+            ],
+        ),
+        Find::Unknown => ("unknown", vec![]),
     };
-    let range = [("lastkey", last), ("keystep", keys.step), ("limit", 0)];
-    let range = (keys.step > 0).then(|| key_spec(at_index(keys.first), "range", range));
-    let counted = [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)];
-    let counted = keys
-        .count_at
-        .map(|at| key_spec(at_index(at.into()), "keynum", counted));
-    let streams = keys.streams_from.map(|from| {
-        let start = [
-            ("keyword", value("STREAMS").into()),
-            ("startfrom", integer(from.into())),
-        ];
-        let half = [("lastkey", -1), ("keystep", 1), ("limit", 2)];
-        key_spec(typed("keyword", Response::map(start)), "range", half)
-    });
-    range.into_iter().chain(counted).chain(streams).collect()
+    Response::map([
+        ("flags", flag_set(spec.flags)),
+        ("begin_search", typed(begin)),
+        ("find_keys", typed(find)),
+    ])
 }
 
 fn integer(number: i32) -> Response {

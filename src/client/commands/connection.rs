@@ -63,6 +63,9 @@ pub(super) const SPECS: &[CommandSpec] = &[
     spec("READWRITE", 1, &[Flag::Connection, Flag::Fast], Keys::NONE)
         .summary("resets this connection's read mode to raft.read_mode")
         .parser(|_| connection(ConnectionAction::DefaultReadMode)),
+    spec("ASKING", 1, &[Flag::Connection, Flag::Fast], Keys::NONE)
+        .summary("returns +OK: every node serves all slots")
+        .parser(|_| reply_with(Reply::Ok)),
     super::client::SPEC,
     super::command::SPEC,
 ];

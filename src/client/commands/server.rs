@@ -1,6 +1,7 @@
 //! Commands about the process, for operators and for tools that were written for Redis.
 
 use super::administration::Administration;
+use crate::client::protocol::REDIS_VERSION;
 use crate::client::protocol::reply::Response;
 use crate::kv::{Describe, Error, Reply};
 use crate::node::Operation;
@@ -70,6 +71,19 @@ pub(super) const SPECS: &[CommandSpec] = &[
                 false => Err(args.syntax(1)),
             },
         ),
+    spec("BGREWRITEAOF", 1, &[Flag::Admin], Keys::NONE)
+        .summary("the same as BGSAVE: starts a snapshot, after which this node compacts its log")
+        .parser(|_| administer(Administration::RewriteLog)),
+    spec("LOLWUT", -1, &[Flag::Fast], Keys::NONE)
+        .syntax("[VERSION n]")
+        .summary("returns the versions of raftline and of the Redis that it is compatible with")
+        .parser(|args| {
+            if args.is_option(1, "VERSION", 1) {
+                args.integer(2)?;
+            }
+            let line = format!("raftline {}, compatible with Redis ver. {REDIS_VERSION}", env!("CARGO_PKG_VERSION"));
+            Ok(Action::Respond(Response::Lines(vec![line])))
+        }),
     spec("SAVE", 1, &[Flag::Admin], Keys::NONE)
         .summary("the same as RAFT SNAPSHOT: writes a snapshot on this node; returns +OK when done")
         .parser(|_| Ok(Action::operate(Operation::Snapshot))),

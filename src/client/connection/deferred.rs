@@ -1,75 +1,158 @@
 //! Replies that are completed at the front of the pipeline, because that may take long, or take further requests to the
 //! node.
 
+use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite};
 
+use super::Connection;
 use super::receivers::Counter;
-use super::session::Session;
 use super::transaction::{Local, with_locals};
 use crate::client::commands::administration::Administration;
 use crate::client::commands::{Page, TopicQuery};
 use crate::client::introspection::event_config::EventConfig;
 use crate::client::introspection::{administration, pages, polling, pubsub};
+use crate::client::protocol::codec::Protocol;
 use crate::client::protocol::reply::{Encoding, Response};
-use crate::client::service::{Service, quantum::Quantum, registry::Client};
+use crate::client::service::{Service, registry::Client};
 use crate::kv::{Code, Error, Reply};
-use crate::node::{Outcome, ReadMode, Status};
+use crate::node::{Invalidation, Outcome, ReadMode, Status};
 
 pub(super) enum Deferred {
     Page(Page, Box<Status>),
     Topics(TopicQuery),
     /// The channel of a committed PUBLISH whose receivers have yet to be counted, and whether it is sharded.
     Publish(Bytes, bool),
-    /// The replies of a committed transaction whose INFO, CONFIG or PUBSUB commands have yet to run, or whose receivers
+    /// The replies of a committed transaction whose commands such as INFO have yet to run, or whose receivers
     /// have yet to be counted.
     Exec(Vec<Reply>, Vec<(usize, Local)>),
 }
 
-impl Deferred {
-    pub(super) async fn finish(
-        self,
-        service: &Arc<Service>,
-        session: &Session,
-        quantum: &mut Quantum<'_>,
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
+    pub(super) async fn put_deferred(
+        &mut self,
         encoding: Encoding,
-    ) -> Response {
-        let (client, access, broker) = (session.client(), session.access(), service.node.broker());
-        let (replies, mut locals) = match self {
-            Deferred::Page(page, status) => return polling::settle(&page, status, service, client).await,
-            Deferred::Topics(query) => return pubsub::inspect(broker, access, &query, quantum).await.into(),
+        deferred: Deferred,
+        is_silent: bool,
+    ) -> io::Result<()> {
+        let (service, mut confirmations) = (self.service, Vec::new());
+        let ((session, quantum), broker) = (self.dispatcher.session_and_quantum(), service.node.broker());
+        let response = match deferred {
+            Deferred::Page(page, status) => polling::settle(&page, status, service, session.client()).await,
+            Deferred::Topics(query) => pubsub::inspect(broker, session.access(), &query, quantum)
+                .await
+                .into(),
             Deferred::Publish(channel, is_sharded) => {
                 let mut receivers = broker.receivers(&channel, is_sharded);
-                return Reply::Integer(quantum.complete(|| receivers.advance()).await as i64).into();
+                Reply::Integer(quantum.complete(|| receivers.advance()).await as i64).into()
             }
-            Deferred::Exec(replies, locals) => (replies, locals),
+            Deferred::Exec(replies, locals) => {
+                self.finish_exec(encoding, replies, locals, &mut confirmations)
+                    .await
+            }
         };
-        let mut counter = Counter::new(broker);
+        if !is_silent {
+            self.put(encoding, &response).await?;
+        }
+        for confirmation in confirmations {
+            self.put_confirmation(encoding, confirmation).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs the deferred steps. A change of subscriptions has one place in the reply, so as in Redis, its further
+    /// `confirmations` follow the reply.
+    async fn finish_exec(
+        &mut self,
+        encoding: Encoding,
+        replies: Vec<Reply>,
+        mut locals: Vec<(usize, Local)>,
+        confirmations: &mut Vec<[Reply; 3]>,
+    ) -> Response {
+        let mut counter = Counter::new(self.service.node.broker());
         for (_, local) in &mut locals {
             if let Local::Receivers(receivers) = local {
-                counter.complete(receivers, quantum).await;
+                counter.complete(receivers, self.dispatcher.quantum()).await;
             }
         }
-        for (_, local) in &mut locals {
-            let result = match local {
-                Local::Page(page) => {
-                    let status = polling::current_status(&service.node)
-                        .await
-                        .ok_or_else(unavailable);
-                    status.map(|status| pages::render(page, &status, service, client))
-                }
-                Local::Config(command) => configure((**command).clone(), service, client).await,
-                Local::Topics(query) => Ok(pubsub::inspect(broker, access, query, quantum).await.into()),
-                _ => continue,
-            };
-            *local = Local::Reply(result.map_or_else(Reply::Error, |response| response.into_reply(encoding)));
+        let was_tracking = self.dispatcher.tracking().map(|own| own.registration.id());
+        let mut finished = Vec::with_capacity(locals.len());
+        for (position, mut local) in locals {
+            if local.is_deferred() {
+                let response = self.run_step(encoding, local, confirmations).await;
+                local = Local::Reply(
+                    response.map_or_else(Reply::Error, |response| response.into_reply(encoding)),
+                );
+            }
+            finished.push((position, local));
         }
-        with_locals(Reply::List(replies), locals, service.node.unix_time())
+        if let Some(tracking) = self.dispatcher.tracking()
+            && Some(tracking.registration.id()) != was_tracking
+            && !replies.is_empty()
+        {
+            // The transaction has read before tracking began.
+            tracking.registration.queue().push(Invalidation::All);
+        }
+        if self.dispatcher.session().client().is_leaving() {
+            self.input.stop();
+        }
+        with_locals(Reply::List(replies), finished, self.service.node.unix_time())
+    }
+
+    async fn run_step(
+        &mut self,
+        encoding: Encoding,
+        step: Local,
+        confirmations: &mut Vec<[Reply; 3]>,
+    ) -> Result<Response, Error> {
+        let (service, (session, quantum)) = (self.service, self.dispatcher.session_and_quantum());
+        match step {
+            Local::Page(page) => {
+                let status = polling::current_status(&service.node)
+                    .await
+                    .ok_or_else(unavailable)?;
+                Ok(pages::render(&page, &status, service, session.client()))
+            }
+            Local::Administer(command) => administer(*command, service, session.client()).await,
+            Local::Topics(query) => {
+                Ok(
+                    pubsub::inspect(service.node.broker(), session.access(), &query, quantum)
+                        .await
+                        .into(),
+                )
+            }
+            Local::Response(response) => Ok(response),
+            Local::Connection(action) => {
+                let protocol = if encoding == Encoding::Line {
+                    Protocol::Line
+                } else {
+                    Protocol::Resp
+                };
+                Ok(self.dispatcher.update_session(*action, protocol, &mut self.input))
+            }
+            Local::Subscription(change) => {
+                if change.subscribes
+                    && let Outcome::Reply(Reply::Error(error)) = service
+                        .node
+                        .perform(self.dispatcher.barrier())
+                        .await
+                        .ok_or_else(unavailable)?
+                {
+                    return Err(error);
+                }
+                let mut all = self.change_topics_quietly(encoding, change).await?.into_iter();
+                let first = all.next().ok_or_else(unavailable)?;
+                confirmations.extend(all);
+                Ok(Reply::List(first.into()).into())
+            }
+            Local::Reply(_) | Local::Time | Local::Receivers(_) | Local::Describe(_) => Err(unavailable()),
+        }
     }
 }
 
-async fn configure(
+async fn administer(
     command: Administration,
     service: &Arc<Service>,
     client: &Client,

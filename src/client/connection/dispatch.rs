@@ -16,7 +16,7 @@ use super::request::{Continuation, Request, State, Trace};
 use super::select::{self, Database};
 use super::session::Session;
 use super::tracking::{self, Tracking};
-use super::transaction::{NodeRequest, Transaction, count_receivers, with_locals};
+use super::transaction::{NodeRequest, Transaction, count_receivers, not_allowed, with_locals};
 use crate::client::commands::administration::Administration;
 use crate::client::commands::tracking::TrackingAction;
 use crate::client::commands::{
@@ -420,6 +420,7 @@ impl<'a> Dispatcher<'a> {
         match trace.command_name() {
             Some("EXEC") => return self.transaction.on_exec_rejected(error),
             Some("WATCH") if arguments > 1 => self.transaction.on_watch_rejected(),
+            Some("SHUTDOWN") if self.transaction.is_open() => return not_allowed(),
             Some("SELECT") => self.database.on_rejected(),
             _ => {}
         }
@@ -466,7 +467,7 @@ impl<'a> Dispatcher<'a> {
             }
             Action::Range(range) => (Continuation::Range(range), view(mode)),
             Action::Scan(step) => {
-                let cursor = Cursor::parse(step.cursor)?;
+                let cursor = Cursor::parse(step.cursor);
                 (Continuation::Scan(Box::new((cursor, step))), view(mode))
             }
             Action::RandomKey => (Continuation::RandomKey, view(mode)),

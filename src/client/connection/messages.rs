@@ -11,16 +11,17 @@ use super::{Connection, Phase};
 use crate::client::commands::TopicChange;
 use crate::client::protocol::reply::Encoding;
 use crate::client::service::registry::TopicCounts;
-use crate::kv::{Code, Reply};
+use crate::kv::{Code, Error, Reply};
 use crate::node::{Subscription, TopicKind};
 
-/// How many topics are removed before their confirmations are written, and how many messages are freed at once.
+/// How many messages are freed at once.
 const BATCH: usize = 256;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
-    /// Buffers the messages that are queued now. If the subscription has failed, the connection closes.
+    /// Buffers the messages that are due now. If the subscription has failed, the connection closes.
     pub(super) async fn put_messages(&mut self) -> io::Result<()> {
-        for _ in 0..self.subscriber.as_deref().map_or(0, Subscriber::backlog) {
+        let replies = self.pipeline.first_ticket();
+        for _ in 0..self.subscriber.as_deref_mut().map_or(0, |own| own.due(replies)) {
             // Yields before the permissions are refreshed, so that they are current for the message.
             self.dispatcher.quantum().yield_if_spent().await;
             self.dispatcher.refresh_access(&mut self.input);
@@ -55,21 +56,51 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
 
     /// Changes the subscriptions. A topic's messages come between its two confirmations.
     pub(super) async fn change_topics(&mut self, encoding: Encoding, change: TopicChange) -> io::Result<()> {
-        let (broker, access) = (self.service.node.broker(), self.dispatcher.session().access());
-        self.subscriber
-            .get_or_insert_with(|| Box::new(Subscriber::new(broker, access, encoding)));
-        self.put_messages_before(broker.position()).await?;
+        self.join(encoding);
+        self.put_messages_before(self.service.node.broker().position())
+            .await?;
         if self.subscriber.as_deref().and_then(Subscriber::error).is_some() {
             return Ok(());
         }
-        match change.subscribes {
-            true => self.subscribe(encoding, change.kind, change.names).await?,
-            false => self.unsubscribe(encoding, change.kind, change.names).await?,
+        let confirmations = match change.subscribes {
+            true => self.subscribe(change.kind, change.names).await,
+            false => {
+                let confirmations = self.unsubscribe(change.kind, change.names).await;
+                self.put_messages().await?;
+                Ok(confirmations)
+            }
+        };
+        match confirmations {
+            Ok(confirmations) => {
+                for confirmation in confirmations {
+                    self.put_confirmation(encoding, confirmation).await?;
+                }
+            }
+            Err(error) => encoding.put(&Reply::Error(error), self.output.buffer()),
         }
-        self.subscriber.take_if(|subscriber| {
-            subscriber.counts().is_empty() && subscriber.backlog() == 0 && subscriber.error().is_none()
-        });
+        self.subscriber.take_if(|subscriber| subscriber.is_unused());
         Ok(())
+    }
+
+    /// Changes the subscriptions as a step of a transaction, and returns the confirmations.
+    pub(super) async fn change_topics_quietly(
+        &mut self,
+        encoding: Encoding,
+        change: TopicChange,
+    ) -> Result<Vec<[Reply; 3]>, Error> {
+        self.join(encoding);
+        let confirmations = match change.subscribes {
+            true => self.subscribe(change.kind, change.names).await,
+            false => Ok(self.unsubscribe(change.kind, change.names).await),
+        };
+        self.subscriber.take_if(|subscriber| subscriber.is_unused());
+        confirmations
+    }
+
+    fn join(&mut self, encoding: Encoding) {
+        let (broker, access) = (self.service.node.broker(), self.dispatcher.session().access());
+        self.subscriber
+            .get_or_insert_with(|| Box::new(Subscriber::new(broker, access, encoding)));
     }
 
     /// Waits for the broker to dispatch the messages before `position`, and sends them meanwhile. Ends the subscription
@@ -94,23 +125,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         Ok(())
     }
 
-    /// Adds all the topics, or none if they exceed a limit. Stops early if the subscription ends.
-    async fn subscribe(&mut self, encoding: Encoding, kind: TopicKind, names: Vec<Bytes>) -> io::Result<()> {
+    /// Adds all the topics, or none if they exceed a limit, and returns the confirmations. Stops early if the
+    /// subscription ends.
+    async fn subscribe(&mut self, kind: TopicKind, names: Vec<Bytes>) -> Result<Vec<[Reply; 3]>, Error> {
         let (broker, quantum) = (self.service.node.broker(), self.dispatcher.quantum());
         let Some(subscription) = self.subscriber.as_deref().map(Subscriber::subscription) else {
-            return Ok(());
+            return Ok(Vec::new());
         };
         // The user's closed connections must not count against its limit.
         quantum.complete(|| broker.clean_up()).await;
-        let mut topics = Vec::new();
+        let (mut topics, mut confirmations) = (Vec::new(), Vec::new());
         for name in names {
             match quantum.run(|| subscription.reserve(kind, name)).await {
                 Ok(topic) => topics.push(topic),
                 Err(error) => {
                     quantum.run(|| drop(topics)).await;
-                    self.service.counters.on_error(error.code);
-                    encoding.put(&Reply::Error(error), self.output.buffer());
-                    return Ok(());
+                    self.service.counters.on_error(&error);
+                    return Err(error);
                 }
             }
         }
@@ -119,27 +150,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             let Some(confirmation) = self.change_topic(kind, true, name, |to, _| to.add(topic)).await else {
                 break;
             };
-            self.put_confirmation(encoding, confirmation).await?;
+            confirmations.push(confirmation);
         }
-        Ok(())
+        Ok(confirmations)
     }
 
-    /// Removes the topics, or all of this kind if `names` is empty. Stops early if the subscription ends.
-    async fn unsubscribe(
-        &mut self,
-        encoding: Encoding,
-        kind: TopicKind,
-        names: Vec<Bytes>,
-    ) -> io::Result<()> {
+    /// Removes the topics, or all of this kind if `names` is empty, and returns the confirmations. Stops early if the
+    /// subscription ends.
+    async fn unsubscribe(&mut self, kind: TopicKind, names: Vec<Bytes>) -> Vec<[Reply; 3]> {
         let (is_all, mut names) = (names.is_empty(), names.into_iter());
-        let (mut confirmations, mut is_first) = (Vec::new(), true);
+        let mut confirmations = Vec::new();
         while let Some(subscriber) = &self.subscriber {
             let name = match is_all {
                 true => subscriber.subscription().first_topic(kind),
                 false => names.next(),
             };
             let Some(name) = name else {
-                confirmations.extend(is_first.then(|| subscriber.confirmation(kind, false, Reply::Nil)));
+                if confirmations.is_empty() {
+                    confirmations.push(subscriber.confirmation(kind, false, Reply::Nil));
+                }
                 break;
             };
             let removed = self.change_topic(kind, false, name, |from, name| from.remove(kind, name));
@@ -147,13 +176,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 break;
             };
             confirmations.push(confirmation);
-            is_first = false;
-            if confirmations.len() == BATCH {
-                self.put_removals(encoding, std::mem::take(&mut confirmations))
-                    .await?;
-            }
         }
-        self.put_removals(encoding, confirmations).await
+        confirmations
     }
 
     /// Applies `change`, which returns whether it had an effect. Returns the confirmation, unless the subscription has
@@ -173,16 +197,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         Some(subscriber.confirmation(kind, subscribes, Reply::Value(name)))
     }
 
-    /// Buffers the last messages of removed topics, and then their confirmations.
-    async fn put_removals(&mut self, encoding: Encoding, confirmations: Vec<[Reply; 3]>) -> io::Result<()> {
-        self.put_messages().await?;
-        for confirmation in confirmations {
-            self.put_confirmation(encoding, confirmation).await?;
-        }
-        Ok(())
-    }
-
-    async fn put_confirmation(&mut self, encoding: Encoding, confirmation: [Reply; 3]) -> io::Result<()> {
+    pub(super) async fn put_confirmation(
+        &mut self,
+        encoding: Encoding,
+        confirmation: [Reply; 3],
+    ) -> io::Result<()> {
         encoding.put_push_head(3, self.output.buffer());
         for field in &confirmation {
             encoding.put(field, self.output.buffer());
@@ -217,7 +236,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             (None, Phase::Draining) => Subscription::ended(Code::ReadOnly, "the node is shutting down"),
             (None, _) => return,
         };
-        self.service.counters.on_error(error.code);
+        self.service.counters.on_error(&error);
         let encoding = subscriber.encoding(self.dispatcher.session().resp3());
         encoding.put(&Reply::Error(error), self.output.buffer());
     }

@@ -46,7 +46,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::client::acl::auth::Access;
 use crate::client::commands::tracking::TrackingAction;
-use crate::client::commands::{Action, ConnectionAction, Page};
+use crate::client::commands::{Action, ConnectionAction, Page, TransactionAction};
 use crate::client::introspection::event_config::EventConfig;
 use crate::client::protocol::reply::Encoding;
 use crate::client::service::Service;
@@ -242,6 +242,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let starved_since = self.input.set_starved(is_starved);
         let idle_timeout = self.idle_timeout(is_monitor, is_starved).filter(|_| is_idle);
         let mut stream = (&mut self.stream).take(read_bytes as u64);
+        let subscriber = self
+            .subscriber
+            .as_deref()
+            .filter(|own| !own.awaits_reply(self.pipeline.first_ticket()));
         let (client, monitor, invalidations) = self.dispatcher.listeners();
         tokio::select! {
             biased;
@@ -260,7 +264,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             () = elapsed(starved_since, service.options.stall_timeout), if is_starved => self.reject_starved(),
             _ = cancelled, if matches!(phase, Phase::Open | Phase::HalfClosed) => self.input.drain(),
             () = self.push.due(), if self.push.is_active() && phase != Phase::Closing => self.write_events().await?,
-            () = Subscriber::ready(self.subscriber.as_deref()), if self.subscriber.is_some() => {}
+            () = Subscriber::ready(subscriber), if subscriber.is_some() => {}
             () = invalidations::signalled(client, invalidations), if may_read || !is_idle => {}
             lines = Monitor::next(monitor), if is_monitor && is_idle => self.put_monitored(lines),
             () = elapsed(Some(*last_active), idle_timeout.unwrap_or_default()), if idle_timeout.is_some() => {
@@ -381,6 +385,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             subscriber::restrict_resp2(&mut request);
         }
         let is_login = matches!(&request.action, Ok(Action::Connection(action)) if action.login().is_some());
+        if let Some(subscriber) = &mut self.subscriber
+            && let Ok(
+                Action::Write(_) | Action::Retryable(..) | Action::Transaction(TransactionAction::Exec(_)),
+            ) = request.action
+        {
+            subscriber.on_write(self.pipeline.next_ticket());
+        }
         let keeps_caching = self.track(&mut request);
         let must_yield = self.start(request);
         if !keeps_caching

@@ -107,7 +107,7 @@ impl Push {
         if error.code != Code::Compacted {
             error.text = format!("{}, FROM {}", error.text, active.feed.complete()).into();
         }
-        counters.on_error(error.code);
+        counters.on_error(&error);
         self.error = Some((active.encoding, error));
     }
 

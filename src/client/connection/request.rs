@@ -86,7 +86,7 @@ impl Trace {
         is_valid: bool,
     ) {
         if let Some(error) = error {
-            service.counters.on_error(error.code);
+            service.counters.on_error(error);
         }
         let ending = match error.map(|error| error.code) {
             None => Completion::Done,
@@ -296,6 +296,13 @@ fn sliced_view(service: &Service, view: HeldView, start: i64, end: i64) -> State
 }
 
 fn executed(service: &Service, reply: Reply, locals: Vec<(usize, Local)>) -> State {
+    if let Reply::List(replies) = &reply {
+        for step in replies {
+            if let Reply::Error(error) = step {
+                service.counters.on_error(error);
+            }
+        }
+    }
     match reply {
         Reply::List(replies) if locals.iter().any(|(_, local)| local.is_deferred()) => {
             State::Deferred(Box::new(Deferred::Exec(replies, locals)))

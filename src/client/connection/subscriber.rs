@@ -22,6 +22,10 @@ pub(super) struct Subscriber {
     counts: TopicCounts,
     /// Why the subscription failed. Sent after all replies, or the client would take it for one of them.
     error: Option<Error>,
+    /// The number of replies up to that of the connection's last write, which its own messages must follow.
+    last_write: u64,
+    /// A number of replies, and how many messages are due once they are written.
+    held: Option<(u64, usize)>,
 }
 
 impl Subscriber {
@@ -31,6 +35,8 @@ impl Subscriber {
             encoding,
             counts: TopicCounts::default(),
             error: None,
+            last_write: 0,
+            held: None,
         }
     }
 
@@ -61,6 +67,33 @@ impl Subscriber {
         } else {
             self.subscription.backlog()
         }
+    }
+
+    /// Whether it has neither topics nor anything left to send.
+    pub(super) fn is_unused(&self) -> bool {
+        self.counts.is_empty() && self.backlog() == 0 && self.error.is_none()
+    }
+
+    pub(super) fn on_write(&mut self, ticket: u64) {
+        self.last_write = ticket + 1;
+    }
+
+    /// Whether messages wait for the reply to a write, once this number of replies is written.
+    pub(super) fn awaits_reply(&self, replies: u64) -> bool {
+        replies < self.last_write
+    }
+
+    /// How many messages may follow this number of replies. They wait only for the writes that preceded them.
+    pub(super) fn due(&mut self, replies: u64) -> usize {
+        let backlog = self.backlog();
+        if !self.awaits_reply(replies) {
+            self.held = None;
+            return backlog;
+        }
+        let released = self.held.take_if(|(until, _)| *until <= replies);
+        let count = released.map_or(0, |(_, count)| count.min(backlog));
+        self.held.get_or_insert((self.last_write, backlog - count));
+        count
     }
 
     /// Waits until there is a backlog. Cancel safe.

@@ -1,6 +1,7 @@
 //! Whole connections against a fake node.
 
 mod databases;
+mod introspection;
 mod large;
 mod pubsub;
 mod tracking;
@@ -276,11 +277,6 @@ async fn long_key_listings_send_the_count_first_and_return_every_key() {
         }
     }
     assert_eq!(seen, keys);
-    assert!(
-        fake.talk("SCAN 17\n")
-            .await
-            .starts_with("-ERR the cursor is unknown to this node")
-    );
 }
 
 #[tokio::test]
@@ -319,7 +315,7 @@ async fn the_request_size_is_limited() {
     let output = fake.talk(format!("SET a {value}x\nPING\n")).await;
     assert_eq!(
         output,
-        "-ERR the line is longer than 1048576 bytes (limits.max_request)\r\n+PONG\r\n"
+        "-ERR Protocol error: the line is longer than 1048576 bytes (limits.max_request)\r\n+PONG\r\n"
     );
     // An unterminated line is rejected while it arrives.
     let mut client = fake.connect();
@@ -327,7 +323,7 @@ async fn the_request_size_is_limited() {
     assert!(
         read_line(&mut client)
             .await
-            .starts_with("-ERR the line is longer")
+            .starts_with("-ERR Protocol error: the line is longer")
     );
 }
 
@@ -697,7 +693,7 @@ async fn unauthenticated_clients_have_a_small_input_limit() {
     let output = fake.talk(format!("SET app/a {long}\nPING\n")).await;
     assert_eq!(
         output,
-        "-ERR the line is longer than 16384 bytes (the limit before AUTH)\r\n"
+        "-ERR Protocol error: the line is longer than 16384 bytes (the limit before AUTH)\r\n"
     );
     let output = fake.talk("*1\r\n$20000\r\n").await;
     assert!(

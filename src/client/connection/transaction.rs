@@ -28,7 +28,9 @@ use super::absent::AbsentKeys;
 use super::receivers::{Counter, Receivers};
 use super::session;
 use crate::client::commands::administration::Administration;
-use crate::client::commands::{Action, ConnectionAction, Page, RetryId, TopicQuery, TransactionAction, err};
+use crate::client::commands::{
+    Action, ConnectionAction, Page, RetryId, TopicChange, TopicQuery, TransactionAction, err,
+};
 use crate::client::protocol::reply::Response;
 use crate::client::service::{quantum::Quantum, registry::Details};
 
@@ -79,7 +81,11 @@ pub(crate) enum Local {
     /// TIME, as of the reply to EXEC.
     Time,
     Page(Page),
-    Config(Box<Administration>),
+    Administer(Box<Administration>),
+    Connection(Box<ConnectionAction>),
+    Subscription(TopicChange),
+    /// A reply that needs no node, but depends on the protocol or is long.
+    Response(Response),
     Topics(TopicQuery),
     /// The reply to PUBLISH, if the step succeeds.
     Receivers(Receivers),
@@ -91,7 +97,12 @@ impl Local {
     /// Whether it runs on this node after the commit, which must complete it or replace it with its reply.
     pub(crate) fn is_deferred(&self) -> bool {
         match self {
-            Local::Page(_) | Local::Config(_) | Local::Topics(_) => true,
+            Local::Page(_)
+            | Local::Administer(_)
+            | Local::Connection(_)
+            | Local::Subscription(_)
+            | Local::Response(_)
+            | Local::Topics(_) => true,
             Local::Receivers(receivers) => receivers.count.is_none(),
             Local::Reply(_) | Local::Time | Local::Describe(_) => false,
         }
@@ -126,7 +137,6 @@ impl Queue {
                 self.steps.push(Statement::Read(describe.to_read()));
                 self.locals.push((position, Local::Describe(describe)));
             }
-            // A list such as HELP's is much longer than its request, and would be buffered until EXEC.
             Action::Respond(Response::Reply(reply)) if !matches!(reply, Reply::List(_)) => {
                 self.locals.push((position, Local::Reply(reply)));
             }
@@ -154,17 +164,7 @@ impl Queue {
                 .steps
                 .push(Mutation::Script(Box::new(step.into_script())).into()),
             Action::RandomKey => self.steps.push(KeyListing::Random.into()),
-            Action::Page(page) => self.defer(position, Local::Page(page))?,
-            Action::Topics(query) => self.defer(position, Local::Topics(query))?,
-            Action::Administer(command @ (Administration::ConfigGet(_) | Administration::ConfigSet(_))) => {
-                self.defer(position, Local::Config(Box::new(command)))?
-            }
-            _ => {
-                return Err(err(
-                    "this command cannot be part of a transaction: commands that stream their reply, change the \
-                     connection or administer the cluster are not allowed inside a transaction",
-                ));
-            }
+            action => self.defer(position, deferred(action).ok_or_else(not_allowed)?)?,
         }
         Ok(())
     }
@@ -232,6 +232,11 @@ impl Transaction {
 
     /// Queues an action, given its request's size and number of arguments.
     pub(crate) fn queue(&mut self, action: Action, bytes: usize, arguments: usize) -> Response {
+        let bytes = match &action {
+            // A list such as HELP's is much longer than its request.
+            Action::Respond(response) if response.is_list() => bytes + response.bytes(),
+            _ => bytes,
+        };
         let memory_bytes = bytes + arguments * size_of::<Bytes>() + size_of::<Statement>();
         let bytes = self.bytes.saturating_add(bytes + arguments * STEP_BYTES);
         let Some(queue) = &mut self.queue else {
@@ -402,6 +407,30 @@ impl Transaction {
     }
 }
 
+/// The step for a command that runs on this node after the commit, if it may.
+fn deferred(action: Action) -> Option<Local> {
+    Some(match action {
+        Action::Page(page) => Local::Page(page),
+        Action::Topics(query) => Local::Topics(query),
+        Action::Administer(command) => Local::Administer(Box::new(command)),
+        Action::Subscription(change) => Local::Subscription(change),
+        Action::Respond(response) => Local::Response(response),
+        // These would change the protocol in the middle of the reply.
+        Action::Connection(
+            ConnectionAction::Hello { .. }
+            | ConnectionAction::Monitor
+            | ConnectionAction::Replies(_)
+            | ConnectionAction::SkipReply,
+        ) => return None,
+        Action::Connection(action) => Local::Connection(Box::new(action)),
+        _ => return None,
+    })
+}
+
+pub(super) fn not_allowed() -> Error {
+    err("Command not allowed inside a transaction")
+}
+
 fn receivers(mutation: &Mutation) -> Option<Local> {
     let Scope::Channel { name, is_sharded, .. } = mutation.scope() else {
         return None;
@@ -437,7 +466,10 @@ pub(crate) fn with_locals(reply: Reply, locals: Vec<(usize, Local)>, now: Durati
                 all.extend(match local {
                     Local::Reply(reply) => Some(reply),
                     Local::Page(_)
-                    | Local::Config(_)
+                    | Local::Administer(_)
+                    | Local::Connection(_)
+                    | Local::Subscription(_)
+                    | Local::Response(_)
                     | Local::Topics(_)
                     | Local::Receivers(Receivers { count: None, .. }) => {
                         Some(err("internal error: the step did not run").into())
@@ -501,11 +533,11 @@ mod tests {
     }
 
     #[test]
-    fn help_cannot_be_queued_in_a_transaction() {
+    fn a_queued_reply_counts_towards_the_limit() {
         let mut transaction = Transaction::new(1000);
         assert_eq!(text(request(&mut transaction, "MULTI")), "Reply(Ok)");
         assert_eq!(text(request(&mut transaction, "PING")), "QUEUED");
-        assert!(text(request(&mut transaction, "HELP")).contains("cannot be part of a transaction"));
+        assert!(text(request(&mut transaction, "HELP")).contains("at most 1000 bytes"));
     }
 
     /// The shortest requests make the longest entries.

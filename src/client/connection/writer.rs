@@ -11,15 +11,14 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::codec::Encoder;
 
-use super::deferred::Deferred;
 use super::output::{Output, WRITE_BYTES};
 use super::request::State;
 use super::{Connection, Phase, large_read, timed_out};
-use crate::client::commands::err;
+use crate::client::commands::{ScanStep, err};
 use crate::client::protocol::reply::{CHUNK_BYTES, Encoding, Response};
 use crate::client::protocol::resp::{Scalars, encode_error};
-use crate::client::scan;
 use crate::client::scan::range::{RangeEncoder, random, random_key};
+use crate::client::scan::{self, Cursor};
 use crate::client::service::pins::{Held, PinGuard};
 use crate::kv::{Code, Error, Event, Read, Reply};
 use crate::node::HeldView;
@@ -60,16 +59,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                     }
                 }
                 State::Subscription(change) => Box::pin(self.change_topics(encoding, *change)).await?,
-                State::Deferred(deferred) => self.put_deferred(encoding, *deferred, slot.is_silent).await?,
+                // Boxed, so that it does not enlarge the task of every connection.
+                State::Deferred(deferred) => {
+                    Box::pin(self.put_deferred(encoding, *deferred, slot.is_silent)).await?
+                }
                 _ if slot.is_silent => {}
                 State::Feed(..) => self.put(encoding, &err(SECOND_FEED).into()).await?,
-                State::Scan(view, step) => {
-                    let _pin = self.pin_view(&view);
-                    let (cursor, range) = scan::plan(&self.service.cursors, &view, step.0, step.1).await;
-                    encoding.put_list_head(2, self.output.buffer());
-                    encoding.put_value(cursor.to_string().as_bytes(), self.output.buffer());
-                    self.put_range(encoding, RangeEncoder::new(view, &range)).await?;
-                }
+                State::Scan(view, step) => self.put_scan(encoding, view, step.0, step.1).await?,
                 State::Ready(response) => self.put(encoding, &response).await?,
                 State::Slice(slice) => {
                     let _pin =
@@ -93,7 +89,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         Ok(count)
     }
 
-    async fn put(&mut self, encoding: Encoding, response: &Response) -> io::Result<()> {
+    pub(super) async fn put(&mut self, encoding: Encoding, response: &Response) -> io::Result<()> {
         let _pin;
         match response {
             // A long list of large values is never buffered in full.
@@ -120,21 +116,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         self.flush_if_full().await
     }
 
-    async fn put_deferred(
-        &mut self,
-        encoding: Encoding,
-        deferred: Deferred,
-        is_silent: bool,
-    ) -> io::Result<()> {
-        let (session, quantum) = self.dispatcher.session_and_quantum();
-        // Boxed, so that it does not enlarge the task of every connection.
-        let response = Box::pin(deferred.finish(self.service, session, quantum, encoding)).await;
-        if is_silent {
-            return Ok(());
-        }
-        self.put(encoding, &response).await
-    }
-
     /// Buffers lines of MONITOR, or the error with which the connection closes.
     pub(super) fn put_monitored(&mut self, lines: Result<BytesMut, Error>) {
         match lines {
@@ -154,6 +135,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             from = encoding.put_chunk(value, at, self.output.buffer());
         }
         Ok(())
+    }
+
+    async fn put_scan(
+        &mut self,
+        encoding: Encoding,
+        view: HeldView,
+        cursor: Option<Cursor>,
+        step: ScanStep,
+    ) -> io::Result<()> {
+        let _pin = self.pin_view(&view);
+        let (cursor, range) = scan::plan(&self.service.cursors, &view, cursor, step).await;
+        encoding.put_list_head(2, self.output.buffer());
+        encoding.put_value(cursor.to_string().as_bytes(), self.output.buffer());
+        self.put_range(encoding, RangeEncoder::new(view, &range)).await
     }
 
     async fn put_range(&mut self, encoding: Encoding, mut encoder: RangeEncoder) -> io::Result<()> {

@@ -51,7 +51,13 @@ pub(crate) fn execute(
             Reply::Ok.into()
         }
         Administration::LatencyHistogram(names) => histograms(service, &names),
-        Administration::SaveInBackground => save_in_background(service)?,
+        Administration::SaveInBackground => {
+            save_in_background(service, "Background save", "Background saving")?
+        }
+        Administration::RewriteLog => {
+            let name = "Background append only file rewriting";
+            save_in_background(service, name, name)?
+        }
     })
 }
 
@@ -80,9 +86,10 @@ fn histograms(service: &Service, names: &[String]) -> Response {
     Response::Map(wanted.map(|(name, stat)| (name, histogram(stat))).collect())
 }
 
-fn save_in_background(service: &Arc<Service>) -> Result<Response, Error> {
+/// `running` and `started` name the operation in Redis's two replies.
+fn save_in_background(service: &Arc<Service>, running: &str, started: &str) -> Result<Response, Error> {
     if !service.snapshots.begin() {
-        return Err(err("Background save already in progress"));
+        return Err(err(format!("{running} already in progress")));
     }
     let service = Arc::clone(service);
     tokio::spawn(async move {
@@ -90,5 +97,5 @@ fn save_in_background(service: &Arc<Service>) -> Result<Response, Error> {
         let succeeded = matches!(outcome, Some(Outcome::Reply(Reply::Ok)));
         service.snapshots.end(succeeded);
     });
-    Ok(Reply::Text("Background saving started".into()).into())
+    Ok(Reply::Text(format!("{started} started").into()).into())
 }

@@ -59,6 +59,7 @@ const fn fixed(name: &'static str, get: Get) -> Setting {
 const SETTINGS: &[Setting] = &[
     fixed("appendfsync", |service| fsync(service, "always", "no")),
     fixed("appendonly", |_| "yes".into()),
+    fixed("busy-reply-threshold", script_time_limit),
     fixed("cluster-enabled", |_| "no".into()),
     fixed("databases", |service| service.node.databases().to_string()),
     fixed("latency-tracking", |_| "yes".into()),
@@ -83,6 +84,7 @@ const SETTINGS: &[Setting] = &[
     fixed("limits.request_timeout", |service| {
         format!("{}ms", service.options.request_timeout.as_millis())
     }),
+    fixed("lua-time-limit", script_time_limit),
     Setting {
         name: "maxclients",
         get: |service| service.settings.max_connections().to_string(),
@@ -161,6 +163,11 @@ fn fsync(service: &Service, on: &str, off: &str) -> String {
     if service.options.fsync { on } else { off }.into()
 }
 
+/// In milliseconds.
+fn script_time_limit(service: &Service) -> String {
+    (service.options.request_timeout.as_millis() / 4).to_string()
+}
+
 fn to_i64(count: usize) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
@@ -189,6 +196,10 @@ pub(super) fn check(service: &Service, pairs: &[(String, String)]) -> Result<(),
 }
 
 fn parse(service: &Service, pairs: &[(String, String)]) -> Result<Vec<(Set, i64)>, Error> {
+    let pairs: Vec<_> = pairs
+        .iter()
+        .filter(|(name, text)| !is_fixed_at(service, name, text))
+        .collect();
     let names = pairs.iter().map(|(name, _)| changeable(name));
     let sets: Vec<Set> = names.collect::<Result<_, _>>()?;
     let numbers = sets.iter().zip(pairs).map(|(set, (name, text))| {
@@ -201,12 +212,23 @@ fn parse(service: &Service, pairs: &[(String, String)]) -> Result<Vec<(Set, i64)
     numbers.collect()
 }
 
+/// Whether a setting that cannot change already has this value.
+fn is_fixed_at(service: &Service, name: &str, text: &str) -> bool {
+    let mut settings = SETTINGS.iter().filter(|setting| setting.set.is_none());
+    settings.any(|setting| setting.name == name && (setting.get)(service).eq_ignore_ascii_case(text))
+}
+
 fn changeable(name: &str) -> Result<Set, Error> {
     let Some(setting) = SETTINGS.iter().find(|setting| setting.name == name) else {
         let text = format!("Unknown option or number of arguments for CONFIG SET - '{name}'");
         return Err(err(text));
     };
-    let why = "this setting cannot be changed at runtime: edit the configuration file and restart the node";
+    let why = match name {
+        "lua-time-limit" | "busy-reply-threshold" => {
+            "it is a quarter of limits.request_timeout in the configuration file"
+        }
+        _ => "this setting cannot be changed at runtime: edit the configuration file and restart the node",
+    };
     setting.set.ok_or_else(|| failure(name, why))
 }
 

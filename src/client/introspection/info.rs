@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::kv::{Code, DatabaseSize, DbIndex};
+use crate::kv::{DatabaseSize, DbIndex};
 use crate::node::{Role, Status, TopicKind};
 
 use super::pages::{last_save, leader_address, replicas_online};
@@ -177,6 +177,8 @@ fn persistence(status: &Status, service: &Service) -> Vec<String> {
             if snapshots.last_succeeded() { "ok" } else { "err" }
         ),
         "aof_enabled:1".into(),
+        format!("aof_rewrite_in_progress:{}", u8::from(snapshots.in_progress())),
+        "aof_rewrite_scheduled:0".into(),
         // A write to the disk that fails ends the process.
         "aof_last_write_status:ok".into(),
     ]
@@ -207,11 +209,9 @@ fn commandstats(_: &Status, service: &Service) -> Vec<String> {
 }
 
 fn errorstats(_: &Status, service: &Service) -> Vec<String> {
-    let counts = Code::ALL.map(|code| (code, service.counters().errors_of(code)));
+    let counts = service.counters().errors_by_name().into_iter();
     counts
-        .into_iter()
-        .filter(|(_, count)| *count > 0)
-        .map(|(code, count)| format!("errorstat_{}:count={count}", code.as_str()))
+        .map(|(code, count)| format!("errorstat_{code}:count={count}"))
         .collect()
 }
 

@@ -115,7 +115,7 @@ pub(super) fn replicas(status: &Status) -> i64 {
     others.filter(has_all).count().max(voters / 2) as i64
 }
 
-/// MEMORY STATS: those of Redis's figures that are known here.
+/// MEMORY STATS: those of Redis's figures that are known here. The resident size stands for the allocated memory.
 fn memory_stats(status: &Status, service: &Service) -> Response {
     let integer = |number: u64| Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX));
     let per_key = status.bytes.checked_div(status.keys).unwrap_or(0);
@@ -124,10 +124,22 @@ fn memory_stats(status: &Status, service: &Service) -> Response {
         ("keys.bytes-per-key", integer(per_key)),
         ("dataset.bytes", integer(status.bytes)),
         ("clients.normal", integer(service.budgeted_bytes())),
+        // No Redis replica can connect.
+        ("clients.slaves", integer(0)),
+        ("replication.backlog", integer(0)),
     ];
     if let Some(memory) = Memory::of_this_process() {
-        stats.push(("resident.bytes", integer(memory.resident_bytes)));
-        stats.push(("peak.resident.bytes", integer(memory.peak_bytes)));
+        let (resident, peak) = (memory.resident_bytes, memory.peak_bytes);
+        let percentage = |part: u64, whole: u64| Reply::double(100.0 * part as f64 / whole.max(1) as f64);
+        stats.extend([
+            ("resident.bytes", integer(resident)),
+            ("peak.resident.bytes", integer(peak)),
+            ("total.allocated", integer(resident)),
+            ("peak.allocated", integer(peak)),
+            ("overhead.total", integer(resident.saturating_sub(status.bytes))),
+            ("dataset.percentage", percentage(status.bytes, resident)),
+            ("peak.percentage", percentage(resident, peak)),
+        ]);
     }
     Response::map(stats)
 }

@@ -210,7 +210,7 @@ impl Codec {
         complete: Option<BytesMut>,
     ) -> Result<Frame, ProtocolError> {
         let (max, set_by) = (self.limits.request_max_bytes, self.limits.set_by);
-        let message = format!("the line is longer than {max} bytes ({set_by})");
+        let message = format!("Protocol error: the line is longer than {max} bytes ({set_by})");
         let is_complete = complete.is_some();
         let text = complete.unwrap_or_else(|| self.editor.abandon(buffer));
         // This much has certainly arrived, so the result does not depend on read boundaries.
@@ -362,6 +362,8 @@ pub(crate) const TLS: u8 = 0x16;
 fn foreign(first: u8) -> String {
     match first {
         TLS => "this looks like TLS, which is not enabled on this port".into(),
-        byte => format!("a request must start with a command or with '*' (RESP), not with byte 0x{byte:02x}"),
+        byte => format!(
+            "Protocol error: a request must start with a command or with '*' (RESP), not with byte 0x{byte:02x}"
+        ),
     }
 }

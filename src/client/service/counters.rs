@@ -1,10 +1,17 @@
 //! Counters of the client port, for INFO and metrics.
 
+use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::base::counter::Counter;
-use crate::kv::Code;
+use crate::base::lock;
+use crate::kv::{Code, Error};
+
+/// Scripts choose their own error codes. As in Redis, further and longer ones count as `ERR`.
+const CUSTOM_CODES_MAX: usize = 128;
+const CUSTOM_CODE_MAX_BYTES: usize = 32;
 
 /// Declares each counter with its getter and, after a colon, the method that increments it.
 macro_rules! counters {
@@ -16,6 +23,8 @@ macro_rules! counters {
             connections: AtomicU64,
             /// Error replies, indexed by their code.
             errors: [Counter; Code::ALL.len()],
+            /// The part of `Code::Err` that clients see under other codes, such as `WRONGTYPE`.
+            custom_errors: Mutex<BTreeMap<String, u64>>,
             command_rate: Rate,
         }
 
@@ -118,9 +127,34 @@ impl Counters {
         self.errors.get(code as usize).map_or(0, Counter::load)
     }
 
-    pub(crate) fn on_error(&self, code: Code) {
-        if let Some(counter) = self.errors.get(code as usize) {
+    /// Error replies by the code that clients see.
+    pub(crate) fn errors_by_name(&self) -> BTreeMap<String, u64> {
+        let mut counts = lock(&self.custom_errors).clone();
+        let custom: u64 = counts.values().sum();
+        for code in Code::ALL {
+            let count = self
+                .errors_of(code)
+                .saturating_sub(if code == Code::Err { custom } else { 0 });
+            if count > 0 {
+                *counts.entry(code.as_str().into()).or_default() += count;
+            }
+        }
+        counts
+    }
+
+    #[cold]
+    pub(crate) fn on_error(&self, error: &Error) {
+        if let Some(counter) = self.errors.get(error.code as usize) {
             counter.add(1);
+        }
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
+        let is_valid =
+            |name: &&str| (1..=CUSTOM_CODE_MAX_BYTES).contains(&name.len()) && name.bytes().all(is_plain);
+        if let Some(name) = error.custom_code().filter(is_valid) {
+            let mut counts = lock(&self.custom_errors);
+            if counts.len() < CUSTOM_CODES_MAX || counts.contains_key(name) {
+                *counts.entry(name.into()).or_default() += 1;
+            }
         }
     }
 
@@ -136,6 +170,7 @@ impl Counters {
             &self.bytes_out,
         ];
         counters.into_iter().chain(&self.errors).for_each(Counter::reset);
+        lock(&self.custom_errors).clear();
     }
 
     pub(crate) fn on_lookup(&self, found: bool) {

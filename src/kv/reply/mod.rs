@@ -52,6 +52,11 @@ impl Error {
             None => Error::new(Code::Err, format!("{CUSTOM}{line}")),
         }
     }
+
+    /// The first word of an error from [`Error::custom`].
+    pub(crate) fn custom_code(&self) -> Option<&str> {
+        self.text.strip_prefix(CUSTOM)?.split(' ').next()
+    }
 }
 
 /// Starts the text of an error that includes its own code. Other texts start with fixed words.

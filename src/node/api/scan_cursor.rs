@@ -12,7 +12,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::rng::Rng;
-use crate::kv::{Error, View, err};
+use crate::kv::View;
 
 const FINGERPRINT_BITS: u32 = 44;
 const RESTARTS_SHIFT: u32 = 50;
@@ -66,15 +66,9 @@ impl Cursor {
         )
     }
 
-    /// Validates a client's cursor. Returns `None` for 0, which starts a scan.
-    pub(crate) fn parse(number: u64) -> Result<Option<Cursor>, Error> {
-        match number {
-            0 => Ok(None),
-            _ if number >> MARKER_SHIFT == 1 => Ok(Some(Cursor(number))),
-            _ => Err(err(
-                "the cursor is unknown to this node or has expired; start again from 0",
-            )),
-        }
+    /// Returns `None` for 0, and for other numbers that no node issues. They start a scan.
+    pub(crate) fn parse(number: u64) -> Option<Cursor> {
+        (number >> MARKER_SHIFT == 1).then_some(Cursor(number))
     }
 
     pub(crate) fn progress(self) -> Progress {

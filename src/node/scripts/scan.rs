@@ -31,10 +31,7 @@ pub fn scan(
     cursors: &Mutex<Cursors>,
     timer: &mut Timer,
 ) -> Result<Reply, Error> {
-    let cursor = match Cursor::parse(step.cursor) {
-        Ok(cursor) => cursor,
-        Err(error) => return Ok(Reply::Error(error)),
-    };
+    let cursor = Cursor::parse(step.cursor);
     let glob = Glob::new(step.pattern.as_deref().unwrap_or(b"*"));
     let prefix = Bytes::from(glob.prefix());
     let mut range = Scan::new(prefix.clone(), prefix_end(&prefix));

@@ -25,7 +25,11 @@ const SUBCOMMANDS: &[Subcommand] = &[
         "returns raw, hashtable, quicklist, skiplist or stream; _ if absent",
     ),
     Subcommand("REFCOUNT", "key", "returns 1, or _ if absent"),
-    Subcommand("IDLETIME", "key", "not supported: key accesses are not tracked"),
+    Subcommand(
+        "IDLETIME",
+        "key",
+        "returns 0, or _ if absent: key accesses are not tracked",
+    ),
     Subcommand("FREQ", "key", "not supported: key accesses are not tracked"),
     Subcommand("HELP", "", "lists the subcommands"),
 ];
@@ -42,9 +46,13 @@ pub(crate) enum Property {
     Memory,
     Encoding,
     References,
+    /// These two depend only on whether the key exists, and are logged as `References`.
+    IdleTime,
+    Frequency,
 }
 
-enum_field!(Property, "unknown property of a key"; 0 => Memory, 1 => Encoding, 2 => References);
+enum_field!(Property, "unknown property of a key"; 0 => Memory, 1 => Encoding, 2 => References, 3 => IdleTime,
+    4 => Frequency);
 
 impl Describe {
     /// Parses `MEMORY USAGE key [SAMPLES count]`. The size is known without sampling, so the count has no effect.
@@ -62,12 +70,8 @@ impl Describe {
         match args.bytes(1).to_ascii_uppercase().as_slice() {
             b"ENCODING" => Describe::parse_key(args, Property::Encoding),
             b"REFCOUNT" => Describe::parse_key(args, Property::References),
-            b"IDLETIME" => Err(err(
-                "An LRU maxmemory policy is not selected, idle time not tracked.",
-            )),
-            b"FREQ" => Err(err(
-                "An LFU maxmemory policy is not selected, access frequency not tracked.",
-            )),
+            b"IDLETIME" => Describe::parse_key(args, Property::IdleTime),
+            b"FREQ" => Describe::parse_key(args, Property::Frequency),
             _ => Err(args.unknown_subcommand()),
         }
     }
@@ -79,14 +83,25 @@ impl Describe {
     }
 
     pub(crate) fn to_read(&self) -> Read {
-        self.clone().into()
+        let property = match self.property {
+            Property::IdleTime | Property::Frequency => Property::References,
+            property => property,
+        };
+        Describe {
+            property,
+            ..self.clone()
+        }
+        .into()
     }
 
     /// Converts the store's reply, or that of the `GET`, into the client's.
     pub(crate) fn finish(&self, reply: Reply) -> Reply {
         match reply {
             Reply::Value(string) => self.of(ValueType::String, string.len()),
-            Reply::List(mut description) => description.pop().unwrap_or(Reply::Nil),
+            Reply::List(mut description) => match (description.pop(), self.property) {
+                (Some(_), Property::IdleTime | Property::Frequency) => self.of(ValueType::String, 0),
+                (description, _) => description.unwrap_or(Reply::Nil),
+            },
             reply => reply,
         }
     }
@@ -109,6 +124,10 @@ impl Describe {
             Property::Memory => integer(KEY_OVERHEAD_BYTES + self.key.len() + header + copies * bytes),
             Property::Encoding => Reply::Value(encoding.into()),
             Property::References => Reply::Integer(1),
+            Property::IdleTime => Reply::Integer(0),
+            Property::Frequency => {
+                err("An LFU maxmemory policy is not selected, access frequency not tracked.").into()
+            }
         }
     }
 }

@@ -1,0 +1,98 @@
+//! What COMMAND, INFO and CLIENT report.
+
+use super::*;
+
+async fn reply(fake: &Fake, requests: &str) -> String {
+    fake.talk(format!("{requests}\n"))
+        .await
+        .trim_end()
+        .replace("\r\n", " ")
+}
+
+#[tokio::test]
+async fn keys_are_found_with_their_flags() {
+    let fake = fake();
+    for (request, expected) in [
+        ("MEMORY USAGE k", "*1 *2 +k *1 +RO"),
+        ("SET k v", "*1 *2 +k *2 +OW +update"),
+        ("SET k v GET", "*1 *2 +k *3 +RW +access +update"),
+        (
+            "SORT k BY store STORE x STORE d",
+            "*2 *2 +k *2 +RO +access *2 +d *2 +OW +update",
+        ),
+        ("ZDIFFSTORE d 1 k", "*2 *2 +d *2 +OW +update *2 +k *2 +RO +access"),
+        ("EVAL x 5 k", "*0"),
+        (
+            "ZUNION 9223372036854775807 k",
+            "-ERR Invalid arguments specified for command",
+        ),
+        ("MEMORY STATS", "-ERR The command has no key arguments"),
+        ("SPUBLISH c m", "-ERR The command has no key arguments"),
+        ("MEMORY NOSUCH", "-ERR Invalid command specified"),
+        (
+            "OBJECT FREQ",
+            "-ERR Invalid number of arguments specified for command",
+        ),
+    ] {
+        assert_eq!(
+            reply(&fake, &format!("COMMAND GETKEYSANDFLAGS {request}")).await,
+            expected
+        );
+    }
+}
+
+#[tokio::test]
+async fn command_describes_movable_keys_and_subcommands() {
+    let fake = fake();
+    let sort = reply(&fake, "COMMAND INFO SORT").await;
+    assert!(
+        sort.starts_with("*1 *10 +sort :-2 *3 +write +denyoom +movablekeys :1 :1 :1 "),
+        "{sort}"
+    );
+    assert!(
+        sort.contains("+OW +update +begin_search *4 +type +unknown"),
+        "{sort}"
+    );
+    let usage = reply(&fake, "COMMAND INFO memory|usage").await;
+    assert!(
+        usage.starts_with("*1 *10 +memory|usage :-3 *1 +readonly :2 :2 :1 "),
+        "{usage}"
+    );
+    let names = reply(&fake, "COMMAND LIST FILTERBY PATTERN script*").await;
+    assert!(
+        names.contains(" +script ") && names.contains(" +script|load"),
+        "{names}"
+    );
+}
+
+#[tokio::test]
+async fn errors_count_under_the_code_that_the_client_sees_up_to_a_limit() {
+    let fake = fake();
+    let fail = |code: &str| format!("EVAL \"return redis.error_reply(ARGV[1])\" 0 \"{code} x\"\n");
+    fake.talk(fail("LIMIT") + &fail("a:b") + "SET k v\nMULTI\nLLEN k\nEXEC\n")
+        .await;
+    assert_eq!(
+        reply(&fake, "INFO errorstats").await,
+        "*4 +# Errorstats +errorstat_ERR:count=1 +errorstat_LIMIT:count=1 +errorstat_WRONGTYPE:count=1"
+    );
+    fake.talk((0..130).map(|n| fail(&format!("C{n}"))).collect::<String>())
+        .await;
+    let counts = fake.service.counters.errors_by_name();
+    assert_eq!((counts.len(), counts["ERR"]), (129, 5));
+    assert_eq!(
+        reply(&fake, "CONFIG RESETSTAT\nINFO errorstats").await,
+        "+OK *1 +# Errorstats"
+    );
+}
+
+#[tokio::test]
+async fn client_info_has_the_fields_of_redis_in_their_order() {
+    let info = reply(&fake(), "CLIENT INFO").await;
+    let names: Vec<_> = info
+        .split(' ')
+        .filter_map(|field| Some(field.split_once('=')?.0))
+        .collect();
+    let redis = "+id addr laddr fd name age idle flags db sub psub ssub multi watch qbuf qbuf-free argv-mem multi-mem \
+                 rbs rbp obl oll omem tot-mem events cmd user redir resp lib-name lib-ver";
+    assert!(names.join(" ").starts_with(redis), "{info}");
+}
