@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::arguments::ReadOptions;
 use super::prelude::*;
 use super::replies::{by_key, has_capacity};
-use crate::kv::types::stream::DELIVERY_BYTES;
+use crate::kv::types::stream::{DELIVERY_BYTES, StreamEntry};
 use crate::kv::{Blocking, Consumption, Pool, Statement};
 
 impl<A: Parsed> CommandSpec<A> {
@@ -17,7 +17,7 @@ impl<A: Parsed> CommandSpec<A> {
         Keys::after_streams(4),
     )
     .syntax("GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key … entry-id …")
-    .summary("delivers new entries for >, else the consumer's pending ones after the ID")
+    .summary("delivers new entries for >, or else the consumer's pending ones")
     .parser(parse)];
 }
 
@@ -76,9 +76,17 @@ struct Delivering<'a> {
     budget: &'a mut Budget,
     /// Whether the reply has an entry, so that it may end before the next.
     has_entry: bool,
+    is_full: bool,
 }
 
 impl Delivering<'_> {
+    /// Whether the reply continues with this entry. Measuring one is not paid for, so that stops after the first no.
+    fn admits(&mut self, entry: Option<StreamEntry<'_>>, key: &[u8]) -> bool {
+        self.is_full = self.is_full || self.has_entry && !has_capacity(entry, key, self.budget);
+        self.has_entry = true;
+        !self.is_full
+    }
+
     fn new_entries(&mut self, key: &[u8], stream: &Stream, group: &mut Group) -> Result<Vec<Reply>, Error> {
         let (op, mut replies) = (self.op, Vec::new());
         let entries = group
@@ -86,12 +94,11 @@ impl Delivering<'_> {
             .next()
             .map(|first| stream.range(first..=StreamId::MAX));
         for entry in entries.into_iter().flatten().take(to_usize(op.count)) {
-            if self.has_entry && !has_capacity(Some(entry), key, self.budget) {
+            if !self.admits(Some(entry), key) {
                 break;
             }
             self.budget.lookups(1)?;
             replies.push(entry_reply(entry, self.budget)?);
-            self.has_entry = true;
             stream.advance(group, entry.id);
             if !op.skips_pending {
                 group.assign(entry.id, &op.consumer, self.now_ms, 1);
@@ -116,11 +123,10 @@ impl Delivering<'_> {
         let pending = start.map(|(consumer, first)| old.pending_of(consumer, first..=StreamId::MAX));
         for (id, delivery) in pending.into_iter().flatten().take(to_usize(op.count)) {
             let entry = stream.get(id);
-            if self.has_entry && !has_capacity(entry, key, self.budget) {
+            if !self.admits(entry, key) {
                 break;
             }
             self.budget.lookups(3)?;
-            self.has_entry = true;
             if let Some(entry) = entry {
                 replies.push(entry_reply(entry, self.budget)?);
                 group.assign(id, &op.consumer, self.now_ms, delivery.count.saturating_add(1));
@@ -192,6 +198,7 @@ impl CollectionWrite for GroupRead {
             now_ms: read.time_ms(),
             budget,
             has_entry: false,
+            is_full: false,
         };
         for (key, start) in self.keys.iter().zip(&self.starts) {
             let (stream, group) = self.find(read, key)?;

@@ -1,5 +1,6 @@
 //! Reads the entries of streams without a group.
 
+use std::mem::discriminant;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -36,7 +37,7 @@ operations! {
         191 => V3("XRANGE") StreamRange {
             key: Bytes, first: StreamId, last: StreamId, from: End, count: u64
         } in Scope::Key(key);
-        // If it may wait, `by_key` has the indexes of `keys`, sorted by key.
+        // If it may wait, `by_key` is the result of `sort_by_key`.
         192 => V3("XREAD") #[derive(Clone)] StreamRead {
             keys: Vec<Bytes>, starts: Vec<Start>, count: u64, timeout_ms: Option<u64>, by_key: Vec<u32>
         } in Scope::Keys(keys);
@@ -45,7 +46,7 @@ operations! {
 }
 
 /// Where `XREAD` starts in a stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Start {
     After(StreamId),
     /// `$`. A client that waits has it replaced with the stream's last ID.
@@ -94,15 +95,25 @@ fn read_streams<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
         )),
         _ => args.id(at).map(Start::After),
     };
-    let mut by_key: Vec<u32> = (0..options.timeout_ms.map_or(0, |_| options.keys.len() as u32)).collect();
-    by_key.sort_unstable_by_key(|index| options.keys.get(*index as usize));
+    let starts: Vec<Start> = options.ids.map(start).collect::<Result<_, _>>()?;
     read(StreamRead {
+        by_key: options
+            .timeout_ms
+            .map(|_| sort_by_key(&options.keys, &starts))
+            .unwrap_or_default(),
         keys: options.keys,
-        by_key,
-        starts: options.ids.map(start).collect::<Result<_, _>>()?,
+        starts,
         count: options.count,
         timeout_ms: options.timeout_ms,
     })
+}
+
+/// The indexes of the keys, sorted by key. Of a repeated key, only the earliest start of each kind can end a wait.
+fn sort_by_key(keys: &[Bytes], starts: &[Start]) -> Vec<u32> {
+    let mut all: Vec<_> = keys.iter().zip(starts).zip(0..).collect();
+    all.sort_unstable();
+    all.dedup_by_key(|((key, start), _)| (*key, discriminant(*start)));
+    all.into_iter().map(|(_, index)| index).collect()
 }
 
 impl CollectionRead for StreamLength {
