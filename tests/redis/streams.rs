@@ -75,7 +75,7 @@ fn conversation(templates: &mut Templates, commands: &[&str]) -> Vec<Args> {
     lines.map(|line| templates.pick(&line)).collect()
 }
 
-/// Hides times, and the number of nodes in Redis's radix tree.
+/// Hides times, and the numbers of nodes: Redis has inner nodes, and can keep an empty one.
 fn normalize(reply: Reply) -> Reply {
     let Reply::List(kind, items) = reply else {
         return reply;
@@ -86,7 +86,14 @@ fn normalize(reply: Reply) -> Reply {
         [Reply::Bulk(..), .., Reply::Line(b':', _), Reply::Line(b':', _)]
     ) && items.len() <= 4;
     for at in 1..items.len() {
-        let varies = ["idle", "inactive", "seen-time", "active-time", "radix-tree-nodes"];
+        let varies = [
+            "idle",
+            "inactive",
+            "seen-time",
+            "active-time",
+            "radix-tree-keys",
+            "radix-tree-nodes",
+        ];
         let is_named =
             matches!(&items[at - 1], Reply::Bulk(_, name) if varies.iter().any(|x| x.as_bytes() == name));
         let is_time = is_named || is_delivery && at == items.len() - 2;
