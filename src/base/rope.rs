@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::lock;
 
 /// The length of every block but the last. Stored digests depend on it.
-const BLOCK_BYTES: usize = 4096;
+pub(crate) const BLOCK_BYTES: usize = 4096;
 
 /// A branch has up to 16 children.
 const FANOUT_BITS: u32 = 4;
@@ -143,7 +143,7 @@ impl Rope {
     }
 
     /// Returns an empty block beyond the end.
-    fn block(&self, index: usize) -> &[u8] {
+    pub(crate) fn block(&self, index: usize) -> &[u8] {
         let mut path = (0..self.height).rev().map(|level| branch_of(index, level));
         match path.try_fold(&self.root, |node, at| node.child(at)) {
             Some(Node::Block(block)) if index * BLOCK_BYTES < self.len => block,

@@ -82,7 +82,9 @@ impl Rule {
                 let implies = !self.allows
                     && matches!(
                         (spec.name, one.name),
-                        ("DELPREFIX", "DEL" | "FLUSHALL") | ("SWAPDB", "FLUSHDB" | "FLUSHALL")
+                        ("DELPREFIX", "DEL" | "FLUSHALL")
+                            | ("DELEX", "DEL")
+                            | ("SWAPDB", "FLUSHDB" | "FLUSHALL")
                     );
                 one.name == spec.name || implies
             }),

@@ -146,6 +146,11 @@ pub(crate) trait ReadOp: Operation {
         false
     }
 
+    /// Whether it may pay much more than the size of its keys before a transaction suggests. See [`Store::pace`].
+    fn has_unknown_work(&self) -> bool {
+        false
+    }
+
     /// See [`WriteOp::blocking`].
     fn blocking(&self) -> Option<Arc<dyn Blocking>> {
         None

@@ -3,6 +3,7 @@
 //! All but streams are built on [`Sequence`]. Replies, sizes and digests depend only on the items and their order,
 //! never on the shape of the tree, which differs on a node that was restored from a snapshot.
 
+mod blocks;
 pub(super) mod decimal;
 mod list;
 mod score;

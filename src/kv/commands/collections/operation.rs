@@ -8,6 +8,9 @@ use crate::kv::types::ELEMENT_BYTES;
 use crate::kv::{Blocking, Budget};
 
 pub(in crate::kv::commands) trait CollectionRead: Operation {
+    /// See [`ReadOp::has_unknown_work`].
+    const HAS_UNKNOWN_WORK: bool = false;
+
     fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error>;
 
     /// Overridden if the reply depends on the time of the read. See [`ReadOp::execute`].
@@ -99,6 +102,10 @@ impl<T: CollectionRead> ReadOp for T {
 
     fn pays_budget(&self) -> bool {
         true
+    }
+
+    fn has_unknown_work(&self) -> bool {
+        T::HAS_UNKNOWN_WORK
     }
 
     fn execute_within(&self, db: Db<'_>, _: &User, now_ms: u64, budget: &mut Budget) -> Reply {

@@ -1,5 +1,6 @@
 //! Reads and writes of string values: `GET`, `SET`, `APPEND` and their variants.
 
+pub(super) mod conditional;
 pub(in crate::kv) mod counters;
 
 use std::ops::Range;
@@ -34,8 +35,11 @@ impl<A: Parsed> CommandSpec<A> {
             .summary("the same as GETRANGE")
             .parser(get_range),
         spec("SET", -3, WRITE, Keys::FIRST)
-            .syntax("key value [NX|XX|IFEQ old|IFREV n] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL|LEASE id] [GET]")
-            .summary("returns +OK, or _ if the condition fails; with GET, the old value")
+            .syntax(
+                "key value [NX|XX|IFEQ old|IFNE old|IFDEQ digest|IFDNE digest|IFREV n] \
+                 [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL|LEASE id] [GET]",
+            )
+            .summary("returns +OK, or _ if not set")
             .parser(set),
         spec("SETNX", 3, FAST_WRITE, Keys::FIRST)
             .syntax("key value")
@@ -168,7 +172,7 @@ pub(crate) fn slice(value: Bytes, start: i64, end: i64) -> Bytes {
 }
 
 /// As in Redis, both ends are inclusive and are clamped to the value.
-fn slice_range(length: usize, start: i64, end: i64) -> Range<usize> {
+pub(super) fn slice_range(length: usize, start: i64, end: i64) -> Range<usize> {
     let length = length as i64;
     let from_start = |at: i64| {
         if at < 0 {
@@ -215,7 +219,10 @@ fn set<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
                 used
             }
             Some(_) => return Err(args.syntax(at)),
-            None => set_option(args, at, &mut set, &mut expiry)?,
+            None => match set_option(args, at, &mut set, &mut expiry) {
+                Ok(used) => used,
+                Err(error) => return conditional::set(args, at, set, expiry, error),
+            },
         };
         at += used;
     }
