@@ -19,9 +19,12 @@ fn wait_and_discovery_on_a_follower_notice_a_dead_member() {
     let mut client = cluster.client(followers[0]);
     expect(&mut client, "SET k 1", "OK");
     expect(&mut client, "WAIT 2 0", "Integer(2)");
+    // Redisson sends this after each lock script, and needs a second number above 0.
+    expect(&mut client, "WAITAOF 1 2 0", "List([Integer(1), Integer(2)])");
     cluster.kill_9(followers[1]);
     expect(&mut client, "SET k 2", "OK");
     expect(&mut client, "WAIT 2 0", "Integer(1)");
+    expect(&mut client, "WAITAOF 1 2 0", "List([Integer(1), Integer(1)])");
     wait_for("one failed member", SOON, || {
         let nodes = client.call("CLUSTER NODES").unwrap().into_texts();
         (nodes.iter().filter(|line| line.contains("slave,fail")).count() == 1).then_some(())

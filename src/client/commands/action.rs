@@ -100,6 +100,8 @@ pub(crate) enum Page {
     Wait {
         count: i64,
         timeout_ms: u64,
+        /// Whether it is WAITAOF, which counts only synced copies.
+        is_synced: bool,
     },
     /// SENTINEL, CLUSTER.
     Discovery(Box<Discovery>),

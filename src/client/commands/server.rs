@@ -34,8 +34,12 @@ pub(super) const SPECS: &[CommandSpec] = &[
         .parser(|args| {
             let count = args.integer(1)?;
             let timeout_ms = args.integer_in(2, .., "timeout is negative")?;
-            Ok(Action::Page(Page::Wait { count, timeout_ms }))
+            Ok(Action::Page(Page::Wait { count, timeout_ms, is_synced: false }))
         }),
+    spec("WAITAOF", 4, &[Flag::Connection], Keys::NONE)
+        .syntax("local count ms")
+        .summary("like WAIT; returns 1 and the number of further members that have synced all acknowledged writes")
+        .parser(wait_for_sync),
     spec("MONITOR", 1, &[Flag::Admin], Keys::NONE)
         .summary("streams the commands that this node receives, without passwords, until RESET")
         .parser(|_| Ok(Action::Connection(ConnectionAction::Monitor))),
@@ -176,6 +180,22 @@ const MEMORY: &[Subcommand] = &[
     Subcommand("DOCTOR", "", "suggests diagnostic commands"),
     Subcommand("HELP", "", "lists the subcommands"),
 ];
+
+fn wait_for_sync(args: &Args<'_>) -> Result<Action, Error> {
+    // An acknowledged write always has a first copy.
+    args.integer_in(1, 0..=1, "value is out of range, value must between 0 and 1")?;
+    let count = args
+        .at_least(2, 0, "value is out of range, must be positive")?
+        .cast_signed();
+    let timeout = args
+        .integer(3)
+        .map_err(|_| err("timeout is not an integer or out of range"))?;
+    Ok(Action::Page(Page::Wait {
+        count,
+        timeout_ms: timeout.try_into().map_err(|_| err("timeout is negative"))?,
+        is_synced: true,
+    }))
+}
 
 fn config(args: &Args<'_>) -> Result<Action, Error> {
     match args.bytes(1).to_ascii_uppercase().as_slice() {

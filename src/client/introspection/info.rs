@@ -176,7 +176,8 @@ fn persistence(status: &Status, service: &Service) -> Vec<String> {
             "rdb_last_bgsave_status:{}",
             if snapshots.last_succeeded() { "ok" } else { "err" }
         ),
-        "aof_enabled:1".into(),
+        // Redisson then confirms each lock with WAITAOF instead of WAIT.
+        format!("aof_enabled:{}", u8::from(service.options.fsync)),
         format!("aof_rewrite_in_progress:{}", u8::from(snapshots.in_progress())),
         "aof_rewrite_scheduled:0".into(),
         // A write to the disk that fails ends the process.

@@ -28,7 +28,7 @@ pub(crate) fn render(page: &Page, status: &Status, service: &Service, client: &C
             let silent = service.node.versions().silent;
             discovery::render(query, &Topology::new(status, &silent, &client.local_address))
         }
-        Page::Wait { .. } => Reply::Integer(replicas(status)).into(),
+        Page::Wait { is_synced, .. } => wait_reply(replicas(status, *is_synced), *is_synced, service),
         Page::LastSave => Reply::Integer(last_save(status, service) as i64).into(),
         Page::MemoryStats => memory_stats(status, service),
     }
@@ -101,9 +101,10 @@ pub(super) fn leader_address(status: &Status) -> (&str, u16) {
 }
 
 /// How many followers are known to hold all acknowledged writes. Only the leader can vouch for more than a majority.
-pub(super) fn replicas(status: &Status) -> i64 {
+/// With `besides_first`, one more member must have them, and the status does not show whether the leader does.
+pub(super) fn replicas(status: &Status, besides_first: bool) -> i64 {
     let voters = status.members.iter().filter(|member| member.voter).count();
-    if status.role != Role::Leader {
+    if status.role != Role::Leader || besides_first {
         return (voters / 2) as i64;
     }
     let others = status.members.iter().filter(|member| member.id != status.node);
@@ -113,6 +114,19 @@ pub(super) fn replicas(status: &Status) -> i64 {
             .is_some_and(|progress| progress.match_index >= status.commit)
     };
     others.filter(has_all).count().max(voters / 2) as i64
+}
+
+/// The reply to WAIT, or to WAITAOF, whose two numbers add up to the members that have synced the writes.
+pub(super) fn wait_reply(replicas: i64, is_synced: bool, service: &Service) -> Response {
+    let copies = if service.options.fsync {
+        [1, replicas]
+    } else {
+        [0, 0]
+    };
+    match is_synced {
+        true => Reply::List(copies.map(Reply::Integer).into()).into(),
+        false => Reply::Integer(replicas).into(),
+    }
 }
 
 /// MEMORY STATS: those of Redis's figures that are known here. The resident size stands for the allocated memory.

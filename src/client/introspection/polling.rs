@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::pages::{render, replicas};
+use super::pages::{render, replicas, wait_reply};
 use crate::client::Service;
 use crate::client::commands::Page;
 use crate::client::commands::discovery::Discovery;
 use crate::client::discovery::Topology;
 use crate::client::protocol::reply::Response;
 use crate::client::service::registry::Client;
-use crate::kv::{FeatureLevel, Reply};
+use crate::kv::FeatureLevel;
 use crate::node::{Node, Operation, Outcome, Replication, Status, Task};
 use crate::raft::Index;
 
@@ -26,14 +26,18 @@ pub(crate) async fn settle(
 ) -> Response {
     let (node, limit) = (&service.node, service.options.request_timeout);
     match page {
-        Page::Wait { count, timeout_ms } if node.versions().level >= FeatureLevel::V2 => {
+        Page::Wait {
+            count,
+            timeout_ms,
+            is_synced,
+        } if node.versions().level >= FeatureLevel::V2 => {
             let limit = match timeout_ms {
                 0 => limit,
                 ms => limit.min(Duration::from_millis(*ms)),
             };
-            let mut known = replicas(&status);
+            let mut known = replicas(&status, *is_synced);
             let _ = timeout(limit, await_replicas(node, *count, &mut known)).await;
-            return Reply::Integer(known).into();
+            return wait_reply(known, *is_synced, service);
         }
         // Clients ask just after they lost the leader, and some give up if no node names another.
         Page::Discovery(query) if **query != Discovery::MyId => {

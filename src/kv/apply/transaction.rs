@@ -96,7 +96,7 @@ impl WriteOp for Exec<'_> {
                 let growth = match cost.source {
                     Source::Copied(key) => return sum.saturating_add(key + longest.min(largest)),
                     Source::Arguments if is_next => step.cost(db, true).growth,
-                    Source::Arguments | Source::Computed | Source::Moved => cost.growth,
+                    Source::Arguments | Source::Computed | Source::Moved | Source::Edited(_) => cost.growth,
                 };
                 longest = longest.saturating_add(growth);
                 sum.saturating_add(growth)

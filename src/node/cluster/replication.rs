@@ -8,7 +8,8 @@ use crate::raft::Index;
 #[derive(Debug)]
 pub(crate) struct Replication {
     pub(crate) index: Index,
-    /// The number of followers that have the index on disk.
+    /// The number of followers that have the index on disk. Until the leader has it too, one of them stands in for the
+    /// leader and counts as catching up, so there is always one more copy than this.
     pub(crate) complete: i64,
     /// The number of other followers that are running.
     pub(crate) catching_up: i64,
@@ -29,6 +30,8 @@ impl Replication {
             .filter(|follower| follower.match_index < index);
         let complete = raft.followers.len() - behind.clone().count();
         let catching_up = behind.filter(|follower| !cx.peers.is_silent(follower.id)).count();
+        let stand_ins = complete.min(usize::from(raft.log_durable < index));
+        let (complete, catching_up) = (complete - stand_ins, catching_up + stand_ins);
         Reply::List(
             [index.0 as i64, complete as i64, catching_up as i64]
                 .map(Reply::Integer)
