@@ -13,6 +13,7 @@
     clippy::indexing_slicing
 )]
 
+mod bitmaps;
 mod collections;
 mod compare;
 mod conditions;

@@ -64,6 +64,7 @@ impl Estimate {
             (Source::Copied(_), Mutation::Extension(op)) if !matches!(op.scope(), Scope::KeysAcross(..)) => {
                 (u64::MAX, u64::MAX)
             }
+            (Source::Edited(work), _) => ((self.added / STORED_BYTE_WORK).saturating_add(work as u64), 0),
             (_, Mutation::Extension(op)) if op.reach() > 0 => (self.reach(db, &**op), 0),
             (_, Mutation::Extension(op)) => (self.replace(db, op.scope(), op.size_hint()), moved),
             _ => (0, moved),
@@ -79,7 +80,10 @@ impl Estimate {
                 self.add_keys(read.scope().keys().count());
                 if read.with_op(|op| op.pays_budget()) {
                     let arguments = read.with_op(|op| op.size_hint()) as u64 * ARGUMENT_BYTE_WORK;
-                    let work = self.scan(db, read.scope(), u64::MAX);
+                    let work = match read.with_op(|op| op.has_unknown_work()) {
+                        true => u64::MAX,
+                        false => self.scan(db, read.scope(), u64::MAX),
+                    };
                     self.budgeted = self.budgeted.saturating_add(arguments).saturating_add(work);
                 }
             }

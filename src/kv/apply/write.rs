@@ -88,12 +88,14 @@ impl Write {
 
     /// Returns this write with the leader's `max_memory`, or `None` if it needs no change at this level.
     ///
-    /// The size of a copy depends on entries that the leader has not applied yet, so the check before proposing is only
-    /// an estimate. With the limit in the entry, every node makes the same exact check when it applies the write.
+    /// The growth from a copy or an edit depends on entries that the leader has not applied yet, so the check before
+    /// proposing is only an estimate. With the limit in the entry, every node makes the same exact check when it
+    /// applies the write.
     #[inline]
     pub(crate) fn with_memory_limit(&self, bytes: u64, store: &Store, level: FeatureLevel) -> Option<Write> {
         let limit = NonZeroU64::new(bytes).filter(|_| level >= FeatureLevel::V2)?;
-        self.copies(store).then(|| Write {
+        let is_estimate = |source| matches!(source, Source::Copied(_) | Source::Edited(_));
+        self.has_source(store, is_estimate).then(|| Write {
             memory_limit: Some(limit),
             ..self.clone()
         })
@@ -101,11 +103,15 @@ impl Write {
 
     /// Whether it stores data that it does not carry.
     pub(crate) fn copies(&self, store: &Store) -> bool {
-        let copies =
-            |mutation: &Mutation| matches!(mutation.cost(self.db(store), false).source, Source::Copied(_));
+        self.has_source(store, |source| matches!(source, Source::Copied(_)))
+    }
+
+    /// Whether this holds for the source of the write or of one of its steps.
+    fn has_source(&self, store: &Store, holds: impl Fn(Source) -> bool) -> bool {
+        let has = |mutation: &Mutation| holds(mutation.cost(self.db(store), false).source);
         match self.mutation.steps() {
-            [] => copies(&self.mutation),
-            steps => steps.iter().filter_map(|step| step.mutation()).any(copies),
+            [] => has(&self.mutation),
+            steps => steps.iter().filter_map(|step| step.mutation()).any(has),
         }
     }
 

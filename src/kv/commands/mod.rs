@@ -11,6 +11,7 @@
 //! `DELPREFIX` in `generic::keys` is an example of a write, and `LEASE LIST` in `leases` of a read.
 
 pub(super) mod args;
+mod bitmaps;
 mod blocking;
 mod collections;
 pub(super) mod database;
@@ -80,6 +81,9 @@ decoders! {
     streams::restoring,
     strings::counters,
     strings::conditional,
+    bitmaps,
+    bitmaps::combine,
+    bitmaps::fields,
     database,
     generic::deletion,
     generic::describe,
@@ -129,6 +133,9 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
         ("stream", CommandSpec::STREAM_INFO),
         ("stream", CommandSpec::STREAM_RESTORING),
         ("generic", CommandSpec::SORT),
+        ("bitmap", CommandSpec::BIT_FIELDS),
+        ("bitmap", CommandSpec::BITMAPS),
+        ("bitmap", CommandSpec::BIT_OPERATIONS),
         ("scripting", CommandSpec::SCRIPTS),
         ("pubsub", CommandSpec::PUBSUB),
     ];

@@ -13,6 +13,9 @@ use crate::base::tree::Tree;
 const KEPT_CAPACITY: usize = 1024;
 const KEPT_VALUE_BYTES: usize = 64 << 10;
 
+/// How many changes back [`Changes::merge_last`] looks.
+const MERGED_MAX_DISTANCE: usize = 64;
+
 /// The key changes of the current entry, in order.
 #[derive(Clone, Debug, Default)]
 pub(in crate::kv) struct Changes {
@@ -71,6 +74,43 @@ impl Changes {
     pub(in crate::kv) fn keep(&mut self, key: Key, value: &Bytes) {
         const TINY_BYTES: usize = 256;
         self.set(key, value, value.len() >= TINY_BYTES);
+    }
+
+    /// Drops a recent string that the last change replaces. A transaction that edits a few strings many times then
+    /// keeps only their last versions in memory.
+    pub(in crate::kv) fn merge_last(&mut self) {
+        let Some((Change::Set(key, _) | Change::SetLarge(key, _) | Change::SetRope(key, ..), earlier)) =
+            self.list.split_last()
+        else {
+            return;
+        };
+        let is_unrelated = |change: &Change| match change {
+            Change::Set(other, _) | Change::SetLarge(other, _) | Change::SetRope(other, ..) => other != key,
+            Change::Collection(other) | Change::Delete(other) | Change::Expire(other) => other != key,
+            Change::Clear(_) | Change::Fill(_) | Change::Database(_) => false,
+        };
+        let mut recent = earlier.iter().enumerate().rev().take(MERGED_MAX_DISTANCE);
+        let (at, unshared) = match recent.find(|(_, change)| !is_unrelated(change)) {
+            Some((at, Change::Set(_, length))) => {
+                let copied = |change: &Change| {
+                    if let Change::Set(_, length) = change {
+                        *length
+                    } else {
+                        0
+                    }
+                };
+                let start = self.values.len() - self.list.iter().skip(at).map(copied).sum::<usize>();
+                self.values.drain(start..start + length);
+                (at, 0)
+            }
+            Some((at, Change::SetLarge(..))) => (at, 0),
+            Some((at, Change::SetRope(_, _, new_bytes))) => (at, *new_bytes),
+            _ => return,
+        };
+        self.list.remove(at);
+        if let Some(Change::SetRope(_, rope, new_bytes)) = self.list.last_mut() {
+            *new_bytes = (*new_bytes + unshared).min(rope.len().max(*new_bytes));
+        }
     }
 
     /// The key holds a collection that was created or changed. The elements are not recorded.

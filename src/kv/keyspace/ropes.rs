@@ -1,5 +1,6 @@
 //! Changes to the keys whose strings are held as ropes.
 
+use bytes::Bytes;
 use triomphe::Arc;
 
 use super::key::Key;
@@ -9,16 +10,17 @@ use crate::base::rope::{Rope, WRITE_OVERHEAD_BYTES};
 use crate::kv::types::value::{Structured, Text, Value, rope_digest};
 
 impl KeyspaceMut<'_> {
-    /// Overwrites or extends part of the key's string, which becomes a rope. The key must be absent or hold a string.
-    pub(in crate::kv) fn write_rope(&mut self, name: &[u8], offset: usize, data: &[u8], revision: u64) {
-        let (mut rope, converted_bytes) = match self.keys.get(name).and_then(Record::string) {
+    /// Overwrites or extends parts of the key's string, which becomes a rope. The key must be absent or hold a string.
+    pub(in crate::kv) fn write_rope(&mut self, name: &[u8], parts: &[(usize, Bytes)], revision: u64) {
+        let (mut rope, mut new_bytes) = match self.keys.get(name).and_then(Record::string) {
             Some(Text::Rope(rope)) => (Rope::clone(rope), 0),
             Some(Text::Flat(string)) => (Rope::new(string), string.len()),
             None => (Rope::default(), 0),
         };
-        let new_bytes =
-            converted_bytes + offset.saturating_sub(rope.len()) + data.len() + WRITE_OVERHEAD_BYTES;
-        rope.write(offset, data);
+        for (offset, data) in parts {
+            new_bytes += offset.saturating_sub(rope.len()) + data.len() + WRITE_OVERHEAD_BYTES;
+            rope.write(*offset, data);
+        }
         self.journal.written_bytes += new_bytes as u64;
         let (key, rope) = (Key::new(name), Arc::new(rope));
         let Some(record) = self.keys.map.get_mut(&key) else {

@@ -248,7 +248,12 @@ impl Budget {
             let text = format!("element exceeds maximum allowed size ({max_bytes} bytes)");
             return Err(Error::new(Code::Err, text));
         }
-        let bytes = name.len() + value.len();
+        self.store(name.len() + value.len())
+    }
+
+    /// Pays for storing new bytes.
+    #[inline]
+    pub(in crate::kv) fn store(&mut self, bytes: usize) -> Result<(), Error> {
         if bytes > STORED_MAX_BYTES - self.stored_bytes {
             return Err(self.exceeded(TOO_MUCH_WORK));
         }

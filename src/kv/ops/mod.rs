@@ -239,6 +239,8 @@ pub(super) enum Source {
     Moved,
     /// It is copied to a key of this length.
     Copied(usize),
+    /// It is the old string with a few changes, which take at most this much work. See [`Cost::edit`].
+    Edited(usize),
 }
 
 impl Cost {
@@ -258,6 +260,12 @@ impl Cost {
         Cost::new(key_bytes.saturating_add(bytes), 0)
             .with_source(Source::Copied(key_bytes))
             .with_source_bytes(bytes)
+    }
+
+    /// The cost of editing a string that may grow by much more than the command carries. Many writes in flight would
+    /// each reserve that same growth, so `growth` is a low estimate, and the write checks `max_memory` when it runs.
+    pub(super) fn edit(growth: usize, work: usize) -> Cost {
+        Cost::new(growth, 0).with_source(Source::Edited(work))
     }
 
     pub(super) fn with_source_bytes(self, source_bytes: usize) -> Cost {

@@ -129,6 +129,14 @@ impl<'a> Db<'a> {
         }
     }
 
+    /// The bytes that [`DbMut::write_parts`] processes for whole blocks that leave a string of this length.
+    pub(in crate::kv) fn blocks_write_bytes(self, key: &[u8], length: usize, blocks: usize) -> usize {
+        match self.get(key).and_then(Record::string) {
+            Some(Text::Rope(rope)) => length - rope.len() + blocks * WRITE_OVERHEAD_BYTES,
+            _ => length,
+        }
+    }
+
     /// The index of the key's last write, or 0 if it is absent.
     pub(crate) fn revision(self, key: &[u8]) -> u64 {
         self.get(key)
@@ -207,25 +215,39 @@ impl DbMut<'_> {
     /// Overwrites or extends part of a string, padding it with zeros. Returns the new length. It must follow a
     /// successful [`DbMut::string_for_write`].
     pub(in crate::kv) fn write_range(&mut self, key: &[u8], offset: usize, data: &Bytes) -> usize {
+        self.write_parts(key, &[(offset, data.clone())])
+    }
+
+    /// The same for several parts with their offsets, as one change.
+    pub(in crate::kv) fn write_parts(&mut self, key: &[u8], parts: &[(usize, Bytes)]) -> usize {
         let record = self.get(key);
         let (old, kept) = (record.and_then(Record::string), record.map(Record::lifetime));
-        let end = offset + data.len();
-        let length = old.map_or(0, Text::len).max(end);
-        if data.len() == length {
+        let ends = parts.iter().map(|(offset, data)| offset + data.len());
+        let length = ends.fold(old.map_or(0, Text::len), usize::max);
+        if let [(_, data)] = parts
+            && data.len() == length
+        {
             self.put(key, data, kept.unwrap_or_default());
         } else if length > FLAT_MAX_BYTES && self.store.level() >= FeatureLevel::V3 {
             let revision = self.store.applied;
-            self.keys().write_rope(key, offset, data, revision);
+            self.keys().write_rope(key, parts, revision);
         } else {
             let mut whole = Vec::with_capacity(length);
             whole.extend_from_slice(old.and_then(Text::flat).map_or(&[], |old| old));
             whole.resize(length, 0);
-            if let Some(part) = whole.get_mut(offset..end) {
-                part.copy_from_slice(data);
+            for (offset, data) in parts {
+                if let Some(part) = whole.get_mut(*offset..offset + data.len()) {
+                    part.copy_from_slice(data);
+                }
             }
             self.put(key, &whole.into(), kept.unwrap_or_default());
         }
         length
+    }
+
+    /// Lets the string that was just written replace a recent version from this entry in the change history.
+    pub(in crate::kv) fn merge_last_change(&mut self) {
+        self.store.journal.changes.merge_last();
     }
 
     /// See [`KeyspaceMut::edit_collection`].
