@@ -62,7 +62,7 @@ fn commands_and_their_options_match_help() {
 }
 
 /// The codes that have no variant in `Code`, because the server writes them as text.
-const TEXT_CODES: [&str; 8] = [
+const TEXT_CODES: [&str; 9] = [
     "WRONGTYPE",
     "BUSYKEY",
     "NOGROUP",
@@ -71,6 +71,7 @@ const TEXT_CODES: [&str; 8] = [
     "NOTBUSY",
     "UNBLOCKED",
     "NOQUORUM",
+    "INVALIDOBJ",
 ];
 
 #[test]

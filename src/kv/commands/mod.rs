@@ -17,6 +17,7 @@ mod collections;
 pub(super) mod database;
 pub(super) mod generic;
 mod hashes;
+mod hyperloglogs;
 pub(super) mod leases;
 mod lists;
 mod permissions;
@@ -84,6 +85,7 @@ decoders! {
     bitmaps,
     bitmaps::combine,
     bitmaps::fields,
+    hyperloglogs,
     database,
     generic::deletion,
     generic::describe,
@@ -136,6 +138,7 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
         ("bitmap", CommandSpec::BIT_FIELDS),
         ("bitmap", CommandSpec::BITMAPS),
         ("bitmap", CommandSpec::BIT_OPERATIONS),
+        ("hyperloglog", CommandSpec::HYPERLOGLOGS),
         ("scripting", CommandSpec::SCRIPTS),
         ("pubsub", CommandSpec::PUBSUB),
     ];

@@ -5,6 +5,7 @@
 
 mod blocks;
 pub(super) mod decimal;
+pub(super) mod hyperloglog;
 mod list;
 mod score;
 mod sorted_set;
