@@ -19,6 +19,7 @@ mod compare;
 mod conditions;
 mod family;
 mod generate;
+mod geo;
 mod hyperloglogs;
 mod keys;
 mod pubsub;

@@ -6,7 +6,7 @@ use crate::kv::Error;
 
 type Includes = fn(&CommandSpec) -> bool;
 
-const CATEGORIES: [(&str, Includes); 18] = [
+const CATEGORIES: [(&str, Includes); 21] = [
     ("read", |spec| spec.flags.contains(&Flag::Read)),
     ("write", |spec| spec.flags.contains(&Flag::Write)),
     ("keyspace", is_keyspace),
@@ -16,6 +16,9 @@ const CATEGORIES: [(&str, Includes); 18] = [
     ("set", |spec| spec.group == "set" || sorts(spec)),
     ("sortedset", |spec| spec.group == "sorted-set" || sorts(spec)),
     ("stream", |spec| spec.group == "stream"),
+    ("bitmap", |spec| spec.group == "bitmap"),
+    ("hyperloglog", |spec| spec.group == "hyperloglog"),
+    ("geo", |spec| spec.group == "geo"),
     ("admin", |spec| spec.flags.contains(&Flag::Admin)),
     ("dangerous", is_dangerous),
     ("fast", |spec| spec.flags.contains(&Flag::Fast)),

@@ -86,6 +86,8 @@ decoders! {
     bitmaps::combine,
     bitmaps::fields,
     hyperloglogs,
+    sorted_sets::geo,
+    sorted_sets::geo::search,
     database,
     generic::deletion,
     generic::describe,
@@ -139,6 +141,8 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
         ("bitmap", CommandSpec::BITMAPS),
         ("bitmap", CommandSpec::BIT_OPERATIONS),
         ("hyperloglog", CommandSpec::HYPERLOGLOGS),
+        ("geo", CommandSpec::GEO),
+        ("geo", CommandSpec::GEO_SEARCHES),
         ("scripting", CommandSpec::SCRIPTS),
         ("pubsub", CommandSpec::PUBSUB),
     ];

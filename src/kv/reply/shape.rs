@@ -41,7 +41,7 @@ pub(crate) enum Shape<'a> {
     /// RESP2 distinguishes it from the null string.
     NullArray,
     Boolean(bool),
-    /// As written by [`format_double`].
+    /// As written by [`format_double`] or [`Reply::fixed_double`].
     Double(&'a str),
     BigNumber(&'a str),
     /// Text with a format of three bytes, such as `txt`.
@@ -82,6 +82,12 @@ impl Reply {
 
     pub(in crate::kv) fn formatted_double(text: &str) -> Reply {
         Reply::Text([DOUBLE, text].concat().into())
+    }
+
+    /// A finite double with up to 17 decimals and no exponent, as Redis writes coordinates.
+    pub(crate) fn fixed_double(value: f64) -> Reply {
+        let text = format!("{DOUBLE}{value:.17}");
+        Reply::Text(text.trim_end_matches('0').trim_end_matches('.').to_owned().into())
     }
 
     pub(crate) fn big_number(digits: &str) -> Reply {

@@ -5,6 +5,7 @@
 
 mod blocks;
 pub(super) mod decimal;
+pub(super) mod geohash;
 pub(super) mod hyperloglog;
 mod list;
 mod score;

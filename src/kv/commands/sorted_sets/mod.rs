@@ -1,6 +1,7 @@
 //! Commands on individual members of sorted sets.
 
 pub(super) mod algebra;
+pub(super) mod geo;
 mod interval;
 pub(super) mod ranges;
 
