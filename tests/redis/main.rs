@@ -22,6 +22,7 @@ mod generate;
 mod geo;
 mod hyperloglogs;
 mod keys;
+mod lcs;
 mod pubsub;
 mod scores;
 mod scripts;

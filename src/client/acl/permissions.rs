@@ -78,7 +78,7 @@ impl Rule {
             RuleTarget::All => true,
             RuleTarget::Category(name) => categories(spec).any(|own| own == name),
             RuleTarget::Command(id) => commands::at(id).is_some_and(|one| {
-                // Rules written before DELPREFIX and SWAPDB existed must not gain a way to delete.
+                // Rules written before these commands existed must not gain a way to delete.
                 let implies = !self.allows
                     && matches!(
                         (spec.name, one.name),

@@ -2,6 +2,7 @@
 
 mod collections;
 mod databases;
+mod edits;
 pub(super) mod reference_model;
 mod ropes;
 pub(super) mod scripts;

@@ -2,6 +2,7 @@
 
 pub(super) mod conditional;
 pub(in crate::kv) mod counters;
+pub(super) mod lcs;
 
 use std::ops::Range;
 
