@@ -109,9 +109,9 @@ impl Peers {
         self.reports.insert(peer, TimedReport { report, at, delay_ms });
     }
 
+    /// Keeps the usual clock difference, because the first report after a reconnection may be read late too.
     pub fn forget_report(&mut self, peer: NodeId) {
         self.reports.remove(&peer);
-        self.gaps.remove(&peer);
     }
 
     pub fn received(&self, peer: NodeId) -> Option<&TimedReport> {
@@ -137,5 +137,26 @@ pub fn list<'a>(ids: impl Iterator<Item = &'a NodeId>) -> String {
     match ids.len() {
         1 => format!("node {}", ids.concat()),
         _ => format!("nodes {}", ids.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_delay_of_a_report_is_known_after_a_reconnection_but_not_after_a_restart() {
+        for (log_time_ms, delay_ms) in [(Some(0), 200), (None, 0)] {
+            let (mut peers, peer) = (Peers::default(), NodeId(2));
+            let report = |wall_ms, log_time_ms| Report {
+                wall_ms,
+                log_time_ms,
+                ..Report::default()
+            };
+            peers.set_report(peer, report(1000, Some(0)), Ticks(0));
+            peers.forget_report(peer);
+            peers.set_report(peer, report(2000, log_time_ms), Ticks(1200));
+            assert_eq!(peers.received(peer).unwrap().delay_ms, delay_ms);
+        }
     }
 }
