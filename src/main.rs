@@ -20,7 +20,7 @@ fn main() -> ExitCode {
 
 /// Returns freed memory to the system once a minute. Under load, the in-memory log grows and shrinks by hundreds of
 /// megabytes every few seconds; returning that at once would make the kernel zero the same pages repeatedly. A node
-/// that nears its limit on resident memory has it returned sooner.
+/// that nears its limit on resident memory, or has become quiet, has it returned sooner.
 ///
 /// By default, the allocator purges during allocations. That would delay the thread that serves all clients, and an
 /// idle node would never release anything, so a dedicated thread does it. `MIMALLOC_PURGE_DELAY` in the environment

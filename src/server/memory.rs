@@ -11,7 +11,8 @@ use crate::node::Node;
 /// Whether a purge was requested. Like the allocator, it belongs to the process and not to a node.
 static PURGE: (Mutex<bool>, Condvar) = (Mutex::new(false), Condvar::new());
 
-/// Blocks until the node is short of memory, or for `timeout`. The caller then has its allocator release free memory.
+/// Blocks until the node is short of memory or has become quiet, or for `timeout`. The caller then has its allocator
+/// release free memory.
 #[doc(hidden)]
 pub fn wait_for_memory_pressure(timeout: Duration) {
     let (requested, changed) = &PURGE;

@@ -229,8 +229,9 @@ impl Driver {
     }
 
     fn measure_memory(&mut self) {
+        let cx = self.replica.context();
         if let Some(gauge) = &mut self.memory
-            && let Some(bytes) = gauge.measure_if_due(self.replica.context().now.ticks)
+            && let Some(bytes) = gauge.measure_if_due(cx.now.ticks, cx.store.applied())
         {
             self.replica.on_resident_memory(bytes, gauge.limit.bytes);
         }

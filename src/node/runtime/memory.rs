@@ -1,4 +1,4 @@
-//! Measures the resident memory of the process for the replica.
+//! Measures the resident memory of the process for the replica, and decides when to return free memory early.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
@@ -7,6 +7,31 @@ use crate::raft::Ticks;
 
 /// The time between two measurements on a busy node. One takes about 10 µs and never blocks.
 const MEASURE_INTERVAL_MS: u64 = 10;
+
+/// A node that applies fewer than `BURST_ENTRIES` in this time is quiet.
+const QUIET_MS: u64 = 5000;
+const BURST_ENTRIES: u64 = 1000;
+
+/// Detects the end of a burst of writes, which leaves freed log entries and snapshot copies behind.
+#[derive(Debug, Default)]
+struct Bursts {
+    /// The applied index when the node was last seen to be busy, or last found to be quiet.
+    applied: u64,
+    quiet_at: Ticks,
+    is_busy: bool,
+}
+
+impl Bursts {
+    /// Returns `true` once after each burst.
+    fn has_ended(&mut self, now: Ticks, applied: u64) -> bool {
+        let is_busy = applied.abs_diff(self.applied) >= BURST_ENTRIES;
+        if !is_busy && now < self.quiet_at {
+            return false;
+        }
+        (self.applied, self.quiet_at) = (applied, now.after(QUIET_MS));
+        std::mem::replace(&mut self.is_busy, is_busy) && !is_busy
+    }
+}
 
 /// A limit on resident memory.
 #[derive(Clone, Copy, Debug)]
@@ -23,6 +48,7 @@ pub(super) struct MemoryGauge {
     status: File,
     text: Vec<u8>,
     due: Ticks,
+    bursts: Bursts,
 }
 
 impl MemoryGauge {
@@ -34,6 +60,7 @@ impl MemoryGauge {
                 status,
                 text: Vec::new(),
                 due: Ticks(0),
+                bursts: Bursts::default(),
             };
             gauge.read().map(|_| gauge)
         });
@@ -44,14 +71,14 @@ impl MemoryGauge {
     }
 
     /// Returns the resident bytes if a measurement is due.
-    pub(super) fn measure_if_due(&mut self, now: Ticks) -> Option<u64> {
+    pub(super) fn measure_if_due(&mut self, now: Ticks, applied: u64) -> Option<u64> {
         if now < self.due {
             return None;
         }
         self.due = now.after(MEASURE_INTERVAL_MS);
         let bytes = self.read().ok()?;
         // Early enough that memory which is merely cached does not count as a problem.
-        if bytes > self.limit.bytes / 4 * 3 {
+        if bytes > self.limit.bytes / 4 * 3 || self.bursts.has_ended(now, applied) {
             (self.limit.purge)();
         }
         Some(bytes)
@@ -65,5 +92,20 @@ impl MemoryGauge {
         let field = text.lines().find_map(|line| line.strip_prefix("VmRSS:"));
         let kibibytes = field.and_then(|field| field.split_whitespace().next()?.parse::<u64>().ok());
         Ok(kibibytes.ok_or(io::ErrorKind::InvalidData)? << 10)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_burst_ends_once_and_a_trickle_of_writes_is_none() {
+        let (mut bursts, mut applied) = (Bursts::default(), 0);
+        let ends = (0..100).filter(|second| {
+            applied += if (10..30).contains(second) { 5000 } else { 100 };
+            bursts.has_ended(Ticks(second * 1000), applied)
+        });
+        assert_eq!(ends.collect::<Vec<_>>(), [34]);
     }
 }
