@@ -4,6 +4,7 @@
 //! on one key after another. Each node therefore also stores the head of each key: the eight bytes after the prefix
 //! that all its keys share. A search compares the heads, which are contiguous, and usually reads only one key.
 
+mod deadline;
 mod diff;
 
 use std::fmt;
@@ -14,9 +15,12 @@ use std::slice;
 use arrayvec::ArrayVec;
 use triomphe::Arc;
 
-/// The maximum number of entries in a node. A node of the state machine's map then takes 2.5 KiB, which is one of the
+pub(crate) use deadline::Deadline;
+use deadline::DeadlineOf;
+
+/// The maximum number of entries in a node. A node of the state machine's map then takes 2 KiB, which is one of the
 /// allocator's size classes.
-const CAPACITY: usize = 26;
+const CAPACITY: usize = 27;
 
 /// The longest common prefix that a node skips. Keys that share more may have equal heads, and are then compared in
 /// full.
@@ -52,18 +56,18 @@ impl Headed for NonZeroU64 {
     }
 }
 
-/// The map. Memory: nodes filled in key order are full, and others about two thirds full. After many removals, they are
-/// still more than a quarter full.
+/// The map. Memory: leaves filled in key order are full, and others about four fifths full. After many removals, they
+/// are still more than a quarter full.
 #[derive(Clone)]
 pub struct Tree<K, V> {
     root: Node<K, V>,
     len: usize,
 }
 
-/// All leaves are at the same depth.
+/// A subtree, and the earliest deadline of its values. All leaves are at the same depth.
 enum Node<K, V> {
-    Leaf(Arc<Entries<K, V>>),
-    Branch(Arc<Entries<K, Node<K, V>>>),
+    Leaf(Arc<Entries<K, V>>, Deadline),
+    Branch(Arc<Entries<K, Node<K, V>>>, Deadline),
 }
 
 /// A node's keys in order, each with one item. In a branch, the keys are lower bounds: all keys under a child are at
@@ -95,8 +99,8 @@ impl<K: Headed, V: Clone> Tree<K, V> {
         let mut node = &self.root;
         loop {
             match node {
-                Node::Branch(branch) => node = branch.items.get(branch.child(key))?,
-                Node::Leaf(leaf) => return leaf.items.get(leaf.find(key)?),
+                Node::Branch(branch, _) => node = branch.items.get(branch.child(key))?,
+                Node::Leaf(leaf, _) => return leaf.items.get(leaf.find(key)?),
             }
         }
     }
@@ -105,22 +109,22 @@ impl<K: Headed, V: Clone> Tree<K, V> {
     /// nodes, because overlapping cache misses take little longer than a single one.
     pub fn get_many<'a, const N: usize>(&'a self, keys: &ArrayVec<K, N>) -> ArrayVec<Option<&'a V>, N> {
         let mut nodes: ArrayVec<&Node<K, V>, N> = keys.iter().map(|_| &self.root).collect();
-        while let Some(Node::Branch(_)) = nodes.first() {
+        while let Some(Node::Branch(..)) = nodes.first() {
             for (node, key) in nodes.iter_mut().zip(keys) {
-                if let Node::Branch(branch) = node
+                if let Node::Branch(branch, _) = node
                     && let Some(child) = branch.items.get(branch.child(key))
                 {
                     *node = child;
                 }
             }
             fetch(&nodes, |node| match node {
-                Node::Leaf(leaf) => leaf.sample(),
-                Node::Branch(branch) => branch.sample(),
+                Node::Leaf(leaf, _) => leaf.sample(),
+                Node::Branch(branch, _) => branch.sample(),
             });
         }
         let mut guesses: ArrayVec<_, N> = ArrayVec::new();
         for (node, key) in nodes.iter().zip(keys) {
-            if let Node::Leaf(leaf) = node {
+            if let Node::Leaf(leaf, _) = node {
                 guesses.push((&**leaf, leaf.guess(key)));
             }
         }
@@ -138,11 +142,11 @@ impl<K: Headed, V: Clone> Tree<K, V> {
         let mut node = &mut self.root;
         loop {
             match node {
-                Node::Branch(branch) => {
+                Node::Branch(branch, _) => {
                     let at = branch.child(key);
                     node = Arc::make_mut(branch).items.get_mut(at)?;
                 }
-                Node::Leaf(leaf) => {
+                Node::Leaf(leaf, _) => {
                     let at = leaf.find(key)?;
                     return Arc::make_mut(leaf).items.get_mut(at);
                 }
@@ -155,28 +159,13 @@ impl<K: Headed, V: Clone> Tree<K, V> {
         if let Some(old) = self.get_mut(&key) {
             return Some(std::mem::replace(old, value));
         }
-        self.len += 1;
-        if let Some((bound, right)) = self.root.insert(key, value, true) {
-            let left = std::mem::take(&mut self.root);
-            let keys = [bound.clone(), bound].into_iter().collect();
-            let items = [left, right].into_iter().collect();
-            self.root = Node::Branch(Arc::new(Entries::new(keys, items)));
-        }
+        self.insert_scheduled(key, value, |_| Deadline::NEVER);
         None
     }
 
     /// Removes a key, and returns its value.
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        // Avoids copying shared nodes if the key is absent.
-        self.get(key)?;
-        let value = self.root.remove(key)?;
-        self.len -= 1;
-        while let Node::Branch(branch) = &self.root
-            && branch.items.len() < 2
-        {
-            self.root = branch.items.first().cloned().unwrap_or_default();
-        }
-        Some(value)
+        self.remove_scheduled(key, |_| Deadline::NEVER)
     }
 
     /// Iterates over all entries in key order.
@@ -191,7 +180,7 @@ impl<K: Headed, V: Clone> Tree<K, V> {
         let (mut iter, mut node) = (Iter::default(), &self.root);
         loop {
             match node {
-                Node::Branch(branch) => {
+                Node::Branch(branch, _) => {
                     let mut children = branch.items.iter();
                     let Some(child) = children.nth(branch.child(key)) else {
                         return iter;
@@ -199,7 +188,7 @@ impl<K: Headed, V: Clone> Tree<K, V> {
                     iter.branches.push(children);
                     node = child;
                 }
-                Node::Leaf(leaf) => {
+                Node::Leaf(leaf, _) => {
                     iter.leaf = leaf.iter_from(leaf.lower_bound(key));
                     return iter;
                 }
@@ -217,8 +206,8 @@ impl<K: Headed, V: Clone> Tree<K, V> {
         let mut node = &self.root;
         loop {
             match node {
-                Node::Branch(branch) => node = branch.items.last()?,
-                Node::Leaf(leaf) => return leaf.keys.last().zip(leaf.items.last()),
+                Node::Branch(branch, _) => node = branch.items.last()?,
+                Node::Leaf(leaf, _) => return leaf.keys.last().zip(leaf.items.last()),
             }
         }
     }
@@ -233,8 +222,8 @@ pub fn fetch<T>(items: &[T], read: impl Fn(&T) -> u64) {
 impl<K: Headed, V: Clone> Node<K, V> {
     fn len(&self) -> usize {
         match self {
-            Node::Leaf(leaf) => leaf.keys.len(),
-            Node::Branch(branch) => branch.keys.len(),
+            Node::Leaf(leaf, _) => leaf.keys.len(),
+            Node::Branch(branch, _) => branch.keys.len(),
         }
     }
 
@@ -243,53 +232,73 @@ impl<K: Headed, V: Clone> Node<K, V> {
         let mut node = self;
         loop {
             match node {
-                Node::Branch(branch) => node = branch.items.first()?,
-                Node::Leaf(leaf) => return leaf.keys.first().zip(leaf.items.first()),
+                Node::Branch(branch, _) => node = branch.items.first()?,
+                Node::Leaf(leaf, _) => return leaf.keys.first().zip(leaf.items.first()),
             }
         }
     }
 
     /// Inserts a new key. If this node was full, it is split, and the new right sibling is returned with its first key.
-    /// `is_last` says whether this is the rightmost node at its depth.
-    fn insert(&mut self, key: K, value: V, is_last: bool) -> Option<(K, Node<K, V>)> {
-        match self {
-            Node::Leaf(leaf) => {
+    /// `due` is the value's deadline, and `is_last` says whether this is the rightmost node at its depth.
+    fn insert(
+        &mut self,
+        key: K,
+        value: V,
+        due: Deadline,
+        is_last: bool,
+        deadline: DeadlineOf<V>,
+    ) -> Option<(K, Node<K, V>)> {
+        self.set_earliest(self.earliest().min(due));
+        let (bound, mut right) = match self {
+            Node::Leaf(leaf, _) => {
                 let at = leaf.lower_bound(&key);
                 let (bound, right) = Arc::make_mut(leaf).insert(at, key, value, is_last)?;
-                Some((bound, Node::Leaf(Arc::new(right))))
+                (bound, Node::Leaf(Arc::new(right), Deadline::NEVER))
             }
-            Node::Branch(branch) => {
-                let at = branch.child(&key);
+            Node::Branch(branch, _) => {
+                let mut at = branch.child(&key);
                 let branch = Arc::make_mut(branch);
+                if branch.relieve(at, deadline) {
+                    at = branch.child(&key);
+                }
                 let is_last_child = is_last && at + 1 == branch.items.len();
-                let (bound, child) = branch.items.get_mut(at)?.insert(key, value, is_last_child)?;
+                let child = branch.items.get_mut(at)?;
+                let (bound, child) = child.insert(key, value, due, is_last_child, deadline)?;
                 let (bound, right) = branch.insert(at + 1, bound, child, is_last)?;
-                Some((bound, Node::Branch(Arc::new(right))))
+                (bound, Node::Branch(Arc::new(right), Deadline::NEVER))
             }
-        }
+        };
+        self.update_siblings(&mut right, deadline);
+        Some((bound, right))
     }
 
-    fn remove(&mut self, key: &K) -> Option<V> {
-        match self {
-            Node::Leaf(leaf) => {
+    /// `due` is the deadline of the key's value.
+    fn remove(&mut self, key: &K, due: Deadline, deadline: DeadlineOf<V>) -> Option<V> {
+        let value = match self {
+            Node::Leaf(leaf, _) => {
                 let at = leaf.find(key)?;
-                Some(Arc::make_mut(leaf).remove(at).1)
+                Arc::make_mut(leaf).remove(at).1
             }
-            Node::Branch(branch) => {
+            Node::Branch(branch, _) => {
                 let at = branch.child(key);
                 let branch = Arc::make_mut(branch);
-                let value = branch.items.get_mut(at)?.remove(key)?;
+                let value = branch.items.get_mut(at)?.remove(key, due, deadline)?;
                 branch.rebalance(at);
-                Some(value)
+                value
             }
-        }
+        };
+        self.update_earliest(due, Deadline::NEVER, deadline);
+        Some(value)
     }
 
     /// Appends the entries of the right sibling, whose lower bound is `bound`.
     fn append(&mut self, bound: K, next: Node<K, V>) {
+        self.set_earliest(self.earliest().min(next.earliest()));
         match (self, next) {
-            (Node::Leaf(leaf), Node::Leaf(next)) => Arc::make_mut(leaf).append(Arc::unwrap_or_clone(next)),
-            (Node::Branch(branch), Node::Branch(next)) => {
+            (Node::Leaf(leaf, _), Node::Leaf(next, _)) => {
+                Arc::make_mut(leaf).append(Arc::unwrap_or_clone(next))
+            }
+            (Node::Branch(branch, _), Node::Branch(next, _)) => {
                 let mut next = Arc::unwrap_or_clone(next);
                 if let Some(first) = next.keys.first_mut() {
                     // This bound is no longer the first, so searches will compare it.
@@ -423,6 +432,18 @@ impl<K: Headed, T> Entries<K, T> {
         *self = Entries::new(keys, items);
     }
 
+    /// Moves entries between this leaf and its right sibling until their lengths differ by at most one.
+    fn even_out(&mut self, right: &mut Entries<K, T>) {
+        while self.keys.len() > right.keys.len() + 1 {
+            let (key, item) = self.remove(self.keys.len() - 1);
+            right.insert(0, key, item, false);
+        }
+        while right.keys.len() > self.keys.len() + 1 {
+            let (key, item) = right.remove(0);
+            self.insert(self.keys.len(), key, item, false);
+        }
+    }
+
     fn iter_from(&self, at: usize) -> LeafIter<'_, K, T> {
         let keys = self.keys.get(at..).unwrap_or_default();
         keys.iter().zip(self.items.get(at..).unwrap_or_default())
@@ -430,6 +451,30 @@ impl<K: Headed, T> Entries<K, T> {
 }
 
 impl<K: Headed, V: Clone> Entries<K, Node<K, V>> {
+    /// If the child at `at` is a full leaf, evens it out with the emptier of its siblings, provided that both then have
+    /// free space. That avoids a split, which would leave two leaves half empty. Returns whether entries have moved.
+    fn relieve(&mut self, at: usize, deadline: DeadlineOf<V>) -> bool {
+        if !matches!(self.items.get(at), Some(Node::Leaf(leaf, _)) if leaf.keys.is_full()) {
+            return false;
+        }
+        let len = |at: usize| self.items.get(at).map_or(CAPACITY, Node::len);
+        let (before, after) = (at.checked_sub(1).map_or(CAPACITY, len), len(at + 1));
+        if before.min(after) + 2 > CAPACITY {
+            return false;
+        }
+        let left_at = if before < after { at - 1 } else { at };
+        let (mut bound, mut right) = self.remove(left_at + 1);
+        if let Some(left) = self.items.get_mut(left_at) {
+            if let (Node::Leaf(left, _), Node::Leaf(right, _)) = (&mut *left, &mut right) {
+                Arc::make_mut(left).even_out(Arc::make_mut(right));
+                bound = right.keys.first().cloned().unwrap_or(bound);
+            }
+            left.update_siblings(&mut right, deadline);
+        }
+        self.insert(left_at + 1, bound, right, false);
+        true
+    }
+
     /// Rebalances after a removal under the child at `at`. Removes the child if it is empty, and merges it with a
     /// sibling if together they fill at most three quarters of a node.
     fn rebalance(&mut self, at: usize) {
@@ -454,20 +499,21 @@ impl<K: Headed, V: Clone> Entries<K, Node<K, V>> {
 impl<K, V> Clone for Node<K, V> {
     fn clone(&self) -> Node<K, V> {
         match self {
-            Node::Leaf(leaf) => Node::Leaf(Arc::clone(leaf)),
-            Node::Branch(branch) => Node::Branch(Arc::clone(branch)),
+            Node::Leaf(leaf, earliest) => Node::Leaf(Arc::clone(leaf), *earliest),
+            Node::Branch(branch, earliest) => Node::Branch(Arc::clone(branch), *earliest),
         }
     }
 }
 
 impl<K, V> Default for Node<K, V> {
     fn default() -> Node<K, V> {
-        Node::Leaf(Arc::new(Entries {
+        let entries = Entries {
             skip: SKIP_MAX,
             heads: ArrayVec::new(),
             keys: ArrayVec::new(),
             items: ArrayVec::new(),
-        }))
+        };
+        Node::Leaf(Arc::new(entries), Deadline::NEVER)
     }
 }
 
@@ -528,13 +574,13 @@ impl<'a, K, V> Iter<'a, K, V> {
     fn descend(&mut self, mut node: &'a Node<K, V>) {
         loop {
             match node {
-                Node::Branch(branch) => {
+                Node::Branch(branch, _) => {
                     let mut children = branch.items.iter();
                     let Some(first) = children.next() else { return };
                     self.branches.push(children);
                     node = first;
                 }
-                Node::Leaf(leaf) => {
+                Node::Leaf(leaf, _) => {
                     self.leaf = leaf.keys.iter().zip(&leaf.items);
                     return;
                 }
@@ -568,7 +614,7 @@ impl<K: Headed + fmt::Debug, V: Clone> Tree<K, V> {
 
     fn depth(&self) -> usize {
         let (mut node, mut depth) = (&self.root, 0);
-        while let Node::Branch(branch) = node {
+        while let Node::Branch(branch, _) = node {
             (node, depth) = (&branch.items[0], depth + 1);
         }
         depth
@@ -580,11 +626,11 @@ impl<K: Headed + fmt::Debug, V: Clone> Node<K, V> {
     /// Checks that all keys are in `low..high`. Returns the number of entries and the depth.
     fn check(&self, low: Option<&K>, high: Option<&K>) -> (usize, usize) {
         match self {
-            Node::Leaf(leaf) => {
+            Node::Leaf(leaf, _) => {
                 leaf.check(0, low, high);
                 (leaf.keys.len(), 0)
             }
-            Node::Branch(branch) => {
+            Node::Branch(branch, _) => {
                 branch.check(1, low, high);
                 let mut found = Vec::new();
                 for (at, child) in branch.items.iter().enumerate() {
@@ -694,8 +740,10 @@ mod tests {
     fn sequential_inserts_fill_the_nodes() {
         let tree: Tree<u64, ()> = (0..10_000).map(|key| (key, ())).collect();
         tree.check();
-        let Node::Branch(root) = &tree.root else { panic!() };
-        let Node::Branch(first) = &root.items[0] else {
+        let Node::Branch(root, _) = &tree.root else {
+            panic!()
+        };
+        let Node::Branch(first, _) = &root.items[0] else {
             panic!()
         };
         assert!(first.items.is_full() && first.items.iter().all(|leaf| leaf.len() == CAPACITY));
@@ -710,8 +758,17 @@ mod tests {
     }
 
     #[test]
+    fn random_inserts_fill_the_leaves_to_four_fifths() {
+        let mut rng = Rng::new(1);
+        let tree: Tree<u64, ()> = (0..20_000).map(|_| (rng.next_u64(), ())).collect();
+        tree.check();
+        let percent = 100 * tree.len() / (leaves(&tree) * CAPACITY);
+        assert!(percent >= 80, "{percent}");
+    }
+
+    #[test]
     fn no_insertion_order_leaves_nearly_empty_nodes() {
-        let up: Vec<u64> = (0..26 * 26).collect();
+        let up: Vec<u64> = (0..(CAPACITY * CAPACITY) as u64).collect();
         let down: Vec<u64> = (10_000..20_000).rev().collect();
         let inward = (0..5000).flat_map(|n| [30_000 + n, 50_000 - n]).collect();
         let outward = (0..5000).flat_map(|n| [70_000 - n, 70_001 + n]).collect();

@@ -18,11 +18,11 @@ impl<K: Headed, V: Clone> Tree<K, V> {
                 continue;
             };
             match node {
-                Node::Branch(branch) => {
+                Node::Branch(branch, _) => {
                     bytes += size_of_val(&**branch);
                     pending.extend(&branch.items);
                 }
-                Node::Leaf(leaf) => {
+                Node::Leaf(leaf, _) => {
                     bytes += size_of_val(&**leaf);
                     let mut others = other.iter_from(first).peekable();
                     for (key, value) in leaf.iter_from(0) {
@@ -39,12 +39,12 @@ impl<K: Headed, V: Clone> Tree<K, V> {
     /// Whether `wanted` is on the path to `key`.
     fn has_node(&self, wanted: &Node<K, V>, key: &K) -> bool {
         let mut path = std::iter::successors(Some(&self.root), |node| match node {
-            Node::Branch(branch) => branch.items.get(branch.child(key)),
-            Node::Leaf(_) => None,
+            Node::Branch(branch, _) => branch.items.get(branch.child(key)),
+            Node::Leaf(..) => None,
         });
         path.any(|node| match (node, wanted) {
-            (Node::Branch(a), Node::Branch(b)) => Arc::ptr_eq(a, b),
-            (Node::Leaf(a), Node::Leaf(b)) => Arc::ptr_eq(a, b),
+            (Node::Branch(a, _), Node::Branch(b, _)) => Arc::ptr_eq(a, b),
+            (Node::Leaf(a, _), Node::Leaf(b, _)) => Arc::ptr_eq(a, b),
             _ => false,
         })
     }

@@ -101,7 +101,7 @@ impl RangeEncoder {
                         self.large_value = Some(value.to_bytes());
                         return false;
                     }
-                    Some(Text::Flat(value)) => encoding.put_value(value, out),
+                    Some(Text::Flat(value)) => encoding.put_value(&value, out),
                     Some(value) => encoding.put_value(&value.to_bytes(), out),
                     None => encoding.put(&Reply::Nil, out),
                 }

@@ -145,7 +145,8 @@ impl CollectionWrite for SetPop {
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         let set = db.collection::<Sets>(&self.key)?;
         // The seed is replicated state, so all nodes pick the same members.
-        let rng = Rng::new(db.get(&self.key).map_or(0, Record::weight) ^ db.read().time_ms());
+        let weight = db.get(&self.key).map_or(0, |record| record.weight(&self.key));
+        let rng = Rng::new(weight ^ db.read().time_ms());
         let mut members = Vec::new();
         for (member, _) in tables::pick_distinct(set, self.count.map_or(1, to_usize), rng, budget)? {
             budget.output(member.len())?;

@@ -8,6 +8,7 @@ use super::key::Key;
 use super::number::DbIndex;
 use crate::base::rope::Rope;
 use crate::base::tree::Tree;
+use crate::kv::types::value::Flat;
 
 /// The capacity for changes that is retained between entries.
 const KEPT_CAPACITY: usize = 1024;
@@ -71,9 +72,14 @@ impl Changes {
 
     /// Records a change that keeps the value. Only a tiny value is copied, since a transaction can repeat this 100,000
     /// times.
-    pub(in crate::kv) fn keep(&mut self, key: Key, value: &Bytes) {
+    pub(in crate::kv) fn keep(&mut self, key: Key, value: Flat<'_>) {
         const TINY_BYTES: usize = 256;
-        self.set(key, value, value.len() >= TINY_BYTES);
+        if value.len() >= TINY_BYTES {
+            self.list.push(Change::SetLarge(key, value.to_bytes()));
+        } else {
+            self.values.extend_from_slice(&value);
+            self.list.push(Change::Set(key, value.len()));
+        }
     }
 
     /// Drops a recent string that the last change replaces. A transaction that edits a few strings many times then

@@ -2,7 +2,11 @@
 
 use super::changes::Changes;
 use super::notify::{EventFilter, Outbox};
+use super::stored::Stored;
 use crate::kv::types::value::Value;
+
+/// A removed collection of this size is freed in the background.
+const RETIRE_FROM_BYTES: usize = 32 << 10;
 
 /// The side effects of the current entry, and the counters of all entries so far.
 #[derive(Clone, Debug, Default)]
@@ -24,5 +28,16 @@ impl Journal {
         self.retired.clear();
         self.changes.forget();
         self.outbox.reset(events);
+    }
+
+    /// Accounts for a collection or a rope that has left the map.
+    #[cold]
+    pub(super) fn retire(&mut self, value: &Stored) {
+        if let Stored::Rope(rope) = value {
+            // A command that returns the old value has copied it.
+            self.written_bytes += rope.len() as u64;
+        } else if value.bytes() >= RETIRE_FROM_BYTES {
+            self.retired.push(value.to_value());
+        }
     }
 }

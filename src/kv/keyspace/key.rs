@@ -4,7 +4,8 @@
 //! makes the map about twice as fast.
 
 use std::fmt;
-use std::sync::Arc;
+
+use triomphe::Arc;
 
 use crate::base::tree::Headed;
 

@@ -1,7 +1,7 @@
 //! The ordered map of keys, with its size, indexes and hash.
 //!
-//! - `bytes` is the sum of the lengths of all keys and of [`Value::bytes`].
-//! - `expiries` has (expiry, key) for exactly the keys that have an expiry.
+//! - `bytes` is the sum of the lengths of all keys and of [`Record::bytes`].
+//! - `map` knows the earliest [`Record::deadline`] below each of its nodes, and `expiring` keys have an expiry.
 //! - `leased` has exactly the keys attached to each lease, and no empty sets.
 //! - `sum` is the wrapping sum of all [`Record::weight`]s, so it is updated in O(1) and independent of order.
 
@@ -13,6 +13,7 @@ pub(super) mod notify;
 pub(super) mod number;
 mod record;
 mod ropes;
+mod stored;
 
 use std::num::NonZeroU64;
 
@@ -22,14 +23,15 @@ use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::LOOKUP_BATCH_SIZE;
-use crate::base::tree::{Tree, fetch};
+use crate::base::tree::{Deadline, Tree, fetch};
 use crate::kv::codec::fields::COPY_BELOW_BYTES;
-use crate::kv::types::value::{Structured, Value, string_digest};
+use crate::kv::types::value::{Text, string_digest};
 use journal::Journal;
 use key::Key;
 use notify::EventClass;
 use number::DbIndex;
 use record::weight;
+use stored::Stored;
 
 pub(super) use record::{Lifetime, Record, copy_or_nil, string_of, value_or_nil};
 
@@ -51,7 +53,7 @@ const REMOVED_AS_BYTES: u64 = 2048;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keyspace {
     map: Tree<Key, Record>,
-    expiries: OrdSet<(NonZeroU64, Key)>,
+    expiring: usize,
     leased: OrdMap<NonZeroU64, OrdSet<Key>>,
     bytes: u64,
     sum: u64,
@@ -100,7 +102,7 @@ impl Keyspace {
     }
 
     pub(super) fn next_expiry(&self) -> Option<u64> {
-        self.expiries.get_min().map(|(at, _)| at.get())
+        self.map.earliest_deadline().time().map(NonZeroU64::get)
     }
 
     pub(super) fn map(&self) -> &Tree<Key, Record> {
@@ -117,7 +119,7 @@ impl Keyspace {
     }
 
     pub(super) fn expiring_len(&self) -> usize {
-        self.expiries.len()
+        self.expiring
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -128,18 +130,22 @@ impl Keyspace {
         self.sum
     }
 
+    /// Must follow a change to a record whose deadline was `old`.
+    fn reschedule(&mut self, key: &Key, old: Deadline, new: Deadline) {
+        if old != new {
+            self.map.reschedule(key, old, new, Record::deadline);
+        }
+    }
+
+    /// Inserts a key that is absent. The caller accounts for its weight.
+    fn insert(&mut self, key: Key, record: Record) {
+        self.bytes += (key.as_slice().len() + record.bytes()) as u64;
+        self.index_lifetime(&key, Lifetime::default(), record.lifetime());
+        self.map.insert_scheduled(key, record, Record::deadline);
+    }
+
     fn index_lifetime(&mut self, key: &Key, old: Lifetime, new: Lifetime) {
-        if old == new {
-            return;
-        }
-        if old.expiry != new.expiry {
-            if let Some(at) = new.expiry {
-                self.expiries.insert((at, key.clone()));
-            }
-            if let Some(at) = old.expiry {
-                self.expiries.remove(&(at, key.clone()));
-            }
-        }
+        self.expiring = self.expiring + usize::from(new.expiry.is_some()) - usize::from(old.expiry.is_some());
         if old.lease != new.lease {
             if let Some(lease) = old.lease
                 && let Some(keys) = self.leased.get_mut(&lease)
@@ -186,7 +192,7 @@ impl KeyspaceMut<'_> {
         self.insert_string(Key::new(key), value, own, revision, lifetime);
     }
 
-    /// `own` converts the value into the one to store.
+    /// `own` converts a long value into the one to store.
     fn insert_string(
         &mut self,
         key: Key,
@@ -195,75 +201,72 @@ impl KeyspaceMut<'_> {
         revision: u64,
         lifetime: Lifetime,
     ) {
-        let digest = string_digest(key.as_slice(), value);
+        let name = key.as_slice();
+        let digest = string_digest(name, value);
         self.keys.sum = self.keys.sum.wrapping_add(weight(digest, revision, lifetime));
-        self.keys.bytes += value.len() as u64;
         self.journal.written_bytes += value.len() as u64;
-        let old_lifetime = match self.keys.map.get_mut(&key) {
-            Some(slot) => {
-                self.keys.sum = self.keys.sum.wrapping_sub(slot.weight());
-                self.keys.bytes -= slot.value.bytes() as u64;
-                let old_lifetime = std::mem::replace(&mut slot.lifetime, lifetime);
-                (slot.revision, slot.digest) = (revision, digest);
-                match &mut slot.value {
-                    Value::String(old) => {
-                        *old = overwrite(std::mem::take(old), value).unwrap_or_else(|| own(value))
-                    }
-                    Value::Structured(_) => {
-                        let old = std::mem::replace(&mut slot.value, Value::String(own(value)));
-                        self.retire(&old);
-                    }
-                }
-                old_lifetime
-            }
-            None => {
-                self.keys.bytes += key.as_slice().len() as u64;
-                let record = Record {
-                    value: Value::String(own(value)),
-                    revision,
-                    lifetime,
-                    digest,
-                };
-                self.keys.map.insert(key.clone(), record);
-                self.journal
-                    .outbox
-                    .notify(self.db, EventClass::New, "new", key.as_slice());
-                Lifetime::default()
-            }
+        let Some(record) = self.keys.map.get_mut(&key) else {
+            self.journal.outbox.notify(self.db, EventClass::New, "new", name);
+            let record = Record::new(Stored::string(value, digest, own), revision, lifetime);
+            return self.keys.insert(key, record);
         };
+        self.keys.sum = self.keys.sum.wrapping_sub(record.weight(name));
+        let (old_lifetime, old_deadline) = (record.lifetime(), record.deadline());
+        record.revision = revision;
+        let stored = record.value_mut();
+        if stored.overwrite(value, digest) {
+            if old_lifetime == lifetime {
+                return;
+            }
+        } else {
+            self.keys.bytes = self.keys.bytes + value.len() as u64 - stored.bytes() as u64;
+            let old = std::mem::replace(stored, Stored::string(value, digest, own));
+            if old.is_structured() {
+                self.keys.structured -= 1;
+                self.journal.retire(&old);
+            }
+        }
+        record.set_lifetime(lifetime);
+        self.keys
+            .reschedule(&key, old_deadline, Deadline::new(lifetime.expiry));
         self.keys.index_lifetime(&key, old_lifetime, lifetime);
     }
 
     /// Sets the expiry of an existing key, keeping its lease.
-    pub(super) fn set_expiry(&mut self, key: &[u8], revision: u64, expiry: Option<NonZeroU64>) {
-        let key = Key::new(key);
+    pub(super) fn set_expiry(&mut self, name: &[u8], revision: u64, expiry: Option<NonZeroU64>) {
+        let key = Key::new(name);
         let Some(record) = self.keys.map.get_mut(&key) else {
             return;
         };
-        self.keys.sum = self.keys.sum.wrapping_sub(record.weight());
-        let old_lifetime = record.lifetime;
+        let (digest, old_lifetime, old_deadline) =
+            (record.value().digest(name), record.lifetime(), record.deadline());
         let lifetime = Lifetime {
             expiry,
             ..old_lifetime
         };
-        (record.lifetime, record.revision) = (lifetime, revision);
-        self.keys.sum = self.keys.sum.wrapping_add(record.weight());
-        match &record.value {
-            Value::String(value) => self.journal.changes.keep(key.clone(), value),
-            Value::Structured(Structured::Rope(rope)) => {
-                self.journal.changes.rope(key.clone(), rope.clone(), 0)
-            }
-            Value::Structured(Structured::Collection(_)) => self.journal.changes.collection(key.clone()),
+        self.keys.sum = self
+            .keys
+            .sum
+            .wrapping_sub(weight(digest, record.revision, old_lifetime));
+        self.keys.sum = self.keys.sum.wrapping_add(weight(digest, revision, lifetime));
+        record.set_lifetime(lifetime);
+        record.revision = revision;
+        match record.string() {
+            Some(Text::Flat(value)) => self.journal.changes.keep(key.clone(), value),
+            Some(Text::Rope(rope)) => self.journal.changes.rope(key.clone(), rope.clone(), 0),
+            None => self.journal.changes.collection(key.clone()),
         }
+        let deadline = record.deadline();
+        self.keys.reschedule(&key, old_deadline, deadline);
         self.keys.index_lifetime(&key, old_lifetime, lifetime);
     }
 
-    /// Removes a key and returns its value.
-    pub(super) fn remove(&mut self, key: &[u8]) -> Option<Value> {
+    /// Removes a key and returns its record.
+    pub(super) fn remove(&mut self, key: &[u8]) -> Option<Record> {
         let key = Key::new(key);
-        let value = self.take(&key)?;
+        let record = self.take(&key)?;
         self.journal.changes.delete(key);
-        Some(value)
+        Some(record)
     }
 
     /// Removes an expired key.
@@ -284,22 +287,23 @@ impl KeyspaceMut<'_> {
         std::mem::take(self.keys)
     }
 
-    fn take(&mut self, key: &Key) -> Option<Value> {
-        let old = self.keys.map.remove(key)?;
-        self.keys.sum = self.keys.sum.wrapping_sub(old.weight());
-        self.keys.bytes -= (key.as_slice().len() + old.value.bytes()) as u64;
-        if old.value.flat().is_none() {
-            self.retire(&old.value);
+    fn take(&mut self, key: &Key) -> Option<Record> {
+        let old = self.keys.map.remove_scheduled(key, Record::deadline)?;
+        self.keys.sum = self.keys.sum.wrapping_sub(old.weight(key.as_slice()));
+        self.keys.bytes -= (key.as_slice().len() + old.bytes()) as u64;
+        if old.value().is_structured() {
+            self.keys.structured -= 1;
+            self.journal.retire(old.value());
         }
         self.journal.written_bytes += REMOVED_AS_BYTES;
-        self.keys.index_lifetime(key, old.lifetime, Lifetime::default());
-        Some(old.value)
+        self.keys.index_lifetime(key, old.lifetime(), Lifetime::default());
+        Some(old)
     }
 
     /// Removes the first key by (expiry, key) whose expiry is at or before this time.
     pub(super) fn remove_first_due(&mut self, time_ms: u64) -> bool {
-        match self.keys.expiries.get_min() {
-            Some((at, key)) if at.get() <= time_ms => {
+        match self.keys.map.first_due(Record::deadline) {
+            Some((key, record)) if record.is_expired(time_ms) => {
                 let key = key.clone();
                 self.expire(key.as_slice());
                 true
@@ -307,17 +311,6 @@ impl KeyspaceMut<'_> {
             _ => false,
         }
     }
-}
-
-/// Reuses the old value's allocation if it is short, unshared and of the same length. That is common, and a new
-/// allocation would rarely be in the CPU cache.
-fn overwrite(old: Bytes, value: &Bytes) -> Option<Bytes> {
-    if old.len() != value.len() || value.len() >= SHARE_FROM_BYTES {
-        return None;
-    }
-    let mut buffer = old.try_into_mut().ok()?;
-    buffer.copy_from_slice(value);
-    Some(buffer.freeze())
 }
 
 fn compact(value: &Bytes) -> Bytes {
@@ -334,7 +327,10 @@ impl Keyspace {
     pub(super) fn check(&self) {
         let (mut again, journal) = (Keyspace::default(), &mut Journal::default());
         for (key, record) in &self.map {
-            assert_eq!(record.digest, record.value.recompute_digest(key.as_slice()));
+            assert_eq!(
+                record.weight(key.as_slice()),
+                record.recompute_weight(key.as_slice())
+            );
             KeyspaceMut {
                 db: DbIndex::ZERO,
                 keys: &mut again,
@@ -342,14 +338,15 @@ impl Keyspace {
             }
             .put_value(
                 key.as_slice(),
-                record.value.clone(),
+                record.to_value(),
                 record.revision,
-                record.lifetime,
+                record.lifetime(),
             );
         }
         assert_eq!(self.bytes, again.bytes);
         assert_eq!((self.sum, self.structured), (again.sum, again.structured));
-        assert_eq!(self.expiries, again.expiries);
+        assert_eq!(self.expiring, again.expiring);
+        self.map.check_deadlines(Record::deadline);
         assert_eq!(self.leased, again.leased);
     }
 }
@@ -383,40 +380,61 @@ mod tests {
     }
 
     #[test]
-    fn a_shared_value_is_not_overwritten_in_place() {
-        let mut keys = Keyspace::default();
-        let mut put = |value: &'static str, revision| {
-            let _before = keys.clone();
-            writer(&mut keys, &mut Journal::default()).put(
-                b"k",
-                &Bytes::from(value),
-                revision,
-                Lifetime::default(),
-            );
-            keys.get(b"k").map(|record| record.value.flat().unwrap().clone())
-        };
-        let read = [put("one", 1), put("two", 2), put("six", 3)];
-        assert_eq!(read, ["one", "two", "six"].map(|value| Some(value.into())));
-        drop(read);
-        let (before, address) = (
-            keys.clone(),
-            keys.get(b"k").map(|record| record.value.flat().unwrap().as_ptr()),
-        );
-        writer(&mut keys, &mut Journal::default()).put(b"k", &Bytes::from("ten"), 4, Lifetime::default());
-        assert_eq!(
-            before.get(b"k").map(|record| &record.value.flat().unwrap()[..]),
-            Some(&b"six"[..])
-        );
-        drop(before);
-        writer(&mut keys, &mut Journal::default()).put(b"k", &Bytes::from("one"), 5, Lifetime::default());
-        let now = keys.get(b"k").map(|record| record.value.flat().unwrap().as_ptr());
-        writer(&mut keys, &mut Journal::default()).put(b"k", &Bytes::from("two"), 6, Lifetime::default());
-        assert_eq!(
-            keys.get(b"k").map(|record| record.value.flat().unwrap().as_ptr()),
-            now
-        );
-        assert_ne!(now, address);
+    fn a_record_takes_five_machine_words() {
+        assert_eq!(size_of::<Record>(), 40);
+    }
+
+    /// The first and the last length of each form of string.
+    const LENGTHS: [usize; 9] = [0, 22, 23, 56, 57, 512, 513, 4095, 4096];
+
+    fn put_repeated(keys: &mut Keyspace, byte: u8, length: usize, lifetime: Lifetime) {
+        writer(keys, &mut Journal::default()).put(b"k", &vec![byte; length].into(), 1, lifetime);
         keys.check();
+    }
+
+    fn stored(keys: &Keyspace) -> Text<'_> {
+        keys.get(b"k").unwrap().string().unwrap()
+    }
+
+    #[test]
+    fn a_value_is_overwritten_in_place_only_if_it_is_not_shared() {
+        for (length, lease) in LENGTHS.into_iter().flat_map(|length| [(length, 0), (length, 7)]) {
+            let (mut keys, lease) = (Keyspace::default(), NonZeroU64::new(lease));
+            let lifetime = Lifetime { expiry: None, lease };
+            put_repeated(&mut keys, 1, length, lifetime);
+            let reply = stored(&keys).to_bytes();
+            put_repeated(&mut keys, 2, length, lifetime);
+            let before = keys.clone();
+            put_repeated(&mut keys, 3, length, lifetime);
+            assert!(reply == vec![1; length] && stored(&before).equals(&vec![2; length]));
+            before.check();
+            let address = stored(&keys).flat().unwrap().as_ptr();
+            put_repeated(&mut keys, 4, length, lifetime);
+            assert!(stored(&keys).equals(&vec![4; length]));
+            assert_eq!(
+                stored(&keys).flat().unwrap().as_ptr() == address,
+                length < SHARE_FROM_BYTES
+            );
+        }
+    }
+
+    #[test]
+    fn every_form_of_string_replaces_every_other_with_the_same_digest() {
+        let (mut keys, mut step) = (Keyspace::default(), 0);
+        for length in LENGTHS
+            .iter()
+            .flat_map(|old| LENGTHS.iter().flat_map(move |new| [*old, *new]))
+        {
+            step += 1;
+            let (expiry, lease) = (NonZeroU64::new(step % 5), NonZeroU64::new(step % 3));
+            let lifetime = Lifetime { expiry, lease };
+            put_repeated(&mut keys, 9, length, lifetime);
+            assert_eq!(
+                keys.sum(),
+                weight(string_digest(b"k", &vec![9; length]), 1, lifetime)
+            );
+            assert_eq!(keys.next_expiry(), expiry.map(NonZeroU64::get));
+        }
     }
 
     #[test]

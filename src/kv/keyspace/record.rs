@@ -3,22 +3,40 @@
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
+use triomphe::Arc;
 
 use super::hash_words;
+use super::stored::Stored;
+use crate::base::tree::Deadline;
 use crate::kv::reply::wrong_type;
 use crate::kv::types::Collection;
-use crate::kv::types::value::{Structured, Text, Value};
-use crate::kv::{COPIED_MAX_BYTES, Error, Reply, ValueType};
+use crate::kv::types::value::{Flat, Text, Value};
+use crate::kv::{Error, Reply, ValueType};
 
 /// A key's value and metadata. Only `keyspace` knows its layout.
 #[derive(Clone, Debug)]
 pub(in crate::kv) struct Record {
-    pub(super) value: Value,
+    body: Body,
     /// The index of the last write, at least 1.
     pub(super) revision: u64,
-    pub(super) lifetime: Lifetime,
-    /// A hash of key and value, kept so that deleting a large value needs no second pass over it.
-    pub(super) digest: u64,
+    expiry: Option<NonZeroU64>,
+}
+
+/// Few keys have a lease, so only those take memory for it.
+#[derive(Clone, Debug)]
+enum Body {
+    Plain(Stored),
+    Leased(Arc<(Stored, NonZeroU64)>),
+}
+
+impl Body {
+    #[inline]
+    fn new(value: Stored, lease: Option<NonZeroU64>) -> Body {
+        match lease {
+            None => Body::Plain(value),
+            Some(lease) => Body::Leased(Arc::new((value, lease))),
+        }
+    }
 }
 
 /// A key is removed at its expiry or with its lease, whichever comes first.
@@ -37,61 +55,104 @@ impl Lifetime {
 }
 
 impl Record {
+    pub(super) fn new(value: Stored, revision: u64, lifetime: Lifetime) -> Record {
+        Record {
+            body: Body::new(value, lifetime.lease),
+            revision,
+            expiry: lifetime.expiry,
+        }
+    }
+
+    #[inline]
+    pub(super) fn value(&self) -> &Stored {
+        match &self.body {
+            Body::Plain(value) => value,
+            Body::Leased(leased) => &leased.0,
+        }
+    }
+
+    #[inline]
+    pub(super) fn value_mut(&mut self) -> &mut Stored {
+        match &mut self.body {
+            Body::Plain(value) => value,
+            Body::Leased(leased) => &mut Arc::make_mut(leased).0,
+        }
+    }
+
     pub(in crate::kv) fn kind(&self) -> ValueType {
-        self.value.kind()
+        self.collection().map_or(ValueType::String, Collection::kind)
     }
 
     #[inline]
     pub(in crate::kv) fn string(&self) -> Option<Text<'_>> {
-        self.value.string()
+        self.value().text()
     }
 
     /// The bytes that reading the whole value has to copy: the length of a rope, and otherwise 0.
     pub(in crate::kv) fn copied_bytes(&self) -> usize {
-        match &self.value {
-            Value::Structured(Structured::Rope(rope)) => rope.len(),
-            Value::String(_) | Value::Structured(Structured::Collection(_)) => 0,
+        match self.value() {
+            Stored::Rope(rope) => rope.len(),
+            _ => 0,
         }
     }
 
     #[inline]
     pub(in crate::kv) fn collection(&self) -> Option<&Collection> {
-        self.value.collection()
+        self.value().collection()
     }
 
     /// The number of elements, which is 0 for a string.
     pub(in crate::kv) fn elements(&self) -> usize {
-        self.value.elements()
+        self.collection().map_or(0, Collection::len)
     }
 
     /// The size of the value for `max_memory`.
     #[inline]
     pub(in crate::kv) fn bytes(&self) -> usize {
-        self.value.bytes()
+        self.value().bytes()
     }
 
     /// The value, to store under another key. It shares its memory with the record.
     pub(in crate::kv) fn to_value(&self) -> Value {
-        self.value.clone()
+        self.value().to_value()
     }
 
     pub(in crate::kv) fn revision(&self) -> u64 {
         self.revision
     }
 
+    #[inline]
     pub(in crate::kv) fn lifetime(&self) -> Lifetime {
-        self.lifetime
+        let lease = match &self.body {
+            Body::Plain(_) => None,
+            Body::Leased(leased) => Some(leased.1),
+        };
+        let expiry = self.expiry;
+        Lifetime { expiry, lease }
+    }
+
+    pub(super) fn set_lifetime(&mut self, lifetime: Lifetime) {
+        if lifetime.lease != self.lifetime().lease {
+            self.body = Body::new(self.value().clone(), lifetime.lease);
+        }
+        self.expiry = lifetime.expiry;
+    }
+
+    /// When the key is due for removal.
+    #[inline]
+    pub(super) fn deadline(&self) -> Deadline {
+        Deadline::new(self.expiry)
     }
 
     /// [`Record::weight`], computed from every byte.
     pub(in crate::kv) fn recompute_weight(&self, key: &[u8]) -> u64 {
-        weight(self.value.recompute_digest(key), self.revision, self.lifetime)
+        weight(self.value().recompute_digest(key), self.revision, self.lifetime())
     }
 
     /// The memory of the key and the value that is not shared with the key's newer record.
     pub(in crate::kv) fn unshared_bytes(&self, key: &[u8], newer: Option<&Record>) -> usize {
         let is_unchanged = newer.is_some_and(|new| new.revision == self.revision);
-        match self.value.unshared_bytes(newer.map(|new| &new.value)) {
+        match self.value().unshared_bytes(newer.map(Record::value)) {
             0 if is_unchanged => 0,
             // A key that was written may have been deleted and allocated again in between.
             value_bytes => key.len() + value_bytes,
@@ -100,20 +161,19 @@ impl Record {
 
     /// Whether the expiry has passed. An overdue lease does not count, since it may still be renewed.
     pub(in crate::kv) fn is_expired(&self, time_ms: u64) -> bool {
-        self.lifetime.expiry.is_some_and(|at| at.get() <= time_ms)
+        self.expiry.is_some_and(|at| at.get() <= time_ms)
     }
 
     /// Reads from each cache line of the record, to prefetch it.
     pub(super) fn sample(&self) -> u64 {
-        self.value.flat().map_or(0, Bytes::len) as u64
+        self.value().flat().map_or(0, |value| value.len()) as u64
             ^ self.revision
-            ^ self.digest
-            ^ self.lifetime.lease.map_or(0, NonZeroU64::get)
+            ^ self.expiry.map_or(0, NonZeroU64::get)
     }
 
     /// Prefetches the start of the value.
     pub(super) fn sample_value(&self) -> u64 {
-        let Some(value) = self.value.flat() else {
+        let Some(value) = self.value().flat().map(Flat::as_slice) else {
             return 0;
         };
         let lines = (0..LINES_MAX).map_while(|line| value.get(line * LINE_BYTES));
@@ -122,8 +182,9 @@ impl Record {
     }
 
     /// What the key adds to the state's hash.
-    pub(in crate::kv) fn weight(&self) -> u64 {
-        weight(self.digest, self.revision, self.lifetime)
+    #[inline]
+    pub(in crate::kv) fn weight(&self, key: &[u8]) -> u64 {
+        weight(self.value().digest(key), self.revision, self.lifetime())
     }
 }
 
@@ -142,7 +203,7 @@ const LINES_MAX: usize = 8;
 /// The string in a record, or `WRONGTYPE`.
 pub(in crate::kv) fn string_of(record: Option<&Record>) -> Result<Option<Text<'_>>, Error> {
     record
-        .map(|record| record.value.string().ok_or_else(wrong_type))
+        .map(|record| record.string().ok_or_else(wrong_type))
         .transpose()
 }
 
@@ -154,8 +215,8 @@ pub(in crate::kv) fn value_or_nil(record: Option<&Record>) -> Reply {
 
 #[inline]
 pub(in crate::kv) fn copy_or_nil(record: Option<&Record>) -> Reply {
-    match record.and_then(|record| record.value.flat()) {
-        Some(value) if value.len() <= COPIED_MAX_BYTES => Reply::Value(Bytes::copy_from_slice(value)),
-        _ => value_or_nil(record),
+    match record.and_then(|record| record.value().flat()) {
+        Some(Flat::Long(_)) | None => value_or_nil(record),
+        Some(value) => Reply::Value(Bytes::copy_from_slice(&value)),
     }
 }

@@ -5,16 +5,17 @@ use triomphe::Arc;
 
 use super::key::Key;
 use super::notify::EventClass;
+use super::stored::Stored;
 use super::{KeyspaceMut, Lifetime, Record};
 use crate::base::rope::{Rope, WRITE_OVERHEAD_BYTES};
-use crate::kv::types::value::{Structured, Text, Value, rope_digest};
+use crate::kv::types::value::Text;
 
 impl KeyspaceMut<'_> {
     /// Overwrites or extends parts of the key's string, which becomes a rope. The key must be absent or hold a string.
     pub(in crate::kv) fn write_rope(&mut self, name: &[u8], parts: &[(usize, Bytes)], revision: u64) {
         let (mut rope, mut new_bytes) = match self.keys.get(name).and_then(Record::string) {
             Some(Text::Rope(rope)) => (Rope::clone(rope), 0),
-            Some(Text::Flat(string)) => (Rope::new(string), string.len()),
+            Some(Text::Flat(string)) => (Rope::new(&string.to_bytes()), string.len()),
             None => (Rope::default(), 0),
         };
         for (offset, data) in parts {
@@ -26,12 +27,12 @@ impl KeyspaceMut<'_> {
         let Some(record) = self.keys.map.get_mut(&key) else {
             return self.put_rope(name, rope, revision, Lifetime::default());
         };
-        self.keys.sum = self.keys.sum.wrapping_sub(record.weight());
+        self.keys.sum = self.keys.sum.wrapping_sub(record.weight(name));
         self.keys.bytes += (rope.len() - record.bytes()) as u64;
-        self.keys.structured += usize::from(record.value.flat().is_some());
-        (record.digest, record.revision) = (rope_digest(name, &rope), revision);
-        record.value = Value::Structured(Structured::Rope(rope.clone()));
-        self.keys.sum = self.keys.sum.wrapping_add(record.weight());
+        self.keys.structured += usize::from(!record.value().is_structured());
+        record.revision = revision;
+        *record.value_mut() = Stored::Rope(rope.clone());
+        self.keys.sum = self.keys.sum.wrapping_add(record.weight(name));
         self.journal.changes.rope(key, rope, new_bytes);
     }
 
@@ -53,12 +54,6 @@ impl KeyspaceMut<'_> {
         revision: u64,
         lifetime: Lifetime,
     ) {
-        let record = Record {
-            digest: rope_digest(name, &rope),
-            value: Value::Structured(Structured::Rope(rope)),
-            revision,
-            lifetime,
-        };
-        self.insert_structured(name, record);
+        self.insert_structured(name, Record::new(Stored::Rope(rope), revision, lifetime));
     }
 }

@@ -1,12 +1,11 @@
 //! Turns a payload into a value, or into the size that the value will have.
 
 use bytes::Bytes;
-use triomphe::Arc;
 
 use super::primitives::{BYTE_WORK, Reader};
 use super::{Clock, Item, Sink, bad, ensure, read, trailer};
 use crate::kv::types::stream::{CONSUMER_BYTES, DELIVERY_BYTES, GROUP_BYTES, Group, STREAM_BYTES, Stream};
-use crate::kv::types::value::{Structured, Value};
+use crate::kv::types::value::Value;
 use crate::kv::types::{Collection, ELEMENT_BYTES};
 use crate::kv::{Budget, Code, Error, Score, ValueType};
 
@@ -34,7 +33,7 @@ pub(in crate::kv) fn restore(payload: &[u8], clock: Clock, budget: &mut Budget) 
             .map_or(Ok(()), |collection| add(collection, &item, clock))
     })?;
     Ok(match collection {
-        Some(collection) => Value::Structured(Structured::Collection(Arc::new(collection))),
+        Some(collection) => Value::Collection(collection),
         None => Value::String(string),
     })
 }

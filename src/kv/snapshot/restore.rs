@@ -67,9 +67,6 @@ pub struct Restore {
     db: DbIndex,
     /// The last key read in it.
     last_key: Bytes,
-    /// Every second key of the chunk that is being read, see [`Restore::insert`].
-    later: Vec<(Bytes, Bytes, u64, Lifetime)>,
-    is_later: bool,
     pub(super) partial: Option<Partial>,
     collection: Option<PartialCollection>,
     chunks: u64,
@@ -150,7 +147,7 @@ impl Restore {
 
     /// The number of complete keys received.
     pub fn len(&self) -> u64 {
-        (self.store.len() + self.later.len()) as u64
+        self.store.len() as u64
     }
 
     /// Whether no complete key has been received.
@@ -323,27 +320,9 @@ impl Restore {
             let value = Vec::new();
             self.take_value(Partial { start, value, rest }, reader)?;
         }
-        for (key, value, revision, lifetime) in self.later.drain(..) {
-            self.store
-                .db_mut(self.db)
-                .restore(&key, &value, revision, lifetime);
-        }
         // A slice would keep the chunk alive.
         self.last_key = Bytes::copy_from_slice(&self.last_key);
         Ok(())
-    }
-
-    /// Inserting in order would leave every tree node half empty after its split. Every second key is therefore
-    /// deferred to the end of its chunk, where it fills those nodes.
-    fn insert(&mut self, key: Bytes, value: Bytes, revision: u64, lifetime: Lifetime) {
-        if self.is_later {
-            self.later.push((key, value, revision, lifetime));
-        } else {
-            self.store
-                .db_mut(self.db)
-                .restore(&key, &value, revision, lifetime);
-        }
-        self.is_later = !self.is_later;
     }
 
     fn read_owner(&self, reader: &mut Reader, ledger: &Ledger) -> Result<User, Malformed> {
@@ -436,7 +415,7 @@ impl Restore {
         if key.len() > KEY_MAX_BYTES {
             return Err(reader.malformed("key too long"));
         }
-        let is_first = || self.later.is_empty() && self.store.db(self.db).len() == 0;
+        let is_first = || self.store.db(self.db).len() == 0;
         if key <= self.last_key && !(is_first() && key.len() >= self.store.size_limits().key_min_bytes) {
             return Err(reader.malformed("key out of order"));
         }
@@ -545,7 +524,9 @@ impl Restore {
                         .db_mut(self.db)
                         .restore_rope(&key, &value, revision, lifetime);
                 } else {
-                    self.insert(key, value, revision, lifetime);
+                    self.store
+                        .db_mut(self.db)
+                        .restore(&key, &value, revision, lifetime);
                 }
             }
         }

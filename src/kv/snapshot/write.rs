@@ -219,7 +219,7 @@ fn put_record<'a>(out: &mut Vec<u8>, kind: u8, key: &Key, record: &'a Record) ->
         let is_rope = matches!(record.string(), Some(Text::Rope(_)));
         out.push(if is_rope { ROPE } else { record.kind() as u8 });
     }
-    let bytes: &[u8] = record.string().and_then(Text::flat).map_or(&[], |string| string);
+    let bytes = record.string().and_then(Text::flat).unwrap_or_default();
     let length = record
         .collection()
         .map_or(record.bytes(), Collection::encoded_len);

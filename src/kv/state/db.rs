@@ -233,7 +233,7 @@ impl DbMut<'_> {
             self.keys().write_rope(key, parts, revision);
         } else {
             let mut whole = Vec::with_capacity(length);
-            whole.extend_from_slice(old.and_then(Text::flat).map_or(&[], |old| old));
+            whole.extend_from_slice(old.and_then(Text::flat).unwrap_or_default());
             whole.resize(length, 0);
             for (offset, data) in parts {
                 if let Some(part) = whole.get_mut(*offset..offset + data.len()) {
@@ -347,8 +347,7 @@ impl DbMut<'_> {
         revision: u64,
         lifetime: Lifetime,
     ) {
-        self.keys()
-            .insert_collection(key, Arc::new(collection), revision, lifetime);
+        self.keys().insert_collection(key, collection, revision, lifetime);
     }
 
     /// Reports a change to a key under Redis's name for the event, if its class is enabled.

@@ -164,7 +164,7 @@ impl Store {
         self.len() == 0
     }
 
-    /// The total length of all keys and values, without the map's overhead (100 bytes or more per key).
+    /// The total length of all keys and values, without the map's overhead (about 90 bytes per key).
     #[inline]
     pub fn bytes(&self) -> u64 {
         self.databases.totals().bytes

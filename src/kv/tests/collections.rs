@@ -399,7 +399,7 @@ fn the_base_level_has_no_collections_but_still_describes_strings() {
     };
     let lowered = transaction(vec![describe.to_read().into()]).lowered_to(FeatureLevel::BASE);
     assert_eq!(lowered, Ok(Some(transaction(vec![statement("GET k")]))));
-    assert_eq!(describe.finish(Reply::Value("abc".into())), Reply::Integer(116));
+    assert_eq!(describe.finish(Reply::Value("abc".into())), Reply::Integer(92));
 }
 
 /// Logs and snapshots store these bytes, and nodes compare this digest.

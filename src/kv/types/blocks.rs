@@ -10,7 +10,11 @@ impl<'a> Text<'a> {
     /// The bytes from `index * BLOCK_BYTES`. The block is short or empty at the end of the string.
     pub(in crate::kv) fn block(self, index: usize) -> &'a [u8] {
         match self {
-            Text::Flat(string) => string.chunks(BLOCK_BYTES).nth(index).unwrap_or_default(),
+            Text::Flat(string) => string
+                .as_slice()
+                .chunks(BLOCK_BYTES)
+                .nth(index)
+                .unwrap_or_default(),
             Text::Rope(rope) => rope.block(index),
         }
     }
@@ -28,7 +32,9 @@ impl<'a> Text<'a> {
     /// Up to `len` bytes from the start, in one piece.
     pub(in crate::kv) fn prefix(self, len: usize) -> Cow<'a, [u8]> {
         match self {
-            Text::Flat(string) => Cow::Borrowed(string.get(..len.min(string.len())).unwrap_or_default()),
+            Text::Flat(string) => {
+                Cow::Borrowed(string.as_slice().get(..len.min(string.len())).unwrap_or_default())
+            }
             Text::Rope(rope) => Cow::Owned(rope.copy(0..len).into()),
         }
     }

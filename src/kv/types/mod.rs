@@ -1,6 +1,6 @@
 //! Hashes, lists, sets, sorted sets and streams as persistent values.
 //!
-//! All but streams are built on [`Sequence`]. Replies, sizes and digests depend only on the items and their order,
+//! All but streams are built on `base::sequence`. Replies, sizes and digests depend only on the items and their order,
 //! never on the shape of the tree, which differs on a node that was restored from a snapshot.
 
 mod blocks;
@@ -9,6 +9,7 @@ pub(super) mod geohash;
 pub(super) mod hyperloglog;
 mod list;
 mod score;
+mod shared;
 mod sorted_set;
 pub(super) mod stream;
 mod summary;
@@ -17,10 +18,9 @@ pub(super) mod value;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::base::sequence::Sequence;
 use crate::base::sizes::VALUE_MAX_BYTES;
+use shared::Shared;
 use stream::Stream;
-use summary::Summary;
 
 pub(super) use list::List;
 pub(crate) use score::Score;
@@ -71,15 +71,18 @@ impl ValueType {
 }
 
 /// A value with elements. Cloning is O(1). The keyspace never holds an empty one.
+///
+/// It is stored in the key's record, so a variant of more than two machine words must be [`Shared`].
 #[derive(Clone, Debug)]
+#[repr(u8)] // leaves the bytes after the tag to a record's inline string
 pub(super) enum Collection {
     Hash(Table),
-    List(List),
+    List(Shared<List>),
     /// All values are empty.
     Set(Table),
-    SortedSet(SortedSet),
+    SortedSet(Shared<SortedSet>),
     /// Its counters are an element, so it is not empty even without entries.
-    Stream(Box<Stream>),
+    Stream(Shared<Stream>),
 }
 
 impl Collection {
@@ -91,10 +94,10 @@ impl Collection {
         match kind {
             ValueType::String => None,
             ValueType::Hash => Some(Collection::Hash(Table::default())),
-            ValueType::List => Some(Collection::List(List::default())),
+            ValueType::List => Some(Collection::List(Shared::default())),
             ValueType::Set => Some(Collection::Set(Table::default())),
-            ValueType::SortedSet => Some(Collection::SortedSet(SortedSet::default())),
-            ValueType::Stream => Some(Collection::Stream(Box::default())),
+            ValueType::SortedSet => Some(Collection::SortedSet(Shared::default())),
+            ValueType::Stream => Some(Collection::Stream(Shared::default())),
         }
     }
 
@@ -115,44 +118,34 @@ impl Collection {
         }
     }
 
-    /// The elements, unless it is a stream.
-    fn items(&self) -> Option<&Sequence> {
-        match self {
-            Collection::Hash(table) | Collection::Set(table) => Some(table.parts().0),
-            Collection::List(list) => Some(list.parts().0),
-            Collection::SortedSet(set) => Some(set.table().parts().0),
-            Collection::Stream(_) => None,
-        }
-    }
-
-    #[inline]
-    fn summary(&self) -> Summary {
-        match self {
-            Collection::Hash(table) | Collection::Set(table) => table.parts().1,
-            Collection::List(list) => list.parts().1,
-            Collection::SortedSet(set) => set.table().parts().1,
-            Collection::Stream(stream) => stream.summary(),
-        }
-    }
-
     pub(super) fn len(&self) -> usize {
         match self {
+            Collection::Hash(table) | Collection::Set(table) => table.len(),
+            Collection::List(list) => list.len(),
+            Collection::SortedSet(set) => set.len(),
             Collection::Stream(stream) => stream.elements(),
-            _ => self.items().map_or(0, Sequence::len),
         }
     }
 
     /// Its size for `max_memory`.
     pub(super) fn bytes(&self) -> usize {
         match self {
+            Collection::Hash(table) | Collection::Set(table) => table.bytes(),
+            Collection::List(list) => list.parts().1.bytes,
+            Collection::SortedSet(set) => set.table().bytes(),
             Collection::Stream(stream) => stream.bytes(),
-            _ => self.summary().bytes,
         }
     }
 
     /// A hash of the key, the type and the elements, in O(1).
     pub(super) fn digest(&self, key: &[u8]) -> u64 {
-        xxh3_64_with_seed(key, self.summary().digest.wrapping_add(self.kind() as u64))
+        let elements = match self {
+            Collection::Hash(table) | Collection::Set(table) => table.digest(),
+            Collection::List(list) => list.parts().1.digest,
+            Collection::SortedSet(set) => set.table().digest(),
+            Collection::Stream(stream) => stream.summary().digest,
+        };
+        xxh3_64_with_seed(key, elements.wrapping_add(self.kind() as u64))
     }
 
     /// The number of elements that a snapshot stores.
@@ -162,13 +155,16 @@ impl Collection {
 
     /// The elements as a snapshot stores them. Those of a stream are [`Stream::parts`] instead.
     pub(super) fn encoded(&self) -> impl Iterator<Item = &[u8]> {
-        let skipped = if self.kind() == ValueType::List {
-            0
-        } else {
-            table::HASH_BYTES
+        let (entries, elements) = match self {
+            Collection::Hash(table) | Collection::Set(table) => (Some(table.encoded()), None),
+            Collection::List(list) => (None, Some(list.parts().0.iter())),
+            Collection::SortedSet(set) => (Some(set.table().encoded()), None),
+            Collection::Stream(_) => (None, None),
         };
-        let items = self.items().into_iter().flat_map(Sequence::iter);
-        items.filter_map(move |item| item.get(skipped..))
+        entries
+            .into_iter()
+            .flatten()
+            .chain(elements.into_iter().flatten())
     }
 
     /// Appends an element of [`Collection::encoded`]. Returns `false` if it is malformed or a duplicate.
@@ -177,7 +173,8 @@ impl Collection {
             .filter(|(name, value)| name.len().max(value.len()) <= VALUE_MAX_BYTES);
         match (self, entry) {
             (Collection::List(list), _) => {
-                list.insert(list.len(), element);
+                let end = list.len();
+                list.insert(end, element);
                 element.len() <= VALUE_MAX_BYTES
             }
             (Collection::Stream(stream), _) => stream.push_part(element),
@@ -193,36 +190,37 @@ impl Collection {
     /// A copy whose size and digest are computed from the elements, or `None` if they are corrupt.
     pub(super) fn rebuilt(&self) -> Option<Collection> {
         if let Some(stream) = self.stream() {
-            return stream.rebuilt().map(|copy| Collection::Stream(Box::new(copy)));
+            return stream.rebuilt().map(|copy| Collection::Stream(copy.into()));
         }
         let mut copy = Collection::empty(self.kind())?;
         let is_valid = self.encoded().all(|element| copy.push_encoded(element));
-        let is_same = self
-            .sequences()
-            .zip(copy.sequences())
-            .all(|(old, new)| old.iter().eq(new.iter()));
-        (is_valid && is_same).then_some(copy)
+        let has_same_indexes = match (self, &copy) {
+            (Collection::Hash(table) | Collection::Set(table), _) => table.has_valid_hashes(),
+            (Collection::SortedSet(old), Collection::SortedSet(new)) => {
+                old.table().has_valid_hashes() && old.order().iter().eq(new.order().iter())
+            }
+            _ => true,
+        };
+        (is_valid && has_same_indexes && self.encoded().eq(copy.encoded())).then_some(copy)
     }
 
     /// The memory that this version does not share with a newer one.
     pub(super) fn unshared_bytes(&self, newer: &Collection) -> usize {
-        match (self.stream(), newer.stream()) {
-            (Some(old), Some(new)) => return old.unshared_bytes(new),
-            (None, None) => {}
-            _ => return self.bytes(),
+        match (self, newer) {
+            (Collection::Hash(old), Collection::Hash(new)) | (Collection::Set(old), Collection::Set(new)) => {
+                old.unshared_bytes(new)
+            }
+            (Collection::List(old), Collection::List(new)) => {
+                old.unshared_bytes(new, |old, new| old.parts().0.unshared_bytes(new.parts().0))
+            }
+            (Collection::SortedSet(old), Collection::SortedSet(new)) => old
+                .unshared_bytes(new, |old, new| {
+                    old.table().unshared_bytes(new.table()) + old.order().unshared_bytes(new.order())
+                }),
+            (Collection::Stream(old), Collection::Stream(new)) => {
+                old.unshared_bytes(new, Stream::unshared_bytes)
+            }
+            _ => self.bytes(),
         }
-        self.sequences()
-            .zip(newer.sequences())
-            .map(|(old, new)| old.unshared_bytes(new))
-            .sum()
-    }
-
-    fn sequences(&self) -> impl Iterator<Item = &Sequence> {
-        let order = if let Collection::SortedSet(set) = self {
-            Some(set.order())
-        } else {
-            None
-        };
-        self.items().into_iter().chain(order)
     }
 }

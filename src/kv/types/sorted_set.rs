@@ -82,7 +82,7 @@ impl SortedSet {
 
     pub(in crate::kv) fn remove_range(&mut self, ranks: Range<usize>) {
         let mut removed = self.order.range(ranks.clone());
-        let rebuild_cost = (self.len() / REMOVAL_PASSES).max(self.scores.parts().1.bytes / REMOVAL_BYTES);
+        let rebuild_cost = (self.len() / REMOVAL_PASSES).max(self.scores.bytes() / REMOVAL_BYTES);
         if removed.len() <= 1 + rebuild_cost {
             for (member, _) in removed.filter_map(scored) {
                 self.scores.remove(member);
@@ -118,10 +118,9 @@ mod tests {
     use crate::base::rng::Rng;
 
     fn assert_same(left: &SortedSet, right: &SortedSet) {
-        let ((left_items, left_summary), (right_items, right_summary)) =
-            (left.scores.parts(), right.scores.parts());
-        assert!(left.order.iter().eq(right.order.iter()) && left_items.iter().eq(right_items.iter()));
-        assert_eq!(left_summary, right_summary);
+        assert!(left.order.iter().eq(right.order.iter()) && left.scores.iter().eq(right.scores.iter()));
+        let summary = |set: &SortedSet| (set.scores.bytes(), set.scores.digest());
+        assert_eq!(summary(left), summary(right));
     }
 
     #[test]
@@ -133,7 +132,7 @@ mod tests {
             SortedSet::from_distinct(names.iter().map(|name| (&name[..], Score::default())).collect());
         let mut after = before.clone();
         after.remove_range(0..10);
-        assert!(before.scores.parts().0.unshared_bytes(after.scores.parts().0) < 10_000);
+        assert!(before.scores.unshared_bytes(&after.scores) < 10_000);
     }
 
     /// Released versions change one member at a time, and every node must reach the same order and digest.

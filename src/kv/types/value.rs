@@ -1,35 +1,86 @@
 //! The value of a key.
 
+use std::ops::Deref;
+
 use bytes::Bytes;
-use triomphe::Arc;
+use triomphe::{Arc, HeaderSlice};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::base::rope::Rope;
-use crate::kv::types::{Collection, ValueType};
+use crate::kv::types::Collection;
 
+/// A value outside its record.
 #[derive(Clone, Debug)]
 pub(in crate::kv) enum Value {
     String(Bytes),
-    /// Nested, because `Bytes` has a spare bit pattern for only one other variant.
-    Structured(Structured),
-}
-
-#[derive(Clone, Debug)]
-pub(in crate::kv) enum Structured {
     /// A long string that was written in parts, from feature level 3. Its digest differs from that of the same bytes in
     /// one piece, so the choice between the two is part of the replicated state.
     Rope(Arc<Rope>),
-    Collection(Arc<Collection>),
+    Collection(Collection),
 }
 
-// String keys do not pay for the other types.
-const _: () = assert!(size_of::<Value>() == size_of::<Bytes>());
+impl Value {
+    /// Its size for `max_memory`.
+    pub(in crate::kv) fn bytes(&self) -> usize {
+        match self {
+            Value::String(string) => string.len(),
+            Value::Rope(rope) => rope.len(),
+            Value::Collection(collection) => collection.bytes(),
+        }
+    }
+}
+
+/// A digest and a string in one allocation.
+pub(crate) type DigestedBytes = Arc<HeaderSlice<u64, [u8]>>;
 
 /// A stored string, however it is held.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Text<'a> {
-    Flat(&'a Bytes),
+    Flat(Flat<'a>),
     Rope(&'a Arc<Rope>),
+}
+
+/// A stored string in one piece.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Flat<'a> {
+    Short(&'a [u8]),
+    Medium(&'a DigestedBytes),
+    Long(&'a Bytes),
+}
+
+impl<'a> Flat<'a> {
+    #[inline]
+    pub(crate) fn as_slice(self) -> &'a [u8] {
+        match self {
+            Flat::Short(string) => string,
+            Flat::Medium(string) => &string.slice,
+            Flat::Long(string) => string,
+        }
+    }
+
+    /// Copies only a short string, so a reply that repeats a value takes little memory.
+    pub(crate) fn to_bytes(self) -> Bytes {
+        struct Owner(DigestedBytes);
+        impl AsRef<[u8]> for Owner {
+            fn as_ref(&self) -> &[u8] {
+                &self.0.slice
+            }
+        }
+        match self {
+            Flat::Short(string) => Bytes::copy_from_slice(string),
+            Flat::Medium(string) => Bytes::from_owner(Owner(string.clone())),
+            Flat::Long(string) => string.clone(),
+        }
+    }
+}
+
+impl Deref for Flat<'_> {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        self.as_slice()
+    }
 }
 
 impl<'a> Text<'a> {
@@ -41,102 +92,25 @@ impl<'a> Text<'a> {
     }
 
     /// The string, if it is in one piece. Every short one is.
-    pub(crate) fn flat(self) -> Option<&'a Bytes> {
+    pub(crate) fn flat(self) -> Option<&'a [u8]> {
         match self {
-            Text::Flat(string) => Some(string),
+            Text::Flat(string) => Some(string.as_slice()),
             Text::Rope(_) => None,
         }
     }
 
-    /// Shares a flat string, and copies a rope.
+    /// Copies a rope. See also [`Flat::to_bytes`].
     pub(crate) fn to_bytes(self) -> Bytes {
         match self {
-            Text::Flat(string) => string.clone(),
+            Text::Flat(string) => string.to_bytes(),
             Text::Rope(rope) => rope.to_bytes(),
         }
     }
 
     pub(in crate::kv) fn equals(self, other: &[u8]) -> bool {
         match self {
-            Text::Flat(string) => string == other,
+            Text::Flat(string) => *string == *other,
             Text::Rope(rope) => rope.equals(other),
-        }
-    }
-}
-
-impl Value {
-    pub(in crate::kv) fn kind(&self) -> ValueType {
-        self.collection().map_or(ValueType::String, Collection::kind)
-    }
-
-    #[inline]
-    pub(in crate::kv) fn string(&self) -> Option<Text<'_>> {
-        match self {
-            Value::String(string) => Some(Text::Flat(string)),
-            Value::Structured(Structured::Rope(rope)) => Some(Text::Rope(rope)),
-            Value::Structured(Structured::Collection(_)) => None,
-        }
-    }
-
-    /// See [`Text::flat`].
-    #[inline]
-    pub(in crate::kv) fn flat(&self) -> Option<&Bytes> {
-        match self {
-            Value::String(string) => Some(string),
-            Value::Structured(_) => None,
-        }
-    }
-
-    #[inline]
-    pub(in crate::kv) fn collection(&self) -> Option<&Collection> {
-        match self {
-            Value::String(_) | Value::Structured(Structured::Rope(_)) => None,
-            Value::Structured(Structured::Collection(collection)) => Some(collection),
-        }
-    }
-
-    /// The number of elements, which is 0 for a string.
-    pub(in crate::kv) fn elements(&self) -> usize {
-        self.collection().map_or(0, Collection::len)
-    }
-
-    /// Its size for `max_memory`.
-    #[inline]
-    pub(in crate::kv) fn bytes(&self) -> usize {
-        match self {
-            Value::String(string) => string.len(),
-            Value::Structured(Structured::Rope(rope)) => rope.len(),
-            Value::Structured(Structured::Collection(collection)) => collection.bytes(),
-        }
-    }
-
-    /// The digest of the key and this value, computed from every byte.
-    pub(in crate::kv) fn recompute_digest(&self, key: &[u8]) -> u64 {
-        match self {
-            Value::String(string) => string_digest(key, string),
-            Value::Structured(Structured::Rope(rope)) => rope_digest(key, &Rope::new(&rope.to_bytes())),
-            Value::Structured(Structured::Collection(collection)) => {
-                collection.rebuilt().map_or(0, |copy| copy.digest(key))
-            }
-        }
-    }
-
-    /// The memory that this value does not share with the key's newer value.
-    pub(in crate::kv) fn unshared_bytes(&self, newer: Option<&Value>) -> usize {
-        match (self, newer) {
-            (Value::String(old), Some(Value::String(new))) if old.as_ptr() == new.as_ptr() => 0,
-            (
-                Value::Structured(Structured::Collection(old)),
-                Some(Value::Structured(Structured::Collection(new))),
-            ) if Arc::ptr_eq(old, new) => 0,
-            (
-                Value::Structured(Structured::Collection(old)),
-                Some(Value::Structured(Structured::Collection(new))),
-            ) => old.unshared_bytes(new),
-            (Value::Structured(Structured::Rope(old)), Some(Value::Structured(Structured::Rope(new)))) => {
-                old.unshared_bytes(new)
-            }
-            _ => self.bytes(),
         }
     }
 }

@@ -2,12 +2,10 @@
 
 use std::sync::LazyLock;
 
-use triomphe::Arc;
-
 use crate::kv::Budget;
 use crate::kv::commands::prelude::*;
 use crate::kv::types::stream::Stream;
-use crate::kv::types::value::{Structured, Value};
+use crate::kv::types::value::Value;
 use crate::kv::types::{Collection, List, SortedSet, Table};
 
 /// Selects a variant of [`Collection`].
@@ -35,7 +33,7 @@ macro_rules! family {
             }
 
             fn wrap(data: $data) -> Collection {
-                Collection::$variant(data)
+                Collection::$variant(data.into())
             }
 
             fn get(collection: &Collection) -> Option<&$data> {
@@ -61,7 +59,7 @@ family!(Hashes, Hash, Table);
 family!(Lists, List, List);
 family!(Sets, Set, Table);
 family!(SortedSets, SortedSet, SortedSet);
-family!(Streams, Stream, Box<Stream>);
+family!(Streams, Stream, Stream);
 
 impl<'a> Db<'a> {
     pub(in crate::kv::commands) fn any_collection(self, key: &[u8]) -> Result<Option<&'a Collection>, Error> {
@@ -135,11 +133,7 @@ impl DbMut<'_> {
     fn replace<F: Family>(&mut self, key: &[u8], event: &'static str, collection: Collection) -> usize {
         let (len, exists) = (collection.len(), self.get_for_write(key).is_some());
         if len > 0 {
-            self.put_value(
-                key,
-                Value::Structured(Structured::Collection(Arc::new(collection))),
-                Lifetime::default(),
-            );
+            self.put_value(key, Value::Collection(collection), Lifetime::default());
             self.notify(F::EVENTS, event, key);
         } else if exists {
             self.remove(key);

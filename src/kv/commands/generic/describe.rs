@@ -5,9 +5,9 @@
 use crate::kv::ValueType;
 use crate::kv::commands::prelude::*;
 
-/// The approximate overhead of a key: its map node, its record and two allocation headers.
-const KEY_OVERHEAD_BYTES: usize = 112;
-const COLLECTION_OVERHEAD_BYTES: usize = 160;
+/// The approximate overhead of a key: its share of a map node, which holds its record.
+const KEY_OVERHEAD_BYTES: usize = 88;
+const COLLECTION_OVERHEAD_BYTES: usize = 32;
 
 /// Only a caller that passes the reply to [`Describe::finish`] lists it in its table.
 impl<A: From<Describe>> CommandSpec<A> {

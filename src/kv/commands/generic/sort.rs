@@ -174,7 +174,7 @@ fn look_up<'a>(
             .and_then(|hash| hash.get(field))
             .map(Cow::Borrowed),
         None => db.get(&key).and_then(Record::string).map(|string| match string {
-            Text::Flat(string) => Cow::Borrowed(string.as_ref()),
+            Text::Flat(string) => Cow::Borrowed(string.as_slice()),
             Text::Rope(rope) => Cow::Owned(rope.to_bytes().into()),
         }),
     };

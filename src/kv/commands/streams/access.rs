@@ -31,8 +31,7 @@ impl<'a> Db<'a> {
 impl DbMut<'_> {
     /// Edits a stream that the caller has found, without a notification. `edit` returns its number of changes.
     pub(super) fn edit_stream(&mut self, key: &[u8], edit: impl FnOnce(&mut Stream) -> usize) -> usize {
-        let edit =
-            |collection: &mut Collection| Streams::get_mut(collection).map_or(0, |stream| edit(stream));
+        let edit = |collection: &mut Collection| Streams::get_mut(collection).map_or(0, edit);
         self.edit_collection(key, edit).map_or(0, |(changes, _)| changes)
     }
 

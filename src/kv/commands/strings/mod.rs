@@ -157,7 +157,7 @@ impl ReadOp for Slice<'_> {
     fn execute_within(&self, db: Db<'_>, _: &User, _: u64, budget: &mut Budget) -> Reply {
         let part = string_of(db.get(self.key)).and_then(|string| match string {
             None => Ok(Bytes::new()),
-            Some(Text::Flat(string)) => Ok(slice(string.clone(), *self.start, *self.end)),
+            Some(Text::Flat(string)) => Ok(slice(string.to_bytes(), *self.start, *self.end)),
             Some(Text::Rope(rope)) => {
                 let range = slice_range(rope.len(), *self.start, *self.end);
                 budget.output(range.len()).map(|()| rope.copy(range))

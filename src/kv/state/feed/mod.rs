@@ -27,6 +27,7 @@ use crate::kv::keyspace::Record;
 use crate::kv::keyspace::SHARE_FROM_BYTES;
 use crate::kv::keyspace::changes::{Change, Changes};
 use crate::kv::keyspace::key::Key;
+use crate::kv::types::value::Flat;
 use crate::kv::{Code, Error, Store, Text};
 use pages::{Kind, Pages, Recorded};
 
@@ -234,8 +235,10 @@ impl History {
         fn written(record: &Record) -> Kind<'_> {
             match record.string() {
                 Some(Text::Rope(rope)) => Kind::SetRope(rope, rope.len()),
-                Some(Text::Flat(value)) if value.len() >= SHARE_FROM_BYTES => Kind::SetLarge(value),
-                Some(Text::Flat(value)) => Kind::Set(value),
+                Some(Text::Flat(Flat::Long(value))) if value.len() >= SHARE_FROM_BYTES => {
+                    Kind::SetLarge(value)
+                }
+                Some(Text::Flat(value)) => Kind::Set(value.as_slice()),
                 None => Kind::Collection,
             }
         }

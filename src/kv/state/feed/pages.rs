@@ -13,6 +13,9 @@ use crate::kv::DbIndex;
 /// The size at which a page is full. A single revision may exceed it.
 const PAGE_BYTES: usize = 64 << 10;
 
+/// A page is also full with this number of events. It is a power of two, so that the slots fill their allocation.
+const PAGE_EVENTS: usize = 1024;
+
 /// What a value has beyond this length counts against [`OVERSIZE_MAX_BYTES`] instead of the history's own bound.
 /// Otherwise one large value would push out all events before it, even those that no reader has had time to read.
 const ORDINARY_VALUE_BYTES: usize = 1 << 20;
@@ -226,7 +229,8 @@ impl Pages {
 
     /// Appends an event. A new page starts only when the last one is full and the revision changes.
     pub(super) fn push(&mut self, event: Recorded<'_>) {
-        let takes = |page: &Arc<Page>| page.bytes < PAGE_BYTES || page.last_revision() == event.revision;
+        let is_full = |page: &Page| page.bytes >= PAGE_BYTES || page.slots.len() >= PAGE_EVENTS;
+        let takes = |page: &Arc<Page>| !is_full(page) || page.last_revision() == event.revision;
         if !self.pages.back().is_some_and(takes) {
             let mut page = std::mem::take(&mut self.spare);
             page.first = self.end;

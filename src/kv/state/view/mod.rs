@@ -140,10 +140,8 @@ impl View {
         keys_max: usize,
         mut visit: impl FnMut(&[u8], &Bytes) -> bool,
     ) -> Option<Scan> {
-        let empty = Bytes::new();
-        self.visit_typed(scan, keys_max, |key, _, string| match string {
-            Some(Text::Rope(rope)) => visit(key, &rope.to_bytes()),
-            string => visit(key, string.and_then(Text::flat).unwrap_or(&empty)),
+        self.visit_typed(scan, keys_max, |key, _, string| {
+            visit(key, &string.map(Text::to_bytes).unwrap_or_default())
         })
     }
 

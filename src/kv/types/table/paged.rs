@@ -1,8 +1,7 @@
-//! A map from names to values: the fields of a hash, or the members of a set or sorted set.
+//! A table of any size, held in a [`Sequence`].
 //!
 //! ```text
 //! item    hash of the name u32 │ entry
-//! entry   length of the name: u8, or 255 and u32 │ name │ value
 //! ```
 //!
 //! A small table keeps insertion order, as in Redis. A larger one is sorted by its items, and so by hash, which makes a
@@ -10,30 +9,21 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::summary::Summary;
-use crate::base::sequence::{Builder, Sequence};
+use super::{Entry, HASH_BYTES, LONG_NAME, Table, decode_entry};
+use crate::base::sequence::{Builder, Iter, Sequence};
+use crate::kv::types::summary::Summary;
 
-const SMALL_MAX: usize = 128;
-pub(super) const HASH_BYTES: usize = 4;
-const LONG_NAME: u8 = u8::MAX;
-
-/// A name and its value.
-pub(in crate::kv) type Entry<'a> = (&'a [u8], &'a [u8]);
+pub(super) const SMALL_MAX: usize = 128;
 
 #[derive(Clone, Debug, Default)]
-pub(in crate::kv) struct Table {
+pub(super) struct Paged {
     items: Sequence,
     summary: Summary,
 }
 
-impl Table {
-    /// The table that results from inserting these entries in order. Their names must differ.
-    pub(in crate::kv) fn from_distinct<'a, V: AsRef<[u8]>>(
-        entries: impl Iterator<Item = (&'a [u8], V)>,
-    ) -> Table {
-        let mut entries: Vec<_> = entries
-            .map(|(name, value)| (Table::hash(name), name, value))
-            .collect();
+impl Paged {
+    /// See [`Table::from_distinct`]. Each entry starts with the hash of its name.
+    pub(super) fn from_distinct<V: AsRef<[u8]>>(mut entries: Vec<(u32, &[u8], V)>) -> Paged {
         if entries.len() > SMALL_MAX {
             entries.sort_unstable_by_key(|&(hash, name, _)| (hash, name.len(), name));
         }
@@ -45,38 +35,20 @@ impl Table {
             items.push(&item);
         }
         let items = items.finish();
-        Table { items, summary }
+        Paged { items, summary }
     }
 
-    /// A large table is sorted by this, then by the length of the name, and then by the name.
-    pub(in crate::kv) fn hash(name: &[u8]) -> u32 {
-        xxh3_64(name) as u32
-    }
-
-    pub(in crate::kv) fn len(&self) -> usize {
+    fn len(&self) -> usize {
         self.items.len()
     }
 
-    pub(in crate::kv) fn get(&self, name: &[u8]) -> Option<&[u8]> {
+    pub(super) fn get(&self, name: &[u8]) -> Option<&[u8]> {
         let prefix = prefix(name, 0);
         self.find(&prefix).1?.get(prefix.len()..)
     }
 
-    /// Whether a scan returns it whole.
-    pub(in crate::kv) fn is_small(&self) -> bool {
-        self.len() <= SMALL_MAX
-    }
-
-    pub(in crate::kv) fn nth(&self, index: usize) -> Entry<'_> {
-        self.items.get(index).map(entry).unwrap_or_default()
-    }
-
-    pub(in crate::kv) fn iter(&self) -> impl ExactSizeIterator<Item = Entry<'_>> {
-        self.items.iter().map(entry)
-    }
-
-    /// Returns the next cursor, which is 0 at the end, and about `count` entries. A small table is returned whole.
-    pub(in crate::kv) fn scan(&self, cursor: u64, count: usize) -> (u64, impl Iterator<Item = Entry<'_>>) {
+    /// See [`Table::scan`].
+    pub(super) fn scan(&self, cursor: u64, count: usize) -> (u64, Iter<'_>) {
         let rank =
             |cursor| u32::try_from(cursor).map_or(self.len(), |hash| self.items.rank(&hash.to_be_bytes()));
         let hash = |index| {
@@ -91,11 +63,11 @@ impl Table {
             let last = hash(range.start.saturating_add(count.saturating_sub(1)));
             range.end = last.map_or(range.end, |last| rank(last + 1));
         }
-        (hash(range.end).unwrap_or(0), self.items.range(range).map(entry))
+        (hash(range.end).unwrap_or(0), self.items.range(range))
     }
 
     /// Returns whether the name is new.
-    pub(in crate::kv) fn insert(&mut self, name: &[u8], value: &[u8]) -> bool {
+    pub(super) fn insert(&mut self, name: &[u8], value: &[u8]) -> bool {
         let mut item = prefix(name, value.len());
         let (index, old) = self.find(&item);
         let old = old.map(summarize);
@@ -114,7 +86,7 @@ impl Table {
     }
 
     /// Returns whether the name was present.
-    pub(in crate::kv) fn remove(&mut self, name: &[u8]) -> bool {
+    pub(super) fn remove(&mut self, name: &[u8]) -> bool {
         let (index, Some(old)) = self.find(&prefix(name, 0)) else {
             return false;
         };
@@ -137,8 +109,12 @@ impl Table {
         self.items = kept.finish();
     }
 
-    pub(super) fn parts(&self) -> (&Sequence, Summary) {
-        (&self.items, self.summary)
+    pub(super) fn items(&self) -> &Sequence {
+        &self.items
+    }
+
+    pub(super) fn summary(&self) -> Summary {
+        self.summary
     }
 
     /// Returns the index at which the item with this prefix is or belongs, and the item.
@@ -169,17 +145,7 @@ fn prefix(name: &[u8], value_bytes: usize) -> Vec<u8> {
     item
 }
 
-pub(super) fn decode_entry(encoded: &[u8]) -> Option<Entry<'_>> {
-    match encoded.split_first()? {
-        (&LONG_NAME, rest) => {
-            let (length, rest) = rest.split_first_chunk()?;
-            rest.split_at_checked(u32::from_be_bytes(*length) as usize)
-        }
-        (&length, rest) => rest.split_at_checked(length.into()),
-    }
-}
-
-fn entry(item: &[u8]) -> Entry<'_> {
+pub(super) fn entry(item: &[u8]) -> Entry<'_> {
     item.get(HASH_BYTES..).and_then(decode_entry).unwrap_or_default()
 }
 

@@ -1,0 +1,194 @@
+//! Finds the value with the earliest deadline, without an index that would repeat the keys.
+//!
+//! Each reference to a node holds the earliest deadline below it. A tree whose values have deadlines must be changed
+//! only through the methods here, except that a value may be modified in place and then rescheduled.
+
+use std::num::NonZeroU64;
+
+use triomphe::Arc;
+
+use super::{Entries, Headed, Node, Tree};
+
+/// A point in time, or never, which is later than all of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Deadline(u64);
+
+impl Deadline {
+    pub(crate) const NEVER: Deadline = Deadline(u64::MAX);
+
+    #[inline]
+    pub(crate) fn new(time: Option<NonZeroU64>) -> Deadline {
+        Deadline(time.map_or(0, NonZeroU64::get).wrapping_sub(1))
+    }
+
+    pub(crate) fn time(self) -> Option<NonZeroU64> {
+        NonZeroU64::new(self.0.wrapping_add(1))
+    }
+}
+
+/// Returns the deadline of a value.
+pub(crate) type DeadlineOf<V> = fn(&V) -> Deadline;
+
+impl<K: Headed, V: Clone> Tree<K, V> {
+    pub(crate) fn earliest_deadline(&self) -> Deadline {
+        self.root.earliest()
+    }
+
+    /// Returns the first entry by (deadline, key), unless no value has a deadline.
+    pub(crate) fn first_due(&self, deadline: DeadlineOf<V>) -> Option<(&K, &V)> {
+        let (mut node, earliest) = (&self.root, self.root.earliest());
+        earliest.time()?;
+        loop {
+            match node {
+                Node::Branch(branch, _) => {
+                    node = branch.items.iter().find(|child| child.earliest() == earliest)?
+                }
+                Node::Leaf(leaf, _) => {
+                    return leaf.iter_from(0).find(|(_, value)| deadline(value) == earliest);
+                }
+            }
+        }
+    }
+
+    /// Inserts a key that must be absent.
+    pub(crate) fn insert_scheduled(&mut self, key: K, value: V, deadline: DeadlineOf<V>) {
+        self.len += 1;
+        let (due, earliest) = (deadline(&value), self.root.earliest());
+        if let Some((bound, right)) = self.root.insert(key, value, due, true, deadline) {
+            let left = std::mem::take(&mut self.root);
+            let keys = [bound.clone(), bound].into_iter().collect();
+            let items = [left, right].into_iter().collect();
+            self.root = Node::Branch(Arc::new(Entries::new(keys, items)), earliest.min(due));
+        }
+    }
+
+    /// Removes a key, and returns its value.
+    pub(crate) fn remove_scheduled(&mut self, key: &K, deadline: DeadlineOf<V>) -> Option<V> {
+        // Also avoids copying shared nodes if the key is absent.
+        let due = deadline(self.get(key)?);
+        let value = self.root.remove(key, due, deadline)?;
+        self.len -= 1;
+        while let Node::Branch(branch, _) = &self.root
+            && branch.items.len() < 2
+        {
+            self.root = branch.items.first().cloned().unwrap_or_default();
+        }
+        Some(value)
+    }
+
+    /// Must follow a modification that changed the deadline of this key's value from `old` to `new`.
+    pub(crate) fn reschedule(&mut self, key: &K, old: Deadline, new: Deadline, deadline: DeadlineOf<V>) {
+        self.root.reschedule(key, old, new, deadline);
+    }
+}
+
+impl<K: Headed, V: Clone> Node<K, V> {
+    pub(super) fn earliest(&self) -> Deadline {
+        let (Node::Leaf(_, earliest) | Node::Branch(_, earliest)) = self;
+        *earliest
+    }
+
+    pub(super) fn set_earliest(&mut self, new: Deadline) {
+        let (Node::Leaf(_, earliest) | Node::Branch(_, earliest)) = self;
+        *earliest = new;
+    }
+
+    /// Reads the deadlines of all items.
+    pub(super) fn find_earliest(&self, deadline: DeadlineOf<V>) -> Deadline {
+        let earliest = match self {
+            Node::Leaf(leaf, _) => leaf.items.iter().map(deadline).min(),
+            Node::Branch(branch, _) => branch.items.iter().map(Node::earliest).min(),
+        };
+        earliest.unwrap_or(Deadline::NEVER)
+    }
+
+    /// Accounts for a deadline below this node that has changed from `old` to `new`. The children must be up to date.
+    pub(super) fn update_earliest(&mut self, old: Deadline, new: Deadline, deadline: DeadlineOf<V>) {
+        if new <= self.earliest() {
+            self.set_earliest(new);
+        } else if old == self.earliest() {
+            self.set_earliest(self.find_earliest(deadline));
+        }
+    }
+
+    /// Accounts for items that have moved between this node and its sibling.
+    pub(super) fn update_siblings(&mut self, sibling: &mut Node<K, V>, deadline: DeadlineOf<V>) {
+        if self.earliest().min(sibling.earliest()) != Deadline::NEVER {
+            self.set_earliest(self.find_earliest(deadline));
+            sibling.set_earliest(sibling.find_earliest(deadline));
+        }
+    }
+
+    fn reschedule(&mut self, key: &K, old: Deadline, new: Deadline, deadline: DeadlineOf<V>) {
+        if let Node::Branch(branch, _) = self {
+            let at = branch.child(key);
+            if let Some(child) = Arc::make_mut(branch).items.get_mut(at) {
+                child.reschedule(key, old, new, deadline);
+            }
+        }
+        self.update_earliest(old, new, deadline);
+    }
+}
+
+#[cfg(test)]
+impl<K: Headed, V: Clone> Tree<K, V> {
+    /// Checks the earliest deadline of every node.
+    pub(crate) fn check_deadlines(&self, deadline: DeadlineOf<V>) {
+        let mut pending = vec![&self.root];
+        while let Some(node) = pending.pop() {
+            assert_eq!(node.earliest(), node.find_earliest(deadline));
+            if let Node::Branch(branch, _) = node {
+                pending.extend(&branch.items);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::base::rng::Rng;
+
+    const OWN: DeadlineOf<Deadline> = |deadline| *deadline;
+
+    #[test]
+    fn entries_come_due_by_deadline_and_then_by_key() {
+        for (seed, times) in [2, 5, 300, u64::MAX].into_iter().enumerate() {
+            let mut rng = Rng::new(seed as u64);
+            let (mut tree, mut model) = (Tree::<u64, Deadline>::default(), BTreeMap::new());
+            let mut copy = tree.clone();
+            for step in 0..6000 {
+                let (key, new) = (rng.below(2500), Deadline::new(NonZeroU64::new(rng.below(times))));
+                if rng.one_in(5) {
+                    assert_eq!(tree.remove_scheduled(&key, OWN), model.remove(&key));
+                } else if let Some(old) = model.insert(key, new) {
+                    *tree.get_mut(&key).unwrap() = new;
+                    tree.reschedule(&key, old, new, OWN);
+                } else {
+                    tree.insert_scheduled(key, new, OWN);
+                }
+                if step % 100 == 0 {
+                    tree.check_deadlines(OWN);
+                    std::mem::replace(&mut copy, tree.clone()).check_deadlines(OWN);
+                }
+            }
+            tree.check();
+            let mut due: Vec<_> = model.into_iter().map(|(key, deadline)| (deadline, key)).collect();
+            due.sort_unstable();
+            for (deadline, key) in due.into_iter().filter(|(deadline, _)| deadline.time().is_some()) {
+                assert_eq!(tree.earliest_deadline(), deadline);
+                assert_eq!(tree.first_due(OWN), Some((&key, &deadline)));
+                tree.remove_scheduled(&key, OWN);
+            }
+            assert_eq!(tree.first_due(OWN), None);
+        }
+    }
+
+    #[test]
+    fn the_last_time_is_earlier_than_never() {
+        let last = Deadline::new(Some(NonZeroU64::MAX));
+        assert!(last < Deadline::new(None) && last.time() == Some(NonZeroU64::MAX));
+    }
+}
