@@ -166,11 +166,8 @@ fn the_families_are_complete_and_name_the_same_keys() {
     for category in ["hash", "sortedset", "list", "set", "pubsub"] {
         let [theirs, ours] = pair.both(&["ACL", "CAT", category]).map(|reply| strings(&reply));
         // Redis also lists subcommands, such as `pubsub|numpat`.
-        for name in theirs
-            .iter()
-            .filter(|name| !name.contains(&b'|') && !is_field_expiry(name))
-        {
-            let has_own_tests = category == "pubsub" || name.starts_with(b"b");
+        for name in theirs.iter().filter(|name| !name.contains(&b'|')) {
+            let has_own_tests = category == "pubsub" || name.starts_with(b"b") || is_field_expiry(name);
             assert!(
                 ours.contains(name) && (has_own_tests || covered.contains(name)),
                 "{}",

@@ -20,6 +20,7 @@ mod conditions;
 mod family;
 mod generate;
 mod geo;
+mod hash_expiry;
 mod hyperloglogs;
 mod keys;
 mod lcs;

@@ -27,26 +27,6 @@ const FAMILIES: &[Family] = &[
         names: &["BYE", "EXIT"],
     },
     Family {
-        instead: "expiry of hash fields is not supported: EXPIRE applies to the whole key",
-        names: &[
-            "HEXPIRE",
-            "HEXPIREAT",
-            "HEXPIRETIME",
-            "HGETEX",
-            "HPERSIST",
-            "HPEXPIRE",
-            "HPEXPIREAT",
-            "HPEXPIRETIME",
-            "HPTTL",
-            "HSETEX",
-            "HTTL",
-        ],
-    },
-    Family {
-        instead: "this command of Redis 8 is not supported: use HMGET and HDEL in MULTI",
-        names: &["HGETDEL"],
-    },
-    Family {
         instead: "functions are not supported: use EVAL",
         names: &["FCALL", "FCALL_RO"],
     },

@@ -135,6 +135,9 @@ impl CollectionWrite for HashSet {
             // The old value is hashed to remove it from the digest.
             budget.spend(hash.get(field).map_or(0, <[u8]>::len))?;
         }
+        if hash.due_len(db.read().time_ms()) > 0 {
+            db.expire_fields(&self.key, self.pairs.iter().map(|(field, _)| field));
+        }
         let mut added = 0;
         db.edit::<Hashes>(&self.key, "hset", |hash| {
             added = self
@@ -148,16 +151,35 @@ impl CollectionWrite for HashSet {
     }
 }
 
+/// Returns the value of a field that a command may write, and whether the field is due and so has none.
+fn old_value<'a>(
+    db: &'a DbMut<'_>,
+    key: &[u8],
+    field: &[u8],
+    budget: &mut Budget,
+) -> Result<(Option<&'a [u8]>, bool), Error> {
+    let hash = db.collection::<Hashes>(key)?;
+    match hash.get(field) {
+        Some(value) if hash.is_due(field, db.read().time_ms()) => budget.lookup(value).map(|()| (None, true)),
+        value => Ok((value, false)),
+    }
+}
+
+/// Writes a field, which keeps its expiry unless that is due.
 fn put(
     db: &mut DbMut<'_>,
     key: &[u8],
     event: &'static str,
     (field, value): Entry<'_>,
+    is_due: bool,
     budget: &mut Budget,
 ) -> Result<(), Error> {
     budget.insert(field, value)?;
+    if is_due {
+        db.expire_fields(key, [field].into_iter());
+    }
     db.edit::<Hashes>(key, event, |hash| {
-        hash.insert(field, value);
+        hash.insert_keeping_expiry(field, value);
         1
     });
     Ok(())
@@ -169,9 +191,10 @@ impl CollectionWrite for HashSetIfAbsent {
     }
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
-        let is_absent = db.collection::<Hashes>(&self.key)?.get(&self.field).is_none();
+        let (old, is_due) = old_value(db, &self.key, &self.field, budget)?;
+        let is_absent = old.is_none();
         if is_absent {
-            put(db, &self.key, "hset", (&self.field, &self.value), budget)?;
+            put(db, &self.key, "hset", (&self.field, &self.value), is_due, budget)?;
         }
         Ok(integer(is_absent))
     }
@@ -194,7 +217,7 @@ impl CollectionWrite for HashIncrement {
     }
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
-        let old = db.collection::<Hashes>(&self.key)?.get(&self.field);
+        let (old, is_due) = old_value(db, &self.key, &self.field, budget)?;
         let old = old
             .map_or(Some(0), parse_integer)
             .ok_or_else(|| err("hash value is not an integer"))?;
@@ -206,6 +229,7 @@ impl CollectionWrite for HashIncrement {
             &self.key,
             "hincrby",
             (&self.field, sum.to_string().as_bytes()),
+            is_due,
             budget,
         )?;
         Ok(Reply::Integer(sum))
@@ -222,7 +246,7 @@ impl CollectionWrite for HashIncrementFloat {
             DecimalError::Infinite => err("value is NaN or Infinity"),
             problem => err(problem.text()),
         })?;
-        let old = db.collection::<Hashes>(&self.key)?.get(&self.field);
+        let (old, is_due) = old_value(db, &self.key, &self.field, budget)?;
         budget.visit(old.unwrap_or_default())?;
         let sum = match old
             .map_or(Ok(Decimal::ZERO), parse_float)
@@ -232,7 +256,7 @@ impl CollectionWrite for HashIncrementFloat {
             Err(DecimalError::Malformed) => return Err(err("hash value is not a float")),
             Err(problem) => return Err(err(problem.text())),
         };
-        put(db, &self.key, "hincrbyfloat", (&self.field, &sum), budget)?;
+        put(db, &self.key, "hincrbyfloat", (&self.field, &sum), is_due, budget)?;
         Ok(Reply::Value(sum))
     }
 }
@@ -240,21 +264,26 @@ impl CollectionWrite for HashIncrementFloat {
 impl CollectionRead for HashExists {
     fn run(&self, db: Db<'_>, _: &mut Budget) -> Result<Reply, Error> {
         Ok(integer(
-            db.collection::<Hashes>(&self.key)?.get(&self.field).is_some(),
+            db.collection::<Hashes>(&self.key)?
+                .get_at(&self.field, db.time_ms())
+                .is_some(),
         ))
     }
 }
 
 impl CollectionRead for HashValueLength {
     fn run(&self, db: Db<'_>, _: &mut Budget) -> Result<Reply, Error> {
-        let value = db.collection::<Hashes>(&self.key)?.get(&self.field);
+        let value = db
+            .collection::<Hashes>(&self.key)?
+            .get_at(&self.field, db.time_ms());
         Ok(integer(value.map_or(0, <[u8]>::len)))
     }
 }
 
 impl CollectionRead for HashEntries {
     fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
-        let entries = db.collection::<Hashes>(&self.key)?.iter();
+        let hash = tables::without_due(db.collection::<Hashes>(&self.key)?, db.time_ms(), budget)?;
+        let entries = hash.iter();
         let entries = entries.map(|(field, value)| Ok((budget.value(field)?, budget.value(value)?)));
         entries.collect::<Result<Vec<_>, _>>().map(Reply::map)
     }
@@ -262,14 +291,16 @@ impl CollectionRead for HashEntries {
 
 impl CollectionRead for HashFields {
     fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
-        let entries = db.collection::<Hashes>(&self.key)?.iter();
+        let hash = tables::without_due(db.collection::<Hashes>(&self.key)?, db.time_ms(), budget)?;
+        let entries = hash.iter();
         budget.values(entries.map(|(field, _)| field)).map(Reply::List)
     }
 }
 
 impl CollectionRead for HashValues {
     fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
-        let entries = db.collection::<Hashes>(&self.key)?.iter();
+        let hash = tables::without_due(db.collection::<Hashes>(&self.key)?, db.time_ms(), budget)?;
+        let entries = hash.iter();
         budget.values(entries.map(|(_, value)| value)).map(Reply::List)
     }
 }

@@ -16,6 +16,7 @@ mod blocking;
 mod collections;
 pub(super) mod database;
 pub(super) mod generic;
+mod hash_expiry;
 mod hashes;
 mod hyperloglogs;
 pub(super) mod leases;
@@ -61,6 +62,7 @@ macro_rules! decoders {
 
 decoders! {
     hashes,
+    hash_expiry,
     generic::listings,
     lists::elements,
     lists,
@@ -121,6 +123,7 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
         ("generic", CommandSpec::KEY_LISTINGS),
         ("generic", CommandSpec::DATABASE),
         ("hash", CommandSpec::HASHES),
+        ("hash", CommandSpec::HASH_EXPIRY),
         ("sorted-set", CommandSpec::SORTED_SETS),
         ("sorted-set", CommandSpec::SORTED_RANGES),
         ("sorted-set", CommandSpec::SORTED_ALGEBRA),

@@ -57,6 +57,7 @@ impl KeyspaceMut<'_> {
         let key = Key::new(name);
         let record = self.keys.map.get_mut(&key)?;
         let (old_weight, old_bytes) = (record.weight(name), record.bytes());
+        let old_deadline = record.deadline();
         let Stored::Collection(collection) = record.value_mut() else {
             return None;
         };
@@ -72,6 +73,8 @@ impl KeyspaceMut<'_> {
             .wrapping_add(record.weight(name));
         self.keys.bytes = self.keys.bytes - old_bytes as u64 + record.bytes() as u64;
         let is_empty = record.elements() == 0;
+        let deadline = record.deadline();
+        self.keys.reschedule(&key, old_deadline, deadline);
         if is_empty {
             self.remove(name);
         } else {

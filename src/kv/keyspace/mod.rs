@@ -7,6 +7,7 @@
 
 pub(super) mod changes;
 mod collections;
+mod fields;
 pub(super) mod journal;
 pub(super) mod key;
 pub(super) mod notify;
@@ -269,15 +270,19 @@ impl KeyspaceMut<'_> {
         Some(record)
     }
 
-    /// Removes an expired key.
-    pub(super) fn expire(&mut self, key: &[u8]) {
-        let key = Key::new(key);
-        if self.take(&key).is_some() {
+    /// Removes an expired key, or one whose lease has ended.
+    pub(super) fn expire(&mut self, name: &[u8], time_ms: u64) {
+        let key = Key::new(name);
+        let Some(record) = self.take(&key) else { return };
+        self.journal.changes.expire(key);
+        let outbox = &mut self.journal.outbox;
+        if record.hash().is_some() && !record.is_key_due(time_ms) {
+            // As in Redis, the key is deleted because it has lost its last field.
+            outbox.notify(self.db, EventClass::Hash, "hexpired", name);
+            outbox.notify(self.db, EventClass::Generic, "del", name);
+        } else {
             self.journal.expired += 1;
-            self.journal
-                .outbox
-                .notify(self.db, EventClass::Expired, "expired", key.as_slice());
-            self.journal.changes.expire(key);
+            outbox.notify(self.db, EventClass::Expired, "expired", name);
         }
     }
 
@@ -300,16 +305,21 @@ impl KeyspaceMut<'_> {
         Some(old)
     }
 
-    /// Removes the first key by (expiry, key) whose expiry is at or before this time.
-    pub(super) fn remove_first_due(&mut self, time_ms: u64) -> bool {
-        match self.keys.map.first_due(Record::deadline) {
-            Some((key, record)) if record.is_expired(time_ms) => {
-                let key = key.clone();
-                self.expire(key.as_slice());
-                true
-            }
-            _ => false,
+    /// Finds the first key by (deadline, key) that is due at this time, and removes it or the first of its fields.
+    /// Returns the cost in keys, which is 0 if nothing is due. One field can take it beyond `limit`.
+    pub(super) fn remove_first_due(&mut self, limit: usize, revision: u64, time_ms: u64) -> usize {
+        if self.keys.next_expiry().is_none_or(|at| at > time_ms) {
+            return 0;
         }
+        let Some((key, record)) = self.keys.map.first_due(Record::deadline) else {
+            return 0;
+        };
+        let key = key.clone();
+        if !record.is_expired(time_ms) {
+            return self.expire_first_fields(key.as_slice(), limit, revision, time_ms);
+        }
+        self.expire(key.as_slice(), time_ms);
+        1
     }
 }
 

@@ -9,8 +9,8 @@ use super::hash_words;
 use super::stored::Stored;
 use crate::base::tree::Deadline;
 use crate::kv::reply::wrong_type;
-use crate::kv::types::Collection;
 use crate::kv::types::value::{Flat, Text, Value};
+use crate::kv::types::{Collection, Table};
 use crate::kv::{Error, Reply, ValueType};
 
 /// A key's value and metadata. Only `keyspace` knows its layout.
@@ -138,10 +138,22 @@ impl Record {
         self.expiry = lifetime.expiry;
     }
 
-    /// When the key is due for removal.
+    #[inline]
+    pub(super) fn hash(&self) -> Option<&Table> {
+        match self.value() {
+            Stored::Collection(Collection::Hash(hash)) => Some(hash),
+            _ => None,
+        }
+    }
+
+    /// When the key or the first of its fields is due for removal.
     #[inline]
     pub(super) fn deadline(&self) -> Deadline {
-        Deadline::new(self.expiry)
+        let field = self
+            .hash()
+            .and_then(Table::first_expiry)
+            .and_then(NonZeroU64::new);
+        Deadline::new(self.expiry).min(Deadline::new(field))
     }
 
     /// [`Record::weight`], computed from every byte.
@@ -159,8 +171,15 @@ impl Record {
         }
     }
 
-    /// Whether the expiry has passed. An overdue lease does not count, since it may still be renewed.
+    /// Whether the expiry has passed, or that of every field. An overdue lease does not count, since it may still be
+    /// renewed.
+    #[inline]
     pub(in crate::kv) fn is_expired(&self, time_ms: u64) -> bool {
+        self.is_key_due(time_ms) || self.hash().is_some_and(|hash| hash.is_all_due(time_ms))
+    }
+
+    #[inline]
+    pub(super) fn is_key_due(&self, time_ms: u64) -> bool {
         self.expiry.is_some_and(|at| at.get() <= time_ms)
     }
 

@@ -24,6 +24,8 @@
 //!
 //! **Collections.** If there is any, all records are of kind 8, which is kind 3 with a type byte before the value. In
 //! place of its value, a collection has the number of its elements. Each element then follows as an item of its own.
+//! From level 3, the fields of a hash are followed by one more element for each that expires, which repeats its name.
+//! The value of that element is the expiry as a big-endian `u64`.
 //! `types::stream::encoding` describes the elements of a stream. A chunk of kind 30 precedes the records if
 //! `stream-node-max-entries` differs from its default: `number`.
 //!

@@ -280,7 +280,14 @@ impl DbMut<'_> {
 
     /// Removes a key, if it exists, and reports `expired`.
     pub(in crate::kv) fn expire(&mut self, key: &[u8]) {
-        self.keys().expire(key);
+        let time_ms = self.store.time_ms;
+        self.keys().expire(key, time_ms);
+    }
+
+    /// See [`KeyspaceMut::expire_fields`].
+    pub(in crate::kv) fn expire_fields(&mut self, key: &[u8], names: impl Iterator<Item = impl AsRef<[u8]>>) {
+        let (revision, time_ms) = (self.store.applied, self.store.time_ms);
+        self.keys().expire_fields(key, names, revision, time_ms);
     }
 
     /// Removes all keys.

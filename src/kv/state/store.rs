@@ -118,7 +118,7 @@ impl Store {
         self.applied
     }
 
-    /// The earliest deadline of any key, lease, session or token, in log time. It may have passed.
+    /// The earliest deadline of any key, field, lease, session or token, in log time. It may have passed.
     pub fn next_expiry(&self) -> Option<u64> {
         let ends = [
             self.databases.next_expiry().map(|(at, _)| at),
@@ -130,14 +130,19 @@ impl Store {
     }
 
     /// Removes up to `limit` expired keys, and returns their number. It takes the database with the earliest expiry
-    /// first, and within it goes by (expiry, key).
+    /// first, and within it goes by (expiry, key). A field of a hash counts as several keys.
     pub(in crate::kv) fn expire_due_keys(&mut self, limit: usize) -> usize {
-        let (time_ms, mut count) = (self.time_ms, 0);
+        let (revision, time_ms, mut count) = (self.applied, self.time_ms, 0);
         while count < limit
             && let Some((_, db)) = self.databases.next_expiry().filter(|(at, _)| *at <= time_ms)
         {
-            while count < limit && self.db_mut(db).keys().remove_first_due(time_ms) {
-                count += 1;
+            while count < limit
+                && let cost @ 1.. = self
+                    .db_mut(db)
+                    .keys()
+                    .remove_first_due(limit - count, revision, time_ms)
+            {
+                count += cost;
             }
         }
         count

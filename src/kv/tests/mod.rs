@@ -3,6 +3,7 @@
 mod collections;
 mod databases;
 mod edits;
+mod hash_expiry;
 pub(super) mod reference_model;
 mod ropes;
 pub(super) mod scripts;

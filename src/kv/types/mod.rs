@@ -150,7 +150,11 @@ impl Collection {
 
     /// The number of elements that a snapshot stores.
     pub(super) fn encoded_len(&self) -> usize {
-        self.stream().map_or(self.len(), Stream::parts_len)
+        match self {
+            Collection::Hash(hash) => hash.len() + hash.expiring_len(),
+            Collection::Stream(stream) => stream.parts_len(),
+            _ => self.len(),
+        }
     }
 
     /// The elements as a snapshot stores them. Those of a stream are [`Stream::parts`] instead.
@@ -179,7 +183,7 @@ impl Collection {
             }
             (Collection::Stream(stream), _) => stream.push_part(element),
             (_, None) => false,
-            (Collection::Hash(table), Some((name, value))) => table.insert(name, value),
+            (Collection::Hash(table), Some((name, value))) => table.push_field_or_expiry(name, value),
             (Collection::Set(table), Some((name, value))) => value.is_empty() && table.insert(name, value),
             (Collection::SortedSet(set), Some((name, value))) => {
                 Score::from_bytes(value).is_some_and(|score| set.insert(name, score))
@@ -195,7 +199,8 @@ impl Collection {
         let mut copy = Collection::empty(self.kind())?;
         let is_valid = self.encoded().all(|element| copy.push_encoded(element));
         let has_same_indexes = match (self, &copy) {
-            (Collection::Hash(table) | Collection::Set(table), _) => table.has_valid_hashes(),
+            (Collection::Hash(old), Collection::Hash(new)) => old.has_valid_hashes() && old.expires_like(new),
+            (Collection::Set(table), _) => table.has_valid_hashes(),
             (Collection::SortedSet(old), Collection::SortedSet(new)) => {
                 old.table().has_valid_hashes() && old.order().iter().eq(new.order().iter())
             }

@@ -35,6 +35,9 @@ pub(in crate::kv::commands) trait CollectionWrite: Operation {
     /// disk is full, so that consumers can drain a queue.
     const DELIVERS: bool = false;
 
+    /// Whether it adds no data, and deletes none unless it is given a time in the past.
+    const ONLY_CHANGES_EXPIRY: bool = false;
+
     /// The source and the destination, if all that it does is move data between them.
     fn moves(&self) -> Option<(&Bytes, &Bytes)> {
         None
@@ -44,7 +47,7 @@ pub(in crate::kv::commands) trait CollectionWrite: Operation {
     fn growth(&self, _: Db<'_>) -> Cost {
         const {
             assert!(
-                Self::ONLY_REMOVES,
+                Self::ONLY_REMOVES || Self::ONLY_CHANGES_EXPIRY,
                 "an operation that adds data must implement `growth`"
             )
         };
@@ -154,11 +157,12 @@ impl<T: CollectionWrite> WriteOp for T {
     }
 
     fn adds_no_data(&self) -> bool {
-        T::ONLY_REMOVES || T::DELIVERS || self.moves().is_some()
+        T::ONLY_REMOVES || T::DELIVERS || T::ONLY_CHANGES_EXPIRY || self.moves().is_some()
     }
 
     fn finds_keys(&self, db: Db<'_>) -> bool {
         match self.moves() {
+            _ if T::ONLY_CHANGES_EXPIRY => false,
             Some((from, to)) => from != to && db.get(from).is_some(),
             None => !T::DELIVERS && self.scope().keys().any(|key| db.get(key).is_some()),
         }

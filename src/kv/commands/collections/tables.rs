@@ -1,5 +1,6 @@
 //! The reads that hashes, sets and sorted sets share: size, lookup by name, scans and random picks.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use super::arguments::INVALID_COUNT;
@@ -62,7 +63,8 @@ pub(in crate::kv::commands) fn length<A: Parsed>(args: &Args<'_>, kind: Kind) ->
 
 impl CollectionRead for TableLength {
     fn run(&self, db: Db<'_>, _: &mut Budget) -> Result<Reply, Error> {
-        Ok(integer(self.kind.table(db, &self.key)?.len()))
+        let table = self.kind.table(db, &self.key)?;
+        Ok(integer(table.len() - table.due_len(db.time_ms())))
     }
 }
 
@@ -73,8 +75,10 @@ pub(in crate::kv::commands) fn get<A: Parsed>(args: &Args<'_>, kind: Kind) -> Re
 
 impl CollectionRead for TableGet {
     fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
-        self.kind
-            .reply(self.kind.table(db, &self.key)?.get(&self.name), budget)
+        self.kind.reply(
+            self.kind.table(db, &self.key)?.get_at(&self.name, db.time_ms()),
+            budget,
+        )
     }
 }
 
@@ -90,7 +94,7 @@ impl CollectionRead for TableMultiGet {
         let replies = self
             .names
             .iter()
-            .map(|name| self.kind.reply(table.get(name), budget));
+            .map(|name| self.kind.reply(table.get_at(name, db.time_ms()), budget));
         replies.collect::<Result<_, _>>().map(Reply::List)
     }
 }
@@ -181,13 +185,16 @@ impl TableScan {
         /// The price of comparing one byte with one token of a pattern.
         const STEP_BYTES: usize = 4;
         let (cursor, entries) = self.entries(db)?;
+        let table = self.kind.table(db, &self.key)?;
+        let has_due_fields = table.due_len(db.time_ms()) > 0;
         let pattern = self.pattern.as_deref().unwrap_or(b"*");
         budget.spend(STEP_BYTES * pattern.len())?;
         let (glob, mut replies) = (Glob::new(pattern), Vec::new());
         for (name, value) in entries {
             budget.visit(name)?;
             budget.spend((STEP_BYTES * name.len()).saturating_mul(pattern.len()))?;
-            if !glob.matches(name) {
+            budget.lookups(has_due_fields.into())?;
+            if !glob.matches(name) || has_due_fields && table.is_due(name, db.time_ms()) {
                 continue;
             }
             replies.push(budget.value(name)?);
@@ -241,7 +248,7 @@ pub(in crate::kv::commands) fn sample<A: Parsed>(args: &Args<'_>, kind: Kind) ->
 
 impl CollectionRead for TableSample {
     fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
-        let table = self.kind.table(db, &self.key)?;
+        let table = &*without_due(self.kind.table(db, &self.key)?, db.time_ms(), budget)?;
         let mut rng = budget.rng(db.time_ms() ^ db.store().applied.rotate_left(32));
         let count = self.count.unwrap_or(1);
         let wanted = to_usize(count.unsigned_abs());
@@ -268,6 +275,21 @@ impl CollectionRead for TableSample {
             .collect::<Result<Vec<_>, _>>()
             .map(Reply::pairs)
     }
+}
+
+/// The table without its fields that are due. Usually it has none; otherwise they are removed from a copy.
+pub(in crate::kv::commands) fn without_due<'a>(
+    table: &'a Table,
+    time_ms: u64,
+    budget: &mut Budget,
+) -> Result<Cow<'a, Table>, Error> {
+    let mut live = Cow::Borrowed(table);
+    for (name, value) in table.due(time_ms) {
+        budget.lookup(name)?;
+        budget.lookup(value)?;
+        live.to_mut().remove(name);
+    }
+    Ok(live)
 }
 
 /// Picks up to `count` entries uniformly, with a Fisher-Yates shuffle that stores only the displaced indexes.
@@ -302,6 +324,9 @@ pub(in crate::kv::commands) fn remove<F: Family<Data = Table>>(
     for name in names {
         budget.lookup(name)?;
         budget.spend(table.get(name).map_or(0, <[u8]>::len))?;
+    }
+    if table.due_len(db.read().time_ms()) > 0 {
+        db.expire_fields(key, names.iter());
     }
     Ok(integer(db.edit::<F>(key, event, |table| {
         names.iter().filter(|name| table.remove(name)).count()

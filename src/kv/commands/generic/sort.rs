@@ -171,7 +171,7 @@ fn look_up<'a>(
         Some(field) => db
             .collection::<Hashes>(&key)
             .ok()
-            .and_then(|hash| hash.get(field))
+            .and_then(|hash| hash.get_at(field, db.time_ms()))
             .map(Cow::Borrowed),
         None => db.get(&key).and_then(Record::string).map(|string| match string {
             Text::Flat(string) => Cow::Borrowed(string.as_slice()),

@@ -4,9 +4,10 @@
 //! entry   length of the name: u8, or 255 and u32 │ name │ value
 //! ```
 //!
-//! A table starts out packed, and is paged once it has outgrown that. The form depends on the table's past, which a
-//! snapshot does not record, so both have the same order, size and digest.
+//! A table starts out packed, and is paged once it has outgrown that or a field gets an expiry. The form depends on
+//! the table's past, which a snapshot does not record, so both have the same order, size and digest.
 
+mod expiry;
 mod packed;
 mod paged;
 
@@ -98,22 +99,22 @@ impl Table {
         (cursor, encoded.map(entry))
     }
 
-    /// Returns whether the name is new.
+    /// Returns whether the name is new. An old entry loses its expiry.
     pub(in crate::kv) fn insert(&mut self, name: &[u8], value: &[u8]) -> bool {
-        let packed = match &mut self.0 {
-            Form::Packed(packed) => packed,
-            Form::Paged(paged) => return paged.insert(name, value),
-        };
-        if let Some(is_new) = packed.insert(name, value) {
+        if self.expiring_len() > 0 {
+            self.set_expiry(name, None);
+        }
+        self.insert_keeping_expiry(name, value)
+    }
+
+    /// Returns whether the name is new.
+    pub(in crate::kv) fn insert_keeping_expiry(&mut self, name: &[u8], value: &[u8]) -> bool {
+        if let Form::Packed(packed) = &mut self.0
+            && let Some(is_new) = packed.insert(name, value)
+        {
             return is_new;
         }
-        let entries = packed
-            .iter()
-            .map(|(name, value)| (Table::hash(name), name, value));
-        let mut paged = Paged::from_distinct(entries.collect());
-        let is_new = paged.insert(name, value);
-        self.0 = Form::Paged(paged.into());
-        is_new
+        self.edit_paged(|paged| paged.insert(name, value))
     }
 
     /// Returns whether the name was present.
@@ -124,11 +125,14 @@ impl Table {
                 packed.remove_where(|(own, _)| own == name);
                 true
             }
-            Form::Paged(paged) => paged.remove(name),
+            Form::Paged(paged) => {
+                paged.expiries.remove(name);
+                paged.remove(name)
+            }
         }
     }
 
-    /// Removes the entries that meet a condition, in one pass over all.
+    /// Removes the entries that meet a condition, in one pass over all. None may have an expiry.
     pub(super) fn remove_where(&mut self, is_removed: impl Fn(Entry<'_>) -> bool) {
         match &mut self.0 {
             Form::Packed(packed) => packed.remove_where(is_removed),
@@ -147,13 +151,13 @@ impl Table {
     pub(super) fn digest(&self) -> u64 {
         match &self.0 {
             Form::Packed(packed) => packed.digest(),
-            Form::Paged(paged) => paged.summary().digest,
+            Form::Paged(paged) => paged.summary().digest.wrapping_add(paged.expiries.digest()),
         }
     }
 
-    /// The entries as a snapshot stores them.
+    /// The entries as a snapshot stores them, followed by their expiries.
     pub(super) fn encoded(&self) -> impl Iterator<Item = &[u8]> {
-        self.all()
+        self.all().chain(self.encoded_expiries().into_iter().flatten())
     }
 
     /// Whether the stored hashes are those of the names.
@@ -169,11 +173,26 @@ impl Table {
     pub(super) fn unshared_bytes(&self, newer: &Table) -> usize {
         match (&self.0, &newer.0) {
             (Form::Packed(old), Form::Packed(new)) if old.is_shared_with(new) => 0,
-            (Form::Paged(old), Form::Paged(new)) => {
-                old.unshared_bytes(new, |old, new| old.items().unshared_bytes(new.items()))
-            }
+            (Form::Paged(old), Form::Paged(new)) => old.unshared_bytes(new, |old, new| {
+                old.items().unshared_bytes(new.items()) + old.expiries.unshared_bytes(&new.expiries)
+            }),
             _ => self.bytes(),
         }
+    }
+
+    /// Changes the paged form, to which a packed table is converted first.
+    fn edit_paged<R>(&mut self, edit: impl FnOnce(&mut Paged) -> R) -> R {
+        let packed = match &mut self.0 {
+            Form::Packed(packed) => packed,
+            Form::Paged(paged) => return edit(paged),
+        };
+        let entries = packed
+            .iter()
+            .map(|(name, value)| (Table::hash(name), name, value));
+        let mut paged = Paged::from_distinct(entries.collect());
+        let result = edit(&mut paged);
+        self.0 = Form::Paged(paged.into());
+        result
     }
 
     fn all(&self) -> Encoded<'_> {

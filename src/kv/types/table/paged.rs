@@ -9,6 +9,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::expiry::Expiries;
 use super::{Entry, HASH_BYTES, LONG_NAME, Table, decode_entry};
 use crate::base::sequence::{Builder, Iter, Sequence};
 use crate::kv::types::summary::Summary;
@@ -19,6 +20,8 @@ pub(super) const SMALL_MAX: usize = 128;
 pub(super) struct Paged {
     items: Sequence,
     summary: Summary,
+    /// [`Table`] keeps them consistent with the items.
+    pub(super) expiries: Expiries,
 }
 
 impl Paged {
@@ -35,7 +38,11 @@ impl Paged {
             items.push(&item);
         }
         let items = items.finish();
-        Paged { items, summary }
+        Paged {
+            items,
+            summary,
+            expiries: Expiries::default(),
+        }
     }
 
     fn len(&self) -> usize {
