@@ -20,6 +20,10 @@ const DROP_RETRY_MS: u64 = 1000;
 /// The entries dropped from memory per iteration: less than a millisecond of work.
 const DROP_MAX: u64 = 4096;
 
+/// The log is quiet once it has grown by less than `QUIET_BYTES` in this time.
+const QUIET_MS: u64 = 2000;
+const QUIET_BYTES: u64 = 1 << 20;
+
 /// A node that is low on space takes no snapshot just to free less than this.
 const OBSOLETE_MIN_BYTES: u64 = 64 << 10;
 
@@ -57,6 +61,9 @@ pub struct Compaction {
     in_flight: Option<InFlight>,
     truncation: Option<Truncation>,
     budget: LogBudget,
+    /// The cumulative size of the log when it last grew by `QUIET_BYTES`, and when it is quiet unless it does so again.
+    busy_end: u64,
+    quiet_at: Ticks,
     /// Why the last one failed, and when to try again.
     failure: Option<String>,
     not_before: Ticks,
@@ -330,7 +337,11 @@ impl Compaction {
 
     /// Truncates an overlong log from the next iteration on, so that checks of this one still find the applied entries.
     fn schedule_truncation(&mut self, cx: &Context, node: Conditions) -> bool {
-        let limit = max_log_bytes_in_memory(cx);
+        let end = cx.raft.log().end(cx.raft.log().last().index);
+        if end.abs_diff(self.busy_end) >= QUIET_BYTES {
+            (self.busy_end, self.quiet_at) = (end, cx.now.ticks.after(QUIET_MS));
+        }
+        let limit = max_log_bytes_in_memory(cx, self.quiet_at <= cx.now.ticks);
         if self.truncation.is_some() || cx.raft.log_bytes() <= limit {
             return false;
         }
@@ -455,13 +466,19 @@ impl Compaction {
 }
 
 /// The size limit of the log in memory. A follower that lags further needs a snapshot, so the limit grows with the
-/// state, and covers the bytes in flight. It leaves most of the process's memory to the state.
-fn max_log_bytes_in_memory(cx: &Context) -> usize {
+/// state, and covers the bytes in flight, of which a quiet log has few. It leaves most of the process's memory to the
+/// state.
+fn max_log_bytes_in_memory(cx: &Context, is_quiet: bool) -> usize {
     let limit = cx.options.snapshot_log_bytes;
     let for_state = (cx.store.bytes() / 4).clamp(limit / 4, limit);
     let for_state = usize::try_from(for_state).unwrap_or(usize::MAX);
     let in_flight = cx.raft.max_bytes_under_way();
-    let wanted = for_state.max(4 * in_flight);
+    let for_followers = if is_quiet {
+        QUIET_BYTES as usize
+    } else {
+        usize::MAX
+    };
+    let wanted = for_state.max(for_followers.min(4 * in_flight));
     cx.memory.limit_bytes().map_or(wanted, |bytes| {
         wanted.min(usize::try_from(bytes / 8).unwrap_or(usize::MAX).max(in_flight))
     })

@@ -104,6 +104,20 @@ fn the_log_is_evicted_from_memory_before_a_snapshot_is_due() {
     assert_eq!(world.snapshot_index(behind), world.snapshot_index(leader));
 }
 
+#[test]
+fn a_quiet_node_keeps_no_log_for_entries_in_flight() {
+    let (mut world, leader) = World::with_leader(1, |options| options.snapshot_log_bytes = 4 << 20);
+    for _ in 0..30 {
+        let pairs = vec![("k".into(), vec![0; 100_000].into())];
+        world.write(leader, Command::MultiSet { pairs });
+        world.pass(10);
+    }
+    assert!(world.machine(leader).raft().log_bytes() > 3_000_000);
+    world.pass(2500);
+    assert!(world.machine(leader).raft().log_bytes() <= 1 << 20);
+    assert_eq!(world.snapshot_index(leader), 0);
+}
+
 /// At startup the log is committed long before it is applied, while the state is still as small as the snapshot.
 #[test]
 fn a_restart_triggers_no_snapshot() {
