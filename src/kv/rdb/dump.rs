@@ -7,7 +7,7 @@ use super::primitives::{BYTE_WORK, put_length, put_string};
 use super::trailer::{TRAILER_BYTES, seal};
 use super::{Clock, encoding};
 use crate::kv::keyspace::Record;
-use crate::kv::types::Collection;
+use crate::kv::types::{Collection, Table};
 use crate::kv::{Budget, Error, Text};
 
 /// The version of Redis 2.6, which introduced `DUMP`.
@@ -15,6 +15,9 @@ const FIRST_VERSION: u16 = 6;
 
 /// The version of Redis 4.
 const BINARY_SCORES_VERSION: u16 = 8;
+
+/// The version of Redis 7.4.
+const FIELD_EXPIRY_VERSION: u16 = 12;
 
 /// The work of writing an element besides its content.
 const ELEMENT_WORK: usize = 64;
@@ -29,6 +32,10 @@ pub(in crate::kv) fn dump(record: &Record, clock: Clock, budget: &mut Budget) ->
     budget.spend(estimate * BYTE_WORK + record.elements() * ELEMENT_WORK)?;
     let mut out = Vec::with_capacity(estimate);
     let version = match record.collection() {
+        Some(Collection::Hash(hash)) if hash.expiring_len() > 0 => {
+            budget.lookups(hash.len())?;
+            put_expiring_hash(&mut out, hash, clock)
+        }
         Some(collection) => put_collection(&mut out, collection, clock),
         None => {
             out.push(encoding::STRING);
@@ -40,6 +47,28 @@ pub(in crate::kv) fn dump(record: &Record, clock: Clock, budget: &mut Budget) ->
         budget.output(excess)?;
     }
     Ok(seal(out, version))
+}
+
+/// Leaves out the fields that are due. Returns the RDB version that it needs.
+fn put_expiring_hash(out: &mut Vec<u8>, hash: &Table, clock: Clock) -> u16 {
+    let unix_time = |at_ms: u64| clock.unix_ms(at_ms).unsigned_abs();
+    let fields: Vec<_> = hash
+        .iter()
+        .map(|(name, value)| (name, value, hash.expiry(name)))
+        .filter(|(.., at_ms)| at_ms.is_none_or(|at_ms| at_ms > clock.time_ms))
+        .collect();
+    let earliest = fields.iter().filter_map(|(.., at_ms)| at_ms.map(unix_time)).min();
+    out.push(earliest.map_or(encoding::HASH, |_| encoding::HASH_EXPIRIES));
+    out.extend(earliest.into_iter().flat_map(u64::to_le_bytes));
+    put_length(out, fields.len() as u64);
+    for (name, value, at_ms) in fields {
+        if let Some(earliest) = earliest {
+            put_length(out, at_ms.map_or(0, |at_ms| unix_time(at_ms) - earliest + 1));
+        }
+        put_string(out, name);
+        put_string(out, value);
+    }
+    earliest.map_or(FIRST_VERSION, |_| FIELD_EXPIRY_VERSION)
 }
 
 /// Returns the RDB version that it needs.

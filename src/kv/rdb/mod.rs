@@ -88,13 +88,15 @@ type EntryField<'a> = (Cow<'a, [u8]>, Cow<'a, [u8]>);
 /// Converts between the log time of a store and the Unix time of a payload.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
+    /// The store's log time.
+    time_ms: u64,
     offset_ms: i64,
 }
 
 impl Clock {
     pub(super) fn of(store: &Store) -> Clock {
-        let offset_ms = store.clock_offset_ms();
-        Clock { offset_ms }
+        let (time_ms, offset_ms) = (store.time_ms(), store.clock_offset_ms());
+        Clock { time_ms, offset_ms }
     }
 
     fn log_ms(self, unix_ms: i64) -> u64 {

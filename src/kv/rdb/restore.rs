@@ -9,6 +9,9 @@ use crate::kv::types::value::Value;
 use crate::kv::types::{Collection, ELEMENT_BYTES};
 use crate::kv::{Budget, Code, Error, Score, ValueType};
 
+/// Redis rejects a payload with a later expiry, which Valkey can write. It is in the year 10889.
+const FIELD_EXPIRY_MAX_MS: i64 = (1 << 48) - 1;
+
 /// Returns the size of the value for `max_memory`, without building it; for a stream, an upper bound. It pays as much
 /// as [`restore`], and fails in the same way, except that it does not compare items with each other.
 pub(in crate::kv) fn measure(payload: &[u8], budget: &mut Budget) -> Result<usize, Error> {
@@ -19,6 +22,7 @@ pub(in crate::kv) fn measure(payload: &[u8], budget: &mut Budget) -> Result<usiz
     Ok(bytes)
 }
 
+/// Fields whose expiry has passed are kept, and are then due.
 pub(in crate::kv) fn restore(payload: &[u8], clock: Clock, budget: &mut Budget) -> Result<Value, Error> {
     let (mut string, mut collection) = (Bytes::new(), None);
     read_payload(payload, budget, &mut |item, budget| {
@@ -71,7 +75,12 @@ impl Item<'_> {
             | Item::ListElement(name)
             | Item::SetMember(name)
             | Item::ScoredMember(name, _) => budget.insert(name, &[]),
-            Item::Field(name, value, _) => budget.insert(name, value),
+            Item::Field(name, value, None) => budget.insert(name, value),
+            Item::Field(name, value, Some(_)) => {
+                // The expiry has two indexes.
+                (0..2).try_for_each(|_| budget.lookup(name))?;
+                budget.insert(name, value)
+            }
             Item::Entry(_, fields) => fields
                 .iter()
                 .try_for_each(|(name, value)| budget.insert(name, value)),
@@ -118,8 +127,13 @@ fn add(collection: &mut Collection, item: &Item<'_>, clock: Clock) -> Result<(),
         (Collection::Set(set), Item::SetMember(member)) => set.insert(member, &[]),
         (Collection::SortedSet(set), Item::ScoredMember(member, score)) => set.insert(member, *score),
         (Collection::Hash(hash), Item::Field(name, value, None)) => hash.insert(name, value),
+        (Collection::Hash(hash), Item::Field(name, value, Some(unix_ms))) => {
+            let at_ms = clock.log_ms(FIELD_EXPIRY_MAX_MS.min(*unix_ms));
+            let is_new = hash.insert(name, value);
+            hash.set_expiry(name, Some(at_ms.max(1)));
+            is_new
+        }
         (Collection::Stream(stream), _) => return add_to_stream(stream, item, clock),
-        (_, Item::Field(.., Some(_))) => return Err(bad("hash fields with a TTL are not supported")),
         _ => return Err(bad("the value has several types")),
     };
     ensure(is_new, "a member or field occurs twice")
