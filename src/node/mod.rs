@@ -38,7 +38,7 @@ pub(crate) use diagnostics::{
 };
 pub use feeds::Feed;
 pub(crate) use feeds::{
-    Broker, Delivery, Invalidation, Invalidations, Registration, Subscription, TopicKind,
+    Broker, Delivery, Invalidation, Invalidations, Registration, Subscription, TopicKind, TopicQuery,
 };
 pub use replica::{Replica, Replica as Machine, UnreadableEntry};
 pub(crate) use runtime::Faults;

@@ -14,6 +14,7 @@ use std::cell::Cell;
 
 pub(crate) use api::{Budget, Host, Invocation, Outcome};
 pub(crate) use flags::Flags;
+pub(crate) use library::REDIS_VERSION;
 
 use crate::kv::{Error, Sha};
 use engine::Engine;

@@ -12,7 +12,7 @@ use crate::client::protocol::reply::Response;
 use crate::kv::{
     Blocking, DbIndex, Describe, Error, Expansion, KeyListing, Mutation, RangeRead, Read, ScanStep,
 };
-use crate::node::{Operation, ReadMode, Task, TopicKind};
+use crate::node::{Operation, ReadMode, Task, TopicKind, TopicQuery};
 
 /// A parsed request. No variant is larger than a write, because every request is moved several times.
 #[derive(Debug)]
@@ -75,15 +75,6 @@ pub(crate) struct TopicChange {
     pub(crate) subscribes: bool,
     /// Empty for all that the connection has of this kind.
     pub(crate) names: Vec<Bytes>,
-}
-
-/// A subcommand of PUBSUB.
-#[derive(Debug)]
-pub(crate) enum TopicQuery {
-    /// The channels with subscribers, optionally filtered by a pattern.
-    Names(TopicKind, Option<Bytes>),
-    Subscribers(TopicKind, Vec<Bytes>),
-    Patterns,
 }
 
 /// A page made of the node's status.

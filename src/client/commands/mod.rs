@@ -33,9 +33,9 @@ use crate::kv::{self, Args, Argv, Error, Keys, Reply, Subcommand, spec};
 use administration::Administration;
 
 pub(crate) use crate::kv::{Flag, RangeRead, ScanStep, err};
+pub(crate) use crate::node::TopicQuery;
 pub(crate) use action::{
-    Action, ConnectionAction, Kind, LibraryField, Page, RetryId, Selection, TopicChange, TopicQuery,
-    TransactionAction,
+    Action, ConnectionAction, Kind, LibraryField, Page, RetryId, Selection, TopicChange, TransactionAction,
 };
 
 pub(crate) type CommandSpec = kv::CommandSpec<Action>;

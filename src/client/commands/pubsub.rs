@@ -1,11 +1,9 @@
 //! Subscriptions and `PUBSUB`. `PUBLISH` is a write of the state machine.
 
-use bytes::Bytes;
-
-use super::action::{TopicChange, TopicQuery};
-use super::{Action, Args, CommandSpec, Flag, Keys, Subcommand, err, spec};
+use super::action::TopicChange;
+use super::{Action, Args, CommandSpec, Flag, Keys, Subcommand, spec};
 use crate::kv::Error;
-use crate::node::TopicKind;
+use crate::node::{TopicKind, TopicQuery};
 
 const READS: &[Flag] = &[Flag::Read, Flag::PubSub];
 
@@ -61,35 +59,16 @@ pub(super) const SPECS: &[CommandSpec] = &[
             ),
             Subcommand("HELP", "", "lists the subcommands"),
         ])
-        .parser(|args| query(args).map(Action::Topics)),
+        .parser(|args| TopicQuery::parse(args).map(Action::Topics)),
 ];
 
 fn change(args: &Args<'_>, kind: TopicKind, subscribes: bool) -> Result<Action, Error> {
-    let names = channels(args, 1)?;
+    let names = (1..args.len())
+        .map(|at| args.channel(at))
+        .collect::<Result<_, _>>()?;
     Ok(Action::Subscription(TopicChange {
         kind,
         subscribes,
         names,
     }))
-}
-
-fn query(args: &Args<'_>) -> Result<TopicQuery, Error> {
-    Ok(match args.bytes(1).to_ascii_uppercase().as_slice() {
-        b"CHANNELS" | b"SHARDCHANNELS" if args.len() > 3 => {
-            let name = args.shown(1);
-            return Err(err(format!(
-                "unknown subcommand or wrong number of arguments for '{name}'. Try PUBSUB HELP."
-            )));
-        }
-        b"CHANNELS" => TopicQuery::Names(TopicKind::Channel, channels(args, 2)?.pop()),
-        b"SHARDCHANNELS" => TopicQuery::Names(TopicKind::Shard, channels(args, 2)?.pop()),
-        b"NUMSUB" => TopicQuery::Subscribers(TopicKind::Channel, channels(args, 2)?),
-        b"SHARDNUMSUB" => TopicQuery::Subscribers(TopicKind::Shard, channels(args, 2)?),
-        b"NUMPAT" => args.expect_len(2).map(|()| TopicQuery::Patterns)?,
-        _ => return Err(args.unknown_subcommand()),
-    })
-}
-
-fn channels(args: &Args<'_>, from: usize) -> Result<Vec<Bytes>, Error> {
-    (from..args.len()).map(|at| args.channel(at)).collect()
 }

@@ -617,6 +617,9 @@ impl<'a> Dispatcher<'a> {
     fn write(&self, retry_id: RetryId, mut mutation: Mutation) -> Task {
         if let Some(script) = mutation.first_script_mut() {
             script.grants = self.session.access().grants();
+            if self.database.is_doubtful() {
+                mutation.mark_select_rejected();
+            }
         }
         let dedup = match retry_id {
             RetryId::None => None,

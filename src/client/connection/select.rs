@@ -34,6 +34,11 @@ impl Database {
         self.current.db
     }
 
+    /// Whether the last SELECT was rejected.
+    pub(super) fn is_doubtful(&self) -> bool {
+        self.current.is_doubtful
+    }
+
     /// Executes SELECT outside a transaction.
     pub(super) fn select(&mut self, selection: Selection) -> Response {
         let reply = match selection {

@@ -4,6 +4,7 @@ mod databases;
 mod introspection;
 mod large;
 mod pubsub;
+mod scripts;
 mod tracking;
 
 use std::future::poll_fn;

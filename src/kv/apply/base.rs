@@ -219,6 +219,7 @@ impl Mutation {
                     *self = Mutation::Base(command);
                 }
             }
+            Mutation::Script(request) if level < FeatureLevel::V3 => request.is_select_rejected = false,
             Mutation::Transaction { steps, .. } => {
                 for step in steps {
                     match step {

@@ -198,6 +198,15 @@ impl<'a> Args<'a> {
         ))
     }
 
+    /// Redis's error for a subcommand with too many optional arguments.
+    pub(crate) fn subcommand_syntax(&self) -> Error {
+        err(format!(
+            "unknown subcommand or wrong number of arguments for '{}'. Try {} HELP.",
+            self.shown(1),
+            self.spec.name
+        ))
+    }
+
     /// The syntax error for an unexpected or missing argument.
     pub(crate) fn syntax(&self, at: usize) -> Error {
         let what = match self.argv.get(at) {

@@ -15,6 +15,7 @@ mod lane;
 mod mailbox;
 mod patterns;
 mod prefixes;
+mod query;
 mod router;
 mod topics;
 mod tracking;
@@ -35,6 +36,7 @@ pub(crate) use broker::{Broker, Subscription};
 pub use freshness::Freshness;
 pub(crate) use mailbox::Delivery;
 use prefixes::matching;
+pub(crate) use query::TopicQuery;
 pub(crate) use topics::TopicKind;
 pub(crate) use tracking::{Invalidation, Invalidations, Registration, Tracker};
 

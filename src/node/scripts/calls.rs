@@ -4,10 +4,11 @@ use std::sync::Mutex;
 use std::task::Poll;
 
 use super::scan::scan;
+use super::server::{self, Request, not_allowed};
 use super::timer::Timer;
 use crate::kv::{
     Args, Argv, Code, CommandSpec, DbIndex, Draft, Error, Grants, Reply, ScanStep, Scope, Statement, err,
-    flush_after_rejected_select, parse_integer,
+    flush_after_rejected_select, key_in_channel, parse_integer,
 };
 use crate::node::api::scan_cursor::Cursors;
 use crate::node::feeds::Broker;
@@ -21,13 +22,12 @@ pub struct Calls<'a, 'd> {
     pub broker: &'a Broker,
     pub cursors: &'a Mutex<Cursors>,
     pub is_read_only: bool,
-    /// Whether the script's last `SELECT` failed.
+    /// Whether the last `SELECT`, of the script or of its connection, failed.
     pub is_select_rejected: bool,
 }
 
 impl Calls<'_, '_> {
     fn parse(&self, spec: &CommandSpec<Statement>, argv: &Argv) -> Result<Statement, Error> {
-        let not_allowed = || err("This Redis command is not allowed from script");
         if !spec.takes(argv.len()) {
             return Err(wrong_arity());
         }
@@ -35,7 +35,7 @@ impl Calls<'_, '_> {
             return Err(not_allowed());
         }
         let statement = (spec.parse)(&Args::new(spec, argv)?)?;
-        self.authorize(spec, Some(&statement))?;
+        self.authorize(spec.name, Some(statement.scope()))?;
         match &statement {
             Statement::Write(write) if !write.may_be_step() => Err(not_allowed()),
             Statement::Write(write) if self.is_select_rejected && write.flushes_current_database() => {
@@ -48,14 +48,14 @@ impl Calls<'_, '_> {
         }
     }
 
-    fn authorize(&self, spec: &CommandSpec<Statement>, statement: Option<&Statement>) -> Result<(), Error> {
+    fn authorize(&self, name: &str, scope: Option<Scope<'_>>) -> Result<(), Error> {
         let Some(grants) = self.grants else {
             return Ok(());
         };
-        grants.check_command(spec.name)?;
-        statement.map_or(Ok(()), |statement| {
-            grants.check_scope(statement.scope())?;
-            grants.check_scope_in(self.draft.selected(), statement.scope())
+        grants.check_command(name)?;
+        scope.map_or(Ok(()), |scope| {
+            grants.check_scope(scope)?;
+            grants.check_scope_in(self.draft.selected(), scope)
         })
     }
 
@@ -65,12 +65,7 @@ impl Calls<'_, '_> {
         };
         // The store knows no subscribers. Counting them can take long, so it is subject to the script's time limits.
         let mut count = self.broker.receivers(name, is_sharded);
-        let receivers = loop {
-            self.timer.poll()?;
-            if let Poll::Ready(receivers) = count.advance() {
-                break receivers;
-            }
-        };
+        let receivers = complete(self.timer, || count.advance())?;
         self.draft
             .execute(statement)
             .map(|_| Reply::Integer(receivers as i64))
@@ -85,20 +80,37 @@ impl Calls<'_, '_> {
         Ok(db)
     }
 
-    /// Runs a command that needs neither keys nor permissions.
-    fn stateless(&self, argv: &Argv) -> Option<Reply> {
-        Some(match (argv.get(0)?.to_ascii_uppercase().as_slice(), argv.len()) {
-            (b"TIME", 1) => {
+    /// Parses a command that the state machine does not have.
+    fn parse_server(&self, argv: &Argv) -> Result<Request, Error> {
+        let spec = server::find(argv).ok_or_else(|| server::rejection(argv))?;
+        if !spec.takes(argv.len()) {
+            return Err(wrong_arity());
+        }
+        let request = (spec.parse)(&Args::new(spec, argv)?)?;
+        match &request {
+            Request::Reply(_) | Request::Time => {}
+            Request::Describe(describe) => self.authorize(spec.name, Some(Scope::Key(&describe.key)))?,
+            Request::Info(_) | Request::Topics(_) => self.authorize(spec.name, None)?,
+        }
+        Ok(request)
+    }
+
+    fn serve(&mut self, request: Request) -> Result<Reply, Error> {
+        Ok(match request {
+            Request::Reply(reply) => reply,
+            Request::Time => {
                 let offset_micros = self.draft.store().clock_offset_ms().saturating_mul(1000);
                 let now = self.timer.now_micros().saturating_add_signed(offset_micros);
                 let parts = [now / 1_000_000, now % 1_000_000];
                 Reply::List(parts.map(|part| Reply::Value(part.to_string().into())).into())
             }
-            (b"PING", 1) => Reply::Text("PONG".into()),
-            (b"PING" | b"ECHO", 2) => Reply::Value(argv.owned(1)?),
-
-            (b"TIME" | b"PING" | b"ECHO", _) => Reply::Error(wrong_arity()),
-            _ => return None,
+            Request::Info(sections) => server::info(self.draft.store(), &sections),
+            Request::Describe(describe) => describe.finish(self.execute(describe.to_read().into())?),
+            Request::Topics(query) => {
+                let grants = self.grants;
+                let is_visible = |channel: &[u8]| grants.is_none_or(|grants| may_inspect(grants, channel));
+                complete(self.timer, query.start(self.broker, is_visible))?
+            }
         })
     }
 }
@@ -111,8 +123,10 @@ impl script::Host for Calls<'_, '_> {
             return Ok(selected.map_or_else(Reply::Error, |()| Reply::Ok));
         }
         let Some(spec) = Statement::spec(&argv) else {
-            let unknown = || Reply::Error(err("Unknown Redis command called from script"));
-            return Ok(self.stateless(&argv).unwrap_or_else(unknown));
+            return match self.parse_server(&argv) {
+                Ok(request) => self.serve(request),
+                Err(error) => Ok(Reply::Error(error)),
+            };
         };
         match self.parse(spec, &argv) {
             Ok(_) if spec.name == "SCAN" => {
@@ -138,16 +152,43 @@ impl script::Host for Calls<'_, '_> {
             );
         }
         let Some(spec) = Statement::spec(&argv) else {
-            return self.stateless(&argv).map(|_| true);
+            let name = server::find(&argv).map(|spec| spec.name);
+            let name = name.or_else(|| server::excluded_name(&argv))?;
+            let is_denied = self
+                .parse_server(&argv)
+                .is_err_and(|error| error.code == Code::NoPerm);
+            return Some(!is_denied && self.authorize(name, None).is_ok());
         };
+        let statement = Statement::parse(&argv)?.ok();
         Some(
-            self.authorize(spec, Statement::parse(&argv)?.ok().as_ref())
+            self.authorize(spec.name, statement.as_ref().map(Statement::scope))
                 .is_ok(),
         )
     }
 
     fn interrupt(&mut self) -> Option<Error> {
         self.timer.poll().err()
+    }
+}
+
+/// Runs `advance` until it is ready, within the script's time limits.
+fn complete<T>(timer: &mut Timer, mut advance: impl FnMut() -> Poll<T>) -> Result<T, Error> {
+    loop {
+        timer.poll()?;
+        if let Poll::Ready(result) = advance() {
+            return Ok(result);
+        }
+    }
+}
+
+/// Whether `PUBSUB` may show this channel. The channel of a key's notifications reveals the key's name.
+fn may_inspect(grants: &Grants, channel: &[u8]) -> bool {
+    match key_in_channel(channel) {
+        Some(key) => {
+            grants.covers_notifications_on(channel)
+                && grants.check_command("GET").and(grants.check_key(key)).is_ok()
+        }
+        None => grants.check_channel(channel).is_ok(),
     }
 }
 

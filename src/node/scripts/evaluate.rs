@@ -149,7 +149,7 @@ impl Run<'_> {
             broker: &self.services.broker,
             cursors: &self.services.cursors,
             is_read_only: is_read_only || flags.no_writes,
-            is_select_rejected: false,
+            is_select_rejected: request.is_select_rejected,
         };
         let (sha, budget) = (request.id, calls.timer.budget());
         if request.action == ScriptAction::Load {

@@ -14,6 +14,7 @@ mod job;
 mod local;
 mod scan;
 mod scheduler;
+mod server;
 mod speculation;
 mod timer;
 mod unlogged;

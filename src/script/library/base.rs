@@ -3,10 +3,8 @@
 use mlua::{IntoLuaMulti, Lua, MultiValue, Table, Value};
 
 use crate::base::escape::excerpt;
-use crate::script::runtime::{Call, Compiler, Fallible, Fault, Module, VALUE_STEPS};
+use crate::script::runtime::{Call, Compiler, Fallible, Fault, Module};
 
-/// Lua's limit on the results of a C function.
-pub(super) const RESULTS_MAX: usize = 8000;
 /// The cost of collecting the heap of an idle interpreter.
 const COLLECT_STEPS: usize = 16_384;
 
@@ -53,8 +51,7 @@ pub(super) fn install(
     }
     let compiler = compiler.clone();
     globals.define("loadstring", move |call| loadstring(call, &compiler))?;
-    globals.define("collectgarbage", collectgarbage)?;
-    globals.define("unpack", unpack)
+    globals.define("collectgarbage", collectgarbage)
 }
 
 fn loadstring(call: &Call<'_>, compiler: &Compiler) -> Fallible<MultiValue> {
@@ -84,18 +81,4 @@ fn collectgarbage(call: &Call<'_>) -> Fallible<Value> {
             format!("invalid option '{}'", excerpt(option, 64)),
         )),
     }
-}
-
-/// Lua's version overflows on extreme ranges (CVE-2025-46817).
-fn unpack(call: &Call<'_>) -> Fallible<MultiValue> {
-    let table = call.table(1)?;
-    let (first, last) = call.bounds(2, table)?;
-    if last.saturating_sub(first) >= RESULTS_MAX as i64 - 1 {
-        return Err(Fault::message("too many results to unpack"));
-    }
-    let element = |index| {
-        call.context.charge(VALUE_STEPS)?;
-        Ok(table.raw_get::<Value>(index)?)
-    };
-    (first..=last).map(element).collect()
 }

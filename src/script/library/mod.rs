@@ -8,8 +8,10 @@ mod bit;
 mod json;
 mod math;
 mod msgpack;
+mod os;
 mod pattern;
 mod redis;
+mod stack;
 mod string;
 mod structs;
 mod table;
@@ -18,6 +20,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use mlua::Lua;
+
+pub(crate) use redis::REDIS_VERSION;
 
 use super::runtime::{Compiler, Context, Module, SANDBOX_NAME};
 
@@ -39,6 +43,8 @@ impl Libraries {
         let views = base::Views::new(lua)?;
         let helpers = globals.child("helpers")?;
         base::install(&globals, &helpers, compiler, &views)?;
+        globals.set("unpack", stack::unpack(lua)?)?;
+        os::install(&globals.child("os")?)?;
         json::install(&globals.child("cjson")?, &libraries.json, &strings.get("format")?)?;
         string::install(
             &strings,
@@ -50,7 +56,7 @@ impl Libraries {
         bit::install(&globals.child("bit")?)?;
         msgpack::install(&globals.child("cmsgpack")?)?;
         structs::install(&globals.child("struct")?)?;
-        redis::install(&globals.child("redis")?, &libraries.redis)?;
+        redis::install(lua, &globals.child("redis")?, &libraries.redis)?;
         load(include_str!("sandbox.lua")).call::<()>((compiler.environment(), views.targets()))?;
         Ok(libraries)
     }

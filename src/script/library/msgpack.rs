@@ -4,7 +4,7 @@ use mlua::{MultiValue, Table, Value};
 use rmp::Marker;
 use rmp::encode::{self, ByteBuf};
 
-use super::base::RESULTS_MAX;
+use super::stack::RESULTS_MAX;
 use super::table::Keys;
 use crate::script::runtime::{Buffer, Call, DEPTH_MAX, Fallible, Fault, Limit, Module, VALUE_STEPS};
 

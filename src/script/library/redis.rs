@@ -1,13 +1,18 @@
 //! The `redis` table.
 
+use std::borrow::Borrow;
 use std::cell::Cell;
 use std::rc::Rc;
 
-use mlua::{Table, Value};
+use mlua::{Lua, Table, Value};
 
+use super::stack;
 use crate::base::escape::excerpt;
 use crate::kv::{Argv, Error, Reply, Sha, format_double};
-use crate::script::runtime::{Call, Fallible, Fault, Module, c_text, from_reply, number_of};
+use crate::script::runtime::{Call, Fallible, Fault, Module, VALUE_STEPS, c_text, from_reply, number_of};
+
+/// The version that scripts see.
+pub(crate) const REDIS_VERSION: &str = "7.4.0";
 
 /// The cost of a typical command.
 const COMMAND_STEPS: usize = 128;
@@ -48,14 +53,21 @@ impl Session {
     }
 }
 
-pub(super) fn install(module: &Module<'_>, session: &Rc<Session>) -> mlua::Result<()> {
+pub(super) fn install(lua: &Lua, module: &Module<'_>, session: &Rc<Session>) -> mlua::Result<()> {
     for (name, value) in CONSTANTS {
         module.set(name, value)?;
     }
-    module.set("REDIS_VERSION", "7.4.0")?;
+    module.set("REDIS_VERSION", REDIS_VERSION)?;
     for (name, raises) in [("call", true), ("pcall", false)] {
-        let session = session.clone();
-        module.define(name, move |call| execute(call, &session, raises))?;
+        let (few, many) = (session.clone(), session.clone());
+        module.define(name, move |call| {
+            execute(call, direct_command(call), &few, raises)
+        })?;
+        let direct = module.get(name)?;
+        module.define(name, move |call| {
+            execute(call, packed_command(call), &many, raises)
+        })?;
+        module.set(name, stack::variadic(lua, direct, module.get(name)?)?)?;
     }
     let (protocol, logging) = (session.clone(), session.clone());
     module.define("setresp", move |call| setresp(call, &protocol))?;
@@ -71,9 +83,9 @@ pub(super) fn install(module: &Module<'_>, session: &Rc<Session>) -> mlua::Resul
     module.define("debug", |_| Ok(()))
 }
 
-fn execute(call: &Call<'_>, session: &Session, raises: bool) -> Fallible<Value> {
+fn execute(call: &Call<'_>, command: Fallible<Argv>, session: &Session, raises: bool) -> Fallible<Value> {
     call.context.charge(COMMAND_STEPS)?;
-    let reply = match command(call) {
+    let reply = match command {
         Err(Fault::Reply(text)) => Reply::Error(Error::custom(text)),
         args => call.context.bridge().call(args?)?,
     };
@@ -84,15 +96,31 @@ fn execute(call: &Call<'_>, session: &Session, raises: bool) -> Fallible<Value> 
     }
 }
 
-fn command(call: &Call<'_>) -> Fallible<Argv> {
-    if call.args.is_empty() {
+fn direct_command(call: &Call<'_>) -> Fallible<Argv> {
+    command(call, call.args.iter().map(Ok))
+}
+
+/// The arguments are a table and its length.
+fn packed_command(call: &Call<'_>) -> Fallible<Argv> {
+    let (table, count) = (call.table(1)?, call.integer(2)? as usize);
+    call.context.charge(count * VALUE_STEPS)?;
+    command(call, (0..count).map(|at| table.raw_get::<Value>(at + 1)))
+}
+
+fn command(
+    call: &Call<'_>,
+    args: impl ExactSizeIterator<Item = mlua::Result<impl Borrow<Value>>>,
+) -> Fallible<Argv> {
+    if args.len() == 0 {
         return Err(Fault::Reply(
             "ERR Please specify at least one argument for this redis lib call",
         ));
     }
     let mut text = Vec::with_capacity(COMMAND_BYTES);
-    let mut ranges = Vec::with_capacity(call.args.len());
-    for value in &call.args {
+    let mut ranges = Vec::with_capacity(args.len());
+    for value in args {
+        let value = value?;
+        let value: &Value = value.borrow();
         let start = text.len();
         match (value, number_of(value)) {
             (Value::String(string), _) => text.extend_from_slice(&string.as_bytes()),
@@ -115,7 +143,7 @@ fn command(call: &Call<'_>) -> Fallible<Argv> {
 }
 
 fn acl_check_cmd(call: &Call<'_>) -> Fallible<bool> {
-    let verdict = call.context.bridge().is_permitted(command(call)?)?;
+    let verdict = call.context.bridge().is_permitted(direct_command(call)?)?;
     verdict.ok_or(Fault::Reply(
         "ERR Invalid command passed to redis.acl_check_cmd()",
     ))

@@ -2,7 +2,7 @@
 
 use mlua::{MultiValue, Value};
 
-use super::base::RESULTS_MAX;
+use super::stack::RESULTS_MAX;
 use crate::script::runtime::{Buffer, Call, Fallible, Fault, Limit, Module, c_string};
 
 const INTEGER_BYTES_MAX: usize = 32;

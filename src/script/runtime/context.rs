@@ -34,6 +34,7 @@ pub struct Context {
     budget: Cell<Budget>,
     steps_left: Cell<u64>,
     steps_to_poll: Cell<usize>,
+    is_poll_overdue: Cell<bool>,
     heap_limit: Cell<usize>,
     collect_at: Cell<usize>,
     callback_depth: Cell<usize>,
@@ -51,6 +52,7 @@ impl Context {
             budget: Cell::default(),
             steps_left: Cell::default(),
             steps_to_poll: Cell::default(),
+            is_poll_overdue: Cell::default(),
             heap_limit: Cell::default(),
             collect_at: Cell::default(),
             callback_depth: Cell::default(),
@@ -78,6 +80,7 @@ impl Context {
         self.budget.set(budget);
         self.steps_left.set(budget.steps);
         self.steps_to_poll.set(POLL_STEPS);
+        self.is_poll_overdue.set(false);
         self.heap_limit
             .set(lua.used_memory().saturating_add(budget.memory_bytes));
         self.schedule_collection(lua);
@@ -86,7 +89,7 @@ impl Context {
         lua.set_global_hook(
             HookTriggers::new().every_nth_instruction(budget.check_interval),
             move |lua, _| {
-                context.tick(lua).map_err(|fault| context.raise(lua, fault))?;
+                context.on_hook(lua).map_err(|fault| context.raise(lua, fault))?;
                 Ok(VmState::Continue)
             },
         )?;
@@ -137,9 +140,24 @@ impl Context {
         let left = self.steps_to_poll.get().checked_sub(steps);
         self.steps_to_poll.set(left.unwrap_or(POLL_STEPS));
         if left.is_none() {
-            self.bridge.poll()
-        } else {
-            Ok(())
+            self.bridge.poll()?;
+            self.is_poll_overdue.set(false);
+        }
+        Ok(())
+    }
+
+    /// Between a long `unpack` and the call that takes its results, Lua's stack is too full to poll the host. The poll
+    /// is then postponed, but only once.
+    #[inline]
+    fn on_hook(&self, lua: &Lua) -> Fallible<()> {
+        match self.tick(lua) {
+            Err(Fault::Abort(error))
+                if error == Limit::Values.error() && !self.is_poll_overdue.replace(true) =>
+            {
+                self.steps_to_poll.set(0);
+                Ok(())
+            }
+            result => result,
         }
     }
 

@@ -5,10 +5,11 @@ use super::{Outcome, assert_true, eval};
 #[test]
 fn unsafe_functions_are_absent() {
     for name in
-        "io os debug package require module dofile loadfile print getfenv setfenv newproxy helpers".split(' ')
+        "io debug package require module dofile loadfile print getfenv setfenv newproxy helpers".split(' ')
     {
         assert_true(&format!("return rawget(_G, '{name}') == nil"));
     }
+    assert_true("return next(os) == 'clock' and next(os, 'clock') == nil and os.clock() <= os.clock()");
     assert_true("return ('').dump == nil and select(2, loadstring('\\27Lua')) == 'bytecode is not allowed'");
 }
 
@@ -31,7 +32,7 @@ fn every_reachable_table_is_read_only() {
             end
         end
         visit(_G)
-        return count == 12",
+        return count == 13",
     );
 }
 

@@ -129,14 +129,17 @@ fn replies_are_limited() {
 
 #[test]
 fn argument_lists_are_limited() {
-    let call = |count| {
-        format!("local t = {{}} for i = 1, {count} do t[i] = 'x' end return #redis.call(unpack(t)) == #t")
-    };
-    assert_true(&call(7900));
-    assert_exceed(
-        "arguments and results",
-        &[&call(7990), "cmsgpack.unpack(('\\1'):rep(1e4))"],
-    );
+    // The padding moves the call relative to the polls of the host.
+    for padding in 0..64 {
+        assert_true(&format!(
+            "local t = {{}} for i = 1, 7999 do t[i] = 'x' end {}
+            return #redis.call('a', 'b', unpack(t)) == 8001",
+            "t[1] = 'x' ".repeat(padding)
+        ));
+    }
+    assert_true("local t = {'a'} t[5000] = 'b' return redis.pcall(unpack(t, 1, 5000)).err ~= nil");
+    assert_true("return not pcall(unpack, {}, 1, 8000)");
+    assert_exceed("arguments and results", &["cmsgpack.unpack(('\\1'):rep(1e4))"]);
 }
 
 #[test]

@@ -46,6 +46,7 @@ const MEMORY_LIMIT: u8 = 50;
 /// Since feature level 3.
 const IN_DATABASE: u8 = 51;
 const TRANSACTION_ACROSS: u8 = 31;
+pub(in crate::kv) const EXTENDED_SCRIPT_REQUEST: u8 = 235;
 pub(in crate::kv) const SCRIPT_REQUEST: u8 = 60;
 pub(in crate::kv) const SCRIPT_EFFECTS: u8 = 61;
 
@@ -54,6 +55,7 @@ const RESERVED_TAGS: &[(u8, Decoder<Mutation>)] = &[
     (TRANSACTION, step::transaction),
     (TRANSACTION_ACROSS, step::transaction_across),
     (SCRIPT_REQUEST, ScriptRequest::decode),
+    (EXTENDED_SCRIPT_REQUEST, ScriptRequest::decode_extended),
     (SCRIPT_EFFECTS, Effects::decode),
     (ONCE, unknown),
     (SEQ, unknown),

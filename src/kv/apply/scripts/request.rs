@@ -2,7 +2,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::kv::apply::encoding::SCRIPT_REQUEST;
+use crate::kv::apply::encoding::{EXTENDED_SCRIPT_REQUEST, SCRIPT_REQUEST};
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::Reader;
 use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
@@ -13,14 +13,36 @@ use crate::kv::{
 
 impl ScriptRequest {
     pub(in crate::kv) fn decode(reader: &mut Reader) -> Result<Mutation, Malformed> {
-        Ok(Mutation::Script(Box::new(ScriptRequest {
+        Ok(Mutation::Script(Box::new(ScriptRequest::read(reader)?)))
+    }
+
+    /// The fields of feature level 3 precede an ordinary request.
+    pub(in crate::kv) fn decode_extended(reader: &mut Reader) -> Result<Mutation, Malformed> {
+        let (is_select_rejected, tag) = (reader.field()?, reader.byte()?);
+        let request = ScriptRequest {
+            is_select_rejected,
+            ..ScriptRequest::read(reader)?
+        };
+        if tag != SCRIPT_REQUEST || !request.is_extended() {
+            return Err(reader.malformed("invalid script request"));
+        }
+        Ok(Mutation::Script(Box::new(request)))
+    }
+
+    fn read(reader: &mut Reader) -> Result<ScriptRequest, Malformed> {
+        Ok(ScriptRequest {
             action: reader.field()?,
             id: Sha(reader.field()?),
             keys: reader.field()?,
             args: reader.field()?,
             source: reader.field()?,
             grants: reader.field()?,
-        })))
+            ..ScriptRequest::default()
+        })
+    }
+
+    fn is_extended(&self) -> bool {
+        self.is_select_rejected
     }
 
     /// Encodes what a retry has in common with the first attempt, on any connection and as `EVAL` or `EVALSHA`.
@@ -39,7 +61,11 @@ impl Operation for ScriptRequest {
             ScriptAction::Eval | ScriptAction::EvalReadOnly => "EVAL",
             ScriptAction::Load | ScriptAction::Kill => "SCRIPT",
         };
-        let level = FeatureLevel::V2;
+        let level = if self.is_extended() {
+            FeatureLevel::V3
+        } else {
+            FeatureLevel::V2
+        };
         Some(Feature { level, name })
     }
 
@@ -56,6 +82,10 @@ impl Operation for ScriptRequest {
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
+        if self.is_extended() {
+            out.push(EXTENDED_SCRIPT_REQUEST);
+            self.is_select_rejected.encode(out);
+        }
         self.encode_identity(out);
         self.source.encode(out);
         self.grants.encode(out);
@@ -129,6 +159,22 @@ impl Mutation {
     #[inline]
     pub(crate) fn is_read_only_script(&self) -> bool {
         matches!(self, Mutation::Script(request) if request.action == ScriptAction::EvalReadOnly)
+    }
+
+    /// Tells its scripts that the connection's last `SELECT` failed.
+    #[cold]
+    pub(crate) fn mark_select_rejected(&mut self) {
+        match self {
+            Mutation::Script(request) => request.is_select_rejected = true,
+            Mutation::Transaction { steps, .. } => {
+                for step in steps {
+                    if let Statement::Write(write) = step {
+                        write.mark_select_rejected();
+                    }
+                }
+            }
+            Mutation::Base(_) | Mutation::Extension(_) => {}
+        }
     }
 
     /// Whether it is `SCRIPT FLUSH` or `SCRIPT KILL`, which affect other users' scripts.
