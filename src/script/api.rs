@@ -10,11 +10,21 @@ pub(crate) struct Invocation<'a> {
     /// The digest of `source`.
     pub sha: Sha,
     pub source: &'a [u8],
+    /// The function to call, if `source` is a library.
+    pub callee: Option<&'a Callee>,
     pub keys: &'a [Bytes],
     pub args: &'a [Bytes],
     /// Seeds `math.random`.
     pub seed: u64,
     pub budget: Budget,
+}
+
+/// A function of a library.
+pub(crate) struct Callee {
+    /// For error messages.
+    pub name: Bytes,
+    /// How many functions the library registers before it.
+    pub position: usize,
 }
 
 /// The resources that one invocation may use.

@@ -1,5 +1,7 @@
 //! One Lua interpreter, and the steps of an invocation.
 
+mod functions;
+
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -12,6 +14,7 @@ use super::flags::Flags;
 use super::library::Libraries;
 use super::runtime::{Compiler, Context, Fallible, Limit, c_text, to_reply};
 use crate::kv::{Error, Reply, Sha};
+use functions::LIBRARY_CHUNK_NAME;
 
 const CHUNK_NAME: &str = "@user_script";
 /// How many stack frames are searched for the line that failed.
@@ -26,6 +29,7 @@ pub(super) struct Engine {
     compiler: Compiler,
     libraries: Libraries,
     cache: Cache,
+    library_cache: Cache,
     /// The real globals. Scripts see a read-only view.
     globals: Table,
     xpcall: Function,
@@ -54,6 +58,7 @@ impl Engine {
             compiler,
             libraries,
             cache: Cache::default(),
+            library_cache: Cache::default(),
             globals,
             xpcall,
             locate,
@@ -79,7 +84,11 @@ impl Engine {
     pub(super) fn run(&mut self, invocation: &Invocation<'_>, host: &mut dyn Host) -> Result<Outcome, Error> {
         let (lua, context) = (self.lua.clone(), self.context.clone());
         let result = context.bridge().lend(&lua, host, || {
-            match self.compiled(invocation.sha, invocation.source, invocation.budget)? {
+            let function = match invocation.callee {
+                Some(callee) => self.bound_function(invocation, callee)?,
+                None => self.compiled(invocation.sha, invocation.source, invocation.budget)?,
+            };
+            match function {
                 Ok(function) => self.execute(&function, invocation),
                 Err(error) => Ok(Outcome::Rejected(error)),
             }
@@ -113,7 +122,9 @@ impl Engine {
 
     fn execute(&self, function: &Function, invocation: &Invocation<'_>) -> Fallible<Outcome> {
         for (name, strings) in [("KEYS", invocation.keys), ("ARGV", invocation.args)] {
-            self.globals.raw_set(name, self.sequence(strings)?)?;
+            // A function gets them as parameters.
+            let table = invocation.callee.is_none().then(|| self.sequence(strings));
+            self.globals.raw_set(name, table.transpose()?)?;
         }
         self.libraries.reset(invocation.seed);
         let (returned, value): (bool, Value) = self.context.metered(&self.lua, invocation.budget, || {
@@ -140,7 +151,7 @@ impl Engine {
         Ok(table)
     }
 
-    fn error_reply(&self, error: Value, invocation: &Invocation<'_>) -> Fallible<Reply> {
+    fn error_message(&self, error: Value, budget: Budget) -> Fallible<String> {
         let message = match self.context.caught(&self.lua, error)? {
             Value::Table(table) => match self.lua.coerce_string(table.raw_get("err")?)? {
                 Some(text) => c_text(&text),
@@ -149,20 +160,30 @@ impl Engine {
             Value::String(text) => format!("ERR {}", c_text(&text)),
             other => format!("ERR {}", other.to_string()?),
         };
-        if message.len() > invocation.budget.reply_bytes {
+        if message.len() > budget.reply_bytes {
             return Err(Limit::Reply.into());
         }
+        Ok(message)
+    }
+
+    fn error_reply(&self, error: Value, invocation: &Invocation<'_>) -> Fallible<Reply> {
+        let message = self.error_message(error, invocation.budget)?;
+        let (name, chunk) = match invocation.callee {
+            Some(callee) => (callee.name.escape_ascii().to_string(), LIBRARY_CHUNK_NAME),
+            None => (invocation.sha.to_string(), CHUNK_NAME),
+        };
         let line = self
             .failed_line
             .take()
-            .map(|line| format!(", on {CHUNK_NAME}:{line}."));
-        let text = format!("{message} script: {}{}", invocation.sha, line.unwrap_or_default());
+            .map(|line| format!(", on {chunk}:{line}."));
+        let text = format!("{message} script: {name}{}", line.unwrap_or_default());
         Ok(Reply::Error(Error::custom(text)))
     }
 
     /// Frees what a large script left behind. Returns `false` if only dropping the engine can do that.
     pub(super) fn release_memory(&self) -> bool {
-        let is_small = || self.lua.used_memory() <= self.cache.bytes() + IDLE_BYTES_MAX;
+        let is_small =
+            || self.lua.used_memory() <= self.cache.bytes() + self.library_cache.bytes() + IDLE_BYTES_MAX;
         is_small() || (self.lua.gc_collect().is_ok() && is_small())
     }
 }
@@ -171,9 +192,12 @@ impl Engine {
 fn current_line(lua: &Lua) -> Option<usize> {
     (1..=FRAMES_MAX).find_map(|level| {
         lua.inspect_stack(level, |frame| {
-            frame
-                .current_line()
-                .filter(|_| frame.source().source.as_deref() == Some(CHUNK_NAME))
+            frame.current_line().filter(|_| {
+                matches!(
+                    frame.source().source.as_deref(),
+                    Some(CHUNK_NAME | LIBRARY_CHUNK_NAME)
+                )
+            })
         })?
     })
 }

@@ -7,16 +7,18 @@ mod api;
 mod cache;
 mod engine;
 mod flags;
+mod header;
 mod library;
 mod runtime;
 
 use std::cell::Cell;
 
-pub(crate) use api::{Budget, Host, Invocation, Outcome};
+pub(crate) use api::{Budget, Callee, Host, Invocation, Outcome};
 pub(crate) use flags::Flags;
+pub(crate) use header::library_name;
 pub(crate) use library::REDIS_VERSION;
 
-use crate::kv::{Error, Sha};
+use crate::kv::{Error, FunctionInfo, Sha};
 use engine::Engine;
 use runtime::{Limit, abort_reason};
 
@@ -37,6 +39,16 @@ pub(crate) fn check(sha: Sha, source: &[u8], budget: Budget, host: &mut dyn Host
 /// Whether a script was aborted with this error because it exceeded [`Budget::memory_bytes`].
 pub(crate) fn is_memory_limit(error: &Error) -> bool {
     *error == Limit::Memory.error()
+}
+
+/// Runs the top level of a library, and returns the functions that it registers. The inner error says why the library
+/// is invalid, and the outer one that it exceeded a limit. Uses `host` only for interrupts.
+pub(crate) fn register(
+    code: &[u8],
+    budget: Budget,
+    host: &mut dyn Host,
+) -> Result<Result<Vec<FunctionInfo>, Error>, Error> {
+    with_engine(|engine| engine.register(code, budget, host))
 }
 
 fn with_engine<T>(work: impl FnOnce(&mut Engine) -> Result<T, Error>) -> Result<T, Error> {

@@ -18,6 +18,7 @@ mod collections;
 mod compare;
 mod conditions;
 mod family;
+mod functions;
 mod generate;
 mod geo;
 mod hash_expiry;

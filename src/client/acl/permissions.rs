@@ -78,13 +78,16 @@ impl Rule {
             RuleTarget::All => true,
             RuleTarget::Category(name) => categories(spec).any(|own| own == name),
             RuleTarget::Command(id) => commands::at(id).is_some_and(|one| {
-                // Rules written before these commands existed must not gain a way to delete.
+                // Rules written before these commands existed must not gain a way to delete or to run Lua.
                 let implies = !self.allows
                     && matches!(
                         (spec.name, one.name),
                         ("DELPREFIX", "DEL" | "FLUSHALL")
                             | ("DELEX", "DEL")
                             | ("SWAPDB", "FLUSHDB" | "FLUSHALL")
+                            | ("FCALL", "EVAL")
+                            | ("FCALL_RO", "EVAL_RO")
+                            | ("FUNCTION", "EVAL" | "SCRIPT")
                     );
                 one.name == spec.name || implies
             }),
@@ -111,6 +114,15 @@ impl fmt::Display for Rule {
 fn is_unrestricted(spec: &CommandSpec) -> bool {
     let is_ruled = |flag: &Flag| matches!(flag, Flag::Read | Flag::Write | Flag::Admin);
     !spec.flags.iter().any(is_ruled) || ["ONCE", "SEQ"].contains(&spec.name)
+}
+
+/// Whether it is `FUNCTION LIST` without the code, which monitoring tools send as any user.
+#[cold]
+fn lists_function_names(argv: &Argv) -> bool {
+    commands::subcommand_of(argv) == Some(("FUNCTION", "LIST"))
+        && !argv
+            .iter()
+            .any(|argument| argument.eq_ignore_ascii_case(b"WITHCODE"))
 }
 
 impl Permissions {
@@ -181,7 +193,7 @@ impl Permissions {
         // CLIENT and ACL are unrestricted, except for subcommands that show or affect other users.
         let is_for_admins =
             matches!(action, Action::Administer(_) | Action::Operate(_)) && spec.is_some_and(is_unrestricted);
-        if may_use && (self.is_admin || !is_for_admins) {
+        if may_use && (self.is_admin || !is_for_admins) || lists_function_names(argv) {
             return self.check_keys(action);
         }
         let name = spec.map_or("", |spec| spec.name);
@@ -378,6 +390,16 @@ mod tests {
             (&["+all", "-@keyspace"], &["GET k"], &["DEL k", "TTL k"]),
             (&["+all", "-@scripting"], &["GET k"], &["EVAL x 0"]),
             (
+                &["+all", "-eval"],
+                &["FCALL_RO f 0"],
+                &["FCALL f 0", "FUNCTION LOAD x"],
+            ),
+            (
+                &["+read"],
+                &["FCALL_RO f 0", "FUNCTION LIST"],
+                &["FCALL f 0", "FUNCTION LIST withcode", "FUNCTION FLUSH"],
+            ),
+            (
                 &["+all", "-@dangerous"],
                 &["DEL k"],
                 &["FLUSHALL", "DELPREFIX k", "CLIENT LIST", "RAFT REMOVE 2"],
@@ -518,7 +540,7 @@ mod tests {
                 "XREAD" => " BLOCK 0 STREAMS 1 $",
                 "XREADGROUP" => " GROUP g c STREAMS 1 >",
                 name if name.contains("LEX") => " 1 - +",
-                name if name.starts_with("EVAL") => &format!(" {:040} 1 1", 0),
+                name if name.starts_with("EVAL") || name.starts_with("FCALL") => &format!(" {:040} 1 1", 0),
                 _ => &" 1".repeat(spec.arity.unsigned_abs().max(2) as usize - 1),
             };
             let line = spec.name.to_owned() + operands;

@@ -27,10 +27,6 @@ const FAMILIES: &[Family] = &[
         names: &["BYE", "EXIT"],
     },
     Family {
-        instead: "functions are not supported: use EVAL",
-        names: &["FCALL", "FCALL_RO"],
-    },
-    Family {
         instead: "replication is automatic: manage members with RAFT ADD and RAFT REMOVE",
         names: &["FAILOVER", "REPLICAOF", "SLAVEOF"],
     },

@@ -102,10 +102,6 @@ pub(super) const SPECS: &[CommandSpec] = &[
         .summary("inspects users and permissions")
         .subcommands(acl::SUBCOMMANDS)
         .parser(acl::acl),
-    spec("FUNCTION", -2, &[], Keys::NONE)
-        .syntax("LIST|FLUSH|HELP")
-        .summary("functions are not supported: LIST returns an empty list, and FLUSH has no effect")
-        .subcommands(FUNCTION).parser(function),
     spec("DEBUG", -2, &[Flag::Admin], Keys::NONE)
         .syntax("…")
         .summary("not supported: use STATUS or RAFT STATUS to inspect a node")
@@ -132,12 +128,6 @@ const CONFIG: &[Subcommand] = &[
         "changes settings until the node stops: maxclients, timeout, slowlog-…",
     ),
     Subcommand("RESETSTAT", "", "resets the INFO statistics"),
-    Subcommand("HELP", "", "lists the subcommands"),
-];
-
-const FUNCTION: &[Subcommand] = &[
-    Subcommand("LIST", "", "returns an empty list"),
-    Subcommand("FLUSH", "", "returns +OK and has no effect"),
     Subcommand("HELP", "", "lists the subcommands"),
 ];
 
@@ -216,16 +206,6 @@ fn config(args: &Args<'_>) -> Result<Action, Error> {
                      nothing was done",
         )),
         _ => Err(args.unknown_subcommand()),
-    }
-}
-
-fn function(args: &Args<'_>) -> Result<Action, Error> {
-    match (args.bytes(1).to_ascii_uppercase().as_slice(), args.len()) {
-        (b"LIST", _) => reply_with(Reply::List(vec![])),
-        (b"FLUSH", 2) => reply_with(Reply::Ok),
-        (b"FLUSH", 3) if args.is(2, "SYNC") || args.is(2, "ASYNC") => reply_with(Reply::Ok),
-        (b"FLUSH", _) => Err(err("FUNCTION FLUSH only supports SYNC|ASYNC option")),
-        _ => Err(err("functions are not supported: use EVAL or SCRIPT LOAD")),
     }
 }
 

@@ -15,6 +15,7 @@ mod bitmaps;
 mod blocking;
 mod collections;
 pub(super) mod database;
+pub(super) mod functions;
 pub(super) mod generic;
 mod hash_expiry;
 mod hashes;
@@ -100,6 +101,7 @@ decoders! {
     leases,
     pubsub,
     scripts,
+    functions,
     sessions,
     strings,
     generic::metadata,
@@ -149,6 +151,7 @@ pub(crate) fn specs<A: Parsed>() -> impl Iterator<Item = CommandSpec<A>> {
         ("geo", CommandSpec::GEO),
         ("geo", CommandSpec::GEO_SEARCHES),
         ("scripting", CommandSpec::SCRIPTS),
+        ("scripting", CommandSpec::FUNCTIONS),
         ("pubsub", CommandSpec::PUBSUB),
     ];
     families

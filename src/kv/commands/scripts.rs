@@ -74,7 +74,7 @@ fn by_id(hex: &[u8], action: ScriptAction) -> ScriptRequest {
     }
 }
 
-fn check_length(source: &[u8]) -> Result<(), Error> {
+pub(super) fn check_length(source: &[u8]) -> Result<(), Error> {
     match source.len() {
         0..=SOURCE_MAX_BYTES => Ok(()),
         len => Err(err(format!(
@@ -83,7 +83,8 @@ fn check_length(source: &[u8]) -> Result<(), Error> {
     }
 }
 
-fn eval<A: Parsed>(args: &Args<'_>, mut request: ScriptRequest) -> Result<A, Error> {
+/// Adds the keys and arguments that follow `numkeys`.
+pub(super) fn eval<A: Parsed>(args: &Args<'_>, mut request: ScriptRequest) -> Result<A, Error> {
     let keys = usize::try_from(args.integer(2)?).map_err(|_| err("Number of keys can't be negative"))?;
     if keys > args.len() - 3 {
         return Err(err("Number of keys can't be greater than number of args"));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::kv::codec::fields::{Malformed, Reader};
 use crate::kv::codec::{Field, enum_field};
-use crate::kv::{Grants, Mutation, Sha};
+use crate::kv::{Grants, LoadPolicy, Mutation, Sha};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ScriptAction {
@@ -15,9 +15,16 @@ pub(crate) enum ScriptAction {
     EvalReadOnly,
     Load,
     Kill,
+    /// `FUNCTION LOAD`, whose only argument is the code.
+    LoadLibrary(LoadPolicy),
+    /// `FUNCTION RESTORE`, whose only argument is the payload.
+    RestoreLibraries(LoadPolicy),
+    /// `FUNCTION STATS`.
+    Stats,
 }
 
-enum_field!(ScriptAction, "unknown script action"; 0 => Eval, 1 => EvalReadOnly, 2 => Load, 3 => Kill);
+enum_field!(ScriptAction, "unknown script action"; 0 => Eval, 1 => EvalReadOnly, 2 => Load, 3 => Kill,
+    4 => LoadLibrary(policy), 5 => RestoreLibraries(policy), 6 => Stats);
 
 /// A request that needs the leader's interpreter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,6 +33,8 @@ pub(crate) struct ScriptRequest {
     pub(crate) id: Sha,
     /// `None` for `EVALSHA`.
     pub(crate) source: Option<Bytes>,
+    /// The name that `FCALL` gives in place of `id` and `source`.
+    pub(crate) function: Option<Bytes>,
     pub(crate) keys: Vec<Bytes>,
     pub(crate) args: Vec<Bytes>,
     /// The caller's permissions; `None` on a node without `[auth]`. Those of a transaction's first script apply to

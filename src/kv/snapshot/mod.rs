@@ -22,6 +22,9 @@
 //! period is used. Each lease, session and token then starts with its owner, encoded like the user of a write.
 //! Cached scripts follow the tokens, in chunks of kind 20: `rank │ source`.
 //!
+//! **Libraries.** From level 3, function libraries follow the scripts, in chunks of kind 40. Each is one string, as
+//! defined in `state::library`.
+//!
 //! **Collections.** If there is any, all records are of kind 8, which is kind 3 with a type byte before the value. In
 //! place of its value, a collection has the number of its elements. Each element then follows as an item of its own.
 //! From level 3, the fields of a hash are followed by one more element for each that expires, which repeats its name.
@@ -62,6 +65,7 @@ const CACHED_REPLIES: u8 = 6;
 const TOKENS: u8 = 7;
 const TYPED_RECORDS: u8 = 8;
 const SCRIPTS: u8 = 20;
+const LIBRARIES: u8 = 40;
 
 /// The type byte of a string that is held as a rope. The other type bytes are those of `ValueType`.
 const ROPE: u8 = 128;

@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::collections::PartialCollection;
 use super::{
-    CACHED_REPLIES, DATABASE, DATABASE_COUNT, HEAD, LEASES, RECORDS, ROPE, SCRIPTS, SESSIONS,
+    CACHED_REPLIES, DATABASE, DATABASE_COUNT, HEAD, LEASES, LIBRARIES, RECORDS, ROPE, SCRIPTS, SESSIONS,
     STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, VERSION, VERSION_WITH_LEVEL,
 };
 use crate::kv::apply::encoding::entry::level;
@@ -19,12 +19,14 @@ use crate::kv::state::dedup::cached_reply::CachedReply;
 use crate::kv::state::dedup::once::{TOKEN_MAX_BYTES, Token, TokenId};
 use crate::kv::state::dedup::session::{SESSIONS_MAX, Session};
 use crate::kv::state::lease::{LEASES_MAX, Lease};
+use crate::kv::state::library::LIBRARY_MAX_BYTES;
 use crate::kv::state::script_cache::SOURCE_MAX_BYTES;
 use crate::kv::state::timed::Ledger;
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::types::{Collection, ValueType};
 use crate::kv::{
-    DATABASES_DEFAULT, DATABASES_MAX, DbIndex, FeatureLevel, KEY_MAX_BYTES, Store, User, decode_reply,
+    DATABASES_DEFAULT, DATABASES_MAX, DbIndex, FeatureLevel, KEY_MAX_BYTES, Library, LoadPolicy, Store, User,
+    decode_reply,
 };
 
 /// Why a restore failed. The [`Restore`] must then be discarded.
@@ -105,6 +107,7 @@ enum Start {
     Script {
         rank: u64,
     },
+    Library,
     Record {
         kind: u8,
         is_rope: bool,
@@ -121,6 +124,7 @@ impl Start {
             Start::CachedReply { .. } => CACHED_REPLIES,
             Start::Token { .. } => TOKENS,
             Start::Script { .. } => SCRIPTS,
+            Start::Library => LIBRARIES,
             Start::Record { kind, .. } => *kind,
             Start::Element => TYPED_RECORDS,
         }
@@ -201,9 +205,12 @@ impl Restore {
                     false => Err(reader.malformed("invalid number of entries per node")),
                 }
             }
+            (LIBRARIES, _) if self.store.level() < FeatureLevel::V3 => {
+                Err(reader.malformed("libraries below feature level 3"))
+            }
             (DATABASE_COUNT, _) => self.read_database_count(&mut reader),
             (DATABASE, _) => self.read_databases(&mut reader),
-            (kind @ (RECORDS..=TYPED_RECORDS | SCRIPTS), Some(head)) => {
+            (kind @ (RECORDS..=TYPED_RECORDS | SCRIPTS | LIBRARIES), Some(head)) => {
                 let keys_max = head.count;
                 self.read_items(&mut reader, kind, keys_max)
             }
@@ -299,6 +306,7 @@ impl Restore {
                 SCRIPTS => Start::Script {
                     rank: reader.number()?,
                 },
+                LIBRARIES => Start::Library,
                 _ if self.len() >= keys_max => {
                     return Err(reader.malformed("more keys than the header declares"));
                 }
@@ -311,7 +319,7 @@ impl Restore {
             if rest > self.store.size_limits().value_bytes && matches!(start, Start::Record { .. }) {
                 return Err(reader.malformed("value too long"));
             }
-            if rest > SOURCE_MAX_BYTES && kind == SCRIPTS {
+            if rest > SOURCE_MAX_BYTES && kind == SCRIPTS || rest > LIBRARY_MAX_BYTES && kind == LIBRARIES {
                 return Err(reader.malformed("script too long"));
             }
             if rest > Collection::ENCODED_MAX_BYTES && matches!(start, Start::Element) {
@@ -474,6 +482,12 @@ impl Restore {
         self.take_item(partial.start, value, reader)
     }
 
+    fn add_library(&mut self, encoded: &[u8]) -> Result<(), &'static str> {
+        let library = Library::from_encoded(encoded)?.into();
+        let added = self.store.add_libraries(&[library], LoadPolicy::Append);
+        added.map_err(|_| "duplicate functions or too many libraries")
+    }
+
     fn take_item(&mut self, start: Start, value: Bytes, reader: &Reader) -> Result<(), Malformed> {
         let cached_reply = |fingerprint| {
             decode_reply(value.clone()).map_err(|_| reader.malformed("invalid cached reply"))?;
@@ -505,6 +519,9 @@ impl Restore {
                 }
             }
             Start::Script { rank } => self.store.put_script(&value, rank),
+            Start::Library => self
+                .add_library(&value)
+                .map_err(|problem| reader.malformed(problem))?,
             Start::Record {
                 key,
                 revision,

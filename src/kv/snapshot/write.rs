@@ -7,9 +7,9 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, HEAD, LEASES, RECORD_HEAD_MAX_BYTES, RECORDS,
-    RECORDS_AND_LEASES, ROPE, SCRIPTS, SESSIONS, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, VERSION,
-    VERSION_WITH_LEVEL,
+    CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, HEAD, LEASES, LIBRARIES, RECORD_HEAD_MAX_BYTES,
+    RECORDS, RECORDS_AND_LEASES, ROPE, SCRIPTS, SESSIONS, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS,
+    VERSION, VERSION_WITH_LEVEL,
 };
 use crate::kv::apply::encoding::write::put_user;
 use crate::kv::codec::Field;
@@ -24,7 +24,7 @@ use crate::kv::state::script_cache::CachedScript;
 use crate::kv::state::view::Database;
 use crate::kv::types::Collection;
 use crate::kv::types::stream::{Part, Stream};
-use crate::kv::{DbIndex, FeatureLevel, Text, User, View};
+use crate::kv::{DbIndex, FeatureLevel, Library, Text, User, View};
 
 impl View {
     /// Lazily encodes the state in one or more chunks of about 128 KiB. Equal states yield equal chunks.
@@ -53,7 +53,8 @@ impl View {
         let sessions = sessions.iter().map(|(id, session)| Item::Session(*id, session));
         let tokens = self.tokens.iter().map(|(id, token)| Item::Token(id, token));
         let scripts = self.scripts().map(Item::Script);
-        let tables = leases.chain(sessions).chain(replies).chain(tokens).chain(scripts);
+        let code = scripts.chain(self.libraries.iter().map(Item::Library));
+        let tables = leases.chain(sessions).chain(replies).chain(tokens).chain(code);
         Chunks {
             head: Some(head(self)),
             level: self.level(),
@@ -117,6 +118,7 @@ enum Item<'a> {
     CachedReply(u64, u64, &'a CachedReply),
     Token(&'a TokenId, &'a Token),
     Script(&'a CachedScript),
+    Library(&'a Library),
     StreamNodeEntries(u8),
     DatabaseCount(u16),
     Database(&'a Database),
@@ -138,6 +140,7 @@ impl<'a> Item<'a> {
             Item::CachedReply(..) => CACHED_REPLIES,
             Item::Token(..) => TOKENS,
             Item::Script(_) => SCRIPTS,
+            Item::Library(_) => LIBRARIES,
             Item::StreamNodeEntries(_) => STREAM_NODE_ENTRIES,
             Item::DatabaseCount(_) => DATABASE_COUNT,
             Item::Database(_) => DATABASE,
@@ -184,6 +187,10 @@ impl<'a> Item<'a> {
             Item::Script(script) => {
                 put_numbers(out, [script.rank, script.source.len() as u64]);
                 &script.source
+            }
+            Item::Library(library) => {
+                put_number(out, library.bytes() as u64);
+                &library.encoded
             }
             Item::Record(kind, key, record) => put_record(out, *kind, key, record),
             Item::StreamNodeEntries(count) => {

@@ -1,4 +1,4 @@
-//! The replicated state: the keys, and the tables of leases, sessions, tokens and scripts.
+//! The replicated state: the keys, and the tables of leases, sessions, tokens, scripts and libraries.
 
 pub(super) mod databases;
 pub(super) mod db;
@@ -6,6 +6,8 @@ pub(super) mod dedup;
 pub(super) mod feed;
 pub(super) mod garbage;
 pub(super) mod lease;
+pub(super) mod libraries;
+pub(super) mod library;
 pub(super) mod ownership;
 pub(super) mod quota;
 pub(super) mod script_cache;

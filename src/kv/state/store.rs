@@ -1,6 +1,7 @@
 //! The replicated state, and the entry points for applying and querying it.
 
 use std::fmt;
+use std::sync::Arc;
 
 use arrayvec::ArrayVec;
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use crate::kv::keyspace::{COLD_FROM, Record, copy_or_nil, hash_words};
 use crate::kv::state::dedup::once::Tokens;
 use crate::kv::state::dedup::session::Sessions;
 use crate::kv::state::lease::Leases;
+use crate::kv::state::libraries::Libraries;
 use crate::kv::state::script_cache::Scripts;
 use crate::kv::{DatabaseSize, DbIndex, Garbage, LOOKUP_BATCH_SIZE, Message, Reply, SizeLimits, View};
 
@@ -24,6 +26,7 @@ pub struct Store {
     pub(in crate::kv) sessions: Sessions,
     pub(in crate::kv) tokens: Tokens,
     pub(in crate::kv) scripts: Scripts,
+    pub(in crate::kv) libraries: Arc<Libraries>,
     pub(in crate::kv) settings: Settings,
     /// Log time in milliseconds, as stamped by leaders. It never decreases, and is 0 before the first entry.
     pub(in crate::kv) time_ms: u64,
@@ -265,6 +268,7 @@ impl Store {
             self.sessions.sum(),
             self.tokens.sum(),
             self.scripts.sum(),
+            self.libraries.sum(),
             self.settings.weight(),
         ];
         sums.into_iter()

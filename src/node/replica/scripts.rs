@@ -49,7 +49,7 @@ impl<C> Replica<C> {
         if let Err(error) = lower(&self.cx, &proposal.write, self.cx.log_level()) {
             return self.reject(proposal.proposer, error, host);
         }
-        if let Some((proposer, reply)) = self.scripts.push(proposal) {
+        if let Some((proposer, reply)) = self.scripts.push(proposal, &self.cx) {
             self.reject(proposer, reply, host);
         }
         self.advance_scripts(host);

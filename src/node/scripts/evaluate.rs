@@ -3,6 +3,8 @@
 use std::sync::{Arc, Mutex};
 
 use super::calls::Calls;
+use super::libraries;
+use super::program::Program;
 use super::timer::{LatestTime, Timer};
 use crate::kv::{
     Draft, Error, Grants, Mutation, Reply, ScriptAction, ScriptRequest, Statement, Store, Write, err,
@@ -10,7 +12,7 @@ use crate::kv::{
 use crate::node::api::scan_cursor::Cursors;
 use crate::node::context::{Context, Host};
 use crate::node::feeds::Broker;
-use crate::script::{self, Flags, Invocation, Outcome};
+use crate::script::{self, Invocation, Outcome};
 
 /// What scripts use besides the state.
 #[derive(Clone, Debug, Default)]
@@ -79,7 +81,7 @@ fn run(store: &mut Store, request: &Write, services: &Services, timer: &mut Time
     run.draft.finish(&reply)
 }
 
-enum Failure {
+pub enum Failure {
     /// The script did not start.
     Rejected(Error),
     /// The whole write is discarded.
@@ -93,7 +95,7 @@ struct Run<'a> {
     services: &'a Services,
 }
 
-impl Run<'_> {
+impl<'a> Run<'a> {
     fn step(&mut self, step: &Statement) -> Result<Reply, Error> {
         self.timer.poll()?;
         let reply = match step {
@@ -109,49 +111,55 @@ impl Run<'_> {
     }
 
     fn script(&mut self, request: &ScriptRequest) -> Result<Reply, Failure> {
-        if request.action == ScriptAction::Kill {
-            return Err(Failure::Rejected(not_busy()));
+        let operand = || request.args.first().cloned().unwrap_or_default();
+        match request.action {
+            ScriptAction::Eval | ScriptAction::EvalReadOnly | ScriptAction::Load => self.program(request),
+            ScriptAction::Kill => Err(Failure::Rejected(not_busy())),
+            ScriptAction::Stats => Ok(self.draft.store().function_stats(None)),
+            ScriptAction::LoadLibrary(policy) => libraries::load(&mut self.calls(request), operand(), policy),
+            ScriptAction::RestoreLibraries(policy) => {
+                libraries::restore(&mut self.calls(request), &operand(), policy)
+            }
         }
-        let Some(source) = request
-            .source
-            .as_ref()
-            .or_else(|| self.draft.store().script(&request.id))
-            .cloned()
-        else {
-            return Err(Failure::Rejected(Error::custom(
-                "NOSCRIPT No matching script. Please use EVAL.",
-            )));
-        };
+    }
+
+    fn program(&mut self, request: &ScriptRequest) -> Result<Reply, Failure> {
+        let program = Program::find(self.draft.store(), request).map_err(Failure::Rejected)?;
         // As in Redis, a script's `SELECT` ends with the script.
         let db = self.draft.selected();
-        let reply = self.call(request, &source);
+        let reply = self.call(request, &program);
         self.draft.select(db).map_err(Failure::Aborted)?;
         let reply = reply?;
-        let is_load = request.action == ScriptAction::Load;
-        self.draft
-            .cache(&request.id, source, is_load)
-            .map_err(Failure::Aborted)?;
+        if program.callee.is_none() {
+            let is_load = request.action == ScriptAction::Load;
+            self.draft
+                .cache(&program.sha, program.source, is_load)
+                .map_err(Failure::Aborted)?;
+        }
         Ok(reply)
     }
 
-    fn call(&mut self, request: &ScriptRequest, source: &[u8]) -> Result<Reply, Failure> {
-        let flags = Flags::of(source).map_err(Failure::Rejected)?;
-        let is_read_only = request.action == ScriptAction::EvalReadOnly;
-        if is_read_only && flags.has_shebang && !flags.no_writes {
-            return Err(Failure::Rejected(err(
-                "Can not execute a script with write flag using *_ro command.",
-            )));
-        }
-        let mut calls = Calls {
+    fn calls(&mut self, request: &ScriptRequest) -> Calls<'_, 'a> {
+        Calls {
             draft: &mut self.draft,
             timer: self.timer,
             grants: self.grants,
             broker: &self.services.broker,
             cursors: &self.services.cursors,
-            is_read_only: is_read_only || flags.no_writes,
+            is_read_only: request.action == ScriptAction::EvalReadOnly,
             is_select_rejected: request.is_select_rejected,
-        };
-        let (sha, budget) = (request.id, calls.timer.budget());
+        }
+    }
+
+    fn call(&mut self, request: &ScriptRequest, program: &Program) -> Result<Reply, Failure> {
+        let (mut calls, flags) = (self.calls(request), program.flags);
+        if calls.is_read_only && flags.has_shebang && !flags.no_writes {
+            return Err(Failure::Rejected(err(
+                "Can not execute a script with write flag using *_ro command.",
+            )));
+        }
+        calls.is_read_only |= flags.no_writes;
+        let (sha, source, budget) = (program.sha, &program.source[..], calls.timer.budget());
         if request.action == ScriptAction::Load {
             // In a slice, compiling may fail only because the budget is small.
             let failure = if calls.timer.is_slice() {
@@ -165,6 +173,7 @@ impl Run<'_> {
         let invocation = Invocation {
             sha,
             source,
+            callee: program.callee.as_ref(),
             keys: &request.keys,
             args: &request.args,
             seed: calls.timer.now_micros(),

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use super::evaluate::{Services, evaluate};
 use super::timer::{Progress, Timer};
-use crate::kv::{Code, Error, Store, Write, err};
+use crate::kv::{Code, Error, ScriptAction, Store, Write, err};
 use crate::node::context::Context;
 use crate::raft::Ticks;
 use crate::script;
@@ -13,6 +13,9 @@ use crate::script;
 #[derive(Debug)]
 pub struct Job {
     time_ms: u64,
+    started: Ticks,
+    /// Starts the error at the deadline.
+    timeout_prefix: &'static str,
     deadline: Ticks,
     progress: Arc<Progress>,
     /// When it was last polled, and the command that was running.
@@ -31,6 +34,11 @@ impl Job {
     ) -> (Job, Box<dyn FnOnce() + Send>) {
         let job = Job {
             time_ms: timer.time_ms(),
+            started: cx.now.ticks,
+            timeout_prefix: match write.mutation().first_script().map(|script| script.action) {
+                Some(ScriptAction::LoadLibrary(_)) => "FUNCTION LOAD timeout: ",
+                _ => "",
+            },
             deadline: cx.now.ticks.after(time_limit_ms(cx)),
             progress: Arc::default(),
             seen: (cx.now.ticks, None),
@@ -55,6 +63,10 @@ impl Job {
         self.time_ms
     }
 
+    pub fn elapsed_ms(&self, cx: &Context) -> u64 {
+        cx.now.ticks.since(self.started)
+    }
+
     /// Returns the script's effects once it has finished, or an error once it has exceeded a limit.
     pub fn poll(&mut self, cx: &Context) -> Option<Result<Write, Error>> {
         if let Some(result) = self.result.try_lock().ok().and_then(|mut result| result.take()) {
@@ -63,8 +75,9 @@ impl Job {
         self.excuse_slow_command(cx.now.ticks);
         (self.deadline <= cx.now.ticks).then(|| {
             Err(err(format!(
-                "the script exceeded the time limit of {} ms, a quarter of limits.request_timeout; nothing was \
+                "{}the script exceeded the time limit of {} ms, a quarter of limits.request_timeout; nothing was \
                  written",
+                self.timeout_prefix,
                 time_limit_ms(cx)
             )))
         })
@@ -91,8 +104,15 @@ pub fn time_limit_ms(cx: &Context) -> u64 {
     cx.options.request_timeout_ms / 4
 }
 
-pub fn killed() -> Error {
-    err("Script killed by user with SCRIPT KILL; nothing was written")
+pub fn killed(write: &Write) -> Error {
+    let is_function = write
+        .mutation()
+        .first_script()
+        .is_some_and(|script| script.function.is_some());
+    let command = if is_function { "FUNCTION" } else { "SCRIPT" };
+    err(format!(
+        "Script killed by user with {command} KILL; nothing was written"
+    ))
 }
 
 /// `node` is the subject of the message.
@@ -109,6 +129,8 @@ mod tests {
     fn only_the_time_within_one_command_extends_the_deadline() {
         let mut job = Job {
             time_ms: 0,
+            started: Ticks(0),
+            timeout_prefix: "",
             deadline: Ticks(1000),
             progress: Arc::default(),
             seen: (Ticks(0), None),

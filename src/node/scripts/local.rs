@@ -129,7 +129,8 @@ impl LocalScripts {
 
     /// Interrupts the script on the worker. Returns whether there was one.
     pub fn kill(&mut self, cx: &Context, host: &mut impl Host) -> bool {
-        self.end_first_slow(Err(killed()), cx, host)
+        let error = self.slow.front().map(|first| killed(&first.write));
+        error.is_some_and(|error| self.end_first_slow(Err(error), cx, host))
     }
 
     pub fn stop(&mut self, error: &Reply) {

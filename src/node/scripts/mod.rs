@@ -11,7 +11,9 @@
 mod calls;
 mod evaluate;
 mod job;
+mod libraries;
 mod local;
+mod program;
 mod scan;
 mod scheduler;
 mod server;

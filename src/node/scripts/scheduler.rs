@@ -9,7 +9,7 @@ use super::evaluate::{Services, evaluate, not_busy};
 use super::job::{Job, busy, killed, time_limit_ms};
 use super::speculation::Speculation;
 use super::timer::SLICE_MICROS;
-use crate::kv::{Error, Reply, Write};
+use crate::kv::{Error, Reply, ScriptRequest, Write};
 use crate::node::context::{Context, Host};
 use crate::node::requests::{ParkedWrites, Proposal, Proposer};
 use crate::raft::{EntryId, Ticks};
@@ -76,15 +76,29 @@ impl<C> Scripts<C> {
 
     /// Queues a write, or returns its proposer with an immediate reply.
     #[must_use]
-    pub fn push(&mut self, queued: Proposal<C>) -> Option<(Proposer<C>, Reply)> {
+    pub fn push(&mut self, queued: Proposal<C>, cx: &Context) -> Option<(Proposer<C>, Reply)> {
         if queued.write.mutation().kills_script() {
             return Some((queued.proposer, self.kill()));
+        }
+        if queued.write.mutation().asks_for_function_stats()
+            && let Some(running) = self.running_function(cx)
+        {
+            return Some((queued.proposer, cx.store.function_stats(Some(running))));
         }
         if !self.queue.has_capacity() {
             return Some((queued.proposer, Reply::Error(busy("the leader"))));
         }
         self.queue.push_back(queued);
         None
+    }
+
+    /// The `FCALL` on the worker, and for how many milliseconds it has run.
+    fn running_function(&self, cx: &Context) -> Option<(&ScriptRequest, u64)> {
+        let Phase::Running(job, _) = &self.phase else {
+            return None;
+        };
+        let script = self.queue.front()?.write.mutation().first_script()?;
+        script.function.is_some().then(|| (script, job.elapsed_ms(cx)))
     }
 
     fn kill(&mut self) -> Reply {
@@ -116,7 +130,7 @@ impl<C> Scripts<C> {
             _ if !first.write.mutation().has_script() => Verdict::Append,
             Phase::New | Phase::Slow => self.start(cx, services, host)?,
             Phase::Running(..) => self.poll_job(cx)?,
-            Phase::Killed => Verdict::Reject(killed()),
+            Phase::Killed => Verdict::Reject(killed(&first.write)),
         };
         Some((self.pop()?, verdict))
     }

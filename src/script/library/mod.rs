@@ -5,6 +5,7 @@
 
 mod base;
 mod bit;
+mod functions;
 mod json;
 mod math;
 mod msgpack;
@@ -26,8 +27,8 @@ pub(crate) use redis::REDIS_VERSION;
 use super::runtime::{Compiler, Context, Module, SANDBOX_NAME};
 
 /// The library state that a script can change.
-#[derive(Default)]
 pub(super) struct Libraries {
+    pub(super) functions: functions::Functions,
     redis: Rc<redis::Session>,
     random: Rc<math::Random>,
     json: Rc<Cell<json::Settings>>,
@@ -37,7 +38,7 @@ impl Libraries {
     /// Installs the libraries as globals, and makes the compiler's environment a read-only view of them.
     pub(super) fn install(lua: &Lua, context: &Rc<Context>, compiler: &Compiler) -> mlua::Result<Libraries> {
         let load = |source: &'static str| lua.load(source).set_name(format!("={SANDBOX_NAME}"));
-        let libraries = Libraries::default();
+        let (redis, random, json) = (Rc::default(), Rc::default(), Rc::default());
         let globals = Module::new(lua, context, lua.globals());
         let strings = globals.child("string")?;
         let views = base::Views::new(lua)?;
@@ -45,20 +46,25 @@ impl Libraries {
         base::install(&globals, &helpers, compiler, &views)?;
         globals.set("unpack", stack::unpack(lua)?)?;
         os::install(&globals.child("os")?)?;
-        json::install(&globals.child("cjson")?, &libraries.json, &strings.get("format")?)?;
+        json::install(&globals.child("cjson")?, &json, &strings.get("format")?)?;
         string::install(
             &strings,
             &helpers,
             load("return function(table, key) return table[key] end").call(())?,
         )?;
         table::install(&globals.child("table")?, &views)?;
-        math::install(&globals.child("math")?, &libraries.random)?;
+        math::install(&globals.child("math")?, &random)?;
         bit::install(&globals.child("bit")?)?;
         msgpack::install(&globals.child("cmsgpack")?)?;
         structs::install(&globals.child("struct")?)?;
-        redis::install(lua, &globals.child("redis")?, &libraries.redis)?;
-        load(include_str!("sandbox.lua")).call::<()>((compiler.environment(), views.targets()))?;
-        Ok(libraries)
+        redis::install(lua, &globals.child("redis")?, &redis)?;
+        let sealing = load(include_str!("sandbox.lua")).call((compiler.environment(), views.targets()))?;
+        Ok(Libraries {
+            functions: functions::Functions::install(lua, context, sealing)?,
+            redis,
+            random,
+            json,
+        })
     }
 
     /// Prepares for the next script.

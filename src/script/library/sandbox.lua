@@ -173,8 +173,10 @@ end
 
 getmetatable("").__metatable = seal({ __index = string }, {})
 
-setmetatable(globals, {
-  __index = function(_, name)
-    error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
-  end,
-})
+local function reject_unknown(_, name)
+  error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+end
+
+setmetatable(globals, { __index = reject_unknown })
+
+return seal, reject_write, reject_unknown, setmetatable

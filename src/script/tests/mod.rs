@@ -1,5 +1,6 @@
 //! Tests of the engine with a fake host. `tests/redis` compares its libraries with Redis's.
 
+mod functions;
 mod isolation;
 mod limits;
 
@@ -51,6 +52,7 @@ fn invocation(source: &str) -> Invocation<'_> {
     Invocation {
         sha: Sha::of(source),
         source,
+        callee: None,
         keys: &KEYS,
         args: &ARGS,
         seed: 1,

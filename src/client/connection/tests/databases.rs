@@ -19,9 +19,10 @@ async fn a_limited_user_reaches_no_other_database() {
     let fake = fake_with_limited_user();
     let ask = async |request: &str| fake.talk(format!("AUTH app secret\n{request}\n")).await;
     let in_zero = "GET k, SET k v, ONCE t DEL k, BLPOP k 1, KEYS *, SCAN 0, RANDOMKEY, DBSIZE, FLUSHDB, \
-        WATCH k, FEED PREFIX k, PREFIX k, OBJECT ENCODING k, LEASE INFO 1, MOVE k 1, \
+        WATCH k, FEED PREFIX k, PREFIX k, OBJECT ENCODING k, LEASE INFO 1, MOVE k 1, FCALL f 0, \
         EVAL \"return(redis.call('GET','k'))\" 0, EVAL \"return(1)\" 0, MULTI\nGET k";
     let in_one = "SELECT 0, SELECT 3, MOVE k 0, COPY k l DB 3, SWAPDB 1 0, SWAPDB 0 1, FLUSHALL, MONITOR, RAFT BACKUP, \
+        FUNCTION LOAD x, FUNCTION RESTORE x, FUNCTION DELETE x, FUNCTION FLUSH, FUNCTION STATS, FUNCTION KILL, \
         SLOWLOG GET, SCRIPT FLUSH, PUBLISH __keyspace@0__:k set, EVAL \"return(redis.call('SELECT',0))\" 0, \
         EVAL \"return(redis.call('FLUSHALL'))\" 0, MULTI\nSELECT 0";
     let in_one = in_one.split(", ").map(|request| format!("SELECT 1\n{request}"));

@@ -18,9 +18,10 @@ impl ScriptRequest {
 
     /// The fields of feature level 3 precede an ordinary request.
     pub(in crate::kv) fn decode_extended(reader: &mut Reader) -> Result<Mutation, Malformed> {
-        let (is_select_rejected, tag) = (reader.field()?, reader.byte()?);
+        let (is_select_rejected, function, tag) = (reader.field()?, reader.field()?, reader.byte()?);
         let request = ScriptRequest {
             is_select_rejected,
+            function,
             ..ScriptRequest::read(reader)?
         };
         if tag != SCRIPT_REQUEST || !request.is_extended() {
@@ -42,11 +43,19 @@ impl ScriptRequest {
     }
 
     fn is_extended(&self) -> bool {
-        self.is_select_rejected
+        self.is_select_rejected || self.function.is_some()
     }
 
     /// Encodes what a retry has in common with the first attempt, on any connection and as `EVAL` or `EVALSHA`.
     fn encode_identity(&self, out: &mut Vec<u8>) {
+        if let Some(name) = &self.function {
+            out.push(EXTENDED_SCRIPT_REQUEST);
+            name.encode(out);
+        }
+        self.encode_call(out);
+    }
+
+    fn encode_call(&self, out: &mut Vec<u8>) {
         out.push(SCRIPT_REQUEST);
         self.action.encode(out);
         self.id.0.encode(out);
@@ -57,36 +66,43 @@ impl ScriptRequest {
 
 impl Operation for ScriptRequest {
     fn feature(&self) -> Option<Feature> {
-        let name = match self.action {
-            ScriptAction::Eval | ScriptAction::EvalReadOnly => "EVAL",
-            ScriptAction::Load | ScriptAction::Kill => "SCRIPT",
+        let (level, name) = match self.action {
+            _ if self.function.is_some() => (FeatureLevel::V3, "FCALL"),
+            ScriptAction::Eval | ScriptAction::EvalReadOnly => (FeatureLevel::V2, "EVAL"),
+            ScriptAction::Load | ScriptAction::Kill => (FeatureLevel::V2, "SCRIPT"),
+            _ => (FeatureLevel::V3, "FUNCTION"),
         };
         let level = if self.is_extended() {
             FeatureLevel::V3
         } else {
-            FeatureLevel::V2
+            level
         };
         Some(Feature { level, name })
     }
 
     fn scope(&self) -> Scope<'_> {
         match self.action {
-            ScriptAction::Kill => Scope::Everything,
-            _ => Scope::Keys(&self.keys),
+            ScriptAction::Eval | ScriptAction::EvalReadOnly | ScriptAction::Load => Scope::Keys(&self.keys),
+            _ => Scope::Everything,
         }
     }
 
     fn size_hint(&self) -> usize {
         let lists = self.keys.size_hint() + self.args.size_hint();
-        self.id.0.len() + lists + self.source.size_hint() + self.grants.size_hint()
+        self.id.0.len()
+            + lists
+            + self.source.size_hint()
+            + self.function.size_hint()
+            + self.grants.size_hint()
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
         if self.is_extended() {
             out.push(EXTENDED_SCRIPT_REQUEST);
             self.is_select_rejected.encode(out);
+            self.function.encode(out);
         }
-        self.encode_identity(out);
+        self.encode_call(out);
         self.source.encode(out);
         self.grants.encode(out);
     }
@@ -177,12 +193,19 @@ impl Mutation {
         }
     }
 
-    /// Whether it is `SCRIPT FLUSH` or `SCRIPT KILL`, which affect other users' scripts.
+    /// Whether it affects other users' scripts or functions, as `SCRIPT FLUSH` and `FUNCTION LOAD` do.
     #[inline]
     pub(crate) fn administers_scripts(&self) -> bool {
         self.base().is_none()
             && matches!(self.scope(), Scope::Everything)
-            && self.feature().is_some_and(|feature| feature.name == "SCRIPT")
+            && self
+                .feature()
+                .is_some_and(|feature| matches!(feature.name, "SCRIPT" | "FUNCTION"))
+            && !self.asks_for_function_stats()
+    }
+
+    pub(crate) fn asks_for_function_stats(&self) -> bool {
+        matches!(self, Mutation::Script(request) if request.action == ScriptAction::Stats)
     }
 
     /// Identifies a mutation with scripts for `ONCE` and `SEQ`.

@@ -208,12 +208,4 @@ impl Args<'_> {
     pub(super) fn expect_min_len(&self, len: usize) -> Result<(), Error> {
         self.expect_len(self.len().max(len))
     }
-
-    pub(super) fn subcommand_syntax(&self) -> Error {
-        err(format!(
-            "unknown subcommand or wrong number of arguments for '{}'. Try {} HELP.",
-            self.shown(1),
-            self.spec.name
-        ))
-    }
 }

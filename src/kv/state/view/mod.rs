@@ -17,6 +17,7 @@ use crate::kv::state::databases::weight;
 use crate::kv::state::dedup::once::{Token, TokenId};
 use crate::kv::state::dedup::session::Session;
 use crate::kv::state::lease::Lease;
+use crate::kv::state::libraries::Libraries;
 use crate::kv::state::script_cache::CachedScript;
 use crate::kv::state::settings::Settings;
 use crate::kv::state::store::state_hash;
@@ -36,6 +37,7 @@ pub struct View {
     pub(in crate::kv) sessions: Tree<u64, Session>,
     pub(in crate::kv) tokens: Tree<TokenId, Token>,
     scripts: Tree<Key, CachedScript>,
+    pub(in crate::kv) libraries: Arc<Libraries>,
     settings: Settings,
     time_ms: u64,
     /// See [`View::read_at`].
@@ -105,6 +107,7 @@ impl View {
             sessions: store.sessions.map().clone(),
             tokens: store.tokens.map().clone(),
             scripts: store.scripts.map().clone(),
+            libraries: store.libraries.clone(),
             settings: store.settings,
             time_ms: store.time_ms,
             now_ms: 0,
@@ -233,6 +236,9 @@ impl View {
         let mut sum = weigh(&self.leases)
             .wrapping_add(weigh(&self.tokens))
             .wrapping_add(weigh(&self.scripts));
+        for library in self.libraries.iter() {
+            sum = sum.wrapping_add(library.weight());
+        }
         for (id, session) in &self.sessions {
             sum = sum.wrapping_add(session.recounted().weight(id));
         }
@@ -291,8 +297,8 @@ impl View {
         self.selected.map.iter()
     }
 
-    /// A store in which to look up the keys of the selected database. It lacks the indexes and counters that writes
-    /// need.
+    /// A store in which to look up the keys of the selected database, and the libraries. It lacks the indexes and
+    /// counters that writes need.
     pub(in crate::kv) fn keys_only(&self) -> Store {
         let Database {
             index,
@@ -302,6 +308,7 @@ impl View {
         let mut store = Store {
             time_ms: self.time_ms,
             settings: self.settings,
+            libraries: self.libraries.clone(),
             ..Store::default()
         };
         *store.databases.get_mut(index) = Keyspace::for_lookups(map, swapped_at);

@@ -2,6 +2,7 @@
 
 mod clocks;
 mod diagnostics;
+mod functions;
 mod gating;
 mod leases;
 mod levels;

@@ -1,0 +1,369 @@
+//! `FCALL` and `FUNCTION`. Whatever runs Lua is a script request; see `kv::apply::scripts`.
+
+use std::sync::Arc;
+
+use super::collections::operation::CollectionRead;
+use super::prelude::*;
+use super::scripts::{check_length, eval};
+use crate::base::glob::{Glob, Progress, Steps};
+use crate::kv::rdb::{primitives, trailer};
+use crate::kv::state::libraries::{LIBRARIES_MAX_BYTES, check_library_capacity};
+use crate::kv::state::library::NAME_MAX_BYTES;
+use crate::kv::{Budget, FunctionInfo, Library, LoadPolicy, ScriptAction, ScriptRequest, Store};
+
+/// Precedes the code of each library in a payload.
+const LIBRARY_OPCODE: u8 = 245;
+/// The same in the release candidates of Redis 7.0.
+const PRERELEASE_OPCODE: u8 = 246;
+/// The first RDB version that has libraries.
+const PAYLOAD_VERSION: u16 = 10;
+/// The work of checking, decompressing and copying one byte of a payload.
+const PAYLOAD_BYTE_WORK: usize = 8;
+/// The work of adding a function to the index.
+const FUNCTION_WORK: usize = 1024;
+
+const PATTERN_MAX_BYTES: usize = 4 * NAME_MAX_BYTES;
+
+/// How much of a running command `FUNCTION STATS` shows: its arguments, and the bytes of each.
+const SHOWN_MAX: usize = 1024;
+const SHOWN_MAX_BYTES: usize = 1024;
+
+impl<A: Parsed> CommandSpec<A> {
+    pub(super) const FUNCTIONS: &'static [Self] = &[
+        spec("FCALL", -3, WRITE, Keys::counted(2))
+            .syntax("function numkeys [key …] [arg …]")
+            .summary("calls a function of a loaded library atomically and returns its result")
+            .parser(|args| call(args, ScriptAction::Eval)),
+        spec("FCALL_RO", -3, READ, Keys::counted(2))
+            .syntax("function numkeys [key …] [arg …]")
+            .summary("like FCALL, for a function with the flag no-writes")
+            .parser(|args| call(args, ScriptAction::EvalReadOnly)),
+        spec("FUNCTION", -2, WRITE, Keys::NONE)
+            .syntax("LOAD|DELETE|FLUSH|LIST|STATS|KILL|DUMP|RESTORE|HELP …")
+            .summary("manages the cluster's libraries of Lua functions")
+            .subcommands(SUBCOMMANDS)
+            .parser(function),
+    ];
+}
+
+const SUBCOMMANDS: &[Subcommand] = &[
+    Subcommand(
+        "LOAD",
+        "[REPLACE] code",
+        "loads a library on all nodes and returns its name",
+    ),
+    Subcommand("DELETE", "library", "deletes a library and its functions"),
+    Subcommand("FLUSH", "[ASYNC|SYNC]", "deletes all libraries"),
+    Subcommand(
+        "LIST",
+        "[LIBRARYNAME pattern] [WITHCODE]",
+        "describes the libraries and their functions",
+    ),
+    Subcommand(
+        "STATS",
+        "",
+        "returns the running function, and the numbers of libraries and functions",
+    ),
+    Subcommand("KILL", "", "the same as SCRIPT KILL"),
+    Subcommand("DUMP", "", "returns all libraries as a payload in Redis's format"),
+    Subcommand(
+        "RESTORE",
+        "payload [APPEND|REPLACE|FLUSH]",
+        "loads all libraries of a payload, or none",
+    ),
+    Subcommand("HELP", "", "lists the subcommands"),
+];
+
+// A function runs with its caller's permissions, so only a user with access to everything may change one.
+operations! {
+    writes {
+        236 => V3("FUNCTION") AddLibraries { libraries: Vec<Arc<Library>>, policy: LoadPolicy } in Scope::Everything;
+        237 => V3("FUNCTION") DeleteLibrary { name: Bytes } in Scope::Everything;
+        238 => V3("FUNCTION") FlushLibraries {} in Scope::Everything;
+    }
+    reads {
+        235 => V3("FUNCTION") ListLibraries { pattern: Option<Bytes>, with_code: bool } in Scope::Keys(&[]);
+        236 => V3("FUNCTION") DumpLibraries {} in Scope::Keys(&[]);
+    }
+}
+
+fn call<A: Parsed>(args: &Args<'_>, action: ScriptAction) -> Result<A, Error> {
+    args.integer(2).map_err(|_| err("Bad number of keys provided"))?;
+    let request = ScriptRequest {
+        action,
+        function: Some(name_at(args, 1)),
+        ..ScriptRequest::default()
+    };
+    eval(args, request)
+}
+
+/// A name that is too long stays too long, and so is not found.
+fn name_at(args: &Args<'_>, at: usize) -> Bytes {
+    let name = args.owned(at);
+    name.slice(..name.len().min(NAME_MAX_BYTES + 1))
+}
+
+fn function<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let (action, operand) = match (args.bytes(1).to_ascii_uppercase().as_slice(), args.len()) {
+        (b"LOAD", len @ 3..) => {
+            if let Some(at) = (2..len - 1).find(|at| !args.is(*at, "REPLACE")) {
+                return Err(err(format!("Unknown option given: {}", args.shown(at))));
+            }
+            check_length(args.bytes(len - 1))?;
+            let policy = if len > 3 {
+                LoadPolicy::Replace
+            } else {
+                LoadPolicy::Append
+            };
+            (ScriptAction::LoadLibrary(policy), Some(args.owned(len - 1)))
+        }
+        (b"RESTORE", 3 | 4) => (
+            ScriptAction::RestoreLibraries(restore_policy(args)?),
+            Some(args.owned(2)),
+        ),
+        (b"STATS", 2) => (ScriptAction::Stats, None),
+        (b"KILL", 2) => (ScriptAction::Kill, None),
+        (b"DELETE", 3) => {
+            return write(DeleteLibrary {
+                name: name_at(args, 2),
+            });
+        }
+        (b"FLUSH", 2) => return write(FlushLibraries {}),
+        (b"FLUSH", 3) if args.is(2, "ASYNC") || args.is(2, "SYNC") => return write(FlushLibraries {}),
+        (b"FLUSH", 3) => return Err(err("FUNCTION FLUSH only supports SYNC|ASYNC option")),
+        (b"LIST", _) => return read(list(args)?),
+        (b"DUMP", 2) => return read(DumpLibraries {}),
+        (b"FLUSH" | b"RESTORE", 4..) => return Err(args.subcommand_syntax()),
+        (b"LOAD" | b"RESTORE" | b"STATS" | b"KILL" | b"DELETE" | b"DUMP", _) => {
+            return Err(args.wrong_subcommand_arity());
+        }
+        _ => return Err(args.unknown_subcommand()),
+    };
+    write(Mutation::Script(Box::new(ScriptRequest {
+        action,
+        args: operand.into_iter().collect(),
+        ..ScriptRequest::default()
+    })))
+}
+
+fn restore_policy(args: &Args<'_>) -> Result<LoadPolicy, Error> {
+    match args.bytes(3).to_ascii_uppercase().as_slice() {
+        _ if args.len() == 3 => Ok(LoadPolicy::Append),
+        b"APPEND" => Ok(LoadPolicy::Append),
+        b"REPLACE" => Ok(LoadPolicy::Replace),
+        b"FLUSH" => Ok(LoadPolicy::Flush),
+        _ => Err(err(
+            "Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
+        )),
+    }
+}
+
+fn list(args: &Args<'_>) -> Result<ListLibraries, Error> {
+    let (mut pattern, mut with_code, mut at) = (None, false, 2);
+    while at < args.len() {
+        if !with_code && args.is(at, "WITHCODE") {
+            with_code = true;
+        } else if pattern.is_none() && args.is(at, "LIBRARYNAME") {
+            at += 1;
+            let text = args
+                .argv
+                .get(at)
+                .ok_or_else(|| err("library name argument was not given"))?;
+            if text.len() > PATTERN_MAX_BYTES {
+                return Err(err(format!(
+                    "the pattern can have at most {PATTERN_MAX_BYTES} bytes"
+                )));
+            }
+            pattern = Some(text.to_ascii_lowercase().into());
+        } else {
+            return Err(err(format!("Unknown argument {}", args.shown(at))));
+        }
+        at += 1;
+    }
+    Ok(ListLibraries { pattern, with_code })
+}
+
+fn fields(entries: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
+    Reply::map(
+        entries
+            .into_iter()
+            .map(|(name, value)| (Reply::Value(name.into()), value)),
+    )
+}
+
+impl CollectionRead for ListLibraries {
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let glob = Glob::new(self.pattern.as_deref().unwrap_or(b"*"));
+        let mut replies = Vec::new();
+        for library in db.store().libraries.iter() {
+            let (name, mut steps) = (library.name.to_ascii_lowercase(), Steps::new(usize::MAX));
+            let is_match = glob.resume(&name, &mut Progress::default(), &mut steps) == true.into();
+            budget.visit(&name)?;
+            budget.spend(steps.used())?;
+            if is_match {
+                replies.push(self.describe(library, budget)?);
+            }
+        }
+        Ok(Reply::List(replies))
+    }
+}
+
+impl ListLibraries {
+    fn describe(&self, library: &Library, budget: &mut Budget) -> Result<Reply, Error> {
+        /// About the size of the field names and flags of a library or a function.
+        const LABEL_BYTES: usize = 160;
+        let describe = |function: &FunctionInfo| {
+            budget.output(LABEL_BYTES)?;
+            Ok(fields([
+                ("name", budget.value(&function.name)?),
+                (
+                    "description",
+                    budget.value_or_nil(function.description.as_deref())?,
+                ),
+                ("flags", Reply::set(function.flag_names().map(Reply::status))),
+            ]))
+        };
+        let functions = library
+            .functions
+            .iter()
+            .map(describe)
+            .collect::<Result<_, Error>>()?;
+        budget.output(LABEL_BYTES)?;
+        let mut entries = vec![
+            ("library_name", budget.value(&library.name)?),
+            ("engine", Reply::Value("LUA".into())),
+            ("functions", Reply::List(functions)),
+        ];
+        if self.with_code {
+            entries.push(("library_code", budget.value(&library.code)?));
+        }
+        Ok(fields(entries))
+    }
+}
+
+impl CollectionRead for DumpLibraries {
+    fn run(&self, db: Db<'_>, budget: &mut Budget) -> Result<Reply, Error> {
+        let mut body = Vec::new();
+        for library in db.store().libraries.iter() {
+            budget.output(library.code.len())?;
+            budget.spend(library.code.len() * PAYLOAD_BYTE_WORK)?;
+            body.push(LIBRARY_OPCODE);
+            primitives::put_string(&mut body, &library.code);
+        }
+        Ok(Reply::Value(trailer::seal(body, PAYLOAD_VERSION)))
+    }
+}
+
+/// Returns the code of each library in a payload of `FUNCTION DUMP`. With a `slice`, it fails after that much work.
+pub(crate) fn library_codes(payload: &[u8], slice: Option<u64>) -> Result<Vec<Bytes>, Error> {
+    // The checksum and the decompression of the most that the libraries can hold.
+    let work = slice.map_or(4 * LIBRARIES_MAX_BYTES * PAYLOAD_BYTE_WORK, |work| work as usize);
+    let mut budget = Budget::new(work, 0, 0);
+    budget
+        .spend(payload.len() * PAYLOAD_BYTE_WORK)
+        .map_err(|_| err("the payload is larger than all libraries together can be"))?;
+    let (body, _) =
+        trailer::open(payload).ok_or_else(|| err("DUMP payload version or checksum are wrong"))?;
+    let (mut reader, mut codes) = (primitives::Reader::new(body, &mut budget), Vec::new());
+    while !reader.is_empty() {
+        match reader.byte()? {
+            LIBRARY_OPCODE => {}
+            PRERELEASE_OPCODE => return Err(err("Pre-GA function format not supported")),
+            _ => return Err(err("given type is not a function")),
+        }
+        let code = reader.string()?;
+        check_length(&code)?;
+        check_library_capacity(0, codes.len() + 1)?;
+        codes.push(code.into_owned().into());
+    }
+    Ok(codes)
+}
+
+impl Store {
+    /// The reply to `FUNCTION STATS`, given the request that is running and its duration in milliseconds.
+    pub(crate) fn function_stats(&self, running: Option<(&ScriptRequest, u64)>) -> Reply {
+        let running = running.and_then(|(request, duration_ms)| {
+            let name = request.function.clone()?;
+            let command = if request.action == ScriptAction::EvalReadOnly {
+                "fcall_ro"
+            } else {
+                "fcall"
+            };
+            let start = [
+                command.into(),
+                name.clone(),
+                request.keys.len().to_string().into(),
+            ];
+            let operands = request.keys.iter().chain(&request.args);
+            let operands = operands.map(|text| text.slice(..text.len().min(SHOWN_MAX_BYTES)));
+            let command = start
+                .into_iter()
+                .chain(operands)
+                .take(SHOWN_MAX)
+                .map(Reply::Value);
+            Some(fields([
+                ("name", Reply::Value(name)),
+                ("command", Reply::List(command.collect())),
+                ("duration_ms", integer(duration_ms)),
+            ]))
+        });
+        let counts = fields([
+            ("libraries_count", integer(self.libraries.iter().len())),
+            ("functions_count", integer(self.libraries.function_count())),
+        ]);
+        fields([
+            ("running_script", running.unwrap_or(Reply::Nil)),
+            ("engines", fields([("LUA", counts)])),
+        ])
+    }
+}
+
+impl WriteOp for AddLibraries {
+    /// The libraries have their own bound, and do not count towards `max_memory`.
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        let work = |library: &Arc<Library>| library.bytes() + library.functions.len() * FUNCTION_WORK;
+        Cost::new(0, self.libraries.iter().map(work).sum())
+    }
+
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        let added = db.store_mut().add_libraries(&self.libraries, self.policy);
+        added.map_or_else(Reply::Error, |()| Reply::Ok)
+    }
+}
+
+impl WriteOp for DeleteLibrary {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        match Arc::make_mut(&mut db.store_mut().libraries).remove(&self.name) {
+            true => Reply::Ok,
+            false => err("Library not found").into(),
+        }
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+}
+
+impl WriteOp for FlushLibraries {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+        db.store_mut().libraries = Arc::default();
+        Reply::Ok
+    }
+
+    fn only_removes(&self) -> bool {
+        true
+    }
+
+    /// A lower level has no libraries, so a write of no keys has the same effect and reply.
+    fn base_substitute(&self) -> Option<Command> {
+        Some(Command::MultiSet { pairs: Vec::new() })
+    }
+}
