@@ -647,10 +647,12 @@ impl<'a> Dispatcher<'a> {
 
     /// Submits the pipeline's batch to the node.
     pub(super) fn submit(&mut self, pipeline: &mut Pipeline) {
+        // This is taken even if no request has reached the batch.
+        let tracked = self.tracking.as_deref_mut().map(Tracking::take_batch);
         let Some(mut batch) = pipeline.take_batch() else {
             return;
         };
-        batch.tracked = self.tracking.as_deref_mut().map(Tracking::take_batch);
+        batch.tracked = tracked;
         let node = &self.service.node;
         let (stages, writes) = (node.stages(), batch.writes());
         if writes > 0 {

@@ -36,9 +36,29 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             request.action = Ok(Action::Respond(response));
         }
         if let Some(tracking) = self.dispatcher.tracking_mut() {
+            let before = tracking.queued_bytes();
             tracking.on_request(request, ticket, in_transaction);
+            let added = tracking.queued_bytes().saturating_sub(before);
+            if !self.dispatcher.transaction().has_failed() {
+                self.dispatcher.transaction().charge(added);
+            }
         }
         request.trace.command_name() == Some("CLIENT")
+    }
+
+    /// Call it after the request has started, with the result of [`Self::track`].
+    pub(super) fn after_tracked(&mut self, keeps_caching: bool) {
+        let transaction = self.dispatcher.transaction();
+        let (is_open, has_failed) = (transaction.is_open(), transaction.has_failed());
+        let Some(tracking) = self.dispatcher.tracking_mut() else {
+            return;
+        };
+        if !is_open || has_failed {
+            tracking.discard_queued();
+        }
+        if !is_open && !keeps_caching {
+            tracking.reset_caching();
+        }
     }
 
     /// If the deferred request starts broadcasts, waits for the node to catch up and returns true.
@@ -155,7 +175,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             return;
         };
         if let Some(target) = self.service.clients.get(id) {
-            return target.redirected.push(invalidation);
+            // Since the redirection began, either of them may have logged in as another user.
+            let may_see_keys = target.details().user == session.access().user();
+            return target.redirected.push(if may_see_keys {
+                invalidation
+            } else {
+                Invalidation::All
+            });
         }
         session.client().details().is_redirect_broken = true;
         if has_pushes {

@@ -394,12 +394,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         }
         let keeps_caching = self.track(&mut request);
         let must_yield = self.start(request);
-        if !keeps_caching
-            && !self.dispatcher.in_transaction()
-            && let Some(tracking) = self.dispatcher.tracking_mut()
-        {
-            tracking.reset_caching();
-        }
+        self.after_tracked(keeps_caching);
         if is_login && let Some(subscriber) = &self.subscriber {
             subscriber.set_user(self.dispatcher.session().access());
         }

@@ -76,9 +76,6 @@ impl Reads {
 impl Tracking {
     /// Notes what a request reads, before it starts with this ticket.
     pub(super) fn on_request(&mut self, request: &Request, ticket: u64, in_transaction: bool) {
-        if !in_transaction {
-            self.queued = Reads::default();
-        }
         let Ok(action) = &request.action else { return };
         let is_tracked = !self.options.bcast && self.options.optin == self.is_caching_set;
         let reads = match (action, Reads::of(action, &request.trace)) {
@@ -104,6 +101,15 @@ impl Tracking {
             self.registration.track_all_keys(ticket);
         }
         self.batch.insert(ticket, reads.keys);
+    }
+
+    /// The memory of the open transaction's keys, whose names the transaction counts.
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.queued.keys.len() * size_of::<Bytes>()
+    }
+
+    pub(super) fn discard_queued(&mut self) {
+        self.queued = Reads::default();
     }
 
     /// Call it after each request other than CLIENT that leaves no transaction open.

@@ -205,6 +205,16 @@ impl Transaction {
         self.memory_bytes
     }
 
+    /// Whether it is open, but EXEC will discard it.
+    pub(super) fn has_failed(&self) -> bool {
+        self.queue.as_ref().is_some_and(|queue| queue.has_failed)
+    }
+
+    /// Counts memory that is held elsewhere until the transaction ends.
+    pub(super) fn charge(&mut self, bytes: usize) {
+        self.memory_bytes += bytes;
+    }
+
     pub(crate) fn has_deferred(&self) -> bool {
         self.queue.as_ref().is_some_and(|queue| queue.deferred > 0)
     }

@@ -133,3 +133,49 @@ async fn caching_applies_to_the_next_command_or_transaction() {
     )
     .await;
 }
+
+#[tokio::test]
+async fn a_target_that_becomes_another_user_learns_no_key_names() {
+    let fake = fake_with_users();
+    let (mut target, mut client) = (fake.connect(), fake.connect());
+    check(
+        &mut target,
+        "AUTH root\nCLIENT REPLY SKIP\nHELLO 3\nCLIENT ID\n",
+        "+OK :1",
+    )
+    .await;
+    check(
+        &mut client,
+        "AUTH root\nCLIENT TRACKING ON BCAST REDIRECT 1\n",
+        "+OK +OK",
+    )
+    .await;
+    check(&mut target, "AUTH app secret\n", "+OK").await;
+    fake.talk("AUTH root\nSET secret 1\n").await;
+    check(&mut target, "", ">2 $10 invalidate _").await;
+}
+
+#[tokio::test]
+async fn requests_that_never_reach_the_node_leave_no_keys_behind() {
+    let fake = fake();
+    let (mut client, server) = duplex(1 << 16);
+    let (killer, _) = AbortHandle::new_pair();
+    let registered = fake
+        .service
+        .clients
+        .register(String::new(), String::new(), ReadMode::Quorum, killer);
+    let access = Access::new(Arc::clone(&fake.service.users));
+    let session = Session::new(Arc::clone(registered.client()), access, ReadMode::Quorum);
+    let mut connection = Connection::new(&fake.service, server, session);
+    let requests = "CLIENT TRACKING ON\nEXEC\nMULTI\nEXEC\nMULTI\nGET a\nGET\nMGET b c\n";
+    client.write_all(requests.as_bytes()).await.unwrap();
+    tokio::select! {
+        ended = connection.run(&fake.shutdown) => panic!("{ended:?}"),
+        _ = read_lines(&mut client, 8) => {}
+    }
+    let tracking = connection.dispatcher.tracking_mut().unwrap();
+    assert_eq!(
+        (tracking.queued_bytes(), tracking.take_batch().keys.len()),
+        (0, 0)
+    );
+}

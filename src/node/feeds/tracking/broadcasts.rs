@@ -57,8 +57,14 @@ impl Broadcasts {
         self.changes.clear();
     }
 
-    /// Passes the recorded changes to `send`, with the ID of each client that is to be told.
-    pub(super) fn flush(&mut self, memory: &Arc<Memory>, mut send: impl FnMut(u64, Invalidation)) {
+    /// Passes the recorded changes to `send`, with the ID of each client that is to be told. Each client that has
+    /// changes of its own needs a copy of the others. Once `steps` keys are copied, such clients lose all keys instead.
+    pub(super) fn flush(
+        &mut self,
+        memory: &Arc<Memory>,
+        mut steps: usize,
+        mut send: impl FnMut(u64, Invalidation),
+    ) {
         for (prefix, changes) in std::mem::take(&mut self.changes) {
             let writers: BTreeSet<u64> = changes.values().flatten().copied().collect();
             let shared = Invalidation::of(changes.keys().cloned().collect(), memory);
@@ -67,6 +73,11 @@ impl Broadcasts {
                     send(*client, shared.clone());
                     continue;
                 }
+                let Some(left) = steps.checked_sub(changes.len()) else {
+                    send(*client, Invalidation::All);
+                    continue;
+                };
+                steps = left;
                 let of_others = changes.iter().filter(|(_, writer)| **writer != Some(*client));
                 let keys: Vec<_> = of_others.map(|(key, _)| key.clone()).collect();
                 if !keys.is_empty() {

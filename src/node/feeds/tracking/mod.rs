@@ -194,11 +194,13 @@ impl Tracker {
                 client.queue.push(Invalidation::All);
             }
         }
-        state.broadcasts.flush(&state.queued, |id, invalidation| {
-            if let Some(client) = state.clients.get(&id) {
-                client.queue.push(invalidation);
-            }
-        });
+        state
+            .broadcasts
+            .flush(&state.queued, ITERATION_STEPS, |id, invalidation| {
+                if let Some(client) = state.clients.get(&id) {
+                    client.queue.push(invalidation);
+                }
+            });
         state.evict(SLICE_KEYS);
         let has_garbage = state.table.free(SLICE_KEYS);
         self.0

@@ -146,3 +146,16 @@ fn the_backlog_of_a_slow_client_collapses_without_postponing_old_changes() {
     let rest = client.due(500);
     assert_eq!((&rest[0][..], &rest[rest.len() - 1][..]), ("*", "499"));
 }
+
+#[test]
+fn the_copies_of_a_broadcast_for_noloop_writers_are_bounded() {
+    let (mut broadcasts, mut sent) = (Broadcasts::default(), Vec::new());
+    for id in 0..3_u8 {
+        broadcasts.insert(Bytes::new(), id.into());
+        broadcasts.record(DbIndex::ZERO, &[id], Some(id.into()));
+    }
+    broadcasts.flush(&Arc::default(), 6, |_, item| {
+        sent.push(matches!(item, Invalidation::All))
+    });
+    assert_eq!(sent, [false, false, true]);
+}
