@@ -88,7 +88,7 @@ pub(crate) use ops::budget::Budget;
 pub(crate) use ops::grants::Grants;
 pub(crate) use ops::reserved::key_in_channel;
 pub(crate) use ops::scope::Scope;
-pub(crate) use ops::script::{ScriptAction, ScriptRequest};
+pub(crate) use ops::script::{Reporting, ScriptAction, ScriptRequest};
 pub(crate) use ops::statement::{Mutation, Read, Statement, Watch};
 pub(crate) use reply::double::format_double;
 pub(crate) use reply::shape::{REPLY_DEPTH_MAX, Shape};

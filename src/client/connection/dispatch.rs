@@ -30,7 +30,9 @@ use crate::client::service::{Service, audit, large::LARGE_BYTES, quantum::Quantu
 use crate::kv::{
     Argv, Code, DbIndex, Dedup, Error, Mutation, Query, Read, Reply, TRANSACTION_MAX_BYTES, User, Write,
 };
-use crate::node::{Answer, Invalidations, Operation, Outcome, ReadMode, Stage, Stamp, Task, stopping};
+use crate::node::{
+    Answer, Invalidations, Operation, Outcome, ReadMode, Report, Stage, Stamp, Task, stopping,
+};
 
 pub(super) struct Dispatcher<'a> {
     service: &'a Arc<Service>,
@@ -617,6 +619,11 @@ impl<'a> Dispatcher<'a> {
     fn write(&self, retry_id: RetryId, mut mutation: Mutation) -> Task {
         if let Some(script) = mutation.first_script_mut() {
             script.grants = self.session.access().grants();
+            // A retry would get the report from the cached reply.
+            if retry_id == RetryId::None && self.service.node.reports_scripts() {
+                script.reporting.keys = self.tracking().is_some_and(|own| !own.options.bcast);
+                script.reporting.commands = self.service.monitors.is_active();
+            }
             if self.database.is_doubtful() {
                 mutation.mark_select_rejected();
             }
@@ -668,16 +675,33 @@ impl<'a> Dispatcher<'a> {
         }
     }
 
-    pub(super) fn complete(&mut self, pipeline: &mut Pipeline, answer: Answer) {
+    /// Passes what a script has done to the monitors and the tracking state.
+    fn take_report(&mut self, ticket: u64, reply: &mut Reply) {
+        let (report, service) = (Report::detach(reply), self.service);
+        for (db, argv) in report.iter().flat_map(|report| &report.commands) {
+            service.monitors.show(argv, *db, "lua", service.node.unix_time());
+        }
+        if let Some(tracking) = &mut self.tracking {
+            tracking.on_script_reply(ticket, reply, report, &service.node);
+        }
+    }
+
+    pub(super) fn complete(&mut self, pipeline: &mut Pipeline, mut answer: Answer) {
         let mut was_blocked = false;
+        let (ticket, at) = (answer.ticket, answer.at);
         let resume = |next: Continuation| {
+            if next.is_exchange()
+                && let Outcome::Reply(reply) = &mut answer.outcome
+            {
+                self.take_report(ticket, reply);
+            }
             was_blocked = matches!(next, Continuation::Block);
             if let Continuation::Exec(_) = next {
                 self.database.on_exec_outcome(&answer.outcome);
             }
             next.resume(answer.outcome, self.service, &mut self.transaction)
         };
-        if let Some((trace, response)) = pipeline.complete(answer.ticket, answer.at, resume) {
+        if let Some((trace, response)) = pipeline.complete(ticket, at, resume) {
             let error = response.and_then(Response::error);
             if was_blocked {
                 trace.restart(self.now);

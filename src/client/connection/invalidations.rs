@@ -37,7 +37,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         }
         if let Some(tracking) = self.dispatcher.tracking_mut() {
             let before = tracking.queued_bytes();
-            tracking.on_request(request, ticket, in_transaction);
+            tracking.on_written(self.pipeline.first_ticket());
+            tracking.on_request(request, ticket, in_transaction, &self.service.node);
             let added = tracking.queued_bytes().saturating_sub(before);
             if !self.dispatcher.transaction().has_failed() {
                 self.dispatcher.transaction().charge(added);

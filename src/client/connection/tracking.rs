@@ -15,8 +15,8 @@ use crate::client::commands::{Action, Flag, TransactionAction, err};
 use crate::client::protocol::codec::Protocol;
 use crate::client::protocol::reply::Response;
 use crate::client::service::{Service, registry::Client};
-use crate::kv::{Error, Grants, Mutation, Reply, Scope};
-use crate::node::{Registration, TrackedReads};
+use crate::kv::{Error, Grants, History, Mutation, Reply, Scope};
+use crate::node::{Invalidation, Node, Registration, Report, TrackedReads};
 
 /// The state of a connection for which tracking is on.
 #[derive(Debug)]
@@ -31,6 +31,8 @@ pub(super) struct Tracking {
     queued: Reads,
     /// The keys that the current batch reads, by ticket.
     batch: BTreeMap<u64, Vec<Bytes>>,
+    /// By ticket.
+    scripts: BTreeMap<u64, PendingScript>,
     /// The keys of a blocking read in flight. Invalidations cannot wait for its reply, so they are repeated after it.
     pub(super) blocked_on: Vec<Bytes>,
     /// The permissions by which broadcasts were last filtered.
@@ -43,8 +45,16 @@ pub(super) struct Tracking {
 #[derive(Debug, Default)]
 struct Reads {
     keys: Vec<Bytes>,
-    /// Whether it runs a script that declares no keys.
-    is_unknown: bool,
+    /// The keys that its scripts declare, if it has any script.
+    declared: Option<Vec<Bytes>>,
+}
+
+/// A request with scripts in flight.
+#[derive(Debug)]
+struct PendingScript {
+    /// The end of the change history when it started.
+    since: u64,
+    declared: Vec<Bytes>,
 }
 
 impl Reads {
@@ -68,14 +78,19 @@ impl Reads {
             Scope::AllKeys => trace.keys(),
             scope => scope.keys().cloned().collect(),
         };
-        let is_unknown = is_script && keys.is_empty();
-        Some(Reads { keys, is_unknown })
+        Some(match is_script {
+            true => Reads {
+                keys: Vec::new(),
+                declared: Some(keys),
+            },
+            false => Reads { keys, declared: None },
+        })
     }
 }
 
 impl Tracking {
     /// Notes what a request reads, before it starts with this ticket.
-    pub(super) fn on_request(&mut self, request: &Request, ticket: u64, in_transaction: bool) {
+    pub(super) fn on_request(&mut self, request: &Request, ticket: u64, in_transaction: bool, node: &Node) {
         let Ok(action) = &request.action else { return };
         let is_tracked = !self.options.bcast && self.options.optin == self.is_caching_set;
         let reads = match (action, Reads::of(action, &request.trace)) {
@@ -84,7 +99,9 @@ impl Tracking {
             (_, Some(reads)) if in_transaction => {
                 if is_tracked {
                     self.queued.keys.extend(reads.keys);
-                    self.queued.is_unknown |= reads.is_unknown;
+                    if let Some(declared) = reads.declared {
+                        self.queued.declared.get_or_insert_default().extend(declared);
+                    }
                 }
                 return;
             }
@@ -97,15 +114,51 @@ impl Tracking {
             (_, Some(reads)) if is_tracked => reads,
             (_, Some(_)) => Reads::default(),
         };
-        if reads.is_unknown {
-            self.registration.track_all_keys(ticket);
+        if let Some(declared) = reads.declared {
+            let since = node.with_history(History::end).unwrap_or(0);
+            self.scripts.insert(ticket, PendingScript { since, declared });
         }
         self.batch.insert(ticket, reads.keys);
     }
 
+    /// Tracks the keys that a request's scripts have read. Without a report, the declared keys stand for them.
+    pub(super) fn on_script_reply(
+        &mut self,
+        ticket: u64,
+        reply: &Reply,
+        report: Option<Report>,
+        node: &Node,
+    ) {
+        let Some(PendingScript { since, declared }) = self.scripts.remove(&ticket) else {
+            return;
+        };
+        let keys = match report {
+            Some(report) => report.read_keys,
+            None if matches!(reply, Reply::Error(_)) => return,
+            None => Some(declared).filter(|keys| !keys.is_empty()),
+        };
+        let track = |keys| {
+            node.with_history(|history| self.registration.on_earlier_read(history, since, ticket, keys))
+        };
+        if keys.and_then(track).is_none() {
+            self.registration.queue().push(Invalidation::All);
+        }
+    }
+
+    /// Forgets the scripts that were rejected before they reached the node, once this number of replies is written.
+    pub(super) fn on_written(&mut self, replies: u64) {
+        while let Some(script) = self
+            .scripts
+            .first_entry()
+            .filter(|script| *script.key() < replies)
+        {
+            script.remove();
+        }
+    }
+
     /// The memory of the open transaction's keys, whose names the transaction counts.
     pub(super) fn queued_bytes(&self) -> usize {
-        self.queued.keys.len() * size_of::<Bytes>()
+        (self.queued.keys.len() + self.queued.declared.as_ref().map_or(0, Vec::len)) * size_of::<Bytes>()
     }
 
     pub(super) fn discard_queued(&mut self) {
@@ -223,6 +276,7 @@ fn turn_on(
             is_caching_set: false,
             queued: Reads::default(),
             batch: BTreeMap::new(),
+            scripts: BTreeMap::new(),
             blocked_on: Vec::new(),
             grants: session.access().grants(),
             has_ended: false,

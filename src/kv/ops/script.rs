@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::kv::codec::fields::{Malformed, Reader};
-use crate::kv::codec::{Field, enum_field};
+use crate::kv::codec::{Field, enum_field, struct_field};
 use crate::kv::{Grants, LoadPolicy, Mutation, Sha};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,7 +42,20 @@ pub(crate) struct ScriptRequest {
     pub(crate) grants: Option<Arc<Grants>>,
     /// Whether the connection's last `SELECT` failed. A leader of a lower feature level is not told.
     pub(crate) is_select_rejected: bool,
+    /// That of a transaction's first script applies to all.
+    pub(crate) reporting: Reporting,
 }
+
+/// What the caller's node wants to be told with the reply.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Reporting {
+    /// The keys that the script reads, for client tracking.
+    pub(crate) keys: bool,
+    /// The commands that it calls, for `MONITOR`.
+    pub(crate) commands: bool,
+}
+
+struct_field!(Reporting: keys, commands);
 
 /// The write commands that a script ran, and its reply.
 #[derive(Debug, Default)]

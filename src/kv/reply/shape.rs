@@ -28,6 +28,7 @@ const VERBATIM: &str = "\n=";
 const SET: &str = "\n~";
 const MAP: &str = "\n%";
 const PAIRS: &str = "\n2";
+const ANNOTATED: &str = "\n|";
 const NESTED_MAP: &str = "\n&";
 
 /// A reply by its RESP3 type.
@@ -116,6 +117,22 @@ impl Reply {
         tagged(NESTED_MAP, entries.into_iter().flat_map(<[Reply; 2]>::from))
     }
 
+    /// Adds information for the client's node, which removes it before the client sees the reply.
+    pub(crate) fn annotated(self, annotations: impl IntoIterator<Item = Reply>) -> Reply {
+        tagged(ANNOTATED, once(self).chain(annotations))
+    }
+
+    /// The reverse of [`Reply::annotated`]. Other replies are left alone.
+    pub(crate) fn take_annotations(&mut self) -> Option<Vec<Reply>> {
+        let Reply::List(list) = self else { return None };
+        if !matches!(&list[..], [Reply::Text(tag), _, ..] if tag == ANNOTATED) {
+            return None;
+        }
+        let mut elements = std::mem::take(list).into_iter().skip(1);
+        *self = elements.next()?;
+        Some(elements.collect())
+    }
+
     #[inline]
     pub(crate) fn shape(&self) -> Shape<'_> {
         match self {
@@ -167,7 +184,7 @@ mod tests {
     #[test]
     fn user_text_cannot_forge_a_tag() {
         for tag in [
-            NULL_ARRAY, TRUE, FALSE, DOUBLE, BIG_NUMBER, VERBATIM, SET, MAP, PAIRS, NESTED_MAP,
+            NULL_ARRAY, TRUE, FALSE, DOUBLE, BIG_NUMBER, VERBATIM, SET, MAP, PAIRS, NESTED_MAP, ANNOTATED,
         ] {
             assert_eq!(Reply::status(tag).shape(), Shape::Status(&tag.replace('\n', " ")));
             for first in [

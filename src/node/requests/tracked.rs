@@ -2,7 +2,8 @@
 //!
 //! - A read's keys are tracked from exactly the state that it saw, because replies are collected before each entry's
 //!   changes are recorded.
-//! - A transaction or a script reads on the leader, so its keys are tracked from its submission.
+//! - A transaction reads on the leader, so its keys are tracked from its submission. The connection adds those of a
+//!   script when the reply reports them.
 //! - The reply to a write waits until this node has applied it. The leader's reply may arrive earlier, and the client
 //!   would then still find the old value in its cache.
 

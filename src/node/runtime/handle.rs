@@ -168,6 +168,12 @@ impl Node {
         self.shared.databases.load(Ordering::Relaxed).max(1)
     }
 
+    /// Whether the leader is known to understand [`Reporting`](crate::kv::Reporting), which needs the same feature
+    /// level as further databases.
+    pub(crate) fn reports_scripts(&self) -> bool {
+        self.databases() > 1
+    }
+
     /// Reads the node's recent changes; see [`Feeds::with_history`]. `None` until the state is loaded.
     pub(crate) fn with_history<T>(&self, read: impl FnOnce(&History) -> T) -> Option<T> {
         self.shared.feeds.get().map(|feeds| feeds.with_history(read))

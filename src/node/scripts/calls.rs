@@ -3,6 +3,7 @@
 use std::sync::Mutex;
 use std::task::Poll;
 
+use super::report::Report;
 use super::scan::scan;
 use super::server::{self, Request, not_allowed};
 use super::timer::Timer;
@@ -21,6 +22,7 @@ pub struct Calls<'a, 'd> {
     pub grants: Option<&'a Grants>,
     pub broker: &'a Broker,
     pub cursors: &'a Mutex<Cursors>,
+    pub report: &'a mut Report,
     pub is_read_only: bool,
     /// Whether the last `SELECT`, of the script or of its connection, failed.
     pub is_select_rejected: bool,
@@ -113,24 +115,22 @@ impl Calls<'_, '_> {
             }
         })
     }
-}
 
-impl script::Host for Calls<'_, '_> {
-    fn call(&mut self, argv: Argv) -> Result<Reply, Error> {
-        if is_select(&argv) {
-            let selected = self.parse_select(&argv).and_then(|db| self.draft.select(db));
+    fn dispatch(&mut self, argv: &Argv) -> Result<Reply, Error> {
+        if is_select(argv) {
+            let selected = self.parse_select(argv).and_then(|db| self.draft.select(db));
             self.is_select_rejected = selected.is_err();
             return Ok(selected.map_or_else(Reply::Error, |()| Reply::Ok));
         }
-        let Some(spec) = Statement::spec(&argv) else {
-            return match self.parse_server(&argv) {
+        let Some(spec) = Statement::spec(argv) else {
+            return match self.parse_server(argv) {
                 Ok(request) => self.serve(request),
                 Err(error) => Ok(Reply::Error(error)),
             };
         };
-        match self.parse(spec, &argv) {
+        match self.parse(spec, argv) {
             Ok(_) if spec.name == "SCAN" => {
-                let step = ScanStep::parse(&Args::new(spec, &argv)?)?;
+                let step = ScanStep::parse(&Args::new(spec, argv)?)?;
                 scan(
                     &self.draft.store().view().select(self.draft.selected()),
                     &step,
@@ -141,6 +141,16 @@ impl script::Host for Calls<'_, '_> {
             Ok(statement) => self.execute(statement),
             Err(error) => Ok(Reply::Error(error)),
         }
+    }
+}
+
+impl script::Host for Calls<'_, '_> {
+    fn call(&mut self, argv: Argv) -> Result<Reply, Error> {
+        let reply = self.dispatch(&argv)?;
+        if self.report.is_wanted() {
+            self.report.record(self.draft.selected(), &argv, &reply);
+        }
+        Ok(reply)
     }
 
     fn is_permitted(&mut self, argv: Argv) -> Option<bool> {

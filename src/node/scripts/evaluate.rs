@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use super::calls::Calls;
 use super::libraries;
 use super::program::Program;
+use super::report::Report;
 use super::timer::{LatestTime, Timer};
 use crate::kv::{
     Draft, Error, Grants, Mutation, Reply, ScriptAction, ScriptRequest, Statement, Store, Write, err,
@@ -57,11 +58,10 @@ pub fn evaluate(
 }
 
 fn run(store: &mut Store, request: &Write, services: &Services, timer: &mut Timer) -> Result<Write, Error> {
+    let first = request.mutation().first_script();
     let mut run = Run {
-        grants: request
-            .mutation()
-            .first_script()
-            .and_then(|script| script.grants.as_deref()),
+        grants: first.and_then(|script| script.grants.as_deref()),
+        report: Report::new(first.map(|script| script.reporting).unwrap_or_default()),
         services,
         draft: Draft::begin(store, request, timer.time_ms(), timer.slice_work())?,
         timer,
@@ -78,7 +78,7 @@ fn run(store: &mut Store, request: &Write, services: &Services, timer: &mut Time
             Reply::List(replies.collect::<Result<_, _>>()?)
         }
     };
-    run.draft.finish(&reply)
+    run.draft.finish(&run.report.attach(reply))
 }
 
 pub enum Failure {
@@ -92,6 +92,7 @@ struct Run<'a> {
     draft: Draft<'a>,
     timer: &'a mut Timer,
     grants: Option<&'a Grants>,
+    report: Report,
     services: &'a Services,
 }
 
@@ -146,6 +147,7 @@ impl<'a> Run<'a> {
             grants: self.grants,
             broker: &self.services.broker,
             cursors: &self.services.cursors,
+            report: &mut self.report,
             is_read_only: request.action == ScriptAction::EvalReadOnly,
             is_select_rejected: request.is_select_rejected,
         }

@@ -14,6 +14,7 @@ mod job;
 mod libraries;
 mod local;
 mod program;
+mod report;
 mod scan;
 mod scheduler;
 mod server;
@@ -23,6 +24,7 @@ mod unlogged;
 
 pub use evaluate::Services;
 pub use local::LocalScripts;
+pub(crate) use report::Report;
 pub use scheduler::{Scripts, Verdict};
 pub use unlogged::{Held, Unlogged};
 

@@ -96,3 +96,17 @@ async fn client_info_has_the_fields_of_redis_in_their_order() {
                  rbs rbp obl oll omem tot-mem events cmd user redir resp lib-name lib-ver";
     assert!(names.join(" ").starts_with(redis), "{info}");
 }
+
+#[tokio::test]
+async fn monitor_shows_the_commands_of_scripts() {
+    let fake = fake();
+    let mut monitor = fake.connect();
+    monitor.write_all(b"MONITOR\n").await.unwrap();
+    assert_eq!(read_line(&mut monitor).await, "+OK");
+    let script = "EVAL \"redis.call('SELECT', 1); return redis.call('INCR', 'n')\" 0";
+    assert_eq!(reply(&fake, script).await, ":1");
+    let lines = timeout(Duration::from_secs(60), read_lines(&mut monitor, 3))
+        .await
+        .unwrap();
+    assert!(lines.ends_with(r#"[1 lua] "INCR" "n""#), "{lines}");
+}

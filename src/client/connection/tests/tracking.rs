@@ -88,11 +88,21 @@ async fn the_reads_of_transactions_and_scripts_are_tracked() {
         ),
         ("MULTI\nGET a\nDISCARD\nGET b\n", "+OK +QUEUED +OK _", "*1 +b"),
         (
-            "EVAL_RO \"return redis.call('GET', KEYS[1])\" 1 b\n",
+            "EVAL_RO \"return redis.call('GET', KEYS[2])\" 2 a b\n",
             "_",
             "*1 +b",
         ),
-        ("EVAL \"return redis.call('GET', 'b')\" 0\n", "_", "_"),
+        ("EVAL \"return redis.call('GET', 'b')\" 0\n", "_", "*1 +b"),
+        (
+            "MULTI\nEVAL \"return redis.call('GET', 'b')\" 1 a\nEXEC\n",
+            "+OK +QUEUED *1 _",
+            "*1 +b",
+        ),
+        (
+            "ONCE t EVAL \"return redis.call('GET', KEYS[1])\" 1 b\n",
+            "_",
+            "*1 +b",
+        ),
         ("SORT_RO b BY w*\n", "*0", "*1 +b"),
     ] {
         fake.talk("FLUSHALL\n").await;

@@ -7,8 +7,8 @@ use crate::kv::codec::Field;
 use crate::kv::codec::fields::Reader;
 use crate::kv::ops::{Context, Cost, Feature, Operation, WriteOp};
 use crate::kv::{
-    Code, Db, DbMut, FeatureLevel, Malformed, Mutation, Reply, Scope, ScriptAction, ScriptRequest, Sha,
-    Statement, Store, Write,
+    Code, Db, DbMut, FeatureLevel, Malformed, Mutation, Reply, Reporting, Scope, ScriptAction, ScriptRequest,
+    Sha, Statement, Store, Write,
 };
 
 impl ScriptRequest {
@@ -18,10 +18,12 @@ impl ScriptRequest {
 
     /// The fields of feature level 3 precede an ordinary request.
     pub(in crate::kv) fn decode_extended(reader: &mut Reader) -> Result<Mutation, Malformed> {
-        let (is_select_rejected, function, tag) = (reader.field()?, reader.field()?, reader.byte()?);
+        let (is_select_rejected, function) = (reader.field()?, reader.field()?);
+        let (reporting, tag) = (reader.field()?, reader.byte()?);
         let request = ScriptRequest {
             is_select_rejected,
             function,
+            reporting,
             ..ScriptRequest::read(reader)?
         };
         if tag != SCRIPT_REQUEST || !request.is_extended() {
@@ -43,7 +45,7 @@ impl ScriptRequest {
     }
 
     fn is_extended(&self) -> bool {
-        self.is_select_rejected || self.function.is_some()
+        self.is_select_rejected || self.function.is_some() || self.reporting != Reporting::default()
     }
 
     /// Encodes what a retry has in common with the first attempt, on any connection and as `EVAL` or `EVALSHA`.
@@ -101,6 +103,7 @@ impl Operation for ScriptRequest {
             out.push(EXTENDED_SCRIPT_REQUEST);
             self.is_select_rejected.encode(out);
             self.function.encode(out);
+            self.reporting.encode(out);
         }
         self.encode_call(out);
         self.source.encode(out);

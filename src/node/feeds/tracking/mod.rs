@@ -28,6 +28,9 @@ const REQUEST_KEYS_MAX: usize = 32 << 10;
 /// The most invalidations that one event loop iteration queues for changed keys: some tens of milliseconds of work.
 const ITERATION_STEPS: usize = 128 << 10;
 
+/// The most events that are searched for the keys that a script has read.
+const SEARCH_EVENTS_MAX: u64 = 16 << 10;
+
 /// How many keys are evicted or freed at once: enough to make space for the longest key, and in each iteration.
 const EVICTIONS_PER_KEY: usize = 64;
 const SLICE_KEYS: usize = 4096;
@@ -48,8 +51,6 @@ struct State {
     clients: BTreeMap<u64, Client>,
     last_id: u64,
     table: Table,
-    /// The clients that have read keys whose names are unknown.
-    of_all_keys: BTreeSet<u64>,
     broadcasts: Broadcasts,
     queued: Arc<Memory>,
     /// The client whose write is recorded next, if it has set NOLOOP.
@@ -63,6 +64,8 @@ struct State {
 struct Client {
     queue: Arc<Invalidations>,
     ignores_own_writes: bool,
+    /// The revision of the last write that it was not told of.
+    ignored: u64,
 }
 
 /// The figures of INFO.
@@ -92,6 +95,7 @@ impl Tracker {
         let client = Client {
             queue: Arc::clone(&queue),
             ignores_own_writes: false,
+            ignored: 0,
         };
         state.clients.insert(id, client);
         self.0.is_active.store(true, Relaxed);
@@ -170,6 +174,9 @@ impl Tracker {
         record(history);
         let mut state = self.lock();
         let writer = state.writer.take();
+        if let Some(client) = writer.and_then(|id| state.clients.get_mut(&id)) {
+            client.ignored = history.newest();
+        }
         state.is_lost |= history.clearings() != clearings;
         for (_, event) in history.since(start) {
             state.is_lost |= state.steps > ITERATION_STEPS;
@@ -188,7 +195,6 @@ impl Tracker {
         state.steps = 0;
         if std::mem::take(&mut state.is_lost) {
             state.table.clear();
-            state.of_all_keys.clear();
             state.broadcasts.discard();
             for client in state.clients.values() {
                 client.queue.push(Invalidation::All);
@@ -220,11 +226,6 @@ impl Tracker {
 
 impl State {
     fn on_changed(&mut self, db: DbIndex, key: &[u8], writer: Option<u64>) {
-        self.of_all_keys.retain(|id| {
-            let told = self.clients.get(id).filter(|_| writer != Some(*id));
-            told.inspect(|client| client.queue.push(Invalidation::All))
-                .is_none()
-        });
         self.steps += self.broadcasts.record(db, key, writer);
         let Some((key, mut readers)) = self.table.remove(key) else {
             return;
@@ -279,10 +280,35 @@ impl Registration {
         }
     }
 
-    /// Records that a request, which has yet to be submitted, may read any key.
-    pub(crate) fn track_all_keys(&self, ticket: u64) {
-        self.queue.hold_for(ticket);
-        self.tracker.lock().of_all_keys.insert(self.id);
+    /// Tracks keys that a request has read at some point since the event `since`. Invalidates those that may have
+    /// changed meanwhile.
+    pub(crate) fn on_earlier_read(&self, history: &History, since: u64, ticket: u64, keys: Vec<Bytes>) {
+        let ignored = self
+            .tracker
+            .lock()
+            .clients
+            .get(&self.id)
+            .map(|client| client.ignored);
+        let (mut unchanged, mut changed) = (BTreeSet::from_iter(keys), Vec::new());
+        let first = history
+            .since(since)
+            .next()
+            .map_or(history.end(), |(first, _)| first);
+        if first > since || history.end() - since > SEARCH_EVENTS_MAX {
+            changed.extend(std::mem::take(&mut unchanged));
+        }
+        for (_, event) in history.since(since) {
+            if unchanged.is_empty() {
+                break;
+            }
+            if Some(event.revision) != ignored || event.is_expiry() {
+                changed.extend(unchanged.take(event.key));
+            }
+        }
+        self.tracker.on_read(self.id, ticket, &Vec::from_iter(unchanged));
+        for key in changed {
+            self.queue.push(self.invalidation(DbIndex::ZERO, vec![key]));
+        }
     }
 
     /// Sets NOLOOP.
@@ -303,7 +329,6 @@ impl Drop for Registration {
     fn drop(&mut self) {
         let mut state = self.tracker.lock();
         state.clients.remove(&self.id);
-        state.of_all_keys.remove(&self.id);
         for prefix in &self.prefixes {
             state.broadcasts.remove(prefix, self.id);
         }

@@ -101,13 +101,24 @@ fn flushes_and_swaps_invalidate_everything() {
 }
 
 #[test]
-fn unknown_keys_are_invalidated_by_any_change_once() {
+fn keys_that_are_reported_late_are_invalidated_if_they_have_changed_since_the_request() {
     let mut node = Node::new(1 << 20);
     let client = node.tracker().register();
-    client.track_all_keys(3);
-    node.write("SET a 1");
+    node.write("SET a 0");
+    let since = node.1.with_history(History::end);
     node.write("SET b 1");
-    assert_eq!((client.due(3), client.due(4)), (vec![], vec!["*".into()]));
+    let report = |node: &Node| {
+        let keys = vec!["a".into(), "b".into()];
+        node.1
+            .with_history(|history| client.on_earlier_read(history, since, 3, keys));
+    };
+    report(&node);
+    assert_eq!((client.due(3), client.due(4)), (vec![], vec!["b".into()]));
+    node.write("MSET a 2 b 2");
+    assert_eq!(client.due(4), ["a"]);
+    node.1.jump(10);
+    report(&node);
+    assert_eq!(client.due(4), ["a", "b"]);
 }
 
 #[test]
