@@ -45,6 +45,12 @@ impl TrialBudget {
 }
 
 impl Mutation {
+    /// Whether any of its commands may lengthen the pending list of a stream.
+    pub(crate) fn adds_pending(&self) -> bool {
+        let adds = |part: &&Mutation| matches!(part, Mutation::Extension(op) if op.adds_pending());
+        self.parts().iter().any(adds)
+    }
+
     /// The write commands of a transaction or a script's effects; otherwise the mutation itself.
     fn parts(&self) -> Vec<&Mutation> {
         match (self, self.effects()) {

@@ -49,7 +49,7 @@ impl Estimate {
                 .locate(&effects.writes)
                 .for_each(|(db, write)| self.add_write(db, write));
         }
-        let cost = write.cost(db, false);
+        let (cost, is_first) = (write.cost(db, false), self.fixed == 0);
         self.add_keys(write.scope().keys().count() + db.store().revoked_keys(write));
         self.fixed = self.fixed.saturating_add(cost.processed as u64);
         let arguments = match (write, write.expansion()) {
@@ -65,7 +65,7 @@ impl Estimate {
                 (u64::MAX, u64::MAX)
             }
             (Source::Edited(work), _) => ((self.added / STORED_BYTE_WORK).saturating_add(work as u64), 0),
-            (_, Mutation::Extension(op)) if op.reach() > 0 => (self.reach(db, &**op), 0),
+            (_, Mutation::Extension(op)) if op.reach() > 0 => (self.reach(db, &**op, is_first), 0),
             (_, Mutation::Extension(op)) => (self.replace(db, op.scope(), op.size_hint()), moved),
             _ => (0, moved),
         };
@@ -106,11 +106,12 @@ impl Estimate {
     }
 
     /// The work of a write on the stored elements that it does not name.
-    fn reach(&self, db: Db<'_>, op: &dyn WriteOp) -> u64 {
+    fn reach(&self, db: Db<'_>, op: &dyn WriteOp, is_first: bool) -> u64 {
         let work = self.scan(db, op.scope(), op.reach());
         // The earlier steps may have added to what it finds.
         let in_state = |reach: u64| reach.saturating_mul(ELEMENT_WORK).saturating_add(self.added);
-        op.reach_in(db).map_or(work, |reach| work.min(in_state(reach)))
+        op.reach_in(db, is_first)
+            .map_or(work, |reach| work.min(in_state(reach)))
     }
 
     /// The work of processing up to `reach` of the elements in `scope`.

@@ -66,8 +66,9 @@ pub(crate) trait WriteOp: Operation {
         0
     }
 
-    /// A lower [`WriteOp::reach`] that holds in this state, if it is cheap to find.
-    fn reach_in(&self, _: Db<'_>) -> Option<u64> {
+    /// A lower [`WriteOp::reach`] that holds in this state, if it is cheap to find. Unless it `is_first` in its entry,
+    /// the bound must also hold after any steps that add no elements.
+    fn reach_in(&self, _: Db<'_>, _is_first: bool) -> Option<u64> {
         None
     }
 
@@ -109,6 +110,11 @@ pub(crate) trait WriteOp: Operation {
     /// What a write that adds no data adds all the same for new names other than keys, such as a stream's consumers.
     fn name_bytes(&self, _: Db<'_>) -> usize {
         0
+    }
+
+    /// Whether it may lengthen the pending list of a stream, although it adds no data.
+    fn adds_pending(&self) -> bool {
+        false
     }
 
     /// Whether a write that adds no data finds keys to delete, or to move data out of, at once.

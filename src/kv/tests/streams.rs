@@ -164,11 +164,13 @@ fn a_backlog_that_exceeds_the_reply_is_delivered_in_parts() {
 fn only_work_on_many_entries_leaves_the_event_loop() {
     let mut store = filled(30_000);
     run(&mut store, "XREADGROUP GROUP g c COUNT 3000 STREAMS s >");
+    run(&mut store, "XGROUP CREATE s end $");
     let pace = |line: &str| store.pace(0, &LogEntry::Write(write(line)), 256 << 10);
     for line in [
         "XADD s MAXLEN 30000 * f v",
         "XADD s MINID ~ 150 * f v",
         "XREADGROUP GROUP g c COUNT 100 STREAMS s >",
+        "XREADGROUP GROUP end c STREAMS s >",
         "XACKDEL s g ACKED IDS 1 5",
     ] {
         assert!(matches!(pace(line), Pace::Quick), "{line}");
@@ -180,6 +182,8 @@ fn only_work_on_many_entries_leaves_the_event_loop() {
         "RENAME s t; XTRIM t MAXLEN 0",
         "XREADGROUP GROUP g c STREAMS s >",
         "XREADGROUP GROUP g c STREAMS s 0",
+        "XGROUP CREATE s h 0; XREADGROUP GROUP h c STREAMS s >",
+        "XGROUP SETID s end 0; XREADGROUP GROUP end c STREAMS s >",
         "XAUTOCLAIM s g d 99999 0 COUNT 1000",
         "XGROUP DELCONSUMER s g c",
         "XGROUP DESTROY s g",
@@ -256,6 +260,8 @@ fn what_a_snapshot_or_a_reply_could_not_hold_is_rejected() {
             "{reply:?}"
         );
     }
+    let long_group = Mutation::parse(&format!("XREADGROUP GROUP {name} c BLOCK 0 STREAMS s >"));
+    assert!(long_group.blocking().is_none());
     let mut old = store_at(FeatureLevel::V2, "SET k v");
     assert!(matches!(run(&mut old, "XADD s * f v"), Reply::Error(_)));
 }

@@ -9,6 +9,9 @@ use crate::raft::Index;
 /// How far moves may grow a full state, by creating their destination keys.
 const NEW_NAMES_MAX_BYTES: u64 = 256 << 10;
 
+/// How far a full state may grow before consumers of streams must acknowledge entries to get new ones.
+const PENDING_MAX_BYTES: u64 = 16 << 20;
+
 /// The memory that proposed writes may need when they are applied. Bounded by the number of those writes.
 #[derive(Debug, Default)]
 pub struct ReservedMemory {
@@ -17,6 +20,8 @@ pub struct ReservedMemory {
     bytes: u64,
     /// The smallest size of the state since it was found full.
     full_at_bytes: Option<u64>,
+    /// The size of the new names that were admitted since then.
+    name_bytes: u64,
     /// The work of checking replies since the event loop last yielded for it.
     read_work: u64,
 }
@@ -85,7 +90,7 @@ impl ReservedMemory {
             "a follower that the quorum needs has reached limits.max_resident_memory; nothing was written; delete \
              keys first"
         } else {
-            self.full_at_bytes = None;
+            (self.full_at_bytes, self.name_bytes) = (None, 0);
             return None;
         };
         self.adds_to_full_state(cx, write).then_some(text)
@@ -101,9 +106,18 @@ impl ReservedMemory {
             return mutation.growth(write.db(&cx.store), true) > 0;
         }
         match write.db(&cx.store).impact(mutation, is_next(cx), &cx.trials) {
+            Impact::Rearranges { .. }
+                if expected > full_at + PENDING_MAX_BYTES && mutation.adds_pending() =>
+            {
+                true
+            }
             Impact::Rearranges { name_bytes: 0 } | Impact::Replaces => false,
             Impact::Rearranges { name_bytes } => {
-                cx.store.bytes() + name_bytes > full_at + NEW_NAMES_MAX_BYTES
+                // Either bounds the names: the growth also counts pending entries, and the sum also deleted names.
+                let used = cx.store.bytes().saturating_sub(full_at).min(self.name_bytes);
+                let is_rejected = used + name_bytes > NEW_NAMES_MAX_BYTES;
+                self.name_bytes += if is_rejected { 0 } else { name_bytes };
+                is_rejected
             }
             Impact::Adds => true,
         }

@@ -60,8 +60,13 @@ pub(in crate::kv::commands) trait CollectionWrite: Operation {
     }
 
     /// See [`WriteOp::reach_in`].
-    fn reach_in(&self, _: Db<'_>) -> Option<u64> {
+    fn reach_in(&self, _: Db<'_>, _is_first: bool) -> Option<u64> {
         None
+    }
+
+    /// See [`WriteOp::adds_pending`].
+    fn adds_pending(&self) -> bool {
+        false
     }
 
     /// See [`WriteOp::name_bytes`].
@@ -136,8 +141,12 @@ impl<T: CollectionWrite> WriteOp for T {
         CollectionWrite::reach(self)
     }
 
-    fn reach_in(&self, db: Db<'_>) -> Option<u64> {
-        CollectionWrite::reach_in(self, db)
+    fn reach_in(&self, db: Db<'_>, is_first: bool) -> Option<u64> {
+        CollectionWrite::reach_in(self, db, is_first)
+    }
+
+    fn adds_pending(&self) -> bool {
+        CollectionWrite::adds_pending(self)
     }
 
     fn name_bytes(&self, db: Db<'_>) -> usize {

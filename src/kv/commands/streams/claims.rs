@@ -185,6 +185,10 @@ impl CollectionWrite for Claim {
         self.claimant.growth(db, &self.key)
     }
 
+    fn adds_pending(&self) -> bool {
+        self.is_forced
+    }
+
     fn reach(&self) -> u64 {
         self.ids.len() as u64
     }
@@ -229,9 +233,9 @@ impl CollectionWrite for AutoClaim {
         self.count.saturating_mul(ATTEMPTS_FACTOR)
     }
 
-    fn reach_in(&self, db: Db<'_>) -> Option<u64> {
+    fn reach_in(&self, db: Db<'_>, is_first: bool) -> Option<u64> {
         let found = db.group(&self.key, &self.claimant.group).ok().flatten();
-        Some(found.map_or(0, |(_, group)| group.pending_len() as u64))
+        is_first.then(|| found.map_or(0, |(_, group)| group.pending_len() as u64))
     }
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {

@@ -139,7 +139,7 @@ impl CollectionWrite for StreamDeleteEach {
         }
     }
 
-    fn reach_in(&self, db: Db<'_>) -> Option<u64> {
+    fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
         let stream = db.stream(&self.key).ok().flatten();
         Some(stream.map_or(0, |stream| self.searches(stream) as u64))
     }

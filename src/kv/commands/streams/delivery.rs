@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::arguments::ReadOptions;
 use super::prelude::*;
 use super::replies::{by_key, has_capacity};
-use crate::kv::types::stream::{DELIVERY_BYTES, StreamEntry};
+use crate::kv::types::stream::{DELIVERY_BYTES, NAME_MAX_BYTES, StreamEntry};
 use crate::kv::{Blocking, Consumption, Pool, Statement};
 
 impl<A: Parsed> CommandSpec<A> {
@@ -58,14 +58,6 @@ fn parse<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
         count: options.count,
         skips_pending: options.skips_pending,
         timeout_ms: options.timeout_ms,
-    })
-}
-
-/// The number of entries that a group has not delivered, or `up_to` if that is less.
-fn undelivered(stream: &Stream, group: &Group, up_to: u64) -> u64 {
-    let first = group.last_id.next();
-    first.map_or(0, |first| {
-        stream.count(first..=StreamId::MAX, to_usize(up_to)) as u64
     })
 }
 
@@ -145,18 +137,19 @@ impl GroupRead {
         found.ok_or_else(|| no_group(key, &self.group, " in XREADGROUP with GROUP option"))
     }
 
-    /// The most entries that it would deliver now.
-    fn deliveries(&self, db: Db<'_>) -> u64 {
-        let mut total = 0;
-        for (key, start) in self.keys.iter().zip(&self.starts) {
-            let up_to = self.count.min(DELIVERIES_MAX - total);
-            total += match (db.group(key, &self.group), start) {
-                (Ok(Some((stream, group))), None) => undelivered(stream, group, up_to),
-                (Ok(Some((_, group))), Some(_)) => up_to.min(group.pending_len() as u64),
-                _ => 0,
+    /// An upper bound on the entries that it would deliver now, or if `may_rewind`, from any position of the group.
+    fn deliveries(&self, db: Db<'_>, may_rewind: bool) -> u64 {
+        let of_key = |(key, start): (&Bytes, &Option<StreamId>)| {
+            let stream = db.stream(key).ok()??;
+            let bound = match (stream.group(&self.group), start) {
+                (group, _) if may_rewind => stream.len() + group.map_or(0, Group::pending_len),
+                (group, None) => stream.bound_from(group?.last_id.next()?),
+                (group, Some(_)) => group?.pending_len(),
             };
-        }
-        total
+            Some(self.count.min(bound as u64))
+        };
+        let bounds = self.keys.iter().zip(&self.starts).filter_map(of_key);
+        bounds.sum::<u64>().min(DELIVERIES_MAX)
     }
 }
 
@@ -165,8 +158,16 @@ impl CollectionWrite for GroupRead {
     const DELIVERS: bool = true;
 
     fn growth(&self, db: Db<'_>) -> Cost {
-        let deliveries = DELIVERY_BYTES * self.deliveries(db) as usize;
-        Cost::new(CollectionWrite::name_bytes(self, db) + deliveries, 0)
+        let pending = match CollectionWrite::adds_pending(self) {
+            // At least one, because earlier writes may bring entries, and a write without growth is not checked.
+            true => DELIVERY_BYTES * self.deliveries(db, false).max(1) as usize,
+            false => 0,
+        };
+        Cost::new(CollectionWrite::name_bytes(self, db) + pending, 0)
+    }
+
+    fn adds_pending(&self) -> bool {
+        !self.skips_pending && self.starts.contains(&None)
     }
 
     fn name_bytes(&self, db: Db<'_>) -> usize {
@@ -178,14 +179,14 @@ impl CollectionWrite for GroupRead {
         self.count.saturating_mul(self.keys.len() as u64)
     }
 
-    fn reach_in(&self, db: Db<'_>) -> Option<u64> {
-        Some(self.deliveries(db))
+    fn reach_in(&self, db: Db<'_>, is_first: bool) -> Option<u64> {
+        Some(self.deliveries(db, !is_first))
     }
 
     fn blocking(&self) -> Option<Arc<dyn Blocking>> {
-        // A read of pending entries always has a reply.
-        self.timeout_ms
-            .filter(|_| self.starts.iter().all(Option::is_none))?;
+        // A read of pending entries always has a reply, and a name that is too long an error.
+        let may_wait = self.starts.iter().all(Option::is_none) && self.group.len() <= NAME_MAX_BYTES;
+        self.timeout_ms.filter(|_| may_wait)?;
         Some(Arc::new(self.clone()))
     }
 
@@ -234,7 +235,10 @@ impl Blocking for GroupRead {
     /// Without the group, every waiter runs and gets the error.
     fn available(&self, db: Db<'_>, key: &[u8], up_to: u64) -> u64 {
         match db.group(key, &self.group) {
-            Ok(Some((stream, group))) => undelivered(stream, group, up_to),
+            Ok(Some((stream, group))) => {
+                let count = |first| stream.count(first..=StreamId::MAX, to_usize(up_to));
+                group.last_id.next().map_or(0, count) as u64
+            }
             _ => up_to,
         }
     }

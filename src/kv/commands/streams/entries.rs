@@ -161,7 +161,7 @@ impl CollectionWrite for StreamAdd {
         self.trim.map_or(0, |_| u64::MAX)
     }
 
-    fn reach_in(&self, db: Db<'_>) -> Option<u64> {
+    fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
         trim_reach(db, &self.key, self.trim.as_ref()?, 1)
     }
 
@@ -205,7 +205,7 @@ impl CollectionWrite for StreamTrim {
         u64::MAX
     }
 
-    fn reach_in(&self, db: Db<'_>) -> Option<u64> {
+    fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
         trim_reach(db, &self.key, &self.trim, 0)
     }
 

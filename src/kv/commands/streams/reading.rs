@@ -41,7 +41,7 @@ operations! {
         192 => V3("XREAD") #[derive(Clone)] StreamRead {
             keys: Vec<Bytes>, starts: Vec<Start>, count: u64, timeout_ms: Option<u64>, by_key: Vec<u32>
         } in Scope::Keys(keys);
-        193 => V3("XREAD") StreamLastIds { keys: Vec<Bytes> } in Scope::Keys(keys);
+        193 => V3("XREAD") StreamEnds { keys: Vec<Bytes> } in Scope::Keys(keys);
     }
 }
 
@@ -51,7 +51,7 @@ pub(crate) enum Start {
     After(StreamId),
     /// `$`. A client that waits has it replaced with the stream's last ID.
     End,
-    /// `+`.
+    /// `+`. It is replaced likewise if the stream has no entry, so that the client misses none.
     LastEntry,
 }
 
@@ -162,12 +162,14 @@ impl CollectionRead for StreamRead {
     }
 }
 
-/// Pays nothing, so that the node always serves it itself. The number of keys is bounded.
-impl ReadOp for StreamLastIds {
+/// Returns the last ID and the length of each stream. It pays nothing, so that the node always serves it itself; the
+/// number of keys is bounded.
+impl ReadOp for StreamEnds {
     fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
         let last_id = |key: &Bytes| -> Result<Reply, Error> {
-            let id = db.stream(key)?.map(|stream| stream.counters().last_id);
-            Ok(Reply::Value(id.unwrap_or_default().to_string().into()))
+            let stream = db.collection::<Streams>(key)?;
+            let id = Reply::Value(stream.counters().last_id.to_string().into());
+            Ok(Reply::List(vec![id, integer(stream.len())]))
         };
         let ids: Result<_, _> = self.keys.iter().map(last_id).collect();
         ids.map_or_else(Reply::Error, Reply::List)
@@ -207,17 +209,20 @@ impl Blocking for StreamRead {
     }
 
     fn anchor(&self) -> Option<Read> {
-        let keys = self.starts.contains(&Start::End).then(|| self.keys.clone())?;
-        Some(StreamLastIds { keys }.into())
+        let is_relative = self.starts.iter().any(|start| !matches!(start, Start::After(_)));
+        let keys = is_relative.then(|| self.keys.clone())?;
+        Some(StreamEnds { keys }.into())
     }
 
     fn anchored(&self, reply: &Reply) -> Option<Arc<dyn Blocking>> {
-        let Shape::Array(last_ids) = reply.shape() else {
+        let Shape::Array(ends) = reply.shape() else {
             return None;
         };
         let mut op = self.clone();
-        for (start, last_id) in op.starts.iter_mut().zip(last_ids) {
-            if let (Start::End, Reply::Value(id)) = (*start, last_id) {
+        for (start, end) in op.starts.iter_mut().zip(ends) {
+            if let Shape::Array([Reply::Value(id), Reply::Integer(len)]) = end.shape()
+                && (*start == Start::End || *start == Start::LastEntry && *len == 0)
+            {
                 *start = Start::After(StreamId::parse(id, 0)?);
             }
         }

@@ -139,6 +139,14 @@ impl Stream {
         count.min(up_to)
     }
 
+    /// An upper bound on the number of entries from an ID on, in O(1). It is close if there are few.
+    pub(in crate::kv) fn bound_from(&self, first: StreamId) -> usize {
+        const COUNTED_NODES: usize = 32;
+        let mut nodes = self.nodes_with(first..=StreamId::MAX);
+        let counted = nodes.by_ref().take(COUNTED_NODES).map(Node::len).sum();
+        nodes.next().map_or(counted, |_| self.len)
+    }
+
     /// The nodes that may have entries in a range of IDs.
     fn nodes_with(&self, ids: RangeInclusive<StreamId>) -> impl DoubleEndedIterator<Item = &Node> {
         let found = (!ids.is_empty() && *ids.start() <= self.counters.last_id).then(|| {

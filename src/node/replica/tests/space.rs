@@ -261,6 +261,46 @@ fn moves_cannot_grow_a_full_state_without_bound() {
     assert_eq!(move_to(0), value("job"));
 }
 
+#[test]
+fn pending_entries_have_an_allowance_of_their_own_in_a_full_state() {
+    let mut world = with_jobs();
+    let mut run = |limit_bytes: u64, line: &str| {
+        limit_memory(&mut world, limit_bytes);
+        match call(&mut world, 1, line) {
+            Reply::Error(error) => Some(error.code),
+            _ => None,
+        }
+    };
+    let mut lines = vec!["XGROUP CREATE s g 0 MKSTREAM"];
+    lines.extend(["XADD s * f v"; 300]);
+    let groups: Vec<_> = (0..8).map(|group| format!("XGROUP CREATE s {group} 0")).collect();
+    lines.extend(groups.iter().map(String::as_str));
+    lines.into_iter().for_each(|line| assert_eq!(run(0, line), None));
+    // Together these exceed the allowance for names.
+    for group in 0..8 {
+        assert_eq!(run(1, &format!("XREADGROUP GROUP {group} c STREAMS s >")), None);
+    }
+    for line in ["XAUTOCLAIM s 0 new 0 0", "LMOVE jobs running LEFT LEFT"] {
+        assert_eq!(run(1, line), None, "{line}");
+    }
+    // Strings stand in for 130,000 more pending entries. Without a limit, the state stays marked as full.
+    for key in 0..17 {
+        assert_eq!(
+            run(0, &format!("SET filler:{key} {}", "v".repeat(1_000_000))),
+            None
+        );
+    }
+    for (line, error) in [
+        ("XREADGROUP GROUP g c STREAMS s >", Some(Code::Oom)),
+        ("XCLAIM s g c 0 1 FORCE", Some(Code::Oom)),
+        ("XREADGROUP GROUP g c NOACK STREAMS s >", None),
+        ("XREADGROUP GROUP 1 c STREAMS s 0", None),
+        ("XAUTOCLAIM s 1 another 0 0", None),
+    ] {
+        assert_eq!(run(1, line), error, "{line}");
+    }
+}
+
 /// Writes 2 MB of log to a volume that has 1 MB above the reserve. Returns the least that was left of that.
 fn least_space_left(value_bytes: usize) -> u64 {
     const RESERVE: u64 = 10 << 20;

@@ -261,6 +261,20 @@ fn the_end_of_a_stream_is_found_by_a_quorum_read_and_then_stays_fixed() {
 }
 
 #[test]
+fn a_reader_of_the_last_entry_of_an_empty_stream_misses_none() {
+    let mut node = Node::new();
+    let mut early = node.block(&format!(
+        "XREAD BLOCK 0 STREAMS{}{}",
+        " s".repeat(2000),
+        " +".repeat(2000)
+    ));
+    (1..=2).for_each(|id| node.write(&format!("XADD s {id} f v")));
+    let mut late = node.block("XREAD BLOCK 0 STREAMS s +");
+    assert_eq!(early.text(), ["s 1-0 f v 2-0 f v"; 2000].join(" "));
+    assert_eq!(late.text(), "s 2-0 f v");
+}
+
+#[test]
 fn each_group_wakes_as_many_consumers_as_it_has_entries_for() {
     let mut node = Node::new();
     node.write("XGROUP CREATE s g $ MKSTREAM");
