@@ -16,9 +16,6 @@ use crate::kv::{Score, ValueType};
 /// A smaller number is a TTL or a time in seconds, and its key would be dropped as expired.
 const EXPIRY_MIN_MS: u64 = 100_000_000_000;
 
-/// The latest expiry of a hash field, as in Redis.
-const FIELD_EXPIRY_MAX_MS: u64 = (1 << 48) - 1;
-
 /// The type of a line whose key is the name of a function library, and whose value is its code.
 const LIBRARY: &str = "library";
 
@@ -179,8 +176,7 @@ fn fill(record: &mut Record, mut value: Value) -> Result<()> {
     let fields = value.as_array_mut().filter(|_| record.kind == ValueType::Hash);
     for field in fields.into_iter().flatten().filter_map(Value::as_array_mut) {
         if let [name, _, time] = field.as_slice() {
-            let is_valid = |time: &u64| (EXPIRY_MIN_MS..=FIELD_EXPIRY_MAX_MS).contains(time);
-            let time = time.as_u64().filter(is_valid);
+            let time = time.as_u64().filter(|time| *time >= EXPIRY_MIN_MS);
             let time = time.context("a field's expiry must be a Unix time in milliseconds")?;
             record.field_expiries.insert(decode(name.clone())?, time);
             field.pop();

@@ -22,6 +22,8 @@ const BATCH_BYTES: usize = 128 << 10;
 const STAGING_TTL_MS: &str = "600000";
 /// The latest expiry that a command accepts, in 146 million years. Redis and relative TTLs can exceed it.
 const EXPIRY_MAX_MS: u64 = i64::MAX as u64 / 2;
+/// The same for a field of a hash, in the year 4199. Valkey can exceed it.
+const FIELD_EXPIRY_MAX_MS: u64 = (1 << 46) - 1;
 
 const EXISTS: &str = "already present; see --overwrite";
 const EXPIRED: &str = "expired";
@@ -245,7 +247,7 @@ impl Loader {
             let expire = request![
                 "HPEXPIREAT",
                 staging.clone(),
-                time.to_string(),
+                FIELD_EXPIRY_MAX_MS.min(*time).to_string(),
                 "FIELDS",
                 "1",
                 field.clone()

@@ -4,7 +4,7 @@ use std::fs;
 
 use support::client::Reply;
 use support::cluster::{Cluster, Host};
-use support::tools::require_tool;
+use support::tools::{require_tool, skip};
 use support::wait::{SOON, wait_for};
 
 use super::{exit_code, expect, run, shell, spawn};
@@ -107,6 +107,85 @@ fn all_types_survive_redis_import_export_and_import() {
         &["imported 2,008 keys"],
     );
     compare();
+}
+
+/// More entries and pending entries than a page, some of which are deleted, and a hash of several pages.
+const FILL_RECENT: &str = r"
+redis.call('XGROUP', 'CREATE', 'stream', 'g', '0', 'MKSTREAM')
+redis.call('XGROUP', 'CREATE', 'empty', '\255', '$', 'MKSTREAM')
+for i = 1, 1200 do
+    redis.call('XADD', 'stream', i .. '-1', 'f', i, '\255' .. i % 3, '')
+    redis.call('XREADGROUP', 'GROUP', 'g', 'c' .. i % 2, 'STREAMS', 'stream', '>')
+    redis.call('XCLAIM', 'stream', 'g', 'c' .. i % 3, 0, i .. '-1', 'IDLE', i, 'RETRYCOUNT', i % 5)
+    redis.call('HSET', 'hash', i, i)
+    if i % 2 == 0 then redis.call('HPEXPIREAT', 'hash', '400000000' .. 1000 + i, 'FIELDS', 1, i) end
+end
+redis.call('XGROUP', 'CREATECONSUMER', 'stream', 'g', 'idle')
+redis.call('XTRIM', 'stream', 'MAXLEN', 1100)
+redis.call('XDEL', 'stream', '1200-1')
+redis.call('PEXPIREAT', 'stream', '4000000000001')
+";
+
+const READ_RECENT: &str = r#"
+printf '%s\n' 'XINFO STREAM stream FULL COUNT 0' 'XINFO STREAM empty FULL' 'PEXPIRETIME stream' 'HLEN hash' \
+    "HPEXPIRETIME hash FIELDS 1200 $(seq -s ' ' 1200)" 'FCALL one 0' | redis-cli "$@" | sed '/^radix-tree/,+1d'
+"#;
+
+#[test]
+fn streams_field_ttls_and_functions_survive_import_export_and_backup() {
+    let Some(compat) = std::env::var_os("RAFTLINE_COMPAT") else {
+        return skip("RAFTLINE_COMPAT does not name a directory that tests/compat/install.sh has filled");
+    };
+    let (cluster, address) = (Cluster::start(1).flushed(), Host::reserve().address(0));
+    let (ip, port) = (address.ip(), address.port());
+    let server = format!(
+        "{}/redis7/bin/redis-server --bind {ip} --port {port} --save ''",
+        compat.display()
+    );
+    let _redis = spawn(&cluster, 1, &server);
+    let cli = format!("redis-cli -h {ip} -p {port}");
+    wait_for("Redis", SOON, || {
+        (run(&cluster, 1, &format!("{cli} PING")).1 == "PONG").then_some(())
+    });
+    let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
+    for (name, text) in [
+        ("fill.lua", FILL_RECENT),
+        ("read.sh", READ_RECENT),
+        ("lib.lua", library),
+    ] {
+        fs::write(cluster.folder().join(name), text).unwrap();
+    }
+    let compare = "sh read.sh -u redis://$RAFTLINE_ADDR | diff -a - expected";
+    let all = "3 keys and 1 function library";
+    for (script, message) in [
+        (
+            format!("{cli} --eval fill.lua && {cli} -x FUNCTION LOAD <lib.lua"),
+            "lib",
+        ),
+        (
+            format!("sh read.sh -h {ip} -p {port} >expected && raftline import redis://{address}"),
+            all,
+        ),
+        (format!("{compare} && raftline export all"), all),
+        (
+            "raftline import all".into(),
+            "skipped the function library 'lib' (already present",
+        ),
+        (
+            "raftline export --prefix hash some".into(),
+            "skipped the function library 'lib'",
+        ),
+        (
+            "raftline cli FLUSHALL && raftline cli FUNCTION FLUSH && raftline import all".into(),
+            all,
+        ),
+        (
+            format!("{compare} && raftline backup b && raftline inspect b"),
+            "stream  2",
+        ),
+    ] {
+        expect(&cluster, &script, 0, &[message]);
+    }
 }
 
 #[test]
