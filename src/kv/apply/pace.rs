@@ -54,7 +54,12 @@ impl Estimate {
         self.fixed = self.fixed.saturating_add(cost.processed as u64);
         let arguments = match (write, write.expansion()) {
             (_, Expansion::Unknown) => u64::MAX,
-            (_, Expansion::Bytes(bytes)) => (write.size_hint() as u64).max(bytes.into()) * ARGUMENT_BYTE_WORK,
+            (_, Expansion::Bytes(bytes)) => {
+                // The size is known, so an attempt would only hold the event loop for a slice before it fails.
+                let work = (write.size_hint() as u64).max(bytes.into()) * ARGUMENT_BYTE_WORK;
+                self.fixed = self.fixed.saturating_add(work);
+                work
+            }
             (Mutation::Extension(op), _) => op.size_hint() as u64 * ARGUMENT_BYTE_WORK,
             _ => 0,
         };
