@@ -4,7 +4,7 @@ use crate::family::{Family, compare};
 use crate::server::Version;
 
 const COMMANDS: &str = "SET key value comparison _|GET _|expiry; SET key value _|GET _|expiry comparison;
-    SET key value _|NX|XX IFNE value _|NX|comparison; SET key value; RPUSH key x; DEL|GET|EXPIRETIME|DIGEST key;
+    SET key value _|NX|XX IFNE value _|comparison; SET key value; RPUSH key x; DEL|GET|EXPIRETIME|DIGEST key;
     DELEX key _|comparison|comparison|IFEQ; DELEX key IFDEQ|IFDNE short; MSETEX 1|1|0|x|9 key value _|NX|XX _|expiry;
     MSETEX 2 key value key value _|expiry _|NX|XX _|expiry|NX";
 

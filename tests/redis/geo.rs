@@ -8,8 +8,8 @@ use crate::server::Version;
 /// `lon` and `lat` become random coordinates, and `len` a random length.
 const COMMANDS: &str = "GEOADD g _|NX|XX _|CH lon lat member; GEOADD g 181|x|lon lat|86 member _|1;
     GEOPOS|GEOHASH key _|member member; GEODIST key member member _|unit|x; ZRANGE d 0 -1 WITHSCORES;
-    GEOSEARCH key center extent limit details; GEOSEARCH key extent limit center; GEOSEARCH g limit center ASC ASC ASC;
-    GEOSEARCHSTORE d key center extent limit _|STOREDIST|WITHDIST;
+    GEOSEARCH key center extent limit details; GEOSEARCH key extent limit center; GEOSEARCH g FROMMEMBER 1 ASC ASC ASC;
+    GEOSEARCHSTORE d key center extent limit _|STOREDIST; GEOSEARCHSTORE d g FROMMEMBER 1 extent WITHDIST;
     GEORADIUS|GEORADIUS_RO key lon lat len unit limit details|store;
     GEORADIUSBYMEMBER|GEORADIUSBYMEMBER_RO g 1|2|3 len|-1 unit limit details|store";
 
@@ -26,9 +26,8 @@ const PLACEHOLDERS: &[(&str, &str)] = &[
 
 /// The points cluster in one region, which may be near a pole or the date line.
 fn conversation(templates: &mut Templates) -> Vec<Args> {
-    let mut commands: Vec<Args> = (0..40)
-        .map(|n| templates.pick(&format!("GEOADD g lon lat {n}")))
-        .collect();
+    let members: String = (0..40).map(|n| format!(" lon lat {n}")).collect();
+    let mut commands = vec![templates.pick(&format!("GEOADD g{members}"))];
     commands.extend((0..30).map(|_| templates.pick(COMMANDS)));
     let rng = &mut templates.rng;
     let center = [0.0, 13.4, -70.0, 179.99][rng.below(4) as usize];

@@ -4,7 +4,7 @@ use crate::family::{Family, compare};
 use crate::server::Version;
 
 const COMMANDS: &str = "APPEND a|b text; APPEND a|b text; LCS key key _|LEN; RPUSH list x;
-    LCS a b IDX _|WITHMATCHLEN|LEN|MINMATCHLEN; LCS key key MINMATCHLEN -1|2|5|x IDX _|WITHMATCHLEN";
+    LCS a b IDX _|WITHMATCHLEN|LEN|MINMATCHLEN; LCS a|none b MINMATCHLEN -1|2|5|x IDX _|WITHMATCHLEN";
 
 #[test]
 fn common_subsequences_are_those_of_redis() {

@@ -539,6 +539,7 @@ mod tests {
                 "XINFO" => " GROUPS 1",
                 "XREAD" => " BLOCK 0 STREAMS 1 $",
                 "XREADGROUP" => " GROUP g c STREAMS 1 >",
+                "DELEX" => " 1 IFEQ a",
                 name if name.contains("LEX") => " 1 - +",
                 name if name.starts_with("EVAL") || name.starts_with("FCALL") => &format!(" {:040} 1 1", 0),
                 _ => &" 1".repeat(spec.arity.unsigned_abs().max(2) as usize - 1),

@@ -69,7 +69,7 @@ fn a_feed_gets_the_last_version_of_each_string_that_a_transaction_edits() {
     }
     let values: Vec<_> = events
         .iter()
-        .map(|event| Reply::Value(event.value().unwrap().clone()))
+        .filter_map(|event| event.value().cloned().map(Reply::Value))
         .collect();
     assert_eq!(
         Reply::List(values),

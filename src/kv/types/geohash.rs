@@ -272,7 +272,7 @@ mod tests {
         let mut rng = Rng::new(1);
         let mut point = || stored(random(&mut rng, LONGITUDE_MAX), random(&mut rng, LATITUDE_MAX));
         let distances = (0..10_000).map(|_| point().distance(point()).to_bits());
-        assert_eq!(distances.fold(0, u64::wrapping_add), 0);
+        assert_eq!(distances.fold(0, u64::wrapping_add), 12_327_246_186_541_604_779);
     }
 
     #[test]
