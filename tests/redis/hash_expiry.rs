@@ -10,13 +10,15 @@ const COMMON: &str = "HSET key a 1 b 2 c 3; HSET|HSETNX|HINCRBY|HINCRBYFLOAT key
     HLEN|EXISTS key; COPY key key REPLACE; RENAME h g; HEXPIREAT key time _|NX|XX|GT|LT fields; \
     HPEXPIREAT key 4000000000001|4000000001000 fields; HPERSIST|HEXPIRETIME|HPEXPIRETIME key fields";
 
+/// Invalid arguments go to `other`, which is never a string: Redis would report the type first.
 const REDIS_7: &str = "common; common; common; HEXPIRE|HPEXPIRE key 0 _|NX|XX|GT|LT fields; HTTL|HPTTL none fields; \
-    HEXPIRE|HPEXPIRE|HEXPIREAT|HPEXPIREAT h -1|x|70368744177664 fields; \
-    HEXPIREAT h 4000000000 _|NX malformed; HTTL|HPERSIST h malformed";
+    HEXPIRE|HPEXPIRE|HEXPIREAT|HPEXPIREAT other -1|x|70368744177664 fields; \
+    HEXPIREAT other 4000000000 _|NX malformed; HTTL|HPERSIST other malformed";
 
-const REDIS_8: &str = "common; HSETEX key _|FNX|FXX _|KEEPTTL|expiry pairs; HSETEX h pairs expiry|option; \
-    HGETEX key _|PERSIST|expiry fields; HGETEX h fields expiry|option; HGETDEL key fields; \
-    HSETEX h option option pairs; HGETEX h option option fields; HSETEX|HGETEX|HGETDEL h malformed";
+const REDIS_8: &str = "common; HSETEX key _|FNX|FXX _|KEEPTTL|expiry pairs; HSETEX other pairs expiry|option; \
+    HGETEX key _|PERSIST|expiry fields; HGETEX other fields expiry|option; HGETDEL key fields; \
+    HSETEX other option option pairs; HGETEX other option option fields; \
+    HSETEX|HGETEX|HGETDEL other malformed";
 
 const PLACEHOLDERS: &[(&str, &str)] = &[
     ("common", COMMON),

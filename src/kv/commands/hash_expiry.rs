@@ -62,7 +62,7 @@ impl<A: Parsed> CommandSpec<A> {
             }),
         spec("HSETEX", -6, FAST_WRITE, Keys::FIRST)
             .syntax("key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS n field value …")
-            .summary("sets fields and their TTL; returns 1, or 0 if FNX or FXX does not hold for all of them")
+            .summary("sets fields and their TTL; returns 1, or 0 if FNX or FXX fails")
             .parser(set),
         spec("HGETEX", -5, FAST_WRITE, Keys::FIRST)
             .syntax("key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS n field …")

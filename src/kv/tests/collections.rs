@@ -219,6 +219,22 @@ fn scores_and_scans_keep_their_released_form_below_level_3() {
 }
 
 #[test]
+fn memory_usage_keeps_its_released_estimate_below_level_3() {
+    for (level, expected) in [(FeatureLevel::V2, [116, 283]), (FeatureLevel::V3, [92, 131])] {
+        let mut store = store_at(level, "SET k abc; HSET h f v");
+        let steps = ["k", "h"].map(|key| {
+            let (key, property) = (key.into(), Property::Memory);
+            Statement::from(Describe { key, property }.to_read())
+        });
+        let replies = expected.map(|bytes| Reply::List(vec![Reply::Integer(bytes)]));
+        assert_eq!(
+            apply(&mut store, &transaction(steps.into())),
+            Reply::List(replies.into())
+        );
+    }
+}
+
+#[test]
 fn random_picks_are_distinct_and_reach_every_member() {
     let mut store = store_with(&format!("SADD s {}", numbers(10)));
     let picks = strings(apply(
@@ -399,7 +415,7 @@ fn the_base_level_has_no_collections_but_still_describes_strings() {
     };
     let lowered = transaction(vec![describe.to_read().into()]).lowered_to(FeatureLevel::BASE);
     assert_eq!(lowered, Ok(Some(transaction(vec![statement("GET k")]))));
-    assert_eq!(describe.finish(Reply::Value("abc".into())), Reply::Integer(92));
+    assert_eq!(describe.finish(Reply::Value("abc".into())), Reply::Integer(116));
 }
 
 /// Logs and snapshots store these bytes, and nodes compare this digest.

@@ -2,12 +2,18 @@
 //!
 //! In a transaction at the base feature level the read is logged as a `GET`, and the connection describes the string.
 
-use crate::kv::ValueType;
 use crate::kv::commands::prelude::*;
+use crate::kv::{FeatureLevel, ValueType};
 
-/// The approximate overhead of a key: its share of a map node, which holds its record.
-const KEY_OVERHEAD_BYTES: usize = 88;
-const COLLECTION_OVERHEAD_BYTES: usize = 32;
+/// The approximate overhead of a key, and what a collection adds to it. `ONCE` and `SEQ` cache replies, so the numbers
+/// of a released feature level never change.
+fn overhead_bytes(level: FeatureLevel) -> (usize, usize) {
+    if level >= FeatureLevel::V3 {
+        (88, 32)
+    } else {
+        (112, 160)
+    }
+}
 
 /// Only a caller that passes the reply to [`Describe::finish`] lists it in its table.
 impl<A: From<Describe>> CommandSpec<A> {
@@ -97,16 +103,18 @@ impl Describe {
     /// Converts the store's reply, or that of the `GET`, into the client's.
     pub(crate) fn finish(&self, reply: Reply) -> Reply {
         match reply {
-            Reply::Value(string) => self.of(ValueType::String, string.len()),
+            Reply::Value(string) => self.of(ValueType::String, string.len(), FeatureLevel::BASE),
             Reply::List(mut description) => match (description.pop(), self.property) {
-                (Some(_), Property::IdleTime | Property::Frequency) => self.of(ValueType::String, 0),
+                (Some(_), Property::IdleTime | Property::Frequency) => {
+                    self.of(ValueType::String, 0, FeatureLevel::BASE)
+                }
                 (description, _) => description.unwrap_or(Reply::Nil),
             },
             reply => reply,
         }
     }
 
-    fn of(&self, kind: ValueType, bytes: usize) -> Reply {
+    fn of(&self, kind: ValueType, bytes: usize, level: FeatureLevel) -> Reply {
         // Tools expect Redis's names. A sorted set stores each member in two indexes.
         let (encoding, copies) = match kind {
             ValueType::String => ("raw", 1),
@@ -115,13 +123,14 @@ impl Describe {
             ValueType::SortedSet => ("skiplist", 2),
             ValueType::Stream => ("stream", 1),
         };
+        let (key_overhead, collection_overhead) = overhead_bytes(level);
         let header = if kind == ValueType::String {
             0
         } else {
-            COLLECTION_OVERHEAD_BYTES
+            collection_overhead
         };
         match self.property {
-            Property::Memory => integer(KEY_OVERHEAD_BYTES + self.key.len() + header + copies * bytes),
+            Property::Memory => integer(key_overhead + self.key.len() + header + copies * bytes),
             Property::Encoding => Reply::Value(encoding.into()),
             Property::References => Reply::Integer(1),
             Property::IdleTime => Reply::Integer(0),
@@ -136,7 +145,7 @@ impl ReadOp for Describe {
     fn execute(&self, db: Db<'_>, _: &User, _: u64) -> Reply {
         Reply::List(
             db.get(&self.key)
-                .map(|record| self.of(record.kind(), record.bytes()))
+                .map(|record| self.of(record.kind(), record.bytes(), db.store().level()))
                 .into_iter()
                 .collect(),
         )
