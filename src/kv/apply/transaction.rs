@@ -247,7 +247,7 @@ impl Store {
     #[inline]
     pub(crate) fn caching_error(&self, write: &Write, work: &mut u64) -> Option<Reply> {
         write.dedup.as_ref()?;
-        let budget = &mut Budget::new(CACHED_READS_WORK, CACHED_READS_BYTES, 0);
+        let budget = &mut Budget::new(CACHED_READS_WORK, CACHED_READS_BYTES, 0).at_level(self.level());
         let bytes = self.cached_bytes(write, budget);
         *work += budget.work_done();
         let text = "the reads are too large, or their reply is too long to be remembered; nothing was done";

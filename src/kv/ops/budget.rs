@@ -109,6 +109,14 @@ impl Budget {
         }
     }
 
+    /// The same, with the sizes and the text of scores of this feature level.
+    pub(in crate::kv) fn at_level(self, level: FeatureLevel) -> Budget {
+        Budget {
+            limit: WorkLimit::Slice(self.work_max, level),
+            ..self
+        }
+    }
+
     pub(crate) const fn unlimited() -> Budget {
         Budget::new(usize::MAX, usize::MAX, 0)
     }

@@ -235,6 +235,24 @@ fn memory_usage_keeps_its_released_estimate_below_level_3() {
 }
 
 #[test]
+fn the_size_of_a_cached_reply_counts_scores_as_its_level_prints_them() {
+    let members: String = (0..2000).map(|n| format!(" 0.1 {n}")).collect();
+    for (level, is_rejected) in [(FeatureLevel::V2, true), (FeatureLevel::V3, false)] {
+        let store = store_at(level, &format!("ZADD z{members}"));
+        let once = Dedup::Once {
+            token: "t".into(),
+            window_ms: 9,
+        };
+        let write = Write::new(Mutation::parse("ZRANGE z 0 -1 WITHSCORES; DEL z"), Some(once));
+        assert_eq!(
+            store.caching_error(&write, &mut 0).is_some(),
+            is_rejected,
+            "{level}"
+        );
+    }
+}
+
+#[test]
 fn random_picks_are_distinct_and_reach_every_member() {
     let mut store = store_with(&format!("SADD s {}", numbers(10)));
     let picks = strings(apply(
