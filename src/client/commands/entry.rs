@@ -57,8 +57,12 @@ impl Entry {
         let Some(Subcommand(_, syntax, _)) = self.sub else {
             return self.spec.arity;
         };
-        let required = syntax.split('[').next().unwrap_or_default().split_whitespace();
-        let count = 2 + required.filter(|word| !["|", "…"].contains(word)).count() as i32;
+        let (mut count, mut depth) = (2, 0);
+        for word in syntax.split_whitespace() {
+            depth += word.matches('[').count();
+            count += i32::from(depth == 0 && !["|", "…"].contains(&word));
+            depth = depth.saturating_sub(word.matches(']').count());
+        }
         if syntax.contains(['[', '…']) {
             -count
         } else {
