@@ -244,6 +244,7 @@ mod tests {
             "SORT l STORE m",
             "DELPREFIX k/",
             "SETBIT b 100000000 1",
+            "SETRANGE b 300000 x; DELEX b IFDEQ 0123456789abcdef; BITCOUNT absent",
             "SETRANGE b 200000 x; BITOP NOT c b",
             "SETRANGE b 200000 x; BITCOUNT b; BITPOS b 1",
             "SETRANGE b 2000 x; LCS b b",

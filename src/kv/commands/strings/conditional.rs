@@ -90,8 +90,16 @@ impl Comparison {
     }
 
     /// Evaluates it for a write. Returns `None` for an absent key, and `not_string` for another type.
-    fn test(&self, db: &mut DbMut<'_>, key: &[u8], not_string: fn() -> Error) -> Result<Option<bool>, Error> {
-        db.count_work(self.processed(db.read(), key) as u64);
+    fn test(
+        &self,
+        db: &mut DbMut<'_>,
+        key: &[u8],
+        not_string: fn() -> Error,
+        budget: &mut Budget,
+    ) -> Result<Option<bool>, Error> {
+        let processed = self.processed(db.read(), key);
+        budget.spend(processed)?;
+        db.count_work(processed as u64);
         let (old, _) = db.string_for_write(key).ok_or_else(not_string)?;
         old.map(|old| self.holds(old)).transpose()
     }
@@ -168,7 +176,10 @@ impl WriteOp for SetIf {
 
     fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
         // The condition of a plain SET that has the same outcome for this key.
-        let condition = match self.comparison.test(db, &self.key, wrong_type) {
+        let condition = match self
+            .comparison
+            .test(db, &self.key, wrong_type, &mut context.budget)
+        {
             Ok(Some(true)) => Condition::Always,
             Ok(None) if self.comparison.wants_equal => Condition::IfPresent,
             Ok(Some(false) | None) => Condition::IfAbsent,
@@ -201,9 +212,12 @@ impl WriteOp for DeleteIf {
         Cost::new(0, self.comparison.processed(db, &self.key))
     }
 
-    fn execute(&self, db: &mut DbMut<'_>, _: &mut Context<'_>) -> Reply {
+    fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply {
         let not_string = || err("Key should be of string type if conditions are specified");
-        match self.comparison.test(db, &self.key, not_string) {
+        match self
+            .comparison
+            .test(db, &self.key, not_string, &mut context.budget)
+        {
             Ok(Some(true)) => {
                 db.delete(&self.key);
                 Reply::Integer(1)
