@@ -30,7 +30,7 @@ pub(crate) async fn settle(
             count,
             timeout_ms,
             is_synced,
-        } if node.versions().level >= FeatureLevel::V2 => {
+        } if node.versions().level >= reporting_level(*is_synced) => {
             let limit = match timeout_ms {
                 0 => limit,
                 ms => limit.min(Duration::from_millis(*ms)),
@@ -46,6 +46,15 @@ pub(crate) async fn settle(
         _ => {}
     }
     render(page, &status, service, client)
+}
+
+/// The level from which every leader reports what `WAIT` needs. `WAITAOF` also needs it to account for its own disk.
+fn reporting_level(is_synced: bool) -> FeatureLevel {
+    if is_synced {
+        FeatureLevel::V3
+    } else {
+        FeatureLevel::V2
+    }
 }
 
 /// `None` if the node is overloaded or has stopped.
