@@ -100,10 +100,10 @@ impl Rope {
             block.resize(block_len, 0);
             let targets = block.get_mut(offset.saturating_sub(start)..).unwrap_or_default();
             let sources = data.get(start.saturating_sub(offset)..).unwrap_or_default();
-            targets
-                .iter_mut()
-                .zip(sources)
-                .for_each(|(target, source)| *target = *source);
+            let common = targets.len().min(sources.len());
+            if let (Some(targets), Some(sources)) = (targets.get_mut(..common), sources.get(..common)) {
+                targets.copy_from_slice(sources);
+            }
             self.set_block(index, block.into());
         }
     }
