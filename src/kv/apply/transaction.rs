@@ -214,11 +214,14 @@ impl DbMut<'_> {
 }
 
 impl Store {
-    /// Whether a watched key no longer has the revision that `WATCH` found.
+    /// Whether a watched key no longer has the revision that `WATCH` found, or has a field whose removal is due.
     pub(crate) fn has_changed(&self, watched: &[Watch]) -> bool {
-        watched
-            .iter()
-            .any(|watch| self.db(watch.db).revision(&watch.key) != watch.revision)
+        watched.iter().any(|watch| {
+            let db = self.db(watch.db);
+            let hash = db.get(&watch.key).and_then(|record| record.hash());
+            db.revision(&watch.key) != watch.revision
+                || hash.is_some_and(|hash| hash.due_len(self.time_ms) > 0)
+        })
     }
 
     /// The number of keys that a write deletes by revoking their lease.

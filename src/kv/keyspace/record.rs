@@ -139,7 +139,7 @@ impl Record {
     }
 
     #[inline]
-    pub(super) fn hash(&self) -> Option<&Table> {
+    pub(in crate::kv) fn hash(&self) -> Option<&Table> {
         match self.value() {
             Stored::Collection(Collection::Hash(hash)) => Some(hash),
             _ => None,

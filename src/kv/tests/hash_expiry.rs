@@ -123,15 +123,16 @@ fn a_write_that_meets_a_due_field_reports_its_expiry() {
 }
 
 #[test]
-fn the_removal_of_a_field_fails_a_transaction_that_watches_its_key() {
+fn the_expiry_of_a_field_fails_a_transaction_that_watches_its_key() {
     let mut store = store_with("HSET h a 1 b 2; HPEXPIRE h 5 FIELDS 1 a");
     let (db, key) = (DbIndex::ZERO, "h".into());
     let revision = store.db(db).revision(b"h");
     let (watched, steps) = (vec![Watch { db, key, revision }], vec![statement("HLEN h")]);
     let write = Write::new(Mutation::Transaction { watched, steps }, None);
     assert_eq!(store.apply_write(2, 4, &write), integers([2]));
+    assert_eq!(store.apply_write(3, 5, &write), Reply::Nil, "the field is due");
     expire_due(&mut store, 5, 100);
-    assert_eq!(store.apply_write(4, 5, &write), Reply::Nil);
+    assert_eq!(store.apply_write(5, 5, &write), Reply::Nil);
 }
 
 #[test]

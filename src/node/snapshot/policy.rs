@@ -341,7 +341,8 @@ impl Compaction {
         if end.abs_diff(self.busy_end) >= QUIET_BYTES {
             (self.busy_end, self.quiet_at) = (end, cx.now.ticks.after(QUIET_MS));
         }
-        let limit = max_log_bytes_in_memory(cx, self.quiet_at <= cx.now.ticks);
+        let is_quiet = self.quiet_at <= cx.now.ticks;
+        let limit = max_log_bytes_in_memory(cx, is_quiet);
         if self.truncation.is_some() || cx.raft.log_bytes() <= limit {
             return false;
         }
@@ -350,6 +351,10 @@ impl Compaction {
         // Uncommitted entries count toward the size, but cannot be dropped.
         if cx.raft.index_before_last_bytes(limit).min(may_drop_upto) < first {
             return false;
+        }
+        if is_quiet && has_lagging_follower(cx) {
+            self.quiet_at = cx.now.ticks.after(QUIET_MS);
+            return true;
         }
         // Drop a little extra, so that truncation is infrequent.
         let upto = cx.raft.index_before_last_bytes(limit - limit / 16);
@@ -463,6 +468,15 @@ impl Compaction {
         self.written_ms = cx.now.wall_ms;
         self.on_available(last.index);
     }
+}
+
+/// Whether a follower that responds still needs more than a quiet log is certain to keep.
+fn has_lagging_follower(cx: &Context) -> bool {
+    let log = cx.raft.log();
+    cx.raft.status().followers.iter().any(|follower| {
+        follower.silent_ms < QUIET_MS
+            && log.size_bytes(follower.match_index, log.last().index) as u64 > QUIET_BYTES / 2
+    })
 }
 
 /// The size limit of the log in memory. A follower that lags further needs a snapshot, so the limit grows with the

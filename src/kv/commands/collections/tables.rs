@@ -278,11 +278,7 @@ impl CollectionRead for TableSample {
 }
 
 /// The table without its fields that are due. Usually it has none; otherwise they are removed from a copy.
-pub(in crate::kv::commands) fn without_due<'a>(
-    table: &'a Table,
-    time_ms: u64,
-    budget: &mut Budget,
-) -> Result<Cow<'a, Table>, Error> {
+fn without_due<'a>(table: &'a Table, time_ms: u64, budget: &mut Budget) -> Result<Cow<'a, Table>, Error> {
     let mut live = Cow::Borrowed(table);
     for (name, value) in table.due(time_ms) {
         budget.lookup(name)?;
