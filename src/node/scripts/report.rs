@@ -54,7 +54,8 @@ impl Report {
         if let Some(keys) = self.read_keys.as_mut().filter(|_| self.wanted.keys) {
             for key in read_keys(argv) {
                 self.key_bytes += ITEM_BYTES + key.len();
-                keys.push(key);
+                // A slice would keep all arguments of the command alive.
+                keys.push(Bytes::copy_from_slice(&key));
             }
             self.read_keys.take_if(|_| self.key_bytes > REPORT_MAX_BYTES);
         }
