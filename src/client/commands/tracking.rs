@@ -27,7 +27,7 @@ pub(crate) struct TrackingSwitch {
     pub(crate) is_on: bool,
     pub(crate) options: TrackingOptions,
     pub(crate) prefixes: Vec<Bytes>,
-    /// Whether the node has applied the writes that preceded the request, which must not be broadcast.
+    /// Whether the node has applied the writes that preceded the request, which must not be reported.
     pub(crate) is_synced: bool,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct TrackingOptions {
 
 impl TrackingSwitch {
     pub(crate) fn needs_sync(&self) -> bool {
-        self.is_on && self.options.bcast && !self.is_synced
+        self.is_on && !self.is_synced
     }
 }
 

@@ -328,8 +328,8 @@ impl<'a> Dispatcher<'a> {
             || (pipeline.conflicts_with(action, push.is_active()) && !self.transaction.queues(action))
     }
 
-    /// Whether it is a login whose password must be hashed first, a SELECT that the leader must confirm, or starts
-    /// broadcasts.
+    /// Whether it is a login whose password must be hashed first, a SELECT that the leader must confirm, or turns
+    /// tracking on.
     fn needs_preparation(&self, action: &ConnectionAction) -> bool {
         select::needs_check(action, &self.service.node)
             || matches!(action, ConnectionAction::Tracking(TrackingAction::Switch(switch)) if switch.needs_sync())

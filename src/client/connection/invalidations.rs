@@ -62,7 +62,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         }
     }
 
-    /// If the deferred request starts broadcasts, waits for the node to catch up and returns true.
+    /// If the deferred request turns tracking on, waits for the node to catch up and returns true.
     pub(super) async fn sync_deferred_tracking(&mut self) -> bool {
         let request = self.input.deferred_mut().filter(|_| self.pipeline.is_empty());
         let Some(Ok(Action::Connection(ConnectionAction::Tracking(TrackingAction::Switch(switch))))) =
