@@ -152,10 +152,18 @@ async fn a_change_of_topics_that_waits_too_long_ends_the_subscription() {
     let backlog = format!("MULTI\n{}EXEC\n", format!("PUBLISH {channel}c x\n").repeat(2000));
     let (mut replies, mut requests) = tokio::io::split(publisher);
     tokio::spawn(async move { tokio::io::copy(&mut replies, &mut tokio::io::sink()).await });
-    requests.write_all(backlog.as_bytes()).await.unwrap();
-    while fake.service.node.broker().position() < 2000 {
-        tokio::task::yield_now().await;
-    }
+    let is_published = || fake.service.node.broker().position() >= 2000;
+    // On a busy machine, queueing the transaction can take longer than the request timeout.
+    let publish = async {
+        while !is_published() {
+            requests.write_all(backlog.as_bytes()).await.unwrap();
+            let resend_at = std::time::Instant::now() + Duration::from_secs(1);
+            while !is_published() && std::time::Instant::now() < resend_at {
+                tokio::task::yield_now().await;
+            }
+        }
+    };
+    timeout(Duration::from_secs(60), publish).await.unwrap();
     let error = send(&mut client, "PUNSUBSCRIBE\n", 1).await;
     assert!(error.starts_with("-BUSY this node is too far behind"), "{error}");
 }
