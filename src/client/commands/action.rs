@@ -89,7 +89,7 @@ pub(crate) enum Page {
     Members,
     Role,
     Wait {
-        count: i64,
+        count: u32,
         timeout_ms: u64,
         /// Whether it is WAITAOF, which counts only synced copies.
         is_synced: bool,

@@ -32,7 +32,7 @@ pub(super) const SPECS: &[CommandSpec] = &[
             "waits until count followers, or all running ones, hold all acknowledged writes; returns how many do",
         )
         .parser(|args| {
-            let count = args.integer(1)?;
+            let count = follower_count(args.integer(1)?);
             let timeout_ms = args.integer_in(2, .., "timeout is negative")?;
             Ok(Action::Page(Page::Wait { count, timeout_ms, is_synced: false }))
         }),
@@ -171,6 +171,10 @@ const MEMORY: &[Subcommand] = &[
     Subcommand("HELP", "", "lists the subcommands"),
 ];
 
+fn follower_count(requested: i64) -> u32 {
+    u32::try_from(requested.max(0)).unwrap_or(u32::MAX)
+}
+
 fn wait_for_sync(args: &Args<'_>) -> Result<Action, Error> {
     // An acknowledged write always has a first copy.
     args.integer_in(1, 0..=1, "value is out of range, value must between 0 and 1")?;
@@ -181,7 +185,7 @@ fn wait_for_sync(args: &Args<'_>) -> Result<Action, Error> {
         .integer(3)
         .map_err(|_| err("timeout is not an integer or out of range"))?;
     Ok(Action::Page(Page::Wait {
-        count,
+        count: follower_count(count),
         timeout_ms: timeout.try_into().map_err(|_| err("timeout is negative"))?,
         is_synced: true,
     }))

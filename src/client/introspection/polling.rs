@@ -36,7 +36,7 @@ pub(crate) async fn settle(
                 ms => limit.min(Duration::from_millis(*ms)),
             };
             let mut known = replicas(&status, *is_synced);
-            let _ = timeout(limit, await_replicas(node, *count, &mut known)).await;
+            let _ = timeout(limit, await_replicas(node, i64::from(*count), &mut known)).await;
             return wait_reply(known, *is_synced, service);
         }
         // Clients ask just after they lost the leader, and some give up if no node names another.
