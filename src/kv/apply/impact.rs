@@ -45,9 +45,9 @@ impl TrialBudget {
 }
 
 impl Mutation {
-    /// Whether any of its commands may lengthen the pending list of a stream.
-    pub(crate) fn adds_pending(&self) -> bool {
-        let adds = |part: &&Mutation| matches!(part, Mutation::Extension(op) if op.adds_pending());
+    /// Whether any of its commands may add pending entries to a stream or expiries to a hash.
+    pub(crate) fn adds_records(&self) -> bool {
+        let adds = |part: &&Mutation| matches!(part, Mutation::Extension(op) if op.adds_records());
         self.parts().iter().any(adds)
     }
 

@@ -354,10 +354,33 @@ impl NewExpiry {
     }
 }
 
+/// The cost of giving these fields an expiry. Renewing a few takes no memory.
+fn expiry_growth(db: Db<'_>, key: &[u8], fields: &[Bytes]) -> Cost {
+    const CHECKED_MAX: usize = 64;
+    let hash = db
+        .collection::<Hashes>(key)
+        .ok()
+        .filter(|_| fields.len() <= CHECKED_MAX);
+    let is_new = |field: &&Bytes| hash.is_none_or(|hash| hash.expiry(field).is_none());
+    let bytes = fields
+        .iter()
+        .filter(is_new)
+        .map(|field| Table::expiry_bytes(field));
+    Cost::new(bytes.sum(), 0)
+}
+
 impl CollectionWrite for HashExpire {
     const RETURNS_ELEMENTS: bool = true;
     const ONLY_REMOVES: bool = true;
     const ONLY_CHANGES_EXPIRY: bool = true;
+
+    fn growth(&self, db: Db<'_>) -> Cost {
+        expiry_growth(db, &self.key, &self.fields)
+    }
+
+    fn adds_records(&self) -> bool {
+        true
+    }
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         let command = if self.milliseconds { "hpexpire" } else { "hexpire" };
@@ -377,10 +400,11 @@ impl CollectionWrite for HashPersist {
 
 impl CollectionWrite for HashSetExpire {
     fn growth(&self, _: Db<'_>) -> Cost {
-        growth(
-            &self.key,
-            self.pairs.iter().map(|(field, value)| field.len() + value.len()),
-        )
+        let expires = usize::from(matches!(self.expiry, NewExpiry::At(_)));
+        let bytes = |(field, value): &(Bytes, Bytes)| {
+            field.len() + value.len() + expires * Table::expiry_bytes(field)
+        };
+        growth(&self.key, self.pairs.iter().map(bytes))
     }
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
@@ -444,6 +468,17 @@ fn get_and_change(
 impl CollectionWrite for HashGetExpire {
     const RETURNS_ELEMENTS: bool = true;
     const ONLY_CHANGES_EXPIRY: bool = true;
+
+    fn growth(&self, db: Db<'_>) -> Cost {
+        match self.expiry {
+            NewExpiry::At(_) => expiry_growth(db, &self.key, &self.fields),
+            NewExpiry::Keep | NewExpiry::Clear => Cost::NONE,
+        }
+    }
+
+    fn adds_records(&self) -> bool {
+        matches!(self.expiry, NewExpiry::At(_))
+    }
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error> {
         db.collection::<Hashes>(&self.key)?;

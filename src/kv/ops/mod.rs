@@ -112,8 +112,8 @@ pub(crate) trait WriteOp: Operation {
         0
     }
 
-    /// Whether it may lengthen the pending list of a stream, although it adds no data.
-    fn adds_pending(&self) -> bool {
+    /// Whether it may add pending entries to a stream or expiries to a hash, although it adds no data.
+    fn adds_records(&self) -> bool {
         false
     }
 

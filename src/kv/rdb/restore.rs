@@ -6,7 +6,7 @@ use super::primitives::{BYTE_WORK, Reader};
 use super::{Clock, Item, Sink, bad, ensure, read, trailer};
 use crate::kv::types::stream::{CONSUMER_BYTES, DELIVERY_BYTES, GROUP_BYTES, Group, STREAM_BYTES, Stream};
 use crate::kv::types::value::Value;
-use crate::kv::types::{Collection, ELEMENT_BYTES};
+use crate::kv::types::{Collection, ELEMENT_BYTES, Table};
 use crate::kv::{Budget, Code, Error, Score, ValueType};
 
 /// Redis rejects a payload with a later expiry, which Valkey can write. It is in the year 10889.
@@ -98,7 +98,9 @@ impl Item<'_> {
             Item::String(value) => value.len(),
             Item::ListElement(element) | Item::SetMember(element) => ELEMENT_BYTES + element.len(),
             Item::ScoredMember(member, _) => ELEMENT_BYTES + member.len() + Score::BYTES,
-            Item::Field(name, value, _) => ELEMENT_BYTES + name.len() + value.len(),
+            Item::Field(name, value, expiry) => {
+                ELEMENT_BYTES + name.len() + value.len() + expiry.map_or(0, |_| Table::expiry_bytes(name))
+            }
             Item::Entry(_, fields) => {
                 let encoded = |string: &[u8]| string.len() + 1 + (string.len() / 128).min(3);
                 let bytes: usize = fields

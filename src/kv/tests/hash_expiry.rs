@@ -136,12 +136,12 @@ fn the_expiry_of_a_field_fails_a_transaction_that_watches_its_key() {
 }
 
 #[test]
-fn expiries_change_the_hash_but_not_the_size_and_need_level_3() {
+fn expiries_change_the_hash_and_the_size_and_need_level_3() {
     let with = |lines: &str| store_with(&format!("HSET h a 1 b 2{lines}"));
     let (plain, expiring) = (with(""), "; HPEXPIRE h 5 FIELDS 1 a");
     let others = [expiring, "; HPEXPIRE h 6 FIELDS 1 a", "; HPEXPIRE h 5 FIELDS 1 b"].map(with);
     let hashes: std::collections::BTreeSet<_> = others.iter().chain([&plain]).map(Store::hash).collect();
-    assert_eq!((hashes.len(), others[0].bytes()), (4, plain.bytes()));
+    assert_eq!((hashes.len(), others[0].bytes()), (4, plain.bytes() + 34));
     let persisted = with(&format!("{expiring}; HPERSIST h FIELDS 1 a"));
     assert!(persisted.view().chunks().eq(plain.view().chunks()));
     let write = transaction(vec![statement("HPEXPIRE h 5 FIELDS 1 a")]);

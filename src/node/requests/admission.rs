@@ -9,8 +9,8 @@ use crate::raft::Index;
 /// How far moves may grow a full state, by creating their destination keys.
 const NEW_NAMES_MAX_BYTES: u64 = 256 << 10;
 
-/// How far a full state may grow before consumers of streams must acknowledge entries to get new ones.
-const PENDING_MAX_BYTES: u64 = 16 << 20;
+/// How far the pending entries of streams and the expiries of hash fields may grow a full state.
+const RECORDS_MAX_BYTES: u64 = 16 << 20;
 
 /// The memory that proposed writes may need when they are applied. Bounded by the number of those writes.
 #[derive(Debug, Default)]
@@ -107,7 +107,7 @@ impl ReservedMemory {
         }
         match write.db(&cx.store).impact(mutation, is_next(cx), &cx.trials) {
             Impact::Rearranges { .. }
-                if expected > full_at + PENDING_MAX_BYTES && mutation.adds_pending() =>
+                if expected > full_at + RECORDS_MAX_BYTES && mutation.adds_records() =>
             {
                 true
             }

@@ -64,8 +64,8 @@ pub(in crate::kv::commands) trait CollectionWrite: Operation {
         None
     }
 
-    /// See [`WriteOp::adds_pending`].
-    fn adds_pending(&self) -> bool {
+    /// See [`WriteOp::adds_records`].
+    fn adds_records(&self) -> bool {
         false
     }
 
@@ -145,8 +145,8 @@ impl<T: CollectionWrite> WriteOp for T {
         CollectionWrite::reach_in(self, db, is_first)
     }
 
-    fn adds_pending(&self) -> bool {
-        CollectionWrite::adds_pending(self)
+    fn adds_records(&self) -> bool {
+        CollectionWrite::adds_records(self)
     }
 
     fn name_bytes(&self, db: Db<'_>) -> usize {

@@ -185,7 +185,7 @@ impl CollectionWrite for Claim {
         self.claimant.growth(db, &self.key)
     }
 
-    fn adds_pending(&self) -> bool {
+    fn adds_records(&self) -> bool {
         self.is_forced
     }
 

@@ -158,7 +158,7 @@ impl CollectionWrite for GroupRead {
     const DELIVERS: bool = true;
 
     fn growth(&self, db: Db<'_>) -> Cost {
-        let pending = match CollectionWrite::adds_pending(self) {
+        let pending = match CollectionWrite::adds_records(self) {
             // At least one, because earlier writes may bring entries, and a write without growth is not checked.
             true => DELIVERY_BYTES * self.deliveries(db, false).max(1) as usize,
             false => 0,
@@ -166,7 +166,7 @@ impl CollectionWrite for GroupRead {
         Cost::new(CollectionWrite::name_bytes(self, db) + pending, 0)
     }
 
-    fn adds_pending(&self) -> bool {
+    fn adds_records(&self) -> bool {
         !self.skips_pending && self.starts.contains(&None)
     }
 

@@ -3,12 +3,13 @@
 //! A field is due once its expiry is at or before the store's time. It then counts as absent, but stays in the table
 //! until an entry removes it, so commands read a hash through the methods here that take a time.
 //!
-//! Expiries are part of the digest, but not of the size for `max_memory`, just like those of keys.
+//! Expiries are part of the digest. Each copies its field's name twice, so they also count towards `max_memory`.
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Encoded, Entry, Form, Table};
 use crate::base::sequence::Sequence;
+use crate::kv::types::ELEMENT_BYTES;
 use crate::kv::types::shared::Shared;
 
 /// The expiries of a table. It takes one word while no field has any.
@@ -46,6 +47,12 @@ impl Expiries {
         indexes.by_time.insert(indexes.by_time.rank(&item), item);
     }
 
+    /// What they add to the table's size: [`Table::expiry_bytes`] for each.
+    #[inline]
+    pub(super) fn bytes(&self) -> usize {
+        self.0.as_deref().map_or(0, |indexes| 2 * indexes.by_name.bytes())
+    }
+
     /// What they add to the table's digest.
     #[inline]
     pub(super) fn digest(&self) -> u64 {
@@ -56,7 +63,7 @@ impl Expiries {
     pub(super) fn unshared_bytes(&self, newer: &Expiries) -> usize {
         match (&self.0, &newer.0) {
             (None, _) => 0,
-            (Some(old), None) => 2 * old.by_name.bytes(),
+            (Some(_), None) => self.bytes(),
             (Some(old), Some(new)) => old.unshared_bytes(new, |old, new| {
                 old.by_name.unshared_bytes(&new.by_name) + old.by_time.unshared_bytes(&new.by_time)
             }),
@@ -83,6 +90,11 @@ impl Indexes {
 }
 
 impl Table {
+    /// What the expiry of this field adds to the size of a table.
+    pub(in crate::kv) fn expiry_bytes(name: &[u8]) -> usize {
+        2 * (ELEMENT_BYTES + name.len() + size_of::<u64>())
+    }
+
     /// The expiry of a field, even if it is due.
     #[inline]
     pub(in crate::kv) fn expiry(&self, name: &[u8]) -> Option<u64> {

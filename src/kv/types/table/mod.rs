@@ -144,7 +144,7 @@ impl Table {
     pub(super) fn bytes(&self) -> usize {
         match &self.0 {
             Form::Packed(packed) => packed.bytes(),
-            Form::Paged(paged) => paged.summary().bytes,
+            Form::Paged(paged) => paged.summary().bytes + paged.expiries.bytes(),
         }
     }
 

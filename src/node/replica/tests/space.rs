@@ -283,6 +283,8 @@ fn pending_entries_have_an_allowance_of_their_own_in_a_full_state() {
     for line in ["XAUTOCLAIM s 0 new 0 0", "LMOVE jobs running LEFT LEFT"] {
         assert_eq!(run(1, line), None, "{line}");
     }
+    assert_eq!(run(0, "HSET h a 1 b 1"), None);
+    assert_eq!(run(1, "HEXPIRE h 99 FIELDS 1 a"), None);
     // Strings stand in for 130,000 more pending entries. Without a limit, the state stays marked as full.
     for key in 0..17 {
         assert_eq!(
@@ -296,6 +298,9 @@ fn pending_entries_have_an_allowance_of_their_own_in_a_full_state() {
         ("XREADGROUP GROUP g c NOACK STREAMS s >", None),
         ("XREADGROUP GROUP 1 c STREAMS s 0", None),
         ("XAUTOCLAIM s 1 another 0 0", None),
+        ("HEXPIRE h 999 FIELDS 1 a", None),
+        ("HEXPIRE h 999 FIELDS 1 b", Some(Code::Oom)),
+        ("HGETEX h EX 999 FIELDS 1 b", Some(Code::Oom)),
     ] {
         assert_eq!(run(1, line), error, "{line}");
     }
