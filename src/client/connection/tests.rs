@@ -1141,3 +1141,20 @@ async fn a_reader_that_reads_nothing_is_disconnected() {
         "cut in the middle of what it did not read"
     );
 }
+
+/// Every idle connection holds this future.
+#[tokio::test]
+async fn the_task_of_a_connection_stays_small() {
+    let fake = Fake::start(Options::default(), Duration::ZERO);
+    let ends = Ends {
+        client: String::new(),
+        local: String::new(),
+    };
+    let task = serve_connection(
+        fake.service.clone(),
+        tokio::io::empty(),
+        ends,
+        fake.shutdown.clone(),
+    );
+    assert!(size_of_val(&task) < 8 << 10, "{}", size_of_val(&task));
+}

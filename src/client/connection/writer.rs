@@ -78,7 +78,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 }
                 State::LargeRead(view, read) => self.put_large_read(encoding, view, *read).await?,
                 State::RandomKey(view) => self.put_random_key(encoding, view).await?,
-                State::Backup(view) => self.put_backup(encoding, view).await?,
+                State::Backup(view) => Box::pin(self.put_backup(encoding, view)).await?,
             }
             self.pinning.release(self.pipeline.first_ticket() - 1);
             if is_tracking {

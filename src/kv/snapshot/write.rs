@@ -23,7 +23,7 @@ use crate::kv::state::lease::Lease;
 use crate::kv::state::script_cache::CachedScript;
 use crate::kv::state::view::Database;
 use crate::kv::types::Collection;
-use crate::kv::types::stream::{Part, Stream};
+use crate::kv::types::stream::Part;
 use crate::kv::{DbIndex, FeatureLevel, Library, Text, User, View};
 
 impl View {
@@ -73,21 +73,20 @@ impl View {
 /// The items of one database. `kind` is that of the chunks with records.
 fn database(db: &Database, kind: u8) -> impl Iterator<Item = Item<'_>> + Send {
     let start = (db.index != DbIndex::ZERO || db.swapped_at > 0).then_some(Item::Database(db));
-    start
-        .into_iter()
-        .chain(db.map.iter().flat_map(move |(key, record)| {
-            let elements = record.collection().into_iter().flat_map(Collection::encoded);
-            let stream = record.collection().and_then(Collection::stream);
-            let rope = match record.string() {
-                Some(Text::Rope(rope)) => Some(rope),
-                _ => None,
-            };
-            let blocks = rope.into_iter().flat_map(|rope| rope.blocks()).map(Item::Block);
-            std::iter::once(Item::Record(kind, key, record))
-                .chain(elements.map(Item::Element))
-                .chain(stream.into_iter().flat_map(Stream::parts).map(Item::Part))
-                .chain(blocks)
-        }))
+    let records = db.map.iter().flat_map(move |(key, record)| {
+        std::iter::once(Item::Record(kind, key, record)).chain(contents(record).into_iter().flatten())
+    });
+    start.into_iter().chain(records)
+}
+
+/// The items that follow a record. They are boxed, because these iterators take kilobytes, which every key would move.
+fn contents(record: &Record) -> Option<Box<dyn Iterator<Item = Item<'_>> + Send + Sync + '_>> {
+    Some(match (record.collection(), record.string()) {
+        (Some(Collection::Stream(stream)), _) => Box::new(stream.parts().map(Item::Part)),
+        (Some(collection), _) => Box::new(collection.encoded().map(Item::Element)),
+        (None, Some(Text::Rope(rope))) => Box::new(rope.blocks().map(Item::Block)),
+        (None, _) => return None,
+    })
 }
 
 fn head(view: &View) -> Bytes {
