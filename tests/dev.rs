@@ -167,10 +167,10 @@ fn a_rebuilt_node_is_reported_and_the_printed_restart_command_works() {
     let mut dev = Dev::start(base_port, &[]);
     dev.read_until("ready: node ");
     assert_eq!(ask(base_port, 0, "SET hello world"), "+OK");
-    // All but the leader take it, and one is enough.
-    let rebuilt = (0..NODES)
-        .find(|node| ask(base_port, *node, "RAFT REBUILD") == "+OK")
-        .expect("a follower");
+    // A follower accepts it once the other one has caught up, which can be after the first write.
+    let rebuilt = wait_for("a follower accepts a rebuild", Duration::from_secs(60), || {
+        (0..NODES).find(|node| ask(base_port, *node, "RAFT REBUILD") == "+OK")
+    });
     dev.read_until("2 of 3 nodes are running, a majority");
     let ended = format!(
         "node {} (pid {}) ended: exit status: 1",
