@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use raftline::kv::FeatureLevel;
@@ -14,11 +14,11 @@ use support::wait::let_pass;
 use crate::membership::wait_for_page;
 
 /// The file from which a node reads the offset of its wall clock.
-struct FakeClock(PathBuf);
+pub struct FakeClock(PathBuf);
 
 impl FakeClock {
-    /// Restarts node 1 under libfaketime and makes it the leader.
-    fn install(cluster: &mut Cluster) -> Option<FakeClock> {
+    /// Returns the clock, and a program in `directory` that runs raftline with it.
+    pub fn create(directory: &Path) -> Option<(FakeClock, PathBuf)> {
         let library = format!(
             "/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1",
             std::env::consts::ARCH
@@ -27,9 +27,9 @@ impl FakeClock {
             skip("libfaketime is not installed");
             return None;
         }
-        let clock = FakeClock(cluster.folder().join("offset"));
+        let clock = FakeClock(directory.join("offset"));
         clock.set("+0");
-        let wrapper = cluster.folder().join("faked");
+        let wrapper = directory.join("faked");
         let script = format!(
             "#!/bin/sh\nexport FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_NO_CACHE=1 FAKETIME_TIMESTAMP_FILE={:?}\n\
              LD_PRELOAD={library} exec {:?} \"$@\"\n",
@@ -38,6 +38,12 @@ impl FakeClock {
         );
         fs::write(&wrapper, script).unwrap();
         fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).unwrap();
+        Some((clock, wrapper))
+    }
+
+    /// Restarts node 1 under libfaketime and makes it the leader.
+    fn install(cluster: &mut Cluster) -> Option<FakeClock> {
+        let (clock, wrapper) = FakeClock::create(cluster.folder())?;
         wait_for_page(cluster, 1, &format!("feature level: {}", FeatureLevel::LATEST));
         cluster.terminate(1);
         cluster.restart_as(1, &wrapper);
@@ -45,7 +51,7 @@ impl FakeClock {
         Some(clock)
     }
 
-    fn set(&self, offset: &str) {
+    pub fn set(&self, offset: &str) {
         let next = self.0.with_extension("next");
         fs::write(&next, offset).unwrap();
         fs::rename(next, &self.0).unwrap();

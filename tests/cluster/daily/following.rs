@@ -7,13 +7,14 @@ use std::thread;
 use std::time::Duration;
 
 use raftline::kv::FeatureLevel;
-use support::cluster::Cluster;
+use support::cluster::{Builder, Cluster};
 use support::datasets::{Product, Server, assert_same, assert_same_except, call, connect, fill, show};
 use support::process::KillOnDrop;
 use support::resp::{Connection, Reply};
 use support::wait::{SOON, let_pass, wait_for};
 
 use super::{exit_code, expect, spawn, wait_for_output};
+use crate::clocks::FakeClock;
 
 /// One round of a client's writes, in which `#` is the number of the round. Most would show if they ran twice.
 const ROUND: &str = "SELECT 0; INCR rounds; APPEND log #,; INCRBYFLOAT float 0.1; SETEX session:# 9000 v; \
@@ -40,8 +41,12 @@ fn ask(address: SocketAddr, commands: &str) -> String {
 }
 
 fn start_cluster(nodes: u64) -> Cluster {
+    start_built(Cluster::builder(nodes))
+}
+
+fn start_built(builder: Builder) -> Cluster {
     // Raises the time limit of scripts, for a busy machine.
-    let builder = Cluster::builder(nodes).set("limits", "request_timeout = \"16s\"");
+    let builder = builder.set("limits", "request_timeout = \"16s\"");
     let cluster = builder.start().flushed();
     let level = format!("feature level: {}", FeatureLevel::LATEST);
     for id in cluster.ids() {
@@ -257,6 +262,53 @@ fn only_the_source_expires_keys_until_the_import_ends() {
         );
         assert_same(address, copy);
     }
+}
+
+#[test]
+fn keys_keep_their_remaining_ttls_if_the_clocks_differ() {
+    let directory = tempfile::tempdir().unwrap();
+    let faked = FakeClock::create(directory.path());
+    let Some((source, (clock, program))) = start_source(Product::Redis7, &[]).zip(faked) else {
+        return;
+    };
+    clock.set("+1h");
+    let cluster = start_built(Cluster::builder(1).program(&program));
+    ask(source.address(), "SET copied v EX 600");
+    let mut import = follow(&cluster, &source, 1);
+    write_and_wait(
+        &source,
+        "SET followed v EX 600; HSET hash a 1; HEXPIRE hash 600 FIELDS 1 a",
+    );
+    signal(&cluster, &import, "INT");
+    assert_eq!(exit_code(&mut import), Some(0));
+    wait_for_output(&cluster, "keys keep their remaining TTLs", 1);
+    for read in ["TTL copied", "TTL followed", "HTTL hash FIELDS 1 a"] {
+        let reply = ask(cluster.client_address(1), read);
+        let seconds: u64 = reply.trim_matches(['[', ']']).parse().expect(&reply);
+        assert!((400..=600).contains(&seconds), "{read}: {reply}");
+    }
+}
+
+#[test]
+fn while_the_ttls_are_set_a_deletion_is_applied_and_a_write_fails_the_switch() {
+    let Some(source) = start_source(Product::Redis7, &[]) else {
+        return;
+    };
+    let mut cluster = start_cluster(1);
+    let (address, copy) = (source.address(), cluster.client_address(1));
+    ask(address, "MSET kept 1 deleted 1");
+    for (count, (late, code)) in (1..).zip([("DEL deleted", 0), ("SET late 1", 1)]) {
+        ask(copy, "FLUSHALL");
+        let mut import = follow(&cluster, &source, count);
+        cluster.stop(1);
+        signal(&cluster, &import, "INT");
+        wait_for_output(&cluster, "setting the TTLs", count);
+        ask(address, late);
+        cluster.cont(1);
+        assert_eq!(exit_code(&mut import), Some(code), "{late}");
+        assert_eq!(ask(copy, "EXISTS kept deleted late"), "1");
+    }
+    wait_for_output(&cluster, "not safe to switch: Redis was written to", 1);
 }
 
 #[test]

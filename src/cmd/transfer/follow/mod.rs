@@ -299,6 +299,7 @@ impl Follower {
     }
 
     fn release(&mut self) -> Result<()> {
+        self.shared.say("setting the TTLs");
         let mut release = || {
             // The first request may include a failover, which would count as skew.
             self.writer.cluster().clock_offset_ms()?;
