@@ -61,6 +61,18 @@ fn redis_cli_and_traefik() {
     run_on_a_follower("programs.py");
 }
 
+#[test]
+fn glide_connects_with_all_addresses_and_with_any_one() {
+    let Some(installation) = Installation::find() else {
+        return;
+    };
+    // The nodes must see the handshakes of one client at about the same time.
+    let cluster = upgraded(Cluster::builder(3).steady().alone().start());
+    installation
+        .start("glide_addresses.py", &cluster, &cluster.ids())
+        .finish();
+}
+
 /// Waits until the scripts have incremented each counter a few more times.
 fn wait_for_progress(cluster: &Cluster, scripts: &mut [Script], counters: &[&str]) {
     let mut client = cluster.client(cluster.leader());

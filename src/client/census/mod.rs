@@ -1,4 +1,4 @@
-//! The clients and subscriptions of the whole cluster, for `redis.mode = "standalone"`.
+//! The clients and subscriptions of the whole cluster, for `redis.mode = "standalone"` and for [`siblings`].
 //!
 //! Nothing is cached: each request goes to the members, so it sees what they had confirmed before it began. A member
 //! that is unreachable or responds too late is left out. Requests and responses are small, and long lists take several.
@@ -9,7 +9,17 @@ mod lists;
 mod query;
 mod rounds;
 mod serve;
+mod siblings;
 
 pub(super) use lists::{clients, topics};
 pub(super) use rounds::{Round, Rounds};
 pub(crate) use serve::{STANDALONE_NODE_ID_MAX, serve_census};
+pub(super) use siblings::check_addresses;
+
+/// The response of `service` to the request of another member.
+#[cfg(test)]
+pub(super) async fn respond_as(service: &super::Service, request: &bytes::Bytes) -> bytes::Bytes {
+    let query = query::Query::decode(request).unwrap();
+    let contenders = super::service::quantum::Contenders::ignoring_time();
+    serve::respond(service, &query, &mut contenders.quantum()).await
+}

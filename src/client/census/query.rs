@@ -16,6 +16,7 @@ const RECEIVERS: i64 = 1;
 const SUBSCRIBERS: i64 = 2;
 const TOPICS: i64 = 3;
 const CLIENTS: i64 = 4;
+const SIBLING: i64 = 5;
 
 pub(crate) type Topic = (TopicKind, Bytes);
 
@@ -27,6 +28,8 @@ pub(super) enum Query {
     Subscribers(Vec<Topic>),
     /// The items from a cursor on; the first cursor is empty. The response is a [`Page`].
     List(Listing, Bytes),
+    /// Whether a client on this host is just connecting with this library. The response has one number, 0 or 1.
+    Sibling { host: Bytes, library: Bytes },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,6 +86,10 @@ impl Query {
                 let wanted = is_subscriber.map_or(Reply::Nil, |wanted| Reply::Integer(wanted.into()));
                 (CLIENTS, vec![wanted])
             }
+            Query::Sibling { host, library } => (
+                SIBLING,
+                vec![Reply::Value(host.clone()), Reply::Value(library.clone())],
+            ),
         };
         if let Query::List(_, cursor) = self {
             fields.push(Reply::Value(cursor.clone()));
@@ -113,6 +120,10 @@ impl Query {
                 };
                 Some(Query::List(Listing::Clients { is_subscriber }, cursor.clone()))
             }
+            [Reply::Integer(SIBLING), Reply::Value(host), Reply::Value(library)] => Some(Query::Sibling {
+                host: host.clone(),
+                library: library.clone(),
+            }),
             _ => None,
         }
     }
@@ -173,6 +184,10 @@ mod tests {
             clients(None),
             clients(Some(false)),
             clients(Some(true)),
+            Query::Sibling {
+                host: "::1".into(),
+                library: "rueidis".into(),
+            },
         ] {
             let bytes = query.encode();
             assert!((0..bytes.len()).all(|len| Query::decode(&bytes.slice(..len)).is_none()));

@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::query::{Fill, Listing, Page, Query, Topic, encode_counts};
+use super::siblings::has_sibling;
 use crate::client::commands::administration::Filter;
 use crate::client::service::{Service, mode::RedisMode, quantum::Quantum};
 use crate::node::{CensusCall, TopicKind};
@@ -115,6 +116,11 @@ pub(super) async fn respond(service: &Service, query: &Query, quantum: &mut Quan
                 let count = || broker.with_topics(|topics| topics.subscribers(*kind, name));
                 counts.push(quantum.run(count).await);
             }
+        }
+        Query::Sibling { host, library } => {
+            counts.push(usize::from(
+                quantum.run(|| has_sibling(service, host, library)).await,
+            ));
         }
         Query::List(listing, cursor) => return quantum.run(|| page(service, listing, cursor).encode()).await,
     }

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use crate::kv::{Code, Error, Reply};
 use crate::node::ReadMode;
 
@@ -222,7 +224,9 @@ impl Session {
         let Some(persona) = Persona::of_client(clue, service.redis_mode()) else {
             return;
         };
-        self.client.details().persona = Some(persona);
+        let mut details = self.client.details();
+        (details.persona, details.recognized_at) = (Some(persona), Some(Instant::now()));
+        drop(details);
         // Depending on its version, ioredis sends READONLY before or after its ready check.
         if persona.has(Trait::FreshReads) && !self.is_mode_explicit {
             self.read_as(self.default_mode);

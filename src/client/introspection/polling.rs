@@ -6,6 +6,7 @@ use tokio::time::{sleep, timeout};
 
 use super::pages::{rejection, render, replicas, wait_reply};
 use crate::client::Service;
+use crate::client::census::check_addresses;
 use crate::client::commands::Page;
 use crate::client::commands::discovery::Discovery;
 use crate::client::discovery::Topology;
@@ -24,6 +25,7 @@ pub(crate) async fn settle(
     service: &Service,
     client: &Client,
 ) -> Response {
+    check_addresses(page, &status, service, client).await;
     let (node, limit) = (&service.node, service.options.request_timeout);
     match page {
         Page::Wait {

@@ -5,7 +5,8 @@
 
 use super::mode::RedisMode::{self, Auto, Cluster, Standalone};
 use Trait::{
-    DropsWhenCutOff, FailsPingInOutage, FreshReads, Master, NoCluster, NoSentinel, Primary, Sentinel,
+    DropsWhenCutOff, FailsPingInOutage, ForSeveralAddresses, FreshReads, Master, NoCluster, NoSentinel,
+    Primary, Sentinel,
 };
 
 /// A departure from the replies of a member, for which the leader is the master and the others are replicas.
@@ -27,6 +28,8 @@ pub(crate) enum Trait {
     DropsWhenCutOff,
     /// On a node that is out of service, PING closes the connection, unless the client has chosen stale reads.
     FailsPingInOutage,
+    /// These traits replace all others if the client turns out to have the addresses of several nodes.
+    ForSeveralAddresses(&'static [Trait]),
 }
 
 /// Something that a client revealed about itself.
@@ -68,18 +71,24 @@ const RULES: &[Rule] = &[
         modes: &[Auto],
         traits: &[Sentinel],
     },
-    // rueidis enforces hash slots if CLUSTER SLOTS succeeds. Its Sentinel mode needs the real roles.
+    // rueidis enforces hash slots if CLUSTER SLOTS succeeds, but with several addresses it must succeed. Its Sentinel
+    // mode needs the real roles.
     Rule {
         matches: |clue| matches!(clue, Clue::Library(name) if is_named(name, "rueidis")),
         modes: &[Auto],
-        traits: &[NoCluster],
+        traits: &[NoCluster, ForSeveralAddresses(&[])],
     },
-    // The standalone client of Valkey GLIDE needs a master, and its discovery hangs without replicas. Its Cluster
-    // client, which has the same name, takes the roles from CLUSTER SLOTS. The name ends with the language: `GlidePy`.
+    // The standalone client of Valkey GLIDE needs exactly one master among its addresses, and its discovery hangs
+    // without replicas. Its Cluster client, which has the same name, takes the roles from CLUSTER SLOTS. The name ends
+    // with the language: `GlidePy`.
     Rule {
         matches: |clue| matches!(clue, Clue::Library(name) if name.starts_with("Glide")),
         modes: &[Auto],
-        traits: &[Master, FailsPingInOutage],
+        traits: &[
+            Master,
+            FailsPingInOutage,
+            ForSeveralAddresses(&[FailsPingInOutage]),
+        ],
     },
     // The Cluster clients of redis-rs and of GLIDE, which is built on it, reconnect to the same master for as long as
     // it replies to PING.
@@ -132,6 +141,14 @@ impl Persona {
     pub(crate) fn of_client(clue: Clue<'_>, mode: RedisMode) -> Option<Persona> {
         let applies = |rule: &&Rule| rule.modes.contains(&mode) && (rule.matches)(clue);
         RULES.iter().find(applies).map(|rule| Persona(rule.traits))
+    }
+
+    /// `None` if the number of the client's addresses does not matter.
+    pub(crate) fn for_several_addresses(self) -> Option<Persona> {
+        self.0.iter().find_map(|one| match *one {
+            ForSeveralAddresses(traits) => Some(Persona(traits)),
+            _ => None,
+        })
     }
 
     pub(crate) fn has(self, wanted: Trait) -> bool {

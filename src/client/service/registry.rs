@@ -57,6 +57,9 @@ pub(crate) struct Details {
     pub(crate) library_version: String,
     /// From the last rule that matched. A name that matches none leaves it set, because wrappers rename connections.
     pub(crate) persona: Option<Persona>,
+    /// When that rule matched.
+    pub(crate) recognized_at: Option<tokio::time::Instant>,
+    pub(crate) address_check: AddressCheck,
     pub(crate) resp3: bool,
     pub(crate) db: DbIndex,
     pub(crate) mode: ReadMode,
@@ -80,6 +83,20 @@ pub(crate) struct Details {
     pub(crate) tracking: Option<TrackingOptions>,
     /// Whether an invalidation was lost because its target had disconnected.
     pub(crate) is_redirect_broken: bool,
+}
+
+/// The progress of finding out whether a client has several addresses, if its persona depends on that.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum AddressCheck {
+    #[default]
+    Due,
+    Running {
+        /// Whether another member has asked about this connection.
+        is_found: bool,
+    },
+    /// It has several, and takes this node for its master.
+    Chosen,
+    Done,
 }
 
 /// The number of a client's subscriptions of each kind.
@@ -139,6 +156,13 @@ impl Registry {
         let clients = lock(&self.clients);
         let range = clients.by_id.range(first..).take(count);
         range.map(|(_, client)| Arc::clone(client)).collect()
+    }
+
+    /// Whether one of the `count` newest clients matches.
+    pub(crate) fn any_of_newest(&self, count: usize, matches: impl Fn(&Client) -> bool) -> bool {
+        let clients = lock(&self.clients);
+        let mut newest = clients.by_id.values().rev().take(count);
+        newest.any(|client| matches(client))
     }
 
     pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {

@@ -1,14 +1,16 @@
 //! A node for tests: a task that owns a `kv::Store` and answers submissions, without Raft, disk or peers.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::kv::{Budget, DATABASES_DEFAULT, DbIndex, History, Reply, Statement, Store, Write};
+use crate::kv::{Budget, DATABASES_DEFAULT, DbIndex, History, Reply, Statement, Store, User, Write};
 use crate::node::{
     Answer, Feeds, Member, MemberProgress, Node, Operation, Outcome, Queue, ReadMode, Role, Stamp, Status,
     Task, Tasks, TrackedReads, Views,
@@ -18,6 +20,7 @@ use crate::raft::{Index, NodeId, Term};
 use crate::client::Ends;
 use crate::client::Options;
 use crate::client::Service;
+use crate::client::census::respond_as;
 use crate::client::serve_connection;
 
 /// The time of all entries: 2026-01-01.
@@ -30,6 +33,8 @@ pub(crate) struct Fake {
     pub(crate) shutdown: CancellationToken,
     /// The sizes of the submissions, in their order.
     pub(crate) batches: mpsc::UnboundedReceiver<usize>,
+    /// The member that responds to a census, if any does.
+    pub(crate) peer: Arc<OnceLock<Arc<Service>>>,
 }
 
 impl Fake {
@@ -44,12 +49,14 @@ impl Fake {
         // Bounded by what one test sends.
         let (seen, batches) = mpsc::unbounded_channel();
         queue.shared.databases.store(DATABASES_DEFAULT, Relaxed);
-        tokio::spawn(drive(queue, seen, delay, adjust));
+        let peer = Arc::new(OnceLock::new());
+        tokio::spawn(drive(queue, seen, delay, adjust, Arc::clone(&peer)));
         let service = Service::new(node, options);
         Fake {
             service,
             shutdown: CancellationToken::new(),
             batches,
+            peer,
         }
     }
 
@@ -89,6 +96,7 @@ async fn drive(
     seen: mpsc::UnboundedSender<usize>,
     delay: Duration,
     adjust: fn(&mut Status),
+    peer: Arc<OnceLock<Arc<Service>>>,
 ) {
     let (mut store, feeds) = (Store::at_latest_level(), queue.feeds(History::new(0)));
     let databases = queue.shared.databases.clone();
@@ -114,7 +122,7 @@ async fn drive(
                     let budget = &mut Budget::for_reads(store.work_limit(None));
                     Outcome::Reply(store.db(db).read_within(&read, &user, NOW_MS, budget))
                 }
-                Task::Census(..) => Outcome::Reply(Reply::List(vec![])),
+                Task::Census(request, _) => census(peer.get(), &request),
                 Task::Inspect(_) | Task::Replication(_) | Task::SyncTime => Outcome::Reply(Reply::Ok),
                 Task::Block { db, command, .. } => match command.attempt(None) {
                     Statement::Write(pop) => {
@@ -122,12 +130,7 @@ async fn drive(
                     }
                     Statement::Read(read) => {
                         let budget = &mut Budget::unlimited();
-                        Outcome::Reply(store.db(db).read_within(
-                            &read,
-                            &crate::kv::User::ANONYMOUS,
-                            NOW_MS,
-                            budget,
-                        ))
+                        Outcome::Reply(store.db(db).read_within(&read, &User::ANONYMOUS, NOW_MS, budget))
                     }
                 },
                 Task::Unblock { .. } => Outcome::Reply(Reply::Integer(0)),
@@ -145,6 +148,12 @@ async fn drive(
             submission.answers.send(answer).ok();
         }
     }
+}
+
+fn census(peer: Option<&Arc<Service>>, request: &Bytes) -> Outcome {
+    let response = peer.and_then(|peer| respond_as(peer, request).now_or_never());
+    let pair = response.map(|response| Reply::List(vec![Reply::Integer(2), Reply::Value(response)]));
+    Outcome::Reply(Reply::List(pair.into_iter().collect()))
 }
 
 /// Tells the tracker of a request that is about to run.

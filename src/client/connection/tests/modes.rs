@@ -1,5 +1,7 @@
 //! The handshakes of libraries that detect the kind of server, replayed against a follower.
 
+use tokio::io::DuplexStream;
+
 use super::*;
 use crate::client::RedisMode::{self, Auto, Cluster, Standalone};
 use crate::node::{Role, Status};
@@ -27,8 +29,16 @@ fn follower(mode: RedisMode) -> Fake {
     })
 }
 
-/// Sends requests that are separated by `; ` as one RESP pipeline, and returns the text of each reply.
-async fn replay(fake: &Fake, requests: &str) -> Vec<String> {
+/// A leader and a follower that respond to each other's census.
+fn pair() -> (Fake, Fake) {
+    let (leader, follower) = (node(Auto, |_| {}), follower(Auto));
+    leader.peer.set(follower.service.clone()).unwrap();
+    follower.peer.set(leader.service.clone()).unwrap();
+    (leader, follower)
+}
+
+/// Encodes requests that are separated by `; ` as one RESP pipeline.
+fn pipeline(requests: &str) -> String {
     let mut input = String::new();
     for request in requests.split("; ") {
         input += &format!("*{}\r\n", request.split(' ').count());
@@ -36,7 +46,23 @@ async fn replay(fake: &Fake, requests: &str) -> Vec<String> {
             input += &format!("${}\r\n{argument}\r\n", argument.len());
         }
     }
-    let output = fake.talk(input).await;
+    input
+}
+
+/// Sends requests on a connection that stays open, and returns the text of all replies.
+async fn exchange(client: &mut DuplexStream, requests: &str) -> String {
+    let mut output = Vec::with_capacity(1 << 16);
+    for request in requests.split("; ") {
+        client.write_all(pipeline(request).as_bytes()).await.unwrap();
+        // A short reply arrives in one piece.
+        client.read_buf(&mut output).await.unwrap();
+    }
+    String::from_utf8(output).unwrap()
+}
+
+/// Sends a pipeline on a new connection, and returns the text of each reply.
+async fn replay(fake: &Fake, requests: &str) -> Vec<String> {
+    let output = fake.talk(pipeline(requests)).await;
     let (mut rest, mut replies) = (output.as_str(), Vec::new());
     while !rest.is_empty() {
         let (reply, after) = rest.split_at(reply_len(rest));
@@ -198,6 +224,107 @@ async fn glide_finds_a_master_and_its_cluster_client_finds_the_members() {
     );
     let slots = last(&follower(Auto), &format!("{GLIDE}; CLUSTER SLOTS")).await;
     assert!(slots.starts_with("*1 *5 :0 :16383 *4 $8 10.0.0.2 "), "{slots}");
+}
+
+#[tokio::test]
+async fn glide_with_several_addresses_finds_one_master_even_if_a_node_is_slow() {
+    let probe = format!("{GLIDE}; INFO REPLICATION");
+    let (leader, follower) = pair();
+    let (mut first, mut second) = (follower.connect(), leader.connect());
+    let (replica, master) = tokio::join!(exchange(&mut first, &probe), exchange(&mut second, &probe));
+    assert!(replica.contains("role:slave") && master.contains("role:master"));
+    // The connection to a third node is late.
+    set_age(&leader, Duration::ZERO);
+    assert!(last(&follower, &probe).await.contains("role:slave"));
+    // Once the client is in use, a new connection belongs to another one.
+    exchange(&mut second, "SET a 1").await;
+    assert!(last(&follower, &probe).await.contains("role:master"));
+    assert!(
+        exchange(&mut first, "INFO REPLICATION")
+            .await
+            .contains("role:slave")
+    );
+}
+
+#[tokio::test]
+async fn a_node_without_a_leader_is_no_master_for_glide() {
+    let cut_off = node(Auto, |status| {
+        (status.role, status.leader) = (Role::Follower, None)
+    });
+    let info = last(&cut_off, &format!("{GLIDE}; INFO REPLICATION")).await;
+    assert!(info.contains("role:slave"), "{info}");
+}
+
+/// Sets how long ago the node's clients named their libraries.
+fn set_age(fake: &Fake, age: Duration) {
+    fake.service.clients.any_of_newest(usize::MAX, |client| {
+        client.details().recognized_at = Some(tokio::time::Instant::now() - age);
+        false
+    });
+}
+
+#[tokio::test]
+async fn rueidis_with_several_addresses_selects_cluster_mode() {
+    let (leader, follower) = pair();
+    let mut idle = leader.connect();
+    exchange(&mut idle, RUEIDIS).await;
+    let probe = format!("{RUEIDIS}; CLUSTER SLOTS");
+    assert!(last(&follower, &probe).await.contains("10.0.0.2"));
+    // Its later reloads of the topology need no sibling.
+    set_age(&leader, Duration::from_secs(2));
+    assert!(exchange(&mut idle, "CLUSTER SLOTS").await.contains(":16383"));
+    let mut reconnected = follower.connect();
+    assert!(exchange(&mut reconnected, &probe).await.contains(NO_CLUSTER));
+    set_age(&follower, Duration::ZERO);
+    assert!(
+        exchange(&mut reconnected, "CLUSTER SHARDS")
+            .await
+            .contains(NO_CLUSTER)
+    );
+    set_age(&follower, Duration::from_secs(2));
+    assert!(
+        exchange(&mut reconnected, "CLUSTER SLOTS")
+            .await
+            .contains(":16383")
+    );
+}
+
+#[tokio::test]
+async fn other_connections_are_not_taken_for_those_of_a_client_with_one_address() {
+    let (glide, rueidis) = (
+        format!("{GLIDE}; INFO REPLICATION"),
+        format!("{RUEIDIS}; CLUSTER SLOTS"),
+    );
+    for (earlier, probe, expected) in [
+        (glide.clone(), &glide, "role:master"),
+        (GLIDE.to_owned(), &glide, "role:master"),
+        (RUEIDIS.to_owned(), &glide, "role:master"),
+        (rueidis.clone(), &rueidis, NO_CLUSTER),
+        (format!("{RUEIDIS}; GET a"), &rueidis, NO_CLUSTER),
+    ] {
+        let (leader, follower) = pair();
+        let mut other = leader.connect();
+        exchange(&mut other, &earlier).await;
+        let replies = tokio::join!(last(&follower, probe), last(&follower, probe));
+        assert!(
+            replies.0.contains(expected) && replies.1.contains(expected),
+            "{earlier}"
+        );
+    }
+    let (leader, follower) = pair();
+    let (mut remote, server) = duplex(1 << 16);
+    let ends = Ends {
+        client: "other:1".into(),
+        local: String::new(),
+    };
+    tokio::spawn(serve_connection(
+        leader.service.clone(),
+        server,
+        ends,
+        leader.shutdown.clone(),
+    ));
+    exchange(&mut remote, RUEIDIS).await;
+    assert!(last(&follower, &rueidis).await.starts_with(NO_CLUSTER));
 }
 
 #[tokio::test]
