@@ -92,5 +92,5 @@ fn give_memory_back_in_time() {
 /// fast-growing node for 100 ms or more, raised the p99 write latency by half, and doubled the memory of an idle node.
 /// If the call fails, the node is at worst slower.
 fn use_small_pages() {
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    raftline::base::platform::disable_huge_pages();
 }

@@ -4,7 +4,6 @@
 //! datagram to a socket that the service manager drains; it is sent from the runtime's thread.
 
 use std::io;
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,6 +14,7 @@ use tokio::time::sleep;
 
 use crate::admin;
 use crate::base::escape::excerpt;
+use crate::base::platform;
 use crate::node::{Node, Operation, Outcome, Status};
 
 /// How long a cluster that has never had a leader may take to elect one before its nodes report READY anyway.
@@ -211,7 +211,7 @@ fn send(states: &[NotifyState<'_>]) -> io::Result<()> {
         return Ok(());
     };
     let address = match socket.as_bytes().strip_prefix(b"@") {
-        Some(name) => SocketAddr::from_abstract_name(name)?,
+        Some(name) => platform::abstract_socket_address(name)?,
         None => SocketAddr::from_pathname(socket)?,
     };
     let lines: String = states.iter().map(|state| format!("{state}\n")).collect();

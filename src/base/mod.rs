@@ -1,4 +1,4 @@
-//! Small utilities without I/O. Every layer may use them, and they depend on no other layer.
+//! Small utilities, which do no I/O except in `platform`. Every layer may use them, and they depend on no other layer.
 
 pub mod address;
 pub mod blocks;
@@ -10,6 +10,8 @@ pub mod fuzzing;
 pub mod glob;
 pub mod histogram;
 pub mod mutant;
+#[doc(hidden)]
+pub mod platform;
 pub mod rng;
 pub(crate) mod rope;
 pub(crate) mod sequence;

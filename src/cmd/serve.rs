@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use clap::{ArgGroup, Args, value_parser};
-use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
+use rustix::process::{Pid, getppid};
 
 use super::{Failure, PORT};
 use crate::base::address::is_unspecified;
+use crate::base::platform;
 use crate::config::{ConfigError, LogFormat, Settings};
 use crate::logging::{Logging, print_error};
 use crate::node::NodeError;
@@ -144,9 +145,9 @@ fn describe(error: ServerError, data_dir: &Path) -> (u8, String) {
     (code, format!("{:#}{hint}", anyhow::Error::new(error)))
 }
 
-/// Asks the kernel to kill this process when its parent exits, so that no node is left behind even after `kill -9`.
+/// Has this process killed when its parent exits, so that no node is left behind even after `kill -9`.
 fn exit_with_parent(parent: i32) -> anyhow::Result<()> {
-    set_parent_process_death_signal(Some(Signal::KILL)).context("cannot set the parent-death signal")?;
+    platform::exit_with_parent().context("cannot watch the parent process")?;
     // The parent may have ended before the line above.
     if getppid().map(Pid::as_raw_pid) != Some(parent) {
         bail!("parent process {parent} has exited");

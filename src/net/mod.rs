@@ -20,7 +20,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::base::lock;
+use crate::base::{lock, platform};
 
 pub(crate) use send_queue::SendQueue;
 pub use tls::{Stream, Tls, TlsClient, TlsError, TlsFiles};
@@ -104,11 +104,7 @@ impl SocketOptions {
                 .with_retries(3);
             socket.set_tcp_keepalive(&keepalive)?;
         }
-        socket.set_tcp_user_timeout(self.user_timeout)?;
-        if let Some(bytes) = self.unsent_max_bytes {
-            socket.set_tcp_notsent_lowat(bytes)?;
-        }
-        Ok(())
+        platform::limit_tcp_output(stream, self.user_timeout, self.unsent_max_bytes)
     }
 }
 
@@ -293,6 +289,7 @@ mod tests {
         });
     }
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn options_are_set() {
         run(async {

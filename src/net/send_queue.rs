@@ -1,15 +1,8 @@
 //! Asks the kernel how much of a socket's output the peer has acknowledged.
 
-use std::ffi::c_int;
-
-use rustix::ioctl::{Getter, Opcode, ioctl};
 use tokio::net::TcpStream;
 
-/// Its number on x86, Arm and RISC-V. On the few architectures that differ, a socket rejects it.
-const SIOCOUTQ: Opcode = 0x5411;
-
-/// The same on all architectures.
-const SIOCOUTQNSD: Opcode = 0x894B;
+use crate::base::platform;
 
 /// The state of a socket's output.
 #[derive(Clone, Copy, Debug, Default)]
@@ -23,19 +16,14 @@ pub(crate) struct SendQueue {
 }
 
 impl SendQueue {
-    #[allow(unsafe_code)]
     pub(crate) fn of(socket: &TcpStream) -> SendQueue {
         // This comes first, so that the number of bytes is final if it is set.
         let is_closed = socket.peer_addr().is_err();
-        // SAFETY: on a TCP socket, SIOCOUTQ writes one `int` and has no other effect.
-        let bytes = unsafe { ioctl(socket, Getter::<SIOCOUTQ, c_int>::new()) };
-        let bytes = bytes.unwrap_or(0);
-        // SAFETY: so does SIOCOUTQNSD.
-        let unsent = || unsafe { ioctl(socket, Getter::<SIOCOUTQNSD, c_int>::new()) };
+        let bytes = platform::unacknowledged_bytes(socket).unwrap_or(0);
         SendQueue {
-            unacknowledged_bytes: bytes.unsigned_abs().into(),
+            unacknowledged_bytes: bytes,
             is_closed,
-            is_paused: bytes > 0 && unsent() == Ok(bytes),
+            is_paused: bytes > 0 && platform::unsent_bytes(socket) == Some(bytes),
         }
     }
 }

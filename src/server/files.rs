@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, RawFd};
 use rustix::io::fcntl_dupfd_cloexec;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::base::platform;
 use crate::config::Config;
 
 /// The lock, two segments, a spare, the end mark, two snapshots being written, and directories being synced.
@@ -119,10 +120,10 @@ impl Demand {
     }
 }
 
-/// Counts the standard streams, the runtime's descriptors and any inherited ones. Estimates them without /proc.
+/// Counts the standard streams, the runtime's descriptors and any inherited ones. Estimates them if need be.
 fn already_open() -> usize {
     const ESTIMATE: usize = 16;
-    std::fs::read_dir("/proc/self/fd").map_or(ESTIMATE, Iterator::count)
+    platform::open_files().unwrap_or(ESTIMATE)
 }
 
 /// Raises the soft limit toward `wanted` and returns the limit now in force.

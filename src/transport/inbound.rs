@@ -10,7 +10,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -20,6 +19,7 @@ use super::connection::{Connection, Link, Side};
 use super::event::Permit;
 use super::handshake::{self, Established, HandshakeError};
 use super::members::Refusal;
+use crate::base::platform;
 use crate::net::{Accepted, Acceptor, Stream};
 
 /// Accepts connections until shutdown.
@@ -92,16 +92,10 @@ async fn greet(shared: &Shared, stream: TcpStream) -> Result<Option<(Established
     let established = handshake.map_err(|_| HandshakeError::TimedOut)??;
     // Peers keep redialing while this process is paused. An attempt that they abandoned must neither replace their
     // current connection nor look like a duplicate process.
-    if has_hung_up(established.stream.socket()) {
+    if platform::has_hung_up(established.stream.socket()) {
         return Err(HandshakeError::Abandoned);
     }
     Ok(Some((established, permit)))
-}
-
-/// Whether the other side has closed the connection.
-fn has_hung_up(stream: &TcpStream) -> bool {
-    let mut socket = [PollFd::new(stream, PollFlags::RDHUP)];
-    poll(&mut socket, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
 }
 
 async fn keep(shared: &Arc<Shared>, from: SocketAddr, established: Established, permit: Permit) {

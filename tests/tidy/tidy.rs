@@ -353,6 +353,36 @@ fn only_wire_knows_the_wire_format() {
     report(problems);
 }
 
+/// The type check for macOS finds the calls that do not exist there. These compile, but behave differently.
+#[test]
+fn only_platform_knows_the_operating_system() {
+    let names = [
+        "\"/proc",
+        "\"/sys/",
+        "target_os",
+        "libc::",
+        "setpriority",
+        "fs::fsync",
+        "fdatasync",
+        "DSYNC",
+    ];
+    let mut problems = vec![];
+    for source in sources()
+        .iter()
+        .filter(|source| !source.path.starts_with("src/base/platform"))
+    {
+        for (line, text) in source.lines_without_tests() {
+            if let Some(name) = names.iter().find(|name| code(text).contains(*name)) {
+                problems.push(source.at(line, &format!("`{name}` belongs in src/base/platform")));
+            }
+            if ["raft", "kv"].contains(&source.module.as_str()) && code(text).contains("platform") {
+                problems.push(source.at(line, "deterministic code may not use `platform`"));
+            }
+        }
+    }
+    report(problems);
+}
+
 #[test]
 fn lines_and_functions_are_short() {
     let mut problems = vec![];

@@ -1,12 +1,11 @@
 //! INFO: this node's statistics under Redis's names. Unknown values are omitted.
 
-use std::fs;
-
 use crate::kv::{DatabaseSize, DbIndex};
 use crate::node::{Status, TopicKind, pending_discards};
 
 use super::pages::{last_save, leader_address, replicas_shown};
 use crate::base::address::split_address;
+use crate::base::platform::ProcessStats;
 use crate::client::Service;
 use crate::client::protocol::REDIS_VERSION;
 use crate::client::service::persona::{Persona, Trait};
@@ -183,15 +182,10 @@ pub(crate) struct Memory {
 impl Memory {
     /// `None` if the operating system does not report it.
     pub(crate) fn of_this_process() -> Option<Memory> {
-        let status = fs::read_to_string("/proc/self/status").ok()?;
-        let bytes = |field: &str| -> Option<u64> {
-            let line = status.lines().find_map(|line| line.strip_prefix(field))?;
-            let kilobytes: u64 = line.trim().strip_suffix("kB")?.trim_end().parse().ok()?;
-            Some(kilobytes * 1024)
-        };
+        let stats = ProcessStats::read();
         Some(Memory {
-            resident_bytes: bytes("VmRSS:")?,
-            peak_bytes: bytes("VmHWM:")?,
+            resident_bytes: stats.resident_bytes?,
+            peak_bytes: stats.peak_resident_bytes?,
         })
     }
 }
@@ -221,19 +215,13 @@ fn persistence(status: &Status, service: &Service) -> Vec<String> {
 
 /// The CPU time of this process in seconds; empty if unavailable.
 fn cpu(_: &Status, _: &Service) -> Vec<String> {
-    let Ok(stat) = fs::read_to_string("/proc/self/stat") else {
+    let stats = ProcessStats::read();
+    let (Some(user), Some(system)) = (stats.user_cpu, stats.system_cpu) else {
         return vec![];
     };
-    // The numbers follow the parenthesised program name, which may contain any character.
-    let numbers = stat.rsplit_once(')').map_or("", |(_, numbers)| numbers);
-    let mut ticks = numbers.split_whitespace().skip(11).map(str::parse::<u64>);
-    let (Some(Ok(user)), Some(Ok(system))) = (ticks.next(), ticks.next()) else {
-        return vec![];
-    };
-    let per_second = rustix::param::clock_ticks_per_second().max(1) as f64;
     vec![
-        format!("used_cpu_sys:{:.6}", system as f64 / per_second),
-        format!("used_cpu_user:{:.6}", user as f64 / per_second),
+        format!("used_cpu_sys:{:.6}", system.as_secs_f64()),
+        format!("used_cpu_user:{:.6}", user.as_secs_f64()),
     ]
 }
 

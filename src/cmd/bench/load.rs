@@ -1,7 +1,8 @@
-//! The event loop of the load generator: one thread and one `epoll` for all connections.
+//! The event loop of the load generator: one thread and one poller for all connections.
 
 use std::collections::VecDeque;
 use std::io::IsTerminal;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -9,10 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressStyle};
-use rustix::buffer::spare_capacity;
-use rustix::event::epoll::{self, EventData, EventFlags};
-use rustix::fd::OwnedFd;
-use rustix::time::{ClockId, Timespec, clock_gettime};
+use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -22,6 +20,7 @@ use super::requests::Requests;
 use super::socket::{Server, Socket};
 use super::stages::Watch;
 use super::{IN_FLIGHT_MAX, Pace, Plan};
+use crate::base::platform::{Poller, Ready, Watched};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -30,7 +29,7 @@ const RECONNECT: Duration = Duration::from_millis(100);
 
 struct Load<'a> {
     plan: &'a Plan,
-    epoll: OwnedFd,
+    poller: Poller,
     connections: Vec<Option<Connection>>,
     /// The connections to reopen and when, earliest first.
     broken: VecDeque<(Instant, usize)>,
@@ -102,7 +101,7 @@ impl<'a> Load<'a> {
     fn open(plan: &'a Plan, interrupted: Arc<AtomicBool>) -> anyhow::Result<Load<'a>> {
         let mut load = Load {
             plan,
-            epoll: epoll::create(epoll::CreateFlags::CLOEXEC)?,
+            poller: Poller::new()?,
             connections: Vec::new(),
             broken: VecDeque::new(),
             requests: Requests::new(&plan.workload),
@@ -149,12 +148,7 @@ impl<'a> Load<'a> {
         let mut socket = dial(server)?;
         server.select(&mut socket, self.plan.database)?;
         let connection = Connection::open(server, socket, self.plan.read_mode.as_ref())?;
-        epoll::add(
-            &self.epoll,
-            connection.stream.tcp(),
-            EventData::new_u64(n as u64),
-            EventFlags::IN,
-        )?;
+        self.poller.add(watched(n, &connection))?;
         Ok(connection)
     }
 
@@ -181,17 +175,7 @@ impl<'a> Load<'a> {
                 return Ok(());
             }
             // Wait for writability only while output is pending.
-            let flags = if had_output {
-                EventFlags::IN
-            } else {
-                EventFlags::IN | EventFlags::OUT
-            };
-            Ok(epoll::modify(
-                &self.epoll,
-                connection.stream.tcp(),
-                EventData::new_u64(n as u64),
-                flags,
-            )?)
+            self.poller.update(watched(n, connection))
         });
         if let Err(error) = written {
             self.lose(n, error.into());
@@ -216,26 +200,21 @@ impl<'a> Load<'a> {
         }
     }
 
-    fn wait(&mut self, events: &mut Vec<epoll::Event>, timeout: Duration) -> anyhow::Result<()> {
-        let timeout = Timespec::try_from(timeout)?;
-        match epoll::wait(&self.epoll, spare_capacity(events), Some(&timeout)) {
-            Ok(_) | Err(rustix::io::Errno::INTR) => {}
-            Err(error) => return Err(error.into()),
-        }
+    fn wait(&mut self, events: &mut Vec<Ready>, timeout: Duration) -> anyhow::Result<()> {
+        let connections = self.connections.iter().enumerate();
+        let open = connections.filter_map(|(n, connection)| Some(watched(n, connection.as_ref()?)));
+        self.poller.wait(open, timeout, events)?;
         for event in events.drain(..) {
-            let (data, flags) = (event.data, event.flags);
-            self.on_event(data.u64() as usize, flags);
+            self.on_event(event.token, event.is_readable);
         }
         Ok(())
     }
 
-    fn on_event(&mut self, n: usize, flags: EventFlags) {
+    fn on_event(&mut self, n: usize, is_readable: bool) {
         let Some(Some(connection)) = self.connections.get_mut(n) else {
             return;
         };
-        if flags.intersects(EventFlags::IN | EventFlags::HUP | EventFlags::ERR)
-            && let Err(error) = connection.read(&mut self.outcome)
-        {
+        if is_readable && let Err(error) = connection.read(&mut self.outcome) {
             return self.lose(n, error);
         }
         self.fill(n, Instant::now());
@@ -314,6 +293,14 @@ impl<'a> Load<'a> {
             return Err(last_error.context("all connections were lost"));
         }
         Ok(())
+    }
+}
+
+fn watched(token: usize, connection: &Connection) -> Watched<'_> {
+    Watched {
+        socket: connection.stream.tcp().as_fd(),
+        token,
+        has_output: connection.is_write_blocked,
     }
 }
 

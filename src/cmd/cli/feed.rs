@@ -112,10 +112,15 @@ pub(super) async fn reader_is_gone() {
     let out = io::stdout();
     loop {
         sleep(LOOK_EVERY).await;
-        let mut descriptors = [PollFd::new(&out, PollFlags::empty())];
+        // macOS reports nothing unless an event is requested, and then reports a hang-up where Linux reports an error.
+        let mut descriptors = [PollFd::new(&out, PollFlags::OUT)];
         let now = Timespec::default();
         let is_looked = poll(&mut descriptors, Some(&now)).is_ok();
-        if is_looked && descriptors.iter().any(|fd| fd.revents().contains(PollFlags::ERR)) {
+        if is_looked
+            && descriptors
+                .iter()
+                .any(|fd| fd.revents().intersects(PollFlags::ERR | PollFlags::HUP))
+        {
             return;
         }
     }

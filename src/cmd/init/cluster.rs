@@ -1,7 +1,6 @@
 //! What `init` remembers about a cluster, and the bundles that it generates from that.
 
 use anyhow::{Context, ensure};
-use rustix::rand::{GetRandomFlags, getrandom};
 use serde::Deserialize;
 
 use super::authority::{Authority, CERTIFICATE_FILE};
@@ -194,7 +193,6 @@ fn user(name: &str, password: &str, rule: &str) -> anyhow::Result<String> {
 /// 128 random bits in hexadecimal, which needs no quoting in a shell or a URL.
 fn random_password() -> anyhow::Result<String> {
     let mut bytes = [0u8; 16];
-    let count = getrandom(&mut bytes, GetRandomFlags::empty()).context("cannot get random bytes")?;
-    ensure!(count == bytes.len(), "cannot get enough random bytes");
+    getrandom::fill(&mut bytes).context("cannot get random bytes")?;
     Ok(format!("{:032x}", u128::from_le_bytes(bytes)))
 }

@@ -1,20 +1,19 @@
 //! A child process and all its descendants.
 //!
-//! This process becomes a subreaper, so even a daemon remains its descendant. A separate process group would not cover
-//! daemons, and would cut the command off from the terminal.
+//! A separate process group would not cover daemons, and would cut the command off from the terminal.
 
-use std::collections::HashMap;
+use std::io;
 use std::process::Command;
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use anyhow::ensure;
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::sleep;
 
 use super::signals::is_from_keyboard;
+use crate::base::platform::Descendants;
 use crate::server::Signals;
 
 const STOP_INTERVAL: Duration = Duration::from_millis(10);
@@ -38,6 +37,7 @@ impl Exit {
 
 pub(super) struct Job {
     child: Pid,
+    descendants: Descendants,
     exit: Option<Exit>,
     exits: unix::Signal,
     wait_options: WaitOptions,
@@ -45,11 +45,12 @@ pub(super) struct Job {
 
 impl Job {
     pub(super) fn start(command: &mut Command) -> io::Result<Job> {
-        set_child_subreaper(Some(getpid()))?;
+        let descendants = Descendants::track()?;
         let exits = unix::signal(SignalKind::child())?;
         let child = Pid::from_child(&command.spawn()?);
         Ok(Job {
             child,
+            descendants,
             exit: None,
             exits,
             wait_options: WaitOptions::NOHANG,
@@ -80,7 +81,7 @@ impl Job {
     /// Sends SIGTERM to all descendants, then SIGKILL once `must_kill` holds. Returns when none is left.
     pub(super) async fn stop(&mut self, must_kill: impl Fn() -> bool) -> anyhow::Result<()> {
         if self.reap() {
-            signal_descendants(Signal::TERM);
+            self.signal_descendants(Signal::TERM);
         }
         while self.reap() && !must_kill() {
             sleep(STOP_INTERVAL).await;
@@ -91,13 +92,20 @@ impl Job {
                 start.elapsed() < KILL_TIMEOUT,
                 "cannot kill the command; it may keep running without the lock"
             );
-            signal_descendants(Signal::KILL);
+            self.signal_descendants(Signal::KILL);
             sleep(STOP_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// Collects the children that have exited, and returns whether any is left.
+    /// Signals parents before their children, so that a shell does not go on to its next command.
+    fn signal_descendants(&mut self, signal: Signal) {
+        for pid in self.descendants.list() {
+            kill_process(pid, signal).ok();
+        }
+    }
+
+    /// Collects the children that have exited, and returns whether any descendant is left.
     fn reap(&mut self) -> bool {
         loop {
             match wait(self.wait_options) {
@@ -109,34 +117,9 @@ impl Job {
                     self.exit = status.exit_status().map(Exit::Code).or(signal);
                 }
                 Ok(Some(_)) => {}
-                Err(Errno::CHILD) => return false,
+                Err(Errno::CHILD) => return self.descendants.has_orphans(),
                 Ok(None) | Err(_) => return true,
             }
         }
     }
-}
-
-/// Signals parents before their children, so that a shell does not go on to its next command.
-fn signal_descendants(signal: Signal) {
-    let mut children: HashMap<Pid, Vec<Pid>> = HashMap::new();
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    for (pid, parent) in entries.filter_map(|entry| process_and_parent(&entry)) {
-        children.entry(parent).or_default().push(pid);
-    }
-    let mut parents = vec![getpid()];
-    while let Some(parent) = parents.pop() {
-        for pid in children.remove(&parent).unwrap_or_default() {
-            kill_process(pid, signal).ok();
-            parents.push(pid);
-        }
-    }
-}
-
-fn process_and_parent(entry: &fs::DirEntry) -> Option<(Pid, Pid)> {
-    let parse = |text: &str| Pid::from_raw(text.parse().ok()?);
-    let pid = parse(entry.file_name().to_str()?)?;
-    let stat = fs::read(entry.path().join("stat")).ok()?;
-    // The format is `pid (name) state parent …`, and the name can contain any bytes.
-    let fields = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?;
-    Some((pid, parse(fields.split_whitespace().nth(1)?)?))
 }

@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::renewal::Renewer;
 use super::validity::{RENEW_AT, Validity, now};
 use crate::base::escape::excerpt;
+use crate::base::platform;
 use crate::cmd::cli::Caller;
 use crate::cmd::remote::{Reply, request};
 use crate::cmd::warn;
@@ -89,10 +90,9 @@ impl Lock {
         };
         let lease = lease.into_integer()?;
         self.lease = Some(lease);
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let owner = Bytes::from(format!(
             "{} pid {} lease {lease}",
-            host.trim(),
+            platform::host_name(),
             std::process::id()
         ));
         // The value is unique, so GET also recognizes an earlier attempt whose reply was lost.

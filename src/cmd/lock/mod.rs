@@ -23,6 +23,7 @@ use rustix::process::{Signal, setsid};
 use tokio::time::sleep;
 
 use super::{DatabaseArgument, Failure, NodeArguments, duration, positive_duration, runtime, warn};
+use crate::base::platform;
 use job::{Exit, Job};
 use lease::Lock;
 
@@ -89,7 +90,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 async fn run_guard() -> anyhow::Result<u8> {
     let mut signals = signals::listen()?;
-    let mut holder = Command::new("/proc/self/exe");
+    let mut holder = Command::new(platform::own_executable().context("cannot find this program")?);
     holder
         .arg0("raftline")
         .args(["lock", "--guard", &std::process::id().to_string()]);

@@ -5,6 +5,7 @@ use std::{fs, io};
 use rustix::process::{Signal, getpgrp};
 use rustix::termios::tcgetpgrp;
 
+use crate::base::platform::is_ignored;
 use crate::server::Signals;
 
 pub(super) fn listen() -> io::Result<Signals> {
@@ -27,11 +28,4 @@ pub(super) fn is_from_keyboard(signal: Signal) -> bool {
     [Signal::INT, Signal::QUIT].contains(&signal)
         && fs::File::open("/dev/tty")
             .is_ok_and(|terminal| tcgetpgrp(terminal).is_ok_and(|group| group == getpgrp()))
-}
-
-fn is_ignored(signal: Signal) -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
 }

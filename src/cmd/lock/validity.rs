@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use rustix::time::{ClockId, clock_gettime};
+use crate::base::platform;
 
 // Fractions of the TTL, counted from when the last successful renewal was *sent*. The last tenth is a margin for
 // scheduling and clock rates.
@@ -13,7 +13,7 @@ const KILL_AT: f64 = 0.9;
 
 /// Unlike `Instant`, this clock advances while the machine is suspended.
 pub(super) fn now() -> Duration {
-    clock_gettime(ClockId::Boottime).try_into().unwrap_or_default()
+    platform::time_with_suspend()
 }
 
 /// How long the lease is certain to last.

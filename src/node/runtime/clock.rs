@@ -2,8 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use rustix::time::{ClockId, clock_gettime};
-
+use crate::base::platform::time_with_suspend;
 use crate::node::api::Stamp;
 use crate::node::context::Now;
 use crate::raft::Ticks;
@@ -16,7 +15,9 @@ pub struct Clock {
 
 impl Clock {
     pub fn start() -> Clock {
-        Clock { origin: boot_time() }
+        Clock {
+            origin: time_with_suspend(),
+        }
     }
 
     pub fn now(&self) -> Now {
@@ -29,16 +30,11 @@ impl Clock {
     }
 
     fn ticks(&self) -> Ticks {
-        Ticks(boot_time().saturating_sub(self.origin).as_millis() as u64)
+        Ticks(time_with_suspend().saturating_sub(self.origin).as_millis() as u64)
     }
 
     /// Converts ticks to a timer deadline. A time in the past becomes now.
     pub fn instant(&self, ticks: Ticks) -> Instant {
         Instant::now() + Duration::from_millis(ticks.since(self.ticks()))
     }
-}
-
-fn boot_time() -> Duration {
-    let time = clock_gettime(ClockId::Boottime);
-    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)
 }

@@ -1,9 +1,9 @@
 //! Measures the resident memory of the process for the replica, and decides when to defragment it and to return free
 //! memory early.
 
-use std::fs::File;
-use std::io::{self, Read, Seek};
+use std::io;
 
+use crate::base::platform::ResidentMemory;
 use crate::kv::Defragmentation;
 use crate::raft::{Index, Ticks};
 
@@ -53,9 +53,7 @@ pub(super) struct MemoryLimit {
 #[derive(Debug)]
 pub(super) struct MemoryGauge {
     pub(super) limit: MemoryLimit,
-    /// Stays open, so that measuring needs no file descriptor.
-    status: File,
-    text: Vec<u8>,
+    resident: ResidentMemory,
     due: Ticks,
     bursts: Bursts,
     defragmentation: Option<Defragmentation>,
@@ -69,24 +67,19 @@ pub(super) struct MemoryGauge {
 impl MemoryGauge {
     /// Returns `None`, after a warning, if the system does not report resident memory.
     pub(super) fn open(limit: MemoryLimit) -> Option<MemoryGauge> {
-        let opened = File::open("/proc/self/status").and_then(|status| {
-            let mut gauge = MemoryGauge {
-                limit,
-                status,
-                text: Vec::new(),
-                due: Ticks(0),
-                bursts: Bursts::default(),
-                defragmentation: None,
-                defragmented_after: Index(0),
-                pass_start: (Ticks(0), 0),
-                was_partial: false,
-            };
-            gauge.read().map(|_| gauge)
-        });
         let warn = |error: &io::Error| {
-            tracing::warn!(%error, "cannot read /proc/self/status; limits.max_resident_memory has no effect");
+            tracing::warn!(%error, "cannot measure resident memory; limits.max_resident_memory has no effect");
         };
-        opened.inspect_err(warn).ok()
+        Some(MemoryGauge {
+            limit,
+            resident: ResidentMemory::open().inspect_err(warn).ok()?,
+            due: Ticks(0),
+            bursts: Bursts::default(),
+            defragmentation: None,
+            defragmented_after: Index(0),
+            pass_start: (Ticks(0), 0),
+            was_partial: false,
+        })
     }
 
     /// Returns the resident bytes if a measurement is due.
@@ -95,7 +88,7 @@ impl MemoryGauge {
             return None;
         }
         self.due = now.after(MEASURE_INTERVAL_MS);
-        let bytes = self.read().ok()?;
+        let bytes = self.resident.bytes().ok()?;
         // Early enough that memory which is merely cached does not count as a problem.
         if self.bursts.has_ended(now, applied) || bytes > self.limit.bytes / 4 * 3 {
             (self.limit.purge)();
@@ -127,16 +120,6 @@ impl MemoryGauge {
             (self.limit.purge)();
         }
         self.defragmentation.is_some()
-    }
-
-    fn read(&mut self) -> io::Result<u64> {
-        self.text.clear();
-        self.status.rewind()?;
-        self.status.read_to_end(&mut self.text)?;
-        let text = String::from_utf8_lossy(&self.text);
-        let field = text.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-        let kibibytes = field.and_then(|field| field.split_whitespace().next()?.parse::<u64>().ok());
-        Ok(kibibytes.ok_or(io::ErrorKind::InvalidData)? << 10)
     }
 }
 

@@ -7,9 +7,9 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::process::setpriority_process;
 use tokio::sync::mpsc as async_mpsc;
 
+use crate::base::platform;
 use crate::kv::{History, View};
 use crate::node::context::SnapshotEvent;
 use crate::node::feeds::Archive;
@@ -159,8 +159,7 @@ impl SnapshotThreads {
 /// snapshots. Has no effect if a system call filter denies it.
 pub fn yield_to_requests() {
     const NICE: i32 = 10;
-    // On Linux this affects only the calling thread.
-    if let Err(error) = setpriority_process(None, NICE) {
+    if let Err(error) = platform::lower_thread_priority(NICE) {
         tracing::debug!(%error, "failed to lower the priority of a background thread");
     }
 }

@@ -2,13 +2,13 @@
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 
-use rustix::fs::{Advice, FlockOperation, OFlags};
+use rustix::fs::FlockOperation;
 
 use super::{File, Fs, UNREADABLE, parent_of};
+use crate::base::platform;
 
 /// The real file system. New files are readable only by their owner, because they contain user data.
 #[derive(Clone, Copy, Debug, Default)]
@@ -131,7 +131,8 @@ impl RealFile {
     /// Writes durably, bypassing the page cache. Returns `false` if unsupported, possibly after a partial write.
     fn write_direct_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<bool> {
         if let Direct::Untried = self.direct {
-            self.direct = open_direct(&self.file).unwrap_or(Direct::Unavailable);
+            let reopened = platform::reopen_direct(&self.file);
+            self.direct = reopened.map_or(Direct::Unavailable, |file| Direct::Open(file, Vec::new()));
         }
         let Direct::Open(file, buffer) = &mut self.direct else {
             return Ok(false);
@@ -166,17 +167,6 @@ fn page_aligned<'a>(bytes: &'a [u8], buffer: &'a mut Vec<u8>) -> Option<&'a [u8]
 /// Whether the error reports lost data. Checksumming file systems report any flipped bit this way.
 fn is_unreadable(error: &io::Error) -> bool {
     error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
-}
-
-/// Reopens the file by its descriptor, because it may have been renamed.
-fn open_direct(file: &fs::File) -> io::Result<Direct> {
-    let flags = OFlags::DIRECT | OFlags::DSYNC;
-    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-    let file = OpenOptions::new()
-        .write(true)
-        .custom_flags(flags.bits().cast_signed())
-        .open(path)?;
-    Ok(Direct::Open(file, Vec::new()))
 }
 
 /// Fills `buf` from `offset`. Unreadable ranges are filled with bytes that fail every checksum, so they are located and
@@ -231,7 +221,7 @@ impl File for RealFile {
     }
 
     fn drop_cache(&self) -> io::Result<()> {
-        Ok(rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed)?)
+        platform::drop_cache(&self.file)
     }
 }
 
@@ -241,8 +231,14 @@ mod tests {
 
     #[test]
     fn durable_writes_of_any_length_and_offset_are_read_back() {
+        write_and_read_back(Direct::Untried);
+        write_and_read_back(Direct::Unavailable);
+    }
+
+    fn write_and_read_back(direct: Direct) {
         let dir = tempfile::tempdir().unwrap();
         let mut file = RealFs.create(&dir.path().join("file")).unwrap();
+        file.direct = direct;
         let mut model = vec![0; 8 << 20];
         file.write_at(&model, 0).unwrap();
         file.sync_data().unwrap();

@@ -1,0 +1,154 @@
+//! The memory that this process uses, and the memory that it may use.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Seek};
+use std::path::{Path, PathBuf};
+
+/// Disables transparent huge pages for this process, if the kernel allows it.
+pub fn disable_huge_pages() {
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+}
+
+/// Measures the resident memory of this process.
+#[derive(Debug)]
+pub(crate) struct ResidentMemory {
+    /// Stays open, so that measuring needs no file descriptor.
+    status: File,
+    text: Vec<u8>,
+}
+
+impl ResidentMemory {
+    pub(crate) fn open() -> io::Result<ResidentMemory> {
+        let (status, text) = (File::open("/proc/self/status")?, Vec::new());
+        let mut memory = ResidentMemory { status, text };
+        memory.bytes().map(|_| memory)
+    }
+
+    pub(crate) fn bytes(&mut self) -> io::Result<u64> {
+        self.text.clear();
+        self.status.rewind()?;
+        self.status.read_to_end(&mut self.text)?;
+        let bytes = kibibytes_after(&String::from_utf8_lossy(&self.text), "VmRSS:");
+        bytes.ok_or_else(|| io::ErrorKind::InvalidData.into())
+    }
+}
+
+/// The smallest of the machine's memory and the limits of this process's cgroup and its ancestors.
+pub(crate) fn available_memory_bytes() -> Option<u64> {
+    available_bytes(|path| fs::read_to_string(path).ok())
+}
+
+fn available_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    let text = |path: &Path| read(path).unwrap_or_default();
+    let machine = kibibytes_after(&text("/proc/meminfo".as_ref()), "MemTotal:");
+    let (groups, mounts) = (
+        text("/proc/self/cgroup".as_ref()),
+        text("/proc/self/mountinfo".as_ref()),
+    );
+    let dirs = mounts.lines().filter_map(|mount| cgroup_dirs(mount, &groups));
+    let limits = dirs.flatten().flat_map(|dir| {
+        // Version 2 writes `max` for no limit. Version 1 also reports the ancestors that a container cannot see.
+        let v2 = number_after(&text(&dir.join("memory.max")), "");
+        let v1 = number_after(&text(&dir.join("memory.limit_in_bytes")), "");
+        let inherited = number_after(&text(&dir.join("memory.stat")), "hierarchical_memory_limit ");
+        [v2, v1, inherited]
+    });
+    limits.chain([machine]).flatten().min()
+}
+
+/// If this line of `mountinfo` mounts a hierarchy that can limit memory, the directories in it of this process's cgroup
+/// and its ancestors. `groups` is the content of `/proc/self/cgroup`.
+fn cgroup_dirs(mount: &str, groups: &str) -> Option<Vec<PathBuf>> {
+    let (mount, source) = mount.split_once(" - ")?;
+    let has = |list: &str, name: &str| list.split(',').any(|item| item == name);
+    let controller = match source.split(' ').collect::<Vec<_>>()[..] {
+        ["cgroup2", ..] => "",
+        ["cgroup", _, options] if has(options, "memory") => "memory",
+        _ => return None,
+    };
+    let group = groups.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        has(controllers, controller).then_some(Path::new(path))
+    })?;
+    let mut fields = mount.split(' ').skip(3).map(unescape);
+    let (root, mount_point) = (fields.next()?, fields.next()?);
+    // A container may see only its own part of the hierarchy.
+    let visible = group.strip_prefix(root).ok()?;
+    Some(visible.ancestors().map(|dir| mount_point.join(dir)).collect())
+}
+
+/// Decodes a path in `mountinfo`. The names of systemd's cgroups often contain a backslash.
+fn unescape(field: &str) -> PathBuf {
+    field.replace("\\040", " ").replace("\\134", "\\").into()
+}
+
+/// In bytes.
+pub(super) fn kibibytes_after(text: &str, prefix: &str) -> Option<u64> {
+    number_after(text, prefix).map(|kibibytes| kibibytes << 10)
+}
+
+pub(super) fn number_after(text: &str, prefix: &str) -> Option<u64> {
+    let rest = text.lines().find_map(|line| line.strip_prefix(prefix))?;
+    rest.split_whitespace().next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UNLIMITED_V1: &str = "9223372036854771712\n";
+
+    /// The available bytes on a machine with 1,024,000. `files` are below `/cg`.
+    fn available(groups: &str, mounts: &str, files: &[(&str, &str)]) -> Option<u64> {
+        available_bytes(|path| {
+            let text = match path.to_str().unwrap() {
+                "/proc/meminfo" => "MemTotal:       1000 kB\nMemFree:  10 kB\n",
+                "/proc/self/cgroup" => groups,
+                "/proc/self/mountinfo" => mounts,
+                _ => {
+                    files
+                        .iter()
+                        .find(|(name, _)| Path::new("/cg").join(name) == path)?
+                        .1
+                }
+            };
+            Some(text.into())
+        })
+    }
+
+    #[test]
+    fn the_smallest_limit_of_a_v2_cgroup_and_its_ancestors_applies() {
+        let mounts =
+            "22 1 8:1 / / rw - ext4 /dev/sda rw\n30 22 0:26 / /cg rw shared:4 - cgroup2 cgroup2 rw\n";
+        let files = [
+            ("pods/memory.max", "500\n"),
+            ("pods/a/memory.max", "max\n"),
+            ("pods/a/b/memory.max", "700\n"),
+            ("pods/c/memory.max", "100\n"),
+        ];
+        assert_eq!(available("0::/pods/a/b\n", mounts, &files), Some(500));
+        assert_eq!(available("0::/pods/c\n", mounts, &files), Some(100));
+        assert_eq!(available("0::/other\n", mounts, &files), Some(1_024_000));
+        assert_eq!(available("0::/\n", mounts, &[("memory.max", "300\n")]), Some(300));
+    }
+
+    #[test]
+    fn a_v1_cgroup_is_found_on_a_host_and_in_a_container() {
+        let groups = "5:cpu,cpuacct:/x\n4:memory:/a\\x2db/c\n0::/\n";
+        let host = "31 22 0:27 / /cg/memory rw - cgroup cgroup rw,memory\n";
+        let files = [
+            ("memory/memory.limit_in_bytes", UNLIMITED_V1),
+            ("memory/a\\x2db/memory.limit_in_bytes", "400\n"),
+        ];
+        assert_eq!(available(groups, host, &files), Some(400));
+        let container = "31 22 0:27 /a\\134x2db/c /cg/memory ro - cgroup cgroup rw,memory\n";
+        assert_eq!(available(groups, container, &files), Some(1_024_000));
+        let stat = [("memory/memory.stat", "rss 1\nhierarchical_memory_limit 400\n")];
+        assert_eq!(available(groups, container, &stat), Some(400));
+    }
+
+    #[test]
+    fn without_proc_there_is_no_default() {
+        assert_eq!(available_bytes(|_| None), None);
+    }
+}

@@ -1,0 +1,16 @@
+//! The calls for Linux.
+
+mod files;
+mod memory;
+mod process;
+mod sockets;
+
+pub(crate) use files::{drop_cache, open_files, reopen_direct};
+pub use memory::disable_huge_pages;
+pub(crate) use memory::{ResidentMemory, available_memory_bytes};
+pub(crate) use process::{
+    Descendants, exit_with_parent, lower_thread_priority, own_executable, process_stats, time_with_suspend,
+};
+pub(crate) use sockets::{
+    Poller, abstract_socket_address, has_hung_up, limit_tcp_output, unacknowledged_bytes, unsent_bytes,
+};

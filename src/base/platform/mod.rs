@@ -1,0 +1,35 @@
+//! The calls that differ between operating systems. No other module names one.
+//!
+//! `linux` and `portable` define the same items. `portable` serves macOS with POSIX calls alone, so that its tests also
+//! run on Linux. Where it does less, it says what that costs.
+//!
+//! Syncing needs no item here. On macOS, `fsync` leaves data in the drive's cache, but the standard library implements
+//! both `File::sync_data` and `File::sync_all` with `F_FULLFSYNC`.
+
+#[cfg(target_os = "linux")]
+mod linux;
+#[cfg(any(test, not(target_os = "linux")))]
+mod portable;
+mod posix;
+#[cfg(test)]
+mod tests;
+
+#[cfg(target_os = "linux")]
+use linux as system;
+#[cfg(not(target_os = "linux"))]
+use portable as system;
+
+pub(crate) use posix::{ProcessStats, Ready, Watched, host_name, is_ignored};
+pub use system::disable_huge_pages;
+pub(crate) use system::{
+    Descendants, Poller, ResidentMemory, abstract_socket_address, available_memory_bytes, drop_cache,
+    exit_with_parent, has_hung_up, limit_tcp_output, lower_thread_priority, open_files, own_executable,
+    reopen_direct, time_with_suspend, unacknowledged_bytes, unsent_bytes,
+};
+
+impl ProcessStats {
+    /// Takes several system calls, so it does not belong on the path of a request.
+    pub(crate) fn read() -> ProcessStats {
+        system::process_stats()
+    }
+}
