@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use super::Member;
 use crate::client::{KEEPALIVE, LimitsByUser, RedisMode};
 
 /// The default of `auth.login_timeout`: long enough to type AUTH into netcat.
@@ -30,6 +31,8 @@ pub struct Extensions {
     pub(crate) max_resident_memory: Option<u64>,
     /// `storage.history`; `None` is the default.
     pub(crate) history: Option<Duration>,
+    /// This node's entry if it is not an initial member: from `node.advertise`, or by analogy with the listed hosts.
+    pub(crate) own_member: Option<Member>,
     /// `redis.mode`.
     pub(crate) redis_mode: RedisMode,
     /// `limits.tcp_keepalive`; `None` is the default.
@@ -65,6 +68,7 @@ impl Extensions {
             redis_mode,
             allow_unauthenticated_clients: _,
             allow_plaintext_peers: _,
+            own_member: _,
             user_limits: _,
             login_timeout: _,
             faults_from_stdin: _,

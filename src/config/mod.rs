@@ -10,6 +10,7 @@
 mod check;
 mod exposure;
 mod extensions;
+mod members;
 mod read;
 mod settings;
 mod source;
@@ -64,7 +65,7 @@ pub struct Tls {
 /// `[node]`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Identity {
-    /// This node's ID: at least 1, never reused in a cluster. No default.
+    /// This node's ID: at least 1, never reused in a cluster. Default: that of the member with its host name.
     pub id: NodeId,
     /// The directory of the log and the snapshots; default `/var/lib/raftline`.
     pub data_dir: PathBuf,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tracing_subscriber::EnvFilter;
 
-use crate::base::address::is_address;
+use crate::base::address::{is_address, is_unspecified};
 use crate::base::units;
 use crate::client::{KEEPALIVE, KEEPALIVE_MAX, PasswordHash, RedisMode, Rule, STANDALONE_NODE_ID_MAX, User};
 use crate::kv::{DATABASES_MAX, DbIndex};
@@ -15,6 +15,7 @@ use crate::raft::NodeId;
 use crate::storage::{HISTORY_DEFAULT, is_inhabited, owner};
 
 use super::extensions::LOGIN_TIMEOUT;
+use super::members::{self, Ports};
 use super::source::{Item, Source, Table};
 use super::{
     Cluster, Config, Extensions, Identity, Limits, Listen, Log, LogFormat, Member, REQUEST_MAX_BYTES, Raft,
@@ -37,9 +38,13 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 /// Reads the whole configuration; returns `None` if a required key is missing or invalid.
 pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option<Config> {
-    let node = node(source);
+    let mut table = source.section("node", &["id", "name", "advertise", "data_dir"]);
+    let data_dir = data_dir(source, &mut table);
     let listen = listen(source, extensions);
-    let has_state = node.as_ref().is_some_and(|node| is_inhabited(&node.data_dir));
+    let ports = Ports::of(&listen);
+    let cluster = cluster(source, extensions, is_inhabited(&data_dir), ports);
+    let id = identity(source, &mut table, &cluster, ports, extensions);
+    let node = id.map(|id| Identity { id, data_dir });
     if let Some(node) = &node
         && let Some(owner) = owner(&node.data_dir).filter(|owner| *owner != node.id)
     {
@@ -47,7 +52,6 @@ pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option
         let expected = format!("{owner}, to which {dir} belongs: correct node.id or node.data_dir");
         source.reject_key("node.id", &node.id.to_string(), &expected);
     }
-    let cluster = cluster(source, extensions, has_state);
     let raft = raft(source);
     let storage = storage(source, extensions);
     let limits = limits(source, extensions);
@@ -77,17 +81,58 @@ pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option
     })
 }
 
-fn node(source: &mut Source) -> Option<Identity> {
-    let mut table = source.section("node", &["id", "data_dir"]);
-    let data_dir = source.read(
-        &mut table,
+fn data_dir(source: &mut Source, table: &mut Table) -> PathBuf {
+    let path = source.read(
+        table,
         "data_dir",
         "a directory path",
         string_if(|path| !path.is_empty()),
     );
-    let data_dir = data_dir.as_deref().unwrap_or("/var/lib/raftline").into();
-    let id = source.require(&mut table, "id", "a whole number above 0", node_id)?;
-    Some(Identity { id, data_dir })
+    path.as_deref().unwrap_or("/var/lib/raftline").into()
+}
+
+/// Returns this node's ID, and records its addresses if `cluster.members` does not list it.
+fn identity(
+    source: &mut Source,
+    table: &mut Table,
+    cluster: &Cluster,
+    ports: Ports,
+    extensions: &mut Extensions,
+) -> Option<NodeId> {
+    const ID: &str = "a whole number above 0";
+    let name = source.read(table, "name", "a host name", string_if(|name| !name.is_empty()));
+    let name = name.unwrap_or_else(host_name);
+    let named = members::find(&cluster.members, &name);
+    let is_host =
+        |text: &str| members::at_address(NodeId(1), text, ports).is_some_and(|at| !is_unspecified(&at.peer));
+    let expected = "the \"HOST\" or \"HOST:PEER_PORT\" at which this node is reachable";
+    let advertise = source.read(table, "advertise", expected, string_if(is_host));
+    let id = match (source.read(table, "id", ID, node_id), &named) {
+        (Some(id), _) => id,
+        (None, _) if source.is_given("node.id") => return None,
+        (None, Ok(member)) => member.id,
+        (None, Err(count)) => {
+            let hint = format!(
+                "{ID}, or a node.name that identifies a member: \"{name}\" matches {count} in cluster.members"
+            );
+            source.report_missing(table, "id", if cluster.members.is_empty() { ID } else { &hint });
+            return None;
+        }
+    };
+    let is_listed = |id| cluster.members.iter().any(|member| member.id == id);
+    if cluster.join || !is_listed(id) {
+        let named = named
+            .ok()
+            .filter(|member| member.id == id || !is_listed(member.id));
+        let advertised = advertise.and_then(|address| members::at_address(id, &address, ports));
+        extensions.own_member = advertised.or(named.map(|member| Member { id, ..member }));
+    }
+    Some(id)
+}
+
+fn host_name() -> String {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname");
+    name.unwrap_or_default().trim().into()
 }
 
 fn listen(source: &mut Source, extensions: &mut Extensions) -> Listen {
@@ -111,7 +156,7 @@ fn listen(source: &mut Source, extensions: &mut Extensions) -> Listen {
     }
 }
 
-fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool) -> Cluster {
+fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool, ports: Ports) -> Cluster {
     const NAME: &str = "a name of 1 to 64 letters, digits, '.', '_' or '-'";
     let mut table = source.section("cluster", &["name", "join", "members", "max_feature_level"]);
     extensions.max_feature_level = source.read(
@@ -123,7 +168,7 @@ fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool) ->
     let name = source.read(&mut table, "name", NAME, string_if(is_name));
     let join = flag(source, &mut table, "join", false);
     let ignores_members = join || has_state;
-    let members = members(source, &mut table, ignores_members);
+    let members = members(source, &mut table, ignores_members, ports);
     Cluster {
         name: name.unwrap_or_else(|| "raftline".into()),
         join,
@@ -132,32 +177,44 @@ fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool) ->
     }
 }
 
-fn members(source: &mut Source, table: &mut Table, ignores_members: bool) -> Vec<Member> {
-    const EXPECTED: &str = "a list of { id = …, peer = \"HOST:PORT\", client = \"HOST:PORT\" }";
+fn members(source: &mut Source, table: &mut Table, ignores_members: bool, ports: Ports) -> Vec<Member> {
+    const EXPECTED: &str = "a list of hosts, or of { id = …, peer = \"HOST:PORT\", client = \"HOST:PORT\" }";
     let Some(item) = source.take(table, "members") else {
         if !ignores_members {
             source.report_missing(table, "members", EXPECTED);
         }
         return Vec::new();
     };
-    let elements = source.list(&item, EXPECTED).unwrap_or_default();
+    let elements = item.split_at_commas().or_else(|| source.list(&item, EXPECTED));
+    let elements = elements.iter().flatten().zip(1..);
     elements
-        .iter()
-        .filter_map(|element| {
-            let mut table = source.table(element, &["id", "peer", "client"])?;
-            let id = source.require(&mut table, "id", "a whole number above 0", node_id);
-            let mut address = |key| {
-                const EXPECTED: &str = "the \"HOST:PORT\" at which this member is reachable";
-                source.require(&mut table, key, EXPECTED, address(1))
-            };
-            let (peer, client) = (address("peer"), address("client"));
-            Some(Member {
-                id: id?,
-                peer: peer?,
-                client: client?,
-            })
-        })
+        .filter_map(|(element, position)| member(source, element, position, ports))
         .collect()
+}
+
+fn member(source: &mut Source, item: &Item, position: u64, ports: Ports) -> Option<Member> {
+    if let Some(text) = item.string() {
+        let member = members::parse(text, position, ports);
+        if member.is_none() {
+            source.reject(
+                item,
+                "[ID=]HOST[:PEER_PORT], such as \"kv-0.kv\" or \"1=10.0.0.1:7239\"",
+            );
+        }
+        return member;
+    }
+    let mut table = source.table(item, &["id", "peer", "client"])?;
+    let id = source.require(&mut table, "id", "a whole number above 0", node_id);
+    let mut address = |key| {
+        const EXPECTED: &str = "the \"HOST:PORT\" at which this member is reachable";
+        source.require(&mut table, key, EXPECTED, address(1))
+    };
+    let (peer, client) = (address("peer"), address("client"));
+    Some(Member {
+        id: id?,
+        peer: peer?,
+        client: client?,
+    })
 }
 
 fn raft(source: &mut Source) -> Raft {

@@ -386,6 +386,20 @@ impl Item {
         }
     }
 
+    /// The comma-separated parts of a string, as the elements of a list. `None` for other values, and for a variable
+    /// that is a malformed list of tables or strings.
+    pub(super) fn split_at_commas(&self) -> Option<Vec<Item>> {
+        let text = self.string().filter(|text| !text.contains(['{', '"', '\'']))?;
+        let element = |(part, number): (&str, usize)| Item {
+            key: format!("{}[{number}]", self.key),
+            location: self.location.clone(),
+            value: Some(Value::String(part.trim().into())),
+            raw: None,
+        };
+        let is_list = matches!(self.value, Some(Value::List(_)));
+        (!is_list).then(|| text.split(',').zip(1..).map(element).collect())
+    }
+
     /// A non-negative integer.
     pub(super) fn integer(&self) -> Option<u64> {
         match &self.value {

@@ -98,7 +98,7 @@ pub(super) fn assemble(parts: Parts) -> Running {
         budget.rejected,
         stop_clients.clone(),
     ));
-    let options = node_options(&config, watchdog, tls.peer);
+    let options = node_options(&config, &extensions, watchdog, tls.peer);
     let loading = founding::announce_data(&peer, &options);
     let (dir, stopping) = (config.node.data_dir.clone(), stop_node.clone());
     let started = move |made: Arc<Transport>| {
@@ -219,13 +219,18 @@ async fn transfer_leadership(node: &Node) {
     }
 }
 
-fn node_options(config: &Config, mut watchdog: Watchdog, tls: Option<Tls>) -> node::Options {
+fn node_options(
+    config: &Config,
+    extensions: &Extensions,
+    mut watchdog: Watchdog,
+    tls: Option<Tls>,
+) -> node::Options {
     node::Options {
         machine: MachineOptions {
             cluster_name: config.cluster.name.clone(),
             cluster_id: None,
             incarnation: 0,
-            addresses: own_addresses(config),
+            addresses: own_addresses(config, extensions),
             request_timeout_ms: to_ms(config.limits.request_timeout),
             snapshot_timeout_ms: SNAPSHOT_TIMEOUT_MS.max(to_ms(config.limits.request_timeout)),
             max_pending: config.limits.max_pending,
@@ -291,8 +296,8 @@ fn raft_options(config: &Config) -> raft::Options {
 }
 
 /// This node's addresses as far as the configuration knows them, for the suggested RAFT ADD command.
-fn own_addresses(config: &Config) -> Addresses {
-    if let Some(member) = config.own_member() {
+fn own_addresses(config: &Config, extensions: &Extensions) -> Addresses {
+    if let Some(member) = config.own_member().or(extensions.own_member.as_ref()) {
         return addresses(member);
     }
     let reached = |listen: &str| match listen.rsplit_once(':') {
