@@ -1,8 +1,9 @@
-//! `raftline backup`: writes the state of a running cluster to a file.
+//! `raftline backup`: writes the state of a running cluster to a file or to standard output.
 //!
 //! One node streams a point-in-time view of its state, and each chunk is written as it arrives. Neither side holds a
 //! second copy in memory, and writes continue. With `--until`, the state is rebuilt from a data directory instead.
 
+use std::io::{self, IsTerminal, Stdout};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,10 +14,10 @@ use indicatif::{HumanBytes, HumanCount};
 
 use super::remote::{Affinity, Head, Link, Reply, Request, request};
 use super::rewind::{Until, state_until};
-use super::{Failure, NodeArguments, progress, retention, runtime, say};
+use super::{Failure, NodeArguments, progress, retention, runtime, say, warn};
 use crate::net::TlsClient;
 use crate::raft::Index;
-use crate::storage::{BackupWriter, DiskError};
+use crate::storage::{BackupStream, BackupWriter, DiskError};
 
 /// How long a node may be silent. It scans the whole state before it sends the first chunk.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -29,13 +30,14 @@ const NO_STATE: &str =
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The backup is a consistent, checksummed copy of all keys. It is written under a temporary name, and replaces FILE
-only once it is complete and synced to disk.
+only once it is complete and synced to disk. If FILE is -, it goes to standard output; check the exit code.
 
 With --data-dir and --until, it holds an earlier state instead, rebuilt from the history of a running or stopped
 node. This needs no connection, but as much memory as the data. STATUS shows how far back the history reaches.
 
 Examples:
   raftline backup --addr 10.0.0.1,10.0.0.2 monday.raftline
+  raftline backup - | gzip > monday.raftline.gz
   raftline backup --dir backups --keep 7
   raftline backup --data-dir /var/lib/raftline --until 10m before.raftline
   raftline inspect monday.raftline
@@ -43,7 +45,7 @@ Examples:
 pub(super) struct Arguments {
     #[command(flatten)]
     nodes: NodeArguments,
-    /// The backup file to write
+    /// The backup file to write, or - for standard output
     #[arg(required_unless_present = "dir", conflicts_with_all = ["dir", "keep"])]
     file: Option<PathBuf>,
     /// Write a file named after the current time to this directory
@@ -63,9 +65,9 @@ pub(super) struct Arguments {
 pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     let Some(directory) = &arguments.dir else {
         let file = arguments.file.unwrap_or_default();
-        if file == Path::new("-") || file == Path::new("/dev/stdout") {
-            let text = "backup cannot write to standard output, because it syncs and renames its file; give a file \
-                 name";
+        if is_stdout(&file) && io::stdout().is_terminal() {
+            let text = "a backup is binary, and standard output is a terminal; redirect it, and in a container turn \
+                        the terminal off (docker compose exec -T, or kubectl exec without -t)";
             return Err(Failure::Usage(anyhow!(text)));
         }
         return match arguments.data_dir.zip(arguments.until) {
@@ -85,19 +87,59 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
 fn back_up_history(data_dir: &Path, until: Until, file: &Path) -> Result<(), Failure> {
     let spinner = progress::spinner("reading the history");
     let store = state_until(data_dir, until).context("no backup was made")?;
-    let mut writer = BackupWriter::begin(file.into(), Index(store.applied()))?;
+    let mut writer = Output::begin(file, store.applied())?;
     for chunk in store.view().chunks() {
         writer.write_chunk(&chunk)?;
     }
-    let size_bytes = writer.commit()?.size_bytes;
+    let size_bytes = writer.commit()?;
     drop(spinner);
-    say(summary(file, store.len() as u64, store.applied(), size_bytes));
+    report(file, store.len() as u64, store.applied(), size_bytes);
     Ok(())
 }
 
-fn summary(file: &Path, keys: u64, applied: u64, size_bytes: u64) -> String {
-    let (file, keys, size) = (file.display(), HumanCount(keys), HumanBytes(size_bytes));
-    format!("{file}: {keys} keys as of entry {applied}, {size}")
+fn is_stdout(file: &Path) -> bool {
+    file == Path::new("-") || file == Path::new("/dev/stdout")
+}
+
+/// The destination of a backup.
+enum Output {
+    File(BackupWriter),
+    Stdout(BackupStream<Stdout>),
+}
+
+impl Output {
+    const FAILED: &str = "cannot write to standard output";
+
+    fn begin(file: &Path, applied: u64) -> Result<Output, DiskError> {
+        match is_stdout(file) {
+            true => Ok(Output::Stdout(BackupStream::new(io::stdout(), Index(applied)))),
+            false => BackupWriter::begin(file.into(), Index(applied)).map(Output::File),
+        }
+    }
+
+    fn write_chunk(&mut self, chunk: &[u8]) -> anyhow::Result<()> {
+        match self {
+            Output::File(writer) => Ok(writer.write_chunk(chunk)?),
+            Output::Stdout(stream) => stream.write_chunk(chunk).context(Output::FAILED),
+        }
+    }
+
+    /// Completes the backup, and returns its size.
+    fn commit(self) -> anyhow::Result<u64> {
+        match self {
+            Output::File(writer) => Ok(writer.commit()?.size_bytes),
+            Output::Stdout(stream) => stream.finish().context(Output::FAILED),
+        }
+    }
+}
+
+fn report(file: &Path, keys: u64, applied: u64, size_bytes: u64) {
+    let (keys, size) = (HumanCount(keys), HumanBytes(size_bytes));
+    let summary = format!("{keys} keys as of entry {applied}, {size}");
+    match is_stdout(file) {
+        true => warn(summary),
+        false => say(format_args!("{}: {summary}", file.display())),
+    }
 }
 
 fn back_up(nodes: &NodeArguments, file: &Path) -> Result<(), Failure> {
@@ -105,28 +147,39 @@ fn back_up(nodes: &NodeArguments, file: &Path) -> Result<(), Failure> {
     let runtime = runtime()?;
     let (affinity, mut problems) = (Affinity::default(), Vec::new());
     for address in &nodes.addr {
-        match runtime.block_on(fetch(address, tls.as_ref(), login.as_ref(), &affinity, file)) {
-            Ok(summary) => {
-                say(summary);
-                return Ok(());
-            }
+        let mut has_begun = false;
+        let fetched = fetch(
+            address,
+            tls.as_ref(),
+            login.as_ref(),
+            &affinity,
+            file,
+            &mut has_begun,
+        );
+        match runtime.block_on(fetched) {
+            Ok(()) => return Ok(()),
             // Another node would not help.
             Err(error) if error.is::<DiskError>() => return Err(Failure::Work(error)),
             Err(error) => problems.push(format!("{address}: {error:#}")),
+        }
+        // What went to standard output cannot be taken back.
+        if has_begun && is_stdout(file) {
+            break;
         }
     }
     let error = anyhow!("{}", problems.join("\n")).context("no backup was made");
     Err(Failure::Work(error))
 }
 
-/// Writes this node's state to the file, and returns a summary line.
+/// Writes this node's state to the file. Sets `has_begun` before the first chunk.
 async fn fetch(
     address: &str,
     tls: Option<&TlsClient>,
     login: Option<&Request>,
     affinity: &Affinity,
     file: &Path,
-) -> anyhow::Result<String> {
+    has_begun: &mut bool,
+) -> anyhow::Result<()> {
     let waiting = progress::spinner("preparing the backup");
     let mut link = Link::open(address, tls, login, CONNECT_TIMEOUT).await?;
     affinity.verify(&mut link, address, TIMEOUT).await?;
@@ -137,7 +190,8 @@ async fn fetch(
         _ => bail!(NO_STATE),
     };
     let (applied, keys) = (number(&mut link).await?, number(&mut link).await?);
-    let mut writer = BackupWriter::begin(file.into(), Index(applied))?;
+    let mut writer = Output::begin(file, applied)?;
+    *has_begun = true;
     drop(waiting);
     let bar = progress::bar("backing up", chunks as u64);
     for _ in bar.wrap_iter(0..chunks) {
@@ -147,7 +201,10 @@ async fn fetch(
             _ => bail!("the node sent an invalid backup chunk"),
         }
     }
-    Ok(summary(file, keys, applied, writer.commit()?.size_bytes))
+    let size_bytes = writer.commit()?;
+    drop(bar);
+    report(file, keys, applied, size_bytes);
+    Ok(())
 }
 
 async fn number(link: &mut Link) -> anyhow::Result<u64> {

@@ -1,4 +1,4 @@
-//! `raftline check-config`: validates a configuration file.
+//! `raftline check-config`: validates a configuration.
 
 use std::path::PathBuf;
 
@@ -14,19 +14,19 @@ use crate::server::check_certificates;
     after_help = "RAFTLINE_SECTION__KEY environment variables override the file, as they do for serve."
 )]
 pub(super) struct Arguments {
-    /// The configuration file
-    file: PathBuf,
+    /// The configuration file; without it, the variables are the whole configuration
+    file: Option<PathBuf>,
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let settings = Settings::load(&arguments.file).map_err(Failure::usage)?;
+    let (source, settings) = match &arguments.file {
+        Some(file) => (file.display().to_string(), Settings::load(file)),
+        None => ("environment".into(), Settings::from_environment("a FILE")),
+    };
+    let settings = settings.map_err(Failure::usage)?;
     let config = &settings.config;
     let certificate_warnings = check_certificates(config).map_err(Failure::usage)?;
-    say(format_args!(
-        "{}: OK: {}",
-        arguments.file.display(),
-        config.summary()
-    ));
+    say(format_args!("{source}: OK: {}", config.summary()));
     let exposed = Exposure::configured(config).warnings(&settings);
     for warning in config
         .warnings()

@@ -16,6 +16,7 @@ mod inspect;
 mod lock;
 mod offline;
 mod progress;
+mod ready;
 mod remote;
 mod restore;
 mod retention;
@@ -77,6 +78,8 @@ enum Command {
     Cli(cli::Arguments),
     /// Show the health of a cluster and its members
     Status(status::Arguments),
+    /// Check whether one node is ready to serve requests
+    Ready(ready::Arguments),
     /// Run a command while holding a lock
     Lock(lock::Arguments),
     /// Copy a cluster's keys to JSON Lines, an RDB file or Redis
@@ -160,6 +163,7 @@ pub fn run() -> ExitCode {
         Command::Dev(arguments) => dev::run(arguments),
         Command::Cli(arguments) => cli::run(arguments),
         Command::Status(arguments) => status::run(&arguments),
+        Command::Ready(arguments) => ready::run(&arguments),
         Command::Lock(arguments) => lock::run(&arguments),
         Command::Export(arguments) => transfer::export::run(&arguments),
         Command::Import(arguments) => transfer::import::run(&arguments),

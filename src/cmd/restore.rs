@@ -1,12 +1,16 @@
 //! `raftline restore`: seeds a new cluster with the state of a backup.
 
-use std::path::PathBuf;
+use std::fs::{self, File};
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
 
+use anyhow::{Context, ensure};
 use clap::Args;
 use indicatif::HumanCount;
 
 use super::offline::load_state;
 use super::{Failure, backup_error, progress, tell};
+use crate::kv::Store;
 use crate::node::write_snapshot;
 use crate::raft::Index;
 use crate::storage::{seed, seed_header};
@@ -28,7 +32,7 @@ Example, on each machine:
   chown -R raftline: /var/lib/raftline
   systemctl start raftline")]
 pub(super) struct Arguments {
-    /// A backup file, or the data directory of a stopped node
+    /// A backup file, - for standard input, or the data directory of a stopped node
     file: PathBuf,
     /// The new data directory; created if missing; must not contain a node's data
     #[arg(long, value_name = "DIR")]
@@ -50,7 +54,11 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
 /// Returns the number of keys restored.
 fn restore(arguments: &Arguments) -> anyhow::Result<u64> {
     let spinner = progress::spinner("reading and verifying");
-    let store = load_state(&arguments.file)?.for_new_cluster(arguments.generation);
+    let store = match arguments.file == Path::new("-") {
+        true => load_stdin(&arguments.data_dir).context("cannot restore from standard input")?,
+        false => load_state(&arguments.file)?,
+    };
+    let store = store.for_new_cluster(arguments.generation);
     // The first leader generates the id, so that two restores of one backup are different clusters.
     let store = store.without_cluster_id();
     let header = seed_header(Index(store.applied()));
@@ -58,4 +66,21 @@ fn restore(arguments: &Arguments) -> anyhow::Result<u64> {
     let written = write_snapshot(&seed(&arguments.data_dir)?, &header, &store.view(), || true);
     let _ = written.map_err(backup_error)?;
     Ok(store.len() as u64)
+}
+
+/// Reads a backup through a temporary file in the data directory, which may be a container's only writable place.
+fn load_stdin(data_dir: &Path) -> anyhow::Result<Store> {
+    ensure!(!io::stdin().is_terminal(), "it is a terminal");
+    // Locks the directory, and fails if it holds a node's data.
+    let _locked = seed(data_dir)?;
+    let path = data_dir.join("standard-input.tmp");
+    let copied = File::create(&path).and_then(|mut file| io::copy(&mut io::stdin().lock(), &mut file));
+    let store = copied
+        .with_context(|| path.display().to_string())
+        .and_then(|size_bytes| {
+            ensure!(size_bytes > 0, "it is empty");
+            load_state(&path)
+        });
+    fs::remove_file(&path).ok();
+    store
 }

@@ -21,6 +21,8 @@ use crate::systemd::Systemd;
 /// Arguments of `raftline serve`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
+Without --config and --data-dir, RAFTLINE_SECTION__KEY environment variables are the whole configuration.
+
 Signals:
   SIGTERM, SIGINT   transfer leadership, finish in-flight requests, sync and exit (a second SIGINT exits at once)
   SIGHUP            reload the log level, users and TLS files
@@ -29,7 +31,7 @@ Examples:
   raftline serve --data-dir data                          run a single node on 127.0.0.1:7238
   raftline serve --data-dir data2 --port 7248 --join 2    run another node, which waits for RAFT ADD
   RAFTLINE_LOG__LEVEL=debug raftline serve --config /etc/raftline/raftline.toml")]
-#[command(group = ArgGroup::new("source").required(true))]
+#[command(group = ArgGroup::new("source"))]
 pub(super) struct Arguments {
     /// The configuration file; RAFTLINE_SECTION__KEY environment variables override it
     #[arg(long, value_name = "FILE", group = "source")]
@@ -38,10 +40,11 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "DIR", group = "source")]
     data_dir: Option<String>,
     /// With --data-dir: the client port; the peer port is the next one
-    #[arg(long, default_value_t = PORT, conflicts_with = "config", value_parser = value_parser!(u16).range(1..65535))]
+    #[arg(long, default_value_t = PORT, conflicts_with = "config", requires = "data_dir")]
+    #[arg(value_parser = value_parser!(u16).range(1..65535))]
     port: u16,
     /// With --data-dir: wait to be added to a cluster under this node ID
-    #[arg(long, value_name = "ID", conflicts_with = "config")]
+    #[arg(long, value_name = "ID", conflicts_with = "config", requires = "data_dir")]
     join: Option<NonZeroU64>,
     /// Exit when the parent process with this PID exits (used by dev)
     #[arg(long, hide = true, value_name = "PID")]
@@ -54,7 +57,11 @@ pub(super) fn run(arguments: &Arguments, faults_from_stdin: bool) -> Result<(), 
         exit_with_parent(parent)?;
     }
     let file = arguments.config.as_deref();
-    let settings = file.map_or_else(|| without_file(arguments), Settings::load);
+    let settings = match (file, &arguments.data_dir) {
+        (Some(file), _) => Settings::load(file),
+        (None, Some(directory)) => without_file(arguments, directory),
+        (None, None) => Settings::from_environment("--config FILE or --data-dir DIR"),
+    };
     let mut settings = settings.map_err(Failure::usage)?;
     settings.extensions.faults_from_stdin = faults_from_stdin;
     let logging = Logging::start(&settings.config.log).map_err(Failure::usage)?;
@@ -74,16 +81,23 @@ pub(super) fn run(arguments: &Arguments, faults_from_stdin: bool) -> Result<(), 
 }
 
 /// The settings for `--data-dir`. Environment variables override them as they would a file.
-fn without_file(arguments: &Arguments) -> Result<Settings, ConfigError> {
-    let directory = arguments.data_dir.as_deref().unwrap_or_default();
+fn without_file(arguments: &Arguments, directory: &str) -> Result<Settings, ConfigError> {
     let id = arguments.join.map(NonZeroU64::get);
     let id = id.or_else(|| Some(owner(Path::new(directory))?.0)).unwrap_or(1);
     let base = format!(
-        "node.id = {id}\nnode.data_dir = {}\nlisten.client = '127.0.0.1:{}'\nlisten.peer = '127.0.0.1:{}'",
+        "node.data_dir = {}\nlisten.client = '127.0.0.1:{}'\nlisten.peer = '127.0.0.1:{}'",
         toml::Value::from(directory),
         arguments.port,
         arguments.port + 1
     );
+    // Variables that list the members and identify this node among them need no further defaults.
+    if arguments.join.is_none()
+        && let Ok(settings) = Settings::with_environment("--data-dir", &base)
+        && !settings.config.cluster.members.is_empty()
+    {
+        return Ok(settings);
+    }
+    let base = format!("node.id = {id}\n{base}");
     let parse =
         |cluster: &str| Settings::with_environment("--data-dir", &format!("{base}\ncluster.{cluster}"));
     let joining = parse("join = true")?;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::source::Source;
+use super::source::{Source, is_key_variable};
 use super::{Config, ConfigError, Extensions, check, read};
 
 /// The complete configuration of a node.
@@ -34,6 +34,17 @@ impl Settings {
             ))
         })?;
         Settings::with_environment(&path.display().to_string(), &text)
+    }
+
+    /// Reads the variables of this process alone. `alternative` names the arguments to give if there are none.
+    pub(crate) fn from_environment(alternative: &str) -> Result<Settings, ConfigError> {
+        if std::env::vars_os().any(|(name, _)| name.to_str().is_some_and(is_key_variable)) {
+            return Settings::with_environment("environment", "");
+        }
+        let problem = format!("no configuration: give {alternative}, or set RAFTLINE_SECTION__KEY variables");
+        Err(ConfigError {
+            problems: vec![problem],
+        })
     }
 
     /// Parses `text` and the variables of this process.

@@ -475,6 +475,12 @@ fn key_at(text: &str, at: usize) -> Option<String> {
     is_key(&key).then(|| section.map_or(key.clone(), |section| format!("{section}.{key}")))
 }
 
+/// Whether a variable of this name sets a key.
+pub(super) fn is_key_variable(name: &str) -> bool {
+    name.strip_prefix(PREFIX)
+        .is_some_and(|rest| rest.contains(SEPARATOR))
+}
+
 /// The item that a variable sets, by section and key; `None` for variables that mean something else.
 fn variable(name: String, raw: String) -> Option<((String, String), Item)> {
     let (section, key) = name.strip_prefix(PREFIX)?.split_once(SEPARATOR)?;

@@ -3,7 +3,7 @@
 //! A backup is an ordinary snapshot file, but has no membership because it belongs to no cluster. Nodes that start from
 //! it use the membership in their configuration, as new nodes do.
 
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use super::datadir::identity::has_node_data;
@@ -11,7 +11,7 @@ use super::datadir::{self, LOG_DIR_NAME, SNAPSHOTS_DIR_NAME, create_dir, list};
 use super::error::{DiskError, OpenError};
 use super::fs::{FrozenFs, Fs, RealFs, parent_of};
 use super::recovery::must_be_new;
-use super::snapshot::{self, Committed, SnapshotReader, SnapshotWriter, Snapshots};
+use super::snapshot::{self, Committed, Encoder, SnapshotReader, SnapshotWriter, Snapshots};
 use crate::raft::{EntryId, Index, Membership, SnapshotHeader, Term};
 
 /// The header of a backup: the state at `applied`, in a new cluster's first term.
@@ -69,6 +69,43 @@ impl BackupWriter {
     /// An I/O error.
     pub fn commit(self) -> Result<Committed, DiskError> {
         self.writer.commit_as(&self.path)
+    }
+}
+
+/// A backup being written to a pipe. Without [`BackupStream::finish`], every reader rejects it as truncated.
+pub(crate) struct BackupStream<W> {
+    encoder: Encoder,
+    out: W,
+    size_bytes: u64,
+}
+
+impl<W: Write> BackupStream<W> {
+    /// Starts a backup of the state at `applied`. Nothing is written yet.
+    pub(crate) fn new(out: W, applied: Index) -> BackupStream<W> {
+        BackupStream {
+            encoder: Encoder::new(&seed_header(applied)),
+            out,
+            size_bytes: 0,
+        }
+    }
+
+    pub(crate) fn write_chunk(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.encoder.push(chunk)?;
+        self.flush()
+    }
+
+    /// Completes the backup, and returns its size.
+    pub(crate) fn finish(mut self) -> io::Result<u64> {
+        self.encoder.finish();
+        self.flush()?;
+        Ok(self.size_bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.write_all(&self.encoder.buffer)?;
+        self.size_bytes += self.encoder.buffer.len() as u64;
+        self.encoder.buffer.clear();
+        self.out.flush()
     }
 }
 
@@ -154,6 +191,20 @@ mod tests {
                 Err(error) => panic!("{error}"),
             }
         }
+    }
+
+    #[test]
+    fn a_streamed_backup_equals_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, mut streamed) = (dir.path().join("monday"), Vec::new());
+        let mut writer = BackupWriter::begin(path.clone(), Index(5)).unwrap();
+        let mut stream = BackupStream::new(&mut streamed, Index(5));
+        for chunk in [&b"state"[..], &[7; 100_000]] {
+            writer.write_chunk(chunk).unwrap();
+            stream.write_chunk(chunk).unwrap();
+        }
+        assert_eq!(stream.finish().unwrap(), writer.commit().unwrap().size_bytes);
+        assert_eq!(streamed, std::fs::read(path).unwrap());
     }
 
     #[test]

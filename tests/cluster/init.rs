@@ -338,12 +338,50 @@ fn common_openssl_mistakes_are_explained() {
 }
 
 #[test]
-fn errors_go_where_the_caller_expects_them() {
-    let it = Deployment::new();
+fn variables_and_pipes_suffice_to_run_back_up_and_restore_a_node() {
+    const NODE: &str = "RAFTLINE_LISTEN__CLIENT=$N1 RAFTLINE_LISTEN__PEER=$P1 RAFTLINE_LISTEN__ADMIN=$N2 \
+                        RAFTLINE_CLUSTER__MEMBERS=$P1 RAFTLINE_NODE__NAME=${P1%:*} RAFTLINE_NODE__DATA_DIR";
+    let mut it = Deployment::new();
+    assert!(it.sh(2, "raftline serve").contains("no configuration"));
+    it.sh(2, &format!("{NODE}=data raftline serve --port 1"));
+    let checked = it.sh(0, &format!("{NODE}=data raftline check-config"));
+    assert!(checked.starts_with("environment: OK: node 1 "), "{checked}");
+    assert!(it.sh(1, "raftline ready $N2").contains("cannot reach"));
+    it.spawn(&format!("{NODE}=data raftline serve"));
+    it.wait_for(&format!("{NODE}=data raftline ready && echo yes"), "ready\nyes");
+    it.sh(1, "raftline ready $N1");
+    it.sh(0, "raftline cli --addr $N1 --timeout 1m SET precious data");
     assert!(
-        it.sh(2, "raftline backup --addr $N1 -")
+        it.sh(0, "raftline backup --addr $N1 - >backup")
+            .contains("1 keys")
+    );
+    assert!(
+        it.sh(1, "raftline backup --addr $N1 - >/dev/full")
             .contains("standard output")
     );
+    it.kill_all();
+
+    for (input, directory, expected) in [
+        ("cat backup", "data", "already contains a node's data"),
+        ("true", "new", "it is empty"),
+        ("head -c -1 backup", "new", "truncated"),
+    ] {
+        let error = it.sh(1, &format!("{input} | raftline restore - --data-dir {directory}"));
+        assert!(error.contains(expected), "{error}");
+    }
+    it.sh(
+        0,
+        "cat backup | raftline restore - --data-dir new; test ! -e new/*.tmp",
+    );
+    it.spawn(&format!("{NODE}=new raftline serve"));
+    it.wait_for("raftline cli --addr $N1 GET precious", "data");
+}
+
+#[test]
+fn errors_go_where_the_caller_expects_them() {
+    let it = Deployment::new();
+    it.sh(1, "raftline backup --addr $N1 - >backup");
+    assert_eq!(it.sh(0, "cat backup"), "");
     let log = it.sh(
         1,
         "touch file; RAFTLINE_LISTEN__CLIENT=$N1 RAFTLINE_LISTEN__PEER=$P1 RAFTLINE_LOG__FORMAT=json \

@@ -53,7 +53,8 @@ pub(super) async fn start(plans: &[Plan]) -> io::Result<(SocketAddr, mpsc::Recei
         .first()
         .and_then(|plan| plan.admin.checked_add(1))
         .unwrap_or(0);
-    let addresses = [preferred, 0].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+    let host = plans.first().map_or(Ipv4Addr::LOCALHOST, |plan| plan.bind);
+    let addresses = [preferred, 0].map(|port| SocketAddr::from((host, port)));
     let listener = TcpListener::bind(addresses.as_slice()).await?;
     let address = listener.local_addr()?;
     let options = Options::default();

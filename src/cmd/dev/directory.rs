@@ -103,11 +103,12 @@ impl Directory {
                 format!("  {{ id = {id}, peer = \"127.0.0.1:{peer}\", client = \"127.0.0.1:{client}\" }},\n")
             })
             .collect();
+        let bind = plan.bind;
         let time = |ms: u64, factor: f64| units::duration(Duration::from_millis(ms).mul_f64(factor));
         format!(
             "# Written by `raftline dev` whenever it starts.\n\
              [node]\nid = {}\ndata_dir = {data_dir}\n\n\
-             [listen]\nclient = \"127.0.0.1:{}\"\npeer = \"127.0.0.1:{}\"\nadmin = \"127.0.0.1:{}\"\n\n\
+             [listen]\nclient = \"{bind}:{}\"\npeer = \"127.0.0.1:{}\"\nadmin = \"{bind}:{}\"\n\n\
              [cluster]\nname = \"dev\"\nmembers = [\n{members}]\n\n\
              [raft]\nheartbeat_interval = \"{}\"\nelection_timeout = \"{}\"\ndisk_stall_timeout = \"{}\"\n\n\
              [limits]\nrequest_timeout = \"{}\"\n",

@@ -43,9 +43,20 @@ pub(super) struct Arguments {
     /// Client port of node 1; its peer and admin ports are the next two, and each further node adds 10
     #[arg(long, value_name = "P", default_value_t = 7238)]
     base_port: u16,
+    /// Address of the client, admin and console ports: 127.0.0.1, or 0.0.0.0 in a container; there is no password
+    #[arg(long, value_name = "IP", default_value = "127.0.0.1", value_parser = bind)]
+    bind: Ipv4Addr,
     /// Multiply every Raft timer by this factor, 0.1 to 100
     #[arg(long, value_name = "FACTOR", default_value_t = 1.0, value_parser = slow)]
     slow: f64,
+}
+
+/// `dev` itself reaches the nodes through loopback, so the address must include it.
+fn bind(text: &str) -> Result<Ipv4Addr, String> {
+    let address = text.parse().ok();
+    address
+        .filter(|address| [Ipv4Addr::LOCALHOST, Ipv4Addr::UNSPECIFIED].contains(address))
+        .ok_or_else(|| "expected 127.0.0.1 or 0.0.0.0".into())
 }
 
 fn slow(text: &str) -> Result<f64, String> {
@@ -78,6 +89,7 @@ fn plan(arguments: &Arguments) -> Result<Vec<Plan>, Failure> {
         let port = base + 10 * (id - 1);
         Plan {
             id,
+            bind: arguments.bind,
             client: port,
             peer: port + 1,
             admin: port + 2,
@@ -89,12 +101,12 @@ fn plan(arguments: &Arguments) -> Result<Vec<Plan>, Failure> {
 /// Binds each port briefly, so that a port in use is reported here instead of in three logs.
 fn ports_are_free(plans: &[Plan]) -> Result<(), Failure> {
     for plan in plans {
-        for (what, port) in [
-            ("client", plan.client),
-            ("peer", plan.peer),
-            ("admin", plan.admin),
+        for (what, host, port) in [
+            ("client", plan.bind, plan.client),
+            ("peer", Ipv4Addr::LOCALHOST, plan.peer),
+            ("admin", plan.bind, plan.admin),
         ] {
-            TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+            TcpListener::bind((host, port))
                 .with_context(|| {
                     format!(
                         "port {port}, the {what} port of node {}, cannot be used (choose others with --base-port)",
@@ -203,7 +215,10 @@ fn greet(nodes: &Nodes, directory: &Directory, console: SocketAddr) {
     if cfg!(debug_assertions) {
         say("This is a debug build. For speed, use `cargo run --release -- dev`.\n");
     }
-    say(format_args!("Console: http://{console}/\n"));
+    if console.ip().is_unspecified() {
+        say("Listening on all interfaces: any host that can connect has full access.\n");
+    }
+    say(format_args!("Console: http://127.0.0.1:{}/\n", console.port()));
     say(format_args!(
         "In another terminal:\n\n  {}\n\nCtrl-C stops all nodes.\n",
         nodes.line_to_paste()

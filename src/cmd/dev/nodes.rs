@@ -2,6 +2,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
+use std::net::Ipv4Addr;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -17,10 +18,12 @@ use crate::cmd::say;
 use crate::node::Faults;
 use crate::storage::is_in_use;
 
-/// Where one node listens, all on 127.0.0.1.
+/// Where one node listens.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Plan {
     pub id: u16,
+    /// The host of the client and admin ports. The peer port is on 127.0.0.1.
+    pub bind: Ipv4Addr,
     pub client: u16,
     pub peer: u16,
     pub admin: u16,
@@ -201,6 +204,7 @@ impl fmt::Display for Nodes {
                 client,
                 peer,
                 admin,
+                ..
             } = node.plan;
             writeln!(
                 f,

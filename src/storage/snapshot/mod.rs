@@ -129,28 +129,16 @@ impl<F: Fs> Snapshots<F> {
         path: PathBuf,
         header: &SnapshotHeader,
     ) -> SnapshotWriter<F> {
-        let mut payload = BytesMut::new();
-        encode_snapshot_header(header, &mut payload);
-        let mut writer = SnapshotWriter {
+        SnapshotWriter {
             snapshots: self.clone(),
             last: header.last,
             file,
             path,
-            buffer: Vec::new(),
-            compressed: Vec::new(),
+            encoder: Encoder::new(header),
             written: 0,
             unsynced: 0,
-            crc: 0,
-            chunks: 0,
-            raw_bytes: 0,
             committed: false,
-        };
-        writer.buffer.extend_from_slice(MAGIC);
-        writer.buffer.put_u32_le(VERSION);
-        writer.buffer.put_u32_le(to_u32(payload.len()));
-        writer.buffer.extend_from_slice(&payload);
-        writer.finish_part(0);
-        writer
+        }
     }
 
     /// Opens the snapshot that ends with this entry.
@@ -182,21 +170,81 @@ impl<F: Fs> std::fmt::Debug for Snapshots<F> {
     }
 }
 
+/// Produces the bytes of a snapshot file, in order.
+pub(super) struct Encoder {
+    /// Bytes not yet written. The caller empties it.
+    pub(super) buffer: Vec<u8>,
+    compressed: Vec<u8>,
+    /// The checksum of the last part.
+    crc: u32,
+    chunks: u64,
+    raw_bytes: u64,
+}
+
+impl Encoder {
+    pub(super) fn new(header: &SnapshotHeader) -> Encoder {
+        let mut payload = BytesMut::new();
+        encode_snapshot_header(header, &mut payload);
+        let mut encoder = Encoder {
+            buffer: MAGIC.to_vec(),
+            compressed: Vec::new(),
+            crc: 0,
+            chunks: 0,
+            raw_bytes: 0,
+        };
+        encoder.buffer.put_u32_le(VERSION);
+        encoder.buffer.put_u32_le(to_u32(payload.len()));
+        encoder.buffer.extend_from_slice(&payload);
+        encoder.finish_part(0);
+        encoder
+    }
+
+    /// Appends a chunk of 1 to [`CHUNK_MAX_BYTES`] bytes.
+    pub(super) fn push(&mut self, chunk: &[u8]) -> io::Result<()> {
+        if chunk.is_empty() || chunk.len() > CHUNK_MAX_BYTES {
+            let text = format!("a chunk of {} bytes", chunk.len());
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+        }
+        self.compressed
+            .resize(lz4_flex::block::get_maximum_output_size(chunk.len()), 0);
+        let length = lz4_flex::block::compress_into(chunk, &mut self.compressed).map_err(io::Error::other)?;
+        let at = self.buffer.len();
+        self.buffer.put_u32_le(to_u32(length));
+        self.buffer.put_u32_le(to_u32(chunk.len()));
+        let compressed = self.compressed.get(..length).unwrap_or_default();
+        self.buffer.extend_from_slice(compressed);
+        self.finish_part(at);
+        self.chunks += 1;
+        self.raw_bytes += chunk.len() as u64;
+        Ok(())
+    }
+
+    /// Appends the end marker.
+    pub(super) fn finish(&mut self) {
+        let at = self.buffer.len();
+        self.buffer.put_u32_le(0);
+        self.buffer.put_u64_le(self.chunks);
+        self.buffer.put_u64_le(self.raw_bytes);
+        self.finish_part(at);
+    }
+
+    /// Appends the checksum of the part that begins at `at` in the buffer.
+    fn finish_part(&mut self, at: usize) {
+        let part = self.buffer.get(at..).unwrap_or_default();
+        self.crc = crc32c::crc32c_append(self.crc, part);
+        self.buffer.put_u32_le(self.crc);
+    }
+}
+
 /// A snapshot being written. Dropped before [`SnapshotWriter::commit`], it leaves nothing.
 pub struct SnapshotWriter<F: Fs = RealFs> {
     snapshots: Snapshots<F>,
     last: EntryId,
     file: F::File,
     path: PathBuf,
-    /// Bytes not yet written.
-    buffer: Vec<u8>,
-    compressed: Vec<u8>,
+    encoder: Encoder,
     written: u64,
     unsynced: u64,
-    /// The checksum of the last part written.
-    crc: u32,
-    chunks: u64,
-    raw_bytes: u64,
     committed: bool,
 }
 
@@ -206,25 +254,10 @@ impl<F: Fs> SnapshotWriter<F> {
     /// # Errors
     /// An I/O error, or a chunk of another length.
     pub fn write_chunk(&mut self, chunk: &[u8]) -> Result<(), DiskError> {
-        if chunk.is_empty() || chunk.len() > CHUNK_MAX_BYTES {
-            let text = format!("a chunk of {} bytes", chunk.len());
-            let error = io::Error::new(io::ErrorKind::InvalidInput, text);
-            return Err(DiskError::with("write", &self.path)(error));
-        }
-        self.compressed
-            .resize(lz4_flex::block::get_maximum_output_size(chunk.len()), 0);
-        let length = lz4_flex::block::compress_into(chunk, &mut self.compressed)
-            .map_err(|e| DiskError::with("compress", &self.path)(io::Error::other(e)))?;
-        let at = self.buffer.len();
-        self.buffer.put_u32_le(to_u32(length));
-        self.buffer.put_u32_le(to_u32(chunk.len()));
-        let compressed = self.compressed.get(..length).unwrap_or_default();
-        self.buffer.extend_from_slice(compressed);
-        self.finish_part(at);
-        self.chunks += 1;
-        self.raw_bytes += chunk.len() as u64;
-        if self.buffer.len() >= WRITE_BYTES {
-            let space = self.snapshots.check_space(self.buffer.len() as u64);
+        let encoded = self.encoder.push(chunk);
+        encoded.map_err(DiskError::with("write", &self.path))?;
+        if self.encoder.buffer.len() >= WRITE_BYTES {
+            let space = self.snapshots.check_space(self.encoder.buffer.len() as u64);
             space.map_err(DiskError::with("write", &self.path))?;
             self.flush()?;
         }
@@ -245,11 +278,7 @@ impl<F: Fs> SnapshotWriter<F> {
 
     /// Commits under another name in the same directory.
     pub(super) fn commit_as(mut self, path: &Path) -> Result<Committed, DiskError> {
-        let at = self.buffer.len();
-        self.buffer.put_u32_le(0);
-        self.buffer.put_u64_le(self.chunks);
-        self.buffer.put_u64_le(self.raw_bytes);
-        self.finish_part(at);
+        self.encoder.finish();
         self.flush()?;
         let Snapshots { fs, dir, fsync, .. } = &self.snapshots;
         sync(&mut self.file, &self.path, *fsync)?;
@@ -265,7 +294,7 @@ impl<F: Fs> SnapshotWriter<F> {
 
     /// The number of chunks written, which is where an interrupted transfer resumes.
     pub fn chunks(&self) -> u64 {
-        self.chunks
+        self.encoder.chunks
     }
 
     /// The last entry that the snapshot covers.
@@ -273,20 +302,13 @@ impl<F: Fs> SnapshotWriter<F> {
         self.last
     }
 
-    /// Appends the checksum of the part that begins at `at` in the buffer.
-    fn finish_part(&mut self, at: usize) {
-        let part = self.buffer.get(at..).unwrap_or_default();
-        self.crc = crc32c::crc32c_append(self.crc, part);
-        self.buffer.put_u32_le(self.crc);
-    }
-
     fn flush(&mut self) -> Result<(), DiskError> {
         self.snapshots.with_ballast(|| {
-            let written = self.file.write_at(&self.buffer, self.written);
+            let written = self.file.write_at(&self.encoder.buffer, self.written);
             written.map_err(DiskError::with("write", &self.path))
         })?;
-        let length = self.buffer.len() as u64;
-        self.buffer.clear();
+        let length = self.encoder.buffer.len() as u64;
+        self.encoder.buffer.clear();
         self.written += length;
         self.unsynced += length;
         if self.unsynced >= SYNC_BYTES {
@@ -310,7 +332,7 @@ impl<F: Fs> std::fmt::Debug for SnapshotWriter<F> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("SnapshotWriter")
             .field("path", &self.path)
-            .field("chunks", &self.chunks)
+            .field("chunks", &self.encoder.chunks)
             .finish_non_exhaustive()
     }
 }

@@ -1,0 +1,94 @@
+//! `raftline ready`: the `/readyz` check, for images that have no HTTP client.
+
+use std::io;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use clap::Args;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::{Failure, positive_duration, runtime, tell};
+use crate::base::address::{is_address, is_unspecified, split_address};
+use crate::base::units;
+
+/// Far above the problems of a node.
+const RESPONSE_MAX_BYTES: u64 = 1 << 20;
+
+/// Arguments of `raftline ready`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Exits with 0 if this node can serve a linearizable read, which takes a quorum. Otherwise it prints the reason and exits
+with 1. It needs no credentials, but the node must have listen.admin.")]
+pub(super) struct Arguments {
+    /// The node's admin address
+    #[arg(env = "RAFTLINE_LISTEN__ADMIN", value_name = "HOST:PORT", value_parser = admin_address)]
+    admin: String,
+    /// Time limit for the check
+    #[arg(long, value_name = "TIME", default_value = "4s", value_parser = positive_duration)]
+    timeout: Duration,
+}
+
+/// Accepts every form of `listen.admin` with a fixed port, and returns the address to connect to.
+fn admin_address(text: &str) -> Result<String, String> {
+    let text = text.trim_matches(['"', '\'']);
+    match split_address(text) {
+        _ if !is_address(text, 1) => Err("expected the HOST:PORT of listen.admin".into()),
+        ("0.0.0.0", port) => Ok(format!("127.0.0.1:{port}")),
+        (_, port) if is_unspecified(text) => Ok(format!("[::1]:{port}")),
+        _ => Ok(text.into()),
+    }
+}
+
+pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let (address, limit) = (&arguments.admin, arguments.timeout);
+    let runtime = runtime()?;
+    let response = runtime.block_on(async { timeout(limit, get(address)).await });
+    // A name lookup that hangs must not delay the exit.
+    runtime.shutdown_background();
+    let response = response
+        .map_err(|_| {
+            anyhow!(
+                "not ready: no response from {address} within {}",
+                units::duration(limit)
+            )
+        })?
+        .with_context(|| format!("not ready: cannot reach {address}"))?;
+    let response = String::from_utf8_lossy(&response);
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
+    match head.split(' ').nth(1) {
+        Some("200") if body == "ready\n" => tell("ready"),
+        Some("503") => Err(anyhow!("{}", body.trim_end()).into()),
+        _ => Err(
+            anyhow!("unexpected response from {address}; check that it is the node's listen.admin").into(),
+        ),
+    }
+}
+
+async fn get(address: &str) -> io::Result<Vec<u8>> {
+    let mut socket = TcpStream::connect(address).await?;
+    // HTTP/1.0 rules out a chunked body, and the node closes the connection.
+    let request = format!("GET /readyz HTTP/1.0\r\nHost: {address}\r\n\r\n");
+    socket.write_all(request.as_bytes()).await?;
+    let mut response = Vec::new();
+    socket.take(RESPONSE_MAX_BYTES).read_to_end(&mut response).await?;
+    Ok(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_address_is_reached_through_loopback() {
+        for (listen, expected) in [
+            ("0.0.0.0:1", "127.0.0.1:1"),
+            ("\"[::]:1\"", "[::1]:1"),
+            ("kv:1", "kv:1"),
+        ] {
+            assert_eq!(admin_address(listen).unwrap(), expected);
+        }
+        assert!(admin_address("kv").is_err() && admin_address("kv:0").is_err());
+    }
+}
