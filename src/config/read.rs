@@ -7,6 +7,7 @@ use std::time::Duration;
 use tracing_subscriber::EnvFilter;
 
 use crate::base::address::{is_address, is_unspecified};
+use crate::base::platform::host_name;
 use crate::base::units;
 use crate::client::{KEEPALIVE, KEEPALIVE_MAX, PasswordHash, RedisMode, Rule, STANDALONE_NODE_ID_MAX, User};
 use crate::kv::{DATABASES_MAX, DbIndex};
@@ -128,11 +129,6 @@ fn identity(
         extensions.own_member = advertised.or(named.map(|member| Member { id, ..member }));
     }
     Some(id)
-}
-
-fn host_name() -> String {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname");
-    name.unwrap_or_default().trim().into()
 }
 
 fn listen(source: &mut Source, extensions: &mut Extensions) -> Listen {
