@@ -2,27 +2,55 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::address::{collide, is_unspecified};
+use crate::base::address::{collide, is_address, is_unspecified};
 use crate::base::units;
 use crate::net;
 
 use super::source::Source;
-use super::{Config, Member};
+use super::{Config, Extensions, Member};
 
 /// The maximum length of `cluster.members`.
 pub(crate) const MEMBERS_MAX: usize = 64;
 
 /// Reports keys that are valid on their own but conflict with each other.
-pub(super) fn config(source: &mut Source, config: &Config) {
+pub(super) fn config(source: &mut Source, config: &Config, extensions: &Extensions) {
     timers(source, config);
     listeners(source, config);
     // Errors about members would mislead if some of them could not be read.
     if !source.has_problems() {
         if !config.cluster.ignores_members {
             members(source, config);
+            membership(source, config, &config.cluster.members, extensions.auto_join);
+        }
+        if extensions.auto_join {
+            auto_join(source, config, extensions);
         }
         users(source, config);
         tls(source, config);
+    }
+}
+
+fn auto_join(source: &mut Source, config: &Config, extensions: &Extensions) {
+    if config.cluster.join {
+        let expected = "false, because cluster.auto_join decides whether this node joins";
+        return source.reject_key("cluster.join", "true", expected);
+    }
+    if config.tls.peer.is_none() && extensions.join_secret.is_none() {
+        let expected = "tls.peer or cluster.secret_file as well, to authenticate the nodes that join";
+        source.reject_key("cluster.auto_join", "true", expected);
+    }
+    if config.own_member().is_some() || extensions.own_member.is_some() {
+        return;
+    }
+    for (key, address) in [
+        ("listen.peer", &config.listen.peer),
+        ("listen.client", &config.listen.client),
+    ] {
+        if is_unspecified(address) || !is_address(address, 1) {
+            let expected =
+                "a reachable address, or node.advertise, because cluster.members does not list this node";
+            source.reject_key(key, &format!("\"{address}\""), expected);
+        }
     }
 }
 
@@ -100,7 +128,6 @@ fn members(source: &mut Source, config: &Config) {
             }
         }
     }
-    membership(source, config, members);
 }
 
 fn users(source: &mut Source, config: &Config) {
@@ -114,7 +141,7 @@ fn users(source: &mut Source, config: &Config) {
     }
 }
 
-fn membership(source: &mut Source, config: &Config, members: &[Member]) {
+fn membership(source: &mut Source, config: &Config, members: &[Member], may_be_unlisted: bool) {
     if members.len() > MEMBERS_MAX {
         let expected = format!("at most {MEMBERS_MAX}");
         source.reject_key(
@@ -123,7 +150,8 @@ fn membership(source: &mut Source, config: &Config, members: &[Member]) {
             &expected,
         );
     }
-    if !members.iter().any(|member| member.id == config.node.id) {
+    let is_listed = members.iter().any(|member| member.id == config.node.id);
+    if members.is_empty() || !(is_listed || may_be_unlisted) {
         let ids: Vec<_> = members.iter().map(|member| member.id.to_string()).collect();
         let expected = match ids.is_empty() {
             true => "a member, but cluster.members is empty".into(),

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::Member;
 use crate::client::{KEEPALIVE, LimitsByUser, RedisMode};
+use crate::transport::JoinSecret;
 
 /// The default of `auth.login_timeout`: long enough to type AUTH into netcat.
 pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -21,6 +22,10 @@ pub struct Extensions {
     /// `cluster.max_feature_level`: the highest feature level that the cluster may be raised to, at least 1. `None`
     /// leaves it unpinned.
     pub max_feature_level: Option<u32>,
+    /// `cluster.auto_join`.
+    pub(crate) auto_join: bool,
+    /// The contents of `cluster.secret_file`.
+    pub(crate) join_secret: Option<JoinSecret>,
     /// `storage.fixed_snapshot_interval`: the interval between snapshots does not grow with the state.
     pub fixed_snapshot_interval: bool,
     /// `listen.allow_unauthenticated_clients`: a client port without `[auth]` is intended, so there is no warning.
@@ -61,6 +66,8 @@ impl Extensions {
         // No `..` here: a new field must be classified before this compiles.
         let Extensions {
             max_feature_level,
+            auto_join,
+            join_secret,
             fixed_snapshot_interval,
             history,
             max_resident_memory,
@@ -86,6 +93,8 @@ impl Extensions {
                 "limits.max_resident_memory",
                 self.max_resident_memory != *max_resident_memory,
             ),
+            ("cluster.auto_join", self.auto_join != *auto_join),
+            ("cluster.secret_file", self.join_secret != *join_secret),
             ("storage.history", self.history != *history),
             ("limits.tcp_keepalive", self.tcp_keepalive != *tcp_keepalive),
             ("redis.mode", self.redis_mode != *redis_mode),

@@ -1,5 +1,7 @@
 //! The keys, their types, ranges and defaults: one function for each section of the file.
 
+use std::fs::File;
+use std::io::Read;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,6 +16,7 @@ use crate::kv::{DATABASES_MAX, DbIndex};
 use crate::net::TlsFiles;
 use crate::raft::NodeId;
 use crate::storage::{HISTORY_DEFAULT, is_inhabited, owner};
+use crate::transport::JoinSecret;
 
 use super::extensions::LOGIN_TIMEOUT;
 use super::members::{self, Ports};
@@ -154,7 +157,15 @@ fn listen(source: &mut Source, extensions: &mut Extensions) -> Listen {
 
 fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool, ports: Ports) -> Cluster {
     const NAME: &str = "a name of 1 to 64 letters, digits, '.', '_' or '-'";
-    let mut table = source.section("cluster", &["name", "join", "members", "max_feature_level"]);
+    let known = [
+        "name",
+        "join",
+        "auto_join",
+        "secret_file",
+        "members",
+        "max_feature_level",
+    ];
+    let mut table = source.section("cluster", &known);
     extensions.max_feature_level = source.read(
         &mut table,
         "max_feature_level",
@@ -163,7 +174,9 @@ fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool, po
     );
     let name = source.read(&mut table, "name", NAME, string_if(is_name));
     let join = flag(source, &mut table, "join", false);
-    let ignores_members = join || has_state;
+    extensions.auto_join = flag(source, &mut table, "auto_join", false);
+    extensions.join_secret = join_secret(source, &mut table);
+    let ignores_members = !extensions.auto_join && (join || has_state);
     let members = members(source, &mut table, ignores_members, ports);
     Cluster {
         name: name.unwrap_or_else(|| "raftline".into()),
@@ -171,6 +184,27 @@ fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool, po
         ignores_members,
         members,
     }
+}
+
+fn join_secret(source: &mut Source, table: &mut Table) -> Option<JoinSecret> {
+    const FILE_MAX_BYTES: u64 = 4096;
+    let item = source.take(table, "secret_file")?;
+    let mut bytes = Vec::new();
+    let path = source.locate(item.string().unwrap_or_default().into());
+    let read = File::open(path).and_then(|file| file.take(FILE_MAX_BYTES + 1).read_to_end(&mut bytes));
+    let secret =
+        JoinSecret::new(&bytes).filter(|_| matches!(read, Ok(count) if count as u64 <= FILE_MAX_BYTES));
+    if secret.is_none() {
+        let least = JoinSecret::MIN_BYTES;
+        let expected = format!("the path of a file with a secret of {least} to {FILE_MAX_BYTES} bytes");
+        // The value is not shown, because it may be the secret itself.
+        let found = read.map_or_else(
+            |error| format!("no readable file ({error})"),
+            |_| "a file of another size".into(),
+        );
+        source.reject_key("cluster.secret_file", &found, &expected);
+    }
+    secret
 }
 
 fn members(source: &mut Source, table: &mut Table, ignores_members: bool, ports: Ports) -> Vec<Member> {

@@ -68,7 +68,7 @@ impl Settings {
         let mut extensions = Extensions::default();
         let config = read::config(&mut source, &mut extensions);
         if let Some(config) = &config {
-            check::config(&mut source, config);
+            check::config(&mut source, config, &extensions);
         }
         let problems = source.into_problems();
         match config {

@@ -40,6 +40,8 @@ pub use feeds::Feed;
 pub(crate) use feeds::{
     Broker, Delivery, Invalidation, Invalidations, Registration, Subscription, TopicKind, TopicQuery,
 };
+#[doc(hidden)]
+pub use membership::{JoinAction, Joining};
 pub use replica::{Replica, Replica as Machine, UnreadableEntry};
 pub(crate) use runtime::{CensusCall, Faults, is_stopping};
 pub use runtime::{

@@ -75,6 +75,14 @@ impl Memberships {
         self.history.last().is_some_and(|(index, _)| *index > Index(0))
     }
 
+    /// Replaces the bootstrap membership, if it is still retained.
+    pub(super) fn set_first(&mut self, membership: Membership) {
+        if let Some((Index(0), first)) = self.history.first_mut() {
+            *first = membership;
+            self.version += 1;
+        }
+    }
+
     /// Records an appended membership entry.
     pub fn append(&mut self, index: Index, membership: Membership) {
         self.truncate(index);

@@ -243,6 +243,11 @@ impl Raft {
         self.is_rejected = is_rejected;
     }
 
+    /// Gives a server that started without a bootstrap membership one. Memberships in the log take precedence.
+    pub(crate) fn set_first_membership(&mut self, membership: Membership) {
+        self.memberships.set_first(membership);
+    }
+
     /// When `tick` is needed next.
     pub fn deadline(&self) -> Ticks {
         let role = match &self.role {

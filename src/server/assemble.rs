@@ -266,6 +266,8 @@ fn node_settings(extensions: &Extensions) -> node::Settings {
         faults_from_stdin: extensions.faults_from_stdin,
         fixed_snapshot_interval: extensions.fixed_snapshot_interval,
         history: extensions.history,
+        auto_join: extensions.auto_join,
+        join_secret: extensions.join_secret.clone(),
     }
 }
 

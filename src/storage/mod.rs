@@ -47,6 +47,8 @@ pub(crate) use self::backup::BackupStream;
 pub use self::backup::{BackupWriter, open_backup, seed, seed_header, seed_in};
 pub use self::datadir::identity::{Identity, LogState, has_node_data, is_in_use, owner};
 pub(crate) use self::datadir::identity::{has_cluster_marker, has_data_to_offer, write_cluster_marker};
+#[doc(hidden)]
+pub use self::datadir::join_record::JoinRecord;
 pub use self::error::{Damage, DiskError, OpenError, PersistError};
 pub(crate) use self::history::reader::HistoryReader;
 pub(crate) use self::history::{HISTORY_DEFAULT, HistoryExtent, Point};

@@ -445,6 +445,7 @@ impl Connection {
             (Packet::Frame(frame), Side::Dialed) => self.on_response(request_id, frame).await,
             (Packet::Frame(frame), Side::Accepted) => self.on_request(request_id, frame).await,
             (Packet::Greeting(frame, _), _) => Err(self.unexpected_frame(&frame)),
+            (Packet::Join(_), _) => Err(End::Malformed("Join after the handshake".into())),
             (Packet::Founded(id), _) => {
                 self.link.announced_id.get_or_init(|| id);
                 self.shared.notice_data(&self.link);

@@ -53,6 +53,9 @@ pub(super) enum HandshakeError {
         /// See [`Frame::Refused`].
         is_stranger: bool,
     },
+    /// This node rejects the other side of a join exchange.
+    #[error("{0}")]
+    Join(String),
     /// This node rejects the peer.
     #[error("rejected: {reason}")]
     Rejected { peer: NodeId, reason: String },
@@ -414,9 +417,14 @@ pub(super) async fn dial(
     Ok(Established { stream, unread, info })
 }
 
-/// Runs the accepting side of the handshake. A rejected peer is told the reason.
-pub(super) async fn accept(us: &Identity, mut stream: Stream) -> Result<Established, HandshakeError> {
-    let (frame, introduction, unread) = read_frame(&mut stream).await?;
+/// Runs the accepting side of the handshake, from the peer's first packet on. A rejected peer is told the reason.
+pub(super) async fn accept(
+    us: &Identity,
+    mut stream: Stream,
+    first: Packet,
+    unread: Bytes,
+) -> Result<Established, HandshakeError> {
+    let (frame, introduction) = into_frame(first)?;
     let (release, origin) = introduction.map_or((None, None), |it| (Some(it.release), it.origin));
     let Frame::Hello(hello) = frame else {
         return Err(unexpected(frame.name(), "Hello"));
@@ -478,11 +486,11 @@ pub(super) async fn reject_while_loading(
     Ok(stream.shutdown().await?)
 }
 
-fn unexpected(found: &str, expected: &str) -> HandshakeError {
+pub(super) fn unexpected(found: &str, expected: &str) -> HandshakeError {
     HandshakeError::Malformed(format!("received {found}, expected {expected}"))
 }
 
-async fn write_frame(stream: &mut Stream, packet: Packet) -> Result<(), HandshakeError> {
+pub(super) async fn write_frame(stream: &mut Stream, packet: Packet) -> Result<(), HandshakeError> {
     let mut buffer = BytesMut::new();
     FrameEncoder::for_handshake().encode(&Outgoing::new(0, packet), &mut buffer)?;
     stream.write_all(&buffer).await?;
@@ -491,14 +499,25 @@ async fn write_frame(stream: &mut Stream, packet: Packet) -> Result<(), Handshak
 
 /// Returns the peer's first frame, its introduction, and the bytes read beyond that frame.
 async fn read_frame(stream: &mut Stream) -> Result<(Frame, Option<Introduction>, Bytes), HandshakeError> {
+    let (packet, unread) = read_packet(stream).await?;
+    let (frame, introduction) = into_frame(packet)?;
+    Ok((frame, introduction, unread))
+}
+
+pub(super) async fn read_packet(stream: &mut Stream) -> Result<(Packet, Bytes), HandshakeError> {
     let mut frames = FramedRead::new(stream, FrameDecoder::for_handshake());
     let first = frames.next().await;
     let (_, packet) = first.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))??;
-    let unread = Bytes::copy_from_slice(frames.read_buffer());
+    Ok((packet, Bytes::copy_from_slice(frames.read_buffer())))
+}
+
+fn into_frame(packet: Packet) -> Result<(Frame, Option<Introduction>), HandshakeError> {
     match packet {
-        Packet::Frame(frame) => Ok((frame, None, unread)),
-        Packet::Greeting(frame, introduction) => Ok((*frame, Some(introduction), unread)),
-        Packet::Report(_) | Packet::Founded(_) => Err(unexpected(packet.name(), "a handshake")),
+        Packet::Frame(frame) => Ok((frame, None)),
+        Packet::Greeting(frame, introduction) => Ok((*frame, Some(introduction))),
+        Packet::Report(_) | Packet::Founded(_) | Packet::Join(_) => {
+            Err(unexpected(packet.name(), "a handshake"))
+        }
     }
 }
 

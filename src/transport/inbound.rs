@@ -18,9 +18,11 @@ use super::Shared;
 use super::connection::{Connection, Link, Side};
 use super::event::Permit;
 use super::handshake::{self, Established, HandshakeError};
+use super::join;
 use super::members::Refusal;
 use crate::base::platform;
 use crate::net::{Accepted, Acceptor, Stream};
+use crate::wire::packet::Packet;
 
 /// Accepts connections until shutdown.
 pub(super) async fn accept(shared: Arc<Shared>, listener: TcpListener) {
@@ -61,6 +63,7 @@ async fn serve(shared: Arc<Shared>, accepted: Accepted, abort: CancellationToken
         Ok(None) => {}
         Err(HandshakeError::Malformed(reason)) => shared.on_malformed(&from.to_string(), &reason),
         Err(HandshakeError::Corrupt) => shared.on_corrupt(&from.to_string()),
+        Err(HandshakeError::Join(reason)) => shared.on_join_rejected(from, &reason),
         Err(error) => {
             shared.on_rejected(from, &error.to_string());
             if let HandshakeError::Rejected { peer, reason } | HandshakeError::Wiped { peer, reason } = &error
@@ -74,22 +77,29 @@ async fn serve(shared: Arc<Shared>, accepted: Accepted, abort: CancellationToken
     }
 }
 
-/// Performs the handshake, and reserves capacity for the disconnect event. Returns `None` if the event receiver was
-/// dropped.
+/// Performs the handshake, and reserves capacity for the disconnect event. Returns `None` after a join exchange, or if
+/// the event receiver was dropped.
 async fn greet(shared: &Shared, stream: TcpStream) -> Result<Option<(Established, Permit)>, HandshakeError> {
     shared.options.socket().apply(&stream)?;
     let Some(permit) = shared.events.reserve_event().await else {
         return Ok(None);
     };
     let handshake = async {
-        let stream = match &shared.options.tls {
+        let mut stream = match &shared.options.tls {
             Some(tls) => tls.accept(stream).await?,
             None => Stream::Plain(stream),
         };
-        handshake::accept(&shared.identity(), stream).await
+        match handshake::read_packet(&mut stream).await? {
+            (Packet::Join(opening), _) => join::respond(shared, stream, &opening).await.map(|()| None),
+            (first, unread) => handshake::accept(&shared.identity(), stream, first, unread)
+                .await
+                .map(Some),
+        }
     };
     let handshake = timeout(shared.options.handshake_timeout, handshake).await;
-    let established = handshake.map_err(|_| HandshakeError::TimedOut)??;
+    let Some(established) = handshake.map_err(|_| HandshakeError::TimedOut)?? else {
+        return Ok(None);
+    };
     // Peers keep redialing while this process is paused. An attempt that they abandoned must neither replace their
     // current connection nor look like a duplicate process.
     if platform::has_hung_up(established.stream.socket()) {
@@ -128,6 +138,13 @@ async fn keep(shared: &Arc<Shared>, from: SocketAddr, established: Established, 
 }
 
 impl Shared {
+    fn on_join_rejected(&self, from: SocketAddr, reason: &str) {
+        self.counters.handshakes_refused.add(1);
+        if let Some(suppressed) = self.log_join_rejected.allow() {
+            tracing::warn!(target: "raftline::audit", address = %from, reason, suppressed, "join rejected");
+        }
+    }
+
     /// Counts and logs a rejected connection.
     fn on_rejected(&self, from: SocketAddr, reason: &str) {
         self.counters.handshakes_refused.add(1);

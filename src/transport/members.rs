@@ -22,6 +22,8 @@ pub struct Members {
     membership: Membership,
     /// Kept here so that it always describes the same log as `last_log_term`.
     restored: Option<Restored>,
+    /// Whether this node has `cluster.auto_join`, which changes the remedies.
+    auto_join: bool,
 }
 
 /// What a node states about itself in the handshake.
@@ -79,6 +81,7 @@ impl Members {
             last_log_term,
             membership,
             restored: None,
+            auto_join: false,
         }
     }
 
@@ -91,6 +94,10 @@ impl Members {
     /// Adds what a restored node checks its peers against until it knows its cluster's id.
     pub(crate) fn with_restored(self, restored: Option<Restored>) -> Members {
         Members { restored, ..self }
+    }
+
+    pub(crate) fn with_auto_join(self, auto_join: bool) -> Members {
+        Members { auto_join, ..self }
     }
 
     pub(super) fn restored(&self) -> Option<Restored> {
@@ -164,6 +171,12 @@ impl Members {
     /// Explains to the operator why the server is rejected. Returns `None` if it is admitted.
     pub(super) fn rejection(&self, claim: &Claim) -> Option<String> {
         let id = claim.node_id;
+        if self.auto_join && self.refuses(claim) {
+            return Some(format!(
+                "node {id} is not a member with this data directory: if it was removed, stop it; with an empty data \
+                 directory and cluster.auto_join = true, it joins by itself under the same node.id"
+            ));
+        }
         if self.refuses_wiped(claim) {
             return Some(format!(
                 "node {id} has a different data directory than before, so it has lost its votes and \

@@ -17,7 +17,7 @@
 //! frame closes the connection.
 //!
 //! Reading order: `event`, `connection`, `outbox`, `shortcut`, `parts`, `calls`, `members`, `handshake`, `peer`,
-//! `inbound`, `existence`.
+//! `inbound`, `existence`, `join`.
 //!
 //! Memory: `events_max_bytes` for queued events. Each connection has two lanes of `queue_max_bytes` (four times that
 //! for replies), `calls_max` calls, and buffers for about four frames of the maximum size plus 320 KiB. `inbound` and
@@ -34,6 +34,7 @@ pub mod fuzzing;
 mod handshake;
 mod inbound;
 mod incidents;
+mod join;
 mod limits;
 mod members;
 mod outbox;
@@ -59,6 +60,7 @@ use self::event::EventSender;
 pub use self::event::{CallError, CallId, Event, EventReceiver, Notice};
 pub(crate) use self::existence::respond_while_loading;
 use self::handshake::Identity;
+pub(crate) use self::join::{JoinRequest, JoinSecret};
 use self::limits::InboundLimits;
 pub use self::members::{Claim, Members, Refusal};
 use self::peer::{Dialer, Member};
@@ -67,6 +69,8 @@ use crate::base::{counter::Counter, lock};
 use crate::net::{LogLimit, SocketOptions, Tls};
 use crate::raft::{Envelope, Index, NodeId, Term};
 use crate::wire::checksum::Mismatch;
+#[doc(hidden)]
+pub use crate::wire::join::Profile;
 pub use crate::wire::member::{Release, Report};
 use crate::wire::packet::{Packet, VERSION_3};
 pub use crate::wire::peer::ClusterId;
@@ -226,6 +230,7 @@ struct Shared {
     long_frames: Arc<Semaphore>,
     events: EventSender,
     log_rejected: LogLimit,
+    log_join_rejected: LogLimit,
     log_duplicate: LogLimit,
     log_malformed: LogLimit,
     log_too_large: LogLimit,
@@ -257,6 +262,8 @@ struct State {
     /// The file descriptor budget, if there is one.
     descriptors_max: Option<usize>,
     incidents: incidents::Incidents,
+    /// Set with `cluster.auto_join`.
+    joins: Option<join::Joins>,
 }
 
 impl Transport {
@@ -285,6 +292,7 @@ impl Transport {
             long_frames: Arc::new(Semaphore::new(codec::LONG_FRAME_PERMITS)),
             events,
             log_rejected: LogLimit::default(),
+            log_join_rejected: LogLimit::default(),
             log_duplicate: LogLimit::default(),
             log_malformed: LogLimit::default(),
             log_too_large: LogLimit::default(),

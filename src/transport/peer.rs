@@ -117,35 +117,8 @@ impl Dialer {
     }
 
     async fn dial(&self) -> Result<Established, HandshakeError> {
-        let stream = self.reach().await?;
-        self.shared.options.socket().apply(&stream)?;
-        let stream = match &self.shared.options.tls {
-            Some(tls) => tls.connect(stream, &self.member.address).await?,
-            None => Stream::Plain(stream),
-        };
+        let stream = self.shared.connect(&self.member.address).await?;
         handshake::dial(&self.shared.identity(), self.peer, stream).await
-    }
-
-    /// Connects to the first of the host's addresses that accepts. Each gets a share of the timeout, because one may
-    /// silently drop packets.
-    async fn reach(&self) -> io::Result<TcpStream> {
-        let addresses: Vec<SocketAddr> = lookup_host(&self.member.address).await?.collect();
-        let part = self.shared.options.handshake_timeout * 3
-            / 4
-            / u32::try_from(addresses.len().max(1)).unwrap_or(1);
-        let mut reached = Err(io::Error::new(
-            io::ErrorKind::NotFound,
-            "the host name resolves to no address",
-        ));
-        for address in addresses {
-            reached = timeout(part, TcpStream::connect(address))
-                .await
-                .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-            if reached.is_ok() {
-                break;
-            }
-        }
-        reached
     }
 
     async fn serve(&mut self, established: Established, [connect_permit, disconnect_permit]: [Permit; 2]) {
@@ -245,6 +218,39 @@ impl Dialer {
         }
         tracing::warn!(peer = %self.peer, address = self.member.address, reason, "failed to connect; retrying");
         self.last_logged = Some((reason.to_owned(), now));
+    }
+}
+
+impl Shared {
+    /// Opens a connection to a peer port, with TLS if it is configured.
+    pub(super) async fn connect(&self, address: &str) -> Result<Stream, HandshakeError> {
+        let stream = self.reach(address).await?;
+        self.options.socket().apply(&stream)?;
+        Ok(match &self.options.tls {
+            Some(tls) => tls.connect(stream, address).await?,
+            None => Stream::Plain(stream),
+        })
+    }
+
+    /// Connects to the first of the host's addresses that accepts. Each gets a share of the timeout, because one may
+    /// silently drop packets.
+    async fn reach(&self, address: &str) -> io::Result<TcpStream> {
+        let addresses: Vec<SocketAddr> = lookup_host(address).await?.collect();
+        let part =
+            self.options.handshake_timeout * 3 / 4 / u32::try_from(addresses.len().max(1)).unwrap_or(1);
+        let mut reached = Err(io::Error::new(
+            io::ErrorKind::NotFound,
+            "the host name resolves to no address",
+        ));
+        for address in addresses {
+            reached = timeout(part, TcpStream::connect(address))
+                .await
+                .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+            if reached.is_ok() {
+                break;
+            }
+        }
+        reached
     }
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod checksum;
 pub mod disk;
 mod entries;
+pub(crate) mod join;
 mod limits;
 pub(crate) mod member;
 pub(crate) mod packet;

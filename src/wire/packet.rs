@@ -4,6 +4,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::checksum;
+use super::join::Join;
 use super::member::{Release, Report};
 use super::peer::{self, BadFrame, ClusterId, Frame, FrameTooLarge, LENGTH_BYTES};
 use super::proto::peer as proto;
@@ -23,6 +24,8 @@ pub(crate) enum Packet {
     Founded(ClusterId),
     /// The sender's health.
     Report(Report),
+    /// A frame of a join exchange.
+    Join(Box<Join>),
 }
 
 /// What version 3 adds to the handshake.
@@ -55,6 +58,7 @@ impl Packet {
             Packet::Greeting(frame, _) => frame.name(),
             Packet::Report(_) => "Report",
             Packet::Founded(_) => "Founded",
+            Packet::Join(_) => "Join",
         }
     }
 
@@ -63,7 +67,9 @@ impl Packet {
         match self {
             Packet::Frame(Frame::Part { data, .. }) => data.len(),
             Packet::Frame(frame) => frame.size_bytes(),
-            Packet::Greeting(..) | Packet::Founded(_) | Packet::Report(_) => size_of::<Packet>(),
+            Packet::Greeting(..) | Packet::Founded(_) | Packet::Report(_) | Packet::Join(_) => {
+                size_of::<Packet>()
+            }
         }
     }
 
@@ -95,6 +101,7 @@ impl Packet {
                 }
                 peer::encode_kind(request_id, kind, framing, out)
             }
+            Packet::Join(join) => peer::encode_kind(request_id, Kind::Join(join.to_proto()), framing, out),
             Packet::Report(report) => {
                 peer::encode_kind(request_id, Kind::Report(report.to_proto()), framing, out)
             }
@@ -117,6 +124,7 @@ impl Packet {
         });
         let packet = match kind {
             Kind::Report(report) => Packet::Report(Report::from_proto(report)),
+            Kind::Join(join) => Packet::Join(Box::new(Join::from_proto(join))),
             Kind::Founded(founded) => {
                 let id = founded.cluster_id.as_ref().try_into();
                 Packet::Founded(id.map_err(|_| peer::bad("a cluster id that is not 16 bytes long"))?)

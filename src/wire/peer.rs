@@ -343,7 +343,9 @@ pub(super) fn frame_from_proto(request_id: u64, kind: Kind) -> Result<Frame, Bad
             data: part.data,
             is_last: part.last,
         },
-        Kind::Report(_) | Kind::Founded(_) => return Err(bad("a frame that requires protocol version 3")),
+        Kind::Report(_) | Kind::Founded(_) | Kind::Join(_) => {
+            return Err(bad("a frame that requires protocol version 3"));
+        }
     };
     if request_id == 0 && matches!(frame, Frame::Forward { .. } | Frame::ForwardResponse { .. }) {
         return Err(bad(format!("{} without a request id", frame.name())));
@@ -561,7 +563,7 @@ fn welcome_from_proto(welcome: proto::Welcome) -> Result<Welcome, BadFrame> {
     })
 }
 
-fn cluster_id_from_proto(bytes: &[u8]) -> Result<Option<ClusterId>, BadFrame> {
+pub(super) fn cluster_id_from_proto(bytes: &[u8]) -> Result<Option<ClusterId>, BadFrame> {
     if bytes.is_empty() {
         return Ok(None);
     }
@@ -571,7 +573,7 @@ fn cluster_id_from_proto(bytes: &[u8]) -> Result<Option<ClusterId>, BadFrame> {
     }
 }
 
-fn node_id_from_proto(id: u64) -> Result<NodeId, BadFrame> {
+pub(super) fn node_id_from_proto(id: u64) -> Result<NodeId, BadFrame> {
     if id == 0 {
         Err(bad("node id 0"))
     } else {
@@ -587,7 +589,7 @@ fn frame_max_from_proto(bytes: u32) -> Result<u32, BadFrame> {
 }
 
 /// Makes a peer's text safe to log: one line of bounded length.
-fn printable(text: &str) -> String {
+pub(super) fn printable(text: &str) -> String {
     let mut out = String::new();
     for c in text.chars().map(|c| if c.is_control() { ' ' } else { c }) {
         if out.len() + c.len_utf8() > REASON_MAX_BYTES {

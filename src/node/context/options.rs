@@ -1,6 +1,7 @@
 //! A replica's configuration.
 
 use crate::raft::Addresses;
+use crate::transport::JoinSecret;
 
 /// A replica's identity and limits.
 #[derive(Clone, Debug)]
@@ -44,6 +45,10 @@ pub struct Settings {
     pub fixed_snapshot_interval: bool,
     /// `storage.history`; `None` is the default.
     pub(crate) history: Option<std::time::Duration>,
+    /// `cluster.auto_join`.
+    pub(crate) auto_join: bool,
+    /// The contents of `cluster.secret_file`.
+    pub(crate) join_secret: Option<JoinSecret>,
 }
 
 /// The default amount to apply per iteration: a few milliseconds of work.

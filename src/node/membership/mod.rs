@@ -1,9 +1,13 @@
 //! Connections to the other members, and membership changes.
 
+mod admission;
 mod changes;
+mod joining;
 mod leader_tasks;
 mod roster;
 
+pub use admission::{admit, is_admitted};
 pub use changes::{Changes, deadline_for};
+pub use joining::{JoinAction, Joining};
 pub use leader_tasks::LeaderTasks;
-pub use roster::{REMOVED, Roster};
+pub use roster::{Roster, removal_notice};

@@ -17,9 +17,21 @@ const LEARNING_MS: u64 = 60_000;
 
 /// The message of a removed node. It needs a new id because the cluster has forgotten its incarnation, and could
 /// mistake an old process that is still running for the new node.
-pub const REMOVED: &str = "this node was removed from its cluster and no longer serves requests: stop \
+const REMOVED: &str = "this node was removed from its cluster and no longer serves requests: stop \
      it; to rejoin, start it with an empty data directory, cluster.join = true and a node.id that the cluster \
      has never had, then run the command shown in its STATUS";
+
+/// With `cluster.auto_join` the id can be reused, because a node joins only once its address leads to itself.
+const REMOVED_WITH_AUTO_JOIN: &str = "this node was removed from its cluster and no longer serves requests: stop \
+     it; to rejoin under the same node.id, start it with an empty data directory";
+
+pub fn removal_notice(cx: &Context) -> &'static str {
+    if cx.settings.auto_join {
+        REMOVED_WITH_AUTO_JOIN
+    } else {
+        REMOVED
+    }
+}
 
 /// What is known of the other members. Bounded by the membership.
 #[derive(Debug, Default)]
@@ -155,14 +167,15 @@ impl Roster {
             membership.addresses.extend(self.departing.clone());
         }
         self.published = published;
-        host.adopt_members(Members::of(&cx.raft, membership).with_restored(restored));
+        let members = Members::of(&cx.raft, membership).with_restored(restored);
+        host.adopt_members(members.with_auto_join(cx.settings.auto_join));
     }
 
     /// Logs this node's removal once, and ends its feeds.
     pub fn notice_removal(&mut self, cx: &Context, feeds: &Feeds) {
         let removed = cx.raft.is_removed();
         if removed && !self.logged_removal {
-            tracing::warn!("{REMOVED}");
+            tracing::warn!("{}", removal_notice(cx));
             feeds.redirect(Code::ClusterDown, "this node was removed from its cluster");
         }
         self.logged_removal = removed;
@@ -208,6 +221,12 @@ impl Roster {
         follower: Option<&FollowerStatus>,
     ) -> Option<String> {
         match self.refusals.get(&id) {
+            Some(Refusal::Wiped) if cx.settings.auto_join => {
+                return Some(format!(
+                    "node {id} came back with another data directory: if that is empty, it rejoins by itself, and its \
+                     STATUS shows what it waits for"
+                ));
+            }
             Some(Refusal::Wiped) => {
                 return Some(format!(
                     "node {id} came back with an empty data directory: run {} to let it rejoin",

@@ -26,7 +26,7 @@ use crate::node::context::{Context, Host, Local, Now, Options, Settings};
 use crate::node::diagnostics::Diagnostics;
 use crate::node::feeds::Feeds;
 use crate::node::integrity::{Divergence, Rebuilds, Verifications};
-use crate::node::membership::{Changes, LeaderTasks, Roster};
+use crate::node::membership::{Changes, Joining, LeaderTasks, Roster};
 use crate::node::requests::{
     Blocked, CopiesInFlight, InboundStreams, OwnWrites, ParkedWrites, Proposal, Reads, ReservedMemory,
     Router, TrackedRequests, Transfers, read_stopped,
@@ -72,6 +72,7 @@ pub struct Replica<C> {
     roster: Roster,
     changes: Changes<C>,
     leader_tasks: LeaderTasks,
+    joining: Option<Joining>,
     divergence: Divergence,
     verifications: Verifications<C>,
     rebuilds: Rebuilds,
@@ -122,6 +123,7 @@ impl<C> Replica<C> {
             roster: Roster::new(cx.raft.id(), cx.raft.membership(), now.ticks),
             changes: Changes::new(),
             leader_tasks: LeaderTasks::default(),
+            joining: None,
             divergence,
             verifications: Verifications::new(),
             rebuilds: Rebuilds::default(),
@@ -184,6 +186,7 @@ impl<C> Replica<C> {
             self.reads.deadline(),
             self.blocked.deadline(),
             self.changes.deadline(),
+            self.joining.as_ref().and_then(Joining::deadline),
             self.verifications.deadline(),
             self.scripts.deadline(cx).or_else(|| self.expiry.deadline(cx)),
             self.redelivery

@@ -4,7 +4,7 @@ use super::Replica;
 use crate::kv::ANSWERS_MAX_BYTES;
 use crate::node::api::{Member, MemberProgress, Role, Status, Versions};
 use crate::node::cluster::{HostCheck, health_problems, level_problem, versions};
-use crate::node::membership::REMOVED;
+use crate::node::membership::removal_notice;
 use crate::node::requests::unavailable;
 use crate::raft::{Index, RoleName};
 
@@ -120,6 +120,9 @@ impl<C> Replica<C> {
     /// Why this node is not a full member.
     fn standing_problem(&self, raft: &crate::raft::Status<'_>) -> Option<String> {
         if self.cx.waits_to_be_added() {
+            if let Some(joining) = &self.joining {
+                return Some(joining.problem(&self.cx, &self.roster));
+            }
             return Some(format!(
                 "waiting to be added: run {} on a member of the cluster",
                 self.cx.add_command(self.cx.raft.id())
@@ -133,7 +136,7 @@ impl<C> Replica<C> {
                     .into(),
             );
         }
-        has_left(raft).then(|| REMOVED.into())
+        has_left(raft).then(|| removal_notice(&self.cx).into())
     }
 
     fn disk_problems(&self, problems: &mut Vec<String>) {

@@ -209,6 +209,10 @@ pub fn unavailable(cx: &Context, is_diverged: bool) -> Option<Reply> {
         return Some(Reply::error(Code::ClusterDown, text));
     }
     if cx.waits_to_be_added() {
+        if cx.settings.auto_join {
+            let text = "this node is waiting to found or join a cluster: STATUS shows why; nothing was done";
+            return Some(Reply::error(Code::ClusterDown, text));
+        }
         let text = format!(
             "this node is waiting to be added to a cluster: run {} on a member; nothing was done",
             cx.add_command(cx.raft.id())

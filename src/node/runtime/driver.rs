@@ -14,6 +14,7 @@ use super::commit_schedule::CommitSchedule;
 use super::faults::FaultInjector;
 use super::handle::{Queue, reject_all};
 use super::io::{Io, stop_threads};
+use super::joining::{JoinInput, JoinIo};
 use super::memory::MemoryGauge;
 use super::persist::{Done, Job};
 use super::pressure::ThreadShare;
@@ -41,6 +42,7 @@ pub struct Driver {
     pulse: Option<Pulse>,
     next_pulse: Instant,
     faults: Option<FaultInjector>,
+    joins: Option<JoinIo>,
     memory: Option<MemoryGauge>,
     commit_mark: CommitSchedule,
     /// Fires at the next deadline, or earlier.
@@ -65,6 +67,7 @@ impl Driver {
                 .get()
                 .copied()
                 .and_then(MemoryGauge::open),
+            joins: None,
             commit_mark: CommitSchedule::default(),
             replica,
             io,
@@ -77,6 +80,10 @@ impl Driver {
             next_pulse: Instant::now(),
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
         }
+    }
+
+    pub fn with_joins(self, joins: Option<JoinIo>) -> Driver {
+        Driver { joins, ..self }
     }
 
     /// Runs the event loop, then replies to all pending requests and stops the transport and the threads.
@@ -137,12 +144,14 @@ impl Driver {
         if self.timer.is_elapsed() || due < self.timer.deadline().into_std() {
             self.timer.as_mut().reset(due.into());
         }
+        let join = async { self.joins.as_mut()?.next().await };
         tokio::select! {
             () = stop.cancelled() => {}
             Some(done) = self.done.recv() => inputs.done.push(done),
             Some(event) = self.snapshot_events.recv() => inputs.snapshots.push(event),
             _ = self.events.recv_notices(&mut inputs.events, INPUTS_MAX) => {}
             _ = self.queue.submissions.recv_many(&mut inputs.submissions, INPUTS_MAX) => {}
+            Some(input) = join => inputs.join = Some(input),
             () = self.timer.as_mut() => {}
         }
         due.elapsed()
@@ -219,6 +228,9 @@ impl Driver {
                 Notice::Report { from, report } => self.replica.on_report(from, report),
                 Notice::ClusterExists => self.replica.on_cluster_exists(),
             }
+        }
+        if let Some(joins) = &mut self.joins {
+            joins.serve(inputs.join.take(), &mut self.replica);
         }
         for submission in inputs.submissions.drain(..) {
             arrived += submission.requests.len();
@@ -311,4 +323,5 @@ struct Inputs {
     snapshots: Vec<SnapshotEvent>,
     events: Vec<Notice>,
     submissions: Vec<Tasks>,
+    join: Option<JoinInput>,
 }

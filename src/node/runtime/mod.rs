@@ -8,6 +8,7 @@ mod driver;
 mod faults;
 mod handle;
 mod io;
+mod joining;
 mod memory;
 mod persist;
 mod pressure;

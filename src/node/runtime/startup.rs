@@ -1,5 +1,6 @@
 //! Loads the data directory, starts the transport and the threads, and hands them to the driver.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use tokio::net::TcpListener;
@@ -9,6 +10,7 @@ use super::clock::Clock;
 use super::driver::Driver;
 use super::handle::{Queue, reply_loading};
 use super::io::{Io, random_bytes};
+use super::joining::JoinIo;
 use super::persist::{Disk, Job};
 use super::replay::Replayed;
 use super::snapshot_workers::SnapshotThreads;
@@ -17,11 +19,12 @@ use super::{NodeError, Options};
 use crate::kv::{History, Store};
 use crate::node::context::{Founding, Settings};
 use crate::node::feeds::Archive;
+use crate::node::membership::Joining;
 use crate::node::replica::Replica;
 use crate::node::snapshot::read_snapshot;
 use crate::raft::{self, Membership, NodeId};
 use crate::storage::fs::{Fs, RealFs};
-use crate::storage::{self, Storage};
+use crate::storage::{self, JoinRecord, Storage};
 use crate::transport::{Members, Transport};
 
 /// Runs a node until `stop` or a fatal error. Requests get LOADING while the data directory is read.
@@ -51,8 +54,9 @@ pub async fn run_with(
     counters: impl FnOnce(Arc<Transport>),
 ) -> Result<(), NodeError> {
     let archive = Archive::new(RealFs, &options.storage, options.machine.min_free_space_bytes);
-    let (loaded, history, replayed) = tokio::select! {
-        loaded = load(options.storage, options.membership, archive.clone(), &mut queue) => loaded?,
+    let (dir, auto_join) = (options.storage.dir.clone(), settings.auto_join);
+    let (loaded, history, replayed, joining) = tokio::select! {
+        loaded = load(options.storage, options.membership, auto_join, archive.clone(), &mut queue) => loaded?,
         () = stop.cancelled() => return Ok(()),
     };
     let (mut storage, identity) = (loaded.storage, loaded.identity);
@@ -68,6 +72,7 @@ pub async fn run_with(
     let members = Members::of(&raft, raft.membership().clone()).with_restored(restored);
     let (transport, events) = Transport::start(options.transport, listener, members, random_u64()?);
     let transport = Arc::new(transport);
+    let joins = auto_join.then(|| JoinIo::start(&transport, dir, settings.join_secret.clone()));
     counters(Arc::clone(&transport));
     let (snapshots, snapshot_events) =
         SnapshotThreads::start(storage.snapshots(), archive).map_err(no_thread)?;
@@ -77,6 +82,7 @@ pub async fn run_with(
         .with_snapshot(replayed.snapshot)
         .with_feeds(queue.feeds(history))
         .with_settings(settings)
+        .with_joining(joining)
         .with_host_check(queue.shared.health_check.clone())
         .measured_in(Arc::clone(&queue.shared.stages));
     let io = Io {
@@ -89,7 +95,7 @@ pub async fn run_with(
         snapshots,
     };
     let driver = Driver::new(replica, io, queue, events, done, snapshot_events, options.pulse);
-    driver.run(stop).await
+    driver.with_joins(joins).run(stop).await
 }
 
 fn no_thread(error: std::io::Error) -> NodeError {
@@ -121,15 +127,18 @@ fn bind_own(first: &mut Membership, own: NodeId, incarnation: u64) {
 async fn load(
     storage: storage::Options,
     membership: Membership,
+    auto_join: bool,
     archive: Archive,
     queue: &mut Queue,
-) -> Result<(Loaded, History, Replayed), NodeError> {
+) -> Result<(Loaded, History, Replayed, Option<Joining>), NodeError> {
     let incarnation = random_u64()?;
     let open = move || {
-        let mut loaded = open_with(RealFs, &storage, incarnation, membership, true)?;
+        let mut loaded = open_with(RealFs, &storage, incarnation, membership.clone(), true)?;
+        let joining = auto_join.then(|| resume_joining(&storage.dir, membership, &mut loaded));
+        let joining = joining.transpose().map_err(storage::OpenError::from)?;
         let mut history = archive.load(&loaded.store);
         let replayed = Replayed::apply(&loaded.storage, &mut loaded.store, &mut history)?;
-        Ok((loaded, history, replayed))
+        Ok((loaded, history, replayed, joining))
     };
     let mut opening = tokio::task::spawn_blocking(open);
     loop {
@@ -144,6 +153,22 @@ async fn load(
             Some(submission) = queue.recv_tasks() => reply_loading(submission),
         }
     }
+}
+
+/// Records that the directory is new before it receives any entry, which would make it look like a member's.
+fn resume_joining(
+    dir: &Path,
+    initial: Membership,
+    loaded: &mut Loaded,
+) -> Result<Joining, storage::DiskError> {
+    let stored = JoinRecord::read(&RealFs, dir)?;
+    let knows_cluster = loaded.identity.cluster_id.is_some();
+    let joining = Joining::resume(initial, stored.clone(), knows_cluster, &mut loaded.recovered);
+    let record = joining.record();
+    if !record.is_member && stored.as_ref() != Some(record) {
+        record.write(&RealFs, dir)?;
+    }
+    Ok(joining)
 }
 
 /// Loads a data directory. The configured `membership` applies unless the snapshot or the log has one.

@@ -2,6 +2,7 @@
 
 pub(super) mod ballast;
 pub(super) mod identity;
+pub(super) mod join_record;
 
 use std::io;
 use std::path::Path;

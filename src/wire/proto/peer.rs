@@ -11,7 +11,7 @@ pub struct Frame {
     /// bytes of the frame after this field.
     #[prost(bytes = "bytes", tag = "15")]
     pub checksum: ::prost::bytes::Bytes,
-    #[prost(oneof = "frame::Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(oneof = "frame::Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
     pub kind: ::core::option::Option<frame::Kind>,
 }
 /// Nested message and enum types in `Frame`.
@@ -42,6 +42,8 @@ pub mod frame {
         Report(super::Report),
         #[prost(message, tag = "13")]
         Founded(super::Founded),
+        #[prost(message, tag = "14")]
+        Join(super::Join),
     }
 }
 /// The first frame of the side that dialed.
@@ -382,4 +384,61 @@ pub struct Founded {
     /// 16 bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub cluster_id: ::prost::bytes::Bytes,
+}
+/// One of the four frames of a join exchange, which has a connection of its own and replaces the handshake. Each side
+/// sends a nonce, and then its profile.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Join {
+    /// 16 random bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub nonce: ::prost::bytes::Bytes,
+    /// An encoded `Profile`.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub profile: ::prost::bytes::Bytes,
+    /// HMAC-SHA256 with the shared secret over the sender's role, both nonces and `profile`. Empty without a secret.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub mac: ::prost::bytes::Bytes,
+}
+/// What a node with `cluster.auto_join` states about itself.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Profile {
+    #[prost(string, tag = "1")]
+    pub cluster_name: ::prost::alloc::string::String,
+    /// 16 bytes, or empty while the sender does not know it yet.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub cluster_id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub node_id: u64,
+    #[prost(uint64, tag = "4")]
+    pub incarnation: u64,
+    #[prost(string, tag = "5")]
+    pub peer_address: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub client_address: ::prost::alloc::string::String,
+    /// A hash of the ids and peer addresses of the sender's initial members.
+    #[prost(uint64, tag = "7")]
+    pub initial_members: u64,
+    /// The sender has no term and no log, and knows of no cluster.
+    #[prost(bool, tag = "8")]
+    pub is_empty: bool,
+    /// The incarnations of the initial members, by id, if the sender is one of these founders.
+    #[prost(uint64, repeated, tag = "9")]
+    pub founders: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, tag = "10")]
+    pub term: u64,
+    /// The peer address of that term's leader, if known.
+    #[prost(string, tag = "11")]
+    pub leader: ::prost::alloc::string::String,
+    /// In a request: the sender wants to become a member.
+    #[prost(bool, tag = "12")]
+    pub asks_to_join: bool,
+    /// In a response: a committed membership has the requester's incarnation.
+    #[prost(bool, tag = "13")]
+    pub is_admitted: bool,
+    /// In a response: why the leader does not add the requester.
+    #[prost(string, tag = "14")]
+    pub obstacle: ::prost::alloc::string::String,
+    /// In a request: the sender's log has named its incarnation as a member.
+    #[prost(bool, tag = "15")]
+    pub was_bound: bool,
 }

@@ -344,6 +344,7 @@ impl World {
             faults_from_stdin: false,
             fixed_snapshot_interval: self.fixed_snapshot_interval,
             history: None,
+            ..Settings::default()
         });
         self.nodes
             .insert(id, (machine, Effects::new(id, incarnation, disk)));

@@ -1,0 +1,360 @@
+//! How a node with `cluster.auto_join` founds a cluster or gets into one.
+//!
+//! Until it is a member, it exchanges profiles with the initial members in rounds. If two consecutive rounds find all
+//! of them empty with the same incarnations, then they were all empty at one instant between the rounds, because an
+//! incarnation never becomes empty again. No earlier vote or entry survived that instant, so these incarnations, the
+//! founders, may start Raft afresh. A later incarnation is no founder, and has no vote until a leader adds it.
+//!
+//! Members that joined later may hold the cluster when all initial members are empty. Every member therefore calls the
+//! initial members to which it has no connection, and an empty node listens for a while before it founds a cluster.
+//!
+//! A node also exchanges profiles with its own address. It neither founds nor joins while that leads to another
+//! process. `docs/internals/peer-protocol.md` states the guarantees.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::admission::is_admitted;
+use super::roster::Roster;
+use crate::node::context::Context;
+use crate::raft::{Index, Membership, NodeId, Payload, Recovered, Term, Ticks};
+use crate::storage::JoinRecord;
+use crate::transport::Profile;
+
+/// The pause between two rounds.
+const ROUND_PAUSE_MS: u64 = 200;
+/// The interval of a member's calls to absent nodes.
+const CALL_INTERVAL_MS: u64 = 1000;
+/// How long a node listens before it founds a cluster. It covers a call that times out, and the next one.
+const LISTEN_MS: u64 = 3000;
+
+/// Work for the driver. Public for the simulator only.
+#[doc(hidden)]
+#[derive(Debug)]
+pub enum JoinAction {
+    /// Exchange profiles with the node at this address, and report exactly one result.
+    Exchange(String, Box<Profile>),
+    /// Store the record, and report when it is durable.
+    Store(JoinRecord),
+}
+
+/// The results of a round, by address.
+type Round = BTreeMap<String, Result<Profile, String>>;
+
+/// A node's progress towards membership. Public for the simulator only.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Joining {
+    /// The configured members, without incarnations.
+    initial: Membership,
+    initial_hash: u64,
+    /// What is durable.
+    record: JoinRecord,
+    is_storing: bool,
+    /// Ahead of the record until the end of the round.
+    has_seen_cluster: bool,
+    /// The log has named this incarnation as a member, although perhaps in an entry that was never committed.
+    was_bound: bool,
+    /// Set by the first round.
+    founding_due: Option<Ticks>,
+    round_due: Ticks,
+    /// The addresses with an exchange in flight.
+    awaited: BTreeSet<String>,
+    current: Round,
+    /// The last complete round.
+    last: Round,
+    /// The latest leader that a profile has named.
+    leader: Option<(Term, String)>,
+}
+
+impl Joining {
+    /// Replaces the configured membership in `recovered` with the one that this node may act on. A new
+    /// [`record`](Joining::record) of a non-member must be made durable before the node starts.
+    pub fn resume(
+        mut initial: Membership,
+        stored: Option<JoinRecord>,
+        knows_cluster: bool,
+        recovered: &mut Recovered,
+    ) -> Joining {
+        initial.incarnations.clear();
+        let (incarnation, has_snapshot) = (recovered.incarnation, recovered.snapshot.index > Index(0));
+        let stored = stored.filter(|record| record.incarnation == incarnation);
+        let record = stored.unwrap_or(JoinRecord {
+            incarnation,
+            is_member: knows_cluster || has_snapshot || recovered.recovering || !recovered.entries.is_empty(),
+            ..JoinRecord::default()
+        });
+        let binds = |membership: &Membership| membership.incarnations.values().any(|it| *it == incarnation);
+        let mut payloads = recovered.entries.iter().map(|entry| &entry.payload);
+        let was_bound = !record.is_member
+            && ((has_snapshot && binds(&recovered.membership))
+                || payloads.any(|payload| matches!(payload, Payload::Membership(it) if binds(it))));
+        let listed = initial.addresses.iter();
+        let listed: Vec<String> = listed
+            .map(|(id, addresses)| format!("{id}={}", addresses.peer))
+            .collect();
+        let joining = Joining {
+            initial_hash: xxh3_64(listed.join(",").as_bytes()),
+            initial,
+            has_seen_cluster: record.has_seen_cluster,
+            was_bound,
+            record,
+            is_storing: false,
+            founding_due: None,
+            round_due: Ticks(0),
+            awaited: BTreeSet::new(),
+            current: Round::new(),
+            last: Round::new(),
+            leader: None,
+        };
+        // A snapshot has its own membership, except for a restored one, which needs the configured members.
+        if !has_snapshot {
+            recovered.membership = joining.founding_membership().unwrap_or_default();
+        }
+        joining
+    }
+
+    /// What is durable.
+    pub fn record(&self) -> &JoinRecord {
+        &self.record
+    }
+
+    fn founding_membership(&self) -> Option<Membership> {
+        let (ids, founders) = (&self.initial.voters, &self.record.founders);
+        (founders.len() == ids.len()).then(|| Membership {
+            incarnations: ids.iter().copied().zip(founders.iter().copied()).collect(),
+            ..self.initial.clone()
+        })
+    }
+
+    pub(in crate::node) fn deadline(&self) -> Option<Ticks> {
+        (!self.record.is_member && self.is_idle()).then_some(self.round_due)
+    }
+
+    fn is_idle(&self) -> bool {
+        self.awaited.is_empty() && !self.is_storing
+    }
+
+    /// Starts the exchanges that are due.
+    pub(in crate::node) fn advance(&mut self, cx: &Context, roster: &Roster) -> Vec<JoinAction> {
+        let is_member = self.record.is_member;
+        if !is_member && cx.raft.membership_index() > Index(0) {
+            self.was_bound |=
+                cx.raft.membership().incarnations.get(&cx.raft.id()) == Some(&cx.options.incarnation);
+        }
+        if cx.now.ticks < self.round_due || !(is_member || self.is_idle()) {
+            return Vec::new();
+        }
+        let addresses = if is_member {
+            self.round_due = cx.now.ticks.after(CALL_INTERVAL_MS);
+            self.absent(cx, roster)
+        } else {
+            self.founding_due.get_or_insert(cx.now.ticks.after(LISTEN_MS));
+            let initial = self.initial_peers().map(|(_, address)| address);
+            let leader = self.leader.iter().map(|(_, address)| address);
+            initial
+                .chain(leader)
+                .chain([&cx.options.addresses.peer])
+                .cloned()
+                .collect()
+        };
+        let profile = Profile {
+            asks_to_join: !is_member && reaches_itself(cx, &self.last),
+            ..self.profile(cx, roster)
+        };
+        let new = addresses
+            .into_iter()
+            .filter(|address| self.awaited.insert(address.clone()));
+        new.map(|address| JoinAction::Exchange(address, Box::new(profile.clone())))
+            .collect()
+    }
+
+    /// The nodes that a member calls: initial members without a connection, even if they were removed, and wiped
+    /// members, which may know no other member's address.
+    fn absent(&self, cx: &Context, roster: &Roster) -> Vec<String> {
+        if cx.raft.is_removed() {
+            return Vec::new();
+        }
+        let initial = self
+            .initial_peers()
+            .filter(|(id, _)| *id != cx.raft.id() && !roster.is_connected(*id));
+        let members = cx.raft.membership().addresses.iter();
+        let wiped = members.filter(|(id, _)| roster.is_wiped(**id));
+        let wiped = wiped.map(|(_, addresses)| &addresses.peer);
+        initial
+            .map(|(_, address)| address)
+            .chain(wiped)
+            .cloned()
+            .collect()
+    }
+
+    pub(in crate::node) fn profile(&self, cx: &Context, roster: &Roster) -> Profile {
+        let (raft, members) = (&cx.raft, &cx.raft.membership().addresses);
+        let has_data = raft.term() > Term(0) || raft.log().last().index > Index(0) || raft.is_recovering();
+        // A member may have been moved since it was configured.
+        let recorded = members.get(&raft.id()).filter(|_| self.record.is_member);
+        Profile {
+            cluster_name: cx.options.cluster_name.clone(),
+            cluster_id: cx.store.cluster_id().or(cx.options.cluster_id),
+            node_id: raft.id(),
+            incarnation: cx.options.incarnation,
+            addresses: recorded.unwrap_or(&cx.options.addresses).clone(),
+            initial_members: self.initial_hash,
+            is_empty: !(has_data || self.record.is_member || self.knows_of_cluster(roster)),
+            founders: self.record.founders.clone(),
+            term: raft.term(),
+            leader: raft.leader().and_then(|id| Some(members.get(&id)?.peer.clone())),
+            asks_to_join: false,
+            was_bound: self.was_bound,
+            is_admitted: false,
+            obstacle: None,
+        }
+    }
+
+    fn knows_of_cluster(&self, roster: &Roster) -> bool {
+        self.has_seen_cluster || roster.is_rejected()
+    }
+
+    pub(in crate::node) fn learn_from(&mut self, profile: &Profile) {
+        self.has_seen_cluster |= profile.cluster_id.is_some();
+        if let Some(address) = &profile.leader
+            && self.leader.as_ref().is_none_or(|(term, _)| *term <= profile.term)
+        {
+            self.leader = Some((profile.term, address.clone()));
+        }
+    }
+
+    /// Records the result of an exchange. At the end of a round, returns what must be stored.
+    pub(in crate::node) fn on_result(
+        &mut self,
+        cx: &Context,
+        address: String,
+        result: Result<Profile, String>,
+    ) -> Option<JoinAction> {
+        if !self.awaited.remove(&address) || self.record.is_member {
+            return None;
+        }
+        if let Ok(profile) = &result {
+            self.learn_from(profile);
+        }
+        self.current.insert(address, result);
+        if !self.awaited.is_empty() {
+            return None;
+        }
+        self.round_due = cx.now.ticks.after(ROUND_PAUSE_MS);
+        let before = std::mem::replace(&mut self.last, std::mem::take(&mut self.current));
+        let mut next = self.record.clone();
+        next.has_seen_cluster = self.has_seen_cluster;
+        next.is_member = self.profiles().any(|profile| profile.is_admitted)
+            || is_admitted(&cx.raft, cx.raft.id(), cx.options.incarnation);
+        if next.founders.is_empty() {
+            next.founders = self.founders(cx, &before).unwrap_or_default();
+        }
+        self.is_storing = next != self.record;
+        self.is_storing.then_some(JoinAction::Store(next))
+    }
+
+    /// A founder takes part in elections only now, so that it still can after a restart.
+    pub(in crate::node) fn on_stored(&mut self, cx: &mut Context, record: JoinRecord) {
+        let before = std::mem::replace(&mut self.record, record);
+        self.is_storing = false;
+        if let Some(membership) = self.founding_membership().filter(|_| before.founders.is_empty()) {
+            tracing::info!("all initial members were empty: this node is a founder of the cluster");
+            cx.raft.set_first_membership(membership);
+        }
+        if self.record.is_member {
+            tracing::info!("this node is now a member of the cluster");
+        }
+    }
+
+    fn profiles(&self) -> impl Iterator<Item = &Profile> {
+        self.last.values().flatten()
+    }
+
+    /// Founders that include this node: found by the last two rounds, or by another founder.
+    fn founders(&self, cx: &Context, before: &Round) -> Option<Vec<u64>> {
+        let position = self.initial.voters.iter().position(|id| *id == cx.raft.id())?;
+        let may_found = !self.has_seen_cluster && self.founding_due.is_some_and(|due| due <= cx.now.ticks);
+        let latest = self.empty_incarnations(&self.last);
+        let found =
+            latest.filter(|latest| may_found && self.empty_incarnations(before).as_ref() == Some(latest));
+        let others = self
+            .profiles()
+            .filter(|profile| profile.initial_members == self.initial_hash);
+        let mut lists = others.map(|profile| profile.founders.clone()).chain(found);
+        lists.find(|founders| founders.get(position) == Some(&cx.options.incarnation))
+    }
+
+    /// The incarnations of the initial members, if all were empty in this round.
+    fn empty_incarnations(&self, round: &Round) -> Option<Vec<u64>> {
+        let incarnation = |(id, address): (NodeId, &String)| {
+            let profile = self.report_of(round, id, address).ok()?;
+            profile.is_empty.then_some(profile.incarnation)
+        };
+        self.initial_peers().map(incarnation).collect()
+    }
+
+    fn initial_peers(&self) -> impl Iterator<Item = (NodeId, &String)> {
+        self.initial
+            .addresses
+            .iter()
+            .map(|(id, addresses)| (*id, &addresses.peer))
+    }
+
+    /// An initial member's profile, or why there is none that counts for founding.
+    fn report_of<'a>(&self, round: &'a Round, id: NodeId, address: &str) -> Result<&'a Profile, &'a str> {
+        match round.get(address) {
+            Some(Ok(profile)) if profile.node_id != id => Err("another node has that address"),
+            Some(Ok(profile)) if profile.initial_members != self.initial_hash => {
+                Err("its cluster.members differs")
+            }
+            Some(Ok(profile)) => Ok(profile),
+            Some(Err(reason)) => Err(reason),
+            None => Err("no response yet"),
+        }
+    }
+
+    /// What a node without a membership waits for.
+    pub(in crate::node) fn problem(&self, cx: &Context, roster: &Roster) -> String {
+        let own = &cx.options.addresses.peer;
+        if self.record.is_member {
+            return "waiting for the leader to send the log".into();
+        }
+        if let Some(result) = self.last.get(own).filter(|_| !reaches_itself(cx, &self.last)) {
+            let reason = result
+                .as_ref()
+                .err()
+                .map_or("another process responds there", String::as_str);
+            return format!("waiting until this node can reach itself at its peer address {own}: {reason}");
+        }
+        let missing = self.initial_peers().filter_map(|(id, address)| {
+            let reason = self.report_of(&self.last, id, address).err()?;
+            Some(format!("; node {id} at {address}: {reason}"))
+        });
+        let missing: String = missing.collect();
+        if let Some((_, leader)) = &self.leader {
+            let reason = match self.last.get(leader) {
+                Some(Ok(profile)) => profile.obstacle.as_deref(),
+                Some(Err(reason)) => Some(reason.as_str()),
+                None => None,
+            };
+            let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+            format!("waiting for the leader at {leader} to add this node{reason}")
+        } else if self.knows_of_cluster(roster) || self.profiles().any(|profile| !profile.is_empty) {
+            format!(
+                "waiting to join the existing cluster, whose leader is not known: start a majority of its members, \
+                 or restore a backup; to start over, stop all nodes and move all their data directories aside{missing}"
+            )
+        } else {
+            format!(
+                "waiting until all initial members report that they are empty, or one names a leader{missing}"
+            )
+        }
+    }
+}
+
+fn reaches_itself(cx: &Context, round: &Round) -> bool {
+    let result = round.get(&cx.options.addresses.peer);
+    matches!(result, Some(Ok(profile)) if profile.incarnation == cx.options.incarnation)
+}
