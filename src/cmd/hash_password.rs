@@ -2,14 +2,13 @@
 
 use std::io::{self, IsTerminal, Read};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use clap::Args;
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 
 use super::{Failure, tell};
 use crate::client::PasswordHash;
-
-const PASSWORD_MAX_BYTES: usize = 1024;
+use crate::config::{PASSWORD_MAX_BYTES, password_in};
 
 /// Arguments of `raftline hash-password`.
 #[derive(Debug, Args)]
@@ -66,41 +65,4 @@ fn ask(prompt: &str) -> io::Result<Option<Vec<u8>>> {
     eprintln!();
     line.truncate(count?);
     Ok((line.last() != Some(&interrupt)).then_some(line))
-}
-
-/// Strips the byte order mark and the line endings that editors add.
-fn password_in(input: &[u8]) -> anyhow::Result<&[u8]> {
-    let mut password = input.strip_prefix("\u{feff}".as_bytes()).unwrap_or(input);
-    while let [rest @ .., b'\r' | b'\n'] = password {
-        password = rest;
-    }
-    ensure!(!password.is_empty(), "the password is empty");
-    ensure!(
-        password.len() <= PASSWORD_MAX_BYTES,
-        "the password is longer than {PASSWORD_MAX_BYTES} bytes"
-    );
-    ensure!(
-        !password.contains(&0),
-        "the password contains a NUL byte; if the input is UTF-16, save it as UTF-8"
-    );
-    ensure!(
-        !password.contains(&b'\n') && !password.contains(&b'\r'),
-        "the input has more than one line; expected only the password"
-    );
-    Ok(password)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn line_endings_are_not_part_of_the_password_but_spaces_are() {
-        for input in [" p w ", " p w \n", "\u{feff} p w \r\n\r\n"] {
-            assert_eq!(password_in(input.as_bytes()).unwrap(), b" p w ");
-        }
-        for input in ["", "\n", "a\nb", "a\rb", "p\0w\0", &"x".repeat(1025)] {
-            assert!(password_in(input.as_bytes()).is_err(), "{input:?}");
-        }
-    }
 }

@@ -30,14 +30,16 @@ use std::io::{self, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::{Context, anyhow, bail};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use tokio::runtime::Runtime;
 
 use crate::base::address::is_address;
 use crate::base::units::{DURATION_SYNTAX, parse_duration};
+use crate::config::read_password;
 use crate::net::TlsClient;
 use crate::node::SnapshotError;
 use crate::storage::OpenError;
@@ -201,7 +203,8 @@ struct NodeArguments {
         value_parser = address
     )]
     addr: Vec<String>,
-    /// User to authenticate as, with the password in RAFTLINE_PASSWORD [default: RAFTLINE_USER, or "default"]
+    /// User to authenticate as, with the password from RAFTLINE_PASSWORD or RAFTLINE_PASSWORD_FILE
+    /// [default: RAFTLINE_USER, or "default"]
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     /// Use TLS, and verify nodes against these CA certificates (PEM)
@@ -254,11 +257,15 @@ fn runtime() -> io::Result<Runtime> {
 /// Returns the AUTH request, if there is a password. The password comes from the environment, because every local user
 /// can read command lines.
 fn login(tool: &str, user: Option<String>) -> Result<Option<Request>, Failure> {
-    let password = std::env::var_os("RAFTLINE_PASSWORD").filter(|password| !password.is_empty());
-    let Some(password) = password else {
+    // The file may be a pipe, which can be read only once.
+    static PASSWORD: LazyLock<anyhow::Result<Option<Vec<u8>>>> = LazyLock::new(password);
+    let password = PASSWORD
+        .as_ref()
+        .map_err(|error| Failure::Usage(anyhow!("{error:#}")))?;
+    let Some(password) = password.clone() else {
         if user.is_some() {
             return Err(Failure::Usage(anyhow!(
-                "{tool}: --user requires a password in the RAFTLINE_PASSWORD environment variable"
+                "{tool}: --user requires a password in the environment: set RAFTLINE_PASSWORD or RAFTLINE_PASSWORD_FILE"
             )));
         }
         return Ok(None);
@@ -269,7 +276,21 @@ fn login(tool: &str, user: Option<String>) -> Result<Option<Request>, Failure> {
             .filter(|user| !user.is_empty())
     });
     let user = user.unwrap_or_else(|| "default".into());
-    Ok(Some(request!["AUTH", user, password.into_vec()]))
+    Ok(Some(request!["AUTH", user, password]))
+}
+
+/// The password that the environment gives. An empty variable counts as unset.
+fn password() -> anyhow::Result<Option<Vec<u8>>> {
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+    match (variable("RAFTLINE_PASSWORD"), variable("RAFTLINE_PASSWORD_FILE")) {
+        (Some(_), Some(_)) => {
+            bail!("RAFTLINE_PASSWORD and RAFTLINE_PASSWORD_FILE are both set; unset one of them")
+        }
+        (None, Some(path)) => read_password(path.as_ref())
+            .map(Some)
+            .context("RAFTLINE_PASSWORD_FILE"),
+        (password, None) => Ok(password.map(OsStringExt::into_vec)),
+    }
 }
 
 /// Prints a subcommand's result. A closed pipe (`| head -1`) is not a failure.

@@ -25,7 +25,6 @@ pub(super) fn config(source: &mut Source, config: &Config, extensions: &Extensio
         if extensions.auto_join {
             auto_join(source, config, extensions);
         }
-        users(source, config);
         tls(source, config);
     }
 }
@@ -126,17 +125,6 @@ fn members(source: &mut Source, config: &Config) {
                 let expected = "an address that the other members can connect to";
                 source.reject_key(&key, &format!("\"{address}\""), expected);
             }
-        }
-    }
-}
-
-fn users(source: &mut Source, config: &Config) {
-    let mut names = BTreeMap::new();
-    for (at, user) in config.users.iter().flatten().enumerate() {
-        if let Some(other) = names.insert(&user.name, at + 1) {
-            let key = format!("auth.users[{}].name", at + 1);
-            let expected = format!("a unique name: auth.users[{other}] already uses it");
-            source.reject_key(&key, &format!("\"{}\"", user.name), &expected);
         }
     }
 }

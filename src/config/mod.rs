@@ -12,6 +12,7 @@ mod exposure;
 mod extensions;
 mod members;
 mod read;
+mod secret;
 mod settings;
 mod source;
 
@@ -27,6 +28,7 @@ pub(crate) use check::MEMBERS_MAX;
 pub(crate) use exposure::Exposure;
 pub use extensions::Extensions;
 pub(crate) use read::is_name;
+pub(crate) use secret::{PASSWORD_MAX_BYTES, password_in, read_password};
 pub use settings::Settings;
 
 /// The core keys of the configuration. [`Settings`] holds these and all others.

@@ -1,5 +1,7 @@
 //! The keys, their types, ranges and defaults: one function for each section of the file.
 
+mod auth;
+
 use std::fs::File;
 use std::io::Read;
 use std::ops::RangeInclusive;
@@ -11,14 +13,13 @@ use tracing_subscriber::EnvFilter;
 use crate::base::address::{is_address, is_unspecified};
 use crate::base::platform::host_name;
 use crate::base::units;
-use crate::client::{KEEPALIVE, KEEPALIVE_MAX, PasswordHash, RedisMode, Rule, STANDALONE_NODE_ID_MAX, User};
-use crate::kv::{DATABASES_MAX, DbIndex};
+use crate::client::{KEEPALIVE, KEEPALIVE_MAX, RedisMode, STANDALONE_NODE_ID_MAX};
 use crate::net::TlsFiles;
 use crate::raft::NodeId;
 use crate::storage::{HISTORY_DEFAULT, is_inhabited, owner};
 use crate::transport::JoinSecret;
 
-use super::extensions::LOGIN_TIMEOUT;
+pub(super) use self::auth::auth;
 use super::members::{self, Ports};
 use super::source::{Item, Source, Table};
 use super::{
@@ -418,87 +419,6 @@ fn tls_files(source: &mut Source, table: &mut Table, key: &str, needs_ca: bool) 
     })
 }
 
-fn auth(source: &mut Source, extensions: &mut Extensions) -> Option<Vec<User>> {
-    const EXPECTED: &str = "a list of { name, password_hash, keys, commands }";
-    if !source.has_section("auth", "users") {
-        return None;
-    }
-    let mut table = source.section("auth", &["users", "login_timeout"]);
-    let timeout = span(
-        source,
-        &mut table,
-        "login_timeout",
-        Duration::ZERO..=DAY,
-        LOGIN_TIMEOUT,
-    );
-    extensions.login_timeout = Some(timeout);
-    let Some(item) = source.take(&mut table, "users") else {
-        source.report_missing(&table, "users", EXPECTED);
-        return None;
-    };
-    let users = source.list(&item, EXPECTED)?;
-    if users.is_empty() {
-        let expected = "at least one user; omit [auth] to disable authentication";
-        source.reject_key("auth.users", "an empty list", expected);
-    }
-    Some(
-        users
-            .iter()
-            .filter_map(|item| user(source, item, extensions))
-            .collect(),
-    )
-}
-
-fn user(source: &mut Source, item: &Item, extensions: &mut Extensions) -> Option<User> {
-    const NAME: &str = "a name of 1 to 64 printable ASCII characters without spaces";
-    const PASSWORD: &str = "the SHA-256 of a non-empty password as 64 hex digits, or preferably an Argon2id \
-                            hash from `raftline hash-password` (at most m=262144, t=10, p=16)";
-    const KEY: &str = "a key pattern such as \"app/*\"";
-    const COMMAND: &str = "+ or - followed by read, write, admin, connection, all or a command name; commands \
-                           that every user may run cannot be denied";
-    let mut table = source.table(
-        item,
-        &[
-            "name",
-            "password_hash",
-            "keys",
-            "commands",
-            "channels",
-            "databases",
-        ],
-    )?;
-    let name = source.require(&mut table, "name", NAME, string_if(is_user_name));
-    let password = source.require(&mut table, "password_hash", PASSWORD, |item| {
-        PasswordHash::parse(item.string()?).filter(|hash| *hash != PasswordHash::of(b""))
-    });
-    let keys = each(source, &mut table, "keys", KEY, string_if(|key| !key.is_empty()));
-    let commands = each(source, &mut table, "commands", COMMAND, |item| {
-        Rule::parse(item.string()?)
-    });
-    if let Some(item) = source.take(&mut table, "channels") {
-        let channels = elements(source, &item, "a channel pattern such as \"news.*\"", |item| {
-            item.string().map(String::from)
-        });
-        extensions.user_limits.entry(name.clone()?).or_default().channels = Some(channels);
-    }
-    if let Some(item) = source.take(&mut table, "databases") {
-        let expected = format!("a database number from 0 to {}", DATABASES_MAX - 1);
-        let had_problems = source.has_problems();
-        let databases = elements(source, &item, &expected, |item| DbIndex::new(item.integer()?));
-        if databases.is_empty() && source.has_problems() == had_problems {
-            source.reject(&item, "a list of at least one database number");
-        }
-        extensions.user_limits.entry(name.clone()?).or_default().databases =
-            Some(databases.into_iter().collect());
-    }
-    Some(User {
-        name: name?,
-        password: password?,
-        keys,
-        commands,
-    })
-}
-
 /// Reads the elements of an optional list, and reports the invalid ones.
 fn each<T>(
     source: &mut Source,
@@ -629,11 +549,6 @@ pub(crate) fn is_name(text: &str) -> bool {
         && text
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
-}
-
-/// Whether CLIENT LIST can display this user name.
-fn is_user_name(text: &str) -> bool {
-    (1..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 /// Whether this is a valid log filter. A bare word that is not a level is rejected as a likely mistake, although the

@@ -49,10 +49,19 @@ impl Settings {
 
     /// Parses `text` and the variables of this process.
     pub(crate) fn with_environment(file: &str, text: &str) -> Result<Settings, ConfigError> {
-        let environment = std::env::vars_os().filter_map(|(name, value)| {
-            Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
-        });
-        Settings::parse(file, text, environment)
+        Settings::parse(file, text, variables())
+    }
+
+    /// For settings without a configuration file: reads the files that the variables of `[auth]` name again.
+    pub(crate) fn with_current_users(&self) -> Result<Settings, ConfigError> {
+        let (mut settings, mut source) = (self.clone(), Source::new("", "", variables())?);
+        settings.extensions.user_limits.clear();
+        settings.config.users = read::auth(&mut source, &mut settings.extensions);
+        let problems = source.into_problems();
+        problems
+            .is_empty()
+            .then_some(settings)
+            .ok_or(ConfigError { problems })
     }
 
     /// Parses `text` and the `RAFTLINE_SECTION__KEY` variables in `environment`. `file` is the name used in errors.
@@ -83,6 +92,12 @@ impl Settings {
         changed.extend(self.extensions.needs_restart(&newer.extensions));
         changed
     }
+}
+
+/// The environment variables of this process.
+fn variables() -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())))
 }
 
 /// Gives the remaining keys their defaults.

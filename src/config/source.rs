@@ -226,6 +226,12 @@ impl Source {
         self.problems.push((item.location.clone(), text));
     }
 
+    /// Reports a problem with what an item refers to.
+    pub(super) fn report(&mut self, item: &Item, problem: &str) {
+        let text = format!("{}: {problem}", item.key);
+        self.problems.push((item.location.clone(), text));
+    }
+
     /// Whether a key was set explicitly.
     pub(super) fn is_given(&self, key: &str) -> bool {
         self.locations.contains_key(key)
@@ -472,6 +478,10 @@ fn key_at(text: &str, at: usize) -> Option<String> {
         key_of(line)
     };
     let section = before.find_map(section);
+    // A bare word among the users may be a password or a hash.
+    if !line.contains('=') && section.as_ref().is_none_or(|section| section.starts_with("auth")) {
+        return None;
+    }
     is_key(&key).then(|| section.map_or(key.clone(), |section| format!("{section}.{key}")))
 }
 

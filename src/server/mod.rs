@@ -116,7 +116,7 @@ pub fn run_with(config_file: &Path, settings: &Settings, logging: &Logging) -> R
     run_from(Some(config_file), settings, logging)
 }
 
-/// Like [`run_with`]. Without a file, SIGHUP reloads only the TLS files.
+/// Like [`run_with`]. Without a file, SIGHUP reloads only the files of `[auth]` and `[tls]`.
 pub(crate) fn run_from(
     config_file: Option<&Path>,
     settings: &Settings,

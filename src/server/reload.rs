@@ -47,7 +47,7 @@ impl<'a> Reloader<'a> {
     fn try_reload(&mut self, logging: &Logging, service: &Service, health: &Health) -> anyhow::Result<()> {
         let settings = match self.file {
             Some(file) => Settings::load(file)?,
-            None => self.started_with.clone(),
+            None => self.started_with.with_current_users()?,
         };
         let config = &settings.config;
         let tls = Ports::load(&config.tls)?;

@@ -668,8 +668,8 @@ impl fmt::Display for Unreachable {
         }
         if self.failures.iter().any(|(_, failure)| is_auth_error(failure)) {
             return f.write_str(
-                "\nAuthentication failed. Set RAFTLINE_PASSWORD, and pass --user NAME unless the user is \
-                 \"default\". If the nodes have no [auth] section, unset RAFTLINE_PASSWORD.",
+                "\nAuthentication failed. Set RAFTLINE_PASSWORD or RAFTLINE_PASSWORD_FILE, and pass --user NAME \
+                 unless the user is \"default\". If the nodes have no [auth] section, set neither variable.",
             );
         }
         f.write_str(

@@ -1,0 +1,320 @@
+//! The `[auth]` section, and the files that it names.
+//!
+//! An error never shows the path of a file that cannot be read, because it may be a password set by mistake.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+
+use super::{DAY, MIB, each, elements, span, string_if};
+use crate::client::{DEFAULT_USER, PasswordHash, Rule, User};
+use crate::config::Extensions;
+use crate::config::extensions::LOGIN_TIMEOUT;
+use crate::config::secret::{read_bounded, read_password};
+use crate::config::source::{Item, Source, Table};
+use crate::kv::{DATABASES_MAX, DbIndex};
+
+const KEYS: [&str; 4] = ["users", "users_file", "password_file", "login_timeout"];
+const USERS: &str = "a list of { name, password_hash, keys, commands }";
+
+/// Enough for over 10,000 users.
+const USERS_FILE_MAX_BYTES: u64 = 4 * MIB;
+
+/// The users that have been read so far.
+#[derive(Default)]
+struct Found {
+    users: Vec<User>,
+    /// The key that defines each name.
+    keys: BTreeMap<String, String>,
+}
+
+/// Reads the users of all three keys that define some; `None` without the section.
+pub(in crate::config) fn auth(source: &mut Source, extensions: &mut Extensions) -> Option<Vec<User>> {
+    if !KEYS.iter().any(|key| source.has_section("auth", key)) {
+        return None;
+    }
+    let mut table = source.section("auth", &KEYS);
+    let table = &mut table;
+    let timeout = span(
+        source,
+        table,
+        "login_timeout",
+        Duration::ZERO..=DAY,
+        LOGIN_TIMEOUT,
+    );
+    extensions.login_timeout = Some(timeout);
+    let [list, users_file, password_file] =
+        ["users", "users_file", "password_file"].map(|key| source.take(table, key));
+    let has_file = users_file.is_some() || password_file.is_some();
+    let mut found = Found::default();
+    if let Some(item) = &password_file {
+        with_file(source, item, |path| found.add_default(&item.key, path));
+    }
+    match &list {
+        Some(item) => {
+            if found.add_list(source, item, extensions) == Some(0) && !has_file {
+                let expected = "at least one user; omit [auth] to disable authentication";
+                source.reject_key("auth.users", "an empty list", expected);
+            }
+        }
+        None if has_file => {}
+        None => {
+            let expected = format!("{USERS}, or auth.users_file or auth.password_file");
+            source.report_missing(table, "users", &expected);
+        }
+    }
+    if let Some(item) = &users_file {
+        with_file(source, item, |path| found.add_file(path, extensions));
+    }
+    Some(found.users)
+}
+
+/// Calls `read` with the file that an item names, and reports each line of its error.
+fn with_file(source: &mut Source, item: &Item, read: impl FnOnce(&Path) -> anyhow::Result<()>) {
+    let Some(path) = item.string().filter(|path| !path.is_empty()) else {
+        return source.reject(item, "the path of a file");
+    };
+    let path = source.locate(PathBuf::from(path));
+    let result = match path.metadata() {
+        // A pipe would block a reload.
+        Ok(metadata) if !metadata.is_file() => {
+            Err(anyhow::anyhow!("{} is not a regular file", path.display()))
+        }
+        _ => read(&path),
+    };
+    if let Err(error) = result {
+        for line in format!("{error:#}").lines() {
+            source.report(item, line);
+        }
+    }
+}
+
+impl Found {
+    /// Adds the user `default`, with all rights and the password in a file.
+    fn add_default(&mut self, key: &str, path: &Path) -> anyhow::Result<()> {
+        self.users.push(User {
+            name: DEFAULT_USER.into(),
+            password: PasswordHash::of(&read_password(path)?),
+            keys: vec!["*".into()],
+            commands: Rule::parse("+all").into_iter().collect(),
+        });
+        self.keys.insert(DEFAULT_USER.into(), key.into());
+        Ok(())
+    }
+
+    /// Adds the `auth.users` of another TOML file, which may have no other key.
+    fn add_file(&mut self, path: &Path, extensions: &mut Extensions) -> anyhow::Result<()> {
+        let (file, bytes) = (
+            path.display().to_string(),
+            read_bounded(path, USERS_FILE_MAX_BYTES)?,
+        );
+        let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+        let text =
+            text.with_context(|| format!("{file} is not UTF-8; save it as UTF-8, which TOML requires"))?;
+        let no_users =
+            format!("{file} has no users; expected [[auth.users]] tables with a name and a password_hash");
+        // The parser's errors name keys, which in a file of another kind could be passwords.
+        ensure!(text.contains("password_hash"), no_users);
+        for key in self.keys.values_mut() {
+            *key += " of the configuration";
+        }
+        let mut source = Source::new(&file, &text, [])?;
+        let mut table = source.section("auth", &["users"]);
+        let list = source.take(&mut table, "users");
+        let count = list.and_then(|item| self.add_list(&mut source, &item, extensions));
+        source.reject_unknown(&["auth"]);
+        let mut problems = source.into_problems();
+        if count.is_none_or(|count| count == 0) {
+            problems.push(no_users);
+        }
+        ensure!(problems.is_empty(), problems.join("\n"));
+        Ok(())
+    }
+
+    /// Adds the valid users of a list, and returns its length.
+    fn add_list(&mut self, source: &mut Source, list: &Item, extensions: &mut Extensions) -> Option<usize> {
+        let items = source.list(list, USERS)?;
+        for item in &items {
+            let Some(user) = user(source, item, extensions) else {
+                continue;
+            };
+            if let Some(other) = self.keys.insert(user.name.clone(), item.key.clone()) {
+                let expected = format!("a unique name: {other} already uses it");
+                source.reject_key(
+                    &format!("{}.name", item.key),
+                    &format!("\"{}\"", user.name),
+                    &expected,
+                );
+            }
+            self.users.push(user);
+        }
+        Some(items.len())
+    }
+}
+
+fn user(source: &mut Source, item: &Item, extensions: &mut Extensions) -> Option<User> {
+    const NAME: &str = "a name of 1 to 64 printable ASCII characters without spaces";
+    const HASH: &str = "the SHA-256 of a non-empty password as 64 hex digits, or preferably an Argon2id \
+                        hash from `raftline hash-password` (at most m=262144, t=10, p=16)";
+    const KEY: &str = "a key pattern such as \"app/*\"";
+    const COMMAND: &str = "+ or - followed by read, write, admin, connection, all or a command name; commands \
+                           that every user may run cannot be denied";
+    let mut table = source.table(
+        item,
+        &[
+            "name",
+            "password_hash",
+            "keys",
+            "commands",
+            "channels",
+            "databases",
+        ],
+    )?;
+    let name = source.require(&mut table, "name", NAME, string_if(is_user_name));
+    let password = source.require(&mut table, "password_hash", HASH, |item| {
+        PasswordHash::parse(item.string()?).filter(|hash| *hash != PasswordHash::of(b""))
+    });
+    let keys = each(source, &mut table, "keys", KEY, string_if(|key| !key.is_empty()));
+    let commands = each(source, &mut table, "commands", COMMAND, |item| {
+        Rule::parse(item.string()?)
+    });
+    if let Some(item) = source.take(&mut table, "channels") {
+        let channels = elements(source, &item, "a channel pattern such as \"news.*\"", |item| {
+            item.string().map(String::from)
+        });
+        extensions.user_limits.entry(name.clone()?).or_default().channels = Some(channels);
+    }
+    if let Some(item) = source.take(&mut table, "databases") {
+        let expected = format!("a database number from 0 to {}", DATABASES_MAX - 1);
+        let had_problems = source.has_problems();
+        let databases = elements(source, &item, &expected, |item| DbIndex::new(item.integer()?));
+        if databases.is_empty() && source.has_problems() == had_problems {
+            source.reject(&item, "a list of at least one database number");
+        }
+        extensions.user_limits.entry(name.clone()?).or_default().databases =
+            Some(databases.into_iter().collect());
+    }
+    Some(User {
+        name: name?,
+        password: password?,
+        keys,
+        commands,
+    })
+}
+
+/// Whether CLIENT LIST can display this user name.
+fn is_user_name(text: &str) -> bool {
+    (1..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use crate::config::Settings;
+
+    use super::*;
+
+    /// The SHA-256 of "secret" and of "root".
+    const SECRET: &str = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
+    const ROOT: &str = "4813494d137e1631bba301d5acab6e7bb7aa74ce1185d456565ef51d737677b2";
+
+    /// Parses these lines of `[auth]`, beside a file `f` with this content.
+    fn parse(auth: &str, content: impl AsRef<[u8]>) -> Result<Settings, String> {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("f"), content).unwrap();
+        let prefix = format!("{}/", directory.path().display());
+        let text = format!("node.id = 1\ncluster.join = true\n[auth]\n{auth}");
+        let parsed = Settings::parse(&format!("{prefix}c.toml"), &text, []);
+        parsed.map_err(|error| error.to_string().replace(&prefix, ""))
+    }
+
+    fn table(name: &str, hash: &str) -> String {
+        format!("[[auth.users]]\nname = '{name}'\npassword_hash = {hash}\n")
+    }
+
+    #[test]
+    fn a_password_file_defines_the_default_user_with_all_rights() {
+        let inline = table("default", &format!("'{SECRET}'")) + "keys = ['*']\ncommands = ['+all']";
+        for content in ["secret", "secret\n", "\u{feff}secret\r\n"] {
+            let from_file = parse("password_file = 'f'", content).unwrap();
+            assert_eq!(from_file, parse(&inline, "").unwrap());
+        }
+    }
+
+    #[test]
+    fn a_users_file_adds_to_the_users_of_the_configuration() {
+        let own = table("a", &format!("'{ROOT}'"));
+        let more = table("b", &format!("'{SECRET}'")) + "databases = [1]\n";
+        let expected = parse(&format!("{own}{more}"), "").unwrap();
+        for content in [more.clone(), format!("\u{feff}{}", more.replace('\n', "\r\n"))] {
+            assert_eq!(
+                parse(&format!("users_file = 'f'\n{own}"), content).unwrap(),
+                expected
+            );
+        }
+        assert_eq!(
+            expected.config.users.unwrap()[1].password,
+            PasswordHash::of(b"secret")
+        );
+    }
+
+    #[test]
+    fn errors_name_the_cause_and_show_no_secret() {
+        let (users, password) = ("users_file = 'f'", "password_file = 'f'");
+        let good = table("default", &format!("'{SECRET}'"));
+        for (auth, content, expected) in [
+            (
+                "password_file = 'hunter2'",
+                "",
+                "c.toml:4: auth.password_file: cannot read the file",
+            ),
+            ("password_file = '.'", "", "is not a regular file"),
+            ("password_file = 7", "", "expected the path of a file"),
+            (password, "\n", "f: the password is empty"),
+            (password, "hunter2\nhunter2", "more than one line"),
+            (password, &"hunter2".repeat(999), "f is larger than"),
+            (
+                &format!("{password}\n{good}"),
+                "hunter2",
+                "auth.password_file already uses it",
+            ),
+            (
+                &format!("{users}\n{good}"),
+                &good,
+                "f:2: auth.users[1].name: found \"default\"",
+            ),
+            (users, "", "f has no users"),
+            (users, "hunter2==", "f has no users"),
+            (users, "# password_hash\nauth.users = []", "f has no users"),
+            (users, "[\0[\0", "f is not UTF-8"),
+            (
+                users,
+                &format!("{good}hunter2"),
+                "auth.users_file: f:4: invalid TOML",
+            ),
+            (users, &format!("{good}[log]"), "f:4: log: unknown section"),
+            (
+                users,
+                &table("a", "'hunter2'"),
+                "f:3: auth.users[1].password_hash: found an invalid",
+            ),
+        ] {
+            let error = parse(auth, content).unwrap_err();
+            assert!(error.contains(expected), "{expected}: {error}");
+            assert!(!error.contains("hunter2") && !error.contains(SECRET), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_misspelled_variable_does_not_leave_the_node_open() {
+        let variable = ("RAFTLINE_AUTH_PASSWORD_FILE".into(), "f".into());
+        let error = Settings::parse("c.toml", "node.id = 1\ncluster.join = true", [variable]).unwrap_err();
+        assert!(
+            error.to_string().contains("RAFTLINE_AUTH__PASSWORD_FILE"),
+            "{error}"
+        );
+    }
+}

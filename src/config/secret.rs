@@ -1,0 +1,70 @@
+//! Reads secrets from files. No error shows a file's content.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+
+use crate::base::units;
+
+/// The longest password in a file or on standard input.
+pub(crate) const PASSWORD_MAX_BYTES: usize = 1024;
+
+/// Reads a file that holds only a password.
+pub(crate) fn read_password(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let input = read_bounded(path, 2 * PASSWORD_MAX_BYTES as u64)?;
+    let password = password_in(&input).with_context(|| path.display().to_string())?;
+    Ok(password.to_vec())
+}
+
+/// Reads a whole file. The error omits a path that cannot be read, which may be the secret itself, given by mistake.
+pub(super) fn read_bounded(path: &Path, max_bytes: u64) -> anyhow::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(max_bytes + 1).read_to_end(&mut bytes));
+    let count = read.context("cannot read the file")?;
+    ensure!(
+        count as u64 <= max_bytes,
+        "{} is larger than {}",
+        path.display(),
+        units::size(max_bytes)
+    );
+    Ok(bytes)
+}
+
+/// Strips the byte order mark and the line endings that editors add.
+pub(crate) fn password_in(input: &[u8]) -> anyhow::Result<&[u8]> {
+    let mut password = input.strip_prefix("\u{feff}".as_bytes()).unwrap_or(input);
+    while let [rest @ .., b'\r' | b'\n'] = password {
+        password = rest;
+    }
+    ensure!(!password.is_empty(), "the password is empty");
+    ensure!(
+        password.len() <= PASSWORD_MAX_BYTES,
+        "the password is longer than {PASSWORD_MAX_BYTES} bytes"
+    );
+    ensure!(
+        !password.contains(&0),
+        "the password contains a NUL byte; if the input is UTF-16, save it as UTF-8"
+    );
+    ensure!(
+        !password.contains(&b'\n') && !password.contains(&b'\r'),
+        "the input has more than one line; expected only the password"
+    );
+    Ok(password)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_endings_are_not_part_of_the_password_but_spaces_are() {
+        for input in [" p w ", " p w \n", "\u{feff} p w \r\n\r\n"] {
+            assert_eq!(password_in(input.as_bytes()).unwrap(), b" p w ");
+        }
+        for input in ["", "\n", "a\nb", "a\rb", "p\0w\0", &"x".repeat(1025)] {
+            assert!(password_in(input.as_bytes()).is_err(), "{input:?}");
+        }
+    }
+}
