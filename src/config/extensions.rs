@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use super::Member;
+use super::read::UserSources;
 use crate::client::{KEEPALIVE, LimitsByUser, RedisMode};
 use crate::transport::JoinSecret;
 
@@ -44,6 +45,8 @@ pub struct Extensions {
     pub(super) tcp_keepalive: Option<Duration>,
     /// The `channels` and `databases` of `auth.users`.
     pub(crate) user_limits: LimitsByUser,
+    /// The keys of `[auth]` that define users.
+    pub(crate) user_sources: UserSources,
     /// `auth.login_timeout`; `None` without `[auth]`.
     pub(super) login_timeout: Option<Duration>,
     /// Set by `raftline dev` on the command line. It has no key, so that no configuration can enable faults.
@@ -77,6 +80,7 @@ impl Extensions {
             allow_plaintext_peers: _,
             own_member: _,
             user_limits: _,
+            user_sources: _,
             login_timeout: _,
             faults_from_stdin: _,
         } = newer;

@@ -52,16 +52,13 @@ impl Settings {
         Settings::parse(file, text, variables())
     }
 
-    /// For settings without a configuration file: reads the files that the variables of `[auth]` name again.
-    pub(crate) fn with_current_users(&self) -> Result<Settings, ConfigError> {
-        let (mut settings, mut source) = (self.clone(), Source::new("", "", variables())?);
-        settings.extensions.user_limits.clear();
-        settings.config.users = read::auth(&mut source, &mut settings.extensions);
-        let problems = source.into_problems();
-        problems
-            .is_empty()
-            .then_some(settings)
-            .ok_or(ConfigError { problems })
+    /// These settings, with the users that the files of `[auth]` hold now.
+    pub(crate) fn with_current_users(&self) -> anyhow::Result<Settings> {
+        let (mut settings, sources) = (self.clone(), &self.extensions.user_sources);
+        if !sources.files().is_empty() {
+            settings.config.users = Some(sources.read(&mut settings.extensions)?);
+        }
+        Ok(settings)
     }
 
     /// Parses `text` and the `RAFTLINE_SECTION__KEY` variables in `environment`. `file` is the name used in errors.

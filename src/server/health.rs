@@ -27,6 +27,8 @@ struct File {
     config: Config,
     /// Why the file is not fully in effect.
     problem: Option<String>,
+    /// Which of the files that it names have changed and cannot be loaded.
+    unloaded: Vec<&'static str>,
 }
 
 impl Health {
@@ -46,6 +48,7 @@ impl Health {
             file: Mutex::new(File {
                 config: config.clone(),
                 problem: None,
+                unloaded: Vec::new(),
             }),
         });
         let check = Arc::clone(&health);
@@ -73,11 +76,23 @@ impl Health {
         lock(&self.file).problem = Some(text.into());
     }
 
+    /// Records whether changed TLS files, and changed user files, cannot be loaded.
+    pub(super) fn on_polled(&self, tls_failed: bool, users_failed: bool) {
+        let failed = [tls_failed.then_some("TLS"), users_failed.then_some("user")];
+        lock(&self.file).unloaded = failed.into_iter().flatten().collect();
+    }
+
     fn problems(&self, membership: &Membership) -> Vec<String> {
         let own = membership.addresses.get(&self.id);
         let mut problems = self.tls.problems(own.map(|own| own.peer.as_str()));
         let file = lock(&self.file);
         problems.extend(file.problem.clone());
+        problems.extend(file.unloaded.iter().map(|kind| {
+            format!(
+                "the changed {kind} files cannot be loaded, so the previous ones are still in use and a restart may \
+                 fail: fix the error in this node's log"
+            )
+        }));
         if let Some(transport) = self.transport.get().filter(|_| own.is_some()) {
             problems.extend(transport.problems());
             problems.extend(ignored_members(&file.config, membership, |id| {

@@ -11,16 +11,19 @@ mod metrics;
 mod ports;
 mod reload;
 mod signals;
+mod users_digest;
+mod watch;
 
 use std::future::Future;
 use std::io;
 use std::path::Path;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use tokio::net::TcpListener;
+use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -153,7 +156,6 @@ async fn serve(
     for warning in config.warnings().iter().chain(&exposure.warnings(settings)) {
         tracing::warn!("{warning}");
     }
-    let mut reloader = Reloader::new(config_file, settings, exposure, tls.clone());
     let systemd = Arc::new(Systemd::from_environment());
     systemd.status("reading the data directory");
     let stop = CancellationToken::new();
@@ -164,27 +166,25 @@ async fn serve(
         peer,
         stop: stop.clone(),
         watchdog: Watchdog::from_environment(),
-        tls,
+        tls: tls.clone(),
         budget,
     };
     let running = assemble(parts);
     memory::limit(&running.node, settings.extensions.max_resident_memory);
     let announcer = Arc::clone(&systemd);
-    let (node, service) = (running.node.clone(), Arc::clone(&running.service));
+    let node = running.node.clone();
     let reporter = tokio::spawn(async move { announcer.report(&node).await });
-    let health = Arc::clone(&running.health);
+    let (reloader, hangups) = (Reloader::new(config_file, settings, exposure, tls, &running), Notify::new());
+    let mut reloads = pin!(reloader.run(&hangups, logging, &systemd));
     let mut ended = start_admin(running, admin, budget.admin, stop.clone());
     let reason = loop {
         tokio::select! {
             ended = ended.as_mut() => return ended,
+            never = reloads.as_mut() => match never {},
             signal = signals.next() => match signal {
                 Signal::TERM => break "SIGTERM",
                 Signal::INT => break "SIGINT",
-                _ => {
-                    systemd.reloading();
-                    reloader.reload(logging, &service, &health);
-                    systemd.reloaded();
-                }
+                _ => hangups.notify_one(),
             },
         }
     };

@@ -64,6 +64,13 @@ impl Ports {
         )
     }
 
+    /// Whether a port that has TLS in both has other certificates or CAs in `newer`.
+    pub(super) fn differs_from(&self, newer: &Ports) -> bool {
+        let differs = |(old, new): (&Tls, &Tls)| old.certificates() != new.certificates();
+        let client = self.client.iter().zip(&newer.client);
+        client.chain(self.peer.iter().zip(&newer.peer)).any(differs)
+    }
+
     /// Uses newer files for new connections. Returns the keys of the ports that would have to turn TLS on or off.
     pub(super) fn replace(&self, newer: &Ports) -> Vec<&'static str> {
         let mut needs_restart = Vec::new();

@@ -1,20 +1,43 @@
-//! Reloads the configuration on SIGHUP: the log level, the users and the TLS files.
+//! Applies changes to a running node: the configuration on SIGHUP, and the TLS and user files whenever they change.
+//!
+//! Only SIGHUP reads the configuration file, so that an unfinished edit never takes effect with a renewed certificate.
 
-use std::path::Path;
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
-use super::{Health, Ports};
+use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::users_digest::users_digest;
+use super::watch::Watch;
+use super::{Health, Ports, Running};
 use crate::client::Service;
 use crate::config::{Exposure, Settings};
 use crate::logging::Logging;
+use crate::net::TlsFiles;
+use crate::node::Node;
+use crate::systemd::Systemd;
 
-/// Applies an edited configuration file to a running node.
+/// A change takes effect at the second poll after it.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reads files on a blocking thread, and applies them on the event loop.
 pub(super) struct Reloader<'a> {
     file: Option<&'a Path>,
     started_with: &'a Settings,
+    /// The settings of the last successful reload, with the users in effect.
+    current: Arc<Settings>,
     exposure: Exposure,
     tls: Ports,
-    /// Whether clients currently have to authenticate.
-    has_auth: bool,
+    /// Separate from `user_files`, so that a bad certificate cannot delay the revocation of a password.
+    tls_files: Watch,
+    user_files: Watch,
+    node: Node,
+    service: Arc<Service>,
+    health: Arc<Health>,
 }
 
 impl<'a> Reloader<'a> {
@@ -23,51 +46,75 @@ impl<'a> Reloader<'a> {
         started_with: &'a Settings,
         exposure: Exposure,
         tls: Ports,
+        running: &Running,
     ) -> Reloader<'a> {
         Reloader {
             file,
             started_with,
+            current: Arc::new(started_with.clone()),
             exposure,
             tls,
-            has_auth: started_with.config.users.is_some(),
+            tls_files: Watch::new(tls_paths(started_with)),
+            user_files: Watch::new(started_with.extensions.user_sources.files()),
+            node: running.node.clone(),
+            service: Arc::clone(&running.service),
+            health: Arc::clone(&running.health),
         }
     }
 
-    /// Applies all reloadable keys, or none if the file is invalid, and logs the result.
-    pub(super) fn reload(&mut self, logging: &Logging, service: &Service, health: &Health) {
-        if let Err(error) = self.try_reload(logging, service, health) {
-            health.on_reload_failed();
-            tracing::error!(
-                file = self.file.map(debug),
-                "configuration not reloaded; keeping the previous one: {error}"
-            );
+    /// Reloads the configuration each time `requested` is notified, and polls the files in between.
+    pub(super) async fn run(mut self, requested: &Notify, logging: &Logging, systemd: &Systemd) -> Infallible {
+        self.report_users().await;
+        loop {
+            if timeout(POLL_INTERVAL, requested.notified()).await.is_ok() {
+                systemd.reloading();
+                if let Err(error) = self.reload(logging).await {
+                    self.health.on_reload_failed();
+                    tracing::error!(
+                        file = self.file.map(debug),
+                        "configuration not reloaded; keeping the previous one: {error:#}"
+                    );
+                }
+                systemd.reloaded();
+            } else {
+                self.poll_tls().await;
+                self.poll_users().await;
+            }
+            self.health.on_polled(self.tls_files.has_failed(), self.user_files.has_failed());
         }
     }
 
-    fn try_reload(&mut self, logging: &Logging, service: &Service, health: &Health) -> anyhow::Result<()> {
-        let settings = match self.file {
-            Some(file) => Settings::load(file)?,
-            None => self.started_with.with_current_users()?,
-        };
+    /// Applies all reloadable keys, or none if a file is invalid.
+    async fn reload(&mut self, logging: &Logging) -> anyhow::Result<()> {
+        let (file, current) = (self.file.map(Path::to_owned), Arc::clone(&self.current));
+        let loaded = spawn_blocking(move || {
+            let settings = match file {
+                Some(file) => Settings::load(&file)?,
+                None => current.with_current_users()?,
+            };
+            let tls = Ports::load(&settings.config.tls)?;
+            anyhow::Ok((Arc::new(settings), tls))
+        });
+        let (settings, tls) = loaded.await??;
         let config = &settings.config;
-        let tls = Ports::load(&config.tls)?;
         self.tls
-            .check_replacement(&tls, &config.tls, health.peer_address().as_deref())?;
+            .check_replacement(&tls, &config.tls, self.health.peer_address().as_deref())?;
         logging.set_level(&config.log.level)?;
-        service.set_users_and_limits(config.users.clone(), &settings.extensions.user_limits);
-        service.set_login_timeout(settings.extensions.login_timeout());
+        self.service.set_login_timeout(settings.extensions.login_timeout());
         let toggled = self.tls.replace(&tls);
         self.tls.log_warnings();
+        self.tls_files = Watch::new(tls_paths(&settings));
+        self.user_files = Watch::new(settings.extensions.user_sources.files());
 
         let changed = [self.started_with.needs_restart(&settings), toggled]
             .concat()
             .join(", ");
-        health.on_reloaded(config, &changed);
+        self.health.on_reloaded(config, &changed);
         if !changed.is_empty() {
             tracing::warn!(changed, "these changes take effect only after a restart");
         }
-        let had_auth = std::mem::replace(&mut self.has_auth, config.users.is_some());
-        if had_auth && !self.has_auth && !settings.extensions.allow_unauthenticated_clients {
+        let had_auth = self.current.config.users.is_some();
+        if had_auth && config.users.is_none() && !settings.extensions.allow_unauthenticated_clients {
             tracing::warn!(
                 "the [auth] section was removed: every client now has full access without a password. If this is a \
                  mistake, restore the section and reload"
@@ -76,6 +123,7 @@ impl<'a> Reloader<'a> {
         for warning in self.exposure.warnings(&settings) {
             tracing::warn!("{warning}");
         }
+        self.adopt(Arc::clone(&settings)).await;
         let users = config.users.as_ref().map_or(0, Vec::len);
         tracing::info!(
             level = config.log.level,
@@ -85,4 +133,72 @@ impl<'a> Reloader<'a> {
         );
         Ok(())
     }
+
+    async fn poll_tls(&mut self) {
+        let current = Arc::clone(&self.current);
+        let Some(loaded) = self.tls_files.poll(move || Ports::load(&current.config.tls)).await else {
+            return;
+        };
+        let result = loaded.and_then(|tls| {
+            if self.tls.differs_from(&tls) {
+                let address = self.health.peer_address();
+                self.tls.check_replacement(&tls, &self.current.config.tls, address.as_deref())?;
+                self.tls.replace(&tls);
+                tracing::info!("loaded the changed TLS files");
+                self.tls.log_warnings();
+            }
+            Ok(())
+        });
+        if let Some(error) = self.tls_files.record(result.map_err(Into::into)) {
+            tracing::error!("cannot load the changed TLS files; keeping the previous ones: {error}");
+        }
+    }
+
+    async fn poll_users(&mut self) {
+        let current = Arc::clone(&self.current);
+        let result = match self.user_files.poll(move || current.with_current_users()).await {
+            None => return,
+            Some(Ok(settings)) => {
+                if self.adopt(Arc::new(settings)).await {
+                    tracing::info!("loaded the changed user files");
+                }
+                Ok(())
+            }
+            Some(Err(error)) => Err(error),
+        };
+        if let Some(error) = self.user_files.record(result) {
+            tracing::error!("cannot load the changed user files; keeping the previous users: {error}");
+        }
+    }
+
+    /// Makes `settings` current and applies their users. Returns whether those have changed.
+    async fn adopt(&mut self, settings: Arc<Settings>) -> bool {
+        let before = std::mem::replace(&mut self.current, settings);
+        let (users, limits) = (&self.current.config.users, &self.current.extensions.user_limits);
+        let has_changed = *users != before.config.users || *limits != before.extensions.user_limits;
+        if has_changed {
+            self.service.set_users_and_limits(users.clone(), limits);
+            self.report_users().await;
+        }
+        has_changed
+    }
+
+    /// Lets the other members compare their users with the current ones.
+    async fn report_users(&self) {
+        let current = Arc::clone(&self.current);
+        let digest = spawn_blocking(move || users_digest(&current)).await;
+        let digest = digest.ok().and_then(Result::ok);
+        if digest.is_none() {
+            tracing::warn!("cannot compute the digest of the users, so other members do not compare them");
+        }
+        self.node.set_users_digest(digest.unwrap_or_default());
+    }
+}
+
+fn tls_paths(settings: &Settings) -> Vec<PathBuf> {
+    let tls = &settings.config.tls;
+    let ports = tls.client.iter().chain(&tls.peer).cloned();
+    ports
+        .flat_map(|TlsFiles { cert, key, ca }| [cert, key].into_iter().chain(ca))
+        .collect()
 }

@@ -65,6 +65,8 @@ pub struct Report {
     pub(crate) apply_stalled: bool,
     /// The member has reached its limit on resident memory.
     pub(crate) memory_full: bool,
+    /// The digest of the users in the member's configuration, or 0 if it reports none.
+    pub(crate) users_digest: u64,
 }
 
 impl Report {
@@ -80,6 +82,7 @@ impl Report {
             reserve_depleted: self.reserve_depleted,
             apply_stalled: self.apply_stalled,
             memory_full: self.memory_full,
+            users_digest: self.users_digest,
         }
     }
 
@@ -95,6 +98,7 @@ impl Report {
             reserve_depleted: report.reserve_depleted,
             apply_stalled: report.apply_stalled,
             memory_full: report.memory_full,
+            users_digest: report.users_digest,
         }
     }
 }

@@ -241,6 +241,44 @@ fn expiry_is_a_problem_until_a_good_certificate_is_loaded() {
 }
 
 #[test]
+fn changed_secret_files_load_without_a_signal_and_members_compare_them() {
+    let mut it = Deployment::new();
+    // Each node's secrets are behind one link, as in a Kubernetes volume.
+    it.sh(
+        0,
+        r#"raftline init --dir prod --valid-for 50m $N1 $N2; raftline init --dir prod --renew
+        echo old >old; echo new >new
+        for node in node-1 node-2; do
+            cp new prod/renewal-1/$node/password; cd prod/$node
+            mkdir first; mv client.* peer.* first; cp ../../old first/password; ln -s first ..data; ln -s ..data/* .
+            printf '[auth]\npassword_file = "password"\n' >>raftline.toml; cd ../..
+        done"#,
+    );
+    it.start(1);
+    it.start(2);
+    let status = |password: &str, node: &str| {
+        format!("RAFTLINE_PASSWORD_FILE={password} raftline cli --ca prod/ca.pem --addr {node} STATUS")
+    };
+    it.wait_for(&status("old", "$N1"), "expires on");
+
+    // Node 1 gets a whole set. Node 2 gets a certificate without its key, and an unfinished configuration.
+    it.sh(
+        0,
+        "ln -s ../renewal-1/node-1 next; mv -T next prod/node-1/..data
+        cp prod/renewal-1/node-2/client.pem prod/node-2; echo '[' >>prod/node-2/raftline.toml",
+    );
+    it.wait_for(&status("new", "$N1"), "differ between this node and node 2");
+    it.wait_for(&status("old", "$N1"), "WRONGPASS");
+    it.wait_for(&status("old", "$N2"), "TLS files cannot be loaded");
+    it.wait_for("cat log", "the key does not match");
+
+    it.sh(0, "cp prod/renewal-1/node-2/* prod/node-2");
+    for node in ["$N1", "$N2"] {
+        it.wait_for(&status("new", node), "all is well");
+    }
+}
+
+#[test]
 fn an_unusable_peer_certificate_stops_only_a_node_that_needs_peers() {
     let mut it = Deployment::new();
     it.sh(

@@ -61,6 +61,18 @@ impl PasswordHash {
         Ok(Argon2::default().hash_password(password)?.to_string())
     }
 
+    /// Bytes that differ for different hashes, and are as secret as the hash.
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
+        match &self.0 {
+            Scheme::Sha256(hash) => hash.to_vec(),
+            Scheme::Argon2id(hash) => {
+                let costs = [hash.memory_kib, hash.passes, hash.lanes].map(u32::to_le_bytes);
+                let salt: &[u8] = &hash.salt;
+                [costs.as_flattened(), salt, hash.output.as_bytes()].concat()
+            }
+        }
+    }
+
     /// Whether [`PasswordHash::verify`] is too slow for a thread that serves clients.
     pub(super) fn is_slow(&self) -> bool {
         matches!(self.0, Scheme::Argon2id(_))

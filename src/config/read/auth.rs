@@ -22,6 +22,38 @@ const USERS: &str = "a list of { name, password_hash, keys, commands }";
 /// Enough for over 10,000 users.
 const USERS_FILE_MAX_BYTES: u64 = 4 * MIB;
 
+/// Where the users come from, so that their files can be read again without the configuration.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct UserSources {
+    /// `auth.users`.
+    listed: Vec<User>,
+    password_file: Option<PathBuf>,
+    users_file: Option<PathBuf>,
+}
+
+impl UserSources {
+    pub(crate) fn files(&self) -> Vec<PathBuf> {
+        self.password_file.iter().chain(&self.users_file).cloned().collect()
+    }
+
+    /// Returns the listed users and those that the files hold now, and updates their limits.
+    pub(in crate::config) fn read(&self, extensions: &mut Extensions) -> anyhow::Result<Vec<User>> {
+        let mut found = Found::default();
+        for (user, number) in self.listed.iter().zip(1..) {
+            found.keys.insert(user.name.clone(), format!("auth.users[{number}]"));
+        }
+        extensions.user_limits.retain(|name, _| found.keys.contains_key(name));
+        if let Some(path) = &self.password_file {
+            found.add_default(path).context("auth.password_file")?;
+        }
+        found.users.extend_from_slice(&self.listed);
+        if let Some(path) = &self.users_file {
+            found.add_file(path, extensions).context("auth.users_file")?;
+        }
+        Ok(found.users)
+    }
+}
+
 /// The users that have been read so far.
 #[derive(Default)]
 struct Found {
@@ -49,9 +81,8 @@ pub(in crate::config) fn auth(source: &mut Source, extensions: &mut Extensions) 
         ["users", "users_file", "password_file"].map(|key| source.take(table, key));
     let has_file = users_file.is_some() || password_file.is_some();
     let mut found = Found::default();
-    if let Some(item) = &password_file {
-        with_file(source, item, |path| found.add_default(&item.key, path));
-    }
+    let password_file = password_file.and_then(|item| with_file(source, &item, |path| found.add_default(path)));
+    let unlisted = found.users.len();
     match &list {
         Some(item) => {
             if found.add_list(source, item, extensions) == Some(0) && !has_file {
@@ -65,47 +96,51 @@ pub(in crate::config) fn auth(source: &mut Source, extensions: &mut Extensions) 
             source.report_missing(table, "users", &expected);
         }
     }
-    if let Some(item) = &users_file {
-        with_file(source, item, |path| found.add_file(path, extensions));
-    }
+    let listed = found.users.iter().skip(unlisted).cloned().collect();
+    let users_file = users_file.and_then(|item| with_file(source, &item, |path| found.add_file(path, extensions)));
+    extensions.user_sources = UserSources { listed, password_file, users_file };
     Some(found.users)
 }
 
-/// Calls `read` with the file that an item names, and reports each line of its error.
-fn with_file(source: &mut Source, item: &Item, read: impl FnOnce(&Path) -> anyhow::Result<()>) {
+/// Calls `read` with the file that an item names, reports each line of its error, and returns the path.
+fn with_file(source: &mut Source, item: &Item, read: impl FnOnce(&Path) -> anyhow::Result<()>) -> Option<PathBuf> {
     let Some(path) = item.string().filter(|path| !path.is_empty()) else {
-        return source.reject(item, "the path of a file");
+        source.reject(item, "the path of a file");
+        return None;
     };
     let path = source.locate(PathBuf::from(path));
-    let result = match path.metadata() {
-        // A pipe would block a reload.
-        Ok(metadata) if !metadata.is_file() => {
-            Err(anyhow::anyhow!("{} is not a regular file", path.display()))
-        }
-        _ => read(&path),
-    };
-    if let Err(error) = result {
+    if let Err(error) = read(&path) {
         for line in format!("{error:#}").lines() {
             source.report(item, line);
         }
     }
+    Some(path)
+}
+
+/// Rejects anything but a regular file, because a pipe would block a reload.
+fn reject_special(path: &Path) -> anyhow::Result<()> {
+    let is_special = path.metadata().is_ok_and(|metadata| !metadata.is_file());
+    ensure!(!is_special, "{} is not a regular file", path.display());
+    Ok(())
 }
 
 impl Found {
     /// Adds the user `default`, with all rights and the password in a file.
-    fn add_default(&mut self, key: &str, path: &Path) -> anyhow::Result<()> {
+    fn add_default(&mut self, path: &Path) -> anyhow::Result<()> {
+        reject_special(path)?;
         self.users.push(User {
             name: DEFAULT_USER.into(),
             password: PasswordHash::of(&read_password(path)?),
             keys: vec!["*".into()],
             commands: Rule::parse("+all").into_iter().collect(),
         });
-        self.keys.insert(DEFAULT_USER.into(), key.into());
+        self.keys.insert(DEFAULT_USER.into(), "auth.password_file".into());
         Ok(())
     }
 
     /// Adds the `auth.users` of another TOML file, which may have no other key.
     fn add_file(&mut self, path: &Path, extensions: &mut Extensions) -> anyhow::Result<()> {
+        reject_special(path)?;
         let (file, bytes) = (
             path.display().to_string(),
             read_bounded(path, USERS_FILE_MAX_BYTES)?,
@@ -240,7 +275,7 @@ mod tests {
         let inline = table("default", &format!("'{SECRET}'")) + "keys = ['*']\ncommands = ['+all']";
         for content in ["secret", "secret\n", "\u{feff}secret\r\n"] {
             let from_file = parse("password_file = 'f'", content).unwrap();
-            assert_eq!(from_file, parse(&inline, "").unwrap());
+            assert_eq!(from_file.config, parse(&inline, "").unwrap().config);
         }
     }
 
@@ -250,15 +285,35 @@ mod tests {
         let more = table("b", &format!("'{SECRET}'")) + "databases = [1]\n";
         let expected = parse(&format!("{own}{more}"), "").unwrap();
         for content in [more.clone(), format!("\u{feff}{}", more.replace('\n', "\r\n"))] {
-            assert_eq!(
-                parse(&format!("users_file = 'f'\n{own}"), content).unwrap(),
-                expected
-            );
+            let from_file = parse(&format!("users_file = 'f'\n{own}"), content).unwrap();
+            assert_eq!(from_file.config, expected.config);
+            assert_eq!(from_file.extensions.user_limits, expected.extensions.user_limits);
         }
-        assert_eq!(
-            expected.config.users.unwrap()[1].password,
-            PasswordHash::of(b"secret")
+        assert_eq!(expected.config.users.unwrap()[1].password, PasswordHash::of(b"secret"));
+    }
+
+    #[test]
+    fn reading_the_files_again_gives_the_users_of_a_fresh_start() {
+        let directory = tempfile::tempdir().unwrap();
+        let write = |name, content: &str| fs::write(directory.path().join(name), content).unwrap();
+        let limited = |name| table(name, &format!("'{ROOT}'")) + "databases = [1]\n";
+        let text = format!(
+            "node.id = 1\ncluster.join = true\n[auth]\npassword_file = 'p'\nusers_file = 'u'\n{}",
+            limited("a")
         );
+        let start = || Settings::parse(directory.path().join("c.toml").to_str().unwrap(), &text, []).unwrap();
+        write("p", "old");
+        write("u", &(limited("b") + &limited("c")));
+        let before = start();
+        write("p", "new");
+        write("u", &table("b", &format!("'{SECRET}'")));
+        assert_ne!(before, start());
+        assert_eq!(before.with_current_users().unwrap(), start());
+        for name in ["a", "default"] {
+            write("u", &limited(name));
+            let error = format!("{:#}", before.with_current_users().unwrap_err());
+            assert!(error.contains("a unique name"), "{error}");
+        }
     }
 
     #[test]

@@ -28,6 +28,12 @@ pub(crate) struct Certificates {
     has_valid_chain: Arc<OnceLock<()>>,
 }
 
+impl PartialEq for Certificates {
+    fn eq(&self, other: &Certificates) -> bool {
+        self.chain == other.chain && self.trusted == other.trusted
+    }
+}
+
 /// When a certificate expires.
 #[derive(Debug)]
 pub(crate) struct Expiry {
@@ -171,7 +177,7 @@ impl Expiry {
         let verb = if left_s < 0 { "expired on" } else { "expires on" };
         (left_s <= notice_s).then(|| {
             let (subject, end) = (&self.subject, date(self.end));
-            format!("the certificate {subject:?} {verb} {end}; renew it (raftline init --renew) and reload")
+            format!("the certificate {subject:?} {verb} {end}; renew it (raftline init --renew)")
         })
     }
 }

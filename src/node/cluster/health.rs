@@ -4,7 +4,7 @@
 
 use super::host_check::HostCheck;
 use crate::kv::{Code, FeatureLevel, Reply};
-use crate::node::context::{Context, Host};
+use crate::node::context::{Context, Host, list};
 use crate::raft::{Health, NodeId, Term, Ticks};
 use crate::transport::Report;
 
@@ -40,7 +40,9 @@ impl HealthMonitor {
     }
 
     pub fn host_problems(&self, cx: &Context) -> Vec<String> {
-        self.host_check.run(cx.raft.membership())
+        let mut problems = self.host_check.run(cx.raft.membership());
+        problems.extend(users_problem(cx, self.host_check.users_digest()));
+        problems
     }
 
     pub fn set_host_check(&mut self, check: HostCheck) {
@@ -62,6 +64,7 @@ impl HealthMonitor {
     /// Sends this node's report if it has changed or is due.
     pub fn send_report(&mut self, cx: &Context, mut report: Report, host: &mut impl Host) {
         let now = cx.now.ticks;
+        report.users_digest = self.host_check.users_digest();
         if report == self.sent && now < self.report_at {
             return;
         }
@@ -136,6 +139,20 @@ pub fn unfit_successor(cx: &Context, own: &Report, target: NodeId) -> Option<Rep
     let reason = defect(cx.peers.report(target)?).filter(|_| defect(own).is_none())?;
     let text = format!("node {target} {reason}, so leadership was not transferred; see STATUS on that node");
     Some(Reply::error(Code::Err, text))
+}
+
+/// Names the members whose configured users are known to differ from those with the digest `own`.
+fn users_problem(cx: &Context, own: u64) -> Option<String> {
+    let differs = |report: &Report| own != 0 && ![0, own].contains(&report.users_digest);
+    let others = cx.member_reports().filter(|(_, received)| differs(&received.report));
+    let others: Vec<NodeId> = others.map(|(id, _)| id).collect();
+    (!others.is_empty()).then(|| {
+        format!(
+            "the users in [auth] differ between this node and {}, so a password may work on only some nodes: give \
+             all nodes the same users, with identical hashes, and reload",
+            list(others.iter())
+        )
+    })
 }
 
 pub fn health_problems(cx: &Context, problems: &mut Vec<String>) {

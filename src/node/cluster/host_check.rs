@@ -1,6 +1,7 @@
-//! Lets the process that runs a node add its own problems to the node's status.
+//! Lets the process that runs a node add its own problems to the node's status, and its users to its reports.
 
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crate::base::lock;
@@ -10,15 +11,27 @@ type Check = Box<dyn Fn(&Membership) -> Vec<String> + Send>;
 
 /// A callback that the handle sets and the replica runs for each status. The simulator sets none.
 #[derive(Clone, Default)]
-pub struct HostCheck(Arc<Mutex<Option<Check>>>);
+pub struct HostCheck {
+    check: Arc<Mutex<Option<Check>>>,
+    users_digest: Arc<AtomicU64>,
+}
 
 impl HostCheck {
     pub fn set(&self, check: Check) {
-        *lock(&self.0) = Some(check);
+        *lock(&self.check) = Some(check);
+    }
+
+    pub fn set_users_digest(&self, digest: u64) {
+        self.users_digest.store(digest, Ordering::Relaxed);
+    }
+
+    /// The digest of the users in this node's configuration; 0 until it is set.
+    pub fn users_digest(&self) -> u64 {
+        self.users_digest.load(Ordering::Relaxed)
     }
 
     pub fn run(&self, membership: &Membership) -> Vec<String> {
-        let check = lock(&self.0);
+        let check = lock(&self.check);
         check.as_ref().map(|check| check(membership)).unwrap_or_default()
     }
 }

@@ -300,6 +300,11 @@ impl Node {
         self.shared.health_check.set(Box::new(check));
     }
 
+    /// Sets the digest of the configured users, which members compare; 0 is none.
+    pub(crate) fn set_users_digest(&self, digest: u64) {
+        self.shared.health_check.set_users_digest(digest);
+    }
+
     /// Whether the driver has ended.
     pub fn is_stopped(&self) -> bool {
         self.submissions.is_closed()

@@ -376,6 +376,9 @@ pub struct Report {
     /// The sender has reached its limit on resident memory.
     #[prost(bool, tag = "10")]
     pub memory_full: bool,
+    /// The digest of the users in the sender's configuration, or 0 if it reports none.
+    #[prost(fixed64, tag = "11")]
+    pub users_digest: u64,
 }
 /// The sender has learned its cluster's id since the handshake. It may travel in either direction and gets no response.
 /// Since version 3.

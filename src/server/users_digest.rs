@@ -1,0 +1,99 @@
+//! The digest by which members compare the users in their configurations.
+//!
+//! It travels on the peer port, which may lack TLS, so it must be of no use for guessing a password. If any user has an
+//! Argon2id hash, that hash's random salt is an unknown input, and no guess can be tested. Otherwise a guess must be
+//! right for all users at once, and costs an Argon2id hash: far more than trying it with AUTH.
+
+use std::collections::BTreeSet;
+
+use argon2::{Argon2, Params};
+use sha2::{Digest, Sha256};
+
+use crate::client::User;
+use crate::config::Settings;
+
+/// The digest of a node without `[auth]`. In a report, 0 stands for no digest.
+const NO_USERS: u64 = 1;
+
+/// Takes tens of milliseconds. All releases must compute the same value for the same users.
+pub(super) fn users_digest(settings: &Settings) -> Result<u64, argon2::Error> {
+    let Some(users) = &settings.config.users else {
+        return Ok(NO_USERS);
+    };
+    let users = set(users.iter().map(|user| user_hash(user, settings)));
+    let mut digest = [0; 8];
+    let argon2 = Argon2::from(Params::new(19 << 10, 2, 1, Some(digest.len()))?);
+    argon2.hash_password_into(&users, b"raftline users", &mut digest)?;
+    Ok(u64::from_le_bytes(digest).max(NO_USERS + 1))
+}
+
+/// Only the order of the command rules matters.
+fn user_hash(user: &User, settings: &Settings) -> [u8; 32] {
+    let limits = settings.extensions.user_limits.get(&user.name);
+    let channels = limits.and_then(|limits| limits.channels.as_ref());
+    let databases = limits.and_then(|limits| limits.databases.as_ref());
+    list([
+        list([&user.name]),
+        set([user.password.to_bytes()]),
+        set(&user.keys),
+        list(user.commands.iter().map(ToString::to_string)),
+        list(channels.map(set)),
+        set(databases.into_iter().flatten().map(ToString::to_string)),
+    ])
+}
+
+fn list<T: AsRef<[u8]>>(items: impl IntoIterator<Item = T>) -> [u8; 32] {
+    let add = |hash: Sha256, item: T| hash.chain_update(Sha256::digest(item));
+    items.into_iter().fold(Sha256::new(), add).finalize().into()
+}
+
+fn set<T: AsRef<[u8]> + Ord>(items: impl IntoIterator<Item = T>) -> [u8; 32] {
+    list(items.into_iter().collect::<BTreeSet<T>>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const APP: &str = "{ name = 'app', keys = ['a', 'b'], commands = ['+read', '-get'], password_hash = \
+                       '$argon2id$v=19$m=64,t=1,p=2$cmFmdGxpbmU$iD2qg1yXce00MXkz4CN0J00lX4sxQfn4FUw75rUFazk' }";
+    const OPS: &str =
+        "{ name = 'ops', password_hash = '4813494d137e1631bba301d5acab6e7bb7aa74ce1185d456565ef51d737677b2' }";
+
+    fn settings(auth: &str) -> Settings {
+        Settings::parse("c.toml", &format!("node.id = 1\ncluster.join = true\n{auth}"), []).unwrap()
+    }
+
+    #[test]
+    fn every_part_of_a_user_counts_but_not_its_spelling() {
+        let hash = |user: &str| {
+            let settings = settings(&format!("auth.users = [{user}]"));
+            user_hash(&settings.config.users.as_ref().unwrap()[0], &settings)
+        };
+        for (from, to, is_same) in [
+            ("'a', 'b'", "'b', 'a', 'a'", true),
+            ("+read", "+@read", true),
+            ("-get", "-GET", true),
+            ("'app'", "'App'", false),
+            ("'a', 'b'", "'ab'", false),
+            ("'+read', '-get'", "'-get', '+read'", false),
+            ("$cmFm", "$cmFn", false),
+            ("$iD2q", "$iD2r", false),
+            ("t=1", "t=2", false),
+            ("keys", "channels = [], keys", false),
+            ("keys", "databases = [0], keys", false),
+        ] {
+            assert_eq!(hash(&APP.replace(from, to)) == hash(APP), is_same, "{to}");
+        }
+        assert_ne!(hash(&OPS.replace("4813", "4814")), hash(OPS));
+    }
+
+    #[test]
+    fn the_digest_is_stable_and_ignores_the_order_of_users() {
+        assert_eq!(users_digest(&settings("")), Ok(NO_USERS));
+        for users in [[APP, OPS], [OPS, APP]] {
+            let settings = settings(&format!("auth.users = [{}]", users.join(", ")));
+            assert_eq!(users_digest(&settings), Ok(0x80f6_9983_2205_9e6b));
+        }
+    }
+}
