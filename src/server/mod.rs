@@ -174,7 +174,10 @@ async fn serve(
     let announcer = Arc::clone(&systemd);
     let node = running.node.clone();
     let reporter = tokio::spawn(async move { announcer.report(&node).await });
-    let (reloader, hangups) = (Reloader::new(config_file, settings, exposure, tls, &running), Notify::new());
+    let (reloader, hangups) = (
+        Reloader::new(config_file, settings, exposure, tls, &running),
+        Notify::new(),
+    );
     let mut reloads = pin!(reloader.run(&hangups, logging, &systemd));
     let mut ended = start_admin(running, admin, budget.admin, stop.clone());
     let reason = loop {

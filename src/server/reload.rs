@@ -63,7 +63,12 @@ impl<'a> Reloader<'a> {
     }
 
     /// Reloads the configuration each time `requested` is notified, and polls the files in between.
-    pub(super) async fn run(mut self, requested: &Notify, logging: &Logging, systemd: &Systemd) -> Infallible {
+    pub(super) async fn run(
+        mut self,
+        requested: &Notify,
+        logging: &Logging,
+        systemd: &Systemd,
+    ) -> Infallible {
         self.report_users().await;
         loop {
             if timeout(POLL_INTERVAL, requested.notified()).await.is_ok() {
@@ -80,7 +85,8 @@ impl<'a> Reloader<'a> {
                 self.poll_tls().await;
                 self.poll_users().await;
             }
-            self.health.on_polled(self.tls_files.has_failed(), self.user_files.has_failed());
+            self.health
+                .on_polled(self.tls_files.has_failed(), self.user_files.has_failed());
         }
     }
 
@@ -100,7 +106,8 @@ impl<'a> Reloader<'a> {
         self.tls
             .check_replacement(&tls, &config.tls, self.health.peer_address().as_deref())?;
         logging.set_level(&config.log.level)?;
-        self.service.set_login_timeout(settings.extensions.login_timeout());
+        self.service
+            .set_login_timeout(settings.extensions.login_timeout());
         let toggled = self.tls.replace(&tls);
         self.tls.log_warnings();
         self.tls_files = Watch::new(tls_paths(&settings));
@@ -136,13 +143,18 @@ impl<'a> Reloader<'a> {
 
     async fn poll_tls(&mut self) {
         let current = Arc::clone(&self.current);
-        let Some(loaded) = self.tls_files.poll(move || Ports::load(&current.config.tls)).await else {
+        let Some(loaded) = self
+            .tls_files
+            .poll(move || Ports::load(&current.config.tls))
+            .await
+        else {
             return;
         };
         let result = loaded.and_then(|tls| {
             if self.tls.differs_from(&tls) {
                 let address = self.health.peer_address();
-                self.tls.check_replacement(&tls, &self.current.config.tls, address.as_deref())?;
+                self.tls
+                    .check_replacement(&tls, &self.current.config.tls, address.as_deref())?;
                 self.tls.replace(&tls);
                 tracing::info!("loaded the changed TLS files");
                 self.tls.log_warnings();

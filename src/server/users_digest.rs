@@ -57,8 +57,7 @@ mod tests {
 
     const APP: &str = "{ name = 'app', keys = ['a', 'b'], commands = ['+read', '-get'], password_hash = \
                        '$argon2id$v=19$m=64,t=1,p=2$cmFmdGxpbmU$iD2qg1yXce00MXkz4CN0J00lX4sxQfn4FUw75rUFazk' }";
-    const OPS: &str =
-        "{ name = 'ops', password_hash = '4813494d137e1631bba301d5acab6e7bb7aa74ce1185d456565ef51d737677b2' }";
+    const OPS: &str = "{ name = 'ops', password_hash = '4813494d137e1631bba301d5acab6e7bb7aa74ce1185d456565ef51d737677b2' }";
 
     fn settings(auth: &str) -> Settings {
         Settings::parse("c.toml", &format!("node.id = 1\ncluster.join = true\n{auth}"), []).unwrap()

@@ -52,7 +52,10 @@ impl Watch {
 
     /// Returns the result of `load` if the files are not those in use, and did not change from the previous poll until
     /// `load` returned. All file access is on a blocking thread.
-    pub(super) async fn poll<T: Send + 'static>(&mut self, load: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    pub(super) async fn poll<T: Send + 'static>(
+        &mut self,
+        load: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
         if self.paths.is_empty() {
             return None;
         }

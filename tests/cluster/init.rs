@@ -213,6 +213,40 @@ fn init_overwrites_nothing_and_keeps_its_files_private() {
 }
 
 #[test]
+fn init_remembers_extra_names_and_forgotten_nodes() {
+    let it = Deployment::new();
+    let init = |code, arguments: &str| it.sh(code, &format!("raftline init --dir prod {arguments}"));
+    let names = |file: &str| {
+        let text = fs::read(it.directory.path().join(format!("prod/{file}.pem"))).unwrap();
+        let (_, pem) = x509_parser::pem::parse_x509_pem(&text).unwrap();
+        let certificate = pem.parse_x509().unwrap();
+        let names = &certificate
+            .subject_alternative_name()
+            .unwrap()
+            .unwrap()
+            .value
+            .general_names;
+        names.iter().map(ToString::to_string).collect::<String>()
+    };
+    init(0, "--extra-name KV.example a b c");
+    assert!(names("node-1/client").contains("kv.example") && !names("node-1/peer").contains("kv.example"));
+
+    assert!(init(1, "--forget 2,4").contains("no node 4"));
+    assert!(init(1, "--forget 1,2,3").contains("no other node"));
+    assert!(init(0, "--forget 3").contains("RAFT REMOVE 3"));
+    assert!(init(0, "--add --extra-name '*.lb.example' d").contains("only with --renew"));
+    assert!(!init(0, "--renew --extra-name kv.example").contains("node-3"));
+    assert_eq!(it.sh(0, "ls prod/renewal-1"), "node-1\nnode-2\nnode-4");
+    for file in ["node-4/client", "renewal-1/node-2/client"] {
+        let names = names(file);
+        assert!(
+            names.matches("kv.example").count() == 1 && names.contains("*.lb.example"),
+            "{names}"
+        );
+    }
+}
+
+#[test]
 fn expiry_is_a_problem_until_a_good_certificate_is_loaded() {
     let mut it = Deployment::new();
     it.sh(0, "raftline init --dir prod --valid-for 50m $N1");

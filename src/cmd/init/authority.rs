@@ -9,7 +9,7 @@ use time::OffsetDateTime;
 use x509_parser::pem::Pem;
 
 use super::files::Files;
-use super::host::Host;
+use super::host::{ExtraName, Host};
 
 pub(super) const CERTIFICATE_FILE: &str = "ca.pem";
 const KEY_FILE: &str = "ca.key";
@@ -78,6 +78,7 @@ impl Authority {
         directory: &str,
         id: u64,
         host: &Host,
+        extra_names: &[ExtraName],
     ) -> anyhow::Result<()> {
         let mut issue = |port: &str, hosts: &[&str], usages: &[ExtendedKeyUsagePurpose]| {
             let hosts = hosts.iter().map(ToString::to_string).collect();
@@ -95,11 +96,9 @@ impl Authority {
             anyhow::Ok(())
         };
         issue("peer", &[host.name()], &[ServerAuth, ClientAuth])?;
-        issue(
-            "client",
-            &[host.name(), "localhost", "127.0.0.1", "::1"],
-            &[ServerAuth],
-        )
+        let mut names = vec![host.name(), "localhost", "127.0.0.1", "::1"];
+        names.extend(extra_names.iter().map(ExtraName::as_str));
+        issue("client", &names, &[ServerAuth])
     }
 }
 

@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 use super::authority::{Authority, CERTIFICATE_FILE};
 use super::files::Files;
-use super::host::Host;
+use super::host::{ExtraName, Host};
 use crate::client::PasswordHash;
 use crate::config::{Settings, is_name};
 
@@ -13,15 +13,37 @@ pub(super) const ADMIN_FILE: &str = "admin.env";
 const CLUSTER_FILE: &str = "cluster.toml";
 const USERS_FILE: &str = "users.toml";
 
+/// Keeps a certificate well below the 64 KiB that clients accept in a handshake.
+const EXTRA_NAMES_MAX: usize = 100;
+
+/// The content of [`CLUSTER_FILE`]. Later runs only append tables to it.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Cluster {
     name: String,
     backup_password: String,
+    /// Without the forgotten ones, once loaded.
     nodes: Vec<Node>,
+    #[serde(default)]
+    forgotten: Vec<Forgotten>,
+    #[serde(default)]
+    extra_names: Vec<Extra>,
     /// The `[[auth.users]]` tables.
     #[serde(skip)]
     users: String,
+}
+
+/// A node that gets no more certificates. Its ID is not used again.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Forgotten {
+    id: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Extra {
+    name: ExtraName,
 }
 
 #[derive(Clone, Deserialize)]
@@ -57,6 +79,8 @@ impl Cluster {
                 + &user("backup", &backup_password, "+raft")?,
             backup_password,
             nodes: numbered(1, hosts),
+            forgotten: Vec::new(),
+            extra_names: Vec::new(),
         };
         let record = format!(
             "# `raftline init` reads this file for --add and --renew. If a node moves, update its host.\n\
@@ -96,6 +120,8 @@ impl Cluster {
             "{CLUSTER_FILE}: {:?} is not a valid cluster name",
             cluster.name
         );
+        let is_forgotten = |node: &Node| cluster.forgotten.iter().any(|forgotten| forgotten.id == node.id);
+        cluster.nodes.retain(|node| !is_forgotten(node));
         cluster.users = files.read(USERS_FILE)?;
         let path = files.path(USERS_FILE).display().to_string();
         let text = format!(
@@ -113,10 +139,78 @@ impl Cluster {
 
     /// Records more nodes, under IDs that follow the highest one so far.
     pub(super) fn add(&self, files: &mut Files, hosts: &[Host]) -> Vec<Node> {
-        let last = self.nodes.iter().map(|node| node.id).max().unwrap_or(0);
+        let forgotten = self.forgotten.iter().map(|node| node.id);
+        let last = self
+            .nodes
+            .iter()
+            .map(|node| node.id)
+            .chain(forgotten)
+            .max()
+            .unwrap_or(0);
         let nodes = numbered(last.saturating_add(1), hosts);
-        files.append(CLUSTER_FILE, nodes.iter().map(Node::record).collect());
+        files.append(CLUSTER_FILE, &nodes.iter().map(Node::record).collect::<String>());
         nodes
+    }
+
+    /// The founder, if it is the only node that was ever recorded.
+    pub(super) fn only_node(&self) -> Option<&Node> {
+        self.nodes
+            .first()
+            .filter(|_| self.nodes.len() == 1 && self.forgotten.is_empty())
+    }
+
+    /// Records that a node has left the cluster, and returns it.
+    pub(super) fn forget(&mut self, files: &mut Files, id: u64) -> anyhow::Result<Node> {
+        let at = self
+            .nodes
+            .iter()
+            .position(|node| node.id == id)
+            .with_context(|| {
+                let ids: Vec<String> = self.nodes.iter().map(|node| node.id.to_string()).collect();
+                format!(
+                    "there is no node {id} to forget; the nodes are {}",
+                    ids.join(", ")
+                )
+            })?;
+        ensure!(
+            self.nodes.len() > 1,
+            "cannot forget node {id}, because no other node would remain"
+        );
+        files.append(CLUSTER_FILE, &format!("\n[[forgotten]]\nid = {id}\n"));
+        self.forgotten.push(Forgotten { id });
+        Ok(self.nodes.remove(at))
+    }
+
+    /// Records names for all client certificates from now on. Returns whether any of them is new.
+    pub(super) fn add_names(&mut self, files: &mut Files, names: &[ExtraName]) -> anyhow::Result<bool> {
+        let before = self.extra_names.len();
+        for name in names {
+            if self.extra_names.iter().all(|known| known.name != *name) {
+                files.append(
+                    CLUSTER_FILE,
+                    &format!("\n[[extra_names]]\nname = {:?}\n", name.as_str()),
+                );
+                self.extra_names.push(Extra { name: name.clone() });
+            }
+        }
+        ensure!(
+            self.extra_names.len() <= EXTRA_NAMES_MAX,
+            "a cluster can have at most {EXTRA_NAMES_MAX} extra names; use a wildcard such as *.kv.example.com"
+        );
+        Ok(self.extra_names.len() > before)
+    }
+
+    /// Adds a node's new keys and certificates to its directory below `prefix`.
+    pub(super) fn issue(
+        &self,
+        files: &mut Files,
+        authority: &Authority,
+        prefix: &str,
+        node: &Node,
+    ) -> anyhow::Result<()> {
+        let names: Vec<ExtraName> = self.extra_names.iter().map(|extra| extra.name.clone()).collect();
+        let directory = format!("{prefix}{}", node.directory());
+        authority.issue(files, &directory, node.id, &node.host, &names)
     }
 
     /// Adds the files that belong in a node's `/etc/raftline`.
@@ -131,7 +225,7 @@ impl Cluster {
         files.add(&format!("{directory}/raftline.toml"), self.configuration(node));
         files.add(&format!("{directory}/backup.env"), backup);
         files.add(&format!("{directory}/{CERTIFICATE_FILE}"), authority.pem().into());
-        authority.issue(files, &directory, node.id, &node.host)
+        self.issue(files, authority, "", node)
     }
 
     fn configuration(&self, node: &Node) -> String {

@@ -1,5 +1,6 @@
 //! Collects new files, then writes all of them or none. Only their owner can read them.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -10,7 +11,7 @@ use anyhow::{Context, bail};
 pub(super) struct Files {
     root: PathBuf,
     new: Vec<(PathBuf, String)>,
-    appended: Option<(PathBuf, String)>,
+    appended: BTreeMap<PathBuf, String>,
 }
 
 impl Files {
@@ -18,7 +19,7 @@ impl Files {
         Ok(Files {
             root: std::path::absolute(root)?,
             new: Vec::new(),
-            appended: None,
+            appended: BTreeMap::new(),
         })
     }
 
@@ -54,9 +55,9 @@ impl Files {
         self.new.push((self.path(name), text));
     }
 
-    /// Sets the text that is appended to a file after all new files are written.
-    pub(super) fn append(&mut self, name: &str, text: String) {
-        self.appended = Some((self.path(name), text));
+    /// Adds text that is appended to a file, in one write, after all new files are written.
+    pub(super) fn append(&mut self, name: &str, text: &str) {
+        self.appended.entry(self.path(name)).or_default().push_str(text);
     }
 
     pub(super) fn write(&self) -> anyhow::Result<()> {
@@ -78,7 +79,7 @@ impl Files {
     }
 
     fn write_each<'a>(&'a self, created: &mut Vec<&'a Path>) -> anyhow::Result<()> {
-        let new = self.new.iter().map(|file| (file, true));
+        let new = self.new.iter().map(|(path, text)| ((path, text), true));
         for ((path, text), is_new) in new.chain(self.appended.iter().map(|file| (file, false))) {
             let mut write = || {
                 let directory = path.parent().unwrap_or(&self.root);

@@ -1,10 +1,10 @@
-//! A node's host and ports.
+//! A node's host and ports, and the further names under which clients reach the nodes.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
 
 use serde::Deserialize;
-use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::pki_types::{DnsName, ServerName};
 
 use crate::base::address::is_unspecified;
 use crate::cmd::address;
@@ -85,9 +85,71 @@ impl TryFrom<String> for Host {
     }
 }
 
+/// A name or IP address for the client certificates of all nodes.
+#[derive(Clone, Debug, Deserialize, PartialEq)]
+#[serde(try_from = "String")]
+pub(super) struct ExtraName(String);
+
+impl ExtraName {
+    pub(super) fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl FromStr for ExtraName {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<ExtraName, &'static str> {
+        let name = text
+            .trim_matches(['[', ']'])
+            .trim_end_matches('.')
+            .to_ascii_lowercase();
+        let is_valid = match name.strip_prefix("*.") {
+            // Clients reject a wildcard directly below a top-level domain.
+            Some(domain) => domain.contains('.') && DnsName::try_from(domain).is_ok(),
+            None => ServerName::try_from(name.as_str()).is_ok(),
+        };
+        is_valid.then_some(ExtraName(name)).ok_or(
+            "expected a DNS name such as kv.example.com or *.kv.example.com, or an IP address, without a port",
+        )
+    }
+}
+
+impl TryFrom<String> for ExtraName {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<ExtraName, &'static str> {
+        text.parse()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn extra_names_are_normalized_or_rejected() {
+        for (text, name) in [
+            ("KV.example.", "kv.example"),
+            ("*.a.b", "*.a.b"),
+            ("[::2]", "::2"),
+        ] {
+            assert_eq!(text.parse::<ExtraName>().unwrap().as_str(), name);
+        }
+        for text in [
+            "",
+            "*",
+            "*.com",
+            "a.*.b",
+            "*.10.0.0.1",
+            "kv:7238",
+            "a b",
+            "a\"b",
+            "bücher.example",
+        ] {
+            assert!(text.parse::<ExtraName>().is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn hosts_are_normalized_or_rejected() {

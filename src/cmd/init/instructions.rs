@@ -18,7 +18,7 @@ pub(super) fn created(files: &Files, nodes: &[Node]) -> String {
     text
 }
 
-pub(super) fn added(files: &Files, existing: &[Node], nodes: &[Node]) -> String {
+pub(super) fn added(files: &Files, only_node: Option<&Node>, nodes: &[Node], has_new_names: bool) -> String {
     let add = |Node { id, host }: &Node| {
         format!(
             "\n  raftline cli --timeout 10m RAFT ADD {id} '{}' '{}' VOTER",
@@ -32,13 +32,30 @@ pub(super) fn added(files: &Files, existing: &[Node], nodes: &[Node]) -> String 
          Add the new hosts to RAFTLINE_ADDR in {ADMIN_FILE}.",
         files.quoted(ADMIN_FILE)
     );
-    if let [Node { id, .. }] = existing {
+    if has_new_names {
+        text += "\nwarning: the existing nodes get the new extra names only with --renew.";
+    }
+    if let Some(Node { id, .. }) = only_node {
         text += &format!(
             "\nwarning: node {id} started alone, so it would create a second cluster if it lost its data.\n\
              Add `join = true` under [cluster] in its raftline.toml. This needs no restart."
         );
     }
     text
+}
+
+pub(super) fn forgotten(files: &Files, nodes: &[Node]) -> String {
+    let steps = |node: &Node| {
+        format!(
+            "Node {id} gets no more certificates. If it is still a member, run RAFT REMOVE {id}.\n\
+             Delete {}, and remove {} from RAFTLINE_ADDR in {ADMIN_FILE}.\n",
+            files.quoted(&node.directory()),
+            node.host.client(),
+            id = node.id
+        )
+    };
+    nodes.iter().map(steps).collect::<String>()
+        + "Issued certificates stay valid until they expire, so wipe their keys, or replace the CA."
 }
 
 pub(super) fn renewed(files: &Files, directory: &str, nodes: &[Node]) -> String {

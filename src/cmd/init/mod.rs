@@ -18,7 +18,7 @@ use crate::config::{MEMBERS_MAX, is_name};
 use authority::Authority;
 use cluster::Cluster;
 use files::Files;
-use host::Host;
+use host::{ExtraName, Host};
 
 /// Arguments of `raftline init`.
 #[derive(Debug, Args)]
@@ -29,7 +29,9 @@ Prints what to copy where. Never overwrites a file, and never contacts the hosts
 Examples:
   raftline init --dir prod 10.0.0.1 10.0.0.2 10.0.0.3     prepare a new cluster
   raftline init --dir prod --add 10.0.0.4                 prepare another node
-  raftline init --dir prod --renew                        issue new certificates for all nodes")]
+  raftline init --dir prod --renew                        issue new certificates for all nodes
+  raftline init --dir prod --renew --extra-name kv.lan    also make them valid for a shared name
+  raftline init --dir prod --forget 3                     issue no more certificates for a removed node")]
 pub(super) struct Arguments {
     /// The directory for the CA and the bundles; keep it private
     #[arg(long, value_name = "DIR")]
@@ -38,7 +40,7 @@ pub(super) struct Arguments {
     #[arg(
         value_name = "HOST[:PORT]",
         value_delimiter = ',',
-        required_unless_present = "renew"
+        required_unless_present_any = ["renew", "forget"]
     )]
     hosts: Vec<Host>,
     /// The name of the new cluster
@@ -50,6 +52,17 @@ pub(super) struct Arguments {
     /// Write new keys and certificates for the cluster in DIR to DIR/renewal-N
     #[arg(long, conflicts_with_all = ["add", "hosts"])]
     renew: bool,
+    /// Another name or IP address that clients use, such as a load balancer's; later runs keep it
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    extra_name: Vec<ExtraName>,
+    /// Issue no more certificates for a node that has left the cluster in DIR
+    #[arg(
+        long,
+        value_name = "ID",
+        value_delimiter = ',',
+        conflicts_with_all = ["add", "renew", "hosts", "name", "extra_name", "valid_for"]
+    )]
+    forget: Vec<u64>,
     /// The lifetime of the nodes' certificates
     #[arg(long, value_name = "TIME", default_value = "730d", value_parser = lifetime)]
     valid_for: Duration,
@@ -61,6 +74,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let instructions = match (arguments.add, arguments.renew) {
         (true, _) => add(&mut files, arguments),
         (_, true) => renew(&mut files, arguments),
+        _ if !arguments.forget.is_empty() => forget(&mut files, &arguments.forget),
         _ => create(&mut files, arguments),
     }?;
     files.write()?;
@@ -68,7 +82,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 fn create(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
-    let cluster = Cluster::create(files, &arguments.name, &arguments.hosts)?;
+    let mut cluster = Cluster::create(files, &arguments.name, &arguments.hosts)?;
+    cluster.add_names(files, &arguments.extra_name)?;
     let authority = Authority::create(files, &arguments.name, arguments.valid_for)?;
     for node in cluster.nodes() {
         cluster.bundle(files, &authority, node)?;
@@ -77,36 +92,45 @@ fn create(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
 }
 
 fn add(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
-    let cluster = Cluster::load(files)?;
+    let mut cluster = Cluster::load(files)?;
     let authority = Authority::load(files, arguments.valid_for)?;
     // Overlapping ports are allowed here, because a recorded node may have been removed.
     if let Some((known, host)) = cluster.nodes().last().zip(arguments.hosts.first()) {
         check_reachable(&known.host, host)
             .map_err(|error| anyhow!("{error}. If a node has moved, update its host in cluster.toml"))?;
     }
+    let has_new_names = cluster.add_names(files, &arguments.extra_name)?;
     let nodes = cluster.add(files, &arguments.hosts);
     for node in &nodes {
         cluster.bundle(files, &authority, node)?;
     }
-    Ok(instructions::added(files, cluster.nodes(), &nodes))
+    Ok(instructions::added(
+        files,
+        cluster.only_node(),
+        &nodes,
+        has_new_names,
+    ))
 }
 
 fn renew(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
-    let cluster = Cluster::load(files)?;
+    let mut cluster = Cluster::load(files)?;
     let authority = Authority::load(files, arguments.valid_for)?;
+    cluster.add_names(files, &arguments.extra_name)?;
     let mut names = (1..=u32::MAX).map(|number| format!("renewal-{number}"));
     let directory = names
         .find(|name| !files.path(name).exists())
         .context("too many renewals")?;
     for node in cluster.nodes() {
-        authority.issue(
-            files,
-            &format!("{directory}/{}", node.directory()),
-            node.id,
-            &node.host,
-        )?;
+        cluster.issue(files, &authority, &format!("{directory}/"), node)?;
     }
     Ok(instructions::renewed(files, &directory, cluster.nodes()))
+}
+
+fn forget(files: &mut Files, ids: &[u64]) -> anyhow::Result<String> {
+    let mut cluster = Cluster::load(files)?;
+    let nodes = ids.iter().map(|id| cluster.forget(files, *id));
+    let nodes = nodes.collect::<anyhow::Result<Vec<_>>>()?;
+    Ok(instructions::forgotten(files, &nodes))
 }
 
 fn check_hosts(hosts: &[Host]) -> anyhow::Result<()> {

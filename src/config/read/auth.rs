@@ -33,16 +33,24 @@ pub(crate) struct UserSources {
 
 impl UserSources {
     pub(crate) fn files(&self) -> Vec<PathBuf> {
-        self.password_file.iter().chain(&self.users_file).cloned().collect()
+        self.password_file
+            .iter()
+            .chain(&self.users_file)
+            .cloned()
+            .collect()
     }
 
     /// Returns the listed users and those that the files hold now, and updates their limits.
     pub(in crate::config) fn read(&self, extensions: &mut Extensions) -> anyhow::Result<Vec<User>> {
         let mut found = Found::default();
         for (user, number) in self.listed.iter().zip(1..) {
-            found.keys.insert(user.name.clone(), format!("auth.users[{number}]"));
+            found
+                .keys
+                .insert(user.name.clone(), format!("auth.users[{number}]"));
         }
-        extensions.user_limits.retain(|name, _| found.keys.contains_key(name));
+        extensions
+            .user_limits
+            .retain(|name, _| found.keys.contains_key(name));
         if let Some(path) = &self.password_file {
             found.add_default(path).context("auth.password_file")?;
         }
@@ -81,7 +89,8 @@ pub(in crate::config) fn auth(source: &mut Source, extensions: &mut Extensions) 
         ["users", "users_file", "password_file"].map(|key| source.take(table, key));
     let has_file = users_file.is_some() || password_file.is_some();
     let mut found = Found::default();
-    let password_file = password_file.and_then(|item| with_file(source, &item, |path| found.add_default(path)));
+    let password_file =
+        password_file.and_then(|item| with_file(source, &item, |path| found.add_default(path)));
     let unlisted = found.users.len();
     match &list {
         Some(item) => {
@@ -97,13 +106,22 @@ pub(in crate::config) fn auth(source: &mut Source, extensions: &mut Extensions) 
         }
     }
     let listed = found.users.iter().skip(unlisted).cloned().collect();
-    let users_file = users_file.and_then(|item| with_file(source, &item, |path| found.add_file(path, extensions)));
-    extensions.user_sources = UserSources { listed, password_file, users_file };
+    let users_file =
+        users_file.and_then(|item| with_file(source, &item, |path| found.add_file(path, extensions)));
+    extensions.user_sources = UserSources {
+        listed,
+        password_file,
+        users_file,
+    };
     Some(found.users)
 }
 
 /// Calls `read` with the file that an item names, reports each line of its error, and returns the path.
-fn with_file(source: &mut Source, item: &Item, read: impl FnOnce(&Path) -> anyhow::Result<()>) -> Option<PathBuf> {
+fn with_file(
+    source: &mut Source,
+    item: &Item,
+    read: impl FnOnce(&Path) -> anyhow::Result<()>,
+) -> Option<PathBuf> {
     let Some(path) = item.string().filter(|path| !path.is_empty()) else {
         source.reject(item, "the path of a file");
         return None;
@@ -289,7 +307,10 @@ mod tests {
             assert_eq!(from_file.config, expected.config);
             assert_eq!(from_file.extensions.user_limits, expected.extensions.user_limits);
         }
-        assert_eq!(expected.config.users.unwrap()[1].password, PasswordHash::of(b"secret"));
+        assert_eq!(
+            expected.config.users.unwrap()[1].password,
+            PasswordHash::of(b"secret")
+        );
     }
 
     #[test]

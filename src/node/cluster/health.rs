@@ -144,7 +144,9 @@ pub fn unfit_successor(cx: &Context, own: &Report, target: NodeId) -> Option<Rep
 /// Names the members whose configured users are known to differ from those with the digest `own`.
 fn users_problem(cx: &Context, own: u64) -> Option<String> {
     let differs = |report: &Report| own != 0 && ![0, own].contains(&report.users_digest);
-    let others = cx.member_reports().filter(|(_, received)| differs(&received.report));
+    let others = cx
+        .member_reports()
+        .filter(|(_, received)| differs(&received.report));
     let others: Vec<NodeId> = others.map(|(id, _)| id).collect();
     (!others.is_empty()).then(|| {
         format!(
