@@ -6,7 +6,7 @@
 mod certificate;
 
 use std::fmt;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
@@ -18,7 +18,9 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{self, ClientConfig, ClientConnection, RootCertStore, ServerConfig};
+use tokio_rustls::rustls::{
+    self, ClientConfig, ClientConnection, InvalidMessage, RootCertStore, ServerConfig,
+};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::base::{address::split_address, lock};
@@ -124,7 +126,21 @@ impl Tls {
 /// Explains a failed handshake.
 fn handshake_error(error: io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    let text = cause.map_or_else(|| error.to_string(), explain);
+    let text = match (cause, error.kind()) {
+        (Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)), _) => {
+            "the other side has no TLS on this port".into()
+        }
+        (Some(cause), _) => explain(cause),
+        // A server without TLS closes the connection, or waits for the rest of what it takes for a request.
+        (None, ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => {
+            "the other side closed the connection during the handshake; it may have no TLS on this port"
+                .into()
+        }
+        (None, ErrorKind::WouldBlock) => {
+            "the handshake timed out; the other side may have no TLS on this port".into()
+        }
+        (None, _) => error.to_string(),
+    };
     io::Error::new(error.kind(), format!("TLS: {text}"))
 }
 
@@ -146,7 +162,7 @@ fn key_pair_error(cert: &Path, key: &Path, error: &rustls::Error) -> TlsError {
 /// The name that a certificate needs for `HOST:PORT`.
 fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     let name = ServerName::try_from(split_address(address).0.to_owned());
-    name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))
+    name.map_err(|error| io::Error::new(ErrorKind::InvalidInput, error))
 }
 
 impl fmt::Debug for Tls {
@@ -329,9 +345,7 @@ impl AsyncRead for Stream {
             Stream::Tls(stream) => match Pin::new(stream).poll_read(cx, buf) {
                 // Many clients close the socket without a TLS close_notify. The protocols above detect truncation
                 // themselves.
-                Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                    Poll::Ready(Ok(()))
-                }
+                Poll::Ready(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
                 read => read,
             },
         }

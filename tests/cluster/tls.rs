@@ -86,6 +86,17 @@ fn nodes_accept_only_peers_signed_by_their_ca() {
 
     cluster.kill_9(stranger);
     cluster.reconfigure(stranger, &theirs, &files);
+    let section = format!("peer = {{ {files} }}");
+    cluster.reconfigure(stranger, &section, "# no peer TLS");
+    cluster.restart(stranger);
+    cluster.told(stranger, &["failed to connect", "the peer uses TLS"]);
+    cluster.told(
+        cluster.leader_among(&cluster.ids_without(stranger)),
+        &["failed to connect", "no TLS on this port"],
+    );
+
+    cluster.kill_9(stranger);
+    cluster.reconfigure(stranger, "# no peer TLS", &section);
     cluster.restart(stranger);
     cluster.whole();
 }
@@ -94,6 +105,19 @@ fn nodes_accept_only_peers_signed_by_their_ca() {
 fn clients_use_tls_where_it_is_configured() {
     let (first, second) = (Authority::new(), Authority::new());
     let mut cluster = Cluster::start(1);
+    let (address, ca) = (cluster.client_address(1).to_string(), first.path("ca.pem"));
+    for subcommand in [&["cli", "PING"][..], &["status"], &["bench"]] {
+        let said = tool(
+            &[
+                &subcommand[..1],
+                &["--addr", &address, "--ca", &ca],
+                &subcommand[1..],
+            ]
+            .concat(),
+        )
+        .1;
+        assert!(said.contains("has no TLS on this port"), "{said}");
+    }
     cluster.terminate(1);
     let files = first.files();
     let section = format!("[tls]\nclient = {{ {files} }}\n[cluster]");

@@ -672,6 +672,13 @@ impl fmt::Display for Unreachable {
                  unless the user is \"default\". If the nodes have no [auth] section, set neither variable.",
             );
         }
+        let says = |text| self.failures.iter().any(|(_, failure)| failure.contains(text));
+        if says("other side has no TLS") {
+            return f.write_str("\nTo connect without TLS, omit --ca and unset RAFTLINE_CA.");
+        }
+        if says("port requires TLS") {
+            return f.write_str("\nTo connect with TLS, pass --ca FILE or set RAFTLINE_CA.");
+        }
         f.write_str(
             "\nCheck that a node is running, and set its address with --addr HOST:PORT or RAFTLINE_ADDR. \
              `raftline dev` starts a local cluster.",

@@ -35,12 +35,17 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size of one read.
 const READ_BYTES: usize = 64 << 10;
 
+/// The start of the TLS alert with which some servers respond to plain text.
+const TLS_ALERT: [u8; 2] = [0x15, 0x03];
+
 /// A connection.
 #[derive(Debug)]
 pub(in crate::cmd) struct Link {
     stream: Stream,
     input: BytesMut,
     decoder: Decoder,
+    /// Whether the connection has no TLS, and nothing has arrived on it yet.
+    may_need_tls: bool,
     /// See [`Link::watch_silence`].
     alarm: Option<(Duration, CancellationToken)>,
 }
@@ -65,15 +70,18 @@ impl Link {
         };
         options.apply(&stream)?;
         let stream = match tls {
-            Some(tls) => timeout(limit, tls.connect(stream, address))
-                .await
-                .map_err(|_| timed_out(format_args!("TLS handshake timed out after {limit:?}")))??,
+            Some(tls) => timeout(limit, tls.connect(stream, address)).await.map_err(|_| {
+                timed_out(format_args!(
+                    "TLS handshake timed out after {limit:?}; the server is stalled, or has no TLS on this port"
+                ))
+            })??,
             None => Stream::Plain(stream),
         };
         Ok(Link {
             stream,
             input: BytesMut::new(),
             decoder: Decoder::default(),
+            may_need_tls: tls.is_none(),
             alarm: None,
         })
     }
@@ -180,6 +188,12 @@ impl Link {
                 .map_err(|_| timed_out(format_args!("no reply within {limit:.1?}")))??,
             None => reading.await?,
         };
+        if std::mem::take(&mut self.may_need_tls) && self.input.starts_with(&TLS_ALERT) {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "this port requires TLS",
+            ));
+        }
         match count {
             0 => Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,

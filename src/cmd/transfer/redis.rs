@@ -1,10 +1,11 @@
 //! A running Redis server as a source. There is no failover, because its cursors are valid on one server only.
 
 use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use tokio::runtime::Runtime;
 
@@ -112,13 +113,21 @@ pub(super) struct Redis {
 impl Redis {
     pub(super) fn connect(url: &Url, ca: Option<&Path>, runtime: Runtime) -> Result<Redis> {
         let tls = url.tls_client(ca)?;
+        let is_plain = tls.is_none();
+        Redis::open(url, tls.as_ref(), runtime).map_err(|error| {
+            match error.downcast_ref().map(io::Error::kind) {
+                // Redis closes a TLS port's connection without a reply if it receives plain text.
+                Some(ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) if is_plain => {
+                    anyhow!("{error:#}; if this port requires TLS, use a rediss:// URL")
+                }
+                _ => error,
+            }
+        })
+    }
+
+    fn open(url: &Url, tls: Option<&TlsClient>, runtime: Runtime) -> Result<Redis> {
         let login = url.login();
-        let link = runtime.block_on(Link::open(
-            &url.address,
-            tls.as_ref(),
-            login.as_ref(),
-            REQUEST_LIMIT,
-        ))?;
+        let link = runtime.block_on(Link::open(&url.address, tls, login.as_ref(), REQUEST_LIMIT))?;
         let mut redis = Redis {
             link,
             runtime,
