@@ -13,7 +13,7 @@ use crate::client::{DEFAULT_USER, PasswordHash, Rule, User};
 use crate::config::Extensions;
 use crate::config::extensions::LOGIN_TIMEOUT;
 use crate::config::secret::{read_bounded, read_password};
-use crate::config::source::{Item, Source, Table};
+use crate::config::source::{Item, Source};
 use crate::kv::{DATABASES_MAX, DbIndex};
 
 const KEYS: [&str; 4] = ["users", "users_file", "password_file", "login_timeout"];
