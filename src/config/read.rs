@@ -19,9 +19,9 @@ use crate::raft::NodeId;
 use crate::storage::{HISTORY_DEFAULT, is_inhabited, owner};
 use crate::transport::JoinSecret;
 
-use super::members::{self, Ports};
 pub(super) use self::auth::UserSources;
 use self::auth::auth;
+use super::members::{self, Ports};
 use super::source::{Item, Source, Table};
 use super::{
     Cluster, Config, Extensions, Identity, Limits, Listen, Log, LogFormat, Member, REQUEST_MAX_BYTES, Raft,
