@@ -134,7 +134,8 @@ fn describe(error: ServerError, data_dir: &Path) -> (u8, String) {
             ErrorKind::ReadOnlyFilesystem => (
                 permanent,
                 Some(format!(
-                    "under systemd, add ReadWritePaths={directory} with `systemctl edit raftline`"
+                    "under systemd, add ReadWritePaths={directory} with `systemctl edit raftline`; in a container, \
+                     mount a volume there"
                 )),
             ),
             ErrorKind::PermissionDenied => (

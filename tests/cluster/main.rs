@@ -21,6 +21,7 @@ mod blocking;
 mod census;
 mod cli;
 mod clocks;
+mod containers;
 mod corruption;
 mod crashes;
 mod daily;
