@@ -15,7 +15,7 @@ use crate::kv::Reply as KvReply;
 use crate::node::{ClusterView, Cursors, Inspection, Node, Operation, Outcome, Status};
 
 use super::Metrics;
-use super::console::{Source, Viewers, asset, last_event_id};
+use super::console::{Hosts, Source, Viewers, asset, check_origin, last_event_id, read_json};
 use super::listener::{Options, Routes, serve_routes};
 use super::metrics::in_plain_text;
 use super::ready::probe;
@@ -31,6 +31,7 @@ struct Admin {
     metrics: Metrics,
     patience: Duration,
     viewers: Viewers,
+    is_dev: bool,
 }
 
 /// Serves until `stop`, then finishes the responses in flight and closes the connections.
@@ -41,7 +42,20 @@ pub async fn serve(
     options: Options,
     stop: CancellationToken,
 ) {
+    serve_node(listener, node, metrics, options, false, stop).await;
+}
+
+/// Like [`serve`]. If `raftline dev` started the node, its console can also read keys and log entries.
+pub(crate) async fn serve_node(
+    listener: TcpListener,
+    node: Node,
+    metrics: Metrics,
+    options: Options,
+    is_dev: bool,
+    stop: CancellationToken,
+) {
     let admin = Admin {
+        is_dev,
         node,
         metrics,
         patience: options.patience,
@@ -52,6 +66,9 @@ pub async fn serve(
 
 impl Routes for Admin {
     async fn respond(self: Arc<Self>, request: Request<Incoming>, closing: CancellationToken) -> Reply {
+        if self.is_dev && request.method() == Method::POST && request.uri().path() == "/browse" {
+            return self.browse(request).await;
+        }
         let (path, headers) = (request.uri().path(), request.headers());
         if ![Method::GET, Method::HEAD].contains(request.method()) {
             return if PAGES.contains(&path) {
@@ -91,6 +108,16 @@ impl Admin {
             Ok(Some(Outcome::Reply(KvReply::Value(json)))) => Ok(json),
             Ok(Some(Outcome::Reply(KvReply::Error(error)))) => Err(error.to_string()),
             _ => Err(NOT_RESPONDING.into()),
+        }
+    }
+
+    async fn browse(&self, request: Request<Incoming>) -> Reply {
+        if let Err(reason) = check_origin(request.headers(), Hosts::Loopback) {
+            return plain(StatusCode::FORBIDDEN, format!("{reason}\n"));
+        }
+        match read_json(request).await {
+            Ok(request) => json(self.inspect(Inspection::Browse(request)).await),
+            Err(reason) => plain(StatusCode::BAD_REQUEST, format!("{reason}\n")),
         }
     }
 

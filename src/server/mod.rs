@@ -179,7 +179,7 @@ async fn serve(
         Notify::new(),
     );
     let mut reloads = pin!(reloader.run(&hangups, logging, &systemd));
-    let mut ended = start_admin(running, admin, budget.admin, stop.clone());
+    let mut ended = start_admin(running, admin, budget.admin, settings, stop.clone());
     let reason = loop {
         tokio::select! {
             ended = ended.as_mut() => return ended,
@@ -226,13 +226,15 @@ fn start_admin(
     running: Running,
     listener: Option<TcpListener>,
     connections_max: usize,
+    settings: &Settings,
     stop: CancellationToken,
 ) -> Pin<Box<dyn Future<Output = Result<(), ServerError>>>> {
     let options = admin::Options {
         connections_max,
         ..admin::Options::default()
     };
-    let serve = |listener| admin::serve(listener, running.node, running.metrics, options, stop);
+    let is_dev = settings.extensions.faults_from_stdin;
+    let serve = |listener| admin::serve_node(listener, running.node, running.metrics, options, is_dev, stop);
     let admin = listener.map(serve).map(tokio::spawn);
     let ended = running.ended;
     Box::pin(async move {

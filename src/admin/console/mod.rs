@@ -1,11 +1,13 @@
 //! The console: its embedded files and its event stream. Both a node and `raftline dev` serve it.
 
+mod requests;
 mod stream;
 
 use hyper::StatusCode;
 use hyper::header::{CONNECTION, HeaderValue};
 
 use super::reply::{Reply, reply};
+pub(crate) use requests::{Hosts, check_origin, read_json};
 pub(crate) use stream::{Source, Viewers, last_event_id};
 
 macro_rules! embed {

@@ -5,28 +5,23 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, Error};
 use bytes::Bytes;
 use futures::future::join_all;
-use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use hyper::header::CONTENT_TYPE;
 use hyper::{Method, Request, StatusCode};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use super::control::{Command, Control, check_origin};
+use super::control::{Command, Control};
 use super::nodes::{Condition, Plan};
 use super::watch;
-use crate::admin::console::{Source, Viewers, asset};
+use crate::admin::console::{Hosts, Source, Viewers, asset, check_origin, read_json};
 use crate::admin::reply::{Reply, json, method_not_allowed, plain};
 use crate::admin::{Options, Routes, serve_routes};
-use crate::node::{ClusterView, Cursors};
-
-const BODY_MAX_BYTES: usize = 16 << 10;
+use crate::node::{Browse, ClusterView, Cursors};
 
 /// A request to the loop that owns the processes.
 pub(super) enum Call {
@@ -38,6 +33,14 @@ struct Console {
     plans: Vec<Plan>,
     calls: mpsc::Sender<Call>,
     viewers: Viewers,
+    hosts: Hosts,
+}
+
+/// The body of `POST /browse`.
+#[derive(Deserialize)]
+struct BrowseNode {
+    node: u16,
+    request: Browse,
 }
 
 #[derive(Serialize)]
@@ -63,6 +66,11 @@ pub(super) async fn start(plans: &[Plan]) -> io::Result<(SocketAddr, mpsc::Recei
         plans: plans.to_vec(),
         calls,
         viewers: Viewers::new(options.connections_max),
+        hosts: if host.is_loopback() {
+            Hosts::Loopback
+        } else {
+            Hosts::AnyAddress
+        },
     };
     tokio::spawn(serve_routes(listener, console, options, CancellationToken::new()));
     Ok((address, receiver))
@@ -70,13 +78,17 @@ pub(super) async fn start(plans: &[Plan]) -> io::Result<(SocketAddr, mpsc::Recei
 
 impl Routes for Console {
     async fn respond(self: Arc<Self>, request: Request<Incoming>, closing: CancellationToken) -> Reply {
-        if let Err(reason) = check_origin(request.headers()) {
+        if let Err(reason) = check_origin(request.headers(), self.hosts) {
             return plain(StatusCode::FORBIDDEN, format!("{reason}\n"));
         }
         match (request.method(), request.uri().path()) {
             (&Method::POST, "/control") => outcome(self.control(request).await),
             (&Method::POST, "/command") => outcome(self.command(request).await),
-            (_, "/control" | "/command") => method_not_allowed("POST"),
+            (&Method::POST, "/browse") => match self.browse(request).await {
+                Ok(body) => json(Ok(body.into())),
+                failure => outcome(failure),
+            },
+            (_, "/control" | "/command" | "/browse") => method_not_allowed("POST"),
             (&Method::GET | &Method::HEAD, path) => match path {
                 "/events" => self.viewers.stream(Arc::clone(&self), request.headers(), closing),
                 "/cluster" => json(self.view(None).await.map_err(|error| error.to_string())),
@@ -120,34 +132,25 @@ impl Console {
     }
 
     async fn control(&self, request: Request<Incoming>) -> anyhow::Result<String> {
-        let control = read_json(request).await?;
+        let control = read_json(request).await.map_err(Error::msg)?;
         self.call(|result| Call::Control(control, result)).await??;
         Ok("ok".into())
     }
 
     async fn command(&self, request: Request<Incoming>) -> anyhow::Result<String> {
-        let command: Command = read_json(request).await?;
-        let plan = self.plans.iter().find(|plan| plan.id == command.node);
-        command
-            .send(
-                plan.with_context(|| format!("there is no node {}", command.node))?
-                    .client,
-            )
-            .await
+        let command: Command = read_json(request).await.map_err(Error::msg)?;
+        command.send(self.plan(command.node)?.client).await
     }
-}
 
-async fn read_json<T: DeserializeOwned>(request: Request<Incoming>) -> anyhow::Result<T> {
-    // An HTML form cannot send this type, even in a browser that omits Origin.
-    let content_type = request.headers().get(CONTENT_TYPE);
-    ensure!(
-        content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/json")),
-        "Content-Type must be application/json"
-    );
-    let body = Limited::new(request.into_body(), BODY_MAX_BYTES).collect().await;
-    let body =
-        body.map_err(|error| anyhow!("cannot read a body of at most {BODY_MAX_BYTES} bytes: {error}"))?;
-    serde_json::from_slice(&body.to_bytes()).context("invalid request")
+    async fn browse(&self, request: Request<Incoming>) -> anyhow::Result<String> {
+        let BrowseNode { node, request } = read_json(request).await.map_err(Error::msg)?;
+        watch::browse(self.plan(node)?, &request).await
+    }
+
+    fn plan(&self, node: u16) -> anyhow::Result<&Plan> {
+        let plan = self.plans.iter().find(|plan| plan.id == node);
+        plan.with_context(|| format!("there is no node {node}"))
+    }
 }
 
 fn outcome(result: anyhow::Result<String>) -> Reply {

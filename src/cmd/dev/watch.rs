@@ -3,13 +3,14 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use anyhow::{Context, bail};
 use futures::future::join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::nodes::Plan;
-use crate::node::{Cursor, MemberView, VIEW_MAX_BYTES};
+use crate::node::{Browse, Cursor, MemberView, VIEW_MAX_BYTES};
 
 /// A node that reports itself as leader, confirmed by a quorum.
 #[derive(Debug)]
@@ -52,12 +53,34 @@ pub(super) async fn member(admin: u16, cursor: Option<Cursor>) -> Option<MemberV
     serde_json::from_str(&get(admin, "/member", &header).await?).ok()
 }
 
+/// Keys or a log entry of a node, as JSON.
+pub(super) async fn browse(plan: &Plan, request: &Browse) -> anyhow::Result<String> {
+    let (id, body) = (plan.id, serde_json::to_string(request)?);
+    let headers = "Host: localhost\r\nContent-Type: application/json";
+    let request = format!(
+        "POST /browse HTTP/1.0\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let response = send(plan.admin, &request).await;
+    let (status, body) = response.with_context(|| format!("node {id} does not respond"))?;
+    match status {
+        200 => Ok(body.trim_end().into()),
+        404 => bail!("node {id} was started separately, so it shows no keys or commands"),
+        _ => bail!("{}", body.trim_start_matches("ERR ").trim_end()),
+    }
+}
+
 /// Returns the body of a page if the status is 200.
 async fn get(port: u16, path: &str, headers: &str) -> Option<String> {
+    let (status, body) = send(port, &format!("GET {path} HTTP/1.0\r\n{headers}\r\n")).await?;
+    (status == 200).then_some(body)
+}
+
+/// Returns the status and the body of the response.
+async fn send(port: u16, request: &str) -> Option<(u16, String)> {
     const TIMEOUT: Duration = Duration::from_secs(2);
     let exchange = async {
         let mut socket = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.ok()?;
-        let request = format!("GET {path} HTTP/1.0\r\n{headers}\r\n");
         socket.write_all(request.as_bytes()).await.ok()?;
         let mut response = String::new();
         socket
@@ -66,8 +89,8 @@ async fn get(port: u16, path: &str, headers: &str) -> Option<String> {
             .await
             .ok()?;
         let (head, body) = response.split_once("\r\n\r\n")?;
-        let status = head.split(' ').nth(1)?;
-        (status == "200").then(|| body.to_string())
+        let status = head.split(' ').nth(1)?.parse::<u16>().ok()?;
+        Some((status, body.to_string()))
     };
     timeout(TIMEOUT, exchange).await.ok()?
 }

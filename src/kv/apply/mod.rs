@@ -4,6 +4,7 @@ mod authorize;
 pub(super) mod base;
 pub(super) mod control;
 pub(super) mod dedup;
+mod describe;
 pub(super) mod encoding;
 pub(super) mod entry;
 pub(super) mod impact;

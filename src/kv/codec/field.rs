@@ -1,12 +1,15 @@
 //! Encodes the fields of operations. A family implements [`Field`] for its own option types.
 
+use std::fmt::Debug;
+
 use bytes::Bytes;
 
 use crate::kv::Malformed;
 use crate::kv::codec::fields::{Reader, put_bytes, put_number, put_signed};
+use crate::kv::codec::line::Line;
 
 /// A value with exactly one encoding.
-pub(in crate::kv) trait Field: Sized {
+pub(in crate::kv) trait Field: Debug + Sized {
     fn encode(&self, out: &mut Vec<u8>);
 
     fn decode(reader: &mut Reader) -> Result<Self, Malformed>;
@@ -20,6 +23,11 @@ pub(in crate::kv) trait Field: Sized {
     fn longest_string(&self) -> usize {
         0
     }
+
+    /// Appends it for people to read. `name` is that of the operation's field.
+    fn describe<'a>(&self, name: &str, line: &'a mut Line) -> &'a mut Line {
+        line.word(format_args!("{name}={self:?}"))
+    }
 }
 
 impl Reader {
@@ -30,6 +38,10 @@ impl Reader {
 }
 
 impl Field for Bytes {
+    fn describe<'a>(&self, _: &str, line: &'a mut Line) -> &'a mut Line {
+        line.string(self)
+    }
+
     #[inline]
     fn encode(&self, out: &mut Vec<u8>) {
         put_bytes(out, self);
@@ -81,6 +93,10 @@ impl Field for i64 {
 }
 
 impl Field for bool {
+    fn describe<'a>(&self, name: &str, line: &'a mut Line) -> &'a mut Line {
+        if *self { line.word(name) } else { line }
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
         out.push((*self).into());
     }
@@ -101,6 +117,10 @@ impl<const N: usize> Field for [u8; N] {
 }
 
 impl<T: Field> Field for Option<T> {
+    fn describe<'a>(&self, name: &str, line: &'a mut Line) -> &'a mut Line {
+        line.each(self, |line, item| item.describe(name, line))
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
         self.is_some().encode(out);
         self.iter().for_each(|item| item.encode(out));
@@ -116,6 +136,10 @@ impl<T: Field> Field for Option<T> {
 }
 
 impl<T: Field> Field for Vec<T> {
+    fn describe<'a>(&self, name: &str, line: &'a mut Line) -> &'a mut Line {
+        line.each(self, |line, item| item.describe(name, line))
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
         put_number(out, self.len() as u64);
         self.iter().for_each(|item| item.encode(out));
@@ -135,6 +159,10 @@ impl<T: Field> Field for Vec<T> {
 }
 
 impl<A: Field, B: Field> Field for (A, B) {
+    fn describe<'a>(&self, name: &str, line: &'a mut Line) -> &'a mut Line {
+        self.1.describe(name, self.0.describe(name, line))
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
         self.0.encode(out);
         self.1.encode(out);

@@ -2,6 +2,7 @@
 
 mod field;
 pub(super) mod fields;
+pub(super) mod line;
 mod reply;
 
 pub use fields::Malformed;

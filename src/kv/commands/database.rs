@@ -137,6 +137,10 @@ impl WriteOp for Select {
     fn selects(&self) -> Option<DbIndex> {
         Some(self.db)
     }
+
+    fn describe(&self, line: &mut Line) {
+        line.word("SELECT").word(self.db);
+    }
 }
 
 fn swap<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
@@ -168,6 +172,10 @@ impl WriteOp for SwapDatabases {
 
     fn adds_no_data(&self) -> bool {
         true
+    }
+
+    fn describe(&self, line: &mut Line) {
+        line.word("SWAPDB").word(self.first).word(self.second);
     }
 }
 

@@ -150,6 +150,11 @@ impl CollectionWrite for HashSet {
         });
         Ok(if self.counts { integer(added) } else { Reply::Ok })
     }
+
+    fn describe(&self, line: &mut Line) {
+        let name = if self.counts { "HSET" } else { "HMSET" };
+        self.pairs.describe("", line.word(name).string(&self.key));
+    }
 }
 
 /// Returns the value of a field that a command may write, and whether the field is due and so has none.

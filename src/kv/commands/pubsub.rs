@@ -82,6 +82,11 @@ impl WriteOp for Publish {
         });
         Reply::Integer(0)
     }
+
+    fn describe(&self, line: &mut Line) {
+        let name = if self.is_sharded { "SPUBLISH" } else { "PUBLISH" };
+        line.word(name).strings([&self.channel, &self.payload]);
+    }
 }
 
 impl WriteOp for SetEventFilter {

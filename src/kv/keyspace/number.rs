@@ -4,6 +4,7 @@ use std::fmt;
 
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::{Malformed, Reader};
+use crate::kv::codec::line::Line;
 use crate::kv::{Code, Error};
 
 /// The number of databases in a cluster that has not been given more.
@@ -43,6 +44,10 @@ impl fmt::Display for DbIndex {
 }
 
 impl Field for DbIndex {
+    fn describe<'a>(&self, _: &str, line: &'a mut Line) -> &'a mut Line {
+        line.word(self)
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
         u64::from(self.0).encode(out);
     }

@@ -90,6 +90,10 @@ macro_rules! operations {
                 0 $(+ <$type as $crate::kv::codec::Field>::size_hint(&self.$field))*
             }
 
+            fn describe_fields(&self, _line: &mut $crate::kv::codec::line::Line) {
+                $(<$type as $crate::kv::codec::Field>::describe(&self.$field, stringify!($field), _line);)*
+            }
+
             fn longest_string(&self) -> usize {
                 0_usize $(.max(<$type as $crate::kv::codec::Field>::longest_string(&self.$field)))*
             }

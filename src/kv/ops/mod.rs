@@ -20,6 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::kv::codec::fields::Reader;
+use crate::kv::codec::line::Line;
 use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::script::Effects;
 use crate::kv::{
@@ -44,6 +45,17 @@ pub(crate) trait Operation: Debug + Send + Sync + RefUnwindSafe {
 
     /// Appends the tag and the fields.
     fn encode(&self, out: &mut Vec<u8>);
+
+    /// Appends the fields for people to read.
+    fn describe_fields(&self, _: &mut Line) {}
+
+    /// Appends the name of its feature, and the fields if it acts on keys. Those of other operations may be secrets.
+    fn describe_generally(&self, line: &mut Line) {
+        line.each(self.feature(), |line, feature| line.word(feature.name));
+        if self.scope().uses_database() {
+            self.describe_fields(line);
+        }
+    }
 }
 
 /// A change to the state.
@@ -54,6 +66,11 @@ pub(crate) trait WriteOp: Operation {
 
     /// Runs after validation and authorization.
     fn execute(&self, db: &mut DbMut<'_>, context: &mut Context<'_>) -> Reply;
+
+    /// Appends the command for the console of `raftline dev`. It must never show a password or its hash.
+    fn describe(&self, line: &mut Line) {
+        self.describe_generally(line);
+    }
 
     /// The error if it is invalid in any state. The keys of its scope have already been checked.
     fn validation_error(&self, _: &SizeLimits) -> Option<Reply> {

@@ -92,7 +92,16 @@ impl<'a> Db<'a> {
 
     /// The records whose keys start with the prefix, in byte order, including expired ones.
     pub(in crate::kv) fn with_prefix(self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a Record)> {
-        let records = self.keys.map().iter_from(&Key::new(prefix));
+        self.with_prefix_from(prefix, prefix)
+    }
+
+    /// The same, without the keys below `from`.
+    pub(in crate::kv) fn with_prefix_from(
+        self,
+        prefix: &'a [u8],
+        from: &'a [u8],
+    ) -> impl Iterator<Item = (&'a [u8], &'a Record)> {
+        let records = self.keys.map().iter_from(&Key::new(prefix.max(from)));
         records
             .map(|(key, record)| (key.as_slice(), record))
             .take_while(move |(key, _)| key.starts_with(prefix))

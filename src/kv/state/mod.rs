@@ -1,5 +1,6 @@
 //! The replicated state: the keys, and the tables of leases, sessions, tokens, scripts, libraries and pops.
 
+mod browse;
 pub(super) mod databases;
 pub(super) mod db;
 pub(super) mod dedup;

@@ -1,5 +1,6 @@
 //! Tests of the state machine as a whole.
 
+mod browse;
 mod collections;
 mod databases;
 mod edits;

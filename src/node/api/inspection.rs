@@ -12,6 +12,17 @@ pub(crate) enum Inspection {
     Member(Option<Cursor>),
     /// The `ClusterView`, as JSON. See [`Cursor`].
     Cluster(Option<Cursors>),
+    /// Users' data, as JSON. Only the admin port of a node of `raftline dev` may request it.
+    Browse(Browse),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Browse {
+    /// A page of the keys that start with `prefix` and are not below `from`.
+    Keys { db: u16, prefix: Vec<u8>, from: Vec<u8> },
+    /// The commands in a log entry, as lines.
+    Entry { index: u64, term: u64 },
 }
 
 impl Inspection {

@@ -11,7 +11,7 @@ mod task;
 mod views;
 
 pub use any_operation::{AnyBatch, AnyOperation};
-pub(crate) use inspection::{Cursor, Cursors, Inspection};
+pub(crate) use inspection::{Browse, Cursor, Cursors, Inspection};
 pub use request::{Answer, Answers, MembershipChange, Operation, Outcome, ReadMode, Request, Submission};
 pub use stages::{Stage, Stages, Stamp, WriteTimings};
 pub use status::{Member, MemberProgress, Role, Status, Versions};

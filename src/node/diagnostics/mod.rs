@@ -1,5 +1,6 @@
 //! The flight recorder and the data behind the console. Nothing here affects consensus or the state.
 
+mod browse;
 mod census;
 mod event;
 mod links;
@@ -121,6 +122,7 @@ impl Diagnostics {
                         .collect(),
                 ));
             }
+            Inspection::Browse(request) => caller.reply(browse::browse(cx, &request)),
             Inspection::Member(cursor) => {
                 caller.reply(Reply::Value(to_json(&self.describe(cx, status, cursor, host))))
             }

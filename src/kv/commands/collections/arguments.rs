@@ -70,6 +70,10 @@ impl Args<'_> {
 }
 
 impl Field for Score {
+    fn describe<'a>(&self, _: &str, line: &'a mut Line) -> &'a mut Line {
+        line.word(self.get())
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend(self.to_bytes());
     }

@@ -90,6 +90,11 @@ pub(in crate::kv::commands) trait CollectionWrite: Operation {
 
     /// Must not fail after its first change.
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget) -> Result<Reply, Error>;
+
+    /// See [`WriteOp::describe`].
+    fn describe(&self, line: &mut Line) {
+        self.describe_generally(line);
+    }
 }
 
 /// The cost of adding elements with these lengths to a key.
@@ -180,5 +185,9 @@ impl<T: CollectionWrite> WriteOp for T {
 
     fn finds_keys(&self, db: Db<'_>) -> bool {
         CollectionWrite::finds_keys(self, db)
+    }
+
+    fn describe(&self, line: &mut Line) {
+        CollectionWrite::describe(self, line);
     }
 }

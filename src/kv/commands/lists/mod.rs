@@ -82,6 +82,14 @@ impl CollectionWrite for ListPush {
             .try_for_each(|element| budget.insert(element, &[]))?;
         Ok(integer(len + push_all(db, &self.key, self.end, &self.elements)))
     }
+
+    fn describe(&self, line: &mut Line) {
+        let side = if self.end == End::Front { "L" } else { "R" };
+        let suffix = if self.if_present { "X" } else { "" };
+        line.word(format_args!("{side}PUSH{suffix}"))
+            .string(&self.key)
+            .strings(&self.elements);
+    }
 }
 
 pub(super) fn push_all(db: &mut DbMut<'_>, key: &[u8], end: End, elements: &[Bytes]) -> usize {
@@ -142,6 +150,13 @@ impl CollectionWrite for ListPop {
             Some(_) if db.get(&self.key).is_none() => Ok(Reply::null_array()),
             Some(count) => take(db, &self.key, self.end, count, budget).map(Reply::List),
         }
+    }
+
+    fn describe(&self, line: &mut Line) {
+        let name = if self.end == End::Front { "LPOP" } else { "RPOP" };
+        line.word(name)
+            .string(&self.key)
+            .each(self.count, |line, count| line.word(count));
     }
 }
 

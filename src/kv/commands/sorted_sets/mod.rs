@@ -189,6 +189,23 @@ impl CollectionWrite for SortedAdd {
         });
         Ok(integer(if self.counts_updates { changed } else { added }))
     }
+
+    fn describe(&self, line: &mut Line) {
+        let only = &self.only;
+        let options = [
+            ("NX", only.absent),
+            ("XX", only.present),
+            ("GT", only.greater),
+            ("LT", only.less),
+            ("CH", self.counts_updates),
+        ];
+        line.word("ZADD")
+            .string(&self.key)
+            .each(options, |line, (name, is_set)| is_set.describe(name, line))
+            .each(&self.members, |line, (member, score)| {
+                line.word(score.get()).string(member)
+            });
+    }
 }
 
 impl CollectionWrite for SortedIncrement {
@@ -263,6 +280,17 @@ impl CollectionWrite for SortedPop {
             Some(_) => Reply::pairs(members),
             None => Reply::List(members.into_iter().flat_map(<[Reply; 2]>::from).collect()),
         })
+    }
+
+    fn describe(&self, line: &mut Line) {
+        let name = if self.end == End::Front {
+            "ZPOPMIN"
+        } else {
+            "ZPOPMAX"
+        };
+        line.word(name)
+            .string(&self.key)
+            .each(self.count, |line, count| line.word(count));
     }
 }
 

@@ -4,6 +4,7 @@ use std::fmt;
 
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::{Malformed, Reader};
+use crate::kv::codec::line::Line;
 
 /// A Unix time in milliseconds, and a sequence number within it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,6 +56,10 @@ impl fmt::Display for StreamId {
 }
 
 impl Field for StreamId {
+    fn describe<'a>(&self, _: &str, line: &'a mut Line) -> &'a mut Line {
+        line.word(self)
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
         self.ms.encode(out);
         self.seq.encode(out);
