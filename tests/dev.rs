@@ -190,6 +190,8 @@ fn a_rebuilt_node_is_reported_and_the_printed_restart_command_works() {
     wait_until("it has everything again", || {
         ask(base_port, rebuilt, "GET hello") == "+world" && ask(base_port, rebuilt, "RAFT VERIFY") == "+OK"
     });
+    assert_eq!(ask(base_port, rebuilt, "SET private-name 1"), "+OK");
+    assert_serve_shows_no_data(base_port, rebuilt, "private-name");
     // It is not stopped with the others, and its folder is not removed under it.
     dev.signal(Signal::TERM);
     dev.read_until("is kept: a node that was started separately still uses");
@@ -266,9 +268,60 @@ fn http(port: u16, request: &str, headers: &str, body: &str) -> String {
     response
 }
 
+const JSON: &str = "Host: localhost\r\nContent-Type: application/json\r\n";
+const KEYS: &str = r#"{"keys":{"db":0,"prefix":[],"from":[]}}"#;
+
+/// Asks the console of `dev` for the keys or an entry of a node, by its ID.
+fn browse(base_port: u16, id: u16, request: &str) -> String {
+    let body = format!(r#"{{"node":{id},"request":{request}}}"#);
+    http(base_port + 3, "POST /browse", JSON, &body)
+}
+
+/// Checks a node that runs under `serve`, by its number, from 0.
+fn assert_serve_shows_no_data(base_port: u16, node: u16, key: &str) {
+    let admin = base_port + 10 * node + 2;
+    for body in [KEYS, r#"{"entry":{"index":1,"term":1}}"#] {
+        let response = http(admin, "POST /browse", JSON, body);
+        assert!(response.contains("404 Not Found"), "{response}");
+    }
+    for page in ["/cluster", "/member", "/status", "/metrics"] {
+        let response = http(admin, &format!("GET {page}"), JSON, "");
+        assert!(response.contains("200 OK"), "{response}");
+        assert!(!response.contains(key), "{response}");
+    }
+    let response = browse(base_port, node + 1, KEYS);
+    assert!(response.contains("was started separately"), "{response}");
+    wait_until("the console shows the key on another node", || {
+        browse(base_port, (node + 1) % NODES + 1, KEYS).contains(key)
+    });
+}
+
+#[test]
+fn bind_opens_all_ports_but_the_peers_and_keeps_the_origin_check() {
+    let base_port = free_ports(6000);
+    let mut dev = Dev::start(base_port, &["--bind", "0.0.0.0"]);
+    assert!(dev.said.contains("has full access"), "{}", dev.said);
+    dev.read_until("ready: node ");
+    // A listener on 127.0.0.1 does not accept connections to 127.0.0.2.
+    let is_open = |offset| TcpStream::connect(("127.0.0.2", base_port + offset)).is_ok();
+    assert_eq!([0, 1, 2, 3].map(is_open), [true, false, true, true]);
+    for (headers, expected) in [
+        ("Host: 127.0.0.2\r\n", "200 OK"),
+        ("Host: other.test\r\n", "403 Forbidden"),
+        (
+            "Host: 127.0.0.2\r\nOrigin: http://other.test\r\n",
+            "403 Forbidden",
+        ),
+    ] {
+        let response = http(base_port + 3, "GET /cluster", headers, "");
+        assert!(response.contains(expected), "{response}");
+    }
+    dev.signal(Signal::TERM);
+    assert!(dev.process.wait().unwrap().success());
+}
+
 #[test]
 fn the_controls_check_their_requests_and_outlive_node_1() {
-    const JSON: &str = "Host: localhost\r\nContent-Type: application/json\r\n";
     const KILL: &str = r#"{"node":1,"action":"kill"}"#;
     let base_port = free_ports(2000);
     let mut dev = Dev::start(base_port, &[]);
@@ -278,6 +331,7 @@ fn the_controls_check_their_requests_and_outlive_node_1() {
         (admin, JSON, KILL, "404 Not Found"),
         (console, "Host: other.test\r\n", KILL, "403 Forbidden"),
         (console, &format!("{JSON}Origin: null\r\n"), KILL, "403 Forbidden"),
+        (console, "Host: 127.0.0.2\r\n", KILL, "403 Forbidden"),
         (console, "Host: localhost\r\n", KILL, "must be application/json"),
         (console, JSON, "{", "invalid request"),
         (console, JSON, &KILL.replace('1', "9"), "there is no node 9"),
@@ -286,6 +340,10 @@ fn the_controls_check_their_requests_and_outlive_node_1() {
         let response = http(port, "POST /control", headers, body);
         assert!(response.contains(expected), "{response}");
     }
+    let response = http(admin, "POST /browse", "Host: other.test\r\n", KEYS);
+    assert!(response.contains("403 Forbidden"), "{response}");
+    let response = browse(base_port, 2, r#"{"entry":{"index":1,"term":999}}"#);
+    assert!(response.contains("no longer in this node's log"), "{response}");
     for (port, request) in [
         (console, "GET /cluster"),
         (admin, "GET /cluster"),

@@ -32,7 +32,7 @@ export async function startDev(binary, ...args) {
 /** `errors` collects uncaught exceptions and violations of the content security policy. */
 export async function openBrowser(executablePath) {
   const browser = await chromium.launch({ executablePath, args: ["--disable-gpu", "--disable-quic"] });
-  const page = await browser.newPage({ viewport: { width: 1280, height: 900 } });
+  const page = await browser.newPage({ viewport: { width: 1366, height: 768 } });
   page.setDefaultTimeout(60_000);
   const errors = [];
   page.on("pageerror", (error) => errors.push(error.stack));

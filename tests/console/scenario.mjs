@@ -12,6 +12,12 @@ const [dev, { browser, page, errors }] = await Promise.all([
 const see = (selector, hasText) => page.locator(selector, { hasText }).first().waitFor({ state: "attached" });
 const press = (name) => page.getByRole("button", { name, exact: true }).press("Enter");
 
+/** Sends a command without the page, and returns the reply. */
+async function command(node, line) {
+  const response = await page.request.post(new URL("command", dev.url).href, { data: { node: Number(node), line } });
+  return (await response.text()).trim();
+}
+
 async function leader(except = 0) {
   return page.locator(`.node.leader:not([data-node="${except}"])`).getAttribute("data-node");
 }
@@ -48,6 +54,33 @@ async function commandsAndRepliesStayText() {
   assert.equal(await page.locator("#reply img").count(), 0);
 }
 
+async function keysAreBrowsedWithTheirTtlsAndLeases() {
+  const node = await leader();
+  const lease = (await command(node, "LEASE GRANT 36000000")).slice(1);
+  await command(node, `MSET ${Array.from({ length: 25 }, (_, n) => `page/${10 + n} v`).join(" ")}`);
+  await command(node, `SET "\\xff<img src=x>" "<img src=y>" LEASE ${lease}`);
+  await see("#entry-commands", `SET "\\xff<img src=x>" "<img src=y>" LEASE ${lease}`);
+  await command(node, "SET cache v EX 7000");
+  await see("#keys tr", /^cache.*\d+ min/);
+  const prefix = page.getByLabel("Key prefix");
+  await prefix.fill("\\xff");
+  await see("#keys tbody tr:only-child", new RegExp(`<img src=x>.*<img src=y>.*${lease} \\d+ h left of 10 h · 1 key`));
+  assert.equal(await page.locator("main img").count(), 0);
+  await prefix.fill("page/");
+  await see("#keys tbody tr:last-child", "page/29");
+  await press("Next page");
+  await see("#keys tbody tr:first-child", "page/30");
+  await press("Previous page");
+  await see("#keys tbody tr:first-child", "page/10");
+  await page.locator(`.log[data-node="${node}"] [data-index="${lease}"]`).click();
+  await see("#entry-commands", "LEASE GRANT 36000000");
+}
+
+async function everyMemberShowsItsResources() {
+  await see("#resources tbody tr:nth-child(5)", /MiB.* free of /);
+  await see("#resources .commands", "SET");
+}
+
 async function killingTheLeaderShowsTheElection() {
   const old = await leader();
   await Promise.all([see(".packet.vote"), control(old, "Kill")]);
@@ -71,6 +104,19 @@ async function theTimelineStepsBack() {
   await see("#banner h2", "Healthy");
 }
 
+async function anIsolatedNodeHasOneStateAndTheTopologyStaysVisible(node) {
+  await see(`.node[data-node="${node}"] .role`, /^isolated$/);
+  await see(`.log[data-node="${node}"] > small`, /^isolated$/);
+  await see(`#members tbody tr:nth-child(${node}) .dot`, /^isolated$/);
+  await see("#banner dd", "4 of 5");
+  await see("#problems li:nth-child(2)");
+  const [topology, controls] = await page.locator("#nodes, #controls").evaluateAll((elements) => {
+    elements[0].ownerDocument.documentElement.scrollTo(0, 0);
+    return elements.map((element) => element.getBoundingClientRect().toJSON());
+  });
+  assert.ok(topology.bottom <= controls.top, `the controls at ${controls.top} cover the nodes to ${topology.bottom}`);
+}
+
 async function anIsolatedLeadersEntryIsReplaced() {
   const old = await leader();
   const log = `.log[data-node="${old}"]`;
@@ -78,7 +124,10 @@ async function anIsolatedLeadersEntryIsReplaced() {
   await isolateAndSend(old);
   const entry = page.locator(`${log} .uncommitted`).first();
   const [index, term] = [await entry.getAttribute("data-index"), await entry.textContent()];
+  await entry.click();
+  await see("#entry-commands", "INCR secret");
   await see("#election", `after the last message from leader ${old}`);
+  await anIsolatedNodeHasOneStateAndTheTopologyStaysVisible(old);
   await control(old, "Heal");
   const replacement = await page.locator(`${log} .committed[data-index="${index}"]`).textContent();
   assert.ok(Number(replacement) > Number(term), `term ${replacement} replaces term ${term}`);
@@ -108,15 +157,15 @@ async function aFollowerShowsTheClusterWithoutControls() {
   await see(`.node.unreachable[data-node="${paused}"]`);
   await see("#problems", new RegExp(`node ${paused} `));
   await see(`.log[data-node="${follower}"]`, /match \d+ · next \d+/);
-  assert.ok(await page.locator("#controls").isHidden());
+  await see("#resources .gauge");
+  for (const panel of ["#controls", "#browser", "#entry"]) assert.ok(await page.locator(panel).isHidden(), panel);
   assert.doesNotMatch(await page.content(), /secret/);
   assert.equal(await page.locator("html").evaluate((root) => root.scrollWidth), 360);
 }
 
 async function aRemovedNodeDoesNotJudgeTheCluster() {
   const node = Number(await page.locator(".node.follower").first().getAttribute("data-node"));
-  const data = { node: Number(await leader()), line: `RAFT REMOVE ${node}` };
-  await page.request.post(new URL("command", dev.url).href, { data });
+  await command(await leader(), `RAFT REMOVE ${node}`);
   await page.goto(dev.urlOf(node));
   await see("#banner h2", "Not a member");
 }
@@ -129,6 +178,8 @@ async function lostUpdatesAreMarkedStale() {
 try {
   for (const step of [
     commandsAndRepliesStayText,
+    keysAreBrowsedWithTheirTtlsAndLeases,
+    everyMemberShowsItsResources,
     killingTheLeaderShowsTheElection,
     theTimelineStepsBack,
     anIsolatedLeadersEntryIsReplaced,

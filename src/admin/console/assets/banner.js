@@ -2,7 +2,7 @@
 
 import { find, html, patch } from "./dom.js";
 import { age, integer, nodes } from "./format.js";
-import { isDown, leaderOf, linkBetween, peerOf } from "./model.js";
+import { isAvailable, isDown, leaderOf, linkBetween, peerOf } from "./model.js";
 
 const banner = find("banner", HTMLElement);
 
@@ -26,7 +26,7 @@ function verdictOf(frame) {
     return { tone: "bad", title: "No quorum", text };
   }
   const leader = leaderOf(frame);
-  if (frame.health === "leaderless" || (leader && isDown(leader))) {
+  if (frame.health === "leaderless" || (leader && !isAvailable(leader))) {
     return { tone: "bad", title: "No leader", text: "A quorum is connected. Requests wait for an election." };
   }
   const lost = frame.members.filter(
@@ -63,7 +63,9 @@ function problemsOf(frame) {
   return [...groups.values()].map(({ text, ids }) => {
     // The remedy follows the first colon outside parentheses.
     const [, fault = text, remedy] = /^(.*?)(: (?![^(]*\)).*)$/s.exec(text) ?? [];
-    return html("li", {}, html("span", {}, html("b", {}, fault), remedy), html("small", {}, `on ${nodes(ids)}`));
+    const [, what = fault, cause] = /^(.*?)( \(.*\))$/s.exec(fault) ?? [];
+    const source = html("small", {}, `reported by ${nodes(ids)}`);
+    return html("li", {}, html("span", {}, html("b", {}, what), cause, remedy), source);
   });
 }
 
@@ -90,7 +92,7 @@ export function renderBanner(frame, events) {
     Leader: frame.leader ? `node ${frame.leader}` : "none",
     Term: commits.length > 0 ? frame.term : "–",
     Commit: commits.length > 0 ? integer(Math.max(...commits)) : "–",
-    Up: `${frame.members.filter((member) => !isDown(member)).length} of ${frame.members.length}`,
+    Available: `${frame.members.filter(isAvailable).length} of ${frame.members.length}`,
   });
   const problems = problemsOf(frame);
   show(

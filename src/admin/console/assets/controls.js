@@ -1,25 +1,12 @@
 // The selected node, and the controls that `raftline dev` offers for it.
 
 import { find, html, onClick, patch } from "./dom.js";
+import { post } from "./requests.js";
 
 /** A browser opens six connections to a host. The stream and the buttons need one each. */
 const COMMANDS_MAX = 4;
 /** Long enough for each command to get an AppendEntries of its own. */
 const BURST_GAP_MS = 60;
-
-/**
- * @param {string} path
- * @param {object} body
- */
-async function post(path, body) {
-  try {
-    const headers = { "Content-Type": "application/json" };
-    const response = await fetch(path, { method: "POST", headers, body: JSON.stringify(body) });
-    return (await response.text()).trimEnd();
-  } catch {
-    return "raftline dev did not respond";
-  }
-}
 
 /** @param {Condition} condition */
 function drawActions({ running, paused, isolated, delayed }) {
@@ -58,7 +45,7 @@ export class Controls {
     onClick(this.#actions, "data-action", async (action) => {
       select(this.#target.value);
       const node = this.selected;
-      patch(this.#reply, `${action} node ${node}: ${await post("control", { node, action })}`);
+      patch(this.#reply, `${action} node ${node}: ${(await post("control", { node, action })).text}`);
     });
     find("command", HTMLFormElement).onsubmit = (event) => {
       event.preventDefault();
@@ -86,7 +73,7 @@ export class Controls {
     if (this.#pending >= COMMANDS_MAX) return patch(this.#reply, `not sent: ${COMMANDS_MAX} commands are pending`);
     this.#pending++;
     patch(this.#reply, `node ${node}> ${line}\n…`);
-    patch(this.#reply, `node ${node}> ${line}\n${await post("command", { node, line })}`);
+    patch(this.#reply, `node ${node}> ${line}\n${(await post("command", { node, line })).text}`);
     this.#pending--;
   }
 }

@@ -30,6 +30,20 @@ export const html = builder("http://www.w3.org/1999/xhtml");
 export const svg = builder("http://www.w3.org/2000/svg");
 
 /**
+ * The head and the body of a table. A row that is already an element is used as it is.
+ * @template T
+ * @param {Record<string, (row: T) => Child>} columns
+ * @param {(T | Element)[]} rows
+ */
+export function table(columns, rows) {
+  const head = html("tr", {}, ...Object.keys(columns).map((name) => html("th", { scope: "col" }, name)));
+  /** @param {T} row */
+  const draw = (row) => html("tr", {}, ...Object.values(columns).map((cell) => html("td", {}, cell(row) ?? "–")));
+  const body = rows.map((row) => (row instanceof Element ? row : draw(row)));
+  return [html("thead", {}, head), html("tbody", {}, ...body)];
+}
+
+/**
  * @template {Element} T
  * @param {string} id
  * @param {new () => T} type

@@ -32,6 +32,16 @@ export function age(ms) {
   return seconds < 172_800 ? `${Math.floor(seconds / 3600)} h` : `${Math.floor(seconds / 86_400)} days`;
 }
 
+/** @param {number} ms A TTL. Like the reply to TTL, it is rounded. */
+export const remaining = (ms) => (ms < 1000 ? `${ms} ms` : age(ms + 500));
+
+/**
+ * @param {number} number
+ * @param {string} one
+ * @param {string} [many]
+ */
+export const count = (number, one, many = `${one}s`) => `${integer(number)} ${number === 1 ? one : many}`;
+
 /** @param {number} bytes */
 export function size(bytes) {
   const power = Math.min(4, Math.floor(Math.log2(bytes || 1) / 10));

@@ -2,7 +2,7 @@
 
 import { find, html, patch } from "./dom.js";
 import { age, integer, requestId, termClass } from "./format.js";
-import { isDown, leaderOf, peerOf, stateOf } from "./model.js";
+import { isAvailable, isDown, leaderOf, peerOf, stateOf } from "./model.js";
 
 const CELL_PX = 27;
 const LABEL_PX = 92;
@@ -19,30 +19,44 @@ const container = find("logs", HTMLElement);
 const range = (first, length) => Array.from({ length }, (_, offset) => first + offset);
 
 /**
- * @param {number} index
- * @param {MemberView | undefined} view
- * @param {Progress | null | undefined} progress
+ * @typedef {object} Log
+ * @property {number} node
+ * @property {MemberView | undefined} view
+ * @property {Progress | null | undefined} progress
+ * @property {EntryId | undefined} shown The entry whose commands are shown. Without one, no entry can be chosen.
  */
-function drawCell(index, view, progress) {
+
+/**
+ * @param {number} index
+ * @param {Log} log
+ */
+function drawCell(index, { node, view, progress, shown }) {
   const marker = index === progress?.match_index ? "match" : index === progress?.next_index ? "next" : "";
   if (!view || index > view.last_index) return html("span", `cell ${marker}`);
   const term = view.tail.at(index - view.last_index - 1);
   if (term === undefined) return html("span", { class: `cell compacted ${marker}`, title: "in a snapshot" });
   const state = index <= view.commit ? "committed" : "uncommitted";
   const title = `index ${index}, term ${term}, ${state}`;
-  return html("span", { class: `cell ${state} ${termClass(term)} ${marker}`, title, "data-index": index }, term % 1000);
+  const attributes = {
+    class: `cell ${state} ${termClass(term)} ${marker}`,
+    title,
+    "data-index": index,
+    "data-entry": shown && JSON.stringify({ node, index, term }),
+    "aria-current": shown?.node === node && shown.index === index && shown.term === term && "true",
+  };
+  return html("span", attributes, term % 1000);
 }
 
 /**
  * @param {number[]} columns
- * @param {MemberView | undefined} view
- * @param {Progress | null | undefined} progress
+ * @param {Log} log
  */
-function drawCells(columns, view, progress) {
-  if (!view || view.last_index + 1 >= (columns[0] ?? 0)) return columns.map((index) => drawCell(index, view, progress));
+function drawCells(columns, log) {
+  const { view } = log;
+  if (!view || view.last_index + 1 >= (columns[0] ?? 0)) return columns.map((index) => drawCell(index, log));
   const own = range(view.last_index - DETACHED_CELLS + 1, DETACHED_CELLS).filter((index) => index > 0);
   const note = html("small", {}, `← ends at ${integer(view.last_index)}`);
-  return [...own.map((index) => drawCell(index, view, progress)), note];
+  return [...own.map((index) => drawCell(index, log)), note];
 }
 
 /** @param {Traced} response */
@@ -75,8 +89,9 @@ function drawTraffic({ state, requests, inflight }, responses) {
  * @param {Frame} frame
  * @param {Member} member
  * @param {number[]} columns
+ * @param {EntryId | undefined} shown
  */
-function drawLog(frame, member, columns) {
+function drawLog(frame, member, columns, shown) {
   const { id, view, known } = member;
   const progress = peerOf(leaderOf(frame), member)?.progress;
   const absence = member.version === "0.1.0" ? "0.1.0 does not report its log" : "log unknown";
@@ -84,19 +99,23 @@ function drawLog(frame, member, columns) {
     view ? `commit ${integer(view.commit)}` : known ? `as of ${age(frame.at - known.at)} ago` : absence,
     progress && `match ${integer(progress.match_index)} · next ${integer(progress.next_index)}`,
   ];
+  const cells = drawCells(columns, { node: id, view: known?.view, progress, shown });
   const traffic = progress && !isDown(member) ? drawTraffic(progress, member.responses) : [];
   return html(
     "div",
     { class: "log", "data-node": id },
     html("b", {}, `node ${id}`),
-    html("div", view ? "cells" : "cells outdated", ...drawCells(columns, known?.view, progress)),
-    html("small", isDown(member) ? "bad toned" : "", stateOf(frame, member)),
+    html("div", view ? "cells" : "cells outdated", ...cells),
+    html("small", isAvailable(member) ? "" : "bad toned", stateOf(frame, member)),
     html("div", "traffic", html("small", {}, facts.filter(Boolean).join(" · ")), ...traffic),
   );
 }
 
-/** @param {Frame} frame */
-export function renderLogs(frame) {
+/**
+ * @param {Frame} frame
+ * @param {EntryId | undefined} shown
+ */
+export function renderLogs(frame, shown) {
   const count = Math.max(4, Math.floor((container.clientWidth - LABEL_PX) / CELL_PX));
   const current = frame.members.flatMap(({ view }) => view ?? []);
   const views = current.length > 0 ? current : frame.members.flatMap(({ known }) => known?.view ?? []);
@@ -106,6 +125,6 @@ export function renderLogs(frame) {
   patch(
     container,
     html("div", "log ruler", html("small", {}, "index"), html("div", "cells", ...ruler)),
-    ...frame.members.map((member) => drawLog(frame, member, columns)),
+    ...frame.members.map((member) => drawLog(frame, member, columns, shown)),
   );
 }

@@ -5,11 +5,14 @@ import { renderCharts } from "./charts.js";
 import { connect } from "./connection.js";
 import { Controls } from "./controls.js";
 import { find, html, patch } from "./dom.js";
+import { Entry } from "./entry.js";
 import { age, clock } from "./format.js";
+import { Keys } from "./keys.js";
 import { renderLogs } from "./logs.js";
 import { renderMembers } from "./members.js";
 import { freezePackets, launchPackets } from "./packets.js";
 import { Recording } from "./recording.js";
+import { renderResources } from "./resources.js";
 import { Timeline } from "./timeline.js";
 import { renderTopology } from "./topology.js";
 
@@ -18,6 +21,8 @@ const STALE_MS = 3000;
 const panels = find("panels", HTMLElement);
 const recording = new Recording();
 const controls = new Controls(render);
+const entry = new Entry(render);
+const keys = new Keys();
 const timeline = new Timeline(recording, () => {
   freezePackets(timeline.frozen);
   render();
@@ -46,10 +51,12 @@ function render() {
   patch(find("mode", HTMLElement), drawMode());
   if (isOutage) renderOutage(latest, failure);
   else renderBanner(frame, recording.events);
-  renderLogs(frame);
+  renderLogs(frame, entry.render(frame));
   renderTopology(frame, controls.selected);
   renderCharts(frame, recording.samples, recording.events);
   renderMembers(frame);
+  renderResources(frame, recording.frames);
+  keys.render(latest, controls.selected);
   timeline.render();
   controls.render(latest);
 }

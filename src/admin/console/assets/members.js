@@ -1,8 +1,8 @@
 // The table of members, which is also the text form of the topology.
 
-import { find, html, patch } from "./dom.js";
+import { find, html, patch, table } from "./dom.js";
 import { age, integer, latency, size } from "./format.js";
-import { isDown, leaderOf, linkBetween, peerOf, stateOf } from "./model.js";
+import { isAvailable, leaderOf, linkBetween, peerOf, stateOf } from "./model.js";
 
 /**
  * @param {Member} member
@@ -14,7 +14,8 @@ function describeLink(member, frame) {
   const { state, rtt } = leader ? linkBetween(leader, member) : { state: null, rtt: null };
   if (rtt !== null) return latency(rtt);
   const silence = peerOf(leader, member)?.link?.silent_ms;
-  return silence && state !== "up" ? html("b", "bad toned", `silent for ${age(silence)}`) : state;
+  if (silence && state !== "up") return html("b", "bad toned", `no reply for ${age(silence)}`);
+  return state === "unknown" || !isAvailable(member) ? null : state;
 }
 
 /**
@@ -24,14 +25,17 @@ function describeLink(member, frame) {
 function describeState(member, frame) {
   const state = stateOf(frame, member);
   const tone = state === "candidate" || !frame.leader ? "warn" : "good";
-  return html("span", `dot ${isDown(member) ? "bad toned" : tone}`, state);
+  return html("span", `dot ${isAvailable(member) ? tone : "bad toned"}`, state);
 }
 
-/** @type {Record<string, (member: Member, frame: Frame) => import("./dom.js").Child>} */
-const COLUMNS = {
+/**
+ * @param {Frame} frame
+ * @returns {Record<string, (member: Member) => import("./dom.js").Child>}
+ */
+const columnsOf = (frame) => ({
   Node: ({ id }) => html("b", {}, id),
-  State: describeState,
-  "Link to leader": describeLink,
+  State: (member) => describeState(member, frame),
+  "Link to leader": (member) => describeLink(member, frame),
   Term: ({ view }) => view?.term,
   Durable: ({ view }) => view && integer(view.durable),
   Applied: ({ view }) => view && integer(view.applied),
@@ -42,13 +46,9 @@ const COLUMNS = {
   Version: ({ version }) => version,
   "Client address": ({ client }) => client,
   "Peer address": ({ peer }) => peer,
-};
+});
 
 /** @param {Frame} frame */
 export function renderMembers(frame) {
-  const head = html("tr", {}, ...Object.keys(COLUMNS).map((name) => html("th", { scope: "col" }, name)));
-  const rows = frame.members.map((member) =>
-    html("tr", {}, ...Object.values(COLUMNS).map((cell) => html("td", {}, cell(member, frame) ?? "–"))),
-  );
-  patch(find("members", HTMLElement), html("thead", {}, head), html("tbody", {}, ...rows));
+  patch(find("members", HTMLElement), ...table(columnsOf(frame), frame.members));
 }

@@ -1,22 +1,33 @@
 // Facts about a frame that several panels show.
 
 /**
- * A member's role, or why that is unknown.
+ * The one state that all panels show for a member: its role, or why it cannot serve.
  * @param {Frame} frame
  * @param {Member} member
  */
-export function stateOf(frame, { id, view, condition, reachable }) {
-  if (view) return view.role;
+export function stateOf(frame, member) {
+  const { id, view, condition, reachable, state } = member;
+  if (isIsolated(member)) return view?.role === "leader" ? "isolated leader" : "isolated";
+  if (view) return state === "no_quorum" ? "no quorum" : view.role;
   if (condition?.paused) return "paused";
   if (condition?.running === false) return "stopped";
   if (!reachable) return "unreachable";
-  return id === frame.leader ? "leader" : "connected";
+  return id === frame.leader ? "leader" : "up";
 }
 
 /** @param {Member} member */
 export function isDown({ view, condition, reachable }) {
   return !view && (!reachable || condition?.paused || condition?.running === false);
 }
+
+/**
+ * Whether it responds to the console, but to no other member.
+ * @param {Member} member
+ */
+export const isIsolated = ({ view, state, condition }) => view && (state === "isolated" || condition?.isolated);
+
+/** @param {Member} member */
+export const isAvailable = (member) => !isDown(member) && !isIsolated(member) && member.state !== "no_quorum";
 
 /**
  * What one member says about another.

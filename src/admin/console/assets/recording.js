@@ -88,5 +88,5 @@ function skew(ours, theirs) {
  * @returns {ClusterMember}
  */
 function placeholder({ id }) {
-  return { id, voter: true, peer: "", client: "", version: null, reachable: false, view: null };
+  return { id, voter: true, peer: "", client: "", version: null, reachable: false, state: "down", view: null };
 }

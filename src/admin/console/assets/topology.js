@@ -2,7 +2,7 @@
 
 import { find, patch, svg } from "./dom.js";
 import { latency, termClass } from "./format.js";
-import { isDown, linkBetween, stateOf } from "./model.js";
+import { isAvailable, isDown, isIsolated, linkBetween, stateOf } from "./model.js";
 
 /**
  * @param {Frame} frame
@@ -38,7 +38,9 @@ function drawLink(frame, a, b, focus) {
   const [from, to] = [positionOf(frame, a), positionOf(frame, b)];
   const { state, rtt } = linkBetween(a, b);
   const isFocused = a.id === focus || b.id === focus;
-  const isLabelled = (isFocused || frame.members.length <= 3) && state !== "unknown";
+  // The state of a node that is down or isolated explains its links.
+  const isExplained = [a, b].some((member) => isDown(member) || isIsolated(member));
+  const isLabelled = (isFocused || frame.members.length <= 3) && state !== "unknown" && !isExplained;
   const kind = `link ${state} ${isFocused ? "focused" : ""}`;
   const text = rtt === null ? state : latency(rtt);
   return {
@@ -57,10 +59,10 @@ function drawNode(frame, member, isSelected) {
   const { x, y } = positionOf(frame, member);
   const state = stateOf(frame, member);
   const r = frame.members.length > 5 ? 26 : 30;
-  const colour = isDown(member) ? "bad down" : view ? termClass(view.term) : "";
+  const colour = !isAvailable(member) ? "bad down" : view ? termClass(view.term) : "";
   // Timeouts are drawn from up to twice the configured one.
   const left = view ? Math.min(1, (view.election_in_ms ?? 0) / (2 * view.election_timeout_ms)) : 0;
-  const fault = view && ((condition?.isolated && "isolated") || (condition?.delayed && "delayed"));
+  const fault = view && condition?.delayed && "delayed";
   const side = y < -20 ? -1 : 1;
   // In a crowded circle, this keeps the role clear of the label on the link to the next node.
   const outward = frame.members.length > 5 ? x / 12 : 0;
@@ -86,7 +88,10 @@ function drawNode(frame, member, isSelected) {
 export function renderTopology(frame, selected) {
   const { members } = frame;
   const height = members.length <= 2 ? 160 : 390;
-  find("topology", SVGElement).setAttribute("viewBox", `-220 ${-height / 2} 440 ${height}`);
+  const topology = find("topology", SVGElement);
+  topology.setAttribute("viewBox", `-220 ${-height / 2} 440 ${height}`);
+  // The style sheet fits it between the banner, whose height varies, and the bottom of the window.
+  topology.style.setProperty("--top", `${Math.round(topology.getBoundingClientRect().top + scrollY)}px`);
   const focus = selected ?? frame.leader ?? frame.observer;
   const links = members.flatMap((a, index) => members.slice(index + 1).map((b) => drawLink(frame, a, b, focus)));
   patch(find("links", SVGElement), ...links.map(({ line }) => line));

@@ -17,6 +17,7 @@ interface ClusterMember {
   client: string;
   version: string | null;
   reachable: boolean;
+  state: "up" | "isolated" | "no_quorum" | "unknown" | "down";
   view: MemberView | null;
 }
 
@@ -43,8 +44,29 @@ interface MemberView {
   keys: number;
   bytes: number;
   problems: string[];
+  resources?: Resources;
   peers: { id: number; link: Link | null; progress: Progress | null }[];
   history: { cursor: Cursor; events: RaftEvent[]; samples: Sample[]; messages: Traced[] };
+}
+
+interface Resources {
+  memory_bytes: number | null;
+  memory_limit_bytes: number | null;
+  data_bytes: number;
+  data_limit_bytes: number | null;
+  disk_free_bytes: number | null;
+  disk_total_bytes: number | null;
+  disk_reserve_bytes: number;
+  clients: number | null;
+  clients_limit: number | null;
+  open_files: number | null;
+  open_files_limit: number | null;
+  cpu_seconds: number | null;
+  leases: number;
+  certificate_expires_ms: number | null;
+  read_p99_us: number | null;
+  busiest: { command: string; calls: number }[];
+  window_ms: number;
 }
 
 interface Cursor {
@@ -92,6 +114,38 @@ interface Traced {
   name: string;
   rejected: boolean;
   append?: { id: number; last_index: number; match_before: number | null; match_after: number | null };
+}
+
+/** A response of /browse, as src/kv/state/browse.rs defines it. */
+interface KeyPage {
+  databases: [db: number, keys: number][];
+  keys: KeySummary[];
+  next: number[] | null;
+}
+
+interface KeySummary {
+  key: string;
+  kind: string;
+  value: string;
+  bytes: number;
+  elements: number | null;
+  revision: number;
+  ttl_ms: number | null;
+  lease: LeaseSummary | null;
+}
+
+interface LeaseSummary {
+  id: number;
+  ttl_ms: number;
+  remaining_ms: number;
+  keys: number;
+}
+
+/** An entry in one node's log. */
+interface EntryId {
+  node: number;
+  index: number;
+  term: number;
 }
 
 interface Member extends ClusterMember {

@@ -1,0 +1,79 @@
+// The commands in one log entry, under `raftline dev`: the newest entry, or the one that the user chose.
+
+import { find, html, onClick, patch } from "./dom.js";
+import { integer, termClass } from "./format.js";
+import { leaderOf } from "./model.js";
+import { Browser } from "./requests.js";
+
+/** An entry never changes, but a request for it may fail. */
+const RETRY_MS = 2000;
+
+/**
+ * @param {Member | undefined} member
+ * @param {number} [index] By default, the last.
+ * @returns {EntryId | undefined}
+ */
+function entryOf(member, index = member?.view?.last_index ?? 0) {
+  if (!member?.view || index > member.view.last_index) return undefined;
+  const term = member.view.tail.at(index - member.view.last_index - 1);
+  return term === undefined ? undefined : { node: member.id, index, term };
+}
+
+export class Entry {
+  /** @type {EntryId | undefined} */
+  #chosen;
+  /** @type {EntryId | undefined} */
+  #shown;
+  /** @type {Member[]} */
+  #members = [];
+  #maxAgeMs = RETRY_MS;
+  #browser = new Browser((response) => this.#show(response));
+
+  /** @param {() => void} onChange */
+  constructor(onChange) {
+    /** @param {EntryId | undefined} entry */
+    const choose = (entry) => {
+      this.#chosen = entry;
+      onChange();
+    };
+    /** @param {number} offset */
+    const step = (offset) => {
+      const member = this.#members.find(({ id }) => id === this.#shown?.node);
+      const entry = this.#shown && entryOf(member, this.#shown.index + offset);
+      if (entry) choose(entry);
+    };
+    onClick(find("logs", HTMLElement), "data-entry", (json) => choose(JSON.parse(json)));
+    find("previous-entry", HTMLElement).onclick = () => step(-1);
+    find("next-entry", HTMLElement).onclick = () => step(1);
+    find("newest-entry", HTMLElement).onclick = () => choose(undefined);
+  }
+
+  /**
+   * Returns the entry that it shows.
+   * @param {Frame} frame
+   */
+  render(frame) {
+    this.#members = frame.members;
+    const newest = entryOf(leaderOf(frame)) ?? entryOf(frame.members.find(({ view }) => view));
+    this.#shown = frame.dev && (this.#chosen ?? newest);
+    find("entry", HTMLElement).hidden = !this.#shown;
+    find("newest-entry", HTMLElement).ariaDisabled = String(!this.#chosen);
+    if (!this.#shown) return undefined;
+    const { node, index, term } = this.#shown;
+    this.#browser.read({ node, request: { entry: { index, term } } }, this.#maxAgeMs);
+    return this.#shown;
+  }
+
+  /** @param {{ ok: boolean, text: string }} response */
+  #show({ ok, text }) {
+    if (!this.#shown) return;
+    this.#maxAgeMs = ok ? Infinity : RETRY_MS;
+    const { node, index, term } = this.#shown;
+    const chip = html("span", `chip ${termClass(term)}`, `term ${term}`);
+    patch(find("entry-id", HTMLElement), html("b", {}, `Entry ${integer(index)}`), ` on node ${node} `, chip);
+    /** @type {string[]} */
+    const lines = ok ? JSON.parse(text) : [`# ${text}`];
+    const rows = lines.map((line) => html("div", /^ *#/.test(line) ? "muted" : "", line));
+    patch(find("entry-commands", HTMLElement), ...rows);
+  }
+}

@@ -1,0 +1,113 @@
+// What each member uses of its limits, and the load that its clients cause.
+
+import { find, html, patch, table } from "./dom.js";
+import { age, compact, integer, latency, size } from "./format.js";
+import { stateOf } from "./model.js";
+
+/** The share of a limit at which the alerts fire. */
+const WARNING = 0.8;
+const CRITICAL = 0.95;
+const CERTIFICATE_WARNING_MS = 30 * 86_400_000;
+const CPU_SPAN_MS = 5000;
+
+/** @typedef {Resources & { id: number, at_ms: number, cpu: number | null }} Row */
+
+/**
+ * @param {number} share
+ * @param {string} text
+ * @param {string} note
+ */
+function gauge(share, text, note) {
+  const tone = share >= CRITICAL ? "bad" : share >= WARNING ? "warn" : "flying";
+  const bar = html("progress", { max: 100, value: Math.min(100, Math.ceil(share * 100)), "aria-hidden": "true" });
+  return html("div", `gauge ${tone}`, html(share >= WARNING ? "b" : "span", {}, text), html("small", {}, note), bar);
+}
+
+/**
+ * @param {number | null} used
+ * @param {number | null} limit
+ * @param {(value: number) => string} format
+ */
+function usage(used, limit, format) {
+  if (used === null) return null;
+  if (!limit) return html("div", "gauge", format(used), html("small", {}, " no limit"));
+  return gauge(used / limit, format(used), ` of ${format(limit)}`);
+}
+
+/**
+ * Writes fail once only the reserve is free, so the bar is full then.
+ * @param {Row} row
+ */
+function disk({ disk_free_bytes: free, disk_total_bytes: total, disk_reserve_bytes: reserve }) {
+  if (free === null || !total) return null;
+  const element = gauge((total - free) / Math.max(1, total - reserve), `${size(free)} free`, ` of ${size(total)}`);
+  element.setAttribute("title", `Writes fail below ${size(reserve)}`);
+  return element;
+}
+
+/** @param {Row} row */
+function certificate({ certificate_expires_ms: expires, at_ms }) {
+  if (expires === null) return null;
+  if (expires <= at_ms) return html("b", "bad toned", "expired");
+  const text = `${age(expires - at_ms)} left`;
+  return expires - at_ms < CERTIFICATE_WARNING_MS ? html("b", "warn toned", text) : text;
+}
+
+/** @param {Row} row */
+function busiest({ busiest, window_ms }) {
+  /** @param {number} rate */
+  const perSecond = (rate) => ` ${rate < 0.1 ? "<0.1" : compact(rate)}/s`;
+  const items = busiest.map(({ command, calls }) => {
+    const rate = html("small", {}, perSecond((calls * 1000) / Math.max(1000, window_ms)));
+    return html("span", {}, command.toUpperCase().replace("|", " "), rate);
+  });
+  return items.length > 0 ? html("div", "commands", ...items) : null;
+}
+
+/** @type {Record<string, (row: Row) => import("./dom.js").Child>} */
+const COLUMNS = {
+  Node: ({ id }) => html("b", {}, id),
+  Memory: (row) => usage(row.memory_bytes, row.memory_limit_bytes, size),
+  Data: (row) => usage(row.data_bytes, row.data_limit_bytes, size),
+  Disk: disk,
+  Clients: (row) => usage(row.clients, row.clients_limit, integer),
+  "Open files": (row) => usage(row.open_files, row.open_files_limit, integer),
+  CPU: ({ cpu }) => (cpu === null ? null : `${Math.round(cpu * 100)}%`),
+  Leases: ({ leases }) => integer(leases),
+  Certificate: certificate,
+  "Read p99": ({ read_p99_us }) => (read_p99_us === null ? null : `≤ ${latency(read_p99_us)}`),
+  "Busiest commands": busiest,
+};
+
+/**
+ * The cores that a member used between two of its views.
+ * @param {MemberView | null | undefined} before
+ * @param {MemberView} view
+ */
+function cpuBetween(before, view) {
+  const [from, to] = [before?.resources?.cpu_seconds, view.resources?.cpu_seconds];
+  if (typeof from !== "number" || typeof to !== "number") return null;
+  if (before?.history.cursor.started_ms !== view.history.cursor.started_ms) return null;
+  return ((to - from) * 1000) / Math.max(1, view.at_ms - before.at_ms);
+}
+
+/**
+ * @param {Frame} frame
+ * @param {Frame[]} frames
+ */
+export function renderResources(frame, frames) {
+  const earlier = frames.findLast(({ at }) => at <= frame.at - CPU_SPAN_MS);
+  const hasTls = frame.members.some(({ view }) => view?.resources?.certificate_expires_ms);
+  const columns = Object.entries(COLUMNS).filter(([name]) => hasTls || name !== "Certificate");
+  const rows = frame.members.map((member) => {
+    const { id, view, version } = member;
+    if (view?.resources) {
+      const cpu = cpuBetween(earlier?.members.find((other) => other.id === id)?.view, view);
+      return { ...view.resources, id, at_ms: view.at_ms, cpu };
+    }
+    const reason = view || version === "0.1.0" ? "not reported by this version" : stateOf(frame, member);
+    const note = html("td", { class: "muted", colspan: columns.length - 1 }, reason);
+    return html("tr", {}, html("td", {}, html("b", {}, id)), note);
+  });
+  patch(find("resources", HTMLElement), ...table(Object.fromEntries(columns), rows));
+}
