@@ -51,7 +51,8 @@ pub(super) fn rejection(query: &Discovery, service: &Service, client: &Client) -
     let remedy = match service.redis_mode() {
         RedisMode::Standalone => "",
         RedisMode::Auto | RedisMode::Cluster => {
-            " for this library; give it one address or all of them, use its Sentinel mode, or set redis.mode to \"cluster\""
+            " for this library; give it one address or all of them, use its Sentinel mode, or set redis.mode to \
+             \"cluster\""
         }
     };
     service
