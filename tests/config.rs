@@ -214,6 +214,19 @@ fn changes_that_need_a_restart_are_identified() {
 }
 
 #[test]
+fn a_priority_is_bounded_and_needs_a_restart() {
+    let parse =
+        |value: &str| Settings::parse("c.toml", GOOD, [("RAFTLINE_NODE__PRIORITY".into(), value.into())]);
+    let default = Settings::parse("c.toml", GOOD, []).unwrap();
+    assert_eq!(parse("0").unwrap(), default);
+    assert_eq!(default.needs_restart(&parse("1000").unwrap()), ["node.priority"]);
+    for value in ["-1", "1001", "high"] {
+        let error = parse(value).unwrap_err().to_string();
+        assert!(error.contains("a whole number from 0 to 1000"), "{error}");
+    }
+}
+
+#[test]
 fn the_feature_level_can_be_pinned_until_a_restart() {
     let unpinned = Settings::parse("c.toml", GOOD, []).unwrap();
     let pinned = Settings::parse("c.toml", &format!("{GOOD}max_feature_level = 1"), []).unwrap();

@@ -39,6 +39,8 @@ pub struct Extensions {
     pub(crate) history: Option<Duration>,
     /// This node's entry if it is not an initial member: from `node.advertise`, or by analogy with the listed hosts.
     pub(crate) own_member: Option<Member>,
+    /// `node.priority`.
+    pub(crate) priority: u32,
     /// `redis.mode`.
     pub(crate) redis_mode: RedisMode,
     /// `limits.tcp_keepalive`; `None` is the default.
@@ -76,6 +78,7 @@ impl Extensions {
             max_resident_memory,
             tcp_keepalive,
             redis_mode,
+            priority,
             allow_unauthenticated_clients: _,
             allow_plaintext_peers: _,
             own_member: _,
@@ -101,6 +104,7 @@ impl Extensions {
             ("cluster.secret_file", self.join_secret != *join_secret),
             ("storage.history", self.history != *history),
             ("limits.tcp_keepalive", self.tcp_keepalive != *tcp_keepalive),
+            ("node.priority", self.priority != *priority),
             ("redis.mode", self.redis_mode != *redis_mode),
         ];
         keys.into_iter()

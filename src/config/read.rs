@@ -44,7 +44,8 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 /// Reads the whole configuration; returns `None` if a required key is missing or invalid.
 pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option<Config> {
-    let mut table = source.section("node", &["id", "name", "advertise", "data_dir"]);
+    let mut table = source.section("node", &["id", "name", "advertise", "data_dir", "priority"]);
+    extensions.priority = count(source, &mut table, "priority", 0..=1000, 0) as u32;
     let data_dir = data_dir(source, &mut table);
     let listen = listen(source, extensions);
     let ports = Ports::of(&listen);

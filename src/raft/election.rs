@@ -120,6 +120,9 @@ impl Raft {
             };
             self.durability.hard_state_changed();
         }
+        if leadership_transfer {
+            self.succession.invited_term = Some(self.hard_state.term);
+        }
         let deadline = self.now.after(wait_ms);
         self.role = Role::Candidate(Candidate {
             phase,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::message::AppendEntries;
 use super::node::{Raft, Role};
 use super::quorum::majority_value;
-use super::types::{Entry, NodeId, Ticks};
+use super::types::{Entry, Index, NodeId, Term, Ticks};
 
 /// Whether a server could stay leader if it were elected. Ordered from worst to best.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,6 +16,15 @@ pub(crate) enum Health {
     #[default]
     Unknown,
     Healthy,
+}
+
+/// What guides transfers of leadership.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Succession {
+    health: BTreeMap<NodeId, Health>,
+    priorities: BTreeMap<NodeId, u32>,
+    /// The last term in which this server campaigned because a leader asked it to.
+    pub(super) invited_term: Option<Term>,
 }
 
 /// A request with more bytes of committed entries than this is part of a backlog.
@@ -49,11 +58,16 @@ impl AppendPolicy {
 impl Raft {
     /// Replaces what is known about the health of the other servers.
     pub(crate) fn set_peer_health(&mut self, health: BTreeMap<NodeId, Health>) {
-        self.peer_health = health;
+        self.succession.health = health;
     }
 
     pub(crate) fn peer_health(&self, peer: NodeId) -> Health {
-        self.peer_health.get(&peer).copied().unwrap_or_default()
+        self.succession.health.get(&peer).copied().unwrap_or_default()
+    }
+
+    /// Replaces the priorities that decide between equally fit successors. The default is 0.
+    pub(crate) fn set_peer_priorities(&mut self, priorities: BTreeMap<NodeId, u32>) {
+        self.succession.priorities = priorities;
     }
 
     pub(crate) fn set_append_policy(&mut self, policy: AppendPolicy) {
@@ -80,6 +94,7 @@ impl Raft {
 
     /// On the leader, the voter best suited to take over. Responsiveness comes first, because in an idle cluster a dead
     /// voter's log is as long as any. Next it must not be unhealthy, and then it must not lag.
+    /// Priority decides among the rest.
     pub(crate) fn successor(&self) -> Option<NodeId> {
         let Role::Leader(leader) = &self.role else {
             return None;
@@ -96,7 +111,8 @@ impl Raft {
                     health != Health::Unhealthy,
                     matched >= self.commit_index,
                 );
-                (fitness, health, matched, progress.last_response)
+                let priority = self.succession.priorities.get(id).copied().unwrap_or(0);
+                (fitness, health, priority, matched, progress.last_response)
             })
             .map(|(id, _)| id)
     }
@@ -110,6 +126,21 @@ impl Raft {
             .quorum_progress(peer)
             .map(|progress| self.now.since(progress.last_response));
         silence_ms.is_some_and(|ms| ms < self.options.election_timeout_ms)
+    }
+
+    /// On the leader, whether this follower counts toward a quorum and has the log up to `index`.
+    pub(crate) fn has_replicated(&self, peer: NodeId, index: Index) -> bool {
+        let Role::Leader(leader) = &self.role else {
+            return false;
+        };
+        leader
+            .quorum_progress(peer)
+            .is_some_and(|progress| progress.match_index >= index)
+    }
+
+    /// On the leader, whether its predecessor asked it to take over.
+    pub(crate) fn was_elected_by_transfer(&self) -> bool {
+        self.succession.invited_term == Some(self.hard_state.term)
     }
 
     /// When a follower last heard its leader, or a leader its quorum.

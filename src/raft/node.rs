@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::catch_up::CatchUpStatus;
 use super::election::{Candidate, Phase};
 use super::follower::Follower;
-use super::health::{AppendPolicy, Health};
+use super::health::{AppendPolicy, Succession};
 use super::journal::{Decision, StepDown};
 use super::leader::Leader;
 use super::lease::Promise;
@@ -134,8 +134,7 @@ pub struct Raft {
     pub(super) disk_busy_since: Option<Ticks>,
     /// The size of its entries.
     disk_busy_bytes: u64,
-    /// See [`Raft::set_peer_health`].
-    pub(super) peer_health: BTreeMap<NodeId, Health>,
+    pub(super) succession: Succession,
     pub(super) append_policy: AppendPolicy,
     /// The last ID assigned to an election, session or request. IDs are not reused, even across restarts.
     pub(super) numbers: u64,
@@ -208,7 +207,7 @@ impl Raft {
             },
             disk_busy_since: None,
             disk_busy_bytes: 0,
-            peer_health: BTreeMap::new(),
+            succession: Succession::default(),
             append_policy: AppendPolicy::All,
             journal: Vec::new(),
             options,

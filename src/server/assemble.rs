@@ -148,6 +148,7 @@ async fn until_ended(
     let clients_end = clients_end.shared();
     let graceful = async {
         stop.cancelled().await;
+        node.begin_to_stop();
         transfer_leadership(&node).await;
         // Do not wait for a client that does not read its replies.
         let _ = timeout(CLIENT_DRAIN_TIMEOUT, clients_end.clone()).await;
@@ -268,6 +269,7 @@ fn node_settings(extensions: &Extensions) -> node::Settings {
         history: extensions.history,
         auto_join: extensions.auto_join,
         join_secret: extensions.join_secret.clone(),
+        priority: extensions.priority,
     }
 }
 

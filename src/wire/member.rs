@@ -67,6 +67,8 @@ pub struct Report {
     pub(crate) memory_full: bool,
     /// The digest of the users in the member's configuration, or 0 if it reports none.
     pub(crate) users_digest: u64,
+    /// The member's `node.priority`, or 0 while it is stopping.
+    pub(crate) priority: u32,
 }
 
 impl Report {
@@ -83,6 +85,7 @@ impl Report {
             apply_stalled: self.apply_stalled,
             memory_full: self.memory_full,
             users_digest: self.users_digest,
+            priority: self.priority,
         }
     }
 
@@ -99,6 +102,7 @@ impl Report {
             apply_stalled: report.apply_stalled,
             memory_full: report.memory_full,
             users_digest: report.users_digest,
+            priority: report.priority,
         }
     }
 }

@@ -85,7 +85,7 @@ impl HealthMonitor {
         }
     }
 
-    /// Tells Raft which members are fit to lead.
+    /// Tells Raft which members are fit to lead, and which are preferred.
     pub fn review_peers(&mut self, cx: &mut Context) {
         self.review_at = cx.now.ticks.after(REVIEW_INTERVAL_MS);
         let health = cx
@@ -95,6 +95,11 @@ impl HealthMonitor {
                 None => (id, Health::Healthy),
             });
         cx.raft.set_peer_health(health.collect());
+        let priorities = cx
+            .member_reports()
+            .map(|(id, received)| (id, received.report.priority));
+        cx.raft
+            .set_peer_priorities(priorities.filter(|(_, priority)| *priority > 0).collect());
     }
 
     /// A leader with a defect transfers leadership to a member that has none.
@@ -122,7 +127,7 @@ impl HealthMonitor {
 }
 
 /// Why the sender of this report should not lead.
-fn defect(report: &Report) -> Option<&'static str> {
+pub(super) fn defect(report: &Report) -> Option<&'static str> {
     let defects = [
         (report.low_on_space, "is low on disk space"),
         (report.disk_stalled, "has a stalled disk"),

@@ -1,4 +1,4 @@
-//! Cluster-wide policy: health, disk space, clocks, the feature level and expiry.
+//! Cluster-wide policy: health, priorities, disk space, clocks, the feature level and expiry.
 
 mod clocks;
 mod expiry;
@@ -7,6 +7,7 @@ mod gating;
 mod health;
 mod host_check;
 mod level;
+mod priority;
 mod redelivery;
 mod replication;
 mod skew;
@@ -22,6 +23,7 @@ pub use host_check::HostCheck;
 #[cfg(test)]
 pub use level::level_error;
 pub use level::{allowed_level, is_held_below, level_problem, raise_level, versions};
+pub(crate) use priority::Priorities;
 pub use redelivery::Redelivery;
 pub(crate) use replication::Replication;
 pub use space::Space;

@@ -205,6 +205,7 @@ impl<C> Replica<C> {
             self.health
                 .yield_leadership(&mut self.cx, "is stalled applying an entry");
         }
+        self.priorities.review(&mut self.cx, self.changes.is_waiting());
     }
 
     pub(super) fn own_report(&self) -> Report {
@@ -217,6 +218,7 @@ impl<C> Replica<C> {
             read_only: self.space.is_read_only(&self.cx),
             reserve_depleted: self.space.has_used_half_of_reserve(),
             memory_full: !self.cx.memory.has_capacity(&self.cx.store, 1),
+            priority: self.priorities.own(&self.cx),
             ..Report::default()
         }
     }

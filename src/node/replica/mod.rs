@@ -21,7 +21,9 @@ use std::sync::Arc;
 use crate::base::copies::ByteArena;
 use crate::kv::{Reply, Store};
 use crate::node::api::{Stages, WriteTimings};
-use crate::node::cluster::{ClockSync, Expiry, FailoverAnnouncer, HealthMonitor, Redelivery, Space};
+use crate::node::cluster::{
+    ClockSync, Expiry, FailoverAnnouncer, HealthMonitor, Priorities, Redelivery, Space,
+};
 use crate::node::context::{Context, Host, Local, Now, Options, Settings};
 use crate::node::diagnostics::Diagnostics;
 use crate::node::feeds::Feeds;
@@ -77,6 +79,7 @@ pub struct Replica<C> {
     verifications: Verifications<C>,
     rebuilds: Rebuilds,
     health: HealthMonitor,
+    priorities: Priorities,
     space: Space,
     clocks: ClockSync,
     expiry: Expiry,
@@ -128,6 +131,7 @@ impl<C> Replica<C> {
             verifications: Verifications::new(),
             rebuilds: Rebuilds::default(),
             health: HealthMonitor::default(),
+            priorities: Priorities::default(),
             space: Space::new(now.ticks),
             clocks: ClockSync::new(now),
             expiry: Expiry::default(),

@@ -1,5 +1,8 @@
 //! Builds the node's [`Status`], including its problems and their remedies.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
 use super::Replica;
 use crate::kv::ANSWERS_MAX_BYTES;
 use crate::node::api::{Member, MemberProgress, Role, Status, Versions};
@@ -45,6 +48,12 @@ impl<C> Replica<C> {
     /// Includes the problems that the host finds in every status.
     pub(in crate::node) fn with_host_check(mut self, check: HostCheck) -> Replica<C> {
         self.health.set_host_check(check);
+        self
+    }
+
+    /// The host sets this flag when the node begins to stop.
+    pub(in crate::node) fn with_stop_flag(mut self, is_stopping: Arc<AtomicBool>) -> Replica<C> {
+        self.priorities.set_stop_flag(is_stopping);
         self
     }
 

@@ -40,6 +40,7 @@ pub struct Queue {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shared {
     pub(super) health_check: HostCheck,
+    pub(super) is_stopping: Arc<AtomicBool>,
     pub(super) memory_limit: Arc<OnceLock<MemoryLimit>>,
     pub(crate) broker: Broker,
     pub(super) census: CensusQueue,
@@ -269,6 +270,11 @@ impl Node {
         self.shared
             .memory_limit
             .get_or_init(|| MemoryLimit { bytes, purge });
+    }
+
+    /// Withdraws this node's priority, so that no leader prefers it as a successor.
+    pub(crate) fn begin_to_stop(&self) {
+        self.shared.is_stopping.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn availability(&self) -> &Availability {

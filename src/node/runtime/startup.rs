@@ -84,6 +84,7 @@ pub async fn run_with(
         .with_settings(settings)
         .with_joining(joining)
         .with_host_check(queue.shared.health_check.clone())
+        .with_stop_flag(Arc::clone(&queue.shared.is_stopping))
         .measured_in(Arc::clone(&queue.shared.stages));
     let io = Io {
         clock,

@@ -25,6 +25,7 @@ fn the_release_precedes_the_connection_and_reports_travel_both_ways() {
             log_time_ms: Some(0),
             disk_stalled: true,
             memory_full: true,
+            priority: 5,
             ..Report::default()
         };
         assert!(a.transport.report(peer, report));

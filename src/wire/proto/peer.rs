@@ -379,6 +379,9 @@ pub struct Report {
     /// The digest of the users in the sender's configuration, or 0 if it reports none.
     #[prost(fixed64, tag = "11")]
     pub users_digest: u64,
+    /// The sender's `node.priority`, or 0 while it is stopping.
+    #[prost(uint32, tag = "12")]
+    pub priority: u32,
 }
 /// The sender has learned its cluster's id since the handshake. It may travel in either direction and gets no response.
 /// Since version 3.

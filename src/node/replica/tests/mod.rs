@@ -10,6 +10,7 @@ mod leases;
 mod levels;
 mod log_budget;
 mod once;
+mod priority;
 mod reads;
 mod round_trips;
 mod script_reads;
@@ -274,6 +275,8 @@ struct World {
     pinned: Vec<u64>,
     /// Nodes that announce no release and exchange no reports, like 0.1.0.
     legacy: Vec<u64>,
+    /// Selects the Raft messages that the network loses.
+    loses: fn(&Envelope) -> bool,
 }
 
 impl World {
@@ -303,6 +306,7 @@ impl World {
             skews: BTreeMap::new(),
             pinned: Vec::new(),
             legacy: Vec::new(),
+            loses: |_| false,
         };
         (1..=n).for_each(|id| world.start(id, &SimFs::new()));
         world
@@ -532,7 +536,11 @@ impl World {
                 machine.on_report(NodeId(id), report);
             }
         }
-        for envelope in sent.into_iter().filter(|envelope| reaches(envelope.to.0)) {
+        let loses = self.loses;
+        for envelope in sent
+            .into_iter()
+            .filter(|envelope| reaches(envelope.to.0) && !loses(envelope))
+        {
             if let Some((machine, _)) = self.nodes.get_mut(&envelope.to.0) {
                 machine.on_message(envelope);
             }
