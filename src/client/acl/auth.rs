@@ -13,7 +13,7 @@ use crate::node::Delivery;
 
 use super::password::PasswordHash;
 use super::permissions::{Permissions, Rule};
-use super::verifier::Verifier;
+use super::verifier::{self, Verifier};
 use crate::base::lock;
 use crate::client::commands::login::{DEFAULT_USER, Login};
 use crate::client::commands::{self, Action, CommandId, Flag, err};
@@ -38,6 +38,8 @@ pub(crate) struct UserLimits {
     pub(crate) channels: Option<Vec<String>>,
     /// Its databases, at least one. `None` gives it all.
     pub(crate) databases: Option<BTreeSet<DbIndex>>,
+    /// The passwords that work besides [`User::password`].
+    pub(crate) more_passwords: Vec<PasswordHash>,
 }
 
 /// By user name. A user without an entry has the defaults.
@@ -57,9 +59,10 @@ pub(crate) struct Users {
 #[derive(Debug)]
 struct Account {
     user: User,
-    verifier: Arc<Verifier>,
+    verifiers: Vec<Arc<Verifier>>,
     limits: UserLimits,
-    permissions: Permissions,
+    /// Connections compare pointers to detect a change.
+    permissions: Arc<Permissions>,
 }
 
 /// The identity and permissions of one connection.
@@ -77,7 +80,8 @@ enum Identity {
     Open,
     /// May only log in.
     Anonymous,
-    Known(Arc<Account>),
+    /// With the password that it logged in with.
+    Known(Arc<Account>, Arc<Verifier>),
 }
 
 impl Users {
@@ -100,22 +104,24 @@ impl Users {
         let limits_of = |user: &User| limits.get(&user.name).cloned().unwrap_or_default();
         let mut accounts = lock(&self.accounts);
         let before = accounts.take().unwrap_or_default();
-        let verifier = |hash| match before.iter().find(|account| account.user.password == hash) {
-            Some(same) => Arc::clone(&same.verifier),
-            None => Arc::new(Verifier::new(hash, Arc::clone(&self.hashing))),
+        let verifier = |hash: &PasswordHash| {
+            let mut known = before.iter().flat_map(|account| &account.verifiers);
+            let same = known.find(|verifier| verifier.hash() == hash).cloned();
+            same.unwrap_or_else(|| Arc::new(Verifier::new(*hash, Arc::clone(&self.hashing))))
         };
-        let account = |user: User| match before
-            .iter()
-            .find(|account| account.user == user && account.limits == limits_of(&user))
-        {
-            // Connections compare pointers to detect a change.
-            Some(same) => Arc::clone(same),
-            None => Arc::new(Account {
-                permissions: Permissions::new(&user, &limits_of(&user)),
-                limits: limits_of(&user),
-                verifier: verifier(user.password),
+        let account = |user: User| {
+            let limits = limits_of(&user);
+            let permissions = match before.iter().find(|account| account.has_rules(&user, &limits)) {
+                Some(same) => Arc::clone(&same.permissions),
+                None => Arc::new(Permissions::new(&user, &limits)),
+            };
+            let hashes = [&user.password].into_iter().chain(&limits.more_passwords);
+            Arc::new(Account {
+                verifiers: hashes.map(verifier).collect(),
+                permissions,
+                limits,
                 user,
-            }),
+            })
         };
         *accounts = users.map(|users| users.into_iter().map(account).collect());
         self.version.fetch_add(1, Ordering::Release);
@@ -150,13 +156,13 @@ impl Users {
         !login.is_hashed
             && self
                 .account(login)
-                .is_some_and(|account| account.verifier.needs_hash(&login.password))
+                .is_some_and(|account| verifier::needs_hash(&account.verifiers, &login.password))
     }
 
-    /// See [`Verifier::hash`].
+    /// See [`verifier::hash`].
     pub(crate) async fn hash(&self, login: &Login, wait_max: Duration) -> Result<(), Error> {
         match self.account(login) {
-            Some(account) => account.verifier.hash(login.password.clone(), wait_max).await,
+            Some(account) => verifier::hash(&account.verifiers, &login.password, wait_max).await,
             None => Ok(()),
         }
     }
@@ -170,18 +176,28 @@ impl Users {
             .cloned()
     }
 
-    /// The identity of the first account that matches.
-    fn identity(&self, matches: impl Fn(&Account) -> bool) -> Identity {
+    /// The identity of the first account and password that match.
+    fn identity(&self, matches: impl Fn(&Account, &Verifier) -> bool) -> Identity {
         let accounts = lock(&self.accounts);
         let Some(accounts) = &*accounts else {
             return Identity::Open;
         };
-        let account = accounts.iter().find(|account| matches(account)).cloned();
-        account.map_or(Identity::Anonymous, Identity::Known)
+        let known = accounts.iter().find_map(|account| {
+            let verifier = account.verifiers.iter().find(|one| matches(account, one))?;
+            Some(Identity::Known(Arc::clone(account), Arc::clone(verifier)))
+        });
+        known.unwrap_or(Identity::Anonymous)
     }
 }
 
 impl Account {
+    /// Whether it differs from this user only in passwords.
+    fn has_rules(&self, user: &User, limits: &UserLimits) -> bool {
+        let own = &self.user;
+        (&own.name, &own.keys, &own.commands) == (&user.name, &user.keys, &user.commands)
+            && (&self.limits.channels, &self.limits.databases) == (&limits.channels, &limits.databases)
+    }
+
     fn line(&self) -> String {
         let keys = self.user.keys.iter().map(|key| format!(" ~{key}"));
         let channels = self
@@ -209,7 +225,7 @@ impl Access {
     pub(crate) fn new(users: Arc<Users>) -> Access {
         Access {
             version: users.version.load(Ordering::Acquire),
-            identity: users.identity(|_| false),
+            identity: users.identity(|_, _| false),
             users,
         }
     }
@@ -221,14 +237,16 @@ impl Access {
             return false;
         }
         self.version = version;
-        let now = self.users.identity(|account| match &self.identity {
-            Identity::Known(own) => {
-                own.user.name == account.user.name && own.user.password == account.user.password
+        let now = self.users.identity(|account, verifier| match &self.identity {
+            Identity::Known(own, used) => {
+                own.user.name == account.user.name && used.hash() == verifier.hash()
             }
             Identity::Open | Identity::Anonymous => false,
         });
         let is_same = match (&self.identity, &now) {
-            (Identity::Known(before), Identity::Known(now)) => Arc::ptr_eq(before, now),
+            (Identity::Known(before, _), Identity::Known(now, _)) => {
+                Arc::ptr_eq(&before.permissions, &now.permissions)
+            }
             (Identity::Open, Identity::Open) | (Identity::Anonymous, Identity::Anonymous) => true,
             _ => false,
         };
@@ -247,7 +265,7 @@ impl Access {
                 }
                 Err(no_auth("Authentication required."))
             }
-            Identity::Known(account) => {
+            Identity::Known(account, _) => {
                 let action = commands::parse_at(id, argv)?;
                 account.permissions.check(id, argv, &action)?;
                 Ok(action)
@@ -257,8 +275,9 @@ impl Access {
 
     /// Executes AUTH. A wrong password, or the absence of users, is an error and changes nothing.
     pub(crate) fn log_in(&mut self, login: &Login) -> Result<(), Error> {
-        let matches =
-            |account: &Account| account.user.name == login.user && account.verifier.accepts(&login.password);
+        let matches = |account: &Account, verifier: &Verifier| {
+            account.user.name == login.user && verifier.accepts(&login.password)
+        };
         match self.users.identity(matches) {
             // As in Redis, a client that sends an unnecessary password still works.
             Identity::Open if login.is_named && login.user == DEFAULT_USER => Ok(()),
@@ -279,7 +298,7 @@ impl Access {
 
     /// Returns to the state before AUTH.
     pub(crate) fn log_out(&mut self) {
-        self.identity = self.users.identity(|_| false);
+        self.identity = self.users.identity(|_, _| false);
     }
 
     pub(crate) fn needs_auth(&self) -> bool {
@@ -300,7 +319,7 @@ impl Access {
     pub(crate) fn permissions(&self) -> Option<&Permissions> {
         match &self.identity {
             Identity::Open | Identity::Anonymous => None,
-            Identity::Known(account) => Some(&account.permissions),
+            Identity::Known(account, _) => Some(&*account.permissions),
         }
     }
 
@@ -309,7 +328,7 @@ impl Access {
         match &self.identity {
             Identity::Open => Ok(true),
             Identity::Anonymous => Err(no_auth("the login is no longer valid")),
-            Identity::Known(account) => account.permissions.may_receive(delivery),
+            Identity::Known(account, _) => account.permissions.may_receive(delivery),
         }
     }
 
@@ -328,7 +347,7 @@ impl Access {
         match &self.identity {
             Identity::Open => DEFAULT_USER,
             Identity::Anonymous => "",
-            Identity::Known(account) => &account.user.name,
+            Identity::Known(account, _) => &account.user.name,
         }
     }
 }

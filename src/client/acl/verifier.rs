@@ -1,4 +1,4 @@
-//! Checks one user's password without blocking the threads that serve clients.
+//! Checks a user's passwords without blocking the threads that serve clients.
 //!
 //! Argon2id runs on a blocking thread, one hash at a time. Once it has confirmed the password, the verifier keeps the
 //! password's SHA-256 in memory and decides all later logins with that. A connection pool therefore costs one slow
@@ -42,9 +42,8 @@ impl Verifier {
         }
     }
 
-    /// Whether the password must go through [`Verifier::hash`] before [`Verifier::accepts`] decides.
-    pub(super) fn needs_hash(&self, password: &Password) -> bool {
-        self.configured.is_slow() && !self.accepts(password)
+    pub(super) fn hash(&self) -> &PasswordHash {
+        &self.configured
     }
 
     pub(super) fn accepts(&self, password: &Password) -> bool {
@@ -53,7 +52,7 @@ impl Verifier {
 
     /// Computes the slow hash, and remembers the password if it matches. Each connection has at most one login
     /// waiting here, which gets BUSY after `wait_max`.
-    pub(super) async fn hash(&self, password: Password, wait_max: Duration) -> Result<(), Error> {
+    async fn verify(&self, password: Password, wait_max: Duration) -> Result<(), Error> {
         let queue = async {
             let first = self.user_queue.lock().await;
             if self.fast.get().is_some() {
@@ -63,9 +62,6 @@ impl Verifier {
         };
         let busy = |_| Error::new(Code::Busy, "too many logins are waiting; try again later");
         let Some((_first, hashing)) = timeout(wait_max, queue).await.map_err(busy)? else {
-            if !self.accepts(&password) {
-                sleep(WRONG_PASSWORD_DELAY).await;
-            }
             return Ok(());
         };
         let (configured, fast) = (self.configured, PasswordHash::of(password.as_bytes()));
@@ -81,6 +77,29 @@ impl Verifier {
     }
 }
 
+/// Whether the password must go through [`hash`] before [`Verifier::accepts`] decides.
+pub(super) fn needs_hash(verifiers: &[Arc<Verifier>], password: &Password) -> bool {
+    verifiers.iter().any(|one| one.configured.is_slow()) && !verifiers.iter().any(|one| one.accepts(password))
+}
+
+/// Tries the password against those of a user's hashes that no login has confirmed yet.
+pub(super) async fn hash(
+    verifiers: &[Arc<Verifier>],
+    password: &Password,
+    wait_max: Duration,
+) -> Result<(), Error> {
+    for verifier in verifiers {
+        verifier.verify(password.clone(), wait_max).await?;
+        if verifier.accepts(password) {
+            return Ok(());
+        }
+    }
+    if verifiers.iter().any(|one| one.fast.get().is_some()) {
+        sleep(WRONG_PASSWORD_DELAY).await;
+    }
+    Ok(())
+}
+
 fn failed(cause: impl std::fmt::Display) -> Error {
     err(format!("cannot verify the password: {cause}"))
 }
@@ -93,19 +112,23 @@ mod tests {
     #[tokio::test]
     async fn only_logins_before_the_first_success_wait_for_the_hashing_thread() {
         let hashing = Arc::new(Mutex::new(()));
-        let verifier = Verifier::new(PasswordHash::parse(CHEAP_HASH).unwrap(), Arc::clone(&hashing));
+        let verifier = Arc::new(Verifier::new(
+            PasswordHash::parse(CHEAP_HASH).unwrap(),
+            Arc::clone(&hashing),
+        ));
+        let all = [Arc::clone(&verifier)];
         let (right, wrong) = (Password::new(b"secret"), Password::new(b"guess"));
-        let hash = |password: &Password| verifier.hash(password.clone(), Duration::from_millis(1));
+        let hash = async |password: &Password| hash(&all, password, Duration::from_millis(1)).await;
 
         let held = hashing.lock().await;
         assert_eq!(hash(&right).await.unwrap_err().code, Code::Busy);
         drop(held);
         hash(&wrong).await.unwrap();
-        assert!(verifier.needs_hash(&right) && !verifier.accepts(&wrong));
+        assert!(needs_hash(&all, &right) && !verifier.accepts(&wrong));
         hash(&right).await.unwrap();
 
         let _held = hashing.lock().await;
-        assert!(verifier.needs_hash(&wrong) && !verifier.needs_hash(&right));
+        assert!(needs_hash(&all, &wrong) && !needs_hash(&all, &right));
         let start = std::time::Instant::now();
         hash(&wrong).await.unwrap();
         assert!(start.elapsed() >= WRONG_PASSWORD_DELAY);
